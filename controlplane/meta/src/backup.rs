@@ -1,7 +1,8 @@
-//! The steps by which a backup finds an end for every log, such that no transaction is torn.
+//! The steps that a backup uses to choose an end offset for every log without splitting a transaction.
 //!
-//! The backup takes each step on all brokers before the next. While no coordinator decides and every marker is
-//! committed, a transaction has either all its markers below the noted ends, or none.
+//! The backup completes each step on all brokers before it starts the next. It records the end offsets while the
+//! transaction coordinators are paused and all their commit and abort markers are committed. So either all of a
+//! transaction's markers lie below those offsets, or none do.
 
 use std::collections::BTreeMap;
 
@@ -10,14 +11,15 @@ use serde::{Deserialize, Serialize};
 
 use crate::ResourceId;
 
-/// How long a hold lasts unless it is renewed, in milliseconds.
+/// How long [`Step::Hold`] suspends compaction and retention unless it is renewed, in milliseconds.
 pub const HOLD_MS: u64 = 60_000;
 
 /// The interval of [`Step::Renew`], in milliseconds.
 pub const RENEW_MS: u64 = HOLD_MS / 4;
 
-/// The steps between [`Step::Hold`] and [`Step::Confirm`], in order. Kafka's positions come before the records that
-/// they point to. Coordinators come last, so they know every `Begin` in the backup.
+/// The steps between [`Step::Hold`] and [`Step::Confirm`], in order. The log of Kafka's committed offsets is handled
+/// before the logs that those offsets point into. The transaction coordinators' logs come last, so that they know of
+/// every `Begin` in the backup.
 pub const NOTING: [Step; 4] = [
     Step::Pause,
     Step::NoteGroups,
@@ -25,14 +27,15 @@ pub const NOTING: [Step; 4] = [
     Step::Resume,
 ];
 
-/// The order of a backup that notes no ends, because no transaction was ever begun.
+/// The order in which a backup copies logs if no transaction was ever begun. Such a backup records no end offsets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Turn {
-    /// Kafka's positions come first, so none is past the end of its copied topic.
+    /// Kafka's committed offsets. They are copied first, so that none points past the end of its copied topic.
     Groups,
     /// Streams and caches.
     Data,
-    /// The coordinators come last. Their copy is refused if they were used meanwhile.
+    /// The transaction coordinators' logs. They are copied last, and the copy is refused if a coordinator was used
+    /// during the backup.
     Transactions,
 }
 
@@ -40,7 +43,7 @@ impl Turn {
     /// Every turn, in order.
     pub const ALL: [Self; 3] = [Self::Groups, Self::Data, Self::Transactions];
 
-    /// The turn of a stream or cache.
+    /// Returns the turn in which a stream or cache is copied.
     #[must_use]
     pub fn of(resource: &ResourceId) -> Self {
         match resource {
@@ -55,34 +58,35 @@ impl Turn {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct BackupId(pub u64);
 
-/// A request to one broker. The answer is a list of [`ShardEnd`]s of shards that it leads.
+/// A backup's request to one broker. The broker answers with a list of [`ShardEnd`]s for shards that it leads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Step {
-    /// Lists the shards of `_transactions` that were ever used. Without any, a backup needs no other step.
+    /// Lists the shards of `_transactions` that were ever used. If there are none, the backup skips the other steps.
     FindTransactions,
-    /// Makes compaction and retention wait, and lists the shards that can be copied.
+    /// Suspends compaction and retention, and lists the shards that can be copied.
     Hold,
-    /// Makes decisions wait, and answers once every marker is committed.
+    /// Stops the coordinators from committing or aborting transactions. The broker answers once the markers of all
+    /// earlier decisions are committed.
     Pause,
-    /// Notes the ends of `_groups`.
+    /// Records the end offsets of the `_groups` shards.
     NoteGroups,
-    /// Notes the ends of streams and caches.
+    /// Records the end offsets of streams and caches.
     NoteShards,
-    /// Notes the ends of the coordinators that are still paused, and lets them decide again.
+    /// Records the end offsets of the coordinators that are still paused, then resumes those coordinators.
     Resume,
     /// Lists the shards that the broker still leads, once their writes are committed and flushed.
     Confirm,
-    /// Extends the hold.
+    /// Keeps compaction and retention suspended for another [`HOLD_MS`].
     Renew,
-    /// Ends the hold and the pause.
+    /// Resumes compaction, retention and any paused coordinators.
     Release,
 }
 
 /// The point up to which one shard is copied.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShardEnd {
-    /// The backup that noted it.
+    /// The backup that recorded this end.
     pub backup: BackupId,
     /// The stream or cache.
     pub resource: ResourceId,
@@ -94,7 +98,7 @@ pub struct ShardEnd {
     pub generation: Generation,
     /// Whether it has replicas.
     pub is_replicated: bool,
-    /// The oldest offset that readers saw.
+    /// The shard's oldest readable offset when the end was recorded.
     pub start: Offset,
     /// Its data log.
     pub data: LogEnd,
@@ -105,7 +109,7 @@ pub struct ShardEnd {
 /// The part of one log that is copied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogEnd {
-    /// The copy must hold the log from here on.
+    /// The first offset that the copy must contain.
     pub needed_from: Offset,
     /// The offset below which the log was compacted.
     pub cleaned_to: Offset,
@@ -113,11 +117,11 @@ pub struct LogEnd {
     pub end: Offset,
 }
 
-/// Ends by their shards.
+/// The recorded ends, keyed by shard.
 pub type Ends = BTreeMap<(ResourceId, Incarnation, ShardIndex), ShardEnd>;
 
-/// The `noted` ends whose leaders answered [`Step::Confirm`] with `later`. Any other may be a deposed leader's, and
-/// lack markers.
+/// Keeps the ends in `noted` that the same leader lists again in `later`, the answers to [`Step::Confirm`]. Any other
+/// end may come from a deposed leader, whose log may lack transaction markers.
 #[must_use]
 pub fn confirmed(noted: Vec<ShardEnd>, later: &[ShardEnd]) -> Ends {
     let key = |it: &ShardEnd| (it.resource.clone(), it.incarnation, it.shard);

@@ -94,15 +94,15 @@ impl Sequences {
 pub struct TenantEntry {
     /// The display name.
     pub display_name: String,
-    /// The revision at which it was created, which tells it from an earlier tenant with its name. It is 0 if the
-    /// catalogue was read from an older release's snapshot.
+    /// The revision at which the tenant was created. It distinguishes the tenant from an earlier one of the same name.
+    /// It is 0 if the catalogue was read from an older release's snapshot.
     #[serde(default)]
     pub created: Revision,
     /// Whether it was initialised, which happens once.
     pub initialized: bool,
     /// The id of the key that signs new tokens; empty before the tenant is initialised.
     pub current_key: String,
-    /// All keys that verify, oldest first.
+    /// All keys that can verify the tenant's tokens, oldest first.
     pub keys: Vec<VerifyingKey>,
     /// Its rules. Shared, so that a change elsewhere in the tenant does not copy them.
     pub policies: Arc<SharedSet<Policy>>,
@@ -163,8 +163,8 @@ impl Catalogue {
         }
     }
 
-    /// The incarnation for resources that the next event creates. Adding the epoch keeps it above any incarnation that
-    /// a restored ledger has forgotten.
+    /// The incarnation for resources that the next event creates. It includes the epoch, so that after a restore it is
+    /// still higher than any incarnation that was assigned after the backup.
     #[must_use]
     pub const fn next_incarnation(&self) -> Incarnation {
         Incarnation(self.revision.next().0 + self.cluster.epoch())
@@ -261,7 +261,7 @@ impl Catalogue {
             })
     }
 
-    /// The catalogue as nodes get it: without sessions, principals, service accounts and audit chains.
+    /// Returns the catalogue that is sent to nodes. It has no sessions, principals, service accounts or audit chains.
     #[must_use]
     pub fn for_nodes(&self) -> Self {
         let tenants = self.tenants.iter().map(|(tenant, entry)| {

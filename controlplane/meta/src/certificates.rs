@@ -1,7 +1,8 @@
 //! Tracks the authority that signs the hosts' certificates, the names in them, and the authority's rotation.
 //!
-//! Every change gets a new version. Hosts report the version that they serve, and a rotation takes its next step once
-//! all have reported. So it needs no coordinator, and continues after any interruption. Private keys stay on the hosts.
+//! Every change gets a new version. Each host reports the version that it serves, and a rotation takes its next step
+//! once all hosts serve the current version. A rotation therefore needs no coordinator, and continues after any
+//! interruption. Private keys stay on the hosts.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +13,7 @@ use crate::catalogue::Catalogue;
 use crate::cluster::BrokerMode;
 use crate::decide::{Conflict, Refused, check_limit};
 
-/// The most names that all hosts can share.
+/// The limit on [`Certificates::names`], the names that appear in every host's certificate.
 const NAMES_MAX: usize = 32;
 
 /// The certificates of a cluster's hosts.
@@ -20,7 +21,7 @@ const NAMES_MAX: usize = 32;
 pub struct Certificates {
     /// Rises with every change that hosts must act on.
     pub version: u64,
-    /// Signs new certificates.
+    /// The authority that signs new certificates.
     pub signer: CertificateAuthority,
     /// The rotation under way.
     pub rotation: Option<Rotation>,
@@ -33,13 +34,13 @@ pub struct Certificates {
 /// The public part of a certificate authority.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CertificateAuthority {
-    /// Names its key on the hosts. A cluster's first authority has the empty id.
+    /// The id under which the hosts store the authority's key. It is empty for a cluster's first authority.
     pub id: String,
     /// Its certificate.
     pub pem: String,
 }
 
-/// A rotation. Both authorities are trusted until it ends.
+/// A change from one certificate authority to another. Both are trusted until the rotation ends.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rotation {
     /// The authority that does not sign. It is the new one at first, and the old one during `Retiring`.
@@ -52,11 +53,11 @@ pub struct Rotation {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RotationStep {
-    /// The operator gives the new authority to clients.
+    /// The operator is distributing the new authority's certificate to clients.
     Distributing,
-    /// The operator is done, and some host does not trust the new authority yet.
+    /// The operator has asked to finish the rotation, but some host does not trust the new authority yet.
     Finishing,
-    /// The new authority signs, and some host still has a certificate of the old one.
+    /// The new authority signs, but some host still has a certificate that the old authority signed.
     Retiring,
 }
 
@@ -65,7 +66,7 @@ pub enum RotationStep {
 pub struct HostRecord {
     /// The address in its certificate. It is fixed when the host is admitted.
     pub address: String,
-    /// The version that it serves.
+    /// The [`Certificates::version`] that the host serves.
     pub version: u64,
 }
 
@@ -74,7 +75,7 @@ pub struct HostRecord {
 pub enum CertificateCommand {
     /// Records the first authority and the shared names. Does nothing if an authority exists.
     Create(CertificateAuthority, BTreeSet<String>),
-    /// Starts again with this authority and no hosts, after a restore. These names are added to the old ones.
+    /// Replaces the authority and forgets all hosts, after a restore. The given names are added to the shared names.
     Reset(CertificateAuthority, BTreeSet<String>),
     /// Adds a host with its address, replacing any host of the same name.
     Admit(NodeId, String),
@@ -109,7 +110,7 @@ impl Certificates {
         self.trusted().collect()
     }
 
-    /// The authority that will sign once the rotation is finished, if it does not yet.
+    /// The new authority of the current rotation, or `None` if there is no rotation or that authority already signs.
     #[must_use]
     pub fn next(&self) -> Option<&CertificateAuthority> {
         let rotation = self.rotation.as_ref()?;
@@ -167,7 +168,7 @@ impl Certificates {
         Ok(())
     }
 
-    /// Takes the next step of a rotation. Every host must serve the current version.
+    /// Takes the next step of a rotation. Call this only when every host serves the current version.
     fn advance(&mut self) {
         let Some(rotation) = &mut self.rotation else {
             return;
@@ -185,7 +186,7 @@ impl Certificates {
 }
 
 impl Catalogue {
-    /// The certificates of the hosts, if this is a cluster of `felix-host`. Nodes do not get them.
+    /// The hosts' certificates, if the cluster is run by `felix-host`. They are not sent to nodes.
     #[must_use]
     pub fn certificates(&self) -> Option<&Certificates> {
         self.certificates.as_deref()
@@ -200,7 +201,8 @@ impl Catalogue {
             .filter(
                 |broker| match certificates.hosts.get(&broker.spec.node_id) {
                     Some(host) => host.version < certificates.version,
-                    // A host reports as soon as it runs, so a live broker without a report is not a host.
+                    // A host reports as soon as it starts. So a live broker without a report is not run by a host, and
+                    // there is nothing to wait for.
                     None => !broker.is_live(),
                 },
             )
@@ -217,7 +219,8 @@ impl Catalogue {
             let (CertificateCommand::Create(signer, names)
             | CertificateCommand::Reset(signer, names)) = command
             else {
-                let why = "this needs `felixctl cluster finalize` first";
+                let why =
+                    "changing the hosts' certificates needs `felixctl cluster finalize` first";
                 return Err(Conflict::Certificates(why).into());
             };
             check_limit("shared names", names.len(), NAMES_MAX + 1)?;

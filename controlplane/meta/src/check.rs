@@ -81,7 +81,7 @@ pub enum Invalid {
     /// Settings contradict each other, or break the rule that the message states.
     #[error("{0}")]
     Contradiction(&'static str),
-    /// Each copy needs a broker of its own.
+    /// More copies were requested than there are brokers. Each copy needs a broker of its own.
     #[error(
         "`replication_factor` is {copies}, but the number of brokers is {brokers}; start more brokers or ask for fewer copies"
     )]
@@ -116,7 +116,8 @@ pub(crate) fn patch(patch: &StreamPatch) -> Result<(), Invalid> {
     patch.max_record_bytes.map_or(Ok(()), record_bytes)
 }
 
-/// Several times the size of all of Kafka's topic settings together.
+/// The size limit for a stream's Kafka settings. It is several times the size of all of Kafka's topic settings
+/// together.
 const KAFKA_CONFIGS_BYTES_MAX: u64 = 8 * 1024;
 
 pub(crate) fn kafka_configs(configs: &BTreeMap<String, String>) -> Result<(), Invalid> {

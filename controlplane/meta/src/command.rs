@@ -101,8 +101,8 @@ pub enum Command {
     ReplaceKeys(TenantId, VerifyingKey),
     /// Trust an identity provider, or change its settings.
     SetIssuer(TenantId, IssuerRecord),
-    /// Trust an identity provider that no tenant uses yet. Refused if this tenant has other settings for it, or if only
-    /// other tenants trust it, because that would affect existing users.
+    /// Trust an identity provider that no tenant uses yet. The command is refused if this tenant already trusts the
+    /// provider with different settings, or if only other tenants trust it. Either would affect existing users.
     AddIssuer(TenantId, IssuerRecord),
     /// Stop trusting an identity provider.
     RemoveIssuer {

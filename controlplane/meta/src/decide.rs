@@ -115,7 +115,7 @@ pub enum Conflict {
         /// The name.
         name: String,
     },
-    /// Rooms of the template exist under its prefix.
+    /// The template's prefix cannot change, because rooms with that prefix exist.
     #[error("template `{template}` has {rooms} rooms, so its prefix cannot change")]
     RoomsExist {
         /// The name.
@@ -156,7 +156,7 @@ pub enum Conflict {
     /// The shards from before the cluster was formed are already assigned to another broker.
     #[error("every shard already has a broker, so there is nothing to adopt")]
     AlreadyAssigned,
-    /// There is no replica to give up.
+    /// The shard needs no promotion, because all its replicas are live.
     #[error(
         "every replica of the shard is on a live broker, so it needs no promotion; to give up copies that have lost records, stop their brokers first"
     )]
@@ -164,7 +164,7 @@ pub enum Conflict {
     /// No broker could lead.
     #[error("every broker is down; start one first")]
     NoLiveBroker,
-    /// The command would delete or revoke the installation's whole tenant.
+    /// The command would delete or revoke the whole system tenant, which holds the hosts' accounts.
     #[error("this would stop every broker; remove or revoke single accounts instead")]
     Installation,
     /// The hosts' certificates cannot be changed in this way now.
@@ -418,8 +418,7 @@ impl Catalogue {
                 SHARDS_MAX.into(),
             )?;
             if [held.cleanup, now.cleanup] != [Cleanup::Delete; 2] {
-                let why =
-                    "a compacted stream cannot gain shards, because a key would have values in two";
+                let why = "a compacted stream cannot gain shards, because a key would have values in two shards";
                 return Err(Invalid::Contradiction(why).into());
             }
             now.shards = shards;

@@ -152,14 +152,14 @@ pub enum Event {
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         assigned: Vec<Assigned>,
     },
-    /// A key verifies from now on, and does not sign yet.
+    /// A key was added that verifies tokens but does not sign them yet.
     KeyStaged {
         /// The tenant.
         tenant_id: TenantId,
         /// The key.
         key: VerifyingKey,
     },
-    /// A key signs from now on.
+    /// A key became the one that signs new tokens.
     KeyActivated {
         /// The tenant.
         tenant_id: TenantId,
@@ -370,7 +370,7 @@ pub enum Event {
         /// The audited actions.
         records: Vec<AuditRecord>,
     },
-    /// Replaces an event that nodes must not see. Only its revocations remain.
+    /// Stands in for an event that nodes must not see, and carries only that event's revocations.
     Withheld {
         /// The affected tenant.
         #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -379,13 +379,13 @@ pub enum Event {
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         revocations: Vec<RevocationRecord>,
     },
-    /// A broker joined or came back. It replaces a broker of the same name with another disk.
+    /// A broker joined or came back. If a broker of the same name has a different disk, that broker is replaced.
     BrokerRegistered {
         /// The broker.
         broker: BrokerRecord,
         /// Whether it forms the cluster and gets every stream and cache created so far.
         founder: bool,
-        /// The id of the cluster that it forms, if that is a new one.
+        /// The cluster's id, if this broker founds a new cluster.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         cluster_id: Option<String>,
         /// The shard assignments that this event changes.
@@ -396,7 +396,7 @@ pub enum Event {
     BrokerDown {
         /// The broker.
         node_id: NodeId,
-        /// The highest progress counter in its heartbeats; 0 if there is no new one.
+        /// The highest progress counter in the broker's heartbeats, or 0 to keep the stored counter.
         #[serde(default, skip_serializing_if = "crate::cluster::is_default")]
         progress: u64,
         /// The shard assignments that this event changes.
@@ -434,7 +434,7 @@ pub enum Event {
         /// Their names.
         features: Vec<String>,
     },
-    /// The ledger is older than what brokers have seen.
+    /// The ledger was restored from a backup: it is older than what brokers have seen.
     LedgerRestored {
         /// The new epoch.
         epoch: u64,
@@ -443,7 +443,7 @@ pub enum Event {
     ClusterRestored,
     /// The hosts' authority, names or reports changed.
     CertificatesChanged {
-        /// Their state now.
+        /// The state after the change.
         certificates: Certificates,
     },
 }
@@ -546,8 +546,8 @@ impl Event {
         }
     }
 
-    /// The event as nodes get it, without sessions, hashes of secrets, principals and service accounts. Revocations
-    /// stay, so replaying these events gives the same state as [`crate::Catalogue::for_nodes`].
+    /// Returns the event that is sent to nodes, without sessions, hashes of secrets, principals and service accounts.
+    /// Revocations are kept, so replaying these events gives the same state as [`crate::Catalogue::for_nodes`].
     #[must_use]
     pub fn for_nodes(&self) -> Self {
         match self {
@@ -642,7 +642,7 @@ pub enum EntryRefused {
         /// The newest version that this build reads.
         newest: u16,
     },
-    /// It is not an entry at all.
+    /// The JSON is not a valid entry.
     #[error("not an entry: {0}")]
     Malformed(String),
 }
@@ -661,7 +661,7 @@ impl Entry {
         }
     }
 
-    /// The entry as nodes get it; see [`Event::for_nodes`].
+    /// Returns the entry that is sent to nodes; see [`Event::for_nodes`].
     #[must_use]
     pub fn for_nodes(&self) -> Self {
         Self {

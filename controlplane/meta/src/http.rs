@@ -44,7 +44,8 @@ pub struct ClusterAddresses {
     pub brokers: Vec<String>,
     /// The `host:port` of each broker's Kafka listener.
     pub kafka: Vec<String>,
-    /// The certificates of the hosts' trusted authorities, as PEM. Empty unless this is a cluster of `felix-host`.
+    /// The certificates of the authorities that the hosts trust, as PEM. Empty unless the cluster is run by
+    /// `felix-host`.
     #[serde(default)]
     pub authorities: Vec<String>,
 }
@@ -127,7 +128,7 @@ pub struct ResourcesAnswer {
 pub struct SigningKeys {
     /// The key that signs new tokens.
     pub current: String,
-    /// All keys that verify.
+    /// All keys that can verify tokens.
     pub verifying: Vec<String>,
 }
 

@@ -1,6 +1,8 @@
-//! The tenant that holds a cluster's hosts, invitations and operators, separate from any application.
+//! The installation's tenant, also called the system tenant. It holds a cluster's hosts, invitations and operators,
+//! separate from any application.
 //!
-//! Only clusters of `felix-host` have it. Elsewhere, the bootstrap listener decides who has rights on the cluster.
+//! Only clusters run by `felix-host` have this tenant. In other clusters, the bootstrap listener decides who has rights
+//! on the cluster.
 
 use std::sync::Arc;
 
@@ -12,8 +14,8 @@ use crate::record::Policy;
 
 /// The id of the installation's tenant.
 pub const TENANT: &str = "felix-system";
-/// Distinguishes this tenant from an application's tenant that took the id first. A tenant's display name never
-/// changes.
+/// The system tenant's display name. It distinguishes that tenant from an application's tenant that took the same id
+/// first. This works because a tenant's display name never changes.
 pub const DISPLAY_NAME: &str = "Hosts and operators of the cluster";
 /// The prefix of an operator's principal and roles in a token for another tenant.
 pub const OPERATOR_PREFIX: &str = "operator:";
@@ -24,7 +26,7 @@ pub const INVITATION_PREFIX: &str = "join-";
 /// The prefix of a broker's principal.
 pub const NODE_PREFIX: &str = "node:";
 
-/// Administers the cluster, its operators and every tenant.
+/// The role that administers the cluster, its operators and every tenant.
 pub const ADMIN_ROLE: &str = "role:cluster-admin";
 
 /// The installation's roles, with their actions on `cluster:*`.
@@ -55,16 +57,18 @@ pub const ROLES: [(&str, &[&str]); 4] = [
 /// The prefix of the common name of every certificate authority that hosts create.
 pub const AUTHORITY_NAME: &str = "Felix cluster CA";
 
-/// A host's default port for native clients. A host with another one moves all its ports by the same amount.
+/// A host's default port for native clients. If a host uses a different client port, all its other ports shift by the
+/// same amount.
 pub const CLIENT_PORT: u16 = 5000;
 /// The default port of a member's control plane.
 pub const CONTROL_PLANE_PORT: u16 = 8443;
-/// The default port of a host's own routes.
+/// The default port of the host's own HTTP API.
 pub const HOST_PORT: u16 = 8445;
 /// The default port of a host's Kafka listener.
 pub const KAFKA_PORT: u16 = 9092;
 
-/// The URL of the host that runs the broker with these addresses, unless its ports are not those of a host.
+/// The URL of the host that runs the broker with these addresses, or `None` if the ports do not follow a host's port
+/// layout.
 #[must_use]
 pub fn host_url(client_addr: &str, kafka_addr: Option<&str>) -> Option<String> {
     let (name, port) = client_addr.rsplit_once(':')?;
@@ -93,8 +97,8 @@ impl Catalogue {
         tenant == TENANT && self.installation().is_some()
     }
 
-    /// Whether this is a member's old account, and the installation holds all its keys. Its tokens then came from a key
-    /// that stays valid, so deleting the account need not end its subscriptions.
+    /// Whether `account` has moved to the system tenant with all its keys, as a control plane member's old account
+    /// does. The keys behind its tokens then stay valid, so deleting the old account need not end its subscriptions.
     pub(crate) fn has_moved(&self, tenant: &str, account: &ServiceAccountRecord) -> bool {
         let installation = self.installation().filter(|_| tenant != TENANT);
         let moved = installation.and_then(|entry| entry.service_accounts.get(&account.name));
@@ -105,8 +109,9 @@ impl Catalogue {
         !account.keys.is_empty() && account.keys.iter().all(is_kept)
     }
 
-    /// Whether this rule gives a cluster right to an unassigned role in an application's tenant. Removing such a rule
-    /// needs no revocation: each former holder either had its tokens revoked with the role, or has moved its account.
+    /// Whether this rule is in an application's tenant and gives a cluster right to a role that is assigned to no one.
+    /// Removing such a rule needs no revocation. Each former holder either had its tokens revoked when it lost the
+    /// role, or has moved its account to the system tenant.
     pub(crate) fn is_left_behind(&self, tenant: &str, rule: &Policy) -> bool {
         let entry = self.tenant(tenant).filter(|_| tenant != TENANT);
         let is_unheld =
@@ -117,8 +122,8 @@ impl Catalogue {
             && entry.is_some_and(is_unheld)
     }
 
-    /// Copies the installation's new revocations of accounts and roles to the other tenants, where operators hold
-    /// tokens too.
+    /// Copies the system tenant's new revocations of accounts and roles to the other tenants, because operators hold
+    /// tokens for those tenants too.
     pub(crate) fn revoke_operators(&mut self, before: &Revocations) {
         let Some(entry) = self.installation() else {
             return;

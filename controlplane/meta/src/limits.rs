@@ -3,16 +3,17 @@
 /// Streams and caches that one batch may create. One event must stay far below the largest ledger record.
 pub const BATCH_ITEMS_MAX: usize = 256;
 
-/// Shards of one stream or cache. Each is a log of its own; a broker is built for 10,000 of them in all.
+/// Shards of one stream or cache. Each shard is a separate log, and a broker is designed for 10,000 logs in total.
 pub const SHARDS_MAX: u32 = 1024;
 
-/// Copies of one shard. Seven survive the loss of three brokers, and the leader sends every record to each.
+/// Copies of one shard. Seven copies survive the loss of three brokers. Each further copy adds work, because the leader
+/// sends it every record.
 pub const REPLICATION_FACTOR_MAX: u32 = 7;
 
 /// The fewest copies that keep a majority when one broker is lost.
 pub const REPLICATION_FACTOR_DEFAULT: u32 = 3;
 
-/// Brokers ever registered, counting each replaced disk. Placement looks at all of them.
+/// Brokers ever registered, counting each replaced disk. Shard placement scans all of them.
 pub const BROKERS_MAX: usize = 1024;
 
 /// Ids that are left unused after a restore, for brokers that joined after the backup.
@@ -27,7 +28,7 @@ pub const FEATURES_MAX: u64 = 256;
 /// Deletions that are remembered for brokers that were down.
 pub const DELETIONS_KEPT: usize = 10_000;
 
-/// Moves of leadership alone that run at once. They copy nothing, but each pauses a shard briefly.
+/// Leadership transfers that may run at once. They copy no data, but each pauses a shard briefly.
 pub const HANDOVERS_MAX: usize = 64;
 
 /// The weight of an empty shard in a rebalance, so that small shards are spread by number.
@@ -36,35 +37,36 @@ pub const SHARD_WEIGHT_MIB: u64 = 64;
 /// Shards listed in one error message.
 pub const SHARDS_NAMED_MAX: usize = 20;
 
-/// Shards of the internal `_groups` stream. Groups are hashed over them, so it never changes.
+/// Shards of the internal `_groups` stream. Groups are hashed to these shards, so the number must never change.
 pub const GROUPS_SHARDS: u32 = felix_model::routing::KAFKA_GROUP_SHARDS;
 
-/// Once an event has this many assignments, no further stream is added. This covers a full broker and fits a ledger
-/// record.
+/// Once an event has this many assignments, no further stream is added to it. That is enough for all shards of a fully
+/// loaded broker, and still fits in a ledger record.
 pub const ASSIGNMENTS_PER_EVENT: usize = 16_384;
 
-/// Requests about shards in one call. With the longest names they still fit a request body.
+/// Shard requests in one call. Even with the longest names, this many fit in a request body.
 pub const SHARD_REQUESTS_MAX: usize = 1_500;
 
-/// Shards in one report of a broker. With the longest names and details they still fit a request body.
+/// Shards in one broker report. Even with the longest names and details, this many fit in a request body.
 pub const SHARDS_REPORTED_MAX: usize = 1_000;
 
 /// Bytes of a display name. It is shown in a column of a listing.
 pub const DISPLAY_NAME_BYTES_MAX: usize = 256;
 
-/// Bytes of a region, and of each part of a rule. Group names of identity providers carry a URL.
+/// Bytes of a region, and of each part of a rule. The limit is generous because a group's name includes its identity
+/// provider's URL.
 pub const TEXT_BYTES_MAX: usize = 1024;
 
 /// Rules in one tenant, and likewise role assignments. Minting a token scans all of them.
 pub const RULES_PER_TENANT_MAX: usize = 10_000;
 
-/// Keys that verify in one tenant. Rotation needs two, an emergency during a rotation three.
+/// Verifying keys of one tenant. A rotation needs two, and an emergency during a rotation needs three.
 pub const KEYS_PER_TENANT_MAX: usize = 8;
 
 /// Names compared for "did you mean". A failed lookup must not scan a huge namespace.
 pub const CLOSE_MATCH_CANDIDATES_MAX: usize = 4096;
 
-/// Identity providers of one tenant. Each may be asked for its keys.
+/// Identity providers of one tenant. The control plane may have to fetch the keys of each.
 pub const ISSUERS_PER_TENANT_MAX: usize = 64;
 
 /// `aud` values of one provider.
@@ -93,10 +95,11 @@ pub const SESSIONS_PER_TENANT_MAX: usize = 100_000;
 /// Sessions that every tenant is guaranteed, regardless of other tenants.
 pub const SESSIONS_PER_TENANT_SURE: usize = 1_000;
 
-/// A full tenant ends one in this many sessions at once, because finding the oldest scans all of them.
+/// A tenant at its session limit ends one session in this many (1%) at once, because finding the oldest sessions needs
+/// a full scan.
 pub const SESSIONS_ENDED_SHARE: usize = 100;
 
-/// Sessions of one principal. One more ends the oldest.
+/// Sessions of one principal. Opening another ends the least recently refreshed one.
 pub const SESSIONS_PER_PRINCIPAL_MAX: usize = 256;
 
 /// Bytes of the id of a session, a service key or a token.
@@ -105,7 +108,8 @@ pub const ID_BYTES_MAX: usize = 128;
 /// Items in each list of a session: its groups and the requested narrowing.
 pub const SESSION_ITEMS_MAX: usize = 1024;
 
-/// Bytes of all those lists together. A provider's token has at most 16 KiB, and the request may add as much again.
+/// Total bytes of a session's groups and requested narrowing. A provider's token has at most 16 KiB, and the request
+/// may add as much again.
 pub const SESSION_BYTES_MAX: usize = 64 * 1024;
 
 /// Revocations kept in one tenant. A revocation must never be refused, so exceeding this revokes all of the tenant's
@@ -115,18 +119,18 @@ pub const REVOCATIONS_PER_TENANT_MAX: usize = 100_000;
 /// Longest life of a token of any kind, leeway included; felix-auth refuses longer ones.
 pub const TOKEN_LIFE_MS_MAX: u64 = (30 * 24 + 2) * 3600 * 1000;
 
-/// Longest life of a token that was minted for a session. The exchange refuses to be configured with more.
+/// Longest life of a token that was minted for a session. A configuration with a longer lifetime is refused.
 pub const SESSION_TOKEN_LIFE_MS_MAX: u64 = 24 * 3600 * 1000;
 
 /// How long a revocation may be kept after its tokens have expired, so that pruning is rare.
 pub const REVOCATION_PRUNE_SLACK_MS: u64 = 6 * 3600 * 1000;
 
-/// How far a revocation's cutoff lies after its decision. This covers tokens minted before the revocation was seen,
-/// here or on an instance whose clock is slightly ahead. Later tokens are dated after the cutoff, and verifiers accept
-/// dates up to five seconds ahead.
+/// How far a revocation's cutoff lies after the time of its decision. The margin covers tokens that an instance minted
+/// before it saw the revocation, even if its clock is slightly ahead. New tokens are dated after the cutoff, which
+/// works because verifiers accept dates up to five seconds ahead.
 pub const REVOCATION_REACH_MS: u64 = 1_000;
 
-/// How far a cutoff may be pushed after its decision in order to follow the previous cutoff.
+/// The most that a cutoff may lie after the time of its decision, when it is moved forward to pass the previous cutoff.
 pub const REVOCATION_REACH_MS_MAX: u64 = 4_000;
 
 /// How far in the future a requested cutoff may lie. A later one would block tokens that are not minted yet.
@@ -141,7 +145,7 @@ pub const QUOTAS_PER_TENANT_MAX: usize = 100_000;
 /// Records in one `Audited` event.
 pub const AUDITED_RECORDS_MAX: usize = 256;
 
-/// Templates of one namespace. A join looks one up by name; an application has one.
+/// Templates of one namespace. An application needs only one, which is looked up by name when a client joins a room.
 pub const TEMPLATES_PER_NAMESPACE_MAX: usize = 64;
 
 /// Streams and caches of one room. One event creates them all, and each is a log.
@@ -156,6 +160,6 @@ pub const ROOMS_PER_TEMPLATE_DEFAULT: u32 = 1000;
 /// The highest `rooms_max` of a template.
 pub const ROOMS_PER_TEMPLATE_MAX: u32 = 10_000;
 
-/// Rooms of one tenant, across all its templates. Users open rooms without an administrator, and a broker is built for
-/// 10,000 shards in all.
+/// Rooms of one tenant, across all its templates. A limit is needed because users open rooms without an administrator,
+/// and a broker is designed for 10,000 shards in total.
 pub const ROOMS_PER_TENANT_MAX: usize = 10_000;

@@ -117,7 +117,7 @@ impl Catalogue {
             .ok_or_else(|| Missing::new(Kind::Cache, cache))
     }
 
-    /// Streams of the namespace whose names are close to a misspelt one, best first, at most three.
+    /// Returns up to three streams of the namespace whose names are close to a misspelt name, best first.
     ///
     /// Only names that `visible` accepts are offered, so that a suggestion reveals nothing that the caller may not see.
     /// Only part of a huge namespace is searched.
@@ -134,7 +134,7 @@ impl Catalogue {
         close(asked, space.streams.keys().map(AsRef::as_ref), visible)
     }
 
-    /// Caches of the namespace whose names are close to a misspelt one; as [`Catalogue::close_streams`].
+    /// Like [`Catalogue::close_streams`], but for the caches of a namespace.
     pub fn close_caches(
         &self,
         tenant: &str,
@@ -148,7 +148,7 @@ impl Catalogue {
         close(asked, space.caches.keys().map(AsRef::as_ref), visible)
     }
 
-    /// Namespaces of the tenant whose names are close to a misspelt one; as [`Catalogue::close_streams`].
+    /// Like [`Catalogue::close_streams`], but for the namespaces of a tenant.
     pub fn close_namespaces(
         &self,
         tenant: &str,

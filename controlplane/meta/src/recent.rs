@@ -11,21 +11,23 @@ use crate::cluster::ResourceId;
 use crate::event::Event;
 use crate::shared::SharedMap;
 
-/// How many changes are kept. A reader that is further behind rescans everything, which costs little per change.
+/// How many changes are kept. A reader that is further behind rescans everything, but that cost is spread over at least
+/// this many changes.
 const KEPT: u64 = 4096;
 
 /// The latest changes, numbered. They are not part of the state: they are neither stored nor compared.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Recent {
-    /// Identifies where `count` started. Only states that share it can be compared.
+    /// Identifies the state from which `count` started. Two counts can be compared only if they share this `Arc`.
     origin: Arc<()>,
     count: u64,
     changed: SharedMap<u64, ResourceId>,
 }
 
 impl Catalogue {
-    /// The streams and caches whose records or assignments changed since `before`, which is an earlier state of this
-    /// copy. `None` if any of them may have: after a snapshot, a change of quotas, or thousands of changes.
+    /// The streams and caches whose records or assignments changed since `before`, an earlier state of this catalogue.
+    /// Returns `None` if the caller must assume that all have changed: after a snapshot, a change of quotas, or
+    /// thousands of changes.
     #[must_use]
     pub fn changed_since(&self, before: &Self) -> Option<BTreeSet<&ResourceId>> {
         let (now, before) = (&self.recent, &before.recent);

@@ -122,10 +122,10 @@ pub enum Cleanup {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Timestamps {
-    /// The publisher's.
+    /// The publisher's clock.
     #[default]
     Create,
-    /// The broker's, when it appended the record.
+    /// The broker's clock, at the time it appended the record.
     Append,
 }
 
@@ -213,7 +213,7 @@ pub struct StreamSpec {
     /// The name.
     #[schema(value_type = String)]
     pub stream: StreamName,
-    /// `Stream`.
+    /// Normally `Stream`. It has no effect.
     pub kind: StreamKind,
     /// The number of shards, at least 1.
     pub shards: u32,
@@ -235,19 +235,19 @@ pub struct StreamSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
     pub routing: Option<Routing>,
-    /// Default `periodic`.
+    /// When records are flushed to disk; default `periodic`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sync: Option<SyncMode>,
-    /// Default `drop_new`.
+    /// How an in-memory stream treats a slow reader; default `drop_new`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub overflow: Option<Overflow>,
-    /// Default `delete`.
+    /// The cleanup policy for old records; default `delete`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cleanup: Option<Cleanup>,
-    /// Default `create`.
+    /// The clock that timestamps records from Kafka clients; default `create`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub timestamps: Option<Timestamps>,
-    /// Default 1 MiB.
+    /// Largest record in bytes; default 1 MiB.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_record_bytes: Option<u32>,
     /// Topic settings for Kafka clients to read back.
@@ -386,13 +386,13 @@ pub struct CacheSpec {
     /// Whether it is kept on disk; default true.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub durable: Option<bool>,
-    /// Default `periodic`.
+    /// When writes are flushed to disk; default `periodic`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sync: Option<SyncMode>,
     /// The bytes that one shard of an in-memory cache may hold; default 64 MiB.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub memory_bytes: Option<u64>,
-    /// Default 1 MiB.
+    /// Largest key and value together, in bytes; default 1 MiB.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_record_bytes: Option<u32>,
 }
@@ -436,7 +436,7 @@ pub struct CachePatch {
 /// The public half of a key that signs tokens of a tenant.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct VerifyingKey {
-    /// The id that tokens name.
+    /// The key id, which tokens carry in their header.
     pub kid: String,
     /// The Ed25519 point, 32 bytes in base64url without padding.
     pub x: String,
@@ -448,7 +448,7 @@ pub struct VerifyingKey {
 pub struct Policy {
     /// A role, or a principal named directly.
     pub subject: String,
-    /// An object of the permission grammar.
+    /// The resources that the rule covers, such as `stream:tenant/namespace/name`.
     pub object: String,
     /// An action.
     pub action: String,

@@ -1,7 +1,7 @@
 //! Ordered maps and sets whose clones share memory.
 //!
-//! Readers hold the previous catalogue while the next is built. With these, a change copies one path of a tree instead
-//! of the whole collection. They have the method names and the JSON of `BTreeMap` and `BTreeSet`.
+//! Readers hold the previous catalogue while the next is built. With these types, a change copies one path of a tree
+//! instead of the whole collection. Their method names and JSON match `BTreeMap` and `BTreeSet`.
 
 use std::borrow::Borrow;
 
@@ -67,7 +67,7 @@ impl<K: Ord + Clone, V: Clone + PartialEq> SharedMap<K, V> {
         self.0.get_mut(key)
     }
 
-    /// Adds the default value unless the key has one.
+    /// Inserts the default value for `key` if the map does not contain that key.
     pub(crate) fn ensure(&mut self, key: &K)
     where
         V: Default,

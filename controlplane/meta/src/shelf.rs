@@ -7,16 +7,16 @@ use serde::de::{MapAccess, Visitor};
 use serde::ser::SerializeMap;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// The name prefix that selects a box, which is one part of the map. With a million random names, three characters give
-/// boxes of a few hundred entries.
+/// The name prefix that selects a bucket (a "box") of the map. With a million random names, three characters give
+/// buckets of a few hundred entries.
 type Label = [u8; 3];
 
 type Boxes<V> = BTreeMap<Label, Arc<BTreeMap<String, Arc<V>>>>;
 
 /// Records by name, in the order of the names' bytes.
 ///
-/// A clone only raises a reference count. Changing a shared shelf copies the list of boxes and one box. This matters
-/// because a tenant may have a million sessions, and every sign-in changes one. It serialises as a plain map.
+/// A clone only raises a reference count. Changing a shared `Shelf` copies the list of buckets and one bucket. This
+/// matters because a tenant may have a million sessions, and every sign-in changes one. It serialises as a plain map.
 #[derive(Debug)]
 pub struct Shelf<V> {
     len: usize,
@@ -81,7 +81,7 @@ impl<V> Shelf<V> {
         Some(removed)
     }
 
-    /// Keeps only the wanted records, and copies only the boxes that change.
+    /// Keeps only the records that `wanted` accepts, and copies only the buckets that change.
     pub(crate) fn retain(&mut self, wanted: impl Fn(&str, &V) -> bool) {
         let unwanted: Vec<String> = self
             .iter()

@@ -29,9 +29,9 @@ pub struct TemplateRecord {
     pub template: String,
     /// The prefix of the names of its rooms' streams and caches.
     pub prefix: String,
-    /// The streams of a room; `stream` is the end of the name.
+    /// The streams of each room. Their `stream` field is the suffix of the full name.
     pub streams: Vec<StreamSpec>,
-    /// The caches of a room; `cache` is the end of the name.
+    /// The caches of each room. Their `cache` field is the suffix of the full name.
     pub caches: Vec<CacheSpec>,
     /// How many rooms there may be at a time.
     pub rooms_max: u32,
@@ -43,10 +43,10 @@ pub struct TemplateRecord {
 pub struct TemplateSpec {
     /// The prefix of the names of its rooms' streams and caches.
     pub prefix: String,
-    /// The streams of a room; `stream` is the end of the name and holds no `-`.
+    /// The streams of each room. Their `stream` field is the suffix of the full name, and must not contain `-`.
     #[serde(default)]
     pub streams: Vec<StreamSpec>,
-    /// The caches of a room; `cache` is the end of the name and holds no `-`.
+    /// The caches of each room. Their `cache` field is the suffix of the full name, and must not contain `-`.
     #[serde(default)]
     pub caches: Vec<CacheSpec>,
     /// How many rooms there may be at a time; default 1,000.

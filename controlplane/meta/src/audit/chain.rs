@@ -137,14 +137,15 @@ impl AuditItem {
         }
     }
 
-    /// The entry's item in the cluster's chain, or `None` if the entry is not audited.
+    /// Returns the audit item that `entry` adds to the cluster's chain, or `None` if the entry is not audited.
     #[must_use]
     pub fn of_cluster(entry: &Entry) -> Option<Self> {
         let audit = entry.audit.as_ref()?;
         Some(Self::new(entry, &audit.row, &audit.cluster, None))
     }
 
-    /// The entry's item in its tenant's chain, or `None` if it has no tenant or is not audited.
+    /// Returns the audit item that `entry` adds to its tenant's chain, or `None` if the entry has no tenant or is not
+    /// audited.
     #[must_use]
     pub fn of_tenant(entry: &Entry) -> Option<Self> {
         let audit = entry.audit.as_ref()?;

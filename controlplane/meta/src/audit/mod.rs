@@ -17,7 +17,7 @@ use utoipa::ToSchema;
 use crate::catalogue::Catalogue;
 use crate::event::{Entry, Event};
 
-/// The caller behind a change.
+/// The caller that made a change.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct By {
     /// The principal.
@@ -29,7 +29,7 @@ pub struct By {
     /// The session of the caller's token.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub session: Option<String>,
-    /// The actor, if the token was delegated.
+    /// The principal that acted on behalf of `principal`, if the token was delegated.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub actor: Option<String>,
     /// The request id, as it appears in the response and the log.
@@ -49,10 +49,10 @@ pub struct AuditRecord {
     /// The code of the refusal, or other details.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub reason: String,
-    /// The id of the first request.
+    /// The id of the first of the merged requests.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub request: String,
-    /// How many times it happened.
+    /// How many times the action happened.
     pub count: u64,
     /// The time of the first occurrence.
     #[schema(value_type = u64)]

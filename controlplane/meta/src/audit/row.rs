@@ -10,7 +10,7 @@ use crate::event::Event;
 /// Fields that are removed from audit rows at any depth.
 const SECRETS: [&str; 1] = ["secret_sha256"];
 
-/// Event fields that an audit item already shows elsewhere.
+/// Event fields that are left out of the row, because an audit item has its own fields for them.
 const ELSEWHERE: [&str; 2] = ["type", "tenant_id"];
 
 /// Builds the row for an event that is about to be applied to `before`.
@@ -43,7 +43,7 @@ pub(super) fn of(before: &Catalogue, event: &Event) -> AuditRow {
     }
 }
 
-/// The `what` of an `Audited` event's records, if they all have the same one. It then names the row.
+/// Returns the action that all records of an `Audited` event share, if there is one. The row uses it as its `what`.
 fn only_kind(event: &Event) -> Option<&str> {
     let Event::Audited { records, .. } = event else {
         return None;
@@ -162,7 +162,7 @@ fn path(namespace: &impl std::fmt::Display, name: &impl std::fmt::Display) -> St
     format!("{namespace}/{name}")
 }
 
-/// The event's target as it was before the event.
+/// Returns the state of the event's target before the event is applied.
 #[expect(
     clippy::wildcard_enum_match_arm,
     reason = "`earlier_identity` handles the other events"

@@ -111,7 +111,7 @@ pub(crate) fn revocation(revocation: &RevocationRecord) -> Result<(), Invalid> {
     reason(&revocation.reason)
 }
 
-/// A reason may be empty.
+/// Checks the length and characters of a human-readable reason, which may be empty.
 pub(crate) fn reason(reason: &str) -> Result<(), Invalid> {
     if reason.is_empty() {
         return Ok(());
@@ -145,7 +145,7 @@ pub(crate) fn quota(scope: &QuotaScope, limits: &QuotaLimits) -> Result<(), Inva
     Ok(())
 }
 
-/// A lower-case hex SHA-256.
+/// Checks that `digest` is a SHA-256 hash in lower-case hex.
 pub(crate) fn digest(field: &'static str, digest: &str) -> Result<(), Invalid> {
     let hex = digest
         .bytes()
@@ -156,7 +156,7 @@ pub(crate) fn digest(field: &'static str, digest: &str) -> Result<(), Invalid> {
     Err(Invalid::NoDigest { field })
 }
 
-/// Generated ids hold only letters and digits, so that a token can join them with other parts.
+/// Checks that a generated id has only letters and digits. A token can then join it to other parts with a separator.
 fn id(field: &'static str, id: &str) -> Result<(), Invalid> {
     text(field, id, ID_BYTES_MAX)?;
     if id.bytes().all(|byte| byte.is_ascii_alphanumeric()) {

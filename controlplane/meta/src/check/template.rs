@@ -29,7 +29,7 @@ pub(crate) fn template(template: &TemplateRecord) -> Result<(), Invalid> {
         .try_for_each(|name| item(&template.prefix, name))
 }
 
-/// Checks that an item still has a valid name in a room with the longest possible scope.
+/// Checks that a template's stream or cache gets a valid name even in a room with the longest possible scope.
 fn item(prefix: &str, item: &str) -> Result<(), Invalid> {
     if item.contains('-') {
         return Err(Invalid::Contradiction(
@@ -50,7 +50,7 @@ fn item(prefix: &str, item: &str) -> Result<(), Invalid> {
     Ok(())
 }
 
-/// Checks a scope as the gateway does on a join: 1 to 64 ASCII letters, digits, `_` and `-`.
+/// Checks a room's scope by the rule that the gateway applies on a join: 1 to 64 ASCII letters, digits, `_` and `-`.
 pub(crate) fn room_scope(scope: &str) -> Result<(), Invalid> {
     text("scope", scope, ROOM_SCOPE_BYTES_MAX)?;
     if scope

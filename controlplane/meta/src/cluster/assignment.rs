@@ -68,13 +68,15 @@ impl TryFrom<String> for ResourceId {
 /// The brokers that hold one shard.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Assignment {
-    /// Starts at 1 and rises with every change of the leader or the sets, except [`ShardChange::Seated`].
+    /// Starts at 1 and rises whenever `leader`, `replicas` or `joining` changes, except through
+    /// [`ShardChange::Seated`].
     pub generation: Generation,
-    /// The only broker that may lead in this generation. It is a member of both sets.
+    /// The only broker that may lead in this generation. It is in `replicas`, and also in `joining` unless that is
+    /// empty.
     pub leader: BrokerId,
     /// The replica set, sorted.
     pub replicas: Vec<BrokerId>,
-    /// The whole next replica set, sorted, while a change is open. Otherwise empty.
+    /// The complete next replica set, sorted, while the replica set is being changed. Otherwise empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub joining: Vec<BrokerId>,
     /// The replica that the leader should hand over to, once that replica has caught up.
@@ -83,16 +85,16 @@ pub struct Assignment {
     /// The latest generation that an operator started by accepting the loss of records.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub loss_generation: Option<Generation>,
-    /// How many times an operator has accepted such a loss.
+    /// How many times an operator has accepted the loss of records on this shard.
     #[serde(default, skip_serializing_if = "super::is_default")]
     pub losses: u32,
-    /// When the latest one was accepted, if the cluster had enabled transactions.
+    /// When an operator last accepted the loss of records. It is recorded only if the cluster has enabled transactions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub loss_at_ms: Option<TimeMs>,
     /// The move in progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub moving: Option<Move>,
-    /// The rough size of one copy, as its leader last reported it.
+    /// The approximate size of one copy in MiB, as the shard's leader last reported it.
     #[serde(default, skip_serializing_if = "super::is_default")]
     pub mib: u32,
 }
@@ -115,7 +117,7 @@ impl Assignment {
         }
     }
 
-    /// Changes the leader, and cancels an open change of the replica set that excludes the new leader.
+    /// Changes the leader. Cancels a pending change of the replica set if the next set excludes the new leader.
     pub(super) fn set_leader(&mut self, leader: BrokerId) {
         self.leader = leader;
         self.successor = None;
@@ -124,7 +126,8 @@ impl Assignment {
         }
     }
 
-    /// Sets the generation that this assignment needs to follow `current`. Returns `None` if nothing changed.
+    /// Prepares this assignment to replace `current`, raising the generation if the leader or a replica set differs.
+    /// Returns `None` if nothing changed.
     pub(super) fn after(mut self, current: &Self) -> Option<Self> {
         if (self.leader, &self.replicas, &self.joining)
             != (current.leader, &current.replicas, &current.joining)
@@ -134,7 +137,7 @@ impl Assignment {
         (self != *current).then_some(self)
     }
 
-    /// The members of both sets, each once.
+    /// The brokers in `replicas` or `joining`, without duplicates.
     pub fn members(&self) -> impl Iterator<Item = BrokerId> {
         let newcomers = self.joining.iter().filter(|id| !self.replicas.contains(id));
         self.replicas.iter().chain(newcomers).copied()
@@ -146,7 +149,7 @@ impl Assignment {
 pub struct Placement {
     /// Distinguishes it from earlier streams or caches of the same name.
     pub incarnation: Incarnation,
-    /// By shard index.
+    /// The assignments, by shard index.
     pub shards: Vec<Assignment>,
 }
 
@@ -193,28 +196,29 @@ pub struct ShardRequest {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ShardChange {
-    /// The same leader and sets under a higher generation.
+    /// Raises the generation, and keeps the leader and the replica sets.
     NewGeneration {
-        /// The highest promise that the leader knows of.
+        /// The new generation must exceed this one: the highest that the leader knows a replica to have promised.
         above: Generation,
     },
-    /// Majorities of both sets hold this generation's start record, so `joining` becomes the replica set.
+    /// Makes `joining` the replica set. The leader sends this once majorities of both the old and the new set hold this
+    /// generation's start record.
     Seated,
     /// The leader cannot serve. The next live replica leads, if there is one.
     Resign,
-    /// Makes a replica that has caught up the leader. Ignored unless that replica is live.
+    /// Hands leadership to a replica that has caught up. Ignored unless that replica is live.
     HandOver {
         /// The next leader.
         to: BrokerId,
     },
-    /// The assignment that a broker saw in `generation`, which a restored ledger has forgotten. It is refused unless the
-    /// ledger was restored, and ignored unless the broker held the shard.
+    /// Reinstates the assignment that a broker saw in `generation`, and that was lost when the ledger was restored from
+    /// a backup. The request is refused if the ledger was never restored, and ignored unless the broker held the shard.
     Recall {
         /// The leader.
         leader: BrokerId,
         /// The replica set.
         replicas: Vec<BrokerId>,
-        /// The next replica set, if a change was open.
+        /// The next replica set, if a change of replicas was in progress.
         joining: Vec<BrokerId>,
     },
     /// Reports how much of a moving shard has been copied.

@@ -1,7 +1,8 @@
 //! Chooses moves that empty draining or lost brokers, and moves that even out the load.
 //!
-//! A rebalance ends, because every move improves one of these without harming an earlier one: the spread of a shard
-//! over zones, bytes per broker, a stream's leaders per broker, all leaders per broker.
+//! A rebalance always terminates, because every move improves one measure without worsening a more important one. In
+//! order of importance, the measures are: the spread of a shard over zones, bytes per broker, one stream's leaders per
+//! broker, and all leaders per broker.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -66,9 +67,9 @@ struct Balancer<'a> {
     cluster: &'a Cluster,
     /// The loads once every running and planned move is done.
     loads: Loads,
-    /// The future loads for only the current stream or cache.
+    /// Like `loads`, but counting only the stream or cache being planned.
     own: Loads,
-    /// Includes the planned moves.
+    /// The data that each broker will receive, including that of the planned moves.
     incoming: Incoming,
     copies_left: usize,
     handovers_left: usize,
@@ -105,7 +106,7 @@ impl<'a> Balancer<'a> {
         }
     }
 
-    /// In-memory shards are not moved, because they would lose their content.
+    /// Plans moves that even out the load. In-memory shards are not moved, because they would lose their content.
     fn balance(&mut self) {
         let catalogue = self.catalogue;
         let is_durable = |resource: &ResourceId| catalogue.is_durable(resource);
@@ -175,7 +176,8 @@ impl<'a> Balancer<'a> {
         }
     }
 
-    /// Leadership leaves first, because that copies nothing.
+    /// Chooses a move that takes the shard off a draining or lost broker. Leadership moves first, because that usually
+    /// copies no data.
     fn evacuation(&self, shard: &Assignment) -> Option<Move> {
         if !self.cluster.is_eligible(shard.leader) {
             let to = self
@@ -216,7 +218,7 @@ impl<'a> Balancer<'a> {
                 self.zone_mates(shard, from, to),
             );
             let excess = self.weight(from).saturating_sub(self.weight(to));
-            // Brokers within a tenth of each other count as even, so that growing shards do not move back and forth.
+            // Loads that differ by at most a tenth count as even, so that growing shards do not move back and forth.
             let is_uneven =
                 excess > (u64::from(shard.mib) + SHARD_WEIGHT_MIB).max(self.weight(from) / 10);
             (after < before || (after == before && is_uneven))
@@ -239,7 +241,7 @@ impl<'a> Balancer<'a> {
         is_uneven.then(|| Move::new(shard, shard.leader, to, MoveReason::Balance))
     }
 
-    /// The follower that should lead if the leader does not.
+    /// The eligible follower that leads the fewest shards, and so is the best next leader.
     fn least_leading(&self, shard: &Assignment) -> Option<BrokerId> {
         let followers = shard
             .replicas
@@ -250,7 +252,7 @@ impl<'a> Balancer<'a> {
         followers.min_by_key(|id| (self.own.of(*id).leaders, self.loads.of(*id).leaders))
     }
 
-    /// The broker that should take the copy of `from`.
+    /// The best broker to take over the copy that `from` holds.
     fn best_spare(&self, shard: &Assignment, from: BrokerId) -> Option<BrokerId> {
         self.cluster
             .spares(shard)

@@ -7,8 +7,8 @@ use felix_model::NodeId;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// Identifies one broker name with one disk, from 1. The same name with another disk or key gets another id, so an
-/// empty disk never counts as the replica it replaced.
+/// Identifies one broker name with one disk. Ids start at 1. The same name with another disk or key gets another id, so
+/// an empty disk never counts as the replica it replaced.
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, ToSchema,
 )]
@@ -32,7 +32,7 @@ pub struct BrokerSpec {
     /// The `host:port` that other brokers connect to.
     #[serde(rename = "advertise_addr")]
     pub peer_addr: String,
-    /// The `host:port` of the Kafka listener beside it.
+    /// The `host:port` of the broker's Kafka listener.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kafka_addr: Option<String>,
     /// Its failure domain. The replicas of a shard are spread over zones.
@@ -56,7 +56,8 @@ pub struct Registration {
     /// The [features](super::FEATURES) of its release.
     #[serde(default)]
     pub features: BTreeSet<String>,
-    /// The id that it had before. It gets that id back from a ledger that was restored without it.
+    /// The id that the broker had before. A ledger restored from a backup that predates the broker assigns this id
+    /// again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub broker_id: Option<BrokerId>,
 }

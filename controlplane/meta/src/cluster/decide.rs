@@ -23,15 +23,16 @@ pub enum ClusterCommand {
     Adopt(NodeId),
     /// Mark a broker down and move its shards.
     MarkDown(BrokerId),
-    /// Stop waiting for a broker that is down.
+    /// Stop waiting for a broker that is down, so that spare brokers take over its replicas.
     MarkLost(BrokerId),
     /// Drain a broker, put it back into service, or remove it.
     SetMode(NodeId, BrokerMode),
     /// Carry out a broker's requests.
     ChangeShards(BrokerId, Vec<ShardRequest>),
-    /// Give up the replicas of a shard that are not live, with any records that only they hold, at this time.
+    /// Drop the shard's replicas that are not live, losing any records that only they hold. The last field is the
+    /// current time.
     Promote(ResourceId, ShardIndex, TimeMs),
-    /// Make the assignments that earlier events left open, and advance running moves.
+    /// Make the assignments that earlier events could not make, and advance running moves.
     Repair,
     /// Make a broker the leader of a shard, copying the shard to it if needed.
     Move(ResourceId, ShardIndex, NodeId),
@@ -48,7 +49,7 @@ pub enum ClusterCommand {
     Resume,
     /// Move shards until leaders and bytes are spread evenly.
     Rebalance,
-    /// Enable those of these features that every broker has.
+    /// Enable each listed feature that all brokers support.
     Finalize(std::collections::BTreeSet<String>),
     /// Start a new epoch if the ledger is behind what a broker has seen.
     Restored {
@@ -57,7 +58,7 @@ pub enum ClusterCommand {
         /// The current time, which becomes the new epoch.
         now: TimeMs,
     },
-    /// Assign shards again after a restore.
+    /// End the recovery that follows a restore, and resume assigning shards.
     EndRecovery,
     /// Forget all brokers and assignments. The broker that brings the restored records founds the cluster again.
     Restore,
@@ -76,17 +77,17 @@ impl ClusterCommand {
 /// Why the cluster cannot do what an operator or a broker asks.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ClusterConflict {
-    /// The broker is needed. The second field names the shards.
+    /// Some shards would lose their majority without the broker. The second field names those shards.
     #[error(
         "without broker `{0}` these shards would have no majority: {1}. Start or add brokers first, or undo a drain with `felixctl broker restore`. If their data is gone for good, see `felixctl shard promote`"
     )]
     NoMajority(NodeId, String),
-    /// The broker holds the only copies, which can still be moved.
+    /// The broker holds the only copies of some shards. Draining it would move them.
     #[error(
         "broker `{0}` is needed by these shards: {1}. Run `felixctl broker drain {0} --wait` first"
     )]
     NotDrained(NodeId, String),
-    /// A removed disk cannot return.
+    /// A removed broker cannot register again with the same disk.
     #[error("broker `{0}` was removed; start it with an empty data directory to join again")]
     Removed(NodeId),
     /// The destination is down or draining.
@@ -97,7 +98,7 @@ pub enum ClusterConflict {
         "broker `{0}` has no room for this shard; `felixctl broker ls` shows the free space. Choose another destination, or free space there"
     )]
     NoRoom(NodeId),
-    /// A shard in memory has one copy, so the others would be deleted.
+    /// A replicated stream cannot become in-memory. An in-memory shard has one copy, so the others would be deleted.
     #[error(
         "a replicated stream cannot become an in-memory one, because its copies would be deleted; remove it, and create it again with `--durable false`"
     )]
@@ -114,12 +115,12 @@ pub enum ClusterConflict {
     /// There is nothing to cancel.
     #[error("the shard is not moving, or has reached its destination; move it back instead")]
     NotMoving,
-    /// Assignments may still be outdated.
+    /// The ledger was just restored, so its assignments may be outdated.
     #[error(
         "the control plane was restored and is learning assignments from the brokers; try again in ten seconds"
     )]
     Recovering,
-    /// A broker sent a recall, but the ledger was never restored.
+    /// A broker sent a `ShardChange::Recall`, but the ledger was never restored.
     #[error(
         "the control plane was not restored from a backup, so it takes no assignments from brokers"
     )]
@@ -279,7 +280,8 @@ impl Catalogue {
             _ => return Ok(()),
         };
         let brokers = cluster.replication_factor_max();
-        // A stream that had more copies before brokers were removed can still change its other settings.
+        // Removing brokers may have left a stream with a replication factor that cannot be met. Its other settings can
+        // still be changed.
         let is_unmet = |demand: &&Demand| {
             demand.copies > brokers
                 && self
@@ -296,7 +298,7 @@ impl Catalogue {
         Ok(())
     }
 
-    /// The placement demands of every stream and cache.
+    /// The shards and copies that each stream and cache needs.
     pub(super) fn demands(&self, cluster: &Cluster) -> impl Iterator<Item = Demand> {
         let streams = self.streams().map(|stream| Demand::of_stream(stream));
         let caches = self.caches().map(|cache| Demand::of_cache(cache));
@@ -305,7 +307,7 @@ impl Catalogue {
             .chain(caches)
     }
 
-    /// The placement demand of one stream or cache.
+    /// The shards and copies that one stream or cache needs.
     pub(super) fn demand(&self, resource: &ResourceId) -> Option<Demand> {
         let [_, tenant, namespace, name] = resource.parts();
         match resource {
@@ -336,7 +338,7 @@ impl Catalogue {
     }
 }
 
-/// An incarnation is the epoch plus a revision, and must fit a JavaScript number exactly.
+/// The highest allowed epoch. An incarnation is the epoch plus a revision, and must fit a JavaScript number exactly.
 const EPOCH_MAX: u64 = 1 << 52;
 
 pub(super) fn listing(assigned: Vec<Assigned>) -> Option<Event> {

@@ -1,4 +1,4 @@
-//! Remembers the latest deletions, so that brokers can tell a deleted stream from a forgotten one.
+//! Remembers the latest deletions, so that brokers can tell a deleted stream from one that a ledger restore has lost.
 
 use felix_model::{CacheId, Incarnation, StreamId};
 use serde::{Deserialize, Serialize};
@@ -12,7 +12,7 @@ use crate::shared::{SharedMap, SharedSet};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Deleted {
     all: SharedSet<(Incarnation, ResourceId)>,
-    /// The same deletions, numbered in order.
+    /// The entries of `all`, numbered in order of deletion.
     order: SharedMap<u64, (Incarnation, ResourceId)>,
 }
 

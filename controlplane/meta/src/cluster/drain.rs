@@ -69,7 +69,8 @@ impl Catalogue {
 }
 
 impl Cluster {
-    /// How many shards must still move before a draining broker may stop. Followers that have nowhere to go do not count.
+    /// How many shards must still move before a draining broker may stop. A follower's copy does not count if no spare
+    /// broker could take it.
     #[must_use]
     pub fn moves_left(&self, broker: BrokerId) -> usize {
         self.shards()
@@ -93,7 +94,7 @@ impl Cluster {
             .filter(|id| !shard.replicas.contains(id))
     }
 
-    /// How many replicas are live and stay when `leaving` has gone.
+    /// Counts the shard's replicas, other than `leaving`, whose brokers are live and are not being drained or removed.
     fn staying(&self, shard: &Assignment, leaving: BrokerId) -> usize {
         shard
             .replicas
@@ -102,7 +103,8 @@ impl Cluster {
             .count()
     }
 
-    /// Whether a majority is left once spare brokers have replaced the draining ones, and those have stopped.
+    /// Whether the shard keeps a majority after its draining brokers stop, assuming that spare brokers replace as many
+    /// of them as possible.
     fn survives_drain(&self, shard: &Assignment, leaving: BrokerId) -> bool {
         let staying = self.staying(shard, leaving);
         let draining = shard

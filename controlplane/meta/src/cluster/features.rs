@@ -1,4 +1,5 @@
-//! Features that wait until every broker has them. A new cluster starts with those of its first brokers.
+//! Features that can be enabled only when every broker supports them. A new cluster starts with the features that its
+//! first brokers support.
 
 use std::collections::BTreeSet;
 
@@ -32,7 +33,8 @@ impl Cluster {
         &self.features
     }
 
-    /// Whether a feature waits for `felixctl cluster finalize`. A standalone broker, which does not register, has all.
+    /// Whether a feature is disabled until `felixctl cluster finalize` runs. A standalone broker does not register, and
+    /// has every feature enabled.
     #[must_use]
     pub fn awaits_finalize(&self, feature: &str) -> bool {
         self.is_formed() && !self.features.contains(feature)

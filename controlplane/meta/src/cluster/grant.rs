@@ -27,7 +27,7 @@ impl Cluster {
             let shards = granted
                 .entry((&request.resource, request.incarnation))
                 .or_default();
-            // A request sees what the earlier ones for its shard have changed.
+            // Each request sees the changes that earlier requests in the batch made to its shard.
             let current = shards.get(&request.shard).unwrap_or(stored);
             if let Some(next) = self
                 .grant(broker, request, current)?
@@ -65,9 +65,10 @@ impl Cluster {
         Ok(self.may_recall(broker, current, &next).then_some(next))
     }
 
-    /// A broker may recall a shard if the ledger lists it as a member. After several forgotten moves, each holder
-    /// recalls the assignment that names the next holder. An unlisted broker may name itself only if all listed brokers
-    /// are gone for good.
+    /// Whether `broker` may reinstate an assignment that was lost in a ledger restore. It may if the current assignment
+    /// lists it. If several moves were lost, they are replayed in turn: each holder reinstates the assignment that
+    /// names the next holder. A broker listed only in the recalled assignment may do so only if all current members are
+    /// gone for good.
     fn may_recall(&self, broker: BrokerId, current: &Assignment, recalled: &Assignment) -> bool {
         let may_return = |id| {
             self.broker(id).is_some_and(|it| {
@@ -118,7 +119,8 @@ impl Cluster {
                 if *to != broker && shard.replicas.contains(to) && self.is_live(*to) =>
             {
                 shard.set_leader(*to);
-                // The old leader starts to leave the set in the same generation, which saves a pause.
+                // If the move drops the old leader's copy, start that change in this generation. A second generation
+                // would pause the shard again.
                 self.advance(&mut shard);
                 return shard.after(current);
             }
@@ -137,7 +139,7 @@ fn recall(mut recalled: Assignment, current: &Assignment) -> Option<Assignment> 
     for set in [&mut recalled.replicas, &mut recalled.joining] {
         set.sort_unstable();
         set.dedup();
-        // A move adds one replica for a while.
+        // A move temporarily adds one replica, so allow one more than the maximum.
         if set.len() > REPLICATION_FACTOR_MAX as usize + 1 {
             return None;
         }
@@ -150,7 +152,8 @@ fn recall(mut recalled: Assignment, current: &Assignment) -> Option<Assignment> 
     if recalled.generation > current.generation {
         return Some(recalled);
     }
-    // Within one generation, only some brokers may have seen `joining` become the replica set.
+    // `joining` becomes the replica set without a new generation, so this broker may have seen that step while the
+    // ledger has not.
     if recalled.leader == current.leader
         && recalled.replicas == current.joining
         && recalled.joining.is_empty()
@@ -160,6 +163,6 @@ fn recall(mut recalled: Assignment, current: &Assignment) -> Option<Assignment> 
     if recalled.replicas == current.replicas || recalled.joining == current.replicas {
         return None;
     }
-    // The restored ledger gave this generation out again, with another set.
+    // After the restore, the ledger reused this generation for a different replica set, so a new generation is needed.
     recalled.after(current)
 }

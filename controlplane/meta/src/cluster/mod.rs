@@ -56,7 +56,8 @@ pub struct Cluster {
     features: BTreeSet<String>,
     #[serde(default, skip_serializing_if = "is_default")]
     epoch: u64,
-    /// Ids up to this one may belong to brokers that a restored ledger has forgotten.
+    /// Ids up to this one are not given to new brokers. They may belong to brokers that joined after the backup from
+    /// which the ledger was restored.
     #[serde(default, skip_serializing_if = "is_default")]
     reserved_ids: u32,
     #[serde(default, skip_serializing_if = "is_default")]
@@ -80,7 +81,7 @@ pub struct PlacementStatus {
     pub recovering: bool,
 }
 
-/// A point in the history of a ledger that may be restored.
+/// A point in the ledger's history that can be compared across restores.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Position {
     /// See [`Cluster::epoch`].
@@ -100,13 +101,15 @@ impl Cluster {
         self.brokers.is_empty()
     }
 
-    /// Whether shards are assigned. Until then a standalone broker may hold their data, and nothing is placed.
+    /// Whether the cluster has been founded. Until then no shards are assigned, because a standalone broker may hold
+    /// their data.
     #[must_use]
     pub const fn is_formed(&self) -> bool {
         self.founder.is_some()
     }
 
-    /// The live and down brokers, by id. A removed one stays until it stops, so that it can forward its clients' requests.
+    /// The live and down brokers, by id. A removed broker stays listed until it stops, so that it can forward its
+    /// clients' requests.
     pub fn brokers(&self) -> impl Iterator<Item = &BrokerRecord> {
         self.brokers.values().filter(|broker| {
             broker.is_live()
@@ -126,15 +129,15 @@ impl Cluster {
         self.status
     }
 
-    /// When the ledger was last found to be restored, in Unix milliseconds, or 0. Revisions of different epochs cannot
+    /// When a restore of the ledger was last detected, in Unix milliseconds, or 0. Revisions of different epochs cannot
     /// be compared.
     #[must_use]
     pub const fn epoch(&self) -> u64 {
         self.epoch
     }
 
-    /// Whether this is one of the streams and caches that were deleted most recently. One that is merely missing may
-    /// have been forgotten in a restore, and its files must stay.
+    /// Whether this stream or cache was deleted recently. If it is missing from the catalogue but not known to be
+    /// deleted, a ledger restore may have lost it, so its files must be kept.
     #[must_use]
     pub fn was_deleted(&self, resource: &ResourceId, incarnation: Incarnation) -> bool {
         self.deleted.contains(resource, incarnation)
@@ -146,14 +149,14 @@ impl Cluster {
         self.broker(id).is_some_and(BrokerRecord::is_eligible)
     }
 
-    /// The cluster's unique id, which a restore keeps. It is `None` for a single node, a cluster that grew from one, and
-    /// a cluster formed by 74363e14.
+    /// The cluster's unique id, which a restore keeps. It is `None` for a single node, a cluster that grew from a
+    /// single node, and a cluster formed by the older release 74363e14.
     #[must_use]
     pub fn id(&self) -> Option<&str> {
         self.id.as_deref()
     }
 
-    /// Whether most of these brokers are live.
+    /// Whether a majority of the brokers in `set` is live.
     #[must_use]
     pub fn has_majority(&self, set: &[BrokerId]) -> bool {
         set.iter().filter(|id| self.is_live(**id)).count() * 2 > set.len()
@@ -167,7 +170,8 @@ impl Cluster {
         })
     }
 
-    /// Every assigned shard, with the internal streams last. They would fill a message that names only a few shards.
+    /// Every assigned shard, with the internal streams last. Otherwise their shards would crowd the users' shards out
+    /// of a message that names only a few.
     pub(crate) fn shards_internal_last(
         &self,
     ) -> impl Iterator<Item = (&ResourceId, ShardIndex, &Assignment)> {
@@ -183,7 +187,7 @@ impl Cluster {
             .count()
     }
 
-    /// One broker, even if it was replaced.
+    /// Looks up a broker by id, even if it was replaced.
     #[must_use]
     pub fn broker(&self, id: BrokerId) -> Option<&BrokerRecord> {
         self.brokers.get(&id)
@@ -222,7 +226,7 @@ impl Cluster {
         self.loads.of(id)
     }
 
-    /// How many copies the brokers can hold of one shard.
+    /// The highest replication factor that the current brokers can provide.
     #[must_use]
     pub fn replication_factor_max(&self) -> u32 {
         if self.is_formed() {
@@ -232,7 +236,7 @@ impl Cluster {
         }
     }
 
-    /// The copies that durable data gets when its creator leaves the choice to the cluster.
+    /// The replication factor for a durable stream or cache whose creator leaves the choice to the cluster.
     #[must_use]
     pub fn replication_factor_default(&self) -> u32 {
         if self.replication_factor_max() >= REPLICATION_FACTOR_DEFAULT {
@@ -363,7 +367,7 @@ impl Cluster {
     }
 }
 
-/// Running totals, so that placing a stream does not walk all the others.
+/// Each broker's load, kept as a running total so that placing a stream does not scan all other streams.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Loads(BTreeMap<BrokerId, Load>);
 

@@ -16,7 +16,7 @@ use super::{Assigned, Assignment, BrokerId, BrokerMode, Cluster, ClusterConflict
 use crate::catalogue::Catalogue;
 use crate::decide::Refused;
 
-/// A shard's copy or leadership on its way to another broker.
+/// A move of a shard's copy or leadership to another broker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Move {
     /// The destination.
@@ -102,7 +102,8 @@ impl Catalogue {
         Ok(cluster.list(resource, started.map(|next| (index, next))))
     }
 
-    /// The assignment after the first step. A shard in memory has nothing to copy, and restarts empty at once.
+    /// Returns the assignment after a move's first step. An in-memory shard is not copied: it restarts empty on the
+    /// destination at once.
     pub(super) fn start_move(
         &self,
         resource: &ResourceId,
@@ -132,7 +133,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Whether a shard is served and no change of it is under way.
+    /// Whether a shard has a live leader and a live majority, and no move or change of replicas is in progress.
     pub(crate) fn can_move(&self, shard: &Assignment) -> bool {
         shard.moving.is_none()
             && shard.joining.is_empty()
@@ -164,7 +165,7 @@ impl Cluster {
             .collect();
         next.sort_unstable();
         shard.joining.clear();
-        // If a member is dead or removed, its copy should be dropped instead.
+        // Do not drop a healthy copy while another member is dead or removed. That member's copy should go instead.
         let keeps_a_dead_copy =
             next.len() < shard.replicas.len() && !next.iter().all(|id| self.keeps_copies(*id));
         if !self.is_eligible(step.to)
@@ -173,7 +174,7 @@ impl Cluster {
             || !self.has_majority(&next)
             || self.should_give_up(shard, step)
         {
-            // The planner drops a surplus copy.
+            // Abandon the move. If it leaves an extra copy, the planner drops that later.
             return;
         }
         if next != shard.replicas {
@@ -185,8 +186,9 @@ impl Cluster {
         }
     }
 
-    /// Whether a move that the control plane started has run out of room, or serves a drain that has ended. A copy that
-    /// has arrived is given up only if its broker may not take over.
+    /// Whether to abandon a move that the control plane started, because the destination is full or the drain has
+    /// ended. If the copy has already arrived, the move is abandoned only when the destination may not become the
+    /// leader.
     fn should_give_up(&self, shard: &Assignment, step: Move) -> bool {
         let is_drain = step.reason == MoveReason::Drain;
         let is_planned = step.reason != MoveReason::Operator;
@@ -220,7 +222,8 @@ impl Cluster {
             moving: None,
             ..shard.clone()
         };
-        // If another member has died or was removed, the planner drops that copy instead.
+        // Drop the destination's copy only if all other members are healthy. Otherwise the planner drops the copy of
+        // the dead or removed member.
         let others = shard.replicas.iter().filter(|id| **id != step.to);
         if step.replaces.is_some()
             && shard.replicas.contains(&step.to)

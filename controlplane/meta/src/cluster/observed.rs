@@ -5,16 +5,17 @@ use std::collections::BTreeMap;
 use super::{Assignment, BrokerId, Cluster, DISK_RECOVERY};
 use crate::catalogue::Catalogue;
 
-/// Soft state about brokers. It is never stored; only the decisions that it leads to are.
+/// Data from the brokers' heartbeats. It is never stored; only the decisions based on it are.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Observed {
     /// How many MiB of copies each disk can still take. A broker that is not listed is assumed to have room.
     pub room_mib: BTreeMap<BrokerId, u64>,
-    /// The highest progress counter of each broker's disk.
+    /// The highest progress counter that each broker has reported. The counter rises as the broker's logs change, so a
+    /// lower value reveals a restored disk.
     pub progress: BTreeMap<BrokerId, u64>,
 }
 
-/// The observations behind one decision.
+/// The heartbeat data that one decision uses.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Observing {
     observed: Observed,
@@ -33,7 +34,7 @@ impl Incoming {
 }
 
 impl Catalogue {
-    /// This catalogue, for decisions that take the observations into account.
+    /// Returns a copy of the catalogue whose decisions take the heartbeat data into account.
     #[must_use]
     pub fn observing(&self, observed: &Observed) -> Self {
         let mut incoming = Incoming::default();
@@ -70,15 +71,15 @@ impl Cluster {
         self.observing.observed.room_mib.get(&broker) == Some(&0)
     }
 
-    /// Whether the control plane may hand a shard over to a follower. A full one falls behind, or hands the shard back,
-    /// so it is chosen only when the leader must go and every live replica is full.
+    /// Whether the control plane may hand a shard over to the follower `broker`. A follower with a full disk would fall
+    /// behind or hand the shard back. It is chosen only if the leader must leave and every live replica is full.
     pub(crate) fn may_take_over(&self, broker: BrokerId, shard: &Assignment) -> bool {
         let mut live = shard.replicas.iter().filter(|id| self.is_live(**id));
         !self.is_full(broker)
             || (!self.is_eligible(shard.leader) && live.all(|id| self.is_full(*id)))
     }
 
-    /// Whether a broker can take a copy of the shard, beside the incoming ones.
+    /// Whether a broker has disk space for a copy of the shard, in addition to the copies that it is already receiving.
     pub(super) fn has_room(
         &self,
         broker: BrokerId,
@@ -89,7 +90,7 @@ impl Cluster {
             return true;
         };
         let needed = u64::from(shard.mib) + incoming.0.get(&broker).copied().unwrap_or_default();
-        // Leaders report a size again only when it has grown by a quarter.
+        // The shard may be up to a quarter larger than recorded, because its leader reports only growth beyond that.
         needed + needed / 4 < room
     }
 

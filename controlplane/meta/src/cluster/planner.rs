@@ -48,11 +48,11 @@ impl Demand {
         }
     }
 
-    /// The demands of the internal streams. Older releases cannot read the name `_transactions`, so it waits for its
-    /// feature.
+    /// The shards and copies that the internal streams need. Older releases cannot parse the name `_transactions`, so
+    /// that stream is included only once the `transactions` feature is enabled.
     pub(super) fn of_internal_streams(cluster: &Cluster) -> impl Iterator<Item = Self> + use<> {
         let groups = ResourceId::Stream(StreamId::kafka_groups());
-        // Once `_groups` has several copies, removing a broker must not reduce an internal stream to one.
+        // Once `_groups` is replicated, removing a broker must not reduce an internal stream to a single copy.
         let has_copies = |shard: &Assignment| shard.replicas.len() > 1;
         let is_replicated = |resource: &ResourceId| {
             let placement = cluster.placement(resource);
@@ -120,12 +120,12 @@ pub(super) fn plan(cluster: &Cluster, demands: impl IntoIterator<Item = Demand>)
 
 struct Planner<'a> {
     cluster: &'a Cluster,
-    /// Includes the assignments planned so far.
+    /// Each broker's load, including the assignments planned so far.
     loads: Loads,
-    /// The loads of only the stream or cache being planned. Its shards are busy at the same time, so spreading them
-    /// comes first.
+    /// Like `loads`, but counting only the stream or cache being planned. Its shards tend to be busy at the same time,
+    /// so spreading them has priority.
     own: Loads,
-    /// Includes the copies planned so far.
+    /// The data that each broker will receive, including the copies planned so far.
     incoming: Incoming,
 }
 
@@ -151,7 +151,8 @@ impl Planner<'_> {
 
     fn first(&self, demand: &Demand) -> Option<Assignment> {
         let (founder, founded_at) = self.cluster.founder?;
-        // An internal stream that comes after the founding has no records on the founder, which may be long gone.
+        // Streams that predate the cluster start on the founding broker, which has their records. An internal stream
+        // that is added later does not: the founder has none of its records, and may be long gone.
         let groups = ResourceId::Stream(StreamId::kafka_groups());
         let is_late = demand.resource.is_internal() && self.cluster.placement(&groups).is_some();
         if demand.incarnation.0 <= founded_at.0 && !is_late {
@@ -164,7 +165,7 @@ impl Planner<'_> {
         Some(first)
     }
 
-    /// Replaces a dead leader, takes a move one step further, and opens or abandons a change of the set.
+    /// Replaces a dead leader, advances a move by one step, and starts or abandons a change of the replica set.
     fn repair(&self, demand: &Demand, mut shard: Assignment) -> Assignment {
         let is_live = |id: &BrokerId| self.cluster.is_live(*id);
         if !is_live(&shard.leader) {
@@ -198,8 +199,8 @@ impl Planner<'_> {
                 ..shard
             };
         }
-        // A single copy that was moving can go on with either of its two replicas. Only that replica knows whether it has
-        // lost records, so it completes the change itself.
+        // A single-copy shard has two replicas during a move. If one goes down, the shard can continue on the other.
+        // Only the survivor knows whether it has lost records, so it completes the change of replicas itself.
         if demand.copies == 1
             && shard.replicas.len() == 2
             && !self.cluster.has_majority(&shard.replicas)
@@ -208,7 +209,7 @@ impl Planner<'_> {
             if leader.is_some_and(|leader| leader.features.contains(DISK_RECOVERY)) {
                 shard.joining = vec![shard.leader];
             } else {
-                // An older release would wait for the other replica.
+                // A leader on an older release would wait for the other replica, so complete the change here.
                 (shard.replicas, shard.joining) = (vec![shard.leader], Vec::new());
             }
             return Assignment {
@@ -222,9 +223,10 @@ impl Planner<'_> {
             return shard;
         }
         let wanted = self.replica_set(&shard, demand.copies);
-        // A copy that no spare broker has room for stays where it is.
+        // If no spare broker has room for a copy, leave the copy where it is.
         let drops_copy = wanted.len() < shard.replicas.len().min(demand.copies as usize);
-        // A removed leader must hand over first. Otherwise the smaller set would keep its copy and drop a lasting one.
+        // A removed leader must hand over before the set shrinks. The set always includes the leader, so shrinking it
+        // now would drop a copy on a broker that stays.
         let keeps_removed =
             wanted.len() < shard.replicas.len() && !self.cluster.keeps_copies(shard.leader);
         if keeps_removed || (drops_copy && self.cluster.spares(&shard).next().is_some()) {
@@ -240,7 +242,7 @@ impl Planner<'_> {
         shard
     }
 
-    /// The set that a shard should have: its leader, then brokers that hold it already, then others.
+    /// Chooses a shard's replica set: first its leader, then brokers that already hold the shard, then other brokers.
     fn replica_set(&self, shard: &Assignment, copies: u32) -> Vec<BrokerId> {
         let mut set = vec![shard.leader];
         while set.len() < copies as usize {
@@ -265,7 +267,8 @@ impl Planner<'_> {
         set
     }
 
-    /// Whether a broker holds the shard or has room for it. One that is receiving it goes on until its disk is full.
+    /// Whether a broker holds the shard or has room for it. A broker that is already receiving the shard qualifies
+    /// until its disk is full.
     fn can_hold(&self, shard: &Assignment, broker: BrokerId) -> bool {
         if shard.joining.contains(&broker) && !self.cluster.is_full(broker) {
             return true;

@@ -45,8 +45,8 @@ impl Catalogue {
         };
         let founder = !self.cluster.is_formed() && (spec.standalone_data || !has_data());
         let changed = founder || self.cluster.broker(broker.id) != Some(&broker);
-        // Clients already know a node with data by its old id. Releases without `DISK_RECOVERY` cannot read a cluster
-        // id.
+        // Only a new cluster gets an id. A standalone node with data gets none, because clients already know it by its
+        // old id. Releases without `DISK_RECOVERY` cannot read a cluster id.
         let is_new = founder && !spec.standalone_data && features.contains(DISK_RECOVERY);
         Ok(changed.then_some(Event::BrokerRegistered {
             broker,

@@ -99,7 +99,8 @@ impl Creation<'_> {
     }
 }
 
-/// Copies the settings that a create request omits from the existing cache: the display name and any newer settings.
+/// Fills in the settings that a create request omits, using the existing cache. This applies to the display name and to
+/// settings that later releases added.
 fn keep_omitted(wanted: &mut CacheRecord, held: &CacheRecord, spec: &CacheSpec) {
     wanted.incarnation = held.incarnation;
     if spec.display_name.is_none() {
@@ -111,8 +112,8 @@ fn keep_omitted(wanted: &mut CacheRecord, held: &CacheRecord, spec: &CacheSpec) 
     wanted.max_record_bytes = spec.max_record_bytes.unwrap_or(held.max_record_bytes);
 }
 
-/// Whether an existing stream matches a create request. Newer settings are compared only if the request sets them, so
-/// that an older client can repeat its create.
+/// Whether an existing stream matches a create request. Settings that later releases added are compared only if the
+/// request sets them, so that an older client can repeat its request.
 fn matches_request(held: &StreamRecord, wanted: &StreamRecord, spec: &StreamSpec) -> bool {
     let mut wanted = wanted.clone();
     wanted.incarnation = held.incarnation;

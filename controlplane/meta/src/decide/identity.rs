@@ -247,8 +247,8 @@ pub(super) fn new_revocation(
 }
 
 /// The cutoff (`not_before_ms`) for a revocation decided at `now`. It lies slightly in the future, to cover tokens that
-/// are being minted from the old state. It also follows every earlier cutoff, because new tokens are dated after those
-/// and may be ahead of the clock.
+/// are being minted from the old state. It also lies after the earlier cutoffs: new tokens are dated after those
+/// cutoffs, so their dates may be ahead of the clock.
 fn cutoff(entry: &TenantEntry, now: TimeMs) -> TimeMs {
     let soon = now.0.saturating_add(REVOCATION_REACH_MS);
     let last = now.0.saturating_add(REVOCATION_REACH_MS_MAX);
@@ -278,7 +278,7 @@ fn overflow(
     now: TimeMs,
 ) -> Option<RevocationRecord> {
     let full = entry.revocations.len().saturating_add(more) > REVOCATIONS_PER_TENANT_MAX;
-    let reason = "too many revocations to keep each";
+    let reason = "too many revocations to store individually";
     full.then(|| RevocationRecord {
         not_before_ms: cutoff(entry, now),
         ..new_revocation(RevokedKind::Tenant, tenant.as_ref(), reason, now)
@@ -304,9 +304,9 @@ pub(super) fn rule_revocations(
     with_cutoffs(entry, tenant, revocations, now)
 }
 
-/// The revocations caused by removing a role assignment. If a principal had the role, its tokens are revoked. If a
-/// group or another role had it, the tokens of all holders of the role are revoked, because the members are not known
-/// here.
+/// The revocations caused by removing a role assignment. If the role was assigned to a principal, that principal's
+/// tokens are revoked. If it was assigned to a group or another role, the affected principals are not known here, so
+/// the tokens of everyone who holds the role are revoked.
 pub(super) fn grouping_revocations(
     entry: &TenantEntry,
     tenant: &TenantId,

@@ -178,8 +178,8 @@ fn check_authenticator(entry: &TenantEntry, session: &SessionRecord) -> Result<(
     Ok(())
 }
 
-/// How many of a tenant's `held` sessions must end before it can open another. `all` counts the sessions of all
-/// tenants.
+/// How many sessions a tenant must end before it can open another. `held` counts the tenant's sessions, and `all` those
+/// of all tenants.
 fn too_many(held: usize, all: usize) -> usize {
     let allowed = match all < SESSIONS_MAX {
         true => SESSIONS_PER_TENANT_MAX,

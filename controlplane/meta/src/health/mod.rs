@@ -1,4 +1,4 @@
-//! Judges each shard by its assignment and its leader's latest report.
+//! Determines each shard's health from its assignment and its leader's latest report.
 //!
 //! Reports are soft state. They never enter the ledger, and brokers repeat them every few seconds.
 
@@ -26,13 +26,14 @@ use crate::shared::SharedMap;
 #[derive(Clone, Debug, Default)]
 pub struct ClusterHealth {
     catalogue: Catalogue,
-    /// For each shard, a catalogue position that includes its current generation. Older reports do not cover the shard.
+    /// For each shard, a catalogue position at which its current generation was already assigned. A report from an
+    /// earlier position says nothing about the shard.
     assigned_at: SharedMap<ResourceId, Vec<Position>>,
     reports: BTreeMap<BrokerId, Arc<BrokerReport>>,
 }
 
 impl ClusterHealth {
-    /// The catalogue that shards are judged against.
+    /// The catalogue whose assignments the reports are compared with.
     #[must_use]
     pub const fn catalogue(&self) -> &Catalogue {
         &self.catalogue
@@ -66,7 +67,7 @@ impl ClusterHealth {
         self.catalogue = catalogue.clone();
     }
 
-    /// Takes the disk space into account, to say which changes lack a destination.
+    /// Records the brokers' free disk space, so that a shard's health can say when no broker has room for a new copy.
     pub fn observe(&mut self, observed: &Observed) {
         self.catalogue = self.catalogue.observing(observed);
     }
@@ -79,7 +80,7 @@ impl ClusterHealth {
         self.reports.insert(broker, Arc::new(report));
     }
 
-    /// Drops a report that is too old to be believed.
+    /// Drops a broker's report because it is stale.
     pub fn forget(&mut self, broker: BrokerId) {
         self.reports.remove(&broker);
     }
@@ -96,7 +97,8 @@ impl ClusterHealth {
         self.report(broker).is_some_and(|report| report.is_full)
     }
 
-    /// Whether a copy counts as in sync. A copy in an unknown state does, unless its leader's report is partial.
+    /// Whether a copy counts as in sync. A copy in an unknown state counts too, unless it is a follower and the
+    /// leader's report is partial.
     #[must_use]
     pub fn is_in_sync(&self, shard: &Assignment, copy: &CopyReport) -> bool {
         let is_doubtful = copy.broker != shard.leader

@@ -63,7 +63,7 @@ impl Subject<'_> {
         Problem::new(
             "old_release",
             format!(
-                "leader {leader} or the control plane runs a release without reports on shards"
+                "leader {leader} or the control plane runs a release that does not support shard reports"
             ),
             format!(
                 "finish the upgrade; until then, watch felix_broker_shards_under_replicated on {leader}"
@@ -112,11 +112,11 @@ impl Subject<'_> {
                 format!("the copy on {leader} is damaged: {detail}"),
                 if self.shard.replicas.len() > 1 {
                     format!(
-                        "start the shard's other brokers, so that {leader} can repair it; if all run, restore the shard from a backup"
+                        "start the shard's other brokers, so that {leader} can repair it; if all are running, restore the shard from a backup"
                     )
                 } else {
                     format!(
-                        "stop {leader}, and replace the shard's directory by a backup, or move it out of the data directory to start the shard empty"
+                        "stop {leader}, and replace the shard's directory with a backup, or move it out of the data directory to start the shard empty"
                     )
                 },
             ),
@@ -140,7 +140,7 @@ impl Subject<'_> {
         }
     }
 
-    /// The problem of a copy that is not current.
+    /// Describes the problem with a copy that is not up to date.
     pub(super) fn copy(self, copy: CopyReport) -> Problem {
         let (name, leader) = (self.name(copy.broker), self.name(self.shard.leader));
         let report = self.health.report(self.shard.leader);
@@ -148,7 +148,7 @@ impl Subject<'_> {
             CopyState::Down => Problem::new(
                 "copy_down",
                 format!("the copy on {name} is down"),
-                "start or replace that broker; `felixctl broker remove NAME` gives it up",
+                "start or replace that broker; `felixctl broker remove NAME` removes it for good",
             ),
             CopyState::Diverged => Problem::new(
                 "diverged",
@@ -162,7 +162,7 @@ impl Subject<'_> {
                     "copy_unreachable",
                     format!("{leader} cannot reach {name}"),
                     format!(
-                        "open the peer port between them; `felixctl broker info {name}` shows it"
+                        "open the peer port between them; `felixctl broker info {name}` shows the port"
                     ),
                 )
             }
@@ -206,7 +206,7 @@ impl Subject<'_> {
         )
     }
 
-    /// The shard needs a new copy, and no broker was chosen for it.
+    /// Describes the problem that the shard needs a new copy, but no broker can take it.
     pub(super) fn no_destination(self) -> Problem {
         let cluster = self.health.catalogue.cluster();
         if cluster.lacks_room(self.shard) {

@@ -7,8 +7,8 @@ use utoipa::ToSchema;
 use crate::cluster::{BrokerId, Position, ResourceId, is_default};
 use crate::limits::{BROKERS_MAX, REPLICATION_FACTOR_MAX, SHARDS_REPORTED_MAX};
 
-/// A broker's report on the shards it leads. It lists only exceptions: any other shard that the broker led at `seen` is
-/// served, and its reachable copies are current.
+/// A broker's report on the shards it leads. It lists only shards with problems. Every other shard that the broker led
+/// at the position `seen` is being served, and its reachable copies are up to date.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct BrokerReport {
     /// The disk that the broker registered with.
@@ -18,7 +18,7 @@ pub struct BrokerReport {
     /// The `epoch` and `revision` of the broker's catalogue.
     #[schema(value_type = Object)]
     pub seen: Position,
-    /// As in a heartbeat.
+    /// The broker's progress counter, as in its heartbeats.
     #[serde(default)]
     pub progress: u64,
     /// Whether the broker's disk takes no new records.
@@ -27,20 +27,21 @@ pub struct BrokerReport {
     /// The brokers to which it has no connection.
     #[serde(default)]
     pub unreachable: Vec<BrokerId>,
-    /// Directories that hold records which the broker cut from a log.
+    /// Directories in which the broker saved records that it truncated from a log.
     #[serde(default)]
     pub set_aside: Vec<String>,
-    /// The first lines of its `losses.txt`, which lists acknowledged data that no copy has any more.
+    /// The first lines of the broker's `losses.txt`, which lists acknowledged data that no copy has any more.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub losses: Vec<String>,
-    /// Streams whose limits are not applied, because they have commits from an older release. It may list only some.
+    /// Streams whose retention limits are not applied, because they have commits from an older release. The list may be
+    /// incomplete.
     #[serde(default)]
     pub retention_suspended: Vec<String>,
-    /// Each has `resource` and `shard`, and may have `fault`, `detail` and `copies`.
+    /// The shards with problems. Each has `resource` and `shard`, and may have `fault`, `detail` and `copies`.
     #[serde(default)]
     #[schema(value_type = Vec<Object>)]
     pub shards: Vec<ShardReport>,
-    /// Whether some exceptions did not fit. The state of unlisted shards is then unknown.
+    /// Whether some shards with problems did not fit in the report. The state of unlisted shards is then unknown.
     #[serde(default)]
     pub is_partial: bool,
     /// The broker's release. Older releases do not send it.
@@ -49,10 +50,10 @@ pub struct BrokerReport {
 }
 
 impl BrokerReport {
-    /// Whether its lists are within the limits that brokers observe.
+    /// Whether the report's lists are within the size limits that brokers apply.
     #[must_use]
     pub fn is_within_limits(&self) -> bool {
-        // Two replica sets, each with one more member during a move.
+        // A shard has at most two replica sets, the current and the next. Each may have one extra member during a move.
         let copies_max = 2 * (REPLICATION_FACTOR_MAX as usize + 1);
         self.unreachable.len() <= BROKERS_MAX
             && self.version.as_ref().is_none_or(|it| it.len() <= 64)
@@ -85,9 +86,9 @@ pub struct ShardReport {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Fault {
-    /// The take-over is not finished.
+    /// The leader has not finished taking over the shard.
     TakingOver,
-    /// The take-over waits because too many copies may have lost records.
+    /// The leader cannot take over the shard, because too many copies may have lost records.
     Untrusted,
     /// A log is damaged.
     Damaged,
@@ -105,7 +106,7 @@ pub struct CopyReport {
     pub broker: BrokerId,
     /// Its state.
     pub state: CopyState,
-    /// How many committed records it is not known to hold.
+    /// How many committed records the copy may be missing.
     pub lag_records: u64,
 }
 
@@ -121,7 +122,7 @@ pub enum CopyState {
     Silent,
     /// Its broker is down.
     Down,
-    /// It holds other records than the leader, or damaged ones.
+    /// Its records are damaged or differ from the leader's.
     Diverged,
     /// The leader has not reported on it.
     #[serde(other)]
@@ -131,7 +132,7 @@ pub enum CopyState {
 /// The copies on live brokers that do not count as in sync.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct LaggingCopies {
-    /// Each has `resource`, `shard` and `brokers`.
+    /// The affected shards. Each has `resource`, `shard` and `brokers`.
     #[schema(value_type = Vec<Object>)]
     pub items: Vec<LaggingShard>,
 }

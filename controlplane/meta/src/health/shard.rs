@@ -1,4 +1,4 @@
-//! Judges one shard.
+//! Determines the health of one shard.
 
 use felix_model::ShardIndex;
 use serde::Serialize;
@@ -11,9 +11,9 @@ use crate::cluster::{Assignment, BrokerId, DISK_RECOVERY, ResourceId};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ShardState {
-    /// It is served, and has its wanted copies, all current.
+    /// The shard is served and has as many copies as it should, all up to date.
     Ok,
-    /// It is served, while it moves or gains or loses a copy.
+    /// The shard is served, and is moving or is gaining or losing a copy.
     Changing,
     /// It is served, with too few current copies.
     Degraded,
@@ -34,11 +34,12 @@ pub struct ShardHealth {
     pub wanted: u32,
     /// How many members of its replica set are current.
     pub current: u32,
-    /// The members of both sets.
+    /// The copies in the current and the next replica set.
     pub copies: Vec<CopyReport>,
-    /// `None` exactly when it can be written and read, and has its wanted copies, all current.
+    /// What is wrong. `None` if and only if the shard can be written and read, and has as many copies as it should, all
+    /// up to date.
     pub problem: Option<Problem>,
-    /// Why its move or change of the set makes no progress.
+    /// Why the shard's move or change of replicas makes no progress.
     pub stuck: Option<Problem>,
 }
 
@@ -50,7 +51,7 @@ impl ShardHealth {
         matches!(code, Some("not_reported" | "taking_over"))
     }
 
-    /// The worst of the chosen brokers' copies, unless all are current.
+    /// Returns the copy in the worst state among the brokers that `chosen` accepts, or `None` if all are up to date.
     pub(super) fn worst(&self, chosen: impl Fn(BrokerId) -> bool) -> Option<CopyReport> {
         let copies = self.copies.iter().copied();
         copies
@@ -58,7 +59,7 @@ impl ShardHealth {
             .max_by_key(|copy| copy.state)
     }
 
-    /// How many of the chosen brokers have a copy that is at least this good.
+    /// Counts the brokers that `chosen` accepts and whose copy is in `state` or a better one.
     pub(super) fn count(&self, state: CopyState, chosen: impl Fn(BrokerId) -> bool) -> usize {
         let copies = self.copies.iter();
         copies
@@ -141,7 +142,7 @@ impl ClusterHealth {
 }
 
 impl Subject<'_> {
-    /// Why the shard is not known to be fully served.
+    /// Returns the shard's state and problem if it is not fully served, or if its leader has not reported on it.
     fn outage(
         self,
         health: &ShardHealth,
@@ -159,7 +160,7 @@ impl Subject<'_> {
             shard.replicas.contains(&id)
                 && (report.unreachable.contains(&id) || !cluster.is_live(id))
         };
-        // An idle leader does not notice that it has lost its majority.
+        // An idle leader does not notice that it has lost its majority, so count the replicas that it cannot reach.
         let cut_off = shard.members().filter(|id| is_cut_off(*id)).count();
         if cut_off * 2 >= shard.replicas.len()
             && let Some(copy) = health.worst(|id| is_cut_off(id) && cluster.is_live(id))
@@ -175,10 +176,11 @@ impl Subject<'_> {
         Some((state, self.fault(fault, detail)))
     }
 
-    /// Judges a shard without a report, using only heartbeats and the number of brokers.
+    /// Determines the health of a shard that has no report, using only heartbeats and the number of brokers.
     fn unreported(self, health: &ShardHealth) -> (ShardState, Problem) {
         let cluster = self.health.catalogue.cluster();
-        // During an upgrade, an older member of the control plane may not pass a newer broker's reports on.
+        // A report cannot always be expected: during an upgrade, an older control plane member may not forward the
+        // reports of a newer broker.
         let is_expected = cluster.enabled_features().contains(DISK_RECOVERY)
             || self.health.report(self.shard.leader).is_some();
         if is_expected {
@@ -193,7 +195,7 @@ impl Subject<'_> {
         }
     }
 
-    /// Why a served shard lacks some of its wanted copies.
+    /// Explains why a served shard has fewer up-to-date copies than it should.
     fn shortage(self, health: &ShardHealth) -> Option<(ShardState, Problem)> {
         let cluster = self.health.catalogue.cluster();
         let is_replica = |id| self.shard.replicas.contains(&id);
@@ -220,7 +222,7 @@ impl Subject<'_> {
         let (replicas, joining) = (&self.shard.replicas, &self.shard.joining);
         let leaves = |id| replicas.contains(&id) && !joining.contains(&id);
         let newcomers = health.copies.len() - replicas.len();
-        // The change also waits for the members that stay, if it leaves fewer working copies than it found.
+        // If the change removes more working copies than it adds, it also waits for the members that stay.
         let loses_copy = health.count(CopyState::Behind, leaves) > newcomers;
         let is_awaited = |id| {
             self.shard.successor == Some(id)

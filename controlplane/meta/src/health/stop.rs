@@ -20,8 +20,8 @@ pub struct Obstacle {
 }
 
 impl ClusterHealth {
-    /// The reasons why a durable shard would not be served if this broker stopped now. One that is marked down is judged
-    /// in the same way, because it may have lost only its link to the control plane.
+    /// The reasons why a durable shard would not be served if this broker stopped now. A broker that is marked down is
+    /// checked in the same way, because it may have lost only its link to the control plane.
     #[must_use]
     pub fn stop_obstacles(&self, broker: BrokerId) -> Vec<Obstacle> {
         self.obstacles(broker, |subject, health| {
@@ -97,7 +97,7 @@ impl ClusterHealth {
 }
 
 impl Subject<'_> {
-    /// Why the other replicas could not serve the shard without this one.
+    /// Explains why the other replicas could not serve the shard without `broker`.
     fn needs(self, broker: BrokerId, health: ShardHealth) -> Option<Problem> {
         let (replicas, name) = (&self.shard.replicas, self.name(broker));
         if replicas.len() < 3 {
@@ -119,7 +119,8 @@ impl Subject<'_> {
             return health.problem;
         }
         let is_other = |id| id != broker && replicas.contains(&id);
-        // If the shard refuses writes already, a stop changes nothing, and may be needed to grow the disk.
+        // Full disks are no obstacle if the shard already refuses writes. Stopping the broker then changes nothing, and
+        // may be needed to grow its disk.
         let is_full = |id| health.state != ShardState::Full && self.health.is_full(id);
         if health.count(CopyState::Current, |id| is_other(id) && !is_full(id)) * 2 > replicas.len()
         {

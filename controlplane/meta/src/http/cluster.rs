@@ -14,8 +14,8 @@ pub struct Registered {
     /// A revision that includes the registration.
     #[schema(value_type = u64)]
     pub revision: Revision,
-    /// The highest `progress` that this disk has sent before, or 0. A disk with a lower counter was restored from a
-    /// backup.
+    /// The highest `progress` that the broker has sent with this disk, or 0. If the disk's own counter is lower, the
+    /// disk was restored from a backup.
     #[serde(default)]
     pub progress: u64,
 }
@@ -25,14 +25,16 @@ pub struct Registered {
 pub struct Heartbeat {
     /// The disk it registered with.
     pub disk_id: String,
-    /// The furthest `epoch` and `revision` that it has seen. A ledger that is behind them was restored.
+    /// The latest `epoch` and `revision` that the broker has seen. If the ledger is behind them, it was restored from a
+    /// backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<Object>)]
     pub seen: Option<Position>,
     /// The space on its disk.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disk: Option<DiskSpace>,
-    /// A counter that rises while its disk changes, or 0.
+    /// A counter that rises as the broker's logs change, or 0. It is used to detect a disk that was restored from a
+    /// backup.
     #[serde(default, skip_serializing_if = "crate::cluster::is_default")]
     pub progress: u64,
 }
@@ -58,7 +60,7 @@ pub struct HeartbeatAnswer {
 pub struct ShardRequests {
     /// The leader.
     pub broker_id: BrokerId,
-    /// Each has `resource`, `incarnation`, `shard`, `generation` and `change`.
+    /// The requests. Each has `resource`, `incarnation`, `shard`, `generation` and `change`.
     #[schema(value_type = Vec<Object>)]
     pub requests: Vec<ShardRequest>,
 }
@@ -66,7 +68,7 @@ pub struct ShardRequests {
 /// The answer to a change of assignments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ShardsAnswer {
-    /// A revision that shows the outcome.
+    /// A catalogue revision that includes the result of the requests.
     #[schema(value_type = u64)]
     pub revision: Revision,
 }

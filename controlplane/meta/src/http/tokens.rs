@@ -36,8 +36,8 @@ pub struct ExchangeSpec {
     /// Narrow every grant to these objects.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resources: Option<Vec<String>>,
-    /// Narrow to these `action:object` pairs. This needs an empty `requested` and no `resources`. An empty list gives a
-    /// token that can only open a connection, which then carries requests with other tokens.
+    /// Narrow to these `action:object` pairs. `requested` must then be empty and `resources` absent. An empty list
+    /// gives a token that can only open a connection. Requests on that connection must carry their own tokens.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub permissions: Option<Vec<String>>,
     /// `felix-broker`, the default, or `felix-controlplane`.
@@ -46,7 +46,7 @@ pub struct ExchangeSpec {
     /// The Felix token of the actor that may use the new token through delegation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub actor_token: Option<Hidden>,
-    /// Its type: [`TOKEN_TYPE_JWT`].
+    /// The type of `actor_token`: [`TOKEN_TYPE_JWT`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub actor_token_type: Option<String>,
 }
@@ -78,10 +78,10 @@ pub struct DelegateSpec {
     pub grant_type: String,
     /// The token of the principal to act for. Its audience is `felix-broker`.
     pub subject_token: Hidden,
-    /// Its type: [`TOKEN_TYPE_JWT`].
+    /// The type of `subject_token`: [`TOKEN_TYPE_JWT`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub subject_token_type: Option<String>,
-    /// Narrow to these `action:object` pairs; all of the subject's when left out.
+    /// Narrow to these `action:object` pairs. If absent, the new token has all permissions of `subject_token`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub permissions: Option<Vec<String>>,
 }

@@ -4,11 +4,11 @@ use felix_model::TimeMs;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// An OIDC provider whose tokens a tenant accepts. The JSON is that of the published API.
+/// An OIDC provider whose tokens a tenant accepts. Its JSON form is part of the published API.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct IssuerRecord {
-    /// Its `iss`, exactly as its tokens say it.
+    /// The provider's `iss` claim, exactly as it appears in its tokens.
     pub issuer: String,
     /// The `aud` values that are meant for this tenant; at least one.
     pub audiences: Vec<String>,

@@ -138,7 +138,7 @@ impl Quotas {
         self.len() == 0
     }
 
-    /// The quota of a scope itself, without the wider ones.
+    /// The quota that is set on exactly this scope, ignoring the quotas of enclosing scopes.
     #[must_use]
     pub fn get(&self, scope: &QuotaScope) -> Option<QuotaLimits> {
         match scope {

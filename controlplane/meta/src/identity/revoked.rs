@@ -39,8 +39,8 @@ pub struct RevocationRecord {
     pub kind: RevokedKind,
     /// The id of the revoked principal, session, token, role, issuer or tenant.
     pub id: String,
-    /// The cutoff: tokens minted at or before it are refused. It lies about a second after the decision, to cover
-    /// tokens that were being minted from the old state. Later tokens are dated after it.
+    /// The cutoff: tokens minted at or before this time are refused. It lies about a second after the revocation was
+    /// decided, to cover tokens that were being minted at that moment. New tokens are dated after the cutoff.
     #[schema(value_type = u64)]
     pub not_before_ms: TimeMs,
     /// A human-readable reason.
@@ -60,7 +60,8 @@ pub struct Revocations {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "StoredKind")]
 struct OfKind {
-    /// No record is older than this. It decides when to prune, so it is stored: all copies must prune alike.
+    /// No record is older than this time. It determines when to prune, and is stored so that every copy of the
+    /// catalogue prunes at the same point.
     #[serde(rename = "oldest_ms")]
     oldest: TimeMs,
     /// The latest cutoff among the records.
@@ -152,8 +153,8 @@ impl Revocations {
         kind.records.insert(record.id.clone(), record);
     }
 
-    /// Removes revocations whose tokens have all expired. A kind is scanned only when its oldest record is well
-    /// overdue, so that a busy tenant does not pay for a scan at every sign-out.
+    /// Removes revocations whose tokens have all expired. The records of one kind are scanned only when the oldest is
+    /// long overdue for removal, so that a busy tenant does not pay for a scan at every sign-out.
     fn prune(&mut self, now: TimeMs) {
         for (kind, held) in &mut self.kinds {
             let life = life_ms(*kind);

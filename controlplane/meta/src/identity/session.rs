@@ -1,4 +1,4 @@
-//! Sessions, which refresh tokens continue.
+//! Sessions: sign-ins that are kept alive with refresh tokens.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -39,7 +39,8 @@ pub struct SessionRecord {
     pub refreshed_at_ms: TimeMs,
     /// When the session expires, unless it is refreshed first.
     pub expires_at_ms: TimeMs,
-    /// How many times it was refreshed. A refresh token names its generation, which reveals a token that is used twice.
+    /// How many times the session was refreshed. Each refresh token includes this number, so reuse of an old token is
+    /// detected.
     pub generation: u64,
     /// Lower-case hex SHA-256 of the refresh token's secret.
     pub secret_sha256: String,
@@ -57,7 +58,7 @@ impl fmt::Debug for SessionRecord {
     }
 }
 
-/// The narrowing that an exchange requested, with the field names of its body.
+/// The restrictions that a token exchange requested. The fields have the same names as in the request body.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SessionAsk {
     /// Only these actions.
