@@ -43,8 +43,8 @@ impl CertificateNames {
         names
     }
 
-    /// Whether the certificate names a principal, by the URI `felix:principal:<id>` or by a DNS name or address equal
-    /// to the id. An id that is a hash matches only by URI.
+    /// Whether the certificate names a principal, by the URI `felix:principal:<id>` or by a DNS name or IP address
+    /// equal to the id. An id that is a hash matches only by URI.
     #[must_use]
     pub fn speak_for(&self, principal: &str) -> bool {
         let by_uri = |uri: &str| uri.strip_prefix(PRINCIPAL_URI) == Some(principal);
@@ -68,7 +68,7 @@ fn address(value: &[u8]) -> Option<IpAddr> {
     v4.or_else(|| <[u8; 16]>::try_from(value).map(IpAddr::from).ok())
 }
 
-/// The general names of the extension, each with its tag.
+/// Returns the entries of the certificate's subject alternative name extension, each with its DER tag.
 fn alternative_names(certificate: &[u8]) -> Option<Vec<(u8, &[u8])>> {
     let mut rest = certificate;
     let mut certificate = expect(&mut rest, SEQUENCE)?;

@@ -18,7 +18,7 @@ const NEAR_MISSES_MAX: usize = 5;
 /// The answer to a check, with its reasons.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Explanation {
-    /// The verdict of the grants alone.
+    /// The verdict based only on the grants, ignoring expiry and revocation.
     pub verdict: Verdict,
     /// Why the token is invalid regardless of its grants. [`None`] if it is valid, or if only grants were given.
     pub ended: Option<Ended>,
@@ -29,21 +29,22 @@ pub struct Explanation {
 /// Whether the grants allow a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// This grant allows it. Its action may be an older, wider one that implies the one asked about.
+    /// A grant allows the request. The grant's action may be an older, wider one that implies the requested action.
     Allowed {
         /// The grant.
         by: Permission,
     },
-    /// A stream-wide grant would allow it, but group grants for the action limit this stream to other groups.
+    /// A stream-wide grant would allow the request, but the principal's group grants for this action and stream limit
+    /// it to other groups.
     Restricted {
-        /// The grant that would allow it.
+        /// The stream-wide grant that would allow the request.
         would: Permission,
-        /// The group grants that restrict it.
+        /// The group grants that restrict the stream-wide grant.
         by: Vec<Permission>,
     },
     /// The resource belongs to another tenant, where nothing is allowed.
     OtherTenant,
-    /// No grant covers it.
+    /// No grant covers the request.
     Missing,
 }
 
@@ -207,7 +208,8 @@ fn near(permissions: &Permissions, action: Action, resource: &Resource<'_>) -> V
         .filter_map(|grant| {
             let for_action = grant.action == action || action.implied_by().contains(&grant.action);
             let lacks = if grant.object.covers(resource) {
-                // A grant with the right action and resource is the restricted one, so it is not a near miss.
+                // If a grant matches both the action and the resource, a group grant has restricted it. That is not a
+                // near miss.
                 (!for_action).then_some(Lacks::Action)?
             } else if !for_action {
                 return None;

@@ -1,8 +1,8 @@
 //! Fetches the documents of identity providers. No other module in this crate uses the network.
 //!
-//! A tenant's administrator chooses a provider's URL, so a request must not become a way into the operator's network.
-//! The resolver returns only allowed addresses, and the connection uses exactly those. Redirects and proxies are
-//! disabled, because both would choose another destination.
+//! A tenant's administrator chooses a provider's URL, so a fetch must not give access to the operator's internal
+//! network. The resolver returns only allowed addresses, and the connection uses exactly those. Redirects and proxies
+//! are disabled, because either could send the request to an unchecked address.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -21,7 +21,7 @@ const FETCH_TIME: Duration = Duration::from_secs(5);
 /// The most bytes of a document that are read. The answer's declared length is not trusted.
 const DOCUMENT_BYTES_MAX: usize = 256 * 1024;
 
-/// Fetches over HTTP. It trusts the authorities that the machine trusts.
+/// Fetches documents over HTTP, trusting the machine's certificate authorities.
 #[derive(Debug)]
 pub struct HttpFetch {
     rules: AddressRules,
@@ -33,7 +33,7 @@ pub struct HttpFetch {
 }
 
 impl HttpFetch {
-    /// A fetcher for these rules.
+    /// Creates a fetcher that connects only to addresses that `rules` allow.
     #[must_use]
     pub const fn new(rules: AddressRules) -> Self {
         Self::trusting(rules, Vec::new())
@@ -158,11 +158,11 @@ fn failed(error: &reqwest::Error) -> FetchFailed {
 
 /// A host has no address, or one that is not allowed.
 #[derive(Debug, thiserror::Error)]
-#[error("the host has no address that may be connected to")]
+#[error("the host does not resolve, or has an address that is not allowed")]
 struct NotAllowed;
 
-/// Resolves names to allowed addresses. One forbidden address refuses the whole host, because a mix of both kinds
-/// suggests an attempt to get around the check.
+/// Resolves names to allowed addresses. A host is refused if any of its addresses is forbidden, because a mix of
+/// allowed and forbidden addresses suggests an attempt to evade the check.
 #[derive(Clone, Debug)]
 struct CheckedResolver {
     rules: AddressRules,

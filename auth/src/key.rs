@@ -56,7 +56,7 @@ impl SigningKey {
     /// Derives a key from a seed. The same seed gives the same key and key id.
     ///
     /// # Errors
-    /// [`BadKey::NotEd25519`] if the seed cannot be used, which no 32 bytes are known to cause.
+    /// [`BadKey::NotEd25519`] if the seed cannot be used. No seed is known to cause this.
     pub fn from_seed(seed: [u8; KEY_BYTES]) -> Result<Self, BadKey> {
         let mut document = PKCS8_HEAD.to_vec();
         document.extend_from_slice(&seed);
@@ -106,12 +106,12 @@ impl fmt::Debug for SigningKey {
     }
 }
 
-/// A key that verifies. It serialises as `{"kid", "x"}`.
+/// A public key that verifies tokens. It serialises as `{"kid", "x"}`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PublicKey {
     /// The id that tokens name in their header.
     pub kid: String,
-    /// The point, 32 bytes in base64url without padding.
+    /// The Ed25519 public key: 32 bytes in base64url without padding.
     pub x: String,
 }
 
@@ -146,21 +146,21 @@ impl PublicKey {
 /// One key of a key set document, as `/.well-known/jwks.json` shows it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Jwk {
-    /// Key type; `OKP` for ours.
+    /// Key type; `OKP` for Felix's keys.
     pub kty: String,
-    /// Curve; `Ed25519` for ours.
+    /// Curve; `Ed25519` for Felix's keys.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub crv: Option<String>,
-    /// Algorithm; `EdDSA` for ours.
+    /// Algorithm; `EdDSA` for Felix's keys.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub alg: Option<String>,
-    /// `sig` for ours.
+    /// Intended use; `sig` for Felix's keys.
     #[serde(default, rename = "use", skip_serializing_if = "Option::is_none")]
     pub key_use: Option<String>,
     /// Key id.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kid: Option<String>,
-    /// The point in base64url.
+    /// The public key in base64url.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub x: Option<String>,
 }
@@ -168,7 +168,7 @@ pub struct Jwk {
 /// A key set document.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Jwks {
-    /// All keys that verify.
+    /// All keys that can verify tokens.
     pub keys: Vec<Jwk>,
 }
 
@@ -239,7 +239,8 @@ fn decode(text: &str) -> Result<[u8; KEY_BYTES], BadKey> {
     bytes.try_into().map_err(|_| BadKey::Length { found })
 }
 
-/// Twelve bytes of the key's digest: long enough to avoid collisions in a tenant, and short enough to read out.
+/// Derives a key id from twelve bytes of the key's digest. That is long enough to avoid collisions in a tenant, and
+/// short enough to read aloud.
 fn derived_kid(public: &[u8]) -> String {
     let digest = Sha256::digest(public);
     URL_SAFE_NO_PAD.encode(digest.get(..12).unwrap_or_default())

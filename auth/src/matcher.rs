@@ -17,8 +17,8 @@ use names::{Names, Scoped, Span, Table, Texts, TextsDraft};
 /// [`Permissions::allows`] allocates nothing and costs a few binary searches, however many grants there are. Grants for
 /// other tenants are dropped while compiling.
 ///
-/// Group grants also restrict. If a principal has a group grant for an action on a stream, its stream-wide grants no
-/// longer cover that stream's other groups for that action.
+/// Group grants also restrict. Once a principal has a group grant for an action on a stream, it may perform that action
+/// only on the groups that its group grants name. Its stream-wide grants no longer cover the stream's other groups.
 #[derive(Clone, Debug, Default)]
 pub struct Permissions {
     tenant: Box<str>,
@@ -215,10 +215,10 @@ impl Rules {
     }
 }
 
-/// The verdict of one action's group grants on a group.
+/// Whether the group grants for one action allow access to a consumer group.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum GroupVerdict {
-    /// A group grant covers it.
+    /// A group grant covers the group.
     Yes,
     /// Group grants name the stream, and none covers this group.
     No,

@@ -13,7 +13,7 @@ pub struct Ask {
     pub requested: Vec<Action>,
     /// Narrow every grant to these objects; empty keeps all.
     pub resources: Vec<Object>,
-    /// Narrow to these pairs, each on its own; empty keeps all.
+    /// Keep only these action and object pairs; empty keeps all.
     pub permissions: Vec<Permission>,
 }
 
@@ -23,7 +23,7 @@ pub enum NarrowRefused {
     /// No grant covers any part of the request.
     #[error("no permissions")]
     NothingLeft,
-    /// Pairs were combined with actions or objects. Only one of the two forms may be used.
+    /// `permissions` was combined with `requested` or `resources`. Only one of the two forms may be used.
     #[error("`permissions` cannot be combined with `requested` or `resources`")]
     PairsNotAlone,
 }
@@ -31,8 +31,8 @@ pub enum NarrowRefused {
 /// Narrows `grants` to `ask`. The result never allows more than the grants did.
 ///
 /// A request that is wider than a grant yields the grant itself. An implied action can be requested by its own name.
-/// Group grants of any action restrict stream-wide grants, so those for a kept stream stay in the result even if they
-/// were not requested.
+/// Group grants restrict stream-wide grants, so a group grant stays in the result, even if it was not requested,
+/// whenever it restricts a grant that was kept.
 ///
 /// # Errors
 /// [`NarrowRefused`] if nothing is left, or if the request mixes both forms.
@@ -104,7 +104,7 @@ fn take(
     if from_a_stream_wide_grant && to_groups && is_restricted(grants, action, &object) {
         return None;
     }
-    // A group grant of another action says nothing about this one.
+    // A group grant yields only its own action, not the actions that it implies.
     if to_groups && !from_a_stream_wide_grant && grant.action != action {
         return None;
     }
@@ -313,8 +313,8 @@ mod tests {
                 for resource in universe() {
                     let may = refreshed.allows(*action, &resource);
                     prop_assert!(!may || owner.allows(*action, &resource), "{action} {resource:?}");
-                    // Restricting group grants are kept even if not requested. They allow their own group, as they do
-                    // for the owner.
+                    // Group grants that restrict a kept grant stay even if they were not requested. They still allow
+                    // their own group, as they did before narrowing.
                     let restricting = matches!(resource, Resource::Group { .. });
                     prop_assert!(
                         !may || restricting || covered(*action, &resource),

@@ -75,7 +75,7 @@ impl NamePattern {
         self.intersect(other).is_some()
     }
 
-    /// Whether every name the other covers is covered here.
+    /// Whether this pattern covers every name that `other` covers.
     fn contains(&self, other: &Self) -> bool {
         self.intersect(other).as_ref() == Some(other)
     }
@@ -111,7 +111,7 @@ pub enum Object {
     Stream {
         /// Tenant, always literal.
         tenant: Box<str>,
-        /// `Any` or `Exact`; `Any` only together with any stream.
+        /// `Any` or `Exact`. It may be `Any` only if `stream` is `Any` too.
         namespace: NamePattern,
         /// Which streams.
         stream: NamePattern,
@@ -120,7 +120,7 @@ pub enum Object {
     Cache {
         /// Tenant, always literal.
         tenant: Box<str>,
-        /// `Any` or `Exact`; `Any` only together with any cache.
+        /// `Any` or `Exact`. It may be `Any` only if `cache` is `Any` too.
         namespace: NamePattern,
         /// `Any` or `Exact`.
         cache: NamePattern,
@@ -414,10 +414,10 @@ impl Object {
         }
     }
 
-    /// Whether the other object lies within this one's place in the hierarchy.
+    /// Whether `other` lies within this object in the resource hierarchy.
     ///
-    /// This decides who may write rules. A tenant holds everything in the tenant, and a namespace everything in the
-    /// namespace. The cluster and nodes hold only themselves.
+    /// This decides who may write rules. A tenant contains everything in the tenant, and a namespace contains
+    /// everything in the namespace. The cluster and the nodes contain only themselves.
     #[must_use]
     pub fn holds(&self, other: &Self) -> bool {
         if self.tenant() != other.tenant() {
@@ -445,8 +445,8 @@ impl Object {
     }
 }
 
-/// Intersects a stream object with a group object. A group object cannot contain a prefix, so a stream prefix matches
-/// only a literal stream.
+/// Intersects a stream object with a group object. A group object cannot express a stream prefix, so a prefix
+/// intersects only with a group object that names its stream exactly.
 fn group_within(
     tenant: &str,
     (space, of): (&NamePattern, &NamePattern),

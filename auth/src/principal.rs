@@ -19,7 +19,7 @@ pub struct ActorToken {
     /// Its own id.
     #[serde(rename = "jti", default, skip_serializing_if = "Option::is_none")]
     pub token_id: Option<Box<str>>,
-    /// The roles that gave it permissions, including the right to delegate.
+    /// The roles that gave the actor its permissions, including the right to delegate.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub roles: Vec<Box<str>>,
     /// The identity provider that authenticated the actor.
@@ -28,7 +28,7 @@ pub struct ActorToken {
 }
 
 impl ActorToken {
-    /// Copies them from the actor's verified token.
+    /// Copies the revocable parts from the actor's verified token.
     #[must_use]
     pub fn of(actor: &Principal) -> Self {
         Self {
@@ -47,7 +47,7 @@ pub struct Principal {
     pub tenant: TenantId,
     /// The principal's id.
     pub subject: Arc<str>,
-    /// The actor, if the token is delegated.
+    /// The principal that acts on behalf of `subject`, if the token is delegated.
     pub actor: Option<Arc<str>>,
     /// The revocable parts of the actor's own token.
     pub actor_token: Option<Arc<ActorToken>>,

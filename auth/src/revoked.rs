@@ -14,7 +14,7 @@ pub struct Revocation<'a> {
     pub kind: RevokedKind,
     /// The id of the revoked principal, session, token, role, issuer or tenant.
     pub id: &'a str,
-    /// Tokens minted at this moment or before are refused; unix ms.
+    /// Tokens minted at or before this time, in Unix milliseconds, are refused.
     pub not_before_ms: TimeMs,
 }
 
@@ -24,7 +24,7 @@ pub struct Revocation<'a> {
 pub struct RevokedBy {
     /// The kind of revocation.
     pub kind: RevokedKind,
-    /// Tokens minted later than this are not covered; unix ms.
+    /// The cutoff, in Unix milliseconds. Tokens minted after it are not revoked.
     pub not_before_ms: TimeMs,
 }
 
@@ -40,7 +40,7 @@ pub struct Revocations {
     sessions: ById,
     tokens: ById,
     roles: ById,
-    /// By the digest that tokens carry.
+    /// The latest cutoff for each issuer, keyed by the issuer digest that tokens carry.
     issuers: ById,
     tenant: Option<TimeMs>,
 }

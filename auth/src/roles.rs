@@ -104,7 +104,8 @@ pub fn held_by<'a>(
     }
 }
 
-/// Adds the intermediate roles that lead to a contributing role, because losing one of them also loses its grants.
+/// Adds the roles through which the principal inherits a role in `giving`. Losing such an intermediate role also loses
+/// the inherited grants.
 fn add_intermediate_roles<'a>(
     giving: &mut BTreeSet<&'a str>,
     subjects: &BTreeSet<&'a str>,
@@ -114,8 +115,8 @@ fn add_intermediate_roles<'a>(
         let more: Vec<&str> = subjects
             .iter()
             .copied()
-            // A group that only leads to a role is not listed, because removing that assignment revokes the role
-            // itself.
+            // Skip groups that only lead to a role. Removing a group's role assignment revokes tokens by that role, so
+            // the token need not list the group.
             .filter(|subject| !subject.starts_with("group:") && !giving.contains(subject))
             .filter(|subject| {
                 roles_of

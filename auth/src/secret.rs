@@ -53,8 +53,8 @@ impl Secret {
         hex_digest(self.0.as_bytes())
     }
 
-    /// Whether the secret matches a digest, compared in constant time. It never matches `None`, which takes just as
-    /// long.
+    /// Whether the secret matches a digest, compared in constant time. If `digest` is `None`, it returns `false` in the
+    /// same time.
     #[must_use]
     pub fn fits(&self, digest: Option<&str>) -> bool {
         const DUMMY_DIGEST: &str =

@@ -74,14 +74,14 @@ pub struct Claims {
     pub subject: String,
     /// The service that the token is for.
     pub audience: Audience,
-    /// When it was minted, in Unix milliseconds. Clients read the second from `iat`, and revocations are compared with
-    /// `iat_ms`.
+    /// When the token was minted, in Unix milliseconds. It is written as `iat` in whole seconds for clients, and as
+    /// `iat_ms` for comparison with revocations.
     pub issued_at_ms: TimeMs,
     /// When it expires, in Unix seconds; exclusive.
     pub expires_at: u64,
     /// Its grants.
     pub permissions: Vec<Permission>,
-    /// The actor, if the token is delegated.
+    /// The principal that acts on behalf of `subject`, if the token is delegated.
     pub actor: Option<String>,
     /// The revocable parts of the actor's own token.
     pub actor_token: Option<ActorToken>,
@@ -100,8 +100,8 @@ pub struct Claims {
 }
 
 impl Claims {
-    /// The claims every token has; the optional ones are left out. `life` is in seconds, and counts from the second in
-    /// which the token is minted.
+    /// Creates the required claims, leaving the optional ones unset. `life` is in seconds, and counts from the second
+    /// in which the token is minted.
     #[must_use]
     pub fn new(
         tenant: TenantId,
@@ -165,8 +165,8 @@ pub enum MintFailed {
 /// Signs the claims.
 ///
 /// # Errors
-/// [`MintFailed`] if signing fails or every verifier would refuse the token. Failing here tells the caller, who can fix
-/// it.
+/// [`MintFailed`] if signing fails, or if verifiers would refuse the token. The latter is checked here so that the
+/// error reaches the caller, who can fix it.
 pub fn mint(key: &SigningKey, claims: &Claims) -> Result<String, MintFailed> {
     let issued_at = claims.issued_at_ms.0 / 1000;
     let life = claims.expires_at.saturating_sub(issued_at);

@@ -39,7 +39,7 @@ pub enum TokenRefused {
     /// The header has a `crit` field, and no critical extension is supported.
     #[error("the token has a critical header that is not understood")]
     CriticalHeader,
-    /// No key of the tenant has the id, or the header names none.
+    /// The tenant has no key with the token's key id, or the token's header has no key id.
     #[error("no key of the tenant verifies this token")]
     UnknownKey,
     /// The signature is invalid. The message is that of [`Self::UnknownKey`], so an attacker cannot probe for tenants
@@ -154,8 +154,8 @@ pub fn verify(
     Ok(claims.into_principal(tenant))
 }
 
-/// Reads the claims of any JWT without checking its signature or expiry; `None` if they do not fit `T`.
-/// Never grant access on them, unless the token was verified elsewhere.
+/// Reads the claims of any JWT without checking its signature or expiry. Returns `None` if they do not fit `T`. Never
+/// grant access based on these claims, unless the token was verified elsewhere.
 #[must_use]
 pub fn unverified_claims<T: DeserializeOwned>(token: &str) -> Option<T> {
     object(&decoded(token.split('.').nth(1)?).ok()?).ok()
@@ -216,7 +216,7 @@ struct Parts<'a> {
     head: &'a str,
     body: &'a str,
     signature: &'a str,
-    /// The signed part: head, dot and body.
+    /// The signed text: the header and the payload, with the dot between them.
     signed: &'a str,
 }
 
@@ -273,7 +273,7 @@ struct ReadHeader<'a> {
     crit: Option<IgnoredAny>,
 }
 
-/// Reads any present field as [`Some`], even `null`, so that it differs from an absent one.
+/// Deserialises a field that is present as [`Some`], even if it is `null`, so that it can be told from an absent field.
 fn present<'de, D, T>(input: D) -> Result<Option<T>, D::Error>
 where
     D: Deserializer<'de>,
@@ -416,8 +416,8 @@ impl<'a> ReadClaims<'a> {
         Ok(())
     }
 
-    /// The mint time to compare with revocations: `iat_ms`, capped at the end of the second `iat`. Without `iat_ms`, it
-    /// is the start of that second.
+    /// The mint time to compare with revocations. It is `iat_ms`, capped at the end of the second that `iat` names. If
+    /// `iat_ms` is absent, it is the start of that second.
     fn minted_at(&self) -> TimeMs {
         let second = self.issued_at.saturating_mul(1000);
         let last = second.saturating_add(999);

@@ -1,6 +1,7 @@
 //! Runs the device flow (RFC 8628): the user opens a page on any machine and types a short code.
 //!
-//! The library's own device flow refuses an answer that names the page twice, and does not handle Google's deviations.
+//! The library's own device flow is not used. It refuses an answer that has both `verification_uri` and
+//! `verification_url`, and does not handle Google's deviations from the standard.
 
 use std::time::Duration;
 
@@ -14,7 +15,7 @@ use crate::failure::NOT_OIDC;
 use crate::provider::Call;
 use crate::{Provider, ProviderFailed, Secret, Tokens};
 
-/// Seconds between polls when the provider names no interval, and the step for `slow_down`.
+/// Seconds between polls when the provider names no interval. Each `slow_down` answer also adds this many seconds.
 const INTERVAL_SECONDS: u64 = 5;
 const INTERVAL_SECONDS_MAX: u64 = 60;
 const LIFE_SECONDS_MAX: u64 = 1_800;
@@ -62,13 +63,14 @@ impl Provider {
                 .additional_metadata()
                 .device_authorization_endpoint
                 .as_deref();
-            let url = url.ok_or_else(|| ProviderFailed::invalid("it offers no device flow"))?;
+            let url =
+                url.ok_or_else(|| ProviderFailed::invalid("the provider offers no device flow"))?;
             let scope = self.scopes(&metadata).join(" ");
             let mut fields = self.audience_fields();
             fields.push(("scope", &scope));
             let secret = self.basic_secret(&metadata);
             let answer = self.post(url, &fields, secret).await;
-            // Google documents its device endpoint with the client's id in the body only.
+            // Google expects the client id in the body of this request, so retry a refusal without the Basic header.
             if matches!(answer, Err(ProviderFailed::Refused(_))) && secret.is_some() {
                 return self.post(url, &fields, None).await.or(answer);
             }
@@ -76,7 +78,7 @@ impl Provider {
         })
     }
 
-    /// Polls until the user has agreed or refused, as slowly as the provider asks.
+    /// Polls at the interval that the provider asks for, until the user has agreed or refused.
     pub fn poll_device<'a>(&'a self, device: &'a Device) -> Call<'a, Tokens> {
         Box::pin(async move {
             let metadata = self.metadata().await?;
@@ -112,8 +114,8 @@ impl Provider {
         })
     }
 
-    /// Sends the client's id once: in a Basic header with `basic_secret`, or else in the body. Okta refuses both at
-    /// once.
+    /// Posts a form to the provider. The client id goes in a Basic header if `basic_secret` is given, and otherwise in
+    /// the body. Okta refuses a request that has both.
     async fn post<T: DeserializeOwned>(
         &self,
         url: &str,
@@ -123,7 +125,7 @@ impl Provider {
         let (mut request, mut fields) = (self.http.client.post(url), fields.to_vec());
         let id = self.settings.client_id.as_str();
         if let Some(secret) = basic_secret {
-            // RFC 6749 section 2.3.1: both halves are form-encoded before they are joined.
+            // RFC 6749 section 2.3.1: the client id and the secret are each form-encoded before they are joined.
             let encode = |text: &str| byte_serialize(text.as_bytes()).collect::<String>();
             request = request.basic_auth(encode(id), Some(encode(secret.reveal())));
         } else {

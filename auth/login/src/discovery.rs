@@ -15,10 +15,10 @@ use serde::{Deserialize, Serialize};
 use crate::ProviderFailed;
 use crate::http::Http;
 
-/// After a failed fetch, callers get the same failure for this long instead of waiting for another.
+/// After a failed fetch, callers get the same error for this long, instead of waiting for a new fetch.
 const RETRY_PAUSE: Duration = Duration::from_secs(3);
 
-/// The fields that other standards add to the document.
+/// The fields that other standards add to the OpenID Connect discovery document.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default)]
 pub(crate) struct Extra {
@@ -48,7 +48,7 @@ pub(crate) type Metadata = ProviderMetadata<
 #[derive(Debug, Default)]
 pub(crate) struct Discovery {
     cached: Mutex<Option<(Instant, Arc<Metadata>)>>,
-    /// Locked during a fetch, so that concurrent sign-ins share one.
+    /// The last failed fetch. The lock is held during a fetch, so that concurrent sign-ins share that fetch.
     last_failure: tokio::sync::Mutex<Option<(Instant, ProviderFailed)>>,
 }
 

@@ -8,16 +8,17 @@ const TEXT_CHARS_MAX: usize = 200;
 /// Why the provider gave no tokens.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProviderFailed {
-    /// It did not answer, or is temporarily unavailable. Show the cause only in logs and terminals, never to a browser.
+    /// The provider did not answer, or is temporarily unavailable. Show the cause only in logs and terminals, never to
+    /// a browser.
     #[error("the provider cannot be reached at the moment")]
     Unreachable(String),
-    /// It refused. The text begins with its error code.
+    /// The provider refused the request. The text begins with its error code.
     #[error("the provider refused: {0}")]
     Refused(String),
-    /// Its answer failed a check.
+    /// The provider's answer failed a check.
     #[error("the provider's answer is not accepted: {0}")]
     Invalid(String),
-    /// Its answer is too large or is not OpenID Connect.
+    /// The provider's answer is too large or is not OpenID Connect.
     #[error("the provider's answer cannot be read: {0}")]
     Malformed(&'static str),
     /// The user did not enter the device code in time.
@@ -26,7 +27,7 @@ pub enum ProviderFailed {
 }
 
 impl ProviderFailed {
-    /// A refusal from its `error` and `error_description`.
+    /// Builds a refusal from the provider's `error` and `error_description` fields.
     #[must_use]
     pub fn refused(error: &str, description: Option<&str>) -> Self {
         Self::Refused(match description.filter(|text| !text.is_empty()) {
@@ -40,7 +41,7 @@ impl ProviderFailed {
     }
 }
 
-/// The parser's own error is dropped, because it may quote a token.
+/// The error for an answer that cannot be parsed. It omits the parser's own error, which may quote a token.
 pub(crate) const NOT_OIDC: ProviderFailed = ProviderFailed::Malformed("it is not OpenID Connect");
 
 impl<T: ErrorResponse + 'static> From<RequestTokenError<Self, T>> for ProviderFailed {

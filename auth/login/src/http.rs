@@ -60,7 +60,7 @@ impl<'c> AsyncHttpClient<'c> for Http {
     }
 }
 
-/// Keeps the innermost cause. The outer ones repeat the URL, which may hold a secret.
+/// Converts an HTTP error, keeping only its innermost cause. The outer errors repeat the URL, which may hold a secret.
 fn unreachable(error: reqwest::Error) -> ProviderFailed {
     let error = error.without_url();
     let mut cause: &dyn std::error::Error = &error;

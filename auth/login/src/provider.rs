@@ -18,9 +18,9 @@ use crate::discovery::{Discovery, Metadata};
 use crate::http::Http;
 use crate::{ProviderFailed, Secret};
 
-/// The metadata is fetched again after this long, so that the provider's keys may change.
+/// The metadata is fetched again after this long, to pick up changes to the provider's keys.
 const METADATA_AGE_MAX: Duration = Duration::from_secs(600);
-/// A token that does not verify causes a fetch at most this often.
+/// If a token fails verification, the keys are fetched again, but at most this often.
 const KEYS_AGE_MAX: Duration = Duration::from_secs(30);
 
 const OFFLINE: &str = "offline_access";
@@ -50,7 +50,7 @@ pub struct Settings {
     pub scopes: String,
     /// The API that the access token is for.
     pub audience: Option<String>,
-    /// Whether the client runs on a user's machine (RFC 8252). It then insists on PKCE and on secure endpoints.
+    /// Whether the client runs on a user's machine (RFC 8252). Such a client requires PKCE and secure endpoints.
     pub native: bool,
 }
 
@@ -61,14 +61,14 @@ pub struct Authorization {
     pub url: String,
     /// The browser must come back with this value.
     pub state: Secret,
-    /// Needed to redeem the code.
+    /// The values that are needed to redeem the authorization code.
     pub proof: Proof,
 }
 
 /// The values that tie a code and an ID token to one sign-in.
 #[derive(Clone, Debug)]
 pub struct Proof {
-    /// Comes back in the ID token.
+    /// The nonce, which the provider must repeat in the ID token.
     pub nonce: Secret,
     /// The PKCE verifier.
     pub verifier: Secret,
@@ -107,7 +107,7 @@ pub struct Provider {
 }
 
 impl Provider {
-    /// Sends nothing yet. The HTTP client must have a timeout and must not follow redirects.
+    /// Creates a provider without contacting it. The HTTP client must have a timeout and must not follow redirects.
     #[must_use]
     pub fn new(settings: Settings, client: reqwest::Client) -> Self {
         let secure_only = settings.native;
@@ -136,7 +136,9 @@ impl Provider {
                 .as_ref()
                 .is_none_or(|all| all.iter().any(|it| it == "S256"));
             if self.settings.native && !pkce {
-                return Err(ProviderFailed::invalid("it does not offer PKCE with S256"));
+                return Err(ProviderFailed::invalid(
+                    "the provider does not offer PKCE with S256",
+                ));
             }
             self.http.check(metadata.authorization_endpoint().url())?;
             let client = self
@@ -160,7 +162,8 @@ impl Provider {
                 .split_whitespace()
                 .any(|it| it == OFFLINE);
             if offline && !scopes.contains(&OFFLINE) && !self.settings.native {
-                // Google takes this parameter instead, and gives a refresh token only after its consent page.
+                // Google takes `access_type=offline` instead of the `offline_access` scope. It issues a refresh token
+                // only after showing its consent page.
                 extra.push(("access_type", "offline"));
                 prompt = Some(prompt.map_or("consent", |_| "select_account consent"));
             }
@@ -178,7 +181,8 @@ impl Provider {
         })
     }
 
-    /// Checks the `iss` that the browser brought back (RFC 9207), so that another provider's code is not sent here.
+    /// Checks the `iss` parameter of the browser's redirect (RFC 9207), so that a code from another provider is never
+    /// sent to this one.
     pub async fn check_issuer(&self, issuer: Option<&str>) -> Result<(), ProviderFailed> {
         let why = match issuer {
             Some(issuer) if issuer == self.settings.issuer => return Ok(()),
@@ -213,7 +217,7 @@ impl Provider {
         })
     }
 
-    /// Gets the next tokens of the user `subject`.
+    /// Trades a refresh token for new tokens. A new ID token must be for the user `subject`.
     pub fn refresh<'a>(&'a self, refresh_token: &'a Secret, subject: &'a str) -> Call<'a, Tokens> {
         Box::pin(async move {
             let client = self.client(&*self.metadata().await?);
@@ -239,7 +243,7 @@ impl Provider {
         self.end_session().is_some()
     }
 
-    /// The page that signs the user of an ID token out at the provider.
+    /// The provider's sign-out page for the user that an ID token identifies.
     pub fn sign_out_url(
         &self,
         id_token: &Secret,
@@ -255,7 +259,7 @@ impl Provider {
         Some(url.into())
     }
 
-    /// Plain http is accepted only when the issuer uses it too.
+    /// The provider's sign-out endpoint. A plain http URL is accepted only if the issuer uses http too.
     fn end_session(&self) -> Option<Url> {
         let metadata = self.discovery.cached(Duration::MAX)?;
         let extra = metadata.additional_metadata();
@@ -264,7 +268,8 @@ impl Provider {
         (plain || url.scheme() == "https").then_some(url)
     }
 
-    /// Verifies the ID token of an answer, once more with newer keys if the cached ones fail.
+    /// Verifies the ID token in the token endpoint's answer. If the cached keys fail, it fetches the keys and tries
+    /// again.
     pub(crate) async fn tokens(
         &self,
         answer: &CoreTokenResponse,
@@ -320,7 +325,8 @@ impl Provider {
         })
     }
 
-    /// The scopes to ask for, without `offline_access` where it is not offered: Google refuses it.
+    /// The scopes to request. `offline_access` is left out if the provider does not offer it, because Google refuses
+    /// it.
     pub(crate) fn scopes(&self, metadata: &Metadata) -> Vec<&str> {
         let offered = metadata.scopes_supported();
         let offline = offered.is_none_or(|all| all.iter().any(|it| it.as_str() == OFFLINE));
@@ -337,7 +343,8 @@ impl Provider {
             .collect()
     }
 
-    /// The client's secret, if it goes in a Basic header. That is the default of OpenID Connect Discovery.
+    /// The client's secret, if the provider accepts it in a Basic header. OpenID Connect Discovery makes that the
+    /// default method.
     pub(crate) fn basic_secret(&self, metadata: &Metadata) -> Option<&Secret> {
         let methods = metadata.token_endpoint_auth_methods_supported();
         let basic =

@@ -22,7 +22,7 @@ impl Secret {
         &self.0
     }
 
-    /// Its SHA-256, for comparing it or keying a map without keeping it.
+    /// The secret's SHA-256. Use it for comparisons or as a map key, so that the secret itself need not be kept.
     #[must_use]
     pub fn digest(&self) -> [u8; 32] {
         Sha256::digest(self.0.as_bytes()).into()

@@ -168,8 +168,8 @@ fn groups<'a>(
     Groups { everywhere, spaces }
 }
 
-/// Returns whether any first name is a wildcard, and the pairs whose first name is exact. The grammar allows only
-/// wildcards after a wildcard, so the rest of such a pair can be dropped.
+/// Splits pairs by their first name. Returns whether any first name is a wildcard, and the pairs whose first name is
+/// exact. A pair that starts with a wildcard can be dropped, because the grammar allows only wildcards after it.
 fn split<'a, T>(pairs: impl Iterator<Item = (Name<'a>, T)>) -> (bool, Vec<(&'a str, T)>) {
     let mut any = false;
     let pairs = pairs.filter_map(|(first, rest)| match first {

@@ -73,7 +73,8 @@ pub(super) struct Names {
     exact: Box<[Exact]>,
     /// The length of the prefix that all exact names share.
     common: u32,
-    /// Sorted, and none starts with another. So only the last one that sorts at or before a name can be its prefix.
+    /// The prefixes, sorted. No prefix starts with another, so a lookup needs to test only the last one that sorts at
+    /// or before the name.
     prefixes: Box<[Span]>,
 }
 

@@ -5,7 +5,7 @@ use crate::resource::Resource;
 
 impl Object {
     /// The single resource that the object names, or [`None`] if it is a pattern. A key prefix counts as one resource,
-    /// because a prefix watch requests it.
+    /// because a request can watch a prefix.
     #[must_use]
     pub fn as_resource(&self) -> Option<Resource<'_>> {
         fn one(pattern: &NamePattern) -> Option<&str> {

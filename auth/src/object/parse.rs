@@ -16,7 +16,7 @@ pub enum BadObject {
     PartCount {
         /// Parts found.
         found: usize,
-        /// Parts wanted; a cache also takes one more, the key.
+        /// Parts expected. A cache object may have one more part, the key.
         expected: usize,
     },
     /// A part is empty.

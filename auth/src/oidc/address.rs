@@ -10,14 +10,14 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 pub struct AddressRules {
     /// Allows internal addresses: private, shared, link-local and unique local.
     pub private: bool,
-    /// Addresses of this machine, also with plain `http`.
+    /// Allows this machine's addresses, over `https` or plain `http`.
     pub loopback: bool,
-    /// Plain `http` to any address that is allowed.
+    /// Allows plain `http` to any allowed address.
     pub insecure_http: bool,
 }
 
-/// Cloud metadata services, which serve a machine's credentials. No identity provider uses them, so no rule allows
-/// them.
+/// The addresses of cloud metadata services, which serve a machine's credentials. No identity provider uses them, so
+/// they are refused whatever the rules say.
 const METADATA_V4: [Ipv4Addr; 4] = [
     Ipv4Addr::new(169, 254, 169, 254),
     Ipv4Addr::new(169, 254, 170, 2),
@@ -64,7 +64,8 @@ fn reach_v4(address: Ipv4Addr) -> Reach {
         (10, ..) | (172, 16..=31, _) | (192, 168, _) | (169, 254, _) | (100, 64..=127, _) => {
             Reach::Private
         }
-        // This network, protocol assignments, documentation, benchmarks, 6to4 relays, multicast, reserved.
+        // Reserved ranges: "this network", IETF protocol assignments, documentation, benchmarking, 6to4 relays,
+        // multicast and future use.
         (0, ..) | (192, 0, 0 | 2) | (198, 18 | 19, _) | (198, 51, 100) | (203, 0, 113) => {
             Reach::Never
         }

@@ -1,7 +1,7 @@
 //! Names the setting to change when an identity provider refuses a sign-in.
 
-/// Text in a refusal, and the advice for it. The first match wins, so a vendor's own wording comes before the standard
-/// code that it is sent with.
+/// Pairs of text to look for in a refusal, and the advice to give. The first match wins, so a vendor's own wording is
+/// listed before the standard error code that accompanies it.
 const ADVICE: &[(&str, &str)] = &[
     (
         "AADSTS7000218",

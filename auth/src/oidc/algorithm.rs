@@ -58,7 +58,7 @@ impl UpstreamAlgorithm {
         }
     }
 
-    /// The algorithm of that name; [`None`] for every name that is never accepted.
+    /// Parses an algorithm's name. Returns [`None`] for an unknown algorithm or one that is never accepted.
     #[must_use]
     pub fn named(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|one| one.name() == name)

@@ -14,13 +14,14 @@ use super::algorithm::{Algorithms, UpstreamAlgorithm};
 /// The most keys in one set. Providers have a handful.
 const KEYS_MAX: usize = 64;
 
-/// Bytes of a key id.
+/// The longest accepted key id, in bytes.
 const KID_BYTES_MAX: usize = 256;
 
-/// Bits of an RSA modulus. A smaller one is weak, and a larger one makes forged tokens too expensive to check.
+/// The accepted sizes of an RSA modulus, in bits. A smaller modulus is weak, and a larger one makes forged tokens too
+/// expensive to check.
 const RSA_BITS: std::ops::RangeInclusive<usize> = 2048..=8192;
 
-/// Bytes of an RSA exponent; every one in use is 65537 or 3.
+/// The longest accepted RSA exponent, in bytes. In practice the exponent is 65537 or 3.
 const RSA_EXPONENT_BYTES_MAX: usize = 4;
 
 /// Why a document is invalid.
@@ -83,8 +84,8 @@ pub(super) struct UpstreamKey {
 }
 
 impl IssuerKeys {
-    /// Parses a key set document. It skips keys for other uses, of unknown types, too weak, too large, or with a
-    /// forbidden algorithm. If two keys share an id, neither is used.
+    /// Parses a key set document. It skips keys that are not for signatures, have an unknown type, are too weak or too
+    /// large, or use a forbidden algorithm. If two keys share an id, neither is used.
     pub fn read(bytes: &[u8], allowed: &Algorithms) -> Result<Self, BadDocument> {
         #[derive(Deserialize)]
         struct Document {
@@ -220,7 +221,8 @@ impl UpstreamJwk {
         Some((kid, UpstreamKey { algorithm, key }))
     }
 
-    /// The key's algorithm: its `alg` if that fits the key type, or without an `alg` the one that the type implies.
+    /// The key's algorithm. If the key has an `alg`, that must fit the key type. Otherwise the key type determines the
+    /// algorithm.
     fn algorithm(&self, allowed: &Algorithms) -> Option<UpstreamAlgorithm> {
         let implied = match (self.kty.as_str(), self.crv.as_deref()) {
             ("RSA", _) => None,
@@ -372,7 +374,7 @@ mod tests {
             let signature = URL_SAFE_NO_PAD.encode(vec![3; length]);
             let fits =
                 jsonwebtoken::crypto::verify(&signature, b"message", &key, algorithm.to_library());
-            // An error would mean that the check ended before its work was done.
+            // An error would mean that verification stopped early, and so took less time than a real check.
             assert_eq!(fits.ok(), Some(false), "{algorithm}");
         }
     }

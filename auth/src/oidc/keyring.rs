@@ -25,7 +25,7 @@ const BETWEEN_FETCHES: Duration = Duration::from_secs(30);
 /// How long a document is used while its provider cannot be reached.
 const STALE_MAX: Duration = Duration::from_secs(3600);
 
-/// URLs whose documents are kept. Only URLs of registered issuers get here.
+/// The most URLs whose documents are cached. Only the URLs of registered issuers are fetched.
 const URLS_MAX: usize = 256;
 
 /// The future of a fetch.
@@ -43,8 +43,8 @@ pub enum FetchFailed {
     /// Its URL is not allowed.
     #[error(transparent)]
     Url(#[from] BadUrl),
-    /// Its host has an address that is not allowed, or none.
-    #[error("the host of the URL has no address that may be connected to")]
+    /// The URL's host has no address, or has one that is not allowed.
+    #[error("the host of the URL does not resolve, or has an address that is not allowed")]
     Address,
     /// The host answered with a status other than 200. Redirects count too.
     #[error("the provider answered with status {0}")]
@@ -81,8 +81,8 @@ pub enum KeysUnavailable {
     /// A document was fetched and cannot be used.
     #[error("{0}")]
     Document(#[from] BadDocument),
-    /// The fetch ended without an outcome.
-    #[error("the fetch was cut off")]
+    /// The fetch task was cancelled or panicked.
+    #[error("the fetch was interrupted")]
     CutOff,
 }
 
@@ -116,8 +116,9 @@ impl Verifier {
         }
     }
 
-    /// Verifies a token against a trusted issuer, and returns the user's identity. `at` is the monotonic time by which
-    /// cached documents age. An unknown key id causes one more fetch of the key set, unless the last was too recent.
+    /// Verifies a token against a trusted issuer, and returns the user's identity. `at` is the current monotonic time,
+    /// used to expire cached documents. An unknown key id causes the key set to be fetched again, unless the last fetch
+    /// was too recent.
     pub async fn verify(
         &self,
         token: &UpstreamToken,
@@ -174,9 +175,9 @@ impl<T> fmt::Debug for Documents<T> {
 /// How recent a cached document must be.
 #[derive(Clone, Copy)]
 enum Need {
-    /// One that is not too old.
+    /// The document must be younger than `FRESH`.
     Fresh,
-    /// One that is newer than this version, if a fetch is allowed and succeeds.
+    /// The document should be newer than this version. The old one is used if a fetch is not allowed yet or fails.
     After(u64),
 }
 
@@ -221,7 +222,8 @@ impl<T: Send + Sync + 'static> Documents<T> {
     fn slot(&self, url: &str, at: Instant) -> Arc<AsyncMutex<Slot<T>>> {
         let mut slots = self.slots.lock();
         if slots.len() >= URLS_MAX && !slots.contains_key(url) {
-            // Keep recently fetched slots, so that filling the table cannot make fetches more frequent.
+            // Evict only entries that were not fetched recently. Otherwise filling the table would bypass the limit on
+            // fetches per URL.
             slots.retain(|_, slot| {
                 slot.try_lock()
                     .map_or(true, |slot| slot.is_within(BETWEEN_FETCHES, at))
@@ -264,7 +266,7 @@ impl<T> Default for Slot<T> {
 }
 
 impl<T> Slot<T> {
-    /// The answer that needs no fetch; [`None`] when a fetch is due.
+    /// Returns the cached document or error, or [`None`] if a fetch is due.
     fn answer(&self, need: Need, at: Instant) -> Option<Result<Seen<T>, KeysUnavailable>> {
         let held = self.held(at);
         let serves = held.as_ref().is_some_and(|_| match need {

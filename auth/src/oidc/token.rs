@@ -18,10 +18,11 @@ pub const UPSTREAM_LEEWAY_SECONDS: u64 = 60;
 /// token that lasts for years is in effect a password.
 pub const UPSTREAM_LIFE_SECONDS_MAX: u64 = 7 * 24 * 3600;
 
-/// The most groups of one user. A longer list is refused instead of truncated, because a dropped group might restrict.
+/// The most groups of one user. A longer list is refused instead of truncated, because dropping a group could drop a
+/// grant that restricts the user.
 pub const GROUPS_MAX: usize = 256;
 
-/// Bytes of a subject and of a group's name.
+/// The longest accepted subject or group name, in bytes.
 const NAME_BYTES_MAX: usize = 256;
 
 /// The settings of one issuer that a tenant trusts.
@@ -52,7 +53,8 @@ pub struct Vouched {
     pub principal_id: String,
     /// The user's groups at the issuer, sorted and deduplicated.
     pub groups: Vec<String>,
-    /// False when the provider left the groups out because there are too many. Otherwise a missing claim means no groups.
+    /// Whether the group list is known. It is false if the provider omitted the groups because there are too many. In
+    /// any other case, a missing claim means that the user has no groups.
     pub groups_are_told: bool,
     /// When the token was issued, in Unix seconds.
     pub issued_at: u64,
@@ -89,10 +91,10 @@ pub enum UpstreamRefused {
     /// It is neither an access token nor an ID token.
     #[error("the token is neither an access token nor an ID token")]
     WrongType,
-    /// It is bound to a key of the bearer, which cannot be checked here.
+    /// The token is bound to a key that its holder must prove possession of, which cannot be checked here.
     #[error("the token is bound to a key of its bearer and cannot be presented alone")]
     Bound,
-    /// Its header names no key, and the issuer does not have exactly one.
+    /// The token's header names no key, and the issuer does not have exactly one key.
     #[error("the token's header names no key (`kid`)")]
     NoKey,
     /// A required claim is missing or has the wrong form.
@@ -125,10 +127,10 @@ pub enum UpstreamRefused {
     #[error("the token is meant for another audience")]
     Audience,
     /// The issuer has no key with this id, even after a refresh of its key set.
-    #[error("the issuer has no key of this id")]
+    #[error("the issuer has no key with the token's key id")]
     UnknownKey,
     /// The issuer has several keys of this id.
-    #[error("the issuer has several keys of this id")]
+    #[error("the issuer has several keys with the token's key id")]
     AmbiguousKey,
     /// The token's algorithm differs from its key's.
     #[error("the token is not signed with the algorithm of its key")]
@@ -144,7 +146,7 @@ pub enum UpstreamRefused {
         /// Groups allowed.
         limit: usize,
     },
-    /// A mapped claim is missing or of the wrong form.
+    /// The claim that is configured for the subject or the groups is missing or has the wrong form.
     #[error(
         "the claim `{0}`, which names the subject or the groups, is missing or of the wrong form"
     )]
@@ -358,7 +360,8 @@ impl UpstreamToken {
             .and_then(Value::as_str)
             .filter(|subject| is_name(subject))
             .ok_or_else(bad)?;
-        // A user who can enter any address in a profile must not gain the identity of its owner.
+        // Require a verified address. Otherwise a user could enter someone else's address in their profile and take
+        // that person's identity.
         if claim.trim_start_matches('/') == "email"
             && self.claims.get("email_verified") != Some(&Value::Bool(true))
         {
@@ -392,7 +395,8 @@ impl UpstreamToken {
         Ok(groups)
     }
 
-    /// Whether a claim was replaced by a reference to it (OpenID Connect Core 5.6.2), as Entra ID does above 200 groups.
+    /// Whether the provider replaced a claim with a reference to another source (OpenID Connect Core 5.6.2). Entra ID
+    /// does this for users with more than 200 groups.
     fn omits(&self, claim: &str) -> bool {
         let references = self.claims.get("_claim_names");
         let reference = references.and_then(|names| names.get(claim.trim_start_matches('/')));
@@ -476,7 +480,7 @@ fn audiences(claims: &Map<String, Value>) -> Result<Vec<String>, UpstreamRefused
     }
 }
 
-/// A time in whole seconds. Providers may write fractions, so `round` must round in the stricter direction.
+/// Reads a time claim in whole seconds. Providers may write fractions, so `round` must round in the stricter direction.
 #[expect(
     clippy::cast_possible_truncation,
     clippy::cast_sign_loss,

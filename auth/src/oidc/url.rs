@@ -21,7 +21,7 @@ pub enum BadUrl {
     /// It contains a user name or password, which would end up in logs.
     #[error("the URL holds credentials")]
     Credentials,
-    /// It has a fragment, which no request carries.
+    /// It has a fragment, which HTTP requests never include.
     #[error("the URL has a fragment (`#`)")]
     Fragment,
     /// It is an issuer URL with a query.

@@ -19,7 +19,8 @@ use crate::routes::{self, Request};
 type Build<'a> = dyn Fn(&str) -> RequestBuilder + Sync + 'a;
 type Outcome = (String, Result<(StatusCode, Vec<u8>), HttpFailed>);
 
-/// Clients in one process with the same list share what they learn about its addresses.
+/// The `Addresses` for each list of URLs. Clients in one process that use the same list share what they learn about its
+/// addresses.
 static BY_LIST: Mutex<BTreeMap<String, Arc<Addresses>>> = Mutex::new(BTreeMap::new());
 
 /// The addresses of one control plane: those that were given, and those learned from it.
@@ -56,8 +57,8 @@ impl Addresses {
         urls.map(|url| url.trim().trim_end_matches('/'))
     }
 
-    /// Sends the request that `build` makes for an address. It tries other addresses only if that cannot apply a change
-    /// twice. Returns the last address tried and its outcome.
+    /// Sends the request that `build` makes for an address. After a failure it tries other addresses, but only if a
+    /// retry cannot apply a change twice. Returns the last address tried and its outcome.
     #[inline(never)]
     pub fn send<'a>(
         &'a self,
@@ -65,7 +66,7 @@ impl Addresses {
         request: &'a Request,
         build: &'a Build<'a>,
     ) -> Pin<Box<dyn Future<Output = Outcome> + Send + 'a>> {
-        // Boxed, so that it is compiled once and not in every crate that awaits it.
+        // The future is boxed, so that it is compiled once and not in every crate that awaits it.
         Box::pin(self.try_each(client, request, build))
     }
 
@@ -82,7 +83,7 @@ impl Addresses {
             let sent = tokio::select! {
                 sent = http::send(build(&url), request.answer_bytes_max) => sent,
                 () = self.replaced(&url), if may_repeat => {
-                    Err(HttpFailed::NoAnswer("another address answers instead".to_owned()))
+                    Err(HttpFailed::NoAnswer("the client switched to another address".to_owned()))
                 }
             };
             let try_next = match &sent {
@@ -106,8 +107,8 @@ impl Addresses {
     /// not provide them.
     pub fn learn(self: &Arc<Self>, client: &Client, token: &str) {
         let mut last = self.last_learned.lock();
-        // Learn nothing from a loopback address. A local control plane fails together with this process, and the
-        // address may be a proxy that must not be bypassed.
+        // Do not ask a loopback address for other members. A local control plane would fail together with this process
+        // anyway, and the address may be a proxy that must not be bypassed.
         if last.is_some_and(|last| last.elapsed() < LEARN_INTERVAL)
             || self.given.iter().all(|url| Self::is_loopback(url))
         {
@@ -141,7 +142,7 @@ impl Addresses {
     }
 
     fn replace_learned(&self, from: &str, mut learned: Vec<String>) {
-        // Members behind a proxy that terminates TLS advertise `http` addresses.
+        // Never downgrade from `https`. Members behind a proxy that terminates TLS advertise `http` addresses.
         learned.retain(|url| url.starts_with("https://") || !from.starts_with("https://"));
         let mut known = self.known.lock();
         known.retain(|url| self.given.contains(url) || learned.contains(url));
@@ -174,7 +175,7 @@ impl Addresses {
                 first_ready(client, urls).await?
             }
         };
-        // Calls that probed at the same time agree on the first result.
+        // If several calls probed at the same time, they all use the address that the first one found.
         self.current.send_modify(|current| {
             current.take_if(|it| tried.contains(it));
             current.get_or_insert_with(|| url.clone());

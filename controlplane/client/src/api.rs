@@ -36,7 +36,7 @@ pub struct Made<T> {
 }
 
 impl Api {
-    /// Prepares calls to an `http` address; nothing is sent yet.
+    /// Creates a client for an `http` address, without connecting.
     ///
     /// # Errors
     /// [`BadEndpoint`] when the address cannot be used.
@@ -44,7 +44,7 @@ impl Api {
         Self::with_trust(url, token, &Trust::default())
     }
 
-    /// Prepares calls to an address that may be `https`, trusting the certificates in `roots` (PEM) and no others.
+    /// Creates a client for an `http` or `https` address. It trusts only the certificates in `roots` (PEM).
     ///
     /// # Errors
     /// [`BadEndpoint`] when the address or the roots cannot be used.
@@ -52,7 +52,7 @@ impl Api {
         Self::with_trust(url, token, &Trust::roots(Some(roots)))
     }
 
-    /// Prepares calls to an address that may be `https`, with the roots and client certificate in `trust`.
+    /// Creates a client for an `http` or `https` address, with the roots and client certificate in `trust`.
     ///
     /// # Errors
     /// [`BadEndpoint`] when the address, the roots or the certificate cannot be used.
@@ -349,7 +349,8 @@ impl Api {
             .await
     }
 
-    /// The whole catalogue from the answering instance's own copy, which may be slightly behind.
+    /// The whole catalogue from the local copy of the control plane instance that answers. That copy may be slightly
+    /// behind.
     pub async fn catalogue_as_known(&self) -> Result<CatalogueSnapshot, CallFailed> {
         self.caller.read_snapshot(snapshot_route()).await
     }

@@ -22,7 +22,7 @@ pub struct Bootstrap {
 }
 
 impl Bootstrap {
-    /// Prepares calls; nothing is sent yet.
+    /// Creates a client, without connecting.
     ///
     /// # Errors
     /// [`BadEndpoint`] when the address cannot be used.

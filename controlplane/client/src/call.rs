@@ -54,7 +54,7 @@ pub enum BadEndpoint {
     #[error("the URL carries credentials; give the token separately")]
     Credentials,
     /// The HTTP client could not be built.
-    #[error("the HTTP client could not be made: {detail}")]
+    #[error("the HTTP client could not be created: {detail}")]
     Client {
         /// The cause.
         detail: String,
@@ -64,9 +64,9 @@ pub enum BadEndpoint {
 /// Whether a call that failed may be repeated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Retry {
-    /// It was not carried out. Repeat it after a pause.
+    /// The call was not carried out. Repeat it after a pause.
     Safe,
-    /// It may have been carried out. Check the state before repeating it.
+    /// The call may have been carried out. Check the state before repeating it.
     LookFirst,
     /// Repeating it gives the same answer.
     Useless,
@@ -206,7 +206,8 @@ impl Caller {
         })
     }
 
-    /// A caller that shares no connection with this one. A connection is driven by the runtime that opened it.
+    /// Returns a caller with its own connection pool, for use on another runtime. A connection is driven by the runtime
+    /// that opened it.
     pub(crate) fn with_own_connections(&self) -> Result<Self, BadEndpoint> {
         Self::new(self.url(), self.token.clone(), &self.trust)
     }
@@ -223,7 +224,7 @@ impl Caller {
         &self.token
     }
 
-    /// The same connections, with another token.
+    /// Returns a caller that shares these connections but uses another token.
     pub(crate) fn with_token(&self, token: TokenSource) -> Self {
         Self {
             token,
@@ -253,7 +254,8 @@ impl Caller {
         self.parse_snapshot(&self.send(route.request).await?.1)
     }
 
-    /// The parser is large. Called from an `async fn`, it would be compiled in every crate that awaits it.
+    /// Parses a snapshot. This is a separate function because the parser is large. Inside an `async fn`, it would be
+    /// compiled in every crate that awaits that function.
     #[inline(never)]
     fn parse_snapshot(&self, bytes: &[u8]) -> Result<CatalogueSnapshot, CallFailed> {
         serde_json::from_slice(bytes).map_err(|error| self.malformed(error.to_string()))

@@ -161,7 +161,7 @@ impl NotRenewed {
 }
 
 impl Credential {
-    /// `held` is the token that is renewed.
+    /// Creates a credential that renews the token in `held`.
     #[must_use]
     pub fn new(held: Held, files: CredentialFiles, renewal: Renewal) -> Self {
         Self {
@@ -203,7 +203,8 @@ impl Credential {
         self.held.keep_fresh(renew).await;
     }
 
-    /// Tries one renewal and reports the outcome. The error holds the refresh token if it was refused permanently.
+    /// Tries one renewal and reports the outcome. If the refresh token was refused permanently, the error contains that
+    /// token.
     async fn renew_and_report(
         &self,
         report: &impl Fn(CredentialEvent),
@@ -258,7 +259,8 @@ impl Credential {
         let renewed = self.renewal.renew(&refresh).await;
         let renewed = renewed.map_err(|error| {
             let error = NotRenewed::from(error);
-            // Keep an unsaved refresh token unless it was refused permanently, because the one in the file is used up.
+            // Discard an unsaved refresh token only after a permanent refusal. It is the only usable one, because the
+            // token in the file is used up.
             if error.is_final() {
                 *self.unsaved.lock() = None;
             }

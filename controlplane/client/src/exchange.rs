@@ -18,7 +18,7 @@ pub struct Exchanger {
 }
 
 impl Exchanger {
-    /// Prepares calls; nothing is sent yet. `roots` are PEM certificates to trust, needed for `https` only.
+    /// Creates a client, without connecting. `roots` are PEM certificates to trust, needed for `https` only.
     ///
     /// # Errors
     /// [`BadEndpoint`] when the address or the roots cannot be used.
@@ -35,7 +35,7 @@ impl Exchanger {
         Ok(Self { caller, tenant })
     }
 
-    /// The tenant whose tokens these are.
+    /// The tenant for which tokens are requested.
     #[must_use]
     pub const fn tenant(&self) -> &TenantId {
         &self.tenant

@@ -34,8 +34,8 @@ pub enum FollowerState {
 
 /// Keeps a copy of the control plane's catalogue up to date. Clones share it, and dropping the last one stops it.
 ///
-/// A failing control plane never empties the copy. It moves back only when the control plane itself was restored to an
-/// older state.
+/// The copy is kept when the control plane fails. It goes back to an older state only if the control plane itself was
+/// restored from a backup.
 #[derive(Clone, Debug)]
 pub struct Follower {
     shared: Arc<Shared>,
@@ -47,7 +47,7 @@ struct Shared {
     api: Api,
     catalogue: watch::Sender<Arc<Catalogue>>,
     state: watch::Sender<FollowerState>,
-    /// The furthest position that the copy has had.
+    /// The latest position that the copy has ever reached.
     furthest: watch::Sender<Position>,
     /// Locked during a refresh, which concurrent callers share. The value is the number of the last completed fetch.
     fetches: Mutex<u64>,
@@ -71,8 +71,8 @@ impl Follower {
     /// [`CallFailed`] if the first snapshot cannot be fetched. No task is left running.
     pub async fn start(api: Api) -> Result<Self, CallFailed> {
         let first = match snapshot(&api, api.catalogue().await) {
-            // A control plane without its ledger cannot read linearizably, but still serves its own copy. That is
-            // enough to start from.
+            // A control plane that cannot reach its ledger refuses linearizable reads, but still serves its local copy.
+            // That copy is enough to start from.
             Err(CallFailed::Refused { status: 503, .. }) => {
                 snapshot(&api, api.catalogue_as_known().await)?
             }
@@ -121,7 +121,8 @@ impl Follower {
         Arc::clone(&self.shared.catalogue.borrow())
     }
 
-    /// The furthest position that the copy has had. It is ahead of the copy after the control plane was restored.
+    /// The latest position that the copy has ever reached. After a restore of the control plane, it is ahead of the
+    /// copy's current position.
     pub(crate) fn furthest(&self) -> Position {
         self.current()
             .position()
@@ -140,8 +141,8 @@ impl Follower {
         self.shared.state.subscribe()
     }
 
-    /// Returns a catalogue that includes every change made before this call. Concurrent callers wait for at most two
-    /// fetches: the running one, which may be too old for them, and one that they all share.
+    /// Returns a catalogue that includes every change made before this call. A caller waits for at most two fetches:
+    /// the running one, which may have started too early, and the next one, which all waiting callers share.
     ///
     /// # Errors
     /// [`CallFailed`] if the control plane cannot be reached. The copy stays usable.
@@ -232,7 +233,8 @@ impl Shared {
         }
     }
 
-    /// Entries of another epoch do not continue the copy, whatever their revisions are.
+    /// Parses a batch of changes. If the batch is from another epoch, it sets `resync`, because revisions of different
+    /// epochs cannot be compared.
     fn read(&self, body: &serde_json::Value) -> Result<CatalogueChanges, EntryRefused> {
         let mut changes = read_changes(body)?;
         let epoch = body.get("epoch").and_then(serde_json::Value::as_u64);
@@ -245,7 +247,8 @@ impl Shared {
         if changes.resync {
             let fresh = snapshot(&self.api, self.api.catalogue().await)?;
             self.catalogue.send_if_modified(|held| {
-                // Accept even an older snapshot: the control plane was restored, and it is the authority.
+                // Accept the snapshot even if it is older than the copy. The control plane was then restored, and its
+                // state is authoritative.
                 let differs = fresh.revision() != held.revision() || fresh != **held;
                 if differs {
                     self.furthest

@@ -68,8 +68,8 @@ impl Held {
     }
 
     /// Calls `renew` when two thirds of the token's lifetime have passed, and at once when the control plane refuses
-    /// it. `renew` returns whether it replaced the token, and is retried after a pause if not. One renewal runs at a
-    /// time. If new tokens keep being refused, renewals back off.
+    /// the token. `renew` returns whether it replaced the token. If it did not, it is called again after a pause. One
+    /// renewal runs at a time. If new tokens keep being refused, renewals back off.
     ///
     /// Runs until the future is dropped.
     pub async fn keep_fresh<F: Future<Output = bool>>(&self, mut renew: impl FnMut() -> F) {

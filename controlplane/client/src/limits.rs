@@ -14,10 +14,11 @@ pub const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a probe may go unanswered before the next address is probed in parallel.
 pub const PROBE_STAGGER: Duration = Duration::from_millis(250);
 
-/// The shortest time between two requests for the members' addresses. Replacing a host takes longer.
+/// The shortest time between two requests for the members' addresses. That is often enough, because replacing a host
+/// takes longer.
 pub const LEARN_INTERVAL: Duration = Duration::from_secs(5);
 
-/// How long the control plane may hold a request for changes. Under the 25 s it allows.
+/// How long the control plane may hold a long poll for changes. It is below the control plane's own limit of 25 s.
 pub const POLL_WAIT: Duration = Duration::from_secs(20);
 
 /// Time for the answer to a long poll: the wait plus an ordinary call.
@@ -33,7 +34,8 @@ pub const CATALOGUE_PAUSE: Duration = Duration::from_secs(1);
 /// Items asked for per page; the API's default.
 pub const PAGE_ITEMS: usize = 1000;
 
-/// Bytes of an error body that are read. It holds only a message, and may come from some other kind of server.
+/// The most bytes read from an error body. A real one holds only a message, but another kind of server may send much
+/// more.
 pub const ERROR_BYTES_MAX: usize = 64 * 1024;
 
 /// Bytes of a successful answer that are read. The largest real answer is a page of a thousand sessions of 64 KiB each.
@@ -43,10 +45,11 @@ pub const ANSWER_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// of a few hundred bytes for each tenant.
 pub const SNAPSHOT_BYTES_MAX: usize = 1024 * 1024 * 1024;
 
-/// Pages of one listing. No listing of ours has more than a million items.
+/// The most pages read for one listing. No listing has more than a million items.
 pub const PAGES_MAX: usize = 1_001;
 
-/// How long an unused connection is kept. Older control planes close it after 30 s, and a request must not race that.
+/// How long an idle connection is kept. Older control planes close it after 30 s, so the client closes it first to
+/// avoid racing a request against that.
 pub const IDLE_TIME: Duration = Duration::from_secs(20);
 
 /// The pause before a failed renewal of a credential is retried.
@@ -58,12 +61,13 @@ pub const CREDENTIAL_LOOK_INTERVAL: Duration = Duration::from_secs(5);
 /// A token without an expiry is renewed this often.
 pub const UNDATED_LIFE: Duration = Duration::from_secs(60);
 
-/// The first and longest pause before renewing a token that was refused soon after the last renewal. The longest keeps
-/// a permanently refused account from causing load. The first allows two key rotations in quick succession.
+/// The first and the longest pause before renewing a token that was refused soon after the last renewal. The first
+/// pause is short, to recover quickly from two key rotations in a row. The longest limits the load from an account that
+/// is refused permanently.
 pub const REFUSED_PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
 
-/// Time for the answer to a heartbeat, which the control plane holds for 300 ms. A second attempt still fits before the
-/// broker is marked down.
+/// The timeout of a heartbeat, whose answer the control plane delays by 300 ms. It leaves time for a second attempt
+/// before the broker is marked down.
 pub const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Pause after a failed heartbeat. A broker whose connection closed has half a second to send the next.
@@ -75,6 +79,6 @@ pub const STUCK_AFTER: Duration = Duration::from_secs(5);
 /// Pause between attempts to register.
 pub const REGISTER_RETRY: Duration = Duration::from_millis(500);
 
-/// Attempts to register at start. They outlast the longest time until an earlier broker of the same name is marked
-/// down.
+/// How many times a starting broker tries to register. The attempts last longer than it can take for an earlier broker
+/// of the same name to be marked down.
 pub const REGISTER_ATTEMPTS: u32 = 70;

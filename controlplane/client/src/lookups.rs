@@ -1,4 +1,5 @@
-//! Gives a server the keys and revocations of its catalogue, and limits how often misses reach the control plane.
+//! Gives a server each tenant's keys and revocations from its copy of the catalogue. Also limits how often a failed
+//! lookup causes a request to the control plane.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -27,14 +28,14 @@ pub struct Lookups {
 /// changes.
 #[derive(Clone, Debug)]
 pub struct TenantAuth {
-    /// The keys that verify them.
+    /// The keys that verify the tenant's tokens.
     pub keys: Arc<KeySet>,
     /// The compiled revocations.
     pub revocations: Arc<Revocations>,
 }
 
 impl TenantAuth {
-    /// Whether nothing changed between the two.
+    /// Whether `other` has the same keys and revocations, compared by pointer.
     #[must_use]
     pub fn is(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.keys, &other.keys) && Arc::ptr_eq(&self.revocations, &other.revocations)
@@ -64,7 +65,7 @@ impl Lookups {
             .unwrap_or_default()
     }
 
-    /// `None` for an unknown tenant.
+    /// Returns a tenant's keys and revocations, or `None` for an unknown tenant.
     pub fn tenant_auth(&self, tenant: &TenantId) -> Option<TenantAuth> {
         let catalogue = self.follower.current();
         let entry = catalogue.tenant(tenant.as_str())?;
@@ -73,7 +74,7 @@ impl Lookups {
         if let Some((_, auth)) = before.filter(|(old, _)| Arc::ptr_eq(old, entry)) {
             return Some(auth.clone());
         }
-        // Most changes are to streams, and leave both parts as they are.
+        // Reuse the keys and the revocations if they are unchanged. Most changes affect only streams.
         let auth = TenantAuth {
             keys: match before {
                 Some((old, auth)) if old.keys == entry.keys => Arc::clone(&auth.keys),
@@ -91,7 +92,8 @@ impl Lookups {
         Some(auth)
     }
 
-    /// Refreshes for a token with an unknown key, at most once a second. Returns whether it did.
+    /// Refreshes the catalogue after a token named an unknown key, at most once a second. Returns whether it was
+    /// refreshed.
     pub async fn catch_up(&self) -> bool {
         {
             let mut caught_up = self.caught_up.lock();
@@ -103,8 +105,8 @@ impl Lookups {
         self.refresh().await
     }
 
-    /// Refreshes for an unknown name, unless the control plane has just failed to answer. A miss is not remembered,
-    /// because the name may be created at any moment. Callers share one request at a time.
+    /// Refreshes the catalogue after a name was not found, unless the control plane has just failed to answer. The miss
+    /// is not cached, because the name may be created at any moment. Concurrent callers share one request.
     pub async fn refresh_after_miss(&self) {
         let failed_at = *self.unreachable.lock();
         if failed_at.is_none_or(|at| at.elapsed() >= CATALOGUE_PAUSE) && !self.refresh().await {
@@ -114,7 +116,7 @@ impl Lookups {
 
     /// Fetches every change made so far. Returns whether the control plane answered.
     pub async fn refresh(&self) -> bool {
-        // Boxed, because the request is large and would be part of every caller's future.
+        // Box the future, because it is large and would otherwise be part of every caller's future.
         let refreshed = Box::pin(self.follower.refresh()).await;
         if let Err(error) = &refreshed {
             tracing::warn!(%error, "cannot refresh the catalogue from the control plane; using the local copy");

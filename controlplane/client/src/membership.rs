@@ -30,7 +30,8 @@ use crate::routes;
 pub struct DiskState {
     /// Its free and total space.
     pub space: Option<DiskSpace>,
-    /// A counter that rises while the disk changes, or 0.
+    /// A counter that rises as the broker's logs change, or 0. It is used to detect a disk that was restored from a
+    /// backup.
     pub progress: u64,
 }
 
@@ -54,8 +55,8 @@ impl Membership {
         Self::start(api, spec.into(), None, DiskState::default).await
     }
 
-    /// As [`Membership::join`], but helps a restored control plane to recover. The broker claims its old id, and its
-    /// heartbeats carry the furthest position of `follower` and the result of `disk`.
+    /// As [`Membership::join`], but helps a restored control plane to recover. The broker asks for its old id. Its
+    /// heartbeats carry the latest position that `follower` has reached, and the disk space that `disk` returns.
     pub async fn rejoin(
         api: Api,
         spec: BrokerSpec,
@@ -154,7 +155,8 @@ impl Membership {
     /// # Errors
     /// [`CallFailed`]. Repeating a call is safe.
     pub async fn report_restore(&self) -> Result<(), CallFailed> {
-        // Ahead of every position of the first epoch, and of none after it.
+        // This position is ahead of all of epoch 0 and behind every later epoch. So the control plane starts a new
+        // epoch only if it has never recorded a restore.
         let seen = Position {
             epoch: 0,
             revision: Revision(u64::MAX),
@@ -171,8 +173,8 @@ impl Membership {
             .await
     }
 
-    /// Asks for changes to shards that this broker leads. The catalogue shows the outcome from the returned revision
-    /// on. Outdated requests are ignored, so repeating a call is safe.
+    /// Asks for changes to shards that this broker leads. Returns a catalogue revision that includes the outcome.
+    /// Outdated requests are ignored, so repeating a call is safe.
     ///
     /// # Errors
     /// [`CallFailed`]; some of the changes may have been made.
@@ -202,7 +204,7 @@ impl Api {
     }
 }
 
-/// The thread ends when the result is dropped.
+/// Starts the heartbeat thread, which ends when the returned value is dropped.
 async fn spawn_heartbeats(
     api: &Api,
     registration: Registration,

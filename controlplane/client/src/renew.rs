@@ -38,7 +38,7 @@ impl fmt::Debug for Renewed {
 }
 
 impl Renewal {
-    /// Prepares calls; nothing is sent yet.
+    /// Creates a client, without connecting.
     ///
     /// # Errors
     /// [`BadEndpoint`] if the address, the roots or the client certificate cannot be used.

@@ -79,7 +79,8 @@ impl Request {
         page
     }
 
-    /// Whether it exchanges a credential for a token. Repeating that only opens a second session.
+    /// Whether this request exchanges a credential for a token. Such a request is safe to repeat, because that only
+    /// opens a second session.
     pub(crate) fn is_exchange(&self) -> bool {
         self.target.ends_with("/token/exchange")
     }
