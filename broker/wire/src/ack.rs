@@ -21,7 +21,7 @@ use crate::message::{Message, PublishError, PublishOk};
 pub struct Owner {
     /// Its id.
     pub node_id: String,
-    /// Its client address, when it is published.
+    /// The address that clients connect to, if the broker advertises one.
     pub addr: Option<String>,
     /// The leader's generation.
     pub generation: u64,
@@ -32,13 +32,13 @@ pub struct Owner {
 pub struct Ack {
     /// The request's id.
     pub request_id: u64,
-    /// The offset of the batch's first record, if it has one, or the failure.
+    /// On success, the offset of the batch's first record, if it is known. Otherwise the failure.
     pub outcome: Result<Option<u64>, Failure>,
-    /// Present when the batch was forwarded.
+    /// The shard's leader. Present only if the broker forwarded the batch to that leader.
     pub owner: Option<Owner>,
 }
 
-/// The encoding of an ack, which follows that of its request.
+/// The encoding of an ack. It depends on how the publish was encoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AckForm {
     /// A binary acknowledgement.
@@ -48,8 +48,8 @@ pub enum AckForm {
 }
 
 impl AckForm {
-    /// How a publish with these flags is answered. Idempotent ones are answered in JSON, because
-    /// their refusals exist in JSON only.
+    /// Returns the encoding of the ack for a publish with these flags. Idempotent publishes are always answered in
+    /// JSON, because their refusals have no binary encoding.
     pub const fn of(flags: Flags) -> Self {
         // protocol: publish.11
         if flags.contains(Flags::PUBLISH) && !flags.contains(Flags::PUBLISH_IDEMPOTENT) {
@@ -164,7 +164,7 @@ impl Ack {
         }
     }
 
-    /// The answer as a JSON message. JSON has no place for an owner.
+    /// Converts the ack to a JSON message. The JSON form has no `owner` field.
     pub fn into_message(self) -> Message {
         match self.outcome {
             Ok(offset) => PublishOk {

@@ -6,8 +6,8 @@ use felix_model::PayloadsRefused;
 /// A payload that is not laid out as its flags say.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Malformed {
-    /// It ends inside a field.
-    #[error("the payload ends inside {field}, {missing} bytes early")]
+    /// The payload ends in the middle of a field.
+    #[error("truncated payload: {field} needs {missing} more bytes")]
     Truncated {
         /// The field.
         field: &'static str,

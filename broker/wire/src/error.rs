@@ -10,19 +10,19 @@ use crate::ack::Owner;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u16)]
 pub enum Code {
-    /// No authentication yet, or a token that is bad or has expired.
+    /// The client has not authenticated yet, or its token is invalid or has expired.
     Unauthenticated = 1,
     /// The principal lacks the permission, or names another tenant.
     Forbidden = 2,
     /// No such tenant, namespace, stream or cache.
     NotFound = 3,
-    /// Malformed or impossible.
+    /// The request is malformed, or asks for something impossible.
     InvalidRequest = 4,
     /// No broker serves the shard at the moment.
     ShardUnavailable = 5,
     /// Another broker leads the shard.
     NotLeader = 6,
-    /// A majority did not confirm in time.
+    /// A majority of the replicas did not confirm the write in time.
     QuorumTimeout = 7,
     /// The leader changed after the write.
     LeadershipLost = 8,
@@ -30,7 +30,7 @@ pub enum Code {
     Unacknowledged = 9,
     /// A queue, quota or disk is full.
     Overloaded = 10,
-    /// Over a configured limit.
+    /// The request exceeds a configured limit.
     LimitExceeded = 11,
     /// The broker is shutting down. It also answers `auth` with this code.
     Draining = 12,
@@ -38,7 +38,7 @@ pub enum Code {
     Internal = 13,
     /// The disk failed.
     Storage = 14,
-    /// The claim on a group record is not known.
+    /// The broker does not recognise the consumer's claim on this record.
     StaleClaim = 15,
     /// The token or its principal was revoked.
     Revoked = 16,
@@ -46,7 +46,7 @@ pub enum Code {
     StaleWidth = 17,
     /// The cluster has not enabled the requested feature.
     FeatureNotEnabled = 18,
-    /// The stream holds atomic commits, which a trim would break.
+    /// The stream cannot be trimmed, because it holds atomic commits that trimming would break.
     StreamHasCommits = 19,
 }
 
@@ -79,7 +79,7 @@ impl Code {
         self as u16
     }
 
-    /// The code of a number; `None` for one this library does not know.
+    /// Looks up a code by its number. Returns `None` if this library does not know the number.
     pub fn from_number(number: u16) -> Option<Self> {
         Self::ALL.into_iter().find(|code| code.number() == number)
     }
@@ -109,12 +109,12 @@ impl Code {
         }
     }
 
-    /// The code of a name; `None` for one this library does not know.
+    /// Looks up a code by its name. Returns `None` if this library does not know the name.
     pub fn from_name(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|code| code.name() == name)
     }
 
-    /// The retry class that applies when an answer has none.
+    /// The retry class to use when an error with this code does not specify a class.
     pub const fn default_retry(self) -> Retry {
         match self {
             Self::ShardUnavailable | Self::Draining | Self::StaleClaim | Self::StaleWidth => {
@@ -149,12 +149,12 @@ impl fmt::Display for Code {
 pub enum NamedCode {
     /// A code this library knows.
     Known(Code),
-    /// An unknown code, by name. A binary answer's number becomes `code_<number>`.
+    /// The name of an unknown code. If the code arrived as a number, its name is `code_<number>`.
     Unknown(Box<str>),
 }
 
 impl NamedCode {
-    /// The code of a number, known or not.
+    /// Converts a number to a code, even if this library does not know the number.
     pub fn from_number(number: u16) -> Self {
         Code::from_number(number).map_or_else(
             || Self::Unknown(format!("code_{number}").into()),
@@ -214,7 +214,7 @@ pub enum Retry {
     RetryAfter = 2,
     /// Nothing was applied; send the request to another broker.
     Redirect = 3,
-    /// It may have been applied.
+    /// The request may or may not have been applied.
     OutcomeUnknown = 4,
     /// A retry cannot succeed.
     Fatal = 5,
@@ -235,7 +235,7 @@ impl Retry {
         self as u8
     }
 
-    /// The class of a byte; one this library does not know is fatal.
+    /// Decodes a retry class from its byte. An unknown byte means `Fatal`.
     pub fn from_byte(byte: u8) -> Self {
         Self::ALL
             .into_iter()
@@ -254,7 +254,7 @@ impl Retry {
         }
     }
 
-    /// The class of a name; one this library does not know is fatal.
+    /// Parses a retry class from its name. An unknown name means `Fatal`.
     pub fn from_name(name: &str) -> Self {
         Self::ALL
             .into_iter()
@@ -304,7 +304,7 @@ pub struct Detail {
     /// When to try again, in milliseconds from now.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub retry_after_ms: Option<u64>,
-    /// The shard's leader, for `not_leader`. Each encoding carries it in a separate field.
+    /// The shard's leader, for `not_leader`. On the wire, it is sent separately from the other details.
     #[serde(skip)]
     pub owner: Option<Box<Owner>>,
 }
@@ -318,7 +318,7 @@ pub struct Failure {
     /// The code for programs. Absent only when a peer predates error codes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub code: Option<NamedCode>,
-    /// Absent means the code's default; read it with [`Failure::retry`].
+    /// The retry class, or `None` for the code's default. [`Failure::retry`] applies that default.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub retry: Option<Retry>,
     /// Optional details.
@@ -327,7 +327,7 @@ pub struct Failure {
 }
 
 impl Failure {
-    /// A failure with its code's default class.
+    /// Creates a failure with the default retry class for `code`.
     pub fn new(code: Code, message: impl Into<String>) -> Self {
         Self {
             message: message.into(),
@@ -352,7 +352,7 @@ impl Failure {
         self.detail.as_ref()?.owner.as_deref()
     }
 
-    /// A failure without a code, for peers older than codes.
+    /// Creates a failure without a code, for peers that predate error codes.
     pub fn uncoded(message: impl Into<String>) -> Self {
         Self {
             message: message.into(),

@@ -22,15 +22,16 @@ pub struct EventHead<'a> {
     pub subscription_id: Option<u64>,
     /// Offset of the first event; absent for in-memory streams.
     pub base_offset: Option<u64>,
-    /// How many offsets directly below the base hold no event. Needs a base offset; 0 is left out.
+    /// How many offsets immediately before `base_offset` hold no event. Encoded only if it is not 0 and there is a base
+    /// offset.
     pub skipped_before: u64,
     /// The principal that published every event of the batch.
     pub publisher: Option<&'a str>,
 }
 
 impl EventHead<'_> {
-    /// Encodes the frame up to the payload list, which the caller sends next. The list is thus encoded once for all
-    /// subscribers. `stamps` says whether `list` is a [`Payloads`] list or was made by [`stamped`].
+    /// Encodes the frame up to the payload list, which the caller sends next. This lets all subscribers share one
+    /// encoded list. `stamps` says whether `list` is a [`Payloads`] list or was made by [`stamped`].
     ///
     /// A publisher name of more than 255 bytes is sent as empty, which means unknown.
     pub fn encode(&self, list: &Bytes, stamps: Stamps) -> BytesMut {
@@ -101,11 +102,11 @@ pub fn stamped(payloads: &Payloads, micros: impl IntoIterator<Item = u64>) -> By
 /// An event batch as it was received. Everything in it shares the frame's memory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EventBatch {
-    /// Present in the legacy form only.
+    /// The subscription that the batch belongs to. Present in the legacy form only.
     pub subscription_id: Option<u64>,
     /// Offset of the first event; absent for in-memory streams.
     pub base_offset: Option<u64>,
-    /// How many offsets directly below the base hold no event.
+    /// How many offsets immediately before `base_offset` hold no event.
     pub skipped_before: u64,
     /// The principal that published every event of the batch. Empty if it is unknown.
     pub publisher: Option<Box<str>>,

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::ops::{BitAnd, BitOr};
 
-/// A set of frame flags. Bits change the layout, so an unknown one makes a frame unreadable.
+/// A set of frame flags. Each flag changes the payload's layout, so a frame with an unknown flag cannot be decoded.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Hash)]
 pub struct Flags(u16);
 
@@ -16,7 +16,7 @@ impl Flags {
     pub const EVENT: Self = Self(0x0002);
     /// The payload is an event batch.
     pub const EVENT_SHARED: Self = Self(0x0004);
-    /// The publish wants an answer: request id and ack mode come first.
+    /// The publish asks for an ack. Its payload starts with the request id and the ack mode.
     pub const PUBLISH_ACKED: Self = Self(0x0008);
     /// The payload is the answer to a publish.
     pub const ACK: Self = Self(0x0010);
@@ -28,13 +28,13 @@ impl Flags {
     pub const ACK_OWNER: Self = Self(0x0080);
     /// The publish has a producer id and a sequence.
     pub const PUBLISH_IDEMPOTENT: Self = Self(0x0100);
-    /// The failed answer has a code and a retry class.
+    /// The ack reports a failure, and has an error code and a retry class.
     pub const ACK_CODE: Self = Self(0x0200);
-    /// The failed answer has a reason and a time to wait.
+    /// The ack reports a failure, and has a reason and a retry delay.
     pub const ACK_DETAIL: Self = Self(0x0400);
-    /// The event batch counts offsets below it that hold no event.
+    /// The event batch says how many offsets immediately before its base offset hold no event.
     pub const EVENT_SKIPPED: Self = Self(0x0800);
-    /// The successful answer has an offset.
+    /// The ack reports success, and has an offset.
     pub const ACK_OFFSET: Self = Self(0x1000);
     /// The event batch names its publisher.
     pub const EVENT_PUBLISHER: Self = Self(0x2000);
@@ -46,12 +46,12 @@ impl Flags {
     /// The flags assumed for a peer that did not negotiate. Never add a bit to this set.
     pub const ORIGINAL: Self = Self(0x0007);
 
-    /// The flags of a header field.
+    /// Creates a set from the raw bits of a frame header.
     pub const fn from_bits(bits: u16) -> Self {
         Self(bits)
     }
 
-    /// The header field.
+    /// The raw bits, as written in a frame header.
     pub const fn bits(self) -> u16 {
         self.0
     }
@@ -67,7 +67,7 @@ impl Flags {
         Self(self.0 | other.0)
     }
 
-    /// The flags that both have.
+    /// The flags that are in both sets.
     #[must_use]
     pub const fn intersection(self, other: Self) -> Self {
         Self(self.0 & other.0)

@@ -10,19 +10,19 @@ use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use crate::extension::{self, ExtensionFrame};
 use crate::flags::{Flags, FlagsRefused, Layout};
 
-/// Length of a published frame's header, in bytes.
+/// The length of a base protocol frame's header, in bytes.
 pub const HEADER_BYTES: usize = 12;
 
-/// First four bytes of a published frame.
+/// The first four bytes of a base protocol frame.
 pub const MAGIC: [u8; 4] = *b"FLX1";
 
-/// The only version there is.
+/// The frame version. No other version exists.
 pub const VERSION: u16 = 1;
 
-/// A published frame's header.
+/// The header of a base protocol frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Header {
-    /// The payload's layout. The flags are valid.
+    /// The flags that describe the payload's layout. They have been validated.
     pub flags: Flags,
     /// Length of the payload, in bytes.
     pub length: u32,
@@ -64,7 +64,7 @@ impl Header {
     }
 }
 
-/// A published frame.
+/// A frame of the base protocol, as opposed to an extension frame.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Frame {
     /// How the payload is laid out.
@@ -103,15 +103,15 @@ pub(crate) fn begin(flags: Flags, length: usize) -> BytesMut {
     frame
 }
 
-/// Converts a length for the header. It saturates at `u32::MAX`, which any peer refuses as too long.
+/// Converts a length to the header's `u32` field. It saturates at `u32::MAX`, which any peer refuses as too long.
 pub(crate) fn length_field(length: usize) -> u32 {
     u32::try_from(length).unwrap_or(u32::MAX)
 }
 
-/// One frame of either kind.
+/// A received frame, of either the base protocol or an extension.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Incoming {
-    /// A frame of the published protocol.
+    /// A frame of the base protocol.
     Published(Frame),
     /// An extension frame.
     Extension(ExtensionFrame),
@@ -122,14 +122,14 @@ pub enum Incoming {
 pub struct Accepts {
     /// The longest payload, in bytes.
     pub payload_bytes_max: usize,
-    /// Whether extension frames are allowed, because an extension was granted.
+    /// Whether to accept extension frames. They are allowed once an extension has been granted.
     pub extensions: bool,
 }
 
 /// Takes the first frame off a buffer; `None` when it has not arrived completely.
 ///
-/// A frame is refused as soon as its header is invalid or too long, so the buffer never waits for more than one
-/// acceptable frame.
+/// A frame is refused as soon as its header is invalid or declares too long a payload. The caller therefore never has
+/// to buffer more than one frame of the maximum size.
 ///
 /// # Errors
 /// If the bytes are not an acceptable frame. The rest of the stream cannot be read.
@@ -175,7 +175,7 @@ pub(crate) fn take(
 /// Why a frame was refused. The rest of the stream cannot be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FrameRefused {
-    /// Not the start of a frame.
+    /// The frame does not start with an accepted magic number.
     #[error("a frame cannot start with {found:02x?}")]
     Magic {
         /// The first four bytes.

@@ -1,8 +1,8 @@
 //! Encodes and decodes the native protocol: frames, JSON messages, binary publishes, acks and events, error codes,
 //! negotiation and extension frames. `docs/reference/protocol.md` specifies it.
 //!
-//! This crate does no I/O, checks no tokens, knows no streams or shards, and reads no clock. It never allocates for a
-//! length that the received bytes do not cover, and no input makes it panic.
+//! This crate does no I/O, checks no tokens, knows no streams or shards, and reads no clock. It never allocates memory
+//! for a declared length before that many bytes have arrived. No input makes it panic.
 //!
 //! Start with [`frame`], then [`message`] for JSON requests and [`publish`] for the fast path. [`negotiate`] decides
 //! what each client may be sent, and [`session`] combines these into the broker's view of one stream.

@@ -13,87 +13,89 @@ use crate::message::{
     Auth, AuthOk, Message, NotLeader, ShardMoved, StreamDeleted, SubscriptionLagged, Unsupported,
 };
 
-/// A set of feature bits. The second word on the wire is the upper 32 bits.
+/// A set of feature bits. On the wire, it is split into two 32-bit words, with the low bits in the first.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Hash)]
 pub struct Features(u64);
 
-/// The marker bit, which says that a second word follows. It is not a feature.
+/// The marker bit in the first feature word, which says that a second word follows. It is not a feature.
 const EXTENDED: u32 = 0x8000_0000;
 
 impl Features {
     /// No feature.
     pub const NONE: Self = Self(0);
-    /// Answers `topology`.
+    /// The broker answers `topology`.
     pub const TOPOLOGY: Self = Self(0x0000_0001);
-    /// The client reads `not_leader`.
+    /// The client understands `not_leader`.
     pub const REDIRECT: Self = Self(0x0000_0002);
-    /// Answers `cache_delete`.
+    /// The broker answers `cache_delete`.
     pub const CACHE_DELETE: Self = Self(0x0000_0004);
-    /// Answers `group_poll`, `group_ack`, `group_nack`.
+    /// The broker answers `group_poll`, `group_ack`, `group_nack`.
     pub const CONSUMER_GROUP: Self = Self(0x0000_0008);
-    /// Answers `group_dead_letters`, `group_discard`, `group_redrive`.
+    /// The broker answers `group_dead_letters`, `group_discard`, `group_redrive`.
     pub const GROUP_DEAD_LETTERS: Self = Self(0x0000_0010);
-    /// Answers `stream_shards`.
+    /// The broker answers `stream_shards`.
     pub const STREAM_SHARDS: Self = Self(0x0000_0020);
-    /// Answers `cache_watch`.
+    /// The broker answers `cache_watch`.
     pub const CACHE_WATCH: Self = Self(0x0000_0040);
-    /// Honours `retained` on a watch.
+    /// The broker honours `retained` on a watch.
     pub const CACHE_WATCH_RETAINED: Self = Self(0x0000_0080);
-    /// Answers `counter_add`, `counter_get`.
+    /// The broker answers `counter_add`, `counter_get`.
     pub const COUNTERS: Self = Self(0x0000_0100);
-    /// Idempotent publishing, and the client reads `publish_refused`.
+    /// The broker accepts idempotent publishes, and the client understands `publish_refused`.
     pub const IDEMPOTENT_PRODUCER: Self = Self(0x0000_0200);
-    /// Answers `cache_shards`.
+    /// The broker answers `cache_shards`.
     pub const CACHE_SHARDS: Self = Self(0x0000_0400);
-    /// The client reads `code`, `retry` and `detail`.
+    /// The client understands `code`, `retry` and `detail`.
     pub const ERROR_CODES: Self = Self(0x0000_0800);
-    /// The client reads `shard_moved`.
+    /// The client understands `shard_moved`.
     pub const SHARD_MOVED: Self = Self(0x0000_1000);
-    /// Unknown requests are answered with `unsupported`, and the client reads it.
+    /// The broker answers unknown requests with `unsupported`, and the client understands that answer.
     pub const UNSUPPORTED: Self = Self(0x0000_2000);
-    /// The client reads `sequence_reused`.
+    /// The client understands `sequence_reused`.
     pub const SEQUENCE_REUSED: Self = Self(0x0000_4000);
-    /// Ordered answers and a publish window.
+    /// The broker answers publishes in order, and limits how many may be unanswered (the publish window).
     pub const PUBLISH_PIPELINE: Self = Self(0x0000_8000);
-    /// Answers `commit`, `state_get`.
+    /// The broker answers `commit`, `state_get`.
     pub const ATOMIC_COMMIT: Self = Self(0x0001_0000);
-    /// The publish window counts per stream.
+    /// The publish window applies to each stream separately.
     pub const STREAM_PUBLISH_WINDOW: Self = Self(0x0002_0000);
-    /// Answers `shard_owners`.
+    /// The broker answers `shard_owners`.
     pub const SHARD_OWNERS: Self = Self(0x0004_0000);
     /// Publishes are answered only after the write, with offsets.
     pub const ACK_ON_COMMIT: Self = Self(0x0008_0000);
-    /// Honours `consumer` and `reclaim` on a poll.
+    /// The broker honours `consumer` and `reclaim` on a poll.
     pub const GROUP_CONSUMER: Self = Self(0x0010_0000);
-    /// The client reads `subscription_lagged`.
+    /// The client understands `subscription_lagged`.
     pub const SUBSCRIPTION_LAGGED: Self = Self(0x0020_0000);
-    /// The client reads `skipped_before` on group records.
+    /// The client understands `skipped_before` on group records.
     pub const GROUP_SKIPPED: Self = Self(0x0040_0000);
-    /// The client reads `publisher` on group records.
+    /// The client understands `publisher` on group records.
     pub const GROUP_PUBLISHER: Self = Self(0x0080_0000);
-    /// Answers `group_seek`, `group_describe`, `group_delete`.
+    /// The broker answers `group_seek`, `group_describe`, `group_delete`.
     pub const GROUP_ADMIN: Self = Self(0x0100_0000);
-    /// Conditional cache writes; from a client, that it reads `version` on values.
+    /// The broker supports conditional cache writes. In a client's offer, it means that the client understands
+    /// `version` on values.
     pub const CACHE_CONDITIONAL: Self = Self(0x0200_0000);
-    /// Answers `offset_for_time`; from a client, that it reads times on group records.
+    /// The broker answers `offset_for_time`. In a client's offer, it means that the client understands timestamps on
+    /// group records.
     pub const RECORD_TIMESTAMPS: Self = Self(0x0400_0000);
-    /// Answers `group_extend`, `group_dead_letter` and related requests.
+    /// The broker answers `group_extend`, `group_dead_letter` and related requests.
     pub const GROUP_CLAIM_CONTROL: Self = Self(0x0800_0000);
-    /// Answers `publish_if`, honours `expected_offset` on a commit.
+    /// The broker answers `publish_if`, and honours `expected_offset` on a commit.
     pub const PUBLISH_CONDITIONAL: Self = Self(0x1000_0000);
-    /// Answers `stream_read`.
+    /// The broker answers `stream_read`.
     pub const STREAM_READ: Self = Self(0x2000_0000);
-    /// Honours `queue_capacity` on a subscribe.
+    /// The broker honours `queue_capacity` on a subscribe.
     pub const SUBSCRIBE_QUEUE: Self = Self(0x4000_0000);
-    /// Answers `shard_inspect`, `subscriptions_list`.
+    /// The broker answers `shard_inspect`, `subscriptions_list`.
     pub const INSPECT: Self = Self(0x01 << 32);
-    /// The client reads `stream_deleted`.
+    /// The client understands `stream_deleted`.
     pub const STREAM_DELETED: Self = Self(0x02 << 32);
-    /// Accepts and enforces `publish_width`.
+    /// The broker accepts and enforces `publish_width`.
     pub const PUBLISH_WIDTH: Self = Self(0x04 << 32);
-    /// Honours `shard` on publishes, commits and state reads.
+    /// The broker honours `shard` on publishes, commits and state reads.
     pub const EXPLICIT_SHARD: Self = Self(0x08 << 32);
-    /// Answers `trim_before`; from a client, that it reads `trim_headers`.
+    /// The broker answers `trim_before`. In a client's offer, it means that the client understands `trim_headers`.
     pub const HEAD_TRIM: Self = Self(0x10 << 32);
 
     /// Every feature of the first word.
@@ -101,8 +103,8 @@ impl Features {
     /// Every feature.
     pub const ALL: Self = Self(0x1f_7fff_ffff);
 
-    /// Features that the broker announces only if the client offered them. They are client abilities, echoed to confirm
-    /// that the broker uses them, and guarantees that a client must opt into.
+    /// Features that the broker announces only if the client offered them. Some are abilities of the client, which the
+    /// broker echoes to confirm that it will use them. The others are guarantees that a client must opt into.
     const ECHOED: Self = Self::REDIRECT
         .union(Self::ERROR_CODES)
         .union(Self::SHARD_MOVED)
@@ -114,8 +116,8 @@ impl Features {
         .union(Self::GROUP_PUBLISHER)
         .union(Self::STREAM_DELETED);
 
-    /// Parses a message's two feature words. The second counts only if the first has the marker. Unknown bits are
-    /// dropped.
+    /// Combines a message's two feature words. The second word is ignored unless the first has the marker bit. Unknown
+    /// bits are dropped.
     pub fn from_words(first: Option<u32>, second: Option<u32>) -> Self {
         // protocol: auth.10
         let first = first.unwrap_or_default();
@@ -127,8 +129,8 @@ impl Features {
         Self(u64::from(second) << 32 | u64::from(first & !EXTENDED)).intersection(Self::ALL)
     }
 
-    /// Splits the set into a message's two feature words. The second word and the marker are included only if that word
-    /// is not empty and the peer supports it.
+    /// Splits the set into a message's two feature words. The second word, and the marker bit that announces it, are
+    /// included only if that word is nonzero and the peer supports it.
     #[expect(
         clippy::cast_possible_truncation,
         reason = "the two halves of a u64 are cut apart on purpose"
@@ -154,7 +156,7 @@ impl Features {
         Self(self.0 | other.0)
     }
 
-    /// The features that both have.
+    /// The features that are in both sets.
     #[must_use]
     pub const fn intersection(self, other: Self) -> Self {
         Self(self.0 & other.0)
@@ -184,13 +186,13 @@ impl fmt::Debug for Features {
 /// The capabilities and extensions that a client offers in `auth`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Offer {
-    /// Frame layouts it reads; `None` from a client older than negotiation.
+    /// The frame flags that the client can decode; `None` if the client predates negotiation.
     pub flags: Option<Flags>,
-    /// Messages and fields it reads.
+    /// The messages and fields that the client understands.
     pub features: Features,
-    /// Whether the client supports a second feature word, even if its own is empty.
+    /// Whether the client can read a second feature word. This may be true even if it offers no features in that word.
     pub reads_second_word: bool,
-    /// The extensions that it requests.
+    /// The extensions that the client requests.
     pub extensions: Extensions,
 }
 
@@ -237,15 +239,15 @@ impl Offer {
 /// The capabilities of a broker. The server builds this once.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Served {
-    /// Frame layouts it reads and writes.
+    /// The frame flags that the broker can decode and encode.
     pub flags: Flags,
-    /// Requests it answers, and messages it knows how to send.
+    /// The requests that the broker answers, and the messages that it can send.
     pub features: Features,
     /// The most unanswered publishes per stream; 0 to offer no window.
     pub publish_window: u32,
     /// Every UDP port of the host that serves clients, if there is more than one.
     pub listener_ports: Vec<u16>,
-    /// Extensions it serves.
+    /// The extensions that the broker supports.
     pub extensions: Extensions,
 }
 
@@ -344,7 +346,7 @@ pub enum Ending {
     Lagged(SubscriptionLagged),
     /// The stream is gone.
     Deleted(StreamDeleted),
-    /// Something else, such as a revoked token.
+    /// Any other failure, such as a revoked token.
     Failed(Failure),
 }
 
@@ -365,7 +367,8 @@ impl Peer {
         }
     }
 
-    /// A failure as `error`.
+    /// Builds the message that reports a failure to this client: a redirect if the failure names a leader, otherwise
+    /// `error`.
     pub fn error(&self, failure: Failure) -> Message {
         match failure.owner().cloned() {
             Some(owner) => self.redirect(NotLeader {
@@ -377,7 +380,7 @@ impl Peer {
         }
     }
 
-    /// Sends the client to another broker: `not_leader`, or `error` if it does not read that.
+    /// Builds a redirect to another broker: `not_leader`, or `error` if the client does not support `not_leader`.
     pub fn redirect(&self, to: NotLeader) -> Message {
         if self.has(Features::REDIRECT) {
             Message::NotLeader(to)
@@ -387,7 +390,8 @@ impl Peer {
         }
     }
 
-    /// The answer to an unknown request. `None` if the client does not support `unsupported`, and the stream must end.
+    /// The answer to an unknown request. Returns `None` if the client does not understand `unsupported`; the caller
+    /// must then end the stream.
     pub fn unsupported(&self, answer: Unsupported) -> Option<Message> {
         self.has(Features::UNSUPPORTED).then(|| answer.into())
     }
@@ -418,8 +422,8 @@ impl Peer {
         }
     }
 
-    /// The last message of an event stream. `None` if the client supports no message for this ending, and the stream
-    /// just finishes.
+    /// The last message of an event stream. Returns `None` if the client would not understand the message for this
+    /// ending; the caller then finishes the stream without one.
     pub fn ending(&self, ending: Ending) -> Option<Message> {
         // protocol: subscribe.15
         match ending {
@@ -442,9 +446,9 @@ pub struct Welcome {
     pub flags: Flags,
     /// Features the broker has.
     pub features: Features,
-    /// Unanswered publishes allowed; present only with [`Features::PUBLISH_PIPELINE`].
+    /// The maximum number of unanswered publishes. Present only with [`Features::PUBLISH_PIPELINE`].
     pub publish_window: Option<u32>,
-    /// Every UDP port of the host that serves clients; empty if it is the one dialled.
+    /// Every UDP port of the host that serves clients. Empty if the only such port is the one that the client dialled.
     pub listener_ports: Vec<u16>,
     /// Extensions granted.
     pub extensions: Extensions,
@@ -493,10 +497,10 @@ impl Welcome {
 /// Why a client may not use a stream.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NotWelcome {
-    /// The broker refused.
+    /// The broker refused the `auth` request.
     #[error("the broker refused: {0}")]
     Refused(Failure),
-    /// The broker answered something else.
+    /// The broker sent a message that is not an answer to `auth`.
     #[error("the broker answered `auth` with `{received}`")]
     Unexpected {
         /// The `type` of the answer.

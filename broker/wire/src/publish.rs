@@ -21,9 +21,9 @@ use crate::limits::PAYLOAD_BYTES_MAX;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum BinaryAck {
-    /// Byte 1.
+    /// Asks for an ack per payload. Encoded as 1.
     PerMessage = 1,
-    /// Byte 2.
+    /// Asks for an ack per batch. Encoded as 2.
     PerBatch = 2,
 }
 
@@ -48,7 +48,7 @@ pub struct Producer {
 /// A publish batch as it was received. Everything in it shares the frame's memory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Publish {
-    /// Absent when no answer is wanted, not even on failure.
+    /// The request id and ack mode. If absent, the broker sends no answer, even if the publish fails.
     pub request: Option<Request>,
     /// Present for an idempotent publish, which is answered in JSON.
     pub producer: Option<Producer>,
@@ -128,8 +128,8 @@ impl Publish {
     /// Reads a publish batch. The flags are those of its frame.
     ///
     /// # Errors
-    /// When the payload is not laid out as the flags say. The error names the request if that much
-    /// could be read, so that it can be answered.
+    /// When the payload is not laid out as the flags say. If the request id could be read, the error includes it, so
+    /// that the broker can still answer the request.
     pub fn decode(flags: Flags, payload: Bytes) -> Result<Self, PublishMalformed> {
         // protocol: publish.4
         let mut cursor = Cursor(payload);
@@ -234,7 +234,7 @@ impl PublishMalformed {
 pub struct Outgoing<'a> {
     /// Absent when no answer is wanted.
     pub request: Option<Request>,
-    /// Needs a request with [`BinaryAck::PerBatch`].
+    /// Present for an idempotent publish. `request` must then be set, with [`BinaryAck::PerBatch`].
     pub producer: Option<Producer>,
     /// The routing key. An empty key is not the same as none.
     pub key: Option<&'a [u8]>,
@@ -320,7 +320,7 @@ pub(crate) fn put_short(
     Ok(())
 }
 
-/// A publish batch that no frame can carry.
+/// A publish batch or call that is too large to encode as a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PublishTooLong {
     /// A field overflows its length prefix.
@@ -334,7 +334,7 @@ pub enum PublishTooLong {
     /// The frame's payload would exceed the limit that peers accept.
     #[error("a frame payload of {length} bytes is over the limit of {limit}")]
     Frame {
-        /// How long it would be.
+        /// The payload's length, in bytes.
         length: usize,
         /// The limit.
         limit: usize,

@@ -26,7 +26,7 @@ pub enum Ways {
     OneWay,
 }
 
-/// One stream of a client.
+/// The broker's protocol state for one of a client's QUIC streams.
 #[derive(Debug)]
 pub struct Session {
     ways: Ways,
@@ -56,9 +56,9 @@ pub enum Heard {
 /// The response to a refused frame.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Refusal {
-    /// The frame to answer with, if the stream is answered at all.
+    /// The frame to send back. `None` on a one-way stream.
     pub answer: Option<Bytes>,
-    /// Whether it answers an acknowledged publish, and so needs a slot among the ordered answers.
+    /// Whether the refused frame is a publish that asked for an ack. If so, the answer needs a slot in the [`Window`].
     pub publish: bool,
     /// Whether the stream ends after the answer.
     pub ends: bool,
@@ -204,7 +204,7 @@ impl Session {
             return Heard::Refused(self.refuse_and_end(Failure::new(Code::InvalidRequest, words)));
         }
         if message.speaker() != Some(Speaker::Client) {
-            let words = format!("a client does not send `{}`", message.type_name());
+            let words = format!("a client must not send `{}`", message.type_name());
             return Heard::Refused(self.refuse_and_end(Failure::new(Code::InvalidRequest, words)));
         }
         Heard::Request(message)
@@ -221,8 +221,8 @@ impl Session {
         }
     }
 
-    /// Refuses a malformed message. The stream stays open if the client can tell which request failed: the type must be
-    /// readable, and a publish must also have its id.
+    /// Refuses a malformed message. The stream stays open only if the client can tell which request failed. For that,
+    /// the message's type must be readable, and for a publish so must its request id.
     fn malformed(&self, refused: MessageRefused, peer: &Peer) -> Refusal {
         let publishes = refused.request_type.as_deref().is_some_and(publishes);
         let failure = Failure::new(Code::InvalidRequest, refused.reason);
@@ -258,8 +258,8 @@ impl Session {
         self.refusal(answer.encode(), false, false)
     }
 
-    /// Builds a refusal that ends the stream. Before `auth` it always has a code, because old clients ignore unknown
-    /// fields.
+    /// Builds a refusal that ends the stream. Before `auth`, the client's features are unknown, so the error code is
+    /// always included. That is safe, because old clients ignore unknown fields.
     fn refuse_and_end(&self, failure: Failure) -> Refusal {
         let answer = match &self.peer {
             Some(peer) => peer.error(failure),
@@ -292,7 +292,7 @@ fn publishes(request_type: &str) -> bool {
     )
 }
 
-/// A request's position in the order of answers. It is filled once.
+/// A request's reserved position in the order of answers. Each slot receives exactly one answer.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Slot(u64);
 
@@ -312,7 +312,7 @@ pub struct Window<T> {
     has_early_acks: bool,
     /// Number of the next request.
     next: u64,
-    /// The pending requests in order, each with its answer if that is waiting for older ones.
+    /// The pending requests, oldest first. An answer that is ready is held here until all older requests are answered.
     waiting: VecDeque<(u64, Option<T>)>,
     /// How many requests are unanswered when answers are not ordered.
     open: usize,
@@ -337,7 +337,7 @@ impl<T> Window<T> {
         self.size.is_some_and(|size| self.waiting.len() >= size)
     }
 
-    /// How many requests wait for an answer, or for older answers.
+    /// The number of requests whose answers have not been sent, including answers held back behind older requests.
     pub fn len(&self) -> usize {
         match self.size {
             Some(_) => self.waiting.len(),
@@ -350,8 +350,8 @@ impl<T> Window<T> {
         self.len() == 0
     }
 
-    /// Reserves the next slot for a request. It succeeds even when the window is full, because the limit is enforced by
-    /// not reading the stream.
+    /// Reserves the next slot for a request. This succeeds even when the window is full: the caller enforces the limit
+    /// by pausing its reads while [`Self::is_full`] is true.
     pub fn take(&mut self) -> Slot {
         if self.size.is_none() {
             self.open += 1;

@@ -1,15 +1,15 @@
-//! Extension frames, which carry the features that the published protocol lacks.
+//! Extension frames, which carry the features that the base protocol lacks.
 //!
 //! Extensions are negotiated by name: the client lists them in `auth`, and the broker grants them in `auth_ok`. After a
-//! grant, extension frames may be mixed with published ones. The client gives each request a correlation id. Many
+//! grant, extension frames may be mixed with base protocol frames. The client gives each request a correlation id. Many
 //! requests may be pending at once, and each gets one answer with the same id, in any order.
 //!
 //! ```text
 //! 46 58 58 31 | kind u16 | flags u16 | correlation u64 | length u32 | body
 //! ```
 //!
-//! The high byte of a kind identifies its extension, or is 0 for kinds that all share. Each kind defines its own flags.
-//! An unknown flag is refused, because it may change the body's layout.
+//! The high byte of a kind identifies its extension, or is 0 for kinds that all extensions share. Each kind defines its
+//! own flags. An unknown flag is refused, because it may change the body's layout.
 
 pub mod raw;
 mod reauth;
@@ -48,9 +48,9 @@ pub enum Extension {
     Positions,
     /// A broker that is about to exit tells its clients to use another.
     Goaway,
-    /// The acknowledgement of a stored publish does not wait for the answers to earlier ones.
+    /// The broker may acknowledge a stored publish before it has answered earlier publishes.
     EarlyAcks,
-    /// Claims name the incarnation of their stream.
+    /// Each claim carries its stream's incarnation, which distinguishes a recreated stream from the deleted one.
     Incarnations,
 }
 
@@ -67,7 +67,7 @@ impl Extension {
         Self::Incarnations,
     ];
 
-    /// The name it is negotiated by.
+    /// The name that identifies the extension during negotiation.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Records => "records",
@@ -130,7 +130,7 @@ impl Extensions {
         self.0 == 0
     }
 
-    /// The extensions that both have.
+    /// The extensions that are in both sets.
     #[must_use]
     pub const fn intersection(self, other: Self) -> Self {
         Self(self.0 & other.0)
@@ -205,7 +205,7 @@ impl Kind {
         }
     }
 
-    /// The kind of a number; `None` for one this library does not know.
+    /// Looks up a kind by its number. Returns `None` if this library does not know the number.
     pub fn from_number(number: u16) -> Option<Self> {
         let mut single = Self::SINGLE.into_iter();
         single
@@ -274,7 +274,7 @@ impl ExtensionFrame {
             | Kind::Reply(_)
             | Kind::Expiring
             | Kind::Renewed => Err(Refused::from(
-                Failure::new(Code::InvalidRequest, "a client does not send answers")
+                Failure::new(Code::InvalidRequest, "a client must not send answers")
                     .with_reason("not_a_request"),
             )),
         }
@@ -293,7 +293,7 @@ impl ExtensionFrame {
             Kind::Expiring => Expiring::decode(self.flags, self.body).map(Answer::Expiring),
             Kind::Renewed => Renewed::decode(self.flags, self.body).map(Answer::Renewed),
             Kind::PublishRecords | Kind::Call(_) | Kind::Renew => {
-                let failure = Failure::new(Code::InvalidRequest, "a broker does not send requests");
+                let failure = Failure::new(Code::InvalidRequest, "a broker must not send requests");
                 return Err(failure.with_reason("not_an_answer").into());
             }
         };
@@ -321,7 +321,7 @@ impl ExtensionFrame {
 pub enum Request {
     /// Appends a record batch.
     PublishRecords(PublishRecords),
-    /// A call of a cache, a counter, a commit or a group.
+    /// An operation on a cache, a counter, a commit or a group.
     Call(Call),
     /// Supplies a new token for an identity.
     Renew(Renew),
@@ -344,7 +344,7 @@ pub enum Answer {
     Renewed(Renewed),
 }
 
-/// A refusal, the same for every extension.
+/// The body of a refusal. All extensions use this layout.
 ///
 /// ```text
 /// code u16, retry u8, message_len u16, message, reason_len u16, reason, retry_after_ms u64

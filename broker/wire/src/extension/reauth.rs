@@ -1,8 +1,8 @@
 //! The `reauth` extension, which replaces an expiring token while its streams stay open.
 //!
 //! The streams and subscriptions that one token opened on one connection share a numbered *identity*. Before that token
-//! expires, the broker notifies a stream of the same principal and connection that has the extension. The client then
-//! sends a new token for the identity.
+//! expires, the broker sends a notice on the same connection, on a stream that has this extension and the same
+//! principal. The client then sends a new token for the identity.
 //!
 //! ```text
 //! expiring  broker  correlation: the identity     left_ms u64
@@ -20,14 +20,14 @@ use crate::cursor::{Cursor, Malformed};
 /// A token is about to expire. Times are relative, so that clocks need not agree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Expiring {
-    /// The milliseconds until the token's streams and subscriptions end.
+    /// The time until the broker ends the streams and subscriptions that use the token, in milliseconds.
     pub left_ms: u64,
 }
 
 /// Supplies a new token for an identity.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Renew {
-    /// The identity, as the broker numbered it.
+    /// The identity's number, from the broker's `expiring` notice.
     pub identity: u64,
     /// The new token, which must have the same tenant, principal and actor.
     pub token: String,
@@ -73,7 +73,7 @@ impl Renewed {
 }
 
 impl Renew {
-    /// The request as a frame; `None` when the token is longer than 65,535 bytes, which no broker would take.
+    /// Encodes the request as a frame. Returns `None` if the token is longer than 65,535 bytes.
     #[must_use]
     pub fn encode(&self, correlation: u64) -> Option<Bytes> {
         let length = u16::try_from(self.token.len()).ok()?;

@@ -1,7 +1,7 @@
 //! The `records` extension, which publishes and delivers record batches in the log's own format.
 //!
 //! A subscription that asked for records gets `deliver` frames instead of event batches. Its event stream still starts
-//! with the published hello and ends with a published terminal message.
+//! with the base protocol's hello, and ends with one of the base protocol's terminal messages.
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 
@@ -27,7 +27,7 @@ const CONDITIONAL: u16 = 0x0010;
 /// ```
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PublishRecords {
-    /// Flag 0x0001: no answer is wanted, not even on failure.
+    /// Flag 0x0001: the broker sends no answer, even if the publish fails.
     pub silent: bool,
     /// The shard to write to. It takes precedence over the key.
     pub shard: Option<u32>,
@@ -75,14 +75,14 @@ impl PublishRecords {
     }
 }
 
-/// A publish of records about to be sent.
+/// The fields that precede the batch in an outgoing record publish.
 #[derive(Clone, Copy, Debug)]
 pub struct RecordsHead<'a> {
-    /// Whether no answer is wanted.
+    /// If set, the broker sends no answer, even if the publish fails.
     pub silent: bool,
     /// The shard to write to. It takes precedence over the key.
     pub shard: Option<u32>,
-    /// Routes the whole batch.
+    /// The routing key of the whole batch.
     pub key: Option<&'a [u8]>,
     /// Present for an idempotent publish.
     pub producer: Option<Producer>,
@@ -211,16 +211,16 @@ pub struct Deliver {
     /// Records below this offset are not part of the delivery: a batch is sent whole even when the
     /// subscription begins inside it.
     pub first: u64,
-    /// How many offsets directly below `first` hold no event.
+    /// How many offsets immediately before `first` hold no event.
     pub skipped_before: u64,
-    /// How many records below `first` this reader lost since the last delivery, because it was too slow.
+    /// How many records before `first` the subscriber has missed since the last delivery, because it was too slow.
     pub lost: u64,
     /// The batches, not yet validated.
     pub batches: Bytes,
 }
 
 impl Deliver {
-    /// Encodes the frame up to the batches. The caller then sends `batches_bytes` bytes of them.
+    /// Encodes the frame up to the batches. The caller then sends the batches, which must total `batches_bytes` bytes.
     pub fn head(
         subscription_id: u64,
         first: u64,

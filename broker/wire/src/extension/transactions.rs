@@ -1,7 +1,8 @@
 //! The calls of transactions. They belong to the `raw` extension, and serve both Kafka and native clients.
 //!
-//! A call that names a transactional id goes to the leader of that id's shard of `_transactions`, and its names hold
-//! only the tenant. Another broker refuses it with `not_leader`.
+//! A call with a transactional id must go to the id's coordinator: the broker that leads the id's shard of
+//! `_transactions`. Any other broker refuses it with `not_leader`. Such a call names only the tenant, and leaves the
+//! namespace and the stream name empty.
 
 mod calls;
 mod error;

@@ -9,18 +9,18 @@ use serde::{Deserialize, Serialize};
 pub struct Auth {
     /// Tenant the token belongs to; every request of the stream must name the same one.
     pub tenant_id: String,
-    /// The bearer token, opaque here.
+    /// The bearer token. This crate does not interpret it.
     pub token: String,
-    /// Frame layouts the client can read. Absent from clients older than negotiation.
+    /// The frame flags that the client can decode. Clients that predate negotiation omit this field.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub client_flags: Option<u16>,
-    /// First word of the feature bits the client can read.
+    /// The low 32 bits of the features that the client supports.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub client_features: Option<u32>,
-    /// The second word of feature bits. It is ignored unless the first has the marker bit.
+    /// The high 32 feature bits. They are ignored unless `client_features` has the marker bit that announces them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub client_features_hi: Option<u32>,
-    /// Names of our own extensions the client would like to use.
+    /// The names of the extensions that the client would like to use.
     #[serde(
         default,
         skip_serializing_if = "Vec::is_empty",
@@ -48,10 +48,10 @@ impl fmt::Debug for Auth {
 pub struct AuthOk {
     /// Frame layouts the broker can read and write.
     pub server_flags: u16,
-    /// First word of the feature bits granted.
+    /// The low 32 bits of the features that the broker grants.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub server_features: Option<u32>,
-    /// The second word of feature bits. Sent only to a client that set the marker bit.
+    /// The high 32 feature bits. Sent only if the client's `client_features` had the marker bit that announces them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub server_features_hi: Option<u32>,
     /// All UDP ports of this host that serve clients, when there is more than one.
@@ -61,10 +61,10 @@ pub struct AuthOk {
         deserialize_with = "super::text::optional_list"
     )]
     pub listener_ports: Vec<u16>,
-    /// How many acknowledged publishes may be unanswered at once on a stream.
+    /// The maximum number of publishes that may be waiting for an ack on one stream.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub publish_window: Option<u32>,
-    /// Names of our own extensions granted on this stream.
+    /// The names of the extensions granted on this stream.
     #[serde(
         default,
         skip_serializing_if = "Vec::is_empty",

@@ -43,7 +43,7 @@ pub struct CacheGet {
     pub request_id: Option<u64>,
 }
 
-/// Removes a key; answered with what was removed.
+/// Removes a key. The answer contains the removed value.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CacheDelete {
     /// Tenant of the cache.
@@ -59,7 +59,7 @@ pub struct CacheDelete {
     pub request_id: Option<u64>,
 }
 
-/// A key's value, or that there is none.
+/// The answer that reports a key's value, if it has one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CacheValue {
     /// Tenant of the cache.
@@ -82,7 +82,7 @@ pub struct CacheValue {
     pub version: Option<u64>,
 }
 
-/// Done; the answer to puts and to the settling of group records.
+/// The success answer to a put, and to requests that settle a group record, such as `group_ack`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CacheOk {
     /// The request's id.
@@ -93,9 +93,9 @@ pub struct CacheOk {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum CacheCondition {
-    /// No live entry.
+    /// The key must have no live entry.
     Absent,
-    /// A live entry of exactly this version.
+    /// The key must have a live entry with exactly this version.
     Version(u64),
 }
 
@@ -133,7 +133,7 @@ pub struct CacheDeleteIf {
     pub cache: String,
     /// The key.
     pub key: String,
-    /// The version it must have.
+    /// The version that the key's entry must have.
     pub version: u64,
     /// Echoed in the answer.
     pub request_id: u64,
@@ -144,7 +144,8 @@ pub struct CacheDeleteIf {
 pub struct CacheConditionResult {
     /// Whether the condition held and the write was made.
     pub applied: bool,
-    /// After a put the version written; after a refusal the current one, absent if there is none.
+    /// If a put was applied, the new version. If the condition failed, the current version, or absent if the key has no
+    /// entry.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub version: Option<u64>,
     /// The request's id.
@@ -193,7 +194,7 @@ pub struct CounterValue {
     pub request_id: u64,
 }
 
-/// Asks for the changes of a key or of all keys with a prefix, on an event stream.
+/// Watches one key, or all keys with a prefix. The changes arrive on an event stream.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CacheWatch {
     /// Tenant of the cache.
@@ -202,19 +203,19 @@ pub struct CacheWatch {
     pub namespace: String,
     /// Name of the cache.
     pub cache: String,
-    /// Exactly one of `key` and `prefix` is given.
+    /// The key to watch. Exactly one of `key` and `prefix` must be set.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
-    /// An empty prefix means every key.
+    /// The key prefix to watch. An empty prefix matches every key.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub prefix: Option<String>,
     /// The shard a prefix watch reads.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub shard: Option<u32>,
-    /// First change not yet seen.
+    /// The offset of the first change that the client has not seen. The watch resumes there.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub from_offset: Option<u64>,
-    /// Asks for the current values first; not together with `from_offset`.
+    /// Asks for the current values before any changes. Cannot be combined with `from_offset`.
     #[serde(
         default,
         deserialize_with = "super::text::null_is_default",
@@ -224,7 +225,7 @@ pub struct CacheWatch {
     /// Accepted and ignored: the broker assigns the id.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub subscription_id: Option<u64>,
-    /// `positions` extension: the log from which the offset was read.
+    /// The log that `from_offset` refers to. Requires the `positions` extension.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub log: Option<LogId>,
 }
@@ -234,18 +235,18 @@ pub struct CacheWatch {
 pub struct CacheWatchStarted {
     /// Unique among the connection's subscriptions.
     pub subscription_id: u64,
-    /// First offset that is live.
+    /// The offset at which live changes begin. Events with lower offsets are history or current values.
     pub resume_offset: u64,
     /// The requested range was compacted, so the watch starts with current values instead.
     #[serde(default, deserialize_with = "super::text::null_is_default")]
     pub resnapshot: bool,
-    /// How many current values come first; present exactly when they were asked for.
+    /// The number of current values that precede the changes. Present only if the watch asked for them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub retained_count: Option<u64>,
     /// `positions` extension: the log that the following offsets belong to.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub log: Option<LogId>,
-    /// `positions` extension: the position that was asked for is not part of this log.
+    /// Set if the requested position is not part of this log. Requires the `positions` extension.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reset: Option<LogReset>,
 }
@@ -271,6 +272,6 @@ pub struct CacheEvent {
 /// The watcher was too slow, and must start a new watch at `resume_from`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CacheWatchLagged {
-    /// First change that was dropped.
+    /// The offset of the first change that was dropped.
     pub resume_from: u64,
 }

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::text::RawJson;
 
-/// A request this broker does not know; the stream stays usable.
+/// The answer to a request that the broker does not recognise. The stream stays usable.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Unsupported {
     /// The `type` of the request.
@@ -17,10 +17,10 @@ pub struct Unsupported {
     pub request_id: Option<u64>,
 }
 
-/// Reserved by the published protocol for requests outside it; answered with `unsupported`.
+/// A message type that the base protocol reserves for extensions. The broker answers it with `unsupported`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExtensionRequest {
-    /// Which extension is meant.
+    /// The extension's name.
     pub name: String,
     /// Echoed in the answer.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -33,9 +33,9 @@ pub struct ExtensionRequest {
 /// Another broker leads the shard. Sent only to clients that support redirects.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NotLeader {
-    /// The broker that leads.
+    /// The id of the shard's leader.
     pub node_id: String,
-    /// Its client address, `host:port`, when it is published.
+    /// The address that clients connect to, as `host:port`, if the leader advertises one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub addr: Option<String>,
     /// The leader's generation.
@@ -79,7 +79,8 @@ pub struct StreamShardsView {
     pub shards: u32,
     /// The request's id.
     pub request_id: u64,
-    /// Absent for modulo, otherwise [`ROUTING_JUMP_HASH`] or a name this library does not know.
+    /// How keys map to shards. Absent for modulo routing. Otherwise [`ROUTING_JUMP_HASH`], or a name that this library
+    /// does not know.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub routing: Option<String>,
 }
@@ -152,7 +153,7 @@ pub struct ShardOwner {
     /// The leader. Absent if there is none, or on a standalone broker.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub node_id: Option<String>,
-    /// The leader's client address, when it is published.
+    /// The address that clients connect to, if the leader advertises one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub addr: Option<String>,
     /// The leader's generation; 0 on a standalone broker.

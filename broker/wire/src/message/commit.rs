@@ -12,7 +12,7 @@ pub struct Commit {
     pub namespace: String,
     /// Name of the stream.
     pub stream: String,
-    /// The entity; routes to a shard like a publish key.
+    /// The entity's key. It selects the shard in the same way as a publish's routing key.
     #[serde(with = "super::text::bytes")]
     pub entity_key: Bytes,
     /// The event that subscribers receive.
@@ -23,7 +23,7 @@ pub struct Commit {
     pub changes: Vec<Change>,
     /// Echoed in the answer.
     pub request_id: u64,
-    /// The offset the record must get.
+    /// If set, the commit is refused unless its record would get this offset.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub expected_offset: Option<u64>,
     /// Shard to write to instead of hashing the entity key.
@@ -50,8 +50,8 @@ pub enum Change {
     },
 }
 
-/// The fields of a change as they arrive. Reading them flat avoids the buffer that serde needs
-/// for a tag inside an object, which would cost many times the bytes received.
+/// A flat form of [`Change`], used for decoding. To decode an internally tagged enum directly, serde would buffer the
+/// whole object, which takes many times more memory than the bytes received.
 #[derive(Deserialize)]
 struct ChangeFields {
     op: Op,
@@ -111,7 +111,7 @@ pub struct StateGet {
     pub shard: Option<u32>,
 }
 
-/// A key of an entity's state, or that there is none.
+/// The answer that reports the value of a key in an entity's state, if it has one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StateValue {
     /// The value. The field is always written, as `null` if there is no value.
@@ -121,7 +121,7 @@ pub struct StateValue {
     /// Offset of the commit that wrote the value.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub version: Option<u64>,
-    /// Offset of the last commit reflected.
+    /// The offset of the last commit that the result includes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub as_of: Option<u64>,
     /// The request's id.

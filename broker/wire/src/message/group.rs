@@ -20,14 +20,14 @@ pub struct GroupPoll {
     pub group: String,
     /// At most this many records.
     pub max_records: u32,
-    /// How long to wait for the first one, in milliseconds.
+    /// How long to wait for the first record, in milliseconds.
     pub wait_ms: u64,
     /// Echoed in the answer.
     pub request_id: u64,
     /// The consumer's name.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub consumer: Option<String>,
-    /// First takes over the claims that this consumer held on an older connection.
+    /// Before claiming new records, takes over the claims that this consumer held on an older connection.
     #[serde(
         default,
         deserialize_with = "super::text::null_is_default",
@@ -63,10 +63,10 @@ pub struct GroupRecord {
     pub payload: Bytes,
     /// The number of deliveries, including this one.
     pub attempts: u32,
-    /// How many offsets directly below hold no event. Sent only to clients that support it.
+    /// How many offsets immediately before this record hold no event. Sent only to clients that support it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub skipped_before: Option<u64>,
-    /// The principal that published it. Sent only to clients that support it.
+    /// The principal that published the record. Sent only to clients that support it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub publisher: Option<String>,
     /// The append time in Unix microseconds. Sent only to clients that support it.
@@ -74,7 +74,7 @@ pub struct GroupRecord {
     pub timestamp_micros: Option<u64>,
 }
 
-/// Finishes a record.
+/// Acknowledges a claimed record as finished.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupAck {
     /// Tenant of the stream.
@@ -93,7 +93,7 @@ pub struct GroupAck {
     pub request_id: u64,
 }
 
-/// Gives a record back.
+/// Returns a claimed record to the group for redelivery.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupNack {
     /// Tenant of the stream.
@@ -145,7 +145,7 @@ pub struct GroupExtend {
     pub request_id: u64,
 }
 
-/// How long the claim lasts now.
+/// The result of extending a claim.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupExtended {
     /// The granted duration, in milliseconds from now.
@@ -193,7 +193,7 @@ pub struct GroupDeadLetters {
 /// A group's dead letters.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupDeadLetterList {
-    /// Their offsets, ascending.
+    /// The offsets of the dead letters, ascending.
     #[serde(deserialize_with = "super::text::list")]
     pub offsets: Vec<u64>,
     /// The request's id.
@@ -238,7 +238,7 @@ pub struct GroupRedrive {
     pub request_id: u64,
 }
 
-/// Moves a group's position and voids its claims.
+/// Moves a group's position and cancels its claims.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupSeek {
     /// Tenant of the stream.
@@ -269,7 +269,7 @@ pub struct GroupSeek {
 pub struct GroupPosition {
     /// All records below this offset are finished.
     pub offset: u64,
-    /// Whether the seek moved it.
+    /// Whether the seek changed the group's position.
     pub moved: bool,
     /// The request's id.
     pub request_id: u64,
@@ -300,11 +300,11 @@ pub struct GroupDescription {
     pub committed: Option<u64>,
     /// The shard's next offset (exclusive end).
     pub tail: u64,
-    /// Records that workers have claimed.
+    /// The number of records that workers currently have claimed.
     pub in_flight: u64,
-    /// Records waiting to be handed out again.
+    /// The number of records waiting for redelivery.
     pub owed: u64,
-    /// Records set aside.
+    /// The number of dead letters.
     pub dead_letters: u64,
     /// The request's id.
     pub request_id: u64,

@@ -49,13 +49,13 @@ pub struct ShardView {
     /// Why the shard is not served, as a description for people.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub detail: Option<String>,
-    /// The generation it leads or follows in.
+    /// The generation in which this broker leads or follows the shard.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub generation: Option<u64>,
     /// The log's next offset (exclusive end).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tail: Option<u64>,
-    /// The committed mark.
+    /// The offset below which all records are committed (the high watermark).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub committed: Option<u64>,
     /// The newest generation that this replica has accepted.
@@ -70,7 +70,7 @@ pub struct ShardView {
     /// The leader's lease.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lease: Option<ShardLease>,
-    /// The other copies, as the leader sees them.
+    /// The other replicas, as the leader sees them.
     #[serde(
         default,
         skip_serializing_if = "Vec::is_empty",
@@ -134,25 +134,25 @@ pub struct ShardLease {
     pub remaining_ms: u64,
 }
 
-/// One copy as the leader sees it.
+/// One replica, as the leader sees it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaView {
-    /// The broker that holds it.
+    /// The broker that holds the replica.
     pub node_id: String,
     /// `follower` or `learner`.
     pub role: String,
-    /// The copy's next offset (exclusive end).
+    /// The replica's next offset (exclusive end).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub next_offset: Option<u64>,
-    /// How many offsets it is behind.
+    /// How many offsets the replica is behind the leader.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lag: Option<u64>,
-    /// Whether it has accepted the current generation.
+    /// Whether the replica has accepted the current generation.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub fence: Option<bool>,
     /// `shipping`, `stalled`, `copying`, `rebuilding`, `halted` or `fencing`.
     pub state: String,
-    /// Why it was halted.
+    /// Why replication to this replica was halted.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub halted: Option<String>,
 }
@@ -176,22 +176,22 @@ pub struct SubscriptionsList {
 /// Selects subscriptions. An absent field matches everything.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SubscriptionFilter {
-    /// Of this tenant.
+    /// Matches only subscriptions in this tenant.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tenant_id: Option<String>,
-    /// Of this namespace.
+    /// Matches only subscriptions in this namespace.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub namespace: Option<String>,
-    /// Of this stream.
+    /// Matches only subscriptions to this stream.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stream: Option<String>,
-    /// Of this shard.
+    /// Matches only subscriptions to this shard.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub shard: Option<u32>,
-    /// Of this principal.
+    /// Matches only this principal's subscriptions.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub principal: Option<String>,
-    /// Only those that have lost records.
+    /// Matches only subscriptions that have lost records.
     #[serde(
         default,
         deserialize_with = "super::text::null_is_default",
@@ -200,7 +200,7 @@ pub struct SubscriptionFilter {
     pub dropping: bool,
 }
 
-/// A place in the order of subscriptions: by shard, then by subscriber.
+/// A position in the list of subscriptions, which is sorted by shard and then by subscriber.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SubscriptionCursor {
     /// Tenant of the stream.
@@ -257,17 +257,17 @@ pub struct SubscriptionView {
     pub principal: Option<String>,
     /// `block`, `drop_new` or `drop_old`.
     pub policy: String,
-    /// The batches in its queue.
+    /// The number of batches in the subscriber's queue.
     pub depth: u64,
-    /// The capacity of its queue, in batches.
+    /// The capacity of the subscriber's queue, in batches.
     pub capacity: u64,
-    /// The records dropped because the subscriber was too slow.
+    /// The number of records dropped because the subscriber was too slow.
     pub dropped: u64,
     /// Next offset to be sent.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub position: Option<u64>,
     /// The shard's next offset (exclusive end).
     pub tail: u64,
-    /// How long it has lasted, in milliseconds.
+    /// The subscription's age, in milliseconds.
     pub age_ms: u64,
 }

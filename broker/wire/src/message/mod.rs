@@ -1,4 +1,4 @@
-//! JSON messages: one object with a `type`, one struct here for each.
+//! JSON messages. Each is one JSON object with a `type` field, and this module has a struct for each type's fields.
 //!
 //! Fields are written in declaration order, and optional ones only when present. Decoding ignores unknown fields,
 //! treats `null` as absent, and refuses duplicate fields.
@@ -65,7 +65,7 @@ use crate::frame::{HEADER_BYTES, Header, length_field};
 pub enum Speaker {
     /// A client, to a broker.
     Client,
-    /// A broker, as the answer on the stream that asked.
+    /// A broker, answering on the stream that carried the request.
     Broker,
     /// A broker, on an event stream.
     Event,
@@ -153,7 +153,7 @@ messages! {
     Broker "error" Error(Failure),
     /// The broker does not know the request.
     Broker "unsupported" Unsupported(Unsupported),
-    /// Reserved for requests outside the protocol.
+    /// Reserved for extension requests. The broker answers it with `unsupported`.
     Client "extension" Extension(ExtensionRequest),
     /// Asks for the brokers' addresses.
     Client "topology" Topology,
@@ -181,19 +181,19 @@ messages! {
     Broker "publish_ok" PublishOk(PublishOk),
     /// A publish failed.
     Broker "publish_error" PublishError(PublishError),
-    /// Declares the width used for keyed batches.
+    /// Declares the shard count that the client used to route its keyed batches.
     Client "publish_width" PublishWidth(PublishWidth),
     /// Asks for a producer id.
     Client "producer_init" ProducerInit(ProducerInit),
     /// A producer id.
     Broker "producer_init_ok" ProducerInitOk(ProducerInitOk),
-    /// Appends a batch once, however often it is sent.
+    /// Appends a batch exactly once, even if it is resent.
     Client "publish_idempotent" PublishIdempotent(PublishIdempotent),
-    /// Appends a batch at one offset or not at all.
+    /// Appends a batch only if it would start at the expected offset.
     Client "publish_if" PublishIf(PublishIf),
-    /// The log's state does not allow the append.
+    /// An idempotent or conditional append was refused because of the log's state.
     Broker "publish_refused" PublishRefused(PublishRefused),
-    /// Hides everything below an offset.
+    /// Trims a shard, so that records below an offset can no longer be read.
     Client "trim_before" TrimBefore(TrimBefore),
     /// The trim took effect.
     Broker "trim_ok" TrimOk(TrimOk),
@@ -213,7 +213,7 @@ messages! {
     Event "shard_moved" ShardMoved(ShardMoved),
     /// The reader was too slow.
     Event "subscription_lagged" SubscriptionLagged(SubscriptionLagged),
-    /// The stream is gone.
+    /// The stream was deleted.
     Event "stream_deleted" StreamDeleted(StreamDeleted),
     /// Sets a key.
     Client "cache_put" CachePut(CachePut),
@@ -223,7 +223,7 @@ messages! {
     Client "cache_delete" CacheDelete(CacheDelete),
     /// A key's value.
     Broker "cache_value" CacheValue(CacheValue),
-    /// Done.
+    /// A cache put or a group request succeeded.
     Broker "cache_ok" CacheOk(CacheOk),
     /// Sets a key if a condition holds.
     Client "cache_put_if" CachePutIf(CachePutIf),
@@ -249,21 +249,21 @@ messages! {
     Client "commit" Commit(Commit),
     /// The commit is in the log.
     Broker "commit_ok" CommitOk(CommitOk),
-    /// Reads state.
+    /// Reads a key of an entity's state.
     Client "state_get" StateGet(StateGet),
-    /// State.
+    /// The value of a key in an entity's state.
     Broker "state_value" StateValue(StateValue),
     /// Asks for records to work on.
     Client "group_poll" GroupPoll(GroupPoll),
     /// Records to work on.
     Broker "group_records" GroupRecords(GroupRecords),
-    /// Finishes a record.
+    /// Acknowledges a claimed record as finished.
     Client "group_ack" GroupAck(GroupAck),
-    /// Gives a record back.
+    /// Returns a claimed record for redelivery.
     Client "group_nack" GroupNack(GroupNack),
     /// Extends a claim.
     Client "group_extend" GroupExtend(GroupExtend),
-    /// How long the claim lasts now.
+    /// The result of extending a claim.
     Broker "group_extended" GroupExtended(GroupExtended),
     /// Moves a record to the dead letters.
     Client "group_dead_letter" GroupDeadLetter(GroupDeadLetter),
@@ -369,11 +369,12 @@ impl Message {
     }
 }
 
-/// Appends a struct's fields, each with a comma before it, to an object that has its `type`.
+/// Appends a struct's fields to an open JSON object that so far holds only `type`. Each field is preceded by a comma.
 fn write_body(body: &impl Serialize, frame: &mut BytesMut) -> serde_json::Result<()> {
     let start = frame.len();
     serde_json::to_writer((&mut *frame).writer(), body)?;
-    // The struct was written as an object of its own: `{"a":1}`, or `{}` without fields.
+    // serde wrote a complete object, such as `{"a":1}` or `{}`. Drop its closing brace, then turn its opening brace
+    // into a comma, or drop that too if there are no fields.
     frame.truncate(frame.len() - 1);
     if frame.len() == start + 1 {
         frame.truncate(start);

@@ -1,20 +1,22 @@
-//! The `positions` extension: offsets that name the log they were read from.
+//! The `positions` extension, which pairs each offset with the id of the log that it was read from.
 
 use std::fmt;
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-/// Identifies the history of a shard that a reader follows. Written `7.2`.
+/// Identifies one version of a shard's log. Its text form is `INCARNATION.GENERATION`, such as `7.2`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct LogId {
-    /// Changes when the stream or cache is recreated, or when an in-memory one loses its broker.
+    /// Changes when the stream or cache is recreated. For an in-memory stream or cache, it also changes when the broker
+    /// that held the data is lost.
     pub incarnation: u64,
     /// Rises after a crash or a change of leader, whether or not records were lost.
     pub generation: u32,
 }
 
-/// A reader's resume position, in a form that is safe to store. Written `1000@7.2`.
+/// A reader's resume position, in a form that is safe to store. Its text form is `OFFSET@INCARNATION.GENERATION`, such
+/// as `1000@7.2`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct LogPosition {
     /// The log that was read.
@@ -28,9 +30,9 @@ pub struct LogPosition {
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum ResetCause {
-    /// The log lost records that the reader had passed. Their offsets may hold other records now.
+    /// The log lost records that the reader had already read. Their offsets may now hold other records.
     Truncated,
-    /// The log is a new one under the old name.
+    /// The log was replaced by a new log with the same name.
     Recreated,
 }
 
@@ -39,13 +41,13 @@ pub enum ResetCause {
 pub struct LogReset {
     /// The reason for the reset.
     pub cause: ResetCause,
-    /// The first offset from which the log differs from what was read.
+    /// The first offset at which the log differs from what the reader has seen.
     pub offset: u64,
 }
 
 /// A text that is not a [`LogPosition`] or a [`LogId`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a position is written OFFSET@INCARNATION.GENERATION, such as 1000@7.2")]
+#[error("invalid position: expected OFFSET@INCARNATION.GENERATION, such as 1000@7.2")]
 pub struct BadPosition;
 
 impl ResetCause {

@@ -10,9 +10,9 @@ use crate::error::{Code, Detail, Failure, NamedCode, Retry};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum AckMode {
-    /// Never, not even on failure.
+    /// No ack is sent, even if the publish fails.
     None,
-    /// Once per payload. A frame is one batch, so it still gets one answer.
+    /// Asks for an ack per payload. The broker treats each frame as one batch, so it still sends only one ack.
     PerMessage,
     /// Once per batch.
     PerBatch,
@@ -124,7 +124,7 @@ impl PublishError {
         }
     }
 
-    /// The failure without its request.
+    /// Extracts the failure, and drops the request id.
     pub fn into_failure(self) -> Failure {
         let Self {
             message,
@@ -147,8 +147,8 @@ impl PublishError {
     }
 }
 
-/// Declares which width and routing the client used for the keyed batches that follow. Never
-/// answered; lasts until the next declaration on the same stream.
+/// Declares the shard count (width) and routing that the client uses for the keyed batches that follow. The broker
+/// sends no answer. The declaration holds until the next one on the same stream.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PublishWidth {
     /// Tenant of the stream.
@@ -157,9 +157,9 @@ pub struct PublishWidth {
     pub namespace: String,
     /// Name of the stream.
     pub stream: String,
-    /// The width used.
+    /// The shard count that the client uses.
     pub shards: u32,
-    /// Absent for modulo.
+    /// The name of the routing that the client uses; absent for modulo routing.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub routing: Option<String>,
 }
@@ -180,7 +180,7 @@ pub struct ProducerInitOk {
     pub producer_id: u64,
 }
 
-/// Appends a batch that a resend cannot append twice.
+/// Appends a batch exactly once, even if it is resent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PublishIdempotent {
     /// Tenant of the stream.
@@ -238,7 +238,7 @@ pub struct PublishIf {
     pub request_id: u64,
 }
 
-/// An idempotent or conditional append that the log's state does not allow. Nothing was written.
+/// An idempotent or conditional append was refused because of the log's state. Nothing was written.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PublishRefused {
     /// The request's id.
@@ -255,11 +255,11 @@ pub struct PublishRefused {
 pub enum RefusedReason {
     /// The shard does not know the producer and the sequence is not 0.
     UnknownProducer,
-    /// The sequence is older than what the shard remembers.
+    /// The sequence is too old for the shard to tell whether the batch is a duplicate.
     SequenceExpired,
     /// The sequence was used before, with other payloads.
     SequenceReused,
-    /// The sequence leaves a gap.
+    /// The sequence is higher than expected, so an earlier batch is missing.
     SequenceGap {
         /// The sequence that the shard expects.
         expected: u64,
@@ -271,15 +271,16 @@ pub enum RefusedReason {
     },
     /// Another broker leads the shard.
     NotLeader {
-        /// The broker that leads.
+        /// The id of the shard's leader.
         node_id: String,
-        /// Its client address, `ip:port`, when it is published.
+        /// The address that clients connect to, as `ip:port`, if the leader advertises one.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         addr: Option<String>,
     },
 }
 
-/// Hides everything below an offset, if the shard's next offset is the expected one.
+/// Trims a shard, so that records below an offset can no longer be read. The trim applies only if the shard's next
+/// offset is `expected_offset`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TrimBefore {
     /// Tenant of the stream.
@@ -310,9 +311,9 @@ pub struct TrimBefore {
 pub struct TrimOk {
     /// The request's id.
     pub request_id: u64,
-    /// The offset of the trim record. Absent if none had to be written.
+    /// The offset of the trim record. Absent if the broker did not need to write a trim record.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub offset: Option<u64>,
-    /// First readable offset now.
+    /// The first readable offset after the trim.
     pub oldest: u64,
 }

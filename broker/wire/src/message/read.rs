@@ -14,7 +14,7 @@ pub struct OffsetForTime {
     pub stream: String,
     /// The shard.
     pub shard: u32,
-    /// Unix microseconds.
+    /// The time to look up, in Unix microseconds.
     pub at_micros: u64,
     /// Echoed in the answer.
     pub request_id: u64,
@@ -23,7 +23,7 @@ pub struct OffsetForTime {
 /// The first offset at or after a time.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OffsetValue {
-    /// Absent when nothing is that recent.
+    /// Absent if no record was appended at or after that time.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub offset: Option<u64>,
     /// The request's id.
@@ -43,7 +43,7 @@ pub struct StreamRead {
     pub shard: u32,
     /// First offset wanted.
     pub from: u64,
-    /// Exclusive end; absent for the committed tail.
+    /// The offset to stop before. If absent, reads up to the last committed record.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub end: Option<u64>,
     /// At most this many records; 0 for the broker's cap.
@@ -53,7 +53,7 @@ pub struct StreamRead {
         skip_serializing_if = "super::text::is_default"
     )]
     pub max_records: u32,
-    /// About this many payload bytes; 0 for the broker's cap.
+    /// The approximate limit on payload bytes; 0 for the broker's cap.
     #[serde(
         default,
         deserialize_with = "super::text::null_is_default",

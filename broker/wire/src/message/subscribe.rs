@@ -10,11 +10,11 @@ use super::position::{LogId, LogReset};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Start {
-    /// With the first record appended from now on.
+    /// Start with the next record to be appended.
     Latest,
-    /// With the oldest record retained.
+    /// Start with the oldest record that is still retained.
     Earliest,
-    /// With this offset.
+    /// Start at this offset.
     Offset(u64),
 }
 
@@ -36,18 +36,18 @@ pub struct Subscribe {
     /// Absent means shard 0.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub shard: Option<u32>,
-    /// Wanted queue length in batches, a hint.
+    /// The preferred queue length, in batches. The broker treats it as a hint.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub queue_capacity: Option<u32>,
-    /// Asks for `deliver` frames of the `records` extension instead of event batches. Counts only
-    /// on a stream that was granted the extension.
+    /// Asks for `deliver` frames of the `records` extension instead of event batches. Ignored unless the stream was
+    /// granted that extension.
     #[serde(
         default,
         deserialize_with = "super::text::null_is_default",
         skip_serializing_if = "super::text::is_default"
     )]
     pub records: bool,
-    /// `positions` extension: the log from which the offset was read.
+    /// The log that the `start` offset refers to. Requires the `positions` extension.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub log: Option<LogId>,
 }
@@ -60,7 +60,8 @@ pub struct Subscribed {
     /// First offset that will be delivered; absent for in-memory streams.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub start_offset: Option<u64>,
-    /// The shard's end when the reader was attached. Records below it are history. Never below `start_offset`.
+    /// The shard's next offset when the subscription started. Records below it are history, and later ones are live. It
+    /// is never below `start_offset`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub live_offset: Option<u64>,
     /// The queue length granted, in batches.
@@ -69,7 +70,7 @@ pub struct Subscribed {
     /// `positions` extension: the log that the following offsets belong to.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub log: Option<LogId>,
-    /// `positions` extension: the position that was asked for is not part of this log.
+    /// Set if the requested position is not part of this log. Requires the `positions` extension.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reset: Option<LogReset>,
 }
@@ -78,9 +79,9 @@ pub struct Subscribed {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum CursorReason {
-    /// Retention has removed it.
+    /// Retention has removed the record at that offset.
     TooOld,
-    /// It lies beyond the tail. The tail itself is a valid start.
+    /// The offset is greater than the shard's next offset. The next offset itself is a valid start.
     InFuture,
 }
 
@@ -91,9 +92,9 @@ pub struct SubscribeCursorError {
     pub reason: CursorReason,
     /// The offset asked for.
     pub requested: u64,
-    /// The oldest retained offset, or the tail (exclusive end).
+    /// The nearest valid start: the oldest retained offset for `too_old`, or the shard's next offset for `in_future`.
     pub available: u64,
-    /// The headers of the trim that hid the offset. Sent only to clients that support them.
+    /// The headers that were stored with the trim that removed this offset. Sent only to clients that support them.
     #[serde(
         default,
         skip_serializing_if = "Option::is_none",
@@ -138,7 +139,7 @@ pub struct EventMany {
     /// The payloads.
     #[serde(with = "super::text::payloads")]
     pub payloads: Payloads,
-    /// Offset of the first; absent for in-memory streams.
+    /// The offset of the first event; absent for in-memory streams.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub base_offset: Option<u64>,
 }
@@ -154,14 +155,14 @@ pub struct ShardMoved {
     /// The new leader, if it is known.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub node_id: Option<String>,
-    /// Its client address, when it is published.
+    /// The address that clients connect to, if the new leader advertises one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub addr: Option<String>,
     /// The leader's generation.
     pub generation: u64,
 }
 
-/// The reader was too slow and the subscription ends with a gap.
+/// The subscription has ended, because the reader was too slow and records were dropped.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SubscriptionLagged {
     /// The subscription.
@@ -170,7 +171,7 @@ pub struct SubscriptionLagged {
     pub resume_from: u64,
 }
 
-/// The stream is gone.
+/// The subscription has ended, because its stream was deleted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StreamDeleted {
     /// The subscription.

@@ -1,7 +1,7 @@
-//! The rules for single fields: strict base64, `null` as absent, lists of a known size.
+//! Serde helpers for individual fields: strict base64, `null` treated as absent, and preallocated lists.
 //!
-//! Lists are read twice, once to count and once to fill, and neither reading buffers anything, so
-//! that decoding a message needs no more memory than a small multiple of its bytes.
+//! Each list is parsed twice: first to count its items, then to fill a vector of exactly that size. Neither pass
+//! buffers anything, so decoding a message uses only a small multiple of the message's size in memory.
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -14,7 +14,7 @@ use serde_json::value::RawValue;
 
 use crate::limits::NAMES_MAX;
 
-/// JSON that is passed on as the text it arrived as.
+/// A JSON value that is kept as its original text.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RawJson(Box<str>);
 
@@ -46,7 +46,7 @@ impl<'de> Deserialize<'de> for RawJson {
     }
 }
 
-/// Reads a field whose absence and whose `null` both mean its default.
+/// Deserializes a field that takes its default value when it is absent or `null`.
 // protocol: message.3
 pub(super) fn null_is_default<'de, D, T>(deserializer: D) -> Result<T, D::Error>
 where
@@ -81,8 +81,8 @@ where
         .map_err(D::Error::custom)
 }
 
-/// Reads a short list of names. Their number is limited, because a name can arrive in four bytes but takes far more
-/// memory.
+/// Reads a list of at most `NAMES_MAX` names. The limit is needed because a name may be as short as four bytes of
+/// JSON, but takes far more memory as a `String`.
 pub(super) fn names<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
     let Some(raw) = Option::<&RawValue>::deserialize(deserializer)? else {
         return Ok(Vec::new());
@@ -211,7 +211,7 @@ pub(super) mod optional_bytes {
     }
 }
 
-/// A list of payloads as a list of base64.
+/// Encodes payloads as a list of base64 strings.
 pub(super) mod payloads {
     use std::fmt;
 
@@ -239,8 +239,8 @@ pub(super) mod payloads {
         serializer.collect_seq(payloads.iter().map(Encoded))
     }
 
-    /// Decodes directly into the layout of binary frames, in one preallocated buffer. A payload needs its length prefix
-    /// and three quarters of its base64 text.
+    /// Decodes the payloads straight into one preallocated buffer, in the layout that binary frames use. Each payload
+    /// needs room for its length prefix, plus three bytes for every four base64 characters.
     pub(in crate::message) fn deserialize<'de, D: Deserializer<'de>>(
         deserializer: D,
     ) -> Result<Payloads, D::Error> {

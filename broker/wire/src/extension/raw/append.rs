@@ -14,8 +14,8 @@ layout! {
     RawAppend {
         /// The shard.
         shard: u32,
-        /// The shard's generation as the sender knows it. A mismatch is refused with `fenced_leader_epoch` or
-        /// `unknown_leader_epoch`.
+        /// The shard's generation (Kafka's leader epoch), as last seen by the sender. If it differs from the broker's,
+        /// the append is refused with `fenced_leader_epoch` or `unknown_leader_epoch`.
         generation: Option<u64> = 0x0001,
         /// Allows an answer as soon as the batch is accepted, before it is committed. Such an answer has no offset.
         early: bool = 0x0002,
@@ -28,9 +28,9 @@ layout! {
 layout! {
     /// The batch is appended.
     RawAppended {
-        /// Offset of its first record; absent when the answer did not wait for it.
+        /// The offset of the batch's first record. Absent if the broker answered before the offset was assigned.
         base_offset: Option<u64> = 0x0001,
-        /// The append time given to its records, in Unix milliseconds; -1 if they keep their own timestamps.
+        /// The append time given to the batch's records, in Unix milliseconds; -1 if they keep their own timestamps.
         append_time_ms: i64,
         /// The oldest offset of the shard.
         start: u64,

@@ -24,7 +24,7 @@ layout! {
         session_ms: u32,
         /// The rebalance timeout, in milliseconds.
         rebalance_ms: u32,
-        /// The member; empty for a new one.
+        /// The member's id; empty for a new member.
         member: Text,
         /// The member's static instance id, which survives restarts.
         instance: Option<Text> = 0x0001,
@@ -36,7 +36,8 @@ layout! {
         client: Text,
         /// The member's host.
         host: Text,
-        /// A new member without an instance id first gets its member id, and must join again with it.
+        /// If set, a new member without an instance id is only given a member id, and must then join again with that
+        /// id.
         id_first: bool = 0x0002,
         /// The member understands `skip_assignment`.
         reads_skip: bool = 0x0004,
@@ -44,7 +45,7 @@ layout! {
 }
 
 item! {
-    /// A member as its leader sees it.
+    /// A member, as described to the group's leader.
     Member {
         /// Its id.
         member: Text,
@@ -60,7 +61,7 @@ layout! {
     KafkaJoined {
         /// A Kafka error code, or 0 for success.
         error: i16,
-        /// The generation; -1 with an error.
+        /// The group's generation, or -1 if the join failed.
         generation: i64,
         /// The group's protocol type, such as `consumer`.
         protocol_type: Option<Text> = 0x0001,
@@ -116,7 +117,7 @@ layout! {
         protocol_type: Option<Text> = 0x0001,
         /// The protocol chosen.
         protocol: Option<Text> = 0x0002,
-        /// Its assignment.
+        /// The assignment that the leader computed for this member.
         assignment: Bytes,
     }
 }

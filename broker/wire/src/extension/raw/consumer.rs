@@ -5,7 +5,7 @@ use super::StreamName;
 use crate::extension::requests::field::{List, Text, item, layout};
 
 item! {
-    /// Shards of a stream, named by its number.
+    /// Some of the shards of one stream. The stream is identified by its number.
     ConsumerTopic {
         /// The stream's number, [`felix_model::Incarnation::number`].
         number: u64,
@@ -49,7 +49,7 @@ layout! {
         error: i16,
         /// A description of the error, for people.
         message: Option<Text> = 0x0001,
-        /// Its epoch.
+        /// The member's epoch.
         epoch: i64,
         /// The heartbeat interval, in milliseconds.
         heartbeat_ms: u32,

@@ -38,7 +38,7 @@ errors! {
     5 LeaderNotAvailable "leader_not_available",
     /// Another broker leads the shard.
     6 NotLeader "not_leader_or_follower",
-    /// It took too long; the outcome is unknown.
+    /// The request timed out, and may or may not have been applied.
     7 RequestTimedOut "request_timed_out",
     /// A batch or record is over the stream's limit.
     10 MessageTooLarge "message_too_large",
@@ -68,17 +68,17 @@ errors! {
     30 GroupAuthorizationFailed "group_authorization_failed",
     /// The caller lacks a permission on the cluster.
     31 ClusterAuthorizationFailed "cluster_authorization_failed",
-    /// A record's time is out of bounds.
+    /// A record's timestamp is outside the allowed range.
     32 InvalidTimestamp "invalid_timestamp",
     /// The call is invalid.
     42 InvalidRequest "invalid_request",
-    /// The stream's settings forbid it.
+    /// The stream's settings forbid the operation.
     44 PolicyViolation "policy_violation",
-    /// A batch before this one is missing.
+    /// The batch's sequence number is too high: an earlier batch from this producer is missing.
     45 OutOfOrderSequence "out_of_order_sequence_number",
-    /// A newer producer has taken the id over.
+    /// A producer with a newer epoch has taken over the producer id.
     47 InvalidProducerEpoch "invalid_producer_epoch",
-    /// The batch does not fit the state of its transaction.
+    /// The current state of the transaction does not allow this batch.
     48 InvalidTxnState "invalid_txn_state",
     /// The disk failed; the outcome is unknown.
     56 StorageError "kafka_storage_error",
@@ -100,11 +100,11 @@ errors! {
     82 FencedInstanceId "fenced_instance_id",
     /// A member of the group still subscribes to the stream.
     86 GroupSubscribedToTopic "group_subscribed_to_topic",
-    /// A record or batch breaks a rule.
+    /// A record or batch failed validation.
     87 InvalidRecord "invalid_record",
     /// A quota is used up.
     89 ThrottlingQuotaExceeded "throttling_quota_exceeded",
-    /// There is no stream of this incarnation.
+    /// No stream has this incarnation (Kafka's topic id).
     100 UnknownTopicId "unknown_topic_id",
     /// The epoch in the request is not the member's current one.
     110 FencedMemberEpoch "fenced_member_epoch",
@@ -128,8 +128,9 @@ impl RawError {
         at.ok().and_then(|at| Self::ALL.get(at).copied())
     }
 
-    /// Maps a refusal to a Kafka error: by its reason if that names one, and otherwise by its code. If the batch may be
-    /// in the log, the result never lets a producer resend it as a new batch.
+    /// Maps a refusal to a Kafka error. If the refusal's reason is the name of a Kafka error, that error is used;
+    /// otherwise the refusal's code decides. If the batch may already be in the log, the error is never one that allows
+    /// the producer to resend it as a new batch.
     pub fn of(refused: &Refused) -> Self {
         Self::of_code(refused.failure.code(), refused.failure.reason())
     }

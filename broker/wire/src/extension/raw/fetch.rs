@@ -18,9 +18,9 @@ item! {
         shard: u32,
         /// The first offset wanted. The batch that holds it is sent whole.
         offset: u64,
-        /// The most bytes of batches for this shard. The first batch of the reply may exceed it.
+        /// The size limit for this shard's batches, in bytes. The first batch of the reply may exceed it.
         max_bytes: u32,
-        /// The shard's generation as the sender knows it.
+        /// The shard's generation (Kafka's leader epoch), as last seen by the sender.
         generation: Option<u64>,
         /// The generation of the sender's last record, used to detect that its log has diverged.
         last_generation: Option<u64>,
@@ -44,7 +44,7 @@ item! {
 layout! {
     /// Fetches whole batches. Waits until there are enough bytes, a shard has an error, or the time is up.
     RawFetch {
-        /// The most bytes of batches in the reply. The first batch may exceed it.
+        /// The size limit for all batches in the reply, in bytes. The first batch may exceed it.
         max_bytes: u32,
         /// How many bytes to wait for.
         min_bytes: u32,
@@ -109,7 +109,7 @@ impl Pieces {
         self.0.iter().map(Bytes::len).sum()
     }
 
-    /// Whether there are none.
+    /// Whether there are no bytes.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.iter().all(Bytes::is_empty)
@@ -124,7 +124,7 @@ impl Pieces {
         self.0.pop_front().unwrap_or_default()
     }
 
-    /// Takes the first `bytes`, or as many as there are.
+    /// Removes and returns the first `bytes` bytes, or all of them if there are fewer.
     pub fn split_to(&mut self, mut bytes: usize) -> Self {
         let mut taken = VecDeque::new();
         while bytes > 0
@@ -186,10 +186,10 @@ impl Field for Pieces {
     }
 }
 
-/// A reply to a fetch about to be sent.
+/// The part of a fetch reply that precedes the batches.
 #[derive(Clone, Debug)]
 pub struct FetchHead {
-    /// One for every shard that was asked for.
+    /// One result for each requested shard.
     pub shards: List<FetchedShard>,
     /// The size of the batches that the caller sends after the head, in bytes.
     pub bytes: usize,

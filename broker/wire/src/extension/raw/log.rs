@@ -7,11 +7,11 @@ item! {
     OffsetAsk {
         /// The shard.
         shard: u32,
-        /// Finds the first record at or after this time, in Unix milliseconds. Negative values are Kafka's special
-        /// ones: -1 the end, -2 the start, -3 the record with the largest time, -4 the start on this broker's disk, -5
-        /// the end of tiered storage.
+        /// Finds the first record at or after this time, in Unix milliseconds. Negative values have Kafka's special
+        /// meanings: -1 is the end of the log, -2 its start, -3 the record with the largest timestamp, -4 the first
+        /// offset on this broker's disk, and -5 the end of tiered storage.
         at: i64,
-        /// The shard's generation as the sender knows it.
+        /// The shard's generation (Kafka's leader epoch), as last seen by the sender.
         generation: Option<u64>,
     }
 }
@@ -35,7 +35,7 @@ item! {
         offset: i64,
         /// The record's time; -1 unless the lookup was by time.
         timestamp_ms: i64,
-        /// The generation in which it was appended; -1 when that is not known.
+        /// The generation in which the record was appended; -1 if unknown.
         generation: i64,
     }
 }
@@ -49,19 +49,19 @@ layout! {
 }
 
 item! {
-    /// A generation whose end is asked for.
+    /// A query for the offset at which one generation of a shard ends.
     EpochAsk {
         /// The shard.
         shard: u32,
-        /// The generation.
+        /// The generation to look up.
         of: u64,
-        /// The shard's generation as the sender knows it.
+        /// The shard's current generation, as last seen by the sender.
         generation: Option<u64>,
     }
 }
 
 layout! {
-    /// Asks where generations ended.
+    /// Looks up the offsets at which generations end (Kafka's `OffsetForLeaderEpoch`).
     RawEpochEnd {
         /// The generations to look up.
         asks: List<EpochAsk>,
@@ -93,7 +93,7 @@ layout! {
     RawDeleteRecords {
         /// The shard.
         shard: u32,
-        /// The offset; absent for the committed mark.
+        /// Records below this offset are deleted. If absent, all committed records are deleted.
         before: Option<u64> = 0x0001,
     }
 }
@@ -101,13 +101,13 @@ layout! {
 layout! {
     /// The records were deleted.
     RawRecordsDeleted {
-        /// The shard's new start.
+        /// The shard's oldest offset after the deletion.
         start: u64,
     }
 }
 
 layout! {
-    /// Asks for a producer id, or for the next epoch of one.
+    /// Asks for a new producer id, or for the next epoch of an existing id.
     RawProducerId {
         /// The producer's current id, if it wants the next epoch for that id.
         id: Option<u64> = 0x0001,
@@ -117,7 +117,7 @@ layout! {
 }
 
 layout! {
-    /// A producer id for the caller alone.
+    /// The producer id and epoch issued to the caller. No other producer receives this id.
     RawProducerGiven {
         /// The id.
         id: u64,
@@ -127,7 +127,7 @@ layout! {
 }
 
 item! {
-    /// A stream by its name.
+    /// A stream's namespace and name.
     StreamName {
         /// The namespace.
         namespace: Text,
@@ -139,7 +139,8 @@ item! {
 layout! {
     /// Describes streams and their shards.
     RawDescribe {
-        /// Absent for every stream of the tenant that the caller may publish or subscribe to.
+        /// The streams to describe. If absent, describes every stream of the tenant that the caller may publish or
+        /// subscribe to.
         streams: Option<List<StreamName>> = 0x0001,
         /// Whether to describe the shards too. A shard that was never used is reported as empty.
         want_shards: bool = 0x0002,
@@ -147,7 +148,7 @@ layout! {
 }
 
 item! {
-    /// A shard as it is now.
+    /// The current state of a shard.
     DescribedShard {
         /// A Kafka error code, or 0 for success.
         error: i16,
@@ -157,13 +158,13 @@ item! {
         start: u64,
         /// The offset after the last record that may be read.
         high_watermark: u64,
-        /// How many bytes its log takes.
+        /// The size of the shard's log, in bytes.
         bytes: u64,
     }
 }
 
 item! {
-    /// A stream as it is now.
+    /// The current settings and state of a stream.
     DescribedStream {
         /// The namespace.
         namespace: Text,
@@ -175,10 +176,9 @@ item! {
         incarnation: u64,
         /// How many shards it has.
         shard_count: u32,
-        /// Bits: 0x0001 it is kept on disk, 0x0002 it is compacted, 0x0004 the broker stamps the
-        /// time, 0x0010 the caller may publish, 0x0020 subscribe, 0x0040 manage.
+        /// A combination of the flag constants of this type, such as [`DescribedStream::DURABLE`].
         flags: u32,
-        /// The largest record, in bytes.
+        /// The size limit for one record, in bytes.
         max_record_bytes: u32,
         /// The retention time, in milliseconds; -1 for no bound.
         retention_ms: i64,
@@ -198,13 +198,13 @@ layout! {
 }
 
 impl DescribedStream {
-    /// It is kept on disk.
+    /// The stream is stored on disk.
     pub const DURABLE: u32 = 0x0001;
     /// The stream keeps each key's newest record instead of applying retention.
     pub const COMPACTED: u32 = 0x0002;
-    /// Records get the broker's time.
+    /// The broker sets each record's timestamp to the time of the append.
     pub const APPEND_TIME: u32 = 0x0004;
-    /// A shard holds commits. Set only when the shards were asked for.
+    /// At least one shard holds atomic commits. Set only if the request had `want_shards`.
     pub const HAS_COMMITS: u32 = 0x0008;
     /// The caller may publish.
     pub const MAY_PUBLISH: u32 = 0x0010;
@@ -212,9 +212,10 @@ impl DescribedStream {
     pub const MAY_SUBSCRIBE: u32 = 0x0020;
     /// The caller may manage.
     pub const MAY_MANAGE: u32 = 0x0040;
-    /// This broker can add shards to the stream, and leads none with commits. Set only when the shards were asked for.
+    /// This broker can add shards to the stream, and none of the shards that it leads holds atomic commits. Set only if
+    /// the request had `want_shards`.
     pub const CAN_GROW: u32 = 0x0080;
-    /// Set with [`Self::HAS_COMMITS`] unless those commits exempt a shard from retention.
+    /// Retention also applies to the shards that hold atomic commits. Set only together with [`Self::HAS_COMMITS`].
     pub const RETENTION_COVERS_COMMITS: u32 = 0x0100;
 
     /// Whether all of `bits` are set.

@@ -1,9 +1,9 @@
 //! The `raw` extension, which has the calls that a Kafka listener needs. It appends and fetches record batches as they
 //! are stored, looks up offsets and generations, issues producer ids, deletes records, and serves Kafka groups.
 //!
-//! Its calls have the same layout as those of `requests`, with kinds 0x03xx. A call for several streams names only the
-//! tenant and leaves the other two names empty. In a reply with many results, each has its own `error`: a Kafka error
-//! code, or 0 for success.
+//! Its calls have the same layout as those of `requests`, with kinds 0x03xx. A call that covers several streams names
+//! only the tenant, and leaves the namespace and the stream name empty. In a reply with many results, each has its own
+//! `error`: a Kafka error code, or 0 for success.
 
 mod append;
 mod classic_group;

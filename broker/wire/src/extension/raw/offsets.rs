@@ -1,4 +1,4 @@
-//! The positions that groups of the Kafka protocol commit.
+//! Calls for the positions (offsets) that Kafka groups commit.
 
 use crate::extension::requests::field::{List, Text, item, layout};
 
@@ -45,7 +45,7 @@ layout! {
 }
 
 layout! {
-    /// The positions are committed, durably.
+    /// The result of a commit. The accepted positions are durable.
     KafkaCommits {
         /// A Kafka error code for the whole call, or 0 for success.
         error: i16,
@@ -71,13 +71,13 @@ layout! {
     KafkaOffsets {
         /// The group.
         group: Text,
-        /// Absent for every position that the group has.
+        /// The shards to look up. If absent, returns all of the group's positions.
         streams: Option<List<ShardsOf>> = 0x0001,
         /// The sender's member id, if it belongs to a KIP-848 group.
         member: Option<Text> = 0x0002,
-        /// That member's epoch; -1 if the sender is not a member.
+        /// The sender's member epoch; -1 if the sender is not a member.
         epoch: i64,
-        /// Refuses positions that belong to an open transaction.
+        /// Returns an error for any position that an open transaction is changing (Kafka's `require_stable`).
         stable: bool = 0x0004,
     }
 }
@@ -125,7 +125,7 @@ layout! {
     KafkaForget {
         /// The group.
         group: Text,
-        /// The positions.
+        /// The shards whose positions to delete.
         streams: List<ShardsOf>,
     }
 }

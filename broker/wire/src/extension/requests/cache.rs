@@ -17,11 +17,11 @@ layout! {
 item! {
     /// A live entry.
     Entry {
-        /// Offset of the put that wrote it.
+        /// The entry's version, which is the log offset of the put that wrote it.
         version: u64,
         /// When it expires, Unix milliseconds; 0 for never.
         expires_at_ms: u64,
-        /// The value; empty where values were not asked for.
+        /// The value; empty if the request did not ask for values.
         value: Bytes,
     }
 }
@@ -35,7 +35,7 @@ layout! {
 }
 
 layout! {
-    /// Reads many keys, of any shards.
+    /// Reads several keys, which may be in different shards.
     CacheGetMany {
         /// The keys.
         keys: List<Text>,
@@ -54,7 +54,7 @@ layout! {
     /// The entries of the requested keys, in order. If the frame is full, there are fewer slots than keys, and the
     /// client must ask again for the rest.
     CacheGotMany {
-        /// One for each key, from the first.
+        /// One slot for each key, starting with the first key of the request.
         slots: List<Slot>,
     }
 }
@@ -95,7 +95,7 @@ layout! {
     CacheDelete {
         /// The key.
         key: Text,
-        /// Deletes only this version. Any other is refused with `version_mismatch`.
+        /// Deletes the entry only if it has this version. Otherwise the delete is refused with `version_mismatch`.
         version: Option<u64> = 0x0001,
         /// Whether the answer should include the removed value.
         want_value: bool = 0x0002,
@@ -103,7 +103,7 @@ layout! {
 }
 
 layout! {
-    /// The key has no entry now.
+    /// The result of a delete.
     CacheDeleted {
         /// The entry that was removed; absent when there was none.
         removed: Option<Entry> = 0x0001,
@@ -121,7 +121,7 @@ layout! {
         after: Option<Text> = 0x0001,
         /// Whether to send values too.
         want_values: bool = 0x0002,
-        /// Only keys of this shard; absent for those of every shard, merged.
+        /// Lists only the keys of this shard. If absent, merges the keys of all shards.
         shard: Option<u32> = 0x0004,
     }
 }
@@ -141,7 +141,7 @@ layout! {
     CacheListed {
         /// Ascending by key.
         entries: List<Listed>,
-        /// Whether there is more after the last key of the page.
+        /// Whether more entries follow this page.
         more: bool = 0x0001,
     }
 }

@@ -7,11 +7,11 @@ use super::field::{List, Text, item, layout};
 layout! {
     /// Appends an event and changes the state of its entity in one record.
     Commit {
-        /// The entity; routes to a shard like a publish key.
+        /// The entity's key. It selects the shard in the same way as a publish's routing key.
         entity: Bytes,
         /// The event that subscribers receive.
         event: Bytes,
-        /// Applied in order.
+        /// The changes to the entity's state, which are applied in order.
         changes: List<Change>,
         /// The offset that the record must get. Otherwise the commit is refused with `offset_mismatch`.
         expected_offset: Option<u64> = 0x0001,
@@ -47,7 +47,7 @@ item! {
 layout! {
     /// The commit is in the log.
     Committed {
-        /// The record's offset, which is the version of what it wrote.
+        /// The offset of the commit's record. It is also the new version of each key that the commit wrote.
         offset: u64,
         /// The commit is a duplicate and was not applied again.
         repeated: bool = 0x0001,

@@ -35,7 +35,7 @@ layout! {
 }
 
 layout! {
-    /// Deletes a counter. The reply has the sum that it had.
+    /// Deletes a counter. The reply contains the counter's last value.
     CounterDelete {
         /// The key.
         key: Text,
@@ -51,7 +51,7 @@ layout! {
         limit: u32,
         /// Only keys greater than this one.
         after: Option<Text> = 0x0001,
-        /// Only keys of this shard; absent for all shards, merged.
+        /// Lists only the keys of this shard. If absent, merges the keys of all shards.
         shard: Option<u32> = 0x0002,
     }
 }

@@ -9,7 +9,7 @@ use crate::cursor::{Cursor, Malformed, str};
 use crate::limits::PAYLOAD_BYTES_MAX;
 use crate::publish::PublishTooLong;
 
-/// The length that marks absent bytes, as opposed to empty ones.
+/// The length prefix that encodes `None`. An empty value has length 0 instead.
 const ABSENT: u32 = u32::MAX;
 
 /// Something that can be a field of a call or an item of a list.
@@ -205,7 +205,7 @@ impl Field for Text {
 }
 
 /// A list in its encoded form: a four-byte count, then the items. It is validated once when it is read, and items are
-/// decoded on demand. A `Vec` of short items would take many times the bytes received.
+/// decoded on demand. Decoding short items into a `Vec` would use many times more memory than the frame itself.
 pub struct List<T> {
     raw: Bytes,
     count: u32,
@@ -255,7 +255,7 @@ impl<T> List<T> {
         self.count.try_into().unwrap_or(usize::MAX)
     }
 
-    /// Whether there is none.
+    /// Whether the list has no items.
     pub fn is_empty(&self) -> bool {
         self.count == 0
     }
@@ -310,7 +310,7 @@ impl<T: Field> Field for List<T> {
     fn read(cursor: &mut Cursor, field: &'static str) -> Result<Self, Malformed> {
         let count = cursor.u32(field)?;
         let mut walk = cursor.clone();
-        // Each item takes at least one byte, so a false count cannot make this loop outlast the frame.
+        // Each item takes at least one byte, so even with a forged count this loop stops at the end of the frame.
         for _ in 0..count {
             T::read(&mut walk, field)?;
         }

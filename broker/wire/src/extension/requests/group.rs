@@ -19,7 +19,7 @@ layout! {
         group: Text,
         /// At most this many records.
         max_records: u32,
-        /// The most bytes of records, not counting the first record; 0 for the broker's limit.
+        /// The size limit for the records in bytes, not counting the first record; 0 for the broker's limit.
         max_bytes: u32,
         /// How long to wait for the first record, in milliseconds.
         wait_ms: u32,
@@ -27,7 +27,7 @@ layout! {
         visibility_ms: u32,
         /// The consumer's name. Only that consumer can then settle the claims.
         consumer: Option<Text> = 0x0001,
-        /// First takes over the claims that this consumer held on an older connection.
+        /// Before claiming new records, takes over the claims that this consumer held on an older connection.
         reclaim: bool = 0x0002,
     }
 }
@@ -49,7 +49,7 @@ item! {
         offset: u64,
         /// The number of deliveries, including this one.
         attempts: u32,
-        /// How many offsets directly below this record hold no event.
+        /// How many offsets immediately before this record hold no event.
         skipped_before: u64,
         /// When it was appended, Unix milliseconds.
         timestamp_ms: i64,
@@ -83,7 +83,7 @@ item! {
 }
 
 layout! {
-    /// Finishes records.
+    /// Acknowledges claimed records as finished.
     GroupAck {
         /// The shard.
         shard: u32,
@@ -99,7 +99,7 @@ layout! {
 }
 
 layout! {
-    /// Gives records back.
+    /// Returns claimed records to the group for redelivery.
     GroupNack {
         /// The shard.
         shard: u32,
@@ -139,7 +139,7 @@ item! {
     Unsettled {
         /// The record's offset.
         offset: u64,
-        /// The delivery that was named.
+        /// The attempt number that the request gave.
         attempts: u32,
         /// The error code's number. The record's state was not changed.
         code: u16,
@@ -173,7 +173,7 @@ layout! {
 }
 
 layout! {
-    /// How long the claims last now.
+    /// The result of extending claims.
     GroupExtended {
         /// The granted duration, in milliseconds from now.
         visible_ms: u64,
@@ -203,7 +203,7 @@ item! {
     DeadLetter {
         /// The record's offset.
         offset: u64,
-        /// How often it was handed out.
+        /// How many times the record was delivered.
         attempts: u32,
         /// Why it was set aside.
         reason: Text,
@@ -225,7 +225,7 @@ layout! {
     DeadLetters {
         /// Ascending by offset.
         letters: List<DeadLetter>,
-        /// Whether there is more after the last offset of the page.
+        /// Whether more dead letters follow this page.
         more: bool = 0x0001,
     }
 }
@@ -265,7 +265,7 @@ layout! {
 }
 
 layout! {
-    /// Moves a group's position and voids its claims; with `if_new`, creates the group there.
+    /// Moves a group's position and cancels its claims. With `if_new`, only creates a new group at that position.
     GroupSeek {
         /// The shard.
         shard: u32,
@@ -283,7 +283,7 @@ layout! {
     GroupSought {
         /// All records below this offset are finished.
         offset: u64,
-        /// Whether the seek moved it.
+        /// Whether the seek changed the group's position.
         moved: bool = 0x0001,
     }
 }
@@ -305,13 +305,13 @@ item! {
         committed: Option<u64>,
         /// The shard's next offset (exclusive end).
         tail: u64,
-        /// Records that were never handed out.
+        /// The number of records that have never been delivered.
         lag: u64,
-        /// Records that workers have claimed.
+        /// The number of records that workers currently have claimed.
         in_flight: u64,
-        /// Records waiting to be handed out again.
+        /// The number of records waiting for redelivery.
         owed: u64,
-        /// Records set aside.
+        /// The number of dead letters.
         dead_letters: u64,
     }
 }
@@ -369,7 +369,7 @@ layout! {
     GroupListed {
         /// Ascending by name.
         groups: List<GroupListing>,
-        /// Whether there is more after the last name of the page.
+        /// Whether more groups follow this page.
         more: bool = 0x0001,
     }
 }

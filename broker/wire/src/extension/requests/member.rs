@@ -1,7 +1,7 @@
 //! Members of a group, and which shards of the stream each may poll.
 //!
-//! A shard moves in two steps. The broker first removes it from its member's assignment. It assigns the shard to
-//! another member only after a heartbeat no longer lists it as held.
+//! A shard moves between members in two steps. The broker first removes the shard from the old member's assignment. It
+//! assigns the shard to the new member only after the old member's heartbeat stops listing it as held.
 
 use super::field::{List, Text, item, layout};
 
@@ -10,11 +10,11 @@ layout! {
     MemberJoin {
         /// The group.
         group: Text,
-        /// Unique within the group.
+        /// The member's name, which must be unique within the group.
         member: Text,
         /// The session timeout in milliseconds. After that long without a heartbeat, the member's shards go to others.
         session_ms: u32,
-        /// Shards the member still holds from before.
+        /// The shards that the member still holds from its previous session.
         held: List<u32>,
     }
 }
@@ -26,9 +26,9 @@ layout! {
         group: Text,
         /// The member.
         member: Text,
-        /// The generation of the assignment it knows.
+        /// The generation of the last assignment that the member received.
         generation: u64,
-        /// Shards it holds: those it was assigned and has not given back.
+        /// The shards that the member was assigned and has not yet given back.
         held: List<u32>,
     }
 }
@@ -36,7 +36,7 @@ layout! {
 layout! {
     /// The shards that a member may poll.
     MemberAssigned {
-        /// Grows with every change of the group's assignment.
+        /// The assignment's generation, which increases whenever the group's assignment changes.
         generation: u64,
         /// How many shards the stream has.
         shards: u32,
@@ -58,9 +58,9 @@ layout! {
 }
 
 layout! {
-    /// The member is gone.
+    /// The result of leaving a group.
     MemberLeft {
-        /// Whether the group knew it.
+        /// Whether the member was in the group.
         existed: bool = 0x0001,
     }
 }

@@ -219,9 +219,9 @@ calls! {
     0x0231 Commit => Committed,
     /// Claims records for work.
     0x0241 GroupPoll => GroupPolled,
-    /// Finishes records.
+    /// Acknowledges claimed records as finished.
     0x0242 GroupAck => Settled,
-    /// Gives records back.
+    /// Returns claimed records for redelivery.
     0x0243 GroupNack => Settled,
     /// Extends claims.
     0x0244 GroupExtend => GroupExtended,
@@ -255,7 +255,7 @@ calls! {
     0x0263 ScheduleList => ScheduleListed,
     /// Waits for a record without claiming it.
     0x0271 GroupWait => GroupWaited,
-    /// Gives records back without counting their attempts.
+    /// Returns claimed records for redelivery, without counting the delivery as an attempt.
     0x0272 GroupRelease => Settled,
     /// Reports a failed attempt.
     0x0273 GroupFail => GroupFailed,
@@ -263,7 +263,7 @@ calls! {
     0x0274 GroupPolicyGet => GroupPolicy,
     /// Sets a retry policy.
     0x0275 GroupPolicySet => GroupPolicy,
-    /// Claims records in order for each key.
+    /// Claims records, preserving the order of those that share a key.
     0x0276 GroupClaim => GroupPolled,
     /// Reads a group's settings.
     0x0277 GroupSettingsGet => GroupConfigured,
@@ -275,13 +275,13 @@ calls! {
     0x027a RecurringAdd => Scheduled,
     /// Lists recurring schedules.
     0x027b RecurringList => RecurringListed,
-    /// Appends a record batch as it is.
+    /// Appends a record batch without re-encoding it.
     0x0301 RawAppend => RawAppended,
-    /// Fetches record batches as they are.
+    /// Fetches record batches exactly as they are stored.
     0x0302 RawFetch => RawFetched,
     /// Looks up offsets.
     0x0303 RawOffsets => RawOffsetsFound,
-    /// Asks where generations ended.
+    /// Looks up the offsets at which generations end.
     0x0304 RawEpochEnd => RawEpochEnded,
     /// Deletes records below an offset.
     0x0305 RawDeleteRecords => RawRecordsDeleted,
@@ -313,13 +313,13 @@ calls! {
     0x0351 ConsumerHeartbeat => ConsumerHeld,
     /// Describes KIP-848 groups.
     0x0352 ConsumerDescribe => ConsumerDescribed,
-    /// Takes a transactional id.
+    /// Acquires a transactional id.
     0x0361 TransactionInit => TransactionAnswer,
     /// Opens a transaction, and adds shards to it.
     0x0362 TransactionAdd => TransactionAnswer,
     /// Commits or aborts a transaction.
     0x0363 TransactionEnd => TransactionAnswer,
-    /// Aborts a transaction for an operator.
+    /// Aborts a transaction at an operator's request.
     0x0364 TransactionAbort => TransactionAnswer,
     /// Appends a record batch in a transaction.
     0x0365 TransactionAppend => RawAppended,
@@ -335,7 +335,7 @@ calls! {
     0x036a ShardAbort => ParticipantAnswer,
     /// Fetches record batches, including aborted ones.
     0x036b KafkaFetch => KafkaFetched,
-    /// Looks up offsets as Kafka counts them.
+    /// Looks up offsets with Kafka's semantics, where the end includes transaction markers and uncommitted records.
     0x036c KafkaListOffsets => RawOffsetsFound,
     /// Reads one key of a cache for a transaction.
     0x036d TransactionGet => TransactionGot,
@@ -346,7 +346,7 @@ calls! {
 }
 
 impl Ask {
-    /// Removes and returns the incarnation of a call that settles claims.
+    /// Removes the `incarnation` field from a call that settles claims, and returns its value.
     #[expect(
         clippy::wildcard_enum_match_arm,
         reason = "other calls settle no claims"
@@ -365,7 +365,7 @@ impl Ask {
 }
 
 impl CallKind {
-    /// The extension that it belongs to.
+    /// The extension that this kind of call belongs to.
     pub const fn extension(self) -> Extension {
         match self.number() >> 8 {
             0x03 => Extension::Raw,
@@ -383,13 +383,13 @@ impl CallKind {
         self.number() | REPLY
     }
 
-    /// The kind of call of a number; `None` for one this library does not know.
+    /// Looks up a kind of call by its number. Returns `None` if this library does not know the number.
     pub fn from_number(number: u16) -> Option<Self> {
         let at = Self::ALL.binary_search_by_key(&number, |kind| kind.number());
         at.ok().and_then(|at| Self::ALL.get(at).copied())
     }
 
-    /// The kind of call that a reply of this number answers.
+    /// Looks up a kind of call by the number of its reply.
     pub fn from_reply_number(number: u16) -> Option<Self> {
         (number & REPLY != 0)
             .then(|| Self::from_number(number & !REPLY))

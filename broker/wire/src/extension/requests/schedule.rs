@@ -11,17 +11,17 @@ use crate::publish::PublishTooLong;
 layout! {
     /// Schedules one record.
     ScheduleAdd {
-        /// When it is appended, Unix milliseconds on the broker's clock; at once if that has passed.
+        /// When to append the record, in Unix milliseconds on the broker's clock. A time in the past means immediately.
         due_ms: u64,
-        /// Routes it to a shard, and is its key.
+        /// The record's key, which also selects its shard.
         key: Option<Bytes>,
-        /// Its headers, in order.
+        /// The record's headers, in order.
         headers: List<Header>,
-        /// Its value.
+        /// The record's value.
         value: Bytes,
         /// The schedule's id, which makes a repeated call harmless. If absent, the broker chooses one.
         id: Option<Text> = 0x0001,
-        /// The shard instead of hashing the key.
+        /// The shard to write to instead of hashing the key.
         shard: Option<u32> = 0x0002,
     }
 }
@@ -29,9 +29,9 @@ layout! {
 layout! {
     /// The record is scheduled, durably.
     Scheduled {
-        /// Its name.
+        /// The schedule's id.
         id: Text,
-        /// The shard it will be on.
+        /// The shard that the record will be appended to.
         shard: u32,
         /// When it is due, Unix milliseconds.
         due_ms: u64,
@@ -43,7 +43,7 @@ layout! {
 layout! {
     /// Cancels a scheduled record.
     ScheduleCancel {
-        /// Its name.
+        /// The schedule's id.
         id: Text,
         /// The record's shard; absent to search all shards.
         shard: Option<u32> = 0x0001,
@@ -63,7 +63,7 @@ layout! {
     ScheduleList {
         /// The most items to return; 0 for a full page.
         limit: u32,
-        /// The shard; absent for every one.
+        /// The shard to list; absent for all shards.
         shard: Option<u32> = 0x0001,
         /// The cursor from the previous page.
         cursor: Option<Bytes> = 0x0002,
@@ -75,9 +75,9 @@ layout! {
 item! {
     /// A pending scheduled record.
     Waiting {
-        /// Its name.
+        /// The schedule's id.
         id: Text,
-        /// The shard it will be on.
+        /// The shard that the record will be appended to.
         shard: u32,
         /// When it is due, Unix milliseconds.
         due_ms: u64,
@@ -85,7 +85,7 @@ item! {
         key: Option<Bytes>,
         /// Its headers, in order.
         headers: List<Header>,
-        /// Its value; absent where values were not asked for.
+        /// The record's value; absent if the request did not ask for values.
         value: Option<Bytes>,
     }
 }
@@ -101,17 +101,17 @@ layout! {
 }
 
 layout! {
-    /// Creates a recurring schedule, or replaces the one of this name on the same shard.
+    /// Creates a recurring schedule. It replaces any schedule with the same name on the same shard.
     RecurringAdd {
         /// The schedule's name.
         id: Text,
         /// When it runs.
         recurrence: Recurrence,
-        /// The key of its records, which chooses the shard.
+        /// The key of each record that the schedule appends. It also selects the shard.
         key: Option<Bytes>,
-        /// Their headers.
+        /// The headers of each record.
         headers: List<Header>,
-        /// Their value.
+        /// The value of each record.
         value: Bytes,
     }
 }

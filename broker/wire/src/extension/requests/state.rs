@@ -1,4 +1,4 @@
-//! The state that commits keep, per entity.
+//! Calls that read the per-entity state that atomic commits write.
 
 use bytes::Bytes;
 
@@ -31,7 +31,7 @@ layout! {
     StateGot {
         /// The offset of the last commit that the result includes. Absent if the shard has no commits.
         as_of: Option<u64> = 0x0001,
-        /// Absent when the key holds nothing.
+        /// Absent if the key has no value.
         value: Option<Versioned> = 0x0002,
     }
 }
@@ -65,11 +65,11 @@ item! {
 }
 
 layout! {
-    /// One page of a state.
+    /// One page of an entity's state.
     StateListed {
         /// Ascending by key.
         entries: List<StateEntry>,
-        /// Whether there is more after the last key of the page.
+        /// Whether more keys follow this page.
         more: bool = 0x0001,
         /// The offset of the last commit that the result includes. Absent if the shard has no commits.
         as_of: Option<u64> = 0x0002,

@@ -28,7 +28,7 @@ layout! {
 }
 
 layout! {
-    /// Gives records back without counting their attempts.
+    /// Returns claimed records for redelivery, without counting the delivery as an attempt.
     GroupRelease {
         /// The shard.
         shard: u32,
@@ -56,7 +56,7 @@ layout! {
         reason: Text,
         /// The consumer's name, if it polled under one.
         consumer: Option<Text> = 0x0001,
-        /// Replaces the backoff of the retry policy, in milliseconds.
+        /// The delay before the next attempt, in milliseconds. It overrides the retry policy's backoff.
         delay_ms: Option<u64> = 0x0002,
         /// The stream's incarnation when the claim was made.
         incarnation: Option<u64> = 0x0004,
@@ -102,7 +102,8 @@ layout! {
 }
 
 layout! {
-    /// Claims records whose keys have no earlier unfinished record. Never waits. A new group becomes shared.
+    /// Claims records whose keys have no earlier unfinished record. Never waits. If the group is new, it is created in
+    /// shared mode, where any worker may claim from any shard.
     GroupClaim {
         /// The shard.
         shard: u32,
@@ -116,7 +117,8 @@ layout! {
         visibility_ms: u32,
         /// First takes over this worker's claims from older connections.
         reclaim: bool = 0x0001,
-        /// The worker processes the reply in order, so it may hold several records of a key.
+        /// Declares that the worker processes the records in order, so the broker may give it several with the same
+        /// key.
         sequential: bool = 0x0002,
     }
 }
@@ -148,7 +150,7 @@ layout! {
     GroupConfigured {
         /// The stream's shard count.
         shards: u32,
-        /// Absent while the group is unused on this shard.
+        /// Absent if the group has not been used on this shard.
         settings: Option<GroupSettings> = 0x0001,
     }
 }

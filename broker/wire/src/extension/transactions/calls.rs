@@ -8,7 +8,8 @@ use crate::extension::requests::field::{List, Text, item, layout};
 use crate::extension::requests::{Claim, Entry};
 
 item! {
-    /// The position at which an id last opened or decided a transaction. While one is open, this is its number.
+    /// The position in the coordinator's log at which a transactional id last opened or decided a transaction. While a
+    /// transaction is open, this position serves as its number.
     Stamp {
         /// The coordinator's generation.
         generation: u32,
@@ -36,7 +37,7 @@ impl From<Stamp> for transaction::Stamp {
 }
 
 layout! {
-    /// Takes a transactional id. This aborts its open transaction, and fences its earlier producers.
+    /// Acquires a transactional id. This aborts the id's open transaction, and fences its earlier producers.
     TransactionInit {
         /// The transactional id.
         id: Text,
@@ -50,7 +51,8 @@ layout! {
 }
 
 layout! {
-    /// Opens a transaction unless one is open, and adds shards to it. Answered once they accept its writes.
+    /// Adds shards to a transaction, and opens the transaction first if necessary. The broker answers once those shards
+    /// are ready to accept the transaction's writes.
     TransactionAdd {
         /// The transactional id.
         id: Text,
@@ -70,7 +72,7 @@ layout! {
 }
 
 layout! {
-    /// Reads one key of the cache that the names identify. Only the leader of the key's shard answers.
+    /// Reads one key of a cache for a transaction. The call must go to the leader of the key's shard.
     TransactionGet {
         /// The key.
         key: Text,
@@ -108,7 +110,7 @@ item! {
         condition: u16,
         /// The version that [`CacheWrite::IF_VERSION`] requires.
         version: u64,
-        /// The incarnation that the key was read from. With any other, the transaction aborts.
+        /// The cache's incarnation when the key was read. If the cache now has a different one, the transaction aborts.
         incarnation: Option<u64>,
     }
 }
@@ -120,12 +122,12 @@ impl CacheWrite {
     pub const DELETE: u16 = 1;
     /// Adds to the counter.
     pub const ADD: u16 = 2;
-    /// Changes nothing, but requires the condition.
+    /// Only checks the condition, and changes nothing.
     pub const CHECK: u16 = 3;
 
     /// No condition.
     pub const ALWAYS: u16 = 0;
-    /// The key must hold nothing.
+    /// The key must have no entry.
     pub const IF_ABSENT: u16 = 1;
     /// The entry must have the given version.
     pub const IF_VERSION: u16 = 2;
@@ -144,13 +146,14 @@ item! {
         group: Text,
         /// The claims, as the worker got them.
         claims: List<Claim>,
-        /// The incarnation that delivered them. With any other, the transaction aborts.
+        /// The stream's incarnation when the records were delivered. If the stream now has a different one, the
+        /// transaction aborts.
         incarnation: Option<u64>,
     }
 }
 
 layout! {
-    /// Commits or aborts the open transaction. A repeat returns the stored outcome.
+    /// Commits or aborts the open transaction. Repeating the call returns the stored outcome.
     TransactionEnd {
         /// The transactional id.
         id: Text,
@@ -160,11 +163,12 @@ layout! {
         epoch: i16,
         /// Commits if set, and aborts otherwise.
         commit: bool = 0x0001,
-        /// The stamp in the last answer that the sender got. Any but the current one is refused with `stale_stamp`.
+        /// The stamp in the last answer that the sender got. If it is out of date, the call is refused with
+        /// `stale_stamp`.
         stamp: Option<Stamp> = 0x0002,
-        /// The cache writes of a commit. If one cannot be applied, the transaction aborts.
+        /// The cache writes to apply on commit. If any of them cannot be applied, the transaction aborts.
         caches: List<CacheWrite>,
-        /// The acknowledgements of a commit. If a claim was lost, the transaction aborts.
+        /// The records to acknowledge on commit. If the worker has lost any of these claims, the transaction aborts.
         claims: List<ClaimsOf>,
     }
 }
@@ -182,32 +186,33 @@ layout! {
     TransactionAnswer {
         /// The number of a `TransactionError`, or 0 for success.
         error: i16,
-        /// With an error, what happened and what to do.
+        /// If the call failed, a description of what happened and what to do.
         message: Text,
-        /// The id's producer; 0 with an error.
+        /// The producer id; 0 if the call failed.
         producer: u64,
-        /// The producer's epoch; 0 with an error.
+        /// The producer's epoch; 0 if the call failed.
         epoch: i16,
         /// The id's current stamp, if the coordinator knows the id.
         stamp: Option<Stamp> = 0x0001,
-        /// If `TransactionAdd` refused a shard: a Kafka error code for each one, in request order. None was added.
-        /// `message` then explains the first refusal.
+        /// Set if `TransactionAdd` refused any shard: one Kafka error code for each requested shard, in request order.
+        /// In that case no shard was added, and `message` explains the first refusal.
         errors: List<i16>,
-        /// How long a quota asks the sender to wait before it opens its next transaction, in milliseconds.
+        /// How long the sender should wait before its next transaction to stay within its quota, in milliseconds.
         throttle_ms: Option<u64> = 0x0002,
     }
 }
 
 layout! {
-    /// Appends a batch to a shard that was added to its producer's open transaction. The names are the stream's.
+    /// Appends a batch in the producer's open transaction. The shard must already have been added to the transaction.
+    /// The call's `names` identify the stream.
     TransactionAppend {
         /// The transactional id.
         id: Text,
-        /// The transaction's number. Kafka clients know none.
+        /// The stamp that identifies the transaction. Absent for Kafka clients, which have no stamps.
         number: Option<Stamp> = 0x0001,
         /// The shard.
         shard: u32,
-        /// The shard's generation as the sender knows it.
+        /// The shard's generation (Kafka's leader epoch), as last seen by the sender.
         generation: Option<u64> = 0x0002,
         /// One record batch v2 with the transactional bit, a producer, an epoch and a sequence, at base offset 0.
         batch: Bytes,
@@ -223,16 +228,17 @@ layout! {
         producer: u64,
         /// The producer's epoch.
         epoch: i16,
-        /// The transaction's number. Kafka clients know none.
+        /// The stamp that identifies the transaction. Absent for Kafka clients, which have no stamps.
         number: Option<Stamp> = 0x0001,
-        /// A random number for the sender's connection, renewed after any call with an unknown outcome. A transaction
-        /// takes a group's positions under one tag. Another tag may only repeat them.
+        /// A random number that identifies the sender's connection. The sender picks a new tag after any call whose
+        /// outcome is unknown. Within a transaction, only one tag may set a group's positions. A call with another tag
+        /// may only repeat the same positions.
         tag: u64,
         /// The group.
         group: Text,
-        /// The generation, or the member's epoch; -1 if the sender names none.
+        /// The group's generation, or the member's epoch; -1 if the sender gives neither.
         generation: i64,
-        /// The member's id; empty if the sender names none.
+        /// The member's id; empty if the sender does not give one.
         member: Text,
         /// The member's static instance id.
         instance: Option<Text> = 0x0002,
@@ -244,9 +250,10 @@ layout! {
 layout! {
     /// Passes a `Begin` or a marker from a coordinator to a participant. Only brokers may send it.
     ParticipantControl {
-        /// 0 a stream's shard, 1 a shard of `_groups`, 2 the groups of a stream's shard, 3 a cache's shard.
+        /// The kind of participant: 0 for a stream's shard, 1 for a shard of `_groups`, 2 for the groups of a stream's
+        /// shard, and 3 for a cache's shard.
         kind: u16,
-        /// The incarnation of the stream or cache that the names identify.
+        /// The incarnation of the stream or cache that the call addresses.
         incarnation: u64,
         /// The shard.
         shard: u32,
@@ -264,17 +271,17 @@ layout! {
     TransactionKnown {
         /// The shard of `_transactions`.
         shard: u32,
-        /// The transaction's number.
+        /// The stamp that identifies the transaction.
         number: Stamp,
     }
 }
 
 layout! {
-    /// One broker's answer to another.
+    /// The reply to a transaction call between a coordinator and a participant, or to `ShardAbort`.
     ParticipantAnswer {
         /// The number of a `TransactionError`, or 0 for success.
         error: i16,
-        /// With an error, what happened.
+        /// If the call failed, a description of what happened.
         message: Text,
     }
 }

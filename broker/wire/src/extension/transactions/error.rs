@@ -24,9 +24,9 @@ macro_rules! errors {
 }
 
 errors! {
-    /// The id is still busy, or a shard is unavailable. Send the call again.
+    /// The transactional id is still busy, or a shard is unavailable. Retry the call.
     14 Busy "coordinator_load_in_progress",
-    /// The id has no open transaction, or it ended the other way.
+    /// No transaction is open, or the call tries to commit an aborted transaction or to abort a committed one.
     48 InvalidState "invalid_txn_state",
     /// The id is unknown, or belongs to another producer id.
     49 UnknownProducer "invalid_producer_id_mapping",
@@ -36,7 +36,7 @@ errors! {
     53 Forbidden "transactional_id_authorization_failed",
     /// This shard was not added, because another one in the call was refused.
     55 NotAttempted "operation_not_attempted",
-    /// An open transaction is about to change the position. Ask again.
+    /// An open transaction is about to change the group's position. Retry the call.
     88 UnstableOffset "unstable_offset_commit",
     /// The transaction timed out, or a newer producer took the id.
     90 Fenced "producer_fenced",
@@ -46,13 +46,14 @@ errors! {
     1001 StaleStamp "stale_stamp",
     /// The transaction or its tenant is over a limit.
     1002 LimitExceeded "transaction_limit",
-    /// Aborted, because another transaction holds a key or a shard was unavailable. Run it again.
+    /// The transaction aborted, because another transaction holds one of its keys or a shard was unavailable. Retry the
+    /// transaction.
     1003 Conflict "transaction_conflict",
-    /// Aborted, because a condition on a cache key did not hold. Read the key again.
+    /// The transaction aborted, because a condition on a cache key did not hold. Read the key again.
     1004 ConditionFailed "condition_failed",
-    /// Aborted, because the worker no longer holds a record that it acknowledged.
+    /// The transaction aborted, because the worker lost its claim on a record that the transaction acknowledges.
     1005 ClaimLost "claim_lost",
-    /// Aborted, because a shard cannot apply a write. Running it again will not help.
+    /// The transaction aborted, because a shard cannot apply one of its writes. A retry will not help.
     1006 WriteRefused "write_refused",
     /// The cluster has not enabled transactions yet.
     1007 NotEnabled "transactions_not_enabled",
@@ -69,7 +70,7 @@ impl TransactionError {
         Self::ALL.iter().copied().find(|it| it.number() == number)
     }
 
-    /// The error that a refusal's reason names.
+    /// Looks up an error by its name, as given in a refusal's reason.
     pub fn from_word(word: &str) -> Option<Self> {
         Self::ALL.iter().copied().find(|it| it.word() == word)
     }

@@ -11,7 +11,7 @@ use crate::publish::PublishTooLong;
 layout! {
     /// Like `RawFetch`, but returns the batches of aborted transactions too.
     KafkaFetch {
-        /// The most bytes of batches in the reply. The first batch may exceed it.
+        /// The size limit for all batches in the reply, in bytes. The first batch may exceed it.
         max_bytes: u32,
         /// How many bytes to wait for.
         min_bytes: u32,
@@ -71,7 +71,8 @@ impl KafkaFetched {
 }
 
 layout! {
-    /// Like `RawOffsets`, but the end counts markers and the records of every transaction, as in Kafka.
+    /// Like `RawOffsets`, but with Kafka's semantics: the end offset includes transaction markers and the records of
+    /// all transactions, whether or not they committed.
     KafkaListOffsets {
         /// The lookups.
         asks: List<OffsetAsk>,

@@ -1,21 +1,22 @@
-//! The calls that show transactions to operators, and end one that hangs.
+//! Calls that let operators inspect transactions and abort hanging ones.
 
 use crate::extension::requests::field::{List, Text, item, layout};
 
 layout! {
-    /// Lists the ids of one shard of `_transactions` that the caller may use, in order.
+    /// Lists the transactional ids in one shard of `_transactions`, in order. Ids that the caller may not use are
+    /// omitted.
     TransactionList {
         /// The shard of `_transactions`.
         shard: u32,
         /// Continues after this id.
         after: Option<Text> = 0x0001,
-        /// Only ids whose transaction is open, or still sends its markers.
+        /// Lists only ids whose transaction is open, or whose coordinator is still sending its commit or abort markers.
         unfinished: bool = 0x0002,
     }
 }
 
 layout! {
-    /// Describes one id. The reply lists it, or is empty if it is unknown.
+    /// Describes one transactional id. The reply is an empty list if the id is unknown.
     TransactionDescribe {
         /// The transactional id.
         id: Text,
@@ -49,10 +50,10 @@ item! {
         state: Text,
         /// How long each transaction may stay open, in milliseconds.
         timeout_ms: u32,
-        /// When the transaction opened, in Unix milliseconds. It is -1 for `Empty`, and for a `CompleteAbort` that an
-        /// init caused.
+        /// When the transaction opened, in Unix milliseconds. It is -1 if the state is `Empty`, or if `TransactionInit`
+        /// aborted the transaction and the state is `CompleteAbort`.
         started_ms: i64,
-        /// Its shards, until all have their markers.
+        /// The transaction's shards. They are listed until all of them have received the commit or abort marker.
         participants: List<ParticipantListing>,
     }
 }
@@ -68,7 +69,7 @@ layout! {
 }
 
 layout! {
-    /// Lists the Kafka producers and open transactions of one shard. The names are the stream's.
+    /// Lists the Kafka producers and open transactions of one shard. The call's `names` identify the stream.
     ShardProducers {
         /// The shard.
         shard: u32,
@@ -76,11 +77,11 @@ layout! {
 }
 
 item! {
-    /// A producer as one shard knows it.
+    /// A producer's state on one shard.
     ProducerListing {
         /// The producer id.
         producer: u64,
-        /// Its newest epoch here.
+        /// The producer's newest epoch on this shard.
         epoch: i16,
         /// The sequence of its last record; -1 if it has none in this epoch.
         last_sequence: i64,
@@ -88,7 +89,7 @@ item! {
         open_offset: Option<u64>,
         /// The offset of its open transaction's first record.
         first_offset: Option<u64>,
-        /// When its open transaction began here, in Unix milliseconds; -1 without one.
+        /// When the producer's open transaction began on this shard, in Unix milliseconds; -1 if none is open.
         started_ms: i64,
         /// 1 if its transaction is open, but no coordinator will end it; otherwise 0.
         hanging: u16,
@@ -98,9 +99,9 @@ item! {
 layout! {
     /// The producers of a shard.
     ShardProducersListed {
-        /// Readers of committed records wait at this offset.
+        /// The last stable offset. Readers that see only committed transactions cannot read past it.
         stable: u64,
-        /// The committed mark.
+        /// The offset below which all of the shard's records are committed to the log (the high watermark).
         committed: u64,
         /// The producers, by id.
         producers: List<ProducerListing>,
@@ -109,7 +110,7 @@ layout! {
 
 layout! {
     /// Aborts a hanging transaction on one shard. It is refused while a coordinator may still end the transaction. The
-    /// names are the stream's.
+    /// call's `names` identify the stream.
     ShardAbort {
         /// The shard.
         shard: u32,
