@@ -6,7 +6,8 @@ use std::time::Duration;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct GroupSettings {
-    /// Every worker takes jobs from every shard, in order for each key. Otherwise a shard has one worker.
+    /// If true, every worker may take jobs from every shard, and jobs with the same key still run in order. If false,
+    /// each shard is assigned to one worker.
     pub shared: bool,
     /// The most jobs that run at once.
     pub max_running: Option<u32>,
@@ -19,7 +20,7 @@ pub struct GroupSettings {
 pub struct Rate {
     /// The number of jobs.
     pub jobs: u32,
-    /// From a millisecond to a day.
+    /// The length of the period, from one millisecond to one day.
     pub per: Duration,
 }
 
@@ -27,7 +28,7 @@ pub struct Rate {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum BadGroupSettings {
-    /// A limit would leave a shard without any job.
+    /// A limit is lower than the shard count, so some shard could never run a job.
     #[error(
         "{limit} is {jobs}, but must be at least {shards}: one job for each shard of the stream"
     )]
@@ -80,7 +81,7 @@ impl GroupSettings {
 }
 
 impl Rate {
-    /// `per` as it is sent and stored.
+    /// `per` in milliseconds, the form in which it is sent and stored.
     pub fn per_ms(&self) -> u64 {
         crate::retry::millis(self.per)
     }

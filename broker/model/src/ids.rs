@@ -52,8 +52,8 @@ number! {
 }
 
 number! {
-    /// A number that rises with each new leadership of a shard. It is the Raft term, and Kafka's leader
-    /// epoch.
+    /// A number that increases each time a broker becomes a shard's leader. It corresponds to Raft's term and to
+    /// Kafka's leader epoch.
     Generation(u32)
 }
 
@@ -63,8 +63,8 @@ number! {
 }
 
 number! {
-    /// Identifies an idempotent producer. Ids come from one 63-bit allocator, so that they fit the batch
-    /// header's signed field. An id never changes between native and Kafka use.
+    /// Identifies an idempotent producer. Ids come from one 63-bit allocator, so that they fit the batch header's
+    /// signed field. The native and Kafka protocols use the same ids.
     ProducerId(u64)
 }
 
@@ -75,9 +75,9 @@ number! {
 }
 
 impl Incarnation {
-    /// A number that distinguishes a stream from every other stream that its tenant has or had. Streams that
-    /// are created together share an incarnation, so the names are hashed too. Kafka groups store their
-    /// positions under this number, so it must never change.
+    /// A number that distinguishes a stream from every other stream that its tenant has or had. The incarnation alone
+    /// is not enough, because streams that are created together share it, so the number is a hash of the incarnation
+    /// and the names. Kafka groups store their positions under this number, so it must never change.
     #[must_use]
     pub fn number(self, namespace: &str, stream: &str) -> u64 {
         let names = [namespace, stream];
@@ -104,7 +104,7 @@ impl Offset {
     /// would reach it after 292,000 years.
     pub const MAX: Self = Self(i64::MAX as u64);
 
-    /// The offset `records` further on, or `None` beyond [`Offset::MAX`].
+    /// Advances the offset by `records`. Returns `None` if the result would exceed [`Offset::MAX`].
     #[must_use]
     pub fn checked_add(self, records: u64) -> Option<Self> {
         self.0
@@ -113,13 +113,13 @@ impl Offset {
             .filter(|sum| *sum <= Self::MAX)
     }
 
-    /// The offset `records` further on, or [`Offset::MAX`] when that lies beyond it.
+    /// Advances the offset by `records`, saturating at [`Offset::MAX`].
     #[must_use]
     pub fn plus(self, records: u64) -> Self {
         self.checked_add(records).unwrap_or(Self::MAX)
     }
 
-    /// How many offsets lie in `earlier..self`; 0 when `earlier` is not earlier.
+    /// The number of offsets in `earlier..self`, or 0 if `earlier >= self`.
     #[must_use]
     pub fn since(self, earlier: Self) -> u64 {
         self.0.saturating_sub(earlier.0)
@@ -141,7 +141,7 @@ impl Generation {
 }
 
 impl ShardIndex {
-    /// The only shard of an unsharded stream, and where records without a key go.
+    /// The first shard. It is the only shard of an unsharded stream, and it receives all records without a key.
     pub const ZERO: Self = Self(0);
 }
 
@@ -160,8 +160,8 @@ impl TimeMs {
         Self(self.0.saturating_add(ms))
     }
 
-    /// Milliseconds from `earlier` to `self`; 0 when `earlier` is not earlier, so that a clock stepping
-    /// back never makes a huge age.
+    /// The milliseconds from `earlier` to `self`. Saturates at 0, so that a clock that steps backwards never yields a
+    /// huge age.
     #[must_use]
     pub fn since(self, earlier: Self) -> u64 {
         self.0.saturating_sub(earlier.0)
@@ -198,7 +198,7 @@ mod tests {
     #[test]
     fn streams_of_one_incarnation_have_distinct_numbers() {
         let orders = Incarnation(7).number("default", "orders");
-        // These values are stored on disk.
+        // These numbers are stored on disk, so they must never change.
         assert_eq!(orders, 0x5ae7_bd15_90f0_d85f);
         assert_eq!(
             Incarnation(8).number("default", "orders"),

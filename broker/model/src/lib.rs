@@ -1,10 +1,9 @@
 //! The log's basic types: names, ids, offsets, key routing, kinds of revocation and limits. Also the batch
 //! format that disks, brokers and Kafka clients share, and the payload list of the native frames.
 //!
-//! Nothing here does I/O, reads a clock, starts a thread or keeps global state. Nothing here decides policy
-//! either, such as who may append, what is retained or when an append is acknowledged. A function that reads
-//! untrusted bytes returns an error instead of panicking, and never reserves memory for a length that the
-//! input cannot fill.
+//! Nothing here does I/O, reads a clock, starts a thread or keeps global state. Nothing here decides policy either,
+//! such as who may append, what is retained or when an append is acknowledged. A function that reads untrusted bytes
+//! returns an error instead of panicking, and checks each declared length against the input before it allocates.
 //!
 //! Begin with [`batch`], which describes the record batch; then [`native`], which turns payload lists into
 //! batches and back. [`limits`] holds every bound with its reason.

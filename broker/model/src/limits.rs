@@ -1,8 +1,8 @@
 //! The fixed limits of the formats, each with its reason. A stream's own settings are in the catalogue, and
 //! cannot exceed these.
 
-/// Longest name of a tenant, namespace, cache or cluster. A directory name on every file system
-/// we run on takes 255 bytes, and a cache's directory adds `@` and its incarnation.
+/// Longest name of a tenant, namespace, cache or cluster. Supported file systems limit a directory name to 255 bytes,
+/// and a cache's directory also needs room for `@` and the incarnation.
 pub const NAME_BYTES_MAX: usize = 128;
 
 /// Longest name of a stream, the same as for a Kafka topic.
@@ -11,7 +11,7 @@ pub const STREAM_NAME_BYTES_MAX: usize = 249;
 /// Longest node id, the same as for a DNS host name.
 pub const NODE_ID_BYTES_MAX: usize = 253;
 
-/// Largest body of a native frame. The published clients accept no more.
+/// Largest body of a native frame. Existing clients refuse larger frames.
 pub const FRAME_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// A stream's default limit on a record's key, value and headers together.
@@ -20,8 +20,9 @@ pub const RECORD_BYTES_DEFAULT: usize = 1024 * 1024;
 /// Largest record any stream may allow. It equals the frame limit, because a record arrives in one frame.
 pub const RECORD_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// Most records in a batch. A frame could carry four times as many empty payloads, and each would take three
-/// times its four bytes in the log. Clients put far fewer than a million records into a batch.
+/// The maximum number of records in a batch. A frame has room for four million empty payloads, and each
+/// would grow from 4 bytes on the wire to about 12 in the log. Real clients send far fewer than a million records per
+/// batch.
 pub const BATCH_RECORDS_MAX: u32 = 1 << 20;
 
 /// Largest batch, header included. It fits a full frame of payloads plus the record format's overhead: at
@@ -29,20 +30,20 @@ pub const BATCH_RECORDS_MAX: u32 = 1 << 20;
 /// routing key in every record would exceed this.
 pub const BATCH_BYTES_MAX: usize = 32 * 1024 * 1024;
 
-/// Most bytes that a compressed batch may expand to. It equals the frame limit, so compression does not allow
-/// a larger batch.
+/// The maximum size of a batch after decompression. It equals the frame limit, so that a client cannot use compression
+/// to send a larger batch.
 pub const UNPACKED_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// Highest compression ratio of a batch that expands to more than [`UNPACKED_BYTES_FREE`]. Real batches of
-/// repetitive JSON reach 40.
+/// The maximum compression ratio. It applies only to batches that expand to more than [`UNPACKED_BYTES_FREE`]. Real
+/// batches of repetitive JSON reach a ratio of 40.
 pub const UNPACKED_RATIO_MAX: usize = 100;
 
-/// Bytes that a compressed batch may expand to at any ratio. A thousand equal records legitimately compress a
-/// thousandfold, and one mebibyte is harmless.
+/// The decompressed size up to which the ratio is not checked. A thousand identical records can legitimately compress a
+/// thousandfold, and decompressing 1 MiB is harmless.
 pub const UNPACKED_BYTES_FREE: usize = 1024 * 1024;
 
-/// Largest window that a zstd frame may ask for, as a power of two. Every decoder must support 8 MiB, and the
-/// highest ordinary level uses it.
+/// The base-2 logarithm of the largest window that a zstd frame may ask for: 8 MiB. Every decoder must support that
+/// size, and zstd's highest ordinary compression level uses it.
 pub const ZSTD_WINDOW_LOG_MAX: u32 = 23;
 
 /// Smallest record: one byte each for its length, attributes, two deltas, two lengths and the header count. A

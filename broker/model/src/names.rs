@@ -1,10 +1,10 @@
 //! Defines validated names. A name is checked when it is created, and all other code relies on that,
 //! including the code that names directories on disk.
 //!
-//! Names of tenants, namespaces, streams and caches are 1 to 128 ASCII letters, digits, `-`, `_` and `.`, and
-//! begin with a letter or digit. So `.` and `..` are invalid, no name contains a path separator or a
-//! look-alike character, and names that begin with `_` are free for internal use. Streams are also Kafka
-//! topics, so their names may begin with `_` and have 249 bytes.
+//! Names of tenants, namespaces, streams and caches are 1 to 128 ASCII letters, digits, `-`, `_` and `.`, and begin
+//! with a letter or digit. So `.` and `..` are invalid, no name contains a path separator or a look-alike character,
+//! and names that begin with `_` are free for internal use. Stream names are an exception: because streams are also
+//! Kafka topics, their names may begin with `_` and be up to 249 bytes long.
 
 use std::borrow::{Borrow, Cow};
 use std::fmt;
@@ -29,13 +29,13 @@ pub enum BadName {
         /// The longest allowed length.
         limit: usize,
     },
-    /// It begins with a character that is only allowed later.
-    #[error("a name begins with a letter or digit, not with byte 0x{byte:02x}")]
+    /// The first character is not allowed at the start of a name.
+    #[error("a name must begin with a letter or digit, not with byte 0x{byte:02x}")]
     Start {
         /// The first byte.
         byte: u8,
     },
-    /// It holds a byte that no name may hold.
+    /// The string contains a byte that is not allowed in this kind of name.
     #[error("byte 0x{byte:02x} at position {at} is not allowed in a name")]
     Byte {
         /// Which byte.
@@ -52,7 +52,7 @@ enum Alphabet {
     Name,
     /// Like `Name`, but `_` may come first.
     Stream,
-    /// Lower-case letters only, as in host names, so that one machine never has two spellings.
+    /// Lower-case letters only, so that two ids cannot name the same host in different case.
     Host,
 }
 
@@ -84,7 +84,7 @@ impl Alphabet {
     }
 }
 
-/// Declares a kind of name: a shared string that was checked once.
+/// Declares a name type: a reference-counted string that is validated when it is created.
 macro_rules! name {
     ($(#[$doc:meta])* $name:ident, $alphabet:expr, $limit:expr) => {
         $(#[$doc])*
@@ -101,7 +101,7 @@ macro_rules! name {
                 Ok(Self(Arc::from(text)))
             }
 
-            /// Checks a string without keeping it, for a look-up that may miss.
+            /// Validates a string without allocating a name. This suits a lookup that may find nothing.
             pub fn check(text: &str) -> Result<(), BadName> {
                 $alphabet.check(text, $limit)
             }
@@ -207,8 +207,8 @@ name! {
 }
 
 name! {
-    /// A broker within its cluster. A host name is a valid node id, hence the length and the small
-    /// letters.
+    /// A broker's id within its cluster. The rules follow those of host names, so that a host name in lower case is a
+    /// valid id.
     NodeId, Alphabet::Host, NODE_ID_BYTES_MAX
 }
 
@@ -227,7 +227,7 @@ impl StreamId {
     /// Checks the three parts of a full name.
     ///
     /// # Errors
-    /// The first part that is not a name.
+    /// If any part is not a valid name. The error describes the first such part.
     pub fn new(tenant: &str, namespace: &str, stream: &str) -> Result<Self, BadName> {
         Ok(Self {
             tenant: TenantId::new(tenant)?,
@@ -236,7 +236,7 @@ impl StreamId {
         })
     }
 
-    /// The internal stream that stores the commits of Kafka groups. Its tenant is not a valid name, so no
+    /// The internal stream that stores the committed offsets of Kafka groups. Its tenant is not a valid name, so no
     /// user can create it, request it or get a permission for it.
     #[must_use]
     pub fn kafka_groups() -> Self {
@@ -247,7 +247,8 @@ impl StreamId {
         }
     }
 
-    /// The internal stream that stores the state of transactions. It is as unreachable as [`Self::kafka_groups`].
+    /// The internal stream that stores the state of transactions. As with [`Self::kafka_groups`], no user can access
+    /// it.
     #[must_use]
     pub fn transactions() -> Self {
         Self {
@@ -265,7 +266,7 @@ impl StreamId {
     /// Like [`Self::new`], but also accepts the internal streams. Use it for the names of directories on disk.
     ///
     /// # Errors
-    /// The first part that is not a name.
+    /// If any part is not a valid name. The error describes the first such part.
     pub fn on_disk(tenant: &str, namespace: &str, stream: &str) -> Result<Self, BadName> {
         for own in [Self::kafka_groups(), Self::transactions()] {
             if own.tenant == *tenant && own.namespace == *namespace && own.stream == *stream {
@@ -297,7 +298,7 @@ impl CacheId {
     /// Checks the three parts of a full name.
     ///
     /// # Errors
-    /// The first part that is not a name.
+    /// If any part is not a valid name. The error describes the first such part.
     pub fn new(tenant: &str, namespace: &str, cache: &str) -> Result<Self, BadName> {
         Ok(Self {
             tenant: TenantId::new(tenant)?,

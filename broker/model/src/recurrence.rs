@@ -7,7 +7,7 @@ use std::str::FromStr;
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Recurrence {
-    /// Five cron fields, six with seconds first, or a name such as `@daily`.
+    /// A cron expression: five fields, or six with the seconds first, or a shorthand such as `@daily`.
     pub cron: String,
     /// An IANA time zone, such as `Europe/Berlin`.
     pub time_zone: String,
@@ -16,7 +16,7 @@ pub struct Recurrence {
 }
 
 impl Recurrence {
-    /// Runs by this expression in UTC, with [`MissedRuns::Once`].
+    /// Creates a recurrence from a cron expression, in UTC and with [`MissedRuns::Once`].
     pub fn new(cron: impl Into<String>) -> Self {
         Self {
             cron: cron.into(),
@@ -26,7 +26,8 @@ impl Recurrence {
     }
 }
 
-/// The policy for runs that fell due while the shard was down. The numbers are sent and stored.
+/// The policy for runs that fell due while the shard was down. The discriminants are used on the wire and on disk, so
+/// they must not change.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum MissedRuns {
     /// Performs only the latest missed run.
@@ -38,7 +39,7 @@ pub enum MissedRuns {
     All = 2,
 }
 
-/// The text names no [`MissedRuns`].
+/// The error for a string that is not the name of a [`MissedRuns`] policy.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0:?} is not a policy for missed runs; use once, skip or all")]
 pub struct UnknownMissedRuns(String);
@@ -46,7 +47,7 @@ pub struct UnknownMissedRuns(String);
 impl MissedRuns {
     const CHOICES: [Self; 3] = [Self::Once, Self::Skip, Self::All];
 
-    /// The choice with this number.
+    /// Looks up a policy by its discriminant.
     pub fn from_number(number: u64) -> Option<Self> {
         Self::CHOICES
             .into_iter()

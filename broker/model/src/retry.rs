@@ -7,7 +7,7 @@ use std::time::Duration;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RetryPolicy {
-    /// Attempts before a job becomes a dead letter, the first included: 1 to 10,000.
+    /// How many times a job is tried in total before it becomes a dead letter: 1 to 10,000.
     pub attempts: u32,
     /// The delay after the first failed attempt. At most `backoff_max`.
     pub backoff: Duration,
@@ -31,7 +31,8 @@ pub struct BadRetryPolicy {
     max: u64,
 }
 
-/// Five attempts with delays of 5, 20, 80 and 320 seconds: they outlast an outage of five minutes.
+/// The default is five attempts, with delays of 5, 20, 80 and 320 seconds. Together the delays outlast an outage of
+/// five minutes.
 impl Default for RetryPolicy {
     fn default() -> Self {
         Self {
@@ -51,7 +52,7 @@ impl RetryPolicy {
     /// Checks that every field is in range.
     ///
     /// # Errors
-    /// [`BadRetryPolicy`] names the first field that is not, with its value.
+    /// [`BadRetryPolicy`] names the first field that is out of range, and gives its value.
     pub fn check(&self) -> Result<(), BadRetryPolicy> {
         let check = |field, value, unit, range: RangeInclusive<u64>| {
             let (min, max) = (*range.start(), *range.end());
@@ -93,12 +94,12 @@ impl RetryPolicy {
         delay.saturating_sub(random % (spread + 1))
     }
 
-    /// `backoff` as it is sent and stored.
+    /// `backoff` in milliseconds, the form in which it is sent and stored.
     pub fn backoff_ms(&self) -> u64 {
         millis(self.backoff)
     }
 
-    /// `backoff_max` as it is sent and stored.
+    /// `backoff_max` in milliseconds, the form in which it is sent and stored.
     pub fn backoff_max_ms(&self) -> u64 {
         millis(self.backoff_max)
     }

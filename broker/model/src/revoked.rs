@@ -10,18 +10,20 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RevokedKind {
-    /// A principal's tokens, and delegated tokens with that actor: their `sub` or `act.sub` is the id.
+    /// Revokes a principal's tokens, and the delegated tokens in which it is the actor. The id matches `sub` or
+    /// `act.sub`.
     Principal,
-    /// A session's tokens, and delegated tokens obtained with them: their `sid` or `act.sid` is the id.
+    /// Revokes a session's tokens, and the delegated tokens obtained with them. The id matches `sid` or `act.sid`.
     Session,
-    /// One token, and delegated tokens obtained with it: their `jti` or `act.jti` is the id.
+    /// Revokes one token, and the delegated tokens obtained with it. The id matches `jti` or `act.jti`.
     Token,
-    /// Tokens with permissions from a role or a group's rules: the id is among their `roles` or `act.roles`.
+    /// Revokes the tokens that got permissions from a role or from a group's rules. The id matches an entry of `roles`
+    /// or `act.roles`.
     Role,
-    /// Tokens of a provider's users. The id is the issuer as written in its record; tokens carry the start of
-    /// its hash as `idp` or `act.idp`.
+    /// Revokes the tokens of an identity provider's users. The id is the issuer, as written in the provider's record.
+    /// Tokens carry a prefix of the issuer's hash in `idp` or `act.idp`.
     Issuer,
-    /// Every token of the tenant, whatever the id.
+    /// Revokes every token of the tenant. The id is ignored.
     Tenant,
 }
 
@@ -36,7 +38,7 @@ impl RevokedKind {
         Self::Tenant,
     ];
 
-    /// The spelling in records, answers and commands.
+    /// The kind's name in stored records, API responses and commands.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {

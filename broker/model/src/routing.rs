@@ -17,14 +17,14 @@ pub enum Routing {
     /// [`key_hash`] modulo the number of shards.
     #[default]
     Modulo,
-    /// Jump consistent hash (Lamping and Veach) of [`key_hash`]: growing from n to n + 1 shards moves one
-    /// key in n + 1.
+    /// Jump consistent hash (Lamping and Veach) of [`key_hash`]. Growing from n to n + 1 shards moves only 1/(n + 1) of
+    /// the keys.
     JumpHash,
-    /// Kafka's default partitioner, so that native publishes and Kafka producers agree.
+    /// Kafka's default partitioner, so that native and Kafka producers send a key to the same shard.
     Murmur2,
 }
 
-/// The text names no [`Routing`].
+/// The error for a string that is not the name of a [`Routing`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("unknown routing {given:?}; use modulo, jump_hash or murmur2")]
 pub struct UnknownRouting {
@@ -45,7 +45,7 @@ impl Routing {
             Self::JumpHash => jump(key_hash(key), shards),
             Self::Murmur2 => u64::from((murmur2(key) & 0x7fff_ffff) % shards),
         };
-        // Every arm is below `shards`, which is a u32; the fallback cannot be reached.
+        // `shard` is always below `shards`, so it fits in a `u32` and the fallback is never used.
         ShardIndex(u32::try_from(shard).unwrap_or(0))
     }
 
@@ -81,7 +81,8 @@ impl FromStr for Routing {
     }
 }
 
-/// Shards of the stream that holds Kafka groups. Changing it would separate groups from their committed offsets.
+/// The number of shards in the stream that stores Kafka groups. It must never change: a group would then map to a shard
+/// that does not hold its committed offsets.
 pub const KAFKA_GROUP_SHARDS: u32 = 16;
 
 /// The shard that holds a tenant's Kafka group.
@@ -92,7 +93,8 @@ pub fn kafka_group_shard(tenant: &str, group: &str) -> ShardIndex {
     ShardIndex(u32::try_from(shard).unwrap_or(0))
 }
 
-/// Shards of the stream that holds transactions. Changing it would separate ids from their state.
+/// The number of shards in the stream that stores transactions. It must never change: a transactional id would then map
+/// to a shard that does not hold its state.
 pub const TRANSACTION_SHARDS: u32 = KAFKA_GROUP_SHARDS;
 
 /// The shard that coordinates a tenant's transactional id.
@@ -101,8 +103,8 @@ pub fn transaction_shard(tenant: &str, id: &str) -> ShardIndex {
     kafka_group_shard(tenant, id)
 }
 
-/// The native hash of a key: FNV-1a over 64 bits, then a finaliser that spreads it over all bits,
-/// because FNV alone leaves the low bits of short keys regular.
+/// The native hash of a key: 64-bit FNV-1a, followed by a finaliser that mixes all the bits. FNV alone distributes the
+/// low bits poorly for short keys.
 #[must_use]
 pub fn key_hash(key: &[u8]) -> u64 {
     let mut hash = fnv1a(key);
@@ -119,8 +121,8 @@ fn fnv1a(key: &[u8]) -> u64 {
     })
 }
 
-/// Jump consistent hash. The divisions are IEEE doubles, as in the paper: another rounding would send
-/// some keys elsewhere.
+/// Jump consistent hash. It divides in IEEE double precision, as the paper does, because different rounding would send
+/// some keys to other shards.
 fn jump(mut key: u64, shards: u32) -> u64 {
     let mut bucket = 0_u64;
     let mut next = 0_u64;
@@ -139,7 +141,7 @@ pub fn murmur2(key: &[u8]) -> u32 {
     const MULTIPLIER: u32 = 0x5bd1_e995;
     const SEED: u32 = 0x9747_b28c;
 
-    // Kafka's lengths are 32-bit, and so are ours: a key is shorter than a frame.
+    // Kafka hashes the length as 32 bits. The cast loses nothing, because a key must fit in a frame.
     let mut hash = SEED ^ (key.len() as u32);
     let mut words = key.chunks_exact(4);
     for word in words.by_ref() {
@@ -171,9 +173,9 @@ mod tests {
         key: &'static str,
         fnv: u64,
         hash: u64,
-        /// Over 2, 3, 4, 8 and 16 shards.
+        /// The expected shard with 2, 3, 4, 8 and 16 shards.
         modulo: [u32; 5],
-        /// Over 4, 8 and 16 shards.
+        /// The expected shard with 4, 8 and 16 shards.
         jump: [u32; 3],
     }
 

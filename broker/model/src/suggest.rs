@@ -1,13 +1,13 @@
 //! Suggests corrections for a misspelt name.
 
 const MATCHES_MAX: usize = 3;
-/// With this bound, names of a very different length need not be compared.
+/// The largest edit distance that counts as a match. The cap lets us skip names whose length differs by more.
 const EDITS_MAX: usize = 3;
 
-/// The three names that are closest to what was typed, best first.
+/// Returns up to three names that are closest to what was typed, best first.
 ///
-/// A third of the letters may be swapped, missing, added or wrong, and case is ignored. A name that begins with what
-/// was typed also matches.
+/// Up to a third of the letters, and at most three, may be swapped, missing, added or wrong. Case is ignored. A name
+/// that begins with what was typed also matches.
 #[must_use]
 pub fn close_matches<'a>(typed: &str, names: impl IntoIterator<Item = &'a str>) -> Vec<String> {
     let typed = typed.to_lowercase();

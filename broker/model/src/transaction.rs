@@ -1,7 +1,8 @@
 //! The control records that begin and end a transaction in a participant's log, and the limits of transactions.
 //!
-//! Each is a control batch with the transactional bit, the producer and the epoch. It holds one record. The key and
-//! the value are Kafka's, so Kafka clients recognise markers and skip `Begin`.
+//! Each control record has a control batch to itself, whose header has the transactional bit, the producer id and the
+//! epoch. The record's key and value use Kafka's format, so Kafka clients recognise commit and abort markers, and skip
+//! `Begin`.
 //!
 //! ```text
 //! key:            version i16 (0) | type i16 (0 abort, 1 commit, 101 begin)
@@ -20,29 +21,32 @@ use crate::batch::{
 };
 use crate::{Generation, Offset, ProducerId, ShardIndex};
 
-/// Longest transactional id. Kafka Streams, Flink and Connect build theirs from a name and a UUID or two numbers.
+/// Longest transactional id. It leaves room for the ids of Kafka Streams, Flink and Connect, which append a UUID or two
+/// numbers to a name.
 pub const ID_BYTES_MAX: usize = 512;
 
 /// Longest timeout of a transaction: one hour, which is Flink's default.
 pub const TIMEOUT_MS_MAX: u32 = 3_600_000;
 
-/// Most shards in one transaction. The coordinator writes the whole list again whenever it grows.
+/// The maximum number of shards in one transaction. It is limited because the coordinator rewrites the whole list each
+/// time shards are added.
 pub const PARTICIPANTS_MAX: usize = 4096;
 
-/// Most bytes of cache writes in one transaction, and of acknowledgements. They travel in the commit's frame.
+/// The maximum size of one transaction's cache writes, and likewise of its acknowledgements, in bytes. Both must fit in
+/// the frame that commits the transaction.
 pub const WRITES_BYTES_MAX: usize = 1024 * 1024;
 
 const ABORT: u8 = 0;
 const COMMIT: u8 = 1;
 const BEGIN: u8 = 101;
-/// Stands in for an aborted batch: in a reply, or as a stub in a compacted log.
+/// The control record type that replaces an aborted batch, either in a reply or in a compacted log.
 const PLACEHOLDER: i16 = 102;
 
 const HEADER: &[u8] = b"felix";
 const VERSION: u8 = 1;
 
-/// A position in a coordinator's log: the generation and the end of one record. Later records compare greater, even
-/// after the log has lost its tail.
+/// A position in a coordinator's log, given as one record's generation and end offset. A later record always has a
+/// greater stamp, even if the log was truncated in between.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Stamp {
     /// The generation in which the record was written.
@@ -73,7 +77,7 @@ impl fmt::Display for Stamp {
     }
 }
 
-/// One run of a transactional producer. A higher epoch fences the lower ones.
+/// One instance of a transactional producer: its id and epoch. An instance with a higher epoch fences the earlier ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ProducerEpoch {
     /// The producer.
@@ -82,7 +86,8 @@ pub struct ProducerEpoch {
     pub epoch: i16,
 }
 
-/// The hash of a tenant and a transactional id. A write must name the id, because producer ids are public.
+/// The hash of a tenant and a transactional id. Each write must give the matching transactional id, because a producer
+/// id is public and so does not prove who the writer is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct IdHash(pub [u8; 16]);
 
@@ -98,14 +103,14 @@ pub enum Outcome {
 /// A control record's effect on its transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// Opens it on this shard.
+    /// Opens the transaction on this shard.
     Begin {
-        /// The id that its writes must name.
+        /// The hash of the transactional id that the transaction's writes must give.
         id: IdHash,
-        /// How long it may stay open, in milliseconds.
+        /// How long the transaction may stay open, in milliseconds.
         timeout_ms: u32,
     },
-    /// Ends it on this shard.
+    /// Commits or aborts the transaction on this shard.
     Marker(Outcome),
 }
 
@@ -114,18 +119,19 @@ pub enum Step {
 pub struct Control {
     /// The transaction's producer.
     pub producer: ProducerEpoch,
-    /// The shard of `_transactions` that coordinates it.
+    /// The shard of `_transactions` that coordinates the transaction.
     pub coordinator: ShardIndex,
     /// The transaction's number: the position of the record that opened it.
     pub number: Stamp,
-    /// For a marker, the position of the decision. For `Begin`, a committed position at which it was undecided.
+    /// A position in the coordinator's log. For a marker, it is where the outcome was decided. For `Begin`, it is a
+    /// committed position at which the transaction was still undecided.
     pub position: Stamp,
-    /// Whether it begins or ends.
+    /// Whether this message begins or ends the transaction.
     pub step: Step,
 }
 
 impl Control {
-    /// Encodes it as a control batch at offset 0.
+    /// Encodes the message as a control batch at offset 0.
     ///
     /// # Errors
     /// If the producer id is out of range.
@@ -158,7 +164,7 @@ impl Control {
         batch.finish_with(ATTR_CONTROL | ATTR_TRANSACTIONAL)
     }
 
-    /// Reads a batch. `None` unless [`Self::batch`] wrote it.
+    /// Decodes a batch that [`Self::batch`] wrote. Returns `None` for any other batch.
     #[must_use]
     pub fn parse(batch: &Bytes) -> Option<Self> {
         let mut records = Records::new(batch).ok()?;
@@ -212,7 +218,8 @@ pub fn set_transactional(batch: &mut [u8], is_transactional: bool) {
     }
 }
 
-/// A control batch with the offsets of an aborted one. It lets a reader that knows nothing of transactions move on.
+/// Builds a control batch that covers the same offsets as an aborted batch. It lets a reader that does not support
+/// transactions advance past those offsets.
 ///
 /// # Errors
 /// If the batch cannot be built.
@@ -230,8 +237,8 @@ pub fn placeholder(aborted: &BatchHeader) -> Result<BytesMut, BuildRefused> {
     Ok(batch)
 }
 
-/// A [`placeholder`] that keeps the aborted batch's producer and sequences. Compaction leaves one for a producer's last
-/// batch, so that a replay still finds the producer's next sequence.
+/// A [`placeholder`] that keeps the aborted batch's producer and sequences. If a producer's last batch was aborted,
+/// compaction replaces it with a stub, so that replaying the log still finds the producer's next sequence.
 ///
 /// # Errors
 /// If the batch cannot be built.
@@ -249,7 +256,7 @@ pub fn stub(aborted: &BatchHeader) -> Result<BytesMut, BuildRefused> {
     Ok(batch)
 }
 
-/// Whether [`stub`] made a batch. No other control batch has a sequence.
+/// Whether a batch was built by [`stub`]. Stubs are the only control batches that have a sequence number.
 #[must_use]
 pub fn is_stub(header: &BatchHeader) -> bool {
     header.is_control() && header.base_sequence >= 0

@@ -17,7 +17,7 @@ use crate::limits::{BATCH_BYTES_MAX, BATCH_RECORDS_MAX};
 pub struct BatchOptions {
     /// How the records are compressed.
     pub compression: Compression,
-    /// Whether the records' headers are the broker's own ([`super::ATTR_INTERNAL`]).
+    /// Whether the records' headers are internal to the broker ([`super::ATTR_INTERNAL`]).
     pub internal: bool,
     /// Whether the producer or the broker set the timestamps.
     pub timestamp_type: TimestampType,
@@ -137,7 +137,7 @@ impl BatchBuilder {
         Ok(())
     }
 
-    /// The batch: base offset 0, leader epoch 0, checksum in place.
+    /// Returns the encoded batch with its checksum. The base offset and the leader epoch are both 0.
     ///
     /// # Errors
     /// When the batch is empty, the producer's id is out of range, or compression fails.
@@ -182,7 +182,8 @@ impl BatchBuilder {
     }
 }
 
-/// A batch with one control record of this type, which takes an offset and which readers skip.
+/// Builds a batch that holds one control record of type `record_type`. The record uses up an offset, but readers skip
+/// it.
 ///
 /// # Errors
 /// When the value is too large for a batch.
@@ -208,7 +209,7 @@ pub(crate) struct NewBatch {
     pub(crate) max_timestamp: i64,
 }
 
-/// A header without its checksum.
+/// Builds the header for a new batch. The checksum is left at 0.
 pub(crate) fn new_header(batch: &NewBatch) -> Result<BatchHeader, BuildRefused> {
     let options = &batch.options;
     let producer = options.producer;

@@ -7,7 +7,7 @@ use super::BatchRefused;
 use crate::limits::{BATCH_BYTES_MAX, BATCH_RECORDS_MAX, RECORD_BYTES_MIN, UNPACKED_BYTES_MAX};
 use crate::{Generation, Offset, ProducerId};
 
-/// Bytes before the records.
+/// The size of a batch's header, in bytes.
 pub const HEADER_BYTES: usize = 61;
 
 /// The leader set the timestamps. Every record's time is the header's maximum timestamp.
@@ -19,7 +19,7 @@ pub const ATTR_CONTROL: i16 = 1 << 5;
 /// The records' headers are internal to the broker. Only a broker sets this bit.
 pub const ATTR_INTERNAL: i16 = 1 << 8;
 
-/// Bits 0 to 2.
+/// Bits 0 to 2 hold the compression codec.
 const ATTR_COMPRESSION: i16 = 0b111;
 /// The bits that a client may set.
 const ATTR_CLIENT: i16 = ATTR_COMPRESSION | ATTR_APPEND_TIME | ATTR_TRANSACTIONAL;
@@ -28,7 +28,7 @@ const ATTR_DELETE_HORIZON: i16 = 1 << 6;
 /// Every bit that has a meaning.
 const ATTR_KNOWN: i16 = ATTR_CLIENT | ATTR_CONTROL | ATTR_DELETE_HORIZON | ATTR_INTERNAL;
 
-/// Bytes before and including the length field, which the length does not count.
+/// The position just after the length field. The batch's length counts only the bytes from here on.
 const LENGTH_END: usize = 12;
 /// The bytes of the leader epoch.
 const EPOCH_RANGE: std::ops::Range<usize> = 12..16;
@@ -52,7 +52,7 @@ pub enum Compression {
     None,
     /// RFC 1952.
     Gzip,
-    /// A raw block, or the Java library's framing (`xerial`). Felix writes the framing.
+    /// Either a raw Snappy block or the Java library's `xerial` framing. Felix reads both, and writes `xerial`.
     Snappy,
     /// The LZ4 frame format. Felix writes independent blocks.
     Lz4,
@@ -109,23 +109,23 @@ pub enum TimestampType {
 /// counts and offsets are within their limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BatchHeader {
-    /// Offset of the first record; producers send 0, the leader patches it.
+    /// The offset of the first record. Producers send 0, and the leader overwrites it.
     pub base_offset: i64,
-    /// Bytes that follow this field.
+    /// The number of bytes in the batch after this field.
     pub batch_length: i32,
-    /// Generation of the leader that appended the batch; producers send 0 or -1, the leader patches it.
+    /// The generation of the leader that appended the batch. Producers send 0 or -1, and the leader overwrites it.
     pub leader_epoch: i32,
     /// Always 2.
     pub magic: i8,
     /// CRC-32C over everything after this field.
     pub crc: u32,
-    /// See the drawing in [`crate::batch`].
+    /// The attribute bits, which [`crate::batch`] describes.
     pub attributes: i16,
     /// The last record's offset minus the base. Compaction may remove records, but never changes this.
     pub last_offset_delta: i32,
     /// Time of the first record in milliseconds.
     pub base_timestamp: i64,
-    /// Latest time of a record in milliseconds, or the append time.
+    /// The largest record timestamp, in milliseconds. With [`ATTR_APPEND_TIME`], it is the time of the append.
     pub max_timestamp: i64,
     /// The idempotent producer's id, or -1 without one.
     pub producer_id: i64,
@@ -218,7 +218,7 @@ impl BatchHeader {
         }
     }
 
-    /// Bytes of the whole batch, this header included.
+    /// The size of the whole batch in bytes, including this header.
     #[must_use]
     pub fn total_bytes(&self) -> usize {
         usize::try_from(self.batch_length).unwrap_or(0) + LENGTH_END
@@ -250,7 +250,8 @@ impl BatchHeader {
         u32::try_from(self.record_count).unwrap_or(0)
     }
 
-    /// The generation of the leader that appended the batch; `None` before a leader patched it.
+    /// The generation of the leader that appended the batch. `None` if the field is negative, as it may be in a batch
+    /// that has not been appended yet.
     #[must_use]
     pub fn generation(&self) -> Option<Generation> {
         u32::try_from(self.leader_epoch).ok().map(Generation)

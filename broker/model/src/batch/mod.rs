@@ -20,9 +20,9 @@
 //!        -------------------- under the crc ------------------------------->'
 //! ```
 //!
-//! *Batch length* counts the bytes after it, so a batch takes 12 bytes more. The *crc* is CRC-32C over
-//! everything from the attributes to the end. It does not cover the base offset or the leader epoch, so the
-//! leader can set those two fields without touching anything else ([`patch`]).
+//! *Batch length* excludes itself and the base offset, so the whole batch is 12 bytes longer. The *crc* is CRC-32C over
+//! everything from the attributes to the end. It does not cover the base offset or the leader epoch, so the leader can
+//! set those two fields without touching anything else ([`patch`]).
 //!
 //! Attributes:
 //!

@@ -9,7 +9,7 @@ use super::{BuildRefused, Compression};
 
 /// The block size of the Java snappy library.
 const XERIAL_BLOCK_BYTES: usize = 32 * 1024;
-/// Magic, then version 1 and oldest compatible version 1.
+/// The `xerial` header: the magic bytes, the format version (1), and the oldest compatible version (1).
 const XERIAL_HEADER: [u8; 16] = *b"\x82SNAPPY\0\0\0\0\x01\0\0\0\x01";
 
 /// Compresses encoded records.
@@ -45,7 +45,7 @@ fn xerial(records: &[u8]) -> io::Result<Vec<u8>> {
     Ok(out)
 }
 
-/// Kafka's Java client reads independent blocks only.
+/// Compresses with independent LZ4 blocks, because Kafka's Java client cannot read linked blocks.
 fn lz4(records: &[u8]) -> io::Result<Vec<u8>> {
     let info = FrameInfo::new()
         .block_mode(BlockMode::Independent)

@@ -15,7 +15,7 @@ pub(crate) struct RecordRef<'a> {
     pub(crate) headers: &'a [u8],
 }
 
-/// Walks the records of a batch in order and checks each against the header and its predecessor.
+/// Iterates over a batch's records, and checks each against the batch's header and the previous record.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Walk {
     base_timestamp: i64,
@@ -25,7 +25,7 @@ pub(crate) struct Walk {
     count: u32,
     /// The number of records read so far.
     index: u32,
-    /// Lowest delta the next record may have.
+    /// The smallest offset delta that the next record may have.
     next_delta: i32,
 }
 
@@ -59,7 +59,7 @@ impl Walk {
             .map_err(|why| why.at(self.index))
     }
 
-    /// Decodes the next record from its own bytes, its length field excluded.
+    /// Decodes the next record from `body`, the bytes that follow the record's length prefix.
     fn decode<'a>(&mut self, body: &'a [u8]) -> Result<RecordRef<'a>, BadRecord> {
         let mut fields = Cursor::new(body);
         // Kafka defines no record attributes, so this byte is kept but ignored.
@@ -130,8 +130,8 @@ fn take_frame<'a>(rest: &mut Cursor<'a>) -> Result<&'a [u8], BadRecord> {
     rest.take(bytes)
 }
 
-/// Validates the headers. A false count is harmless: each header takes at least two bytes, so the input runs
-/// out.
+/// Validates the headers. A forged count is harmless: each header takes at least two bytes, so the loop stops at the
+/// end of the input.
 fn walk_headers(fields: &mut Cursor<'_>, count: u32) -> Result<(), BadRecord> {
     for _ in 0..count {
         if fields.nullable()?.is_none() {

@@ -23,13 +23,13 @@ pub struct Record {
     pub value: Option<Bytes>,
     /// The user's headers. Always empty in a batch marked [`super::ATTR_INTERNAL`].
     pub headers: Headers,
-    /// The broker's own headers. Empty unless the batch is marked internal, so a user's header is never
-    /// mistaken for one.
+    /// The broker's internal headers. Empty unless the batch is marked internal, so a user's header can never pass for
+    /// an internal one.
     pub internal: Headers,
 }
 
-/// A record's headers, decoded lazily. A record may have hundreds of thousands, and they cost nothing until
-/// they are read.
+/// A record's headers, decoded lazily. A record may have hundreds of thousands of headers, so nothing is allocated for
+/// them up front.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Headers {
     /// The encoded headers, without the count. They were validated, so reading them cannot fail.
@@ -38,13 +38,13 @@ pub struct Headers {
 }
 
 impl Headers {
-    /// How many there are.
+    /// The number of headers.
     #[must_use]
     pub fn len(&self) -> usize {
         self.count as usize
     }
 
-    /// Whether there is none.
+    /// Whether there are no headers.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.count == 0
@@ -60,8 +60,8 @@ impl Headers {
         }
     }
 
-    /// The value of the last header with this key, as Kafka clients look it up. The outer `None` means
-    /// that there is no such header, the inner one that its value is null.
+    /// The value of the last header with this key, which is the one that Kafka clients use. Returns `None` if there is
+    /// no such header, and `Some(None)` if its value is null.
     #[must_use]
     pub fn last(&self, key: &[u8]) -> Option<Option<Bytes>> {
         self.iter()
@@ -193,12 +193,12 @@ impl Iterator for Records {
     }
 
     fn size_hint(&self) -> (usize, Option<usize>) {
-        // One more for the error that an iteration may end with.
+        // Add one, because the iterator may yield an error after the last record.
         (0, Some(self.body.progress.walk.left() as usize + 1))
     }
 }
 
-/// The records of a batch without its header and compression.
+/// A batch's decompressed records, without the batch's header.
 #[derive(Clone, Debug)]
 pub(crate) struct Body {
     pub(crate) bytes: Bytes,
@@ -232,8 +232,8 @@ impl Body {
     }
 }
 
-/// The read position in a [`Body`]. It is separate from the bytes, so that a record can borrow them while it
-/// advances.
+/// The read position in a [`Body`]. It is stored apart from the bytes, so that it can advance while a returned record
+/// still borrows them.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Progress {
     walk: Walk,

@@ -1,4 +1,4 @@
-//! Defines the errors for reading, building and thinning a batch.
+//! Errors from reading a batch, building one, or removing records from one (thinning).
 
 /// Why bytes are not a valid batch, or may not be appended. The sender is at fault, and a retry fails again.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -6,18 +6,18 @@ pub enum BatchRefused {
     /// The bytes end before the batch does.
     #[error("truncated batch: it needs {need} bytes, but only {have} are present")]
     Short {
-        /// How many bytes are there.
+        /// The number of bytes present.
         have: usize,
-        /// How many the batch takes.
+        /// The number of bytes that the batch needs.
         need: usize,
     },
     /// More bytes follow where exactly one batch was expected.
     #[error("{extra} unexpected bytes follow the batch")]
     Trailing {
-        /// How many.
+        /// The number of extra bytes.
         extra: usize,
     },
-    /// Another version of the format, or not a batch at all.
+    /// The bytes are in another version of the format, or are not a batch at all.
     #[error("unsupported record batch version {found}; only version 2 is supported")]
     Magic {
         /// The version byte.
@@ -26,7 +26,7 @@ pub enum BatchRefused {
     /// The length field is out of range.
     #[error("batch length {claimed} is not between 49 and {limit}")]
     Length {
-        /// The field.
+        /// The value of the length field.
         claimed: i32,
         /// The largest allowed length.
         limit: usize,
@@ -42,15 +42,15 @@ pub enum BatchRefused {
     /// The record count is impossible.
     #[error("the batch claims {claimed} records, but can hold at most {limit}")]
     Count {
-        /// The field.
+        /// The record count in the header.
         claimed: i32,
-        /// The most records that the size, the offsets and the limits allow.
+        /// The largest count that is possible, given the batch's size, its range of offsets and the limit on records.
         limit: u32,
     },
     /// The checksum does not match, so the batch is damaged.
     #[error("checksum mismatch: computed {computed:08x}, but the batch has {stored:08x}")]
     Checksum {
-        /// The field.
+        /// The checksum stored in the header.
         stored: u32,
         /// The checksum of the bytes.
         computed: u32,
@@ -78,7 +78,7 @@ pub enum BatchRefused {
         /// How many offsets the batch covers.
         offsets: u32,
     },
-    /// A record is later than the header's maximum, which would hide it from look-ups by time.
+    /// A record's timestamp exceeds the header's maximum timestamp. Lookups by time would miss that record.
     #[error("a record's timestamp {found} is later than the batch's maximum {max}")]
     LaterThanMax {
         /// The record's time.
@@ -92,7 +92,7 @@ pub enum BatchRefused {
         /// Which codec.
         codec: &'static str,
     },
-    /// The records decompress to more than their compressed size allows.
+    /// The records expand beyond the limit for a block of their compressed size, as in a decompression bomb.
     #[error("{compressed} compressed bytes expand to more than the limit of {limit}")]
     Bomb {
         /// The size of the compressed block.
@@ -125,22 +125,22 @@ pub enum BatchRefused {
 /// Why a record is malformed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadRecord {
-    /// It ends in the middle of a field.
+    /// The record ends in the middle of a field.
     #[error("cut off")]
     Cut,
     /// A variable-length number does not end, or is out of range.
     #[error("a number is out of range")]
     Number,
-    /// A length is negative where null is not allowed, or below -1.
+    /// A length is below -1, or is -1 (null) in a field that cannot be null.
     #[error("negative length {length}")]
     Negative {
         /// The length.
         length: i32,
     },
-    /// The fields end before the record does.
+    /// The record has extra bytes after its last field.
     #[error("{bytes} unexpected bytes follow its fields")]
     Leftover {
-        /// How many.
+        /// The number of extra bytes.
         bytes: usize,
     },
     /// Offsets within a batch must rise and end where the header says.
@@ -171,7 +171,7 @@ pub enum BuildRefused {
     /// The batch would exceed the size limit.
     #[error("a batch of {bytes} bytes is over the limit of {limit}")]
     TooLarge {
-        /// How large it would be.
+        /// The size that the batch would have, in bytes.
         bytes: usize,
         /// [`crate::limits::BATCH_BYTES_MAX`].
         limit: usize,
@@ -179,7 +179,7 @@ pub enum BuildRefused {
     /// The batch would exceed the limit on records.
     #[error("{records} records are over the limit of {limit}")]
     TooMany {
-        /// How many there would be.
+        /// The number of records that the batch would have.
         records: u64,
         /// [`crate::limits::BATCH_RECORDS_MAX`].
         limit: u32,
@@ -195,7 +195,7 @@ pub enum BuildRefused {
         /// The first record's timestamp.
         base_ms: i64,
     },
-    /// The producer's id does not fit the header's signed field, so it was never allocated.
+    /// The producer id is too large for the header's signed field. The broker never issues such an id.
     #[error("producer id {id} is over the limit of {limit}")]
     Producer {
         /// The id.
@@ -212,26 +212,26 @@ pub enum BuildRefused {
     /// The publisher's name does not fit the event frame.
     #[error("a publisher name of {bytes} bytes is over the limit of {limit}")]
     Publisher {
-        /// How long it is.
+        /// The name's length, in bytes.
         bytes: usize,
         /// [`crate::limits::PUBLISHER_BYTES_MAX`].
         limit: usize,
     },
 }
 
-/// Why a batch could not be thinned. The caller can keep it whole.
+/// Why records could not be removed from a batch. The caller can keep the original batch instead.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ThinRefused {
-    /// It cannot be read to its end.
+    /// The batch could not be decoded completely.
     #[error(transparent)]
     Batch(#[from] BatchRefused),
-    /// Its records cannot be compressed again.
+    /// The remaining records could not be recompressed.
     #[error(transparent)]
     Build(#[from] BuildRefused),
     /// The recompressed batch would exceed the size limit.
     #[error("a thinned batch of {bytes} bytes is over the limit of {limit}")]
     TooLarge {
-        /// How large it would be.
+        /// The size that the batch would have, in bytes.
         bytes: usize,
         /// [`crate::limits::BATCH_BYTES_MAX`].
         limit: usize,

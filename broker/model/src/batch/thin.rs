@@ -1,9 +1,10 @@
 //! Removes records from a batch, for compaction.
 //!
-//! The base offset, last offset delta, base time, attributes, generation and producer fields do not change,
-//! so offsets and producers keep their meaning. Each remaining record keeps its bytes, as with Kafka's own
-//! cleaner. A native batch has the publisher's name on its first record, and the name moves to the first
-//! remaining one. The native sequence does not move, because a thinned batch no longer shows what was sent.
+//! The base offset, last offset delta, base time, attributes, generation and producer fields do not change, so offsets
+//! and producer state stay valid. As in Kafka's log cleaner, the remaining records are copied unchanged, with one
+//! exception. A native batch stores the publisher's name on its first record, so if that record is removed, the name
+//! moves to the first remaining record. The native sequence number is not moved, because a thinned batch is no longer
+//! the batch that the producer sent.
 
 use bytes::{Bytes, BytesMut};
 
@@ -16,12 +17,13 @@ use super::{BatchHeader, Compression, HEADER_BYTES, ThinRefused, TimestampType};
 use crate::limits::BATCH_BYTES_MAX;
 use crate::native::HEADER_PUBLISHER;
 
-/// Removes the records whose entry in `stay` is false from the batch at the front of `batch`, and keeps its
-/// codec. Records beyond the end of `stay` are kept. Returns `None` if no record remains. Does not check the
+/// Rewrites the batch at the front of `batch` without the records whose entry in `stay` is false. Records beyond the
+/// end of `stay` are kept, and the codec stays the same. Returns `None` if no record remains. Does not check the
 /// checksum.
 ///
 /// # Errors
-/// When the batch cannot be read to its end, or cannot be encoded again within the limits. It can still be kept whole.
+/// When the batch cannot be decoded completely, or cannot be encoded again within the limits. The caller can then keep
+/// the original batch.
 pub fn thin(batch: &Bytes, stay: &[bool]) -> Result<Option<BytesMut>, ThinRefused> {
     let header = BatchHeader::parse(batch)?;
     let codec = header.compression()?;
@@ -81,7 +83,7 @@ fn with_header(bytes: &[u8], record: &RecordRef<'_>, header: &[u8]) -> Option<Ve
     let tail = varint_len(count) + record.headers.len();
     let (front, back) = body.split_at_checked(body.len().checked_sub(tail)?)?;
     let (old_count, headers) = back.split_at_checked(varint_len(count))?;
-    // Handle only a count in its shortest encoding, which is what the broker writes.
+    // Give up unless the header count uses its shortest varint encoding. The broker always writes that form.
     if Cursor::new(old_count).varint().ok().map(i64::from) != Some(count) {
         return None;
     }
@@ -154,7 +156,7 @@ impl Kept {
     }
 }
 
-/// Bytes before and including the length field, which the length does not count.
+/// The position just after the length field. The batch's length counts only the bytes from here on.
 const LENGTH_END: usize = 12;
 
 #[cfg(test)]

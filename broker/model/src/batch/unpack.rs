@@ -32,7 +32,7 @@ fn limit_for(packed: usize) -> usize {
 /// Decompresses all of `packed` into one buffer, which grows with the output.
 pub(super) fn unpack(codec: Compression, packed: &[u8]) -> Result<Bytes, BatchRefused> {
     let mut source = Unpacker::new(codec, packed)?;
-    // Most batches expand more than fourfold, and this reserves at most four times the input.
+    // Reserve four times the input. Little of that is wasted, because most batches expand by more.
     let mut out = Vec::with_capacity(packed.len().saturating_mul(4).min(UNPACKED_BYTES_MAX));
     while source.read_to(&mut out, STEP_BYTES)? > 0 {}
     Ok(Bytes::from(out))
@@ -66,7 +66,7 @@ impl<'a> Unpacker<'a> {
         })
     }
 
-    /// Appends up to `bytes` more to `out`; 0 means that there are no more.
+    /// Appends up to `bytes` decompressed bytes to `out`, and returns how many. Returns 0 at the end of the input.
     fn read_to(&mut self, out: &mut Vec<u8>, bytes: usize) -> Result<usize, BatchRefused> {
         let start = out.len();
         out.resize(start + bytes, 0);
@@ -115,7 +115,8 @@ fn undecodable(codec: Compression) -> BatchRefused {
     }
 }
 
-/// The decoder reserves a frame's window before its first byte, so the window is bounded too.
+/// Creates a zstd decoder with a limited window size. The decoder allocates a frame's whole window before it produces
+/// any output, so limiting the output alone would not bound memory.
 fn zstd_reader(packed: &[u8]) -> io::Result<zstd::stream::read::Decoder<'static, &[u8]>> {
     let mut decoder = zstd::stream::read::Decoder::with_buffer(packed)?;
     decoder.window_log_max(ZSTD_WINDOW_LOG_MAX)?;
@@ -145,12 +146,12 @@ impl<'a> Window<'a> {
         })
     }
 
-    /// Makes the whole next record visible, or as much of it as exists.
+    /// Decompresses and returns enough bytes to cover the next record, or all that remain if it is truncated.
     pub(super) fn show_record(&mut self) -> Result<&[u8], BatchRefused> {
         self.show(VARINT_BYTES_MAX)?;
         let mut head = Cursor::new(self.visible());
         let before = head.left();
-        // The caller's walk refuses an invalid or negative length.
+        // An invalid or negative length is not an error here. The caller reports it when it decodes the record.
         let length = head
             .varint()
             .ok()
@@ -175,8 +176,8 @@ impl<'a> Window<'a> {
         self.buffer.get(self.start..).unwrap_or_default()
     }
 
-    /// Decompresses until `bytes` are visible or the input ends. The sender controls `bytes`, so it is not
-    /// reserved in advance.
+    /// Decompresses until at least `bytes` unread bytes are buffered, or the input ends. `bytes` comes from untrusted
+    /// input, so that much memory is not reserved in advance.
     fn show(&mut self, bytes: usize) -> Result<(), BatchRefused> {
         while self.visible().len() < bytes {
             // Drop the read bytes once they fill half the buffer, so that each byte moves once on average.

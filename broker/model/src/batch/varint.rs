@@ -4,7 +4,7 @@ use bytes::BufMut;
 
 use super::BadRecord;
 
-/// Most bytes of a 64-bit varint.
+/// The maximum encoded size of a 64-bit varint.
 pub(crate) const VARINT_BYTES_MAX: usize = 10;
 
 /// The encoded size of `value`, which is the same for 32-bit and 64-bit numbers.
@@ -23,7 +23,8 @@ pub(crate) fn put_varint(out: &mut impl BufMut, value: i64) {
     out.put_u8(rest as u8);
 }
 
-/// A slice's length as the record format's signed number. Nothing in a batch reaches 2 GiB.
+/// Converts a slice's length to the signed type that the record format uses. It always fits, because nothing in a batch
+/// reaches 2 GiB.
 pub(crate) fn length(bytes: &[u8]) -> i64 {
     bytes.len() as i64
 }
@@ -72,7 +73,7 @@ impl<'a> Cursor<'a> {
         for shift in (0..64).step_by(7) {
             let byte = self.byte()?;
             let part = u64::from(byte & 0x7f);
-            // The tenth byte has room for one bit.
+            // Nine bytes supply 63 bits, so the tenth may add only one more.
             if shift == 63 && part > 1 {
                 return Err(BadRecord::Number);
             }
@@ -89,7 +90,7 @@ impl<'a> Cursor<'a> {
         for shift in (0..32).step_by(7) {
             let byte = self.byte()?;
             let part = u32::from(byte & 0x7f);
-            // The fifth byte has room for four bits.
+            // Four bytes supply 28 bits, so the fifth may add only four more.
             if shift == 28 && part > 0x0f {
                 return Err(BadRecord::Number);
             }

@@ -1,4 +1,4 @@
-//! Verifies a batch, from its checksum alone to every record.
+//! Verifies batches, either by checksum alone or by decoding every record.
 
 use super::header::CRC_START;
 use super::record::Walk;
@@ -6,7 +6,7 @@ use super::unpack::Window;
 use super::varint::Cursor;
 use super::{BatchHeader, BatchRefused, Compression, HEADER_BYTES, TimestampType};
 
-/// Computes CRC-32C, the checksum of batches, for other data that is stored with a log.
+/// Computes a CRC-32C. This lets other data that is stored with a log use the same checksum as batches.
 #[must_use]
 pub fn checksum(bytes: &[u8]) -> u32 {
     crc32c::crc32c(bytes)
@@ -62,7 +62,7 @@ pub fn verify_from_client(batch: &[u8]) -> Result<BatchHeader, BatchRefused> {
     if header.records() == 0 {
         return Err(BatchRefused::Empty);
     }
-    // Offset deltas increase, so equal counts mean that there is no gap.
+    // Offset deltas strictly increase, so if there are as many records as offsets, there are no gaps.
     if header.records() != header.offsets() {
         return Err(BatchRefused::Sparse {
             count: header.records(),
@@ -111,7 +111,8 @@ fn walk_slice(header: &BatchHeader, records: &[u8]) -> Result<Option<i64>, Batch
     Ok(latest)
 }
 
-/// Like [`walk_slice`], but keeps only one decompressed record and one step of the codec's output in memory.
+/// Like [`walk_slice`], for compressed batches. It keeps only one record and one chunk of decompressed output in
+/// memory.
 fn walk_window(header: &BatchHeader, mut window: Window<'_>) -> Result<Option<i64>, BatchRefused> {
     let mut walk = Walk::new(header);
     let mut latest = None;

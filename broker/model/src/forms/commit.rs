@@ -44,7 +44,7 @@ pub struct Commit {
     pub event: Bytes,
     /// The state changes, in order. The last change to a key wins.
     pub changes: Vec<Change>,
-    /// The key that identifies a retried commit.
+    /// The idempotency key, which lets the broker recognise a retry of this commit.
     pub idempotency: Option<Bytes>,
 }
 
@@ -149,8 +149,8 @@ pub fn schedule_id(record: &Record) -> Result<Option<Bytes>, BatchRefused> {
     }
 }
 
-/// A record's user headers: all headers of a published record, or those after the schedule id of a scheduled
-/// one.
+/// Returns the headers that the user gave a record. In a scheduled record, they follow the schedule id among the
+/// internal headers.
 pub fn users_headers(record: &Record) -> impl Iterator<Item = (Bytes, Option<Bytes>)> + '_ {
     let mut internal = record.internal.iter();
     let is_scheduled = internal
@@ -160,7 +160,8 @@ pub fn users_headers(record: &Record) -> impl Iterator<Item = (Bytes, Option<Byt
     record.headers.iter().chain(after_schedule)
 }
 
-/// Adds a scheduled record to an internal batch: its schedule's id comes first, `headers` are the user's.
+/// Adds a scheduled record to an internal batch. The schedule's `id` becomes the first header, followed by the user's
+/// `headers`.
 ///
 /// # Errors
 /// When the batch would exceed a limit.

@@ -34,7 +34,7 @@ pub enum Keyed {
         key: Bytes,
         /// The amount to add.
         delta: i64,
-        /// Set if the add may be retried.
+        /// Set if the add has an idempotency key.
         once: Option<AddOnce>,
     },
     /// Sets a counter to `sum`, replacing all earlier adds.
@@ -61,7 +61,7 @@ pub struct AddOnce {
 }
 
 impl Keyed {
-    /// Reads a record of a cache's log, and ignores headers of other forms.
+    /// Decodes a record of a cache's log. Headers that do not apply to caches or counters are ignored.
     ///
     /// # Errors
     /// When the record has no key, a malformed header, or conflicting headers.
@@ -86,7 +86,7 @@ impl Keyed {
         }
     }
 
-    /// Whether it is a counter's record and not a cache entry's.
+    /// Whether the record belongs to a counter rather than to a cache entry.
     #[must_use]
     pub fn is_counter(&self) -> bool {
         matches!(
@@ -150,7 +150,7 @@ impl KeyedHeaders {
     }
 }
 
-/// Collects records of caches and counters for one batch. All get the same time.
+/// Builds a batch of cache and counter records, all with the same timestamp.
 ///
 /// A record that is refused leaves the batch as it was.
 #[derive(Debug)]
@@ -174,7 +174,7 @@ impl KeyedBuilder {
         }
     }
 
-    /// How many records are in it.
+    /// The number of records added so far.
     #[must_use]
     pub fn records(&self) -> u32 {
         self.batch.records()
@@ -244,7 +244,7 @@ impl KeyedBuilder {
         self.push(key, None, &[(HEADER_SUM, Some(sum.as_slice()))])
     }
 
-    /// Adds the deletion of a counter. A release that cannot delete counters reads it as a reset to 0.
+    /// Adds a record that deletes a counter. Older releases, which cannot delete counters, read it as a reset to 0.
     ///
     /// # Errors
     /// When the batch would exceed a limit.
@@ -254,7 +254,8 @@ impl KeyedBuilder {
         self.push(key, None, &headers)
     }
 
-    /// Adds a transaction's intent or marker. The batch gets the transactional bit, so that every replica flushes it.
+    /// Adds a transaction's intent (its pending writes) or its commit or abort marker. This sets the batch's
+    /// transactional bit, which makes every replica flush the batch to disk.
     ///
     /// # Errors
     /// When the batch would exceed a limit, or the producer id is out of range.
@@ -266,10 +267,10 @@ impl KeyedBuilder {
         Ok(())
     }
 
-    /// The batch: base offset 0, leader epoch 0, checksum in place.
+    /// Returns the encoded batch with its checksum. The base offset and the leader epoch are both 0.
     ///
     /// # Errors
-    /// When there is no record in it.
+    /// When the batch is empty.
     pub fn finish(self) -> Result<BytesMut, BuildRefused> {
         self.batch.finish_with(self.attributes)
     }

@@ -1,7 +1,8 @@
 //! Defines how cache entries, counters, commits and scheduled records are stored in a log.
 //!
-//! Each is an ordinary record in a batch marked [`ATTR_INTERNAL`](crate::ATTR_INTERNAL). Internal headers
-//! tell the forms apart, and the mark ensures that a user's header is never mistaken for one:
+//! Each is stored as an ordinary record in a batch marked [`ATTR_INTERNAL`](crate::ATTR_INTERNAL). Clients cannot set
+//! that mark, so a user's header is never mistaken for an internal one. The internal headers say which kind (form) of
+//! record it is:
 //!
 //! ```text
 //! form                key           value    headers

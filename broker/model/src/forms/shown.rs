@@ -30,7 +30,8 @@ pub fn shown(batch: &Bytes) -> Result<Bytes, BatchRefused> {
         put(&mut out, &header, &record?);
     }
     let mut shown = header;
-    // The records were decompressed, and stripping headers cannot have made them longer.
+    // The output is uncompressed, so clear the codec too. The new length fits its field, because removing headers
+    // cannot make the decompressed records longer.
     shown.attributes &= !(ATTR_INTERNAL | COMPRESSION);
     shown.batch_length = i32::try_from(out.len() - LENGTH_FIELDS).unwrap_or(i32::MAX);
     let mut front = BytesMut::with_capacity(HEADER_BYTES);
@@ -50,7 +51,7 @@ pub fn shown(batch: &Bytes) -> Result<Bytes, BatchRefused> {
 /// The attribute bits that name a codec.
 const COMPRESSION: i16 = 7;
 
-/// Base offset and batch length, which the length does not count.
+/// The size of the base offset and length fields, which the batch's length does not include.
 const LENGTH_FIELDS: usize = 12;
 
 fn put(out: &mut BytesMut, header: &BatchHeader, record: &RecordRef<'_>) {

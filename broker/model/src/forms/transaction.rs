@@ -1,7 +1,7 @@
 //! Decodes the record that begins or ends a transaction in a cache's log.
 //!
-//! It is not a control batch, because compaction must be able to drop it, and because a commit's writes share its
-//! batch. It has no key, so watches pass over it.
+//! This is an ordinary record rather than a control batch, for two reasons: compaction must be able to drop it, and a
+//! commit marker shares its batch with the transaction's writes. The record has no key, so cache watches skip it.
 
 use bytes::Bytes;
 
@@ -9,7 +9,8 @@ use super::{HEADER_CONTROL, malformed};
 use crate::batch::{BatchRefused, Record, Records};
 use crate::transaction::{Control, Outcome, Step};
 
-/// A transaction's intent or marker. It is always the first record of its batch.
+/// A transaction's intent (its `Begin`, with the pending writes) or its commit or abort marker. It is always the first
+/// record of its batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TransactionRecord {
     /// The coordinator's `Begin` or marker.
@@ -19,7 +20,7 @@ pub struct TransactionRecord {
 }
 
 impl TransactionRecord {
-    /// Reads a record of a cache's log that has no key.
+    /// Decodes a keyless record from a cache's log.
     ///
     /// # Errors
     /// When its control header is missing or malformed.
@@ -32,13 +33,13 @@ impl TransactionRecord {
         })
     }
 
-    /// Whether a batch of a cache's log ends a transaction.
+    /// Whether this batch from a cache's log holds a commit or abort marker.
     #[must_use]
     pub fn is_marker_batch(batch: &Bytes) -> bool {
         Self::outcome_of(batch).is_some()
     }
 
-    /// The outcome of the transaction that a batch of a cache's log ends.
+    /// Returns the transaction's outcome if this batch from a cache's log holds a commit or abort marker.
     #[must_use]
     pub fn outcome_of(batch: &Bytes) -> Option<Outcome> {
         let first = Records::new(batch).ok()?.next()?.ok()?;

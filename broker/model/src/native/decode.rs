@@ -33,16 +33,16 @@ impl Run {
     }
 }
 
-/// The times of a run, in milliseconds.
+/// The timestamps of a run's payloads, in milliseconds.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Times {
-    /// All the same, as in every native batch.
+    /// All payloads have this timestamp, as in every native batch.
     Same(i64),
-    /// One for each payload.
+    /// One timestamp for each payload.
     Each(Vec<i64>),
 }
 
-/// The runs of one batch from some offset on.
+/// An iterator over a batch's runs of consecutive offsets, starting at a given offset.
 #[derive(Clone, Debug)]
 pub struct Runs {
     header: BatchHeader,
@@ -80,8 +80,7 @@ impl Iterator for Runs {
         }
         let below = self.from.since(self.header.base());
         let Body { bytes, progress } = &mut self.body;
-        // The first pass measures the run and the second copies it, so that its list is allocated once
-        // and at its size.
+        // Measure the run before copying it, so that its list needs only one allocation, of the exact size.
         match Extent::measure(bytes, progress, below)? {
             Ok(extent) => Some(extent.copy(bytes, progress, self.header.base())),
             Err(why) => Some(Err(why)),
@@ -89,12 +88,12 @@ impl Iterator for Runs {
     }
 }
 
-/// The length and size of a run.
+/// The measurements of a run: its payload count and its encoded size.
 struct Extent {
     first_delta: u32,
     count: u32,
     list_bytes: usize,
-    /// The time of the first payload, and whether all have it.
+    /// The first payload's timestamp. `same_time` says whether all payloads share it.
     time: i64,
     same_time: bool,
 }
@@ -209,8 +208,8 @@ pub fn digest_from_records(batch: &Bytes) -> Result<u64, BatchRefused> {
     Ok(digest.finish())
 }
 
-/// Reads a native batch's internal headers. A batch that is not marked internal has none, whatever its
-/// headers are called.
+/// Reads a native batch's internal headers. If the batch is not marked internal, the result is empty, even if a user's
+/// header has the same key as an internal one.
 ///
 /// # Errors
 /// When the header is invalid, the first record cannot be read, or an internal header is malformed. The
@@ -253,7 +252,8 @@ fn read_publisher(value: Option<&[u8]>) -> Result<&str, BatchRefused> {
         .ok_or(BatchRefused::InternalHeader { name: "@" })
 }
 
-/// Reads the native sequence. It needs a producer, and must match the low bits in the batch header.
+/// Decodes the native sequence header. The batch must have a producer id, and its base sequence must equal the low 31
+/// bits of the native sequence.
 fn read_sequence(
     header: &BatchHeader,
     value: Option<&[u8]>,

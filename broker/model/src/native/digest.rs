@@ -1,8 +1,9 @@
-//! Computes a digest of payloads, which tells a retry from a reused sequence with different payloads.
+//! Computes a digest of a batch's payloads. The broker uses it to distinguish a retry from a different batch that
+//! reuses the sequence number.
 
-/// A digest of the payloads' count, lengths and bytes. It is the same on every machine and in every version,
-/// because recovery recomputes it from the records ([`super::digest_from_records`]). It detects accidents,
-/// not forgery; a forger could affect only its own producer id.
+/// Hashes the payloads' count, lengths and bytes. The result must be the same on every machine and in every version,
+/// because recovery recomputes it from the records ([`super::digest_from_records`]). The hash is not cryptographic.
+/// That is enough, because a client that forged a collision could affect only its own producer id.
 ///
 /// ```
 /// use felix_model::native::{Payloads, payload_digest};
@@ -58,7 +59,7 @@ impl Digest {
 
     fn fold(&mut self, word: u64) {
         let wide = u128::from(self.state ^ word) * u128::from(Self::FACTOR);
-        // The rotation keeps a state of zero from swallowing what comes next.
+        // The product is 0 when `word` equals the state. Mixing in the rotated word keeps that word from being lost.
         self.state = (wide as u64) ^ ((wide >> 64) as u64) ^ word.rotate_left(32);
     }
 }

@@ -10,9 +10,9 @@ use crate::batch::{
 };
 use crate::limits::{BATCH_BYTES_MAX, BATCH_RECORDS_MAX, PUBLISHER_BYTES_MAX};
 
-/// Makes the batch of a native publish: one record for each payload, all with the same key and time, the
-/// internal headers on the first. The size is computed first, so there is one allocation however many
-/// payloads there are, and each payload is copied once.
+/// Builds the batch for a native publish, with one record for each payload. All records have the same key and
+/// timestamp, and the first also carries the internal headers. The batch's size is computed first, so that it needs
+/// only one allocation and each payload is copied once.
 ///
 /// # Errors
 /// When there is no payload, the key repeated in each record makes the batch too large, the publisher's name
@@ -95,7 +95,8 @@ impl Shape<'_> {
             .fold(0, usize::saturating_add)
     }
 
-    /// Attributes, a timestamp delta of 0, offset delta, key, value, headers.
+    /// The encoded size of one record, without its length prefix. The constant 2 covers the attributes byte and the
+    /// timestamp delta, which is always 0.
     fn body_bytes(&self, delta: i64, payload: &[u8]) -> usize {
         let headers = if delta == 0 {
             self.first_headers.bytes

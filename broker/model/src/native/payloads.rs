@@ -8,7 +8,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::limits::{BATCH_RECORDS_MAX, FRAME_BYTES_MAX};
 
-/// Bytes of the count, and of each length.
+/// The size of the count field, and of each length prefix.
 const FIELD_BYTES: usize = 4;
 
 /// Why bytes are not a valid payload list. The sender is at fault.
@@ -17,21 +17,21 @@ pub enum PayloadsRefused {
     /// The list is too short to hold its count.
     #[error("a list of payloads needs at least 4 bytes and has {have}")]
     Short {
-        /// How many bytes are there.
+        /// The number of bytes present.
         have: usize,
     },
-    /// More payloads are claimed than the bytes can hold.
+    /// The declared count is too large for the bytes that follow.
     #[error("the list claims {claimed} payloads, but has only {have} bytes")]
     Count {
         /// The count.
         claimed: u32,
-        /// How many bytes follow it.
+        /// The number of bytes after the count.
         have: usize,
     },
     /// There are more payloads than a batch can hold.
     #[error("{count} payloads are over the limit of {limit}")]
     TooMany {
-        /// How many there are.
+        /// The number of payloads.
         count: u64,
         /// [`BATCH_RECORDS_MAX`].
         limit: u32,
@@ -43,13 +43,13 @@ pub enum PayloadsRefused {
         index: u32,
         /// Its length field.
         length: u32,
-        /// How many bytes follow it.
+        /// The number of bytes after the length field.
         have: usize,
     },
     /// The list would not fit a frame.
     #[error("a list of {bytes} bytes is over the limit of {limit}")]
     TooLarge {
-        /// How large it would be.
+        /// The size that the list would have, in bytes.
         bytes: usize,
         /// [`FRAME_BYTES_MAX`].
         limit: usize,
@@ -153,7 +153,7 @@ impl Payloads {
         self.iter().map(|payload| self.bytes.slice_ref(payload))
     }
 
-    /// Bytes of the payloads alone.
+    /// The total size of the payloads, excluding the count and the length prefixes.
     #[must_use]
     pub fn payload_bytes(&self) -> usize {
         self.bytes
@@ -161,13 +161,13 @@ impl Payloads {
             .saturating_sub(FIELD_BYTES * (self.count as usize + 1))
     }
 
-    /// Bytes of the largest payload; 0 when there is none.
+    /// The size of the largest payload; 0 if the list is empty.
     #[must_use]
     pub fn largest(&self) -> usize {
         self.iter().map(<[u8]>::len).max().unwrap_or(0)
     }
 
-    /// The list without its first `payloads`; a copy, unless nothing is left out.
+    /// Returns the list without its first `payloads` entries. The rest is copied, unless `payloads` is 0.
     #[must_use]
     pub fn skip(&self, payloads: u32) -> Self {
         if payloads == 0 {

@@ -4,7 +4,8 @@ use std::io::{self, Read};
 
 /// A sequence of blocks, each decompressed as a whole.
 pub(super) trait BlockSource {
-    /// Replaces `out` by the next block; `false` at the end. A block may be empty.
+    /// Decompresses the next block into `out`, replacing its contents. Returns `false` if no blocks remain. A block may
+    /// be empty.
     fn next_block(&mut self, out: &mut Vec<u8>) -> io::Result<bool>;
 }
 

@@ -1,5 +1,5 @@
-//! Reads the LZ4 frame format. The library decodes only the blocks, because its frame reader reserves the
-//! size that the frame header announces: up to 8 MiB for a batch of a hundred bytes.
+//! Reads the LZ4 frame format. We parse the frames here and use `lz4_flex` only for the blocks. Its own frame reader
+//! allocates buffers for the block size that the frame header declares: up to 8 MiB, even for a 100-byte batch.
 //!
 //! ```text
 //! 04 22 4d 18 | FLG u8 | BD u8 | [content size u64] | header checksum u8
@@ -28,7 +28,7 @@ const FLG_DICTIONARY: u8 = 1;
 const STORED: u32 = 1 << 31;
 /// How far back a linked block may refer.
 const HISTORY_BYTES: usize = 64 * 1024;
-/// A sequence of the format yields at most 255 bytes for each byte it takes, and a few for the first.
+/// LZ4's maximum expansion: a block decompresses to at most 255 bytes per input byte, plus `RATIO_SLACK`.
 const RATIO_MAX: usize = 255;
 const RATIO_SLACK: usize = 64;
 

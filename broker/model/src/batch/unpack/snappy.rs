@@ -12,10 +12,10 @@ use super::blocks::{BlockSource, OVER_LIMIT, damaged, take, take_array};
 
 /// The first bytes of every xerial stream. No valid raw block starts with them.
 const XERIAL_MAGIC: [u8; 8] = *b"\x82SNAPPY\0";
-/// Magic and the two versions.
+/// The size of the `xerial` header: the magic bytes and two version numbers.
 const XERIAL_HEADER_BYTES: usize = 16;
 
-/// The format's longest copy expands 3 bytes to 64.
+/// Snappy's maximum expansion, rounded up: at best, a 3-byte copy instruction produces 64 bytes.
 const RATIO_MAX: usize = 22;
 
 pub(super) struct Blocks<'a> {
