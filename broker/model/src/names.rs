@@ -30,7 +30,7 @@ pub enum BadName {
         limit: usize,
     },
     /// The first character is not allowed at the start of a name.
-    #[error("a name must begin with a letter or digit, not with byte 0x{byte:02x}")]
+    #[error("a name begins with a letter or digit, not with byte 0x{byte:02x}")]
     Start {
         /// The first byte.
         byte: u8,
