@@ -33,7 +33,7 @@ ID is a transactional id, which belongs to the tenant and to no namespace. It ma
 Kafka Streams, Flink and Connect add to the name that you configure, so grant a prefix, as in `transaction:T/billing-*`.
 A transaction also needs the usual rights on everything that it writes or acknowledges.
 
-| action | objects | allows | also allowed by | ready roles |
+| action | objects | allows | also allowed by | built-in roles |
 |---|---|---|---|---|
 """
 # These pass their arguments on to another program.

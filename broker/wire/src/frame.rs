@@ -10,16 +10,16 @@ use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use crate::extension::{self, ExtensionFrame};
 use crate::flags::{Flags, FlagsRefused, Layout};
 
-/// The length of a base protocol frame's header, in bytes.
+/// The length of the published protocol's frame header, in bytes.
 pub const HEADER_BYTES: usize = 12;
 
-/// The first four bytes of a base protocol frame.
+/// The first four bytes of a frame of the published protocol.
 pub const MAGIC: [u8; 4] = *b"FLX1";
 
 /// The frame version. No other version exists.
 pub const VERSION: u16 = 1;
 
-/// The header of a base protocol frame.
+/// The header of a frame of the published protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Header {
     /// The flags that describe the payload's layout. They have been validated.
@@ -64,7 +64,7 @@ impl Header {
     }
 }
 
-/// A frame of the base protocol, as opposed to an extension frame.
+/// A frame of the published protocol, as opposed to an extension frame.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Frame {
     /// How the payload is laid out.
@@ -108,10 +108,10 @@ pub(crate) fn length_field(length: usize) -> u32 {
     u32::try_from(length).unwrap_or(u32::MAX)
 }
 
-/// A received frame, of either the base protocol or an extension.
+/// A received frame, of either the published protocol or an extension.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Incoming {
-    /// A frame of the base protocol.
+    /// A frame of the published protocol.
     Published(Frame),
     /// An extension frame.
     Extension(ExtensionFrame),

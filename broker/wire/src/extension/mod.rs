@@ -1,8 +1,8 @@
-//! Extension frames, which carry the features that the base protocol lacks.
+//! Extension frames, which carry the features that the published protocol lacks.
 //!
 //! Extensions are negotiated by name: the client lists them in `auth`, and the broker grants them in `auth_ok`. After a
-//! grant, extension frames may be mixed with base protocol frames. The client gives each request a correlation id. Many
-//! requests may be pending at once, and each gets one answer with the same id, in any order.
+//! grant, extension frames may be mixed with frames of the published protocol. The client gives each request a
+//! correlation id. Many requests may be pending at once, and each gets one answer with the same id, in any order.
 //!
 //! ```text
 //! 46 58 58 31 | kind u16 | flags u16 | correlation u64 | length u32 | body

@@ -1,7 +1,7 @@
 //! The `records` extension, which publishes and delivers record batches in the log's own format.
 //!
 //! A subscription that asked for records gets `deliver` frames instead of event batches. Its event stream still starts
-//! with the base protocol's hello, and ends with one of the base protocol's terminal messages.
+//! with the published protocol's hello, and ends with one of the published protocol's terminal messages.
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 

@@ -17,7 +17,7 @@ pub struct Unsupported {
     pub request_id: Option<u64>,
 }
 
-/// A message type that the base protocol reserves for extensions. The broker answers it with `unsupported`.
+/// A message type that the published protocol reserves for extensions. The broker answers it with `unsupported`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExtensionRequest {
     /// The extension's name.

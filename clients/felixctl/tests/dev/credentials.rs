@@ -1,4 +1,4 @@
-//! Tests credentials files, the ready roles, and token renewal after a refusal.
+//! Tests credentials files, the built-in roles, and token renewal after a refusal.
 
 use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt as _;
