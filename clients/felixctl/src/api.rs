@@ -50,7 +50,7 @@ pub enum Created {
 }
 
 impl Created {
-    /// The end of a message such as "stream orders is created".
+    /// Returns the words that report this result to the user, such as the "is created" in "stream orders is created".
     pub(crate) const fn outcome(self) -> &'static str {
         match self {
             Self::New => "is created",

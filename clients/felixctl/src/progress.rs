@@ -32,8 +32,8 @@ pub fn bar(title: &str, total: Option<u64>, unit: Unit) -> ProgressBar {
     bar
 }
 
-/// Whether standard output goes to a file. If it goes to a pipe, a progress bar could disturb `less` or `jq` on the
-/// same terminal.
+/// Whether standard output goes to a file, in which case a progress bar is safe to show. If the output goes to a pipe,
+/// a bar could disturb `less` or `jq` on the same terminal.
 pub(crate) fn output_is_file() -> bool {
     std::fs::metadata("/dev/stdout").is_ok_and(|it| it.is_file())
 }

@@ -63,11 +63,11 @@ const NAMES: [&str; 16] = [
 /// One setting as `context show` prints it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Setting {
-    /// Its name.
+    /// The setting's name.
     pub setting: &'static str,
-    /// Its value; tokens are redacted.
+    /// The setting's value. Tokens are redacted.
     pub value: Option<String>,
-    /// Its origin.
+    /// Where the value came from.
     pub origin: Origin,
 }
 
@@ -282,8 +282,8 @@ impl Settings {
         fill(&mut own.sign_in, saved.sign_in, "sign_in", origins);
     }
 
-    /// Keeps either a token or its token file, whichever has the higher precedence. So `--token-file` overrides a
-    /// token in the context.
+    /// If both a token and a token file are set, keeps only the one with the higher precedence. For example,
+    /// `--token-file` overrides a token in the context.
     fn keep_one_token(&mut self) {
         for (text, file) in [
             ("token", "token_file"),

@@ -14,7 +14,7 @@ use crate::exit::Failure;
 pub struct Tls {
     /// The authority that signed the listener's certificate, if the machine does not already trust that authority.
     pub ca_file: Option<PathBuf>,
-    /// Whether to trust the machine's authorities as well as that file.
+    /// Whether to trust the system's authorities in addition to `ca_file`.
     pub system_roots: bool,
     /// The client certificate.
     pub identity: Option<Identity>,

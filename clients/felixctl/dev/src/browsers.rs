@@ -70,7 +70,7 @@ pub(super) async fn start(
     felix_gateway::start(config, embedding).await
 }
 
-/// The developer's streams, excluding those that belong to boards.
+/// Lists the streams that the gateway offers to every page: all of the developer's streams except those of whiteboards.
 #[derive(Debug)]
 pub(super) struct OwnStreams(pub(super) Authority);
 

@@ -130,7 +130,8 @@ impl Cluster {
             .args(command.iter().skip(1))
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
-            // A separate process group keeps Ctrl-C from the broker, so the parent can stop the gateway first.
+            // Give the broker its own process group, so that Ctrl-C does not reach it. `felixctl dev` can then stop the
+            // gateway before the brokers.
             .process_group(0)
             .kill_on_drop(true)
             .spawn()?;
@@ -204,8 +205,8 @@ pub async fn run_broker(
     Ok(timeout(STOP_TIME, broker.stop()).await.map_err(late)??)
 }
 
-/// Assigns the existing streams to the first broker as soon as it registers. That broker inherits the data directory
-/// from when the node had a single broker, so no other broker holds data.
+/// Assigns the existing streams to the first broker as soon as it registers. When a single broker grows into a cluster,
+/// the first broker keeps the old data directory, so it is the only broker that holds data.
 async fn adopt(authority: Authority) {
     let mut changes = authority.watch();
     let first = seed::broker_name(0);

@@ -45,7 +45,8 @@ impl Failure {
         self
     }
 
-    /// Classifies a server's start error. Every server says "in use" when its port or directory is taken.
+    /// Converts the error of a server that did not start. It is a conflict if the message contains "in use", which
+    /// every server says when its port or directory is taken.
     fn of_server(message: String) -> Self {
         if !message.contains("in use") {
             return Self::failed(message);

@@ -241,7 +241,7 @@ fn controlplane_config(
 
 #[expect(
     clippy::needless_pass_by_value,
-    reason = "it is the argument of map_err"
+    reason = "`map_err` passes the error by value"
 )]
 fn seed_failed(error: seed::SeedFailed) -> Failure {
     Failure::failed(error.to_string())

@@ -89,9 +89,9 @@ impl Ports {
         })
     }
 
-    /// Assigns ports to each broker. The first broker gets the ports that a single broker would have. The remaining
-    /// ports are consecutive, starting at its client port plus nine. A cluster never uses port 0, because a restarted
-    /// broker must get the same ports again.
+    /// Assigns ports to each broker. The first broker gets the ports that a single broker would have. All further ports
+    /// are consecutive, starting at the first broker's client port plus nine. A cluster never uses port 0, because a
+    /// restarted broker must get the same ports again.
     pub(super) fn of_brokers(&self, count: u16) -> Result<Vec<BrokerPorts>, Failure> {
         let Self {
             broker,
@@ -141,8 +141,8 @@ impl Ports {
 
 /// Returns unused ports below the ephemeral range, so that the system does not hand them out while a broker is down.
 ///
-/// They are reserved in blocks. The first port of each block stays bound until this process ends, which keeps other
-/// clusters out.
+/// The ports are reserved in blocks. This process keeps the first port of each block bound until it exits, so that
+/// another development cluster skips the block.
 fn free_ports() -> impl Iterator<Item = u16> {
     const BLOCK: u16 = 16;
     const BLOCKS: u16 = 600;

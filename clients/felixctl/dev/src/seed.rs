@@ -151,7 +151,7 @@ pub fn initialize_spec() -> InitializeSpec {
 /// survive a restart.
 ///
 /// # Errors
-/// When the control plane refuses for another reason.
+/// When the control plane refuses for any reason other than "already exists".
 pub async fn content(api: &Api, copies: u32) -> Result<(), SeedFailed> {
     let tenant: TenantId = TENANT.parse()?;
     let namespace: Namespace = NAMESPACE.parse()?;

@@ -6,8 +6,8 @@ use tokio::task::JoinHandle;
 
 use super::seed;
 
-/// Tokens that are replaced before they expire, and when their signing key is retired. The control plane is in this
-/// process, so minting them needs no refresh token.
+/// The node's own tokens. A task replaces them before they expire, and when their signing key is retired. The control
+/// plane runs in this process, so the task mints tokens directly and needs no refresh token.
 #[derive(Debug)]
 pub(super) struct Kept {
     /// The token that clients present to the broker.
@@ -23,7 +23,7 @@ pub(super) struct Kept {
 fn renew(mint: &DevTokens, (client, controlplane, node): &(Held, Held, Held)) -> bool {
     match seed::tokens(mint) {
         Ok(next) => {
-            // Other tasks wait for the client token to change, so replace it last.
+            // Replace the client token last. Other tasks treat its change as the signal that all three tokens are new.
             node.replace(&next.node);
             controlplane.replace(&next.controlplane);
             client.replace(&next.client);
@@ -47,7 +47,8 @@ impl Kept {
         );
         let held = (client.clone(), controlplane.clone(), node.clone());
         let keeping = tokio::spawn(async move {
-            // Watch only the node token. It is refused first when a key is retired, and all three expire together.
+            // Watching the node token is enough. All three tokens expire together, and when a signing key is retired,
+            // the node token is the first to be refused.
             let renew = || std::future::ready(renew(&mint, &held));
             held.2.keep_fresh(renew).await;
         });

@@ -56,7 +56,8 @@ struct Shared {
     batch: u64,
     /// Holds a permit for each batch that may still be published.
     window: Semaphore,
-    /// The number of subscribers that received each batch, indexed by batch number modulo the window.
+    /// For each batch in flight, the number of subscribers that have received it. The index is the batch number modulo
+    /// the window size.
     have: Vec<AtomicU64>,
     times: Mutex<Times>,
 }
@@ -85,8 +86,8 @@ pub(super) async fn run(app: &App, settings: &Settings, args: &Fanout) -> Result
     measured
 }
 
-/// The number of batches in flight. It is large enough to keep all tasks busy, and small enough that queueing does not
-/// inflate the throughput.
+/// Chooses the window: how many batches may be in flight. It is large enough to keep all tasks busy, and small enough
+/// that queueing does not inflate the throughput.
 fn window(args: &Fanout) -> u64 {
     let batch = args.batch as u64;
     let records = args.window.unwrap_or_else(|| {

@@ -168,8 +168,9 @@ impl Pace {
         Ok(())
     }
 
-    /// Waits until the next record is due, and returns the time from which its latency is measured. A delay caused by
-    /// the previous record counts as latency. A late wake-up of the benchmark's own timer does not.
+    /// Waits until the next record is due, and returns the time from which its latency is measured. If the previous
+    /// record made this record late, that delay counts as latency. If the benchmark's own timer fires late, that delay
+    /// does not count.
     async fn due(&self, next: &mut Instant) -> Instant {
         let Some(interval) = self.interval else {
             return Instant::now();

@@ -38,7 +38,7 @@ use crate::settings::Settings;
 
 /// A benchmark fails if records are in flight and none arrives for this long, because they must have been lost.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
-/// The smallest payload. It must hold two `u64`s.
+/// The smallest payload. It must hold two `u64`s: a sequence number and the send time.
 const PAYLOAD_BYTES_MIN: u64 = 16;
 
 /// Runs one benchmark and prints its report.
@@ -125,7 +125,8 @@ async fn connect(app: &App, settings: &Settings, connections: usize) -> Result<C
     Ok(builder.connect().await?)
 }
 
-/// A set of clients with one connection each. One client would send all its calls over a single connection.
+/// A set of clients with one connection each. A client sends all its calls over a single connection, so using several
+/// connections takes several clients.
 struct Clients(Vec<Client>);
 
 impl Clients {

@@ -19,7 +19,7 @@ pub(super) struct Kind<'a> {
 #[derive(Debug)]
 pub(super) struct Stream {
     pub(super) name: String,
-    /// The API with which to delete the stream or cache. Set only if the benchmark created it.
+    /// The control plane API for deleting the stream or cache afterwards. Set only if the benchmark created it.
     own: Option<Collection>,
 }
 

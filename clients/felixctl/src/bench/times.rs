@@ -48,7 +48,7 @@ impl Times {
         let longest = u64::try_from(LONGEST.as_nanos()).unwrap_or(u64::MAX);
         #[expect(
             clippy::expect_used,
-            reason = "the bounds are constants: 1 < longest, 3 <= 5 digits"
+            reason = "the histogram's bounds and precision are valid constants"
         )]
         let histogram = Histogram::new_with_bounds(1, longest, DIGITS).expect("good bounds");
         Self { histogram }

@@ -1,4 +1,4 @@
-//! Measures how long a retained watch takes to receive all current values, and then the first change.
+//! Measures how long a new cache watch takes to receive all current values, and then the first change.
 
 use std::time::Instant;
 

@@ -111,8 +111,8 @@ pub struct StreamSet {
     /// How many bytes a shard may keep; "default" removes the limit
     #[arg(long, value_name = "SIZE|default")]
     pub retention_size: Option<String>,
-    /// Let retention remove old events from a stream that an older release exempted because it has commits; state is
-    /// kept
+    /// Apply retention to a stream that an older release exempted because it has commits; removes old events but keeps
+    /// state
     #[arg(long)]
     pub retention_covers_commits: bool,
     /// Copies of each shard; new copies are built while the stream stays in use

@@ -181,7 +181,7 @@ pub struct GroupSettingsArgs {
     /// Maximum number of jobs that start in a period, such as 10/s or 500/15m
     #[arg(long, value_parser = rate, value_name = "N/TIME")]
     pub rate: Option<Rate>,
-    /// Remove the limits that this command does not set
+    /// Remove every limit that is not given in this command
     #[arg(long)]
     pub no_limits: bool,
 }
@@ -255,7 +255,8 @@ pub struct GroupConsume {
     pub stream: String,
     /// The group
     pub group: String,
-    /// Name of this worker; after a restart, it first gets the records that it held [default: a random one]
+    /// Name of this worker; a worker that restarts under the same name first gets the records that it held [default: a
+    /// random name]
     #[arg(long, value_name = "NAME")]
     pub consumer: Option<String>,
     /// Whether to acknowledge printed records

@@ -20,7 +20,7 @@ administrator, and prints the commands for the next two hosts.")]
         /// This machine.
         #[command(flatten)]
         host: NewHost,
-        /// A DNS name or IP address for all hosts, such as a load balancer's; can be repeated
+        /// A DNS name or IP address that all hosts share, such as that of a load balancer; can be repeated
         #[arg(long, value_name = "NAME")]
         shared_name: Vec<String>,
     },
@@ -119,7 +119,7 @@ pub struct NewHost {
     /// The DNS name or IP address at which clients and other hosts reach this host; NAME:PORT shifts all its ports
     #[arg(long, env = "FELIX_HOST_ADDRESS")]
     pub address: Option<String>,
-    /// The broker's name [default: the machine's]
+    /// The broker's name [default: the machine's name]
     #[arg(long)]
     pub name: Option<String>,
     /// The rack or availability zone

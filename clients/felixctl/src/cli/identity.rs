@@ -405,7 +405,7 @@ pub struct AuditFilter {
     /// Only events of this type, as in session_opened or refused
     #[arg(long, value_name = "WHAT")]
     pub what: Option<String>,
-    /// The log of the whole cluster instead of the tenant's
+    /// Use the audit log of the whole cluster instead of the tenant's log
     #[arg(long)]
     pub cluster: bool,
 }
@@ -434,7 +434,7 @@ pub enum AuditCommand {
     Tail(AuditFilter),
     /// Check the log's hash chain for tampering
     Verify {
-        /// The log of the whole cluster instead of the tenant's
+        /// Use the audit log of the whole cluster instead of the tenant's log
         #[arg(long)]
         cluster: bool,
     },

@@ -172,7 +172,7 @@ pub struct ContextAdd {
 pub enum TokenCommand {
     /// Print the current token, for another program to use
     Show {
-        /// The control plane's token instead of the brokers'
+        /// Print the token for the control plane instead of the token for brokers
         #[arg(long)]
         controlplane: bool,
     },

@@ -10,7 +10,7 @@ pub enum TransactionCommand {
         /// Show the transactions that are open on this stream's shards
         #[arg(long, conflicts_with = "all")]
         stream: Option<String>,
-        /// Include the ids that have no open transaction
+        /// Also list transactional ids that have no open transaction
         #[arg(long)]
         all: bool,
         /// List at most this many

@@ -112,7 +112,7 @@ fn audience_of(action: Action) -> Audience {
 struct Answer {
     allowed: bool,
     because: String,
-    /// Grants that almost match, and may have been meant to cover this object.
+    /// The grants that almost match the request. They are shown because one of them may have been meant to allow it.
     nearest: Vec<String>,
 }
 

@@ -25,7 +25,7 @@ use crate::exit::{Exit, Failure};
 use crate::output::{Field, Report};
 use crate::settings::Settings;
 
-/// Only members of the control plane have this file.
+/// The file in a host's directory that holds the administrator key. Only members of the control plane have it.
 const ADMIN_KEY: &str = "admin.key";
 const FILE_BYTES_MAX: u64 = 64 * 1024;
 
@@ -239,7 +239,7 @@ fn save_context(app: &App, dir: &Path) -> Result<(), Failure> {
         ..Connection::default()
     };
     let mut contexts = Contexts::load(&file)?;
-    // `add` also validates the context's name, so it must run before the key file of that name is written.
+    // Call `add` before writing the key file. The file is named after the context, and `add` validates that name.
     contexts.add(&context, connection, Taken::Replace)?;
     contexts.select(&context)?;
     write_private(&key_file, read(ADMIN_KEY)?.as_bytes())?;

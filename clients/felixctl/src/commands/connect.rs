@@ -151,7 +151,8 @@ pub(crate) async fn builder(
 pub(crate) fn failure(error: &Error) -> Failure {
     let exit = exit_of(error);
     let text = error.to_string();
-    // The client puts the code before its message. Strip it, because `Failure` prints it after the message.
+    // The client's error text starts with the error code. Strip the code, because `Failure` adds it again after the
+    // message.
     let said = text
         .strip_prefix(error.code())
         .and_then(|rest| rest.strip_prefix(": "));

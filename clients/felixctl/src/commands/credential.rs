@@ -14,7 +14,8 @@ use crate::exit::Failure;
 use crate::secret::Secret;
 use crate::settings::{Credential, Settings, read_token, trimmed};
 
-/// Whether a command can safely run again after a broker refused it. A command that consumed its input cannot.
+/// Whether a command can safely run again after a broker refused it. A command that has consumed its input cannot be
+/// repeated.
 #[expect(
     clippy::wildcard_enum_match_arm,
     reason = "no other command is known to be safe"

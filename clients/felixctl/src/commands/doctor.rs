@@ -22,7 +22,7 @@ use crate::settings::Settings;
 /// The largest clock skew that `doctor` accepts. Token checks tolerate about a minute.
 const CLOCK_SKEW_MS_MAX: i64 = 20_000;
 /// The fewest days of validity that a certificate should have left. Certificates last 90 days and are renewed daily, so
-/// fewer days mean that renewal is failing.
+/// a certificate with fewer days left shows that renewal is failing.
 const CERTIFICATE_DAYS_MIN: u64 = 80;
 const CHECK_AGAIN: Duration = Duration::from_secs(1);
 

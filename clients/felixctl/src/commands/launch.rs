@@ -20,8 +20,8 @@ pub(super) fn pipeline(app: &App, args: &[OsString]) -> Result<(), Failure> {
     Err(replace_process(command.args(args)))
 }
 
-/// Finds a program beside `felixctl`, or else on `PATH`. The program's `PATH` is set so that it finds this
-/// `felixctl`.
+/// Finds a program in the directory of `felixctl`, or else on `PATH`. That directory is put first on the program's
+/// `PATH`, so that the program can run this same `felixctl`.
 pub(super) fn find(name: &str) -> Result<Command, Failure> {
     let beside = std::env::current_exe()
         .ok()

@@ -14,7 +14,8 @@ use crate::sign_in::{self, Chosen, Flow, SignIn};
 
 /// The name of the context that the first sign-in creates, unless the user names one.
 const FIRST_CONTEXT: &str = "default";
-/// If a context already has a credential, `login` copies the context and adds this suffix to the copy's name.
+/// If the selected context already has a token or key, `login` leaves it alone and signs in to a copy. The copy's name
+/// ends with this suffix.
 const LOGIN_SUFFIX: &str = "-login";
 /// Each token is valid either for brokers or for the control plane, so `login` asks for one of each.
 const AUDIENCES: [Audience; 2] = [Audience::Broker, Audience::ControlPlane];

@@ -141,8 +141,8 @@ async fn count(client: &Client, stream: &str, shard: u32, offsets: Range<u64>) -
             from = Some(page.next_offset).filter(|next| *next > from)?;
             continue;
         };
-        // Advance by the smallest possible offset gap. This cannot step over a whole gap, so if a gap begins before the
-        // new `from`, then `from` lies inside that gap.
+        // Advance by the size of the smallest gap that data loss can leave. Such a step cannot pass over a whole gap.
+        // So the range just covered holds records, followed at most by the start of one gap.
         from = offsets.end.min(first + OFFSETS_SKIPPED + 1);
         let mut end = from;
         if from < offsets.end {

@@ -90,8 +90,8 @@ async fn bounds(
     let mut ends = named(app, settings, &args.stream, args.show.wait, ask).await?;
     let shards = ends.keys().copied();
     let held = Held::ask(client, settings.namespace(), &args.stream, shards).await;
-    // A transaction may have ended between the two requests above. The user then gets no warning about hidden records,
-    // so extend the range to include the transaction's records.
+    // A transaction may have ended after `ends` was fetched and before `held` was. `ends` would then exclude the
+    // transaction's records, and `held` would not warn about them. So extend each end to the last stable offset.
     for (shard, end) in &mut ends {
         *end = held.stable(*shard).unwrap_or(0).max(*end);
     }

@@ -54,7 +54,7 @@ impl Subscriptions {
         Ok(Self(readers))
     }
 
-    /// The next signal of any stream, with its stream, reader and shard.
+    /// Waits for the next signal from any stream, and returns it with the stream's name, its reader and the shard.
     pub(super) async fn next(&mut self) -> Result<Option<(&str, &Reader, u32, Signal)>, Failure> {
         let mut waiting: Vec<_> = self
             .0

@@ -18,8 +18,8 @@ pub(super) async fn starts(
         // If none of this shard's records are among the newest, start where the search stopped. That offset is before
         // any open transaction. A later start would show only part of the transaction.
         starts.insert(shard, reached);
-        // Producers may set any timestamp, so keep times from going backwards within a shard. That preserves the log's
-        // order.
+        // Producers may set any timestamp, so raise each time to at least the previous record's time. Sorting by time
+        // then preserves the order within a shard.
         let mut time = 0;
         for (offset, micros) in records {
             time = micros.max(time);

@@ -36,7 +36,7 @@ pub(super) async fn show(app: &App, settings: &Settings) -> Result<(), Failure> 
     let mut claims = Vec::new();
     let mut refused = None;
     // Show only the credentials with the highest precedence. For example, if a broker token was given on the command
-    // line, the rights of the context's control plane token must not be mixed in with it.
+    // line, do not also show the rights of the context's control plane token.
     let audiences = [Audience::Broker, Audience::ControlPlane];
     let origin = |audience| {
         settings

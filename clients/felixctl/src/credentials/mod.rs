@@ -28,7 +28,8 @@ use crate::secret::Secret;
 /// The file format's version. A file with another version is refused.
 pub const VERSION: u16 = 1;
 /// How many seconds early a token is renewed. The client library asks for a new token after exactly two thirds of the
-/// lifetime. Renewing slightly earlier ensures that the library does not get the old token again.
+/// token's lifetime. `felixctl` treats the token as due slightly before that, so that it does not hand the library the
+/// old token again.
 const EARLIER_SECONDS: u64 = 5;
 
 /// The saved tokens of one context.
@@ -63,8 +64,8 @@ pub struct Person {
     pub name: Option<String>,
 }
 
-/// A token and its refresh token. Times are Unix seconds on this machine's clock, counted from when the token
-/// arrived, so clock skew does not matter.
+/// A token and its refresh token. Times are Unix seconds on this machine's clock. Expiry times are computed from when
+/// the token arrived, so clock skew against the server does not matter.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Issued {

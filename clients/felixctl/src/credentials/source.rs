@@ -175,8 +175,8 @@ impl Source {
             (Some(Ok(issued)), _) => return Ok(issued),
             (Some(Err(failure)), Holder::Person) => return Err(failure),
             (None, Holder::Person) => return Err(self.no_session(held)),
-            // If the refresh was refused or got no answer, the refresh token may be used up, so the arms below open a
-            // new session with the key. This arm returns every other failure.
+            // Return the failure, unless the refresh was refused or got no answer. In those two cases the refresh token
+            // may be used up, so the arms below open a new session with the key.
             (Some(Err(failure)), _)
                 if ![Exit::Refused, Exit::OutcomeUnknown].contains(&failure.exit) =>
             {
@@ -225,7 +225,8 @@ impl Source {
     /// Handles a failed renewal by returning the old token while it is valid. Returns the failure instead if the caller
     /// already tried that token and the control plane is unreachable.
     ///
-    /// A refusal ends the session, so the refresh token is then deleted. Sending it again would look like theft.
+    /// If the control plane refused the renewal, the session has ended. The refresh token is then deleted, because the
+    /// control plane would treat a second use as theft.
     fn fall_back(
         &self,
         store: &Store,

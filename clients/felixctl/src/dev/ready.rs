@@ -52,8 +52,8 @@ pub(super) fn save_context(ready: &Ready, file: &Path) -> Result<(), ContextsRef
     contexts.save(file)
 }
 
-/// Replaces the tokens of `before` with those of `ready` in the context `dev`. Does nothing if the context was
-/// removed or holds other tokens, and never changes the selection.
+/// Updates the context `dev` with the tokens in `ready`, if it still holds the tokens in `before`. Does nothing if the
+/// context was removed or holds other tokens. Never changes which context is selected.
 ///
 /// # Errors
 /// When the contexts cannot be read or written.

@@ -1,4 +1,4 @@
-//! Prints a list page by page, so that a long one appears at once and takes little memory.
+//! Prints a list page by page, so that a long list starts to appear at once and takes little memory.
 
 use std::io;
 

@@ -16,7 +16,7 @@ pub enum Start {
     Earliest,
     /// The record with this offset.
     Offset(u64),
-    /// The `position` of a record that `sub --json` printed: continues after that record.
+    /// Continues after the record that `sub --json` printed with this `position`.
     Position(LogPosition),
     /// The first record at or after this moment, in Unix milliseconds.
     At(i64),

@@ -16,8 +16,8 @@ use tokio::task::JoinSet;
 use crate::exit::Failure;
 use crate::secret::Secret;
 
-/// The ports to try, in order, if the redirect address has none. They are fixed because some providers require an exact
-/// port. The last, 0, means any free port.
+/// The ports to try, in order, if the redirect address has no port. The first three are fixed, because some providers
+/// require an exact port. The last entry, 0, means any free port.
 const PORTS: [u16; 4] = [8250, 8251, 8252, 0];
 /// The default redirect address.
 const REDIRECT: &str = "http://127.0.0.1/callback";

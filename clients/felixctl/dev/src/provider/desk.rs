@@ -111,8 +111,8 @@ impl Desk {
             .insert(digest, CodeState::Waiting(Box::new(code)));
     }
 
-    /// Redeems a code. Even a refused attempt uses the code up. A second attempt means that the code was stolen, so
-    /// it ends the sign-in (RFC 6749 section 4.1.2).
+    /// Redeems an authorization code. Even a refused attempt uses the code up. A second attempt suggests that the code
+    /// was stolen, so it ends the sign-in that the code started (RFC 6749 section 4.1.2).
     pub(super) fn redeem(
         &mut self,
         code: &str,

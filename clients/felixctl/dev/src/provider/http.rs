@@ -33,7 +33,7 @@ const FORM_BYTES_MAX: usize = 32 * 1024;
 const SECRET_BYTES: usize = 32;
 /// Bytes of randomness in a sign-in's id.
 const SIGN_IN_BYTES: usize = 12;
-/// Pages may load only the style sheet. Forms may post and redirect only to this machine.
+/// The content security policy. Pages may load only the style sheet. Forms may post and redirect only to this machine.
 const POLICY: HeaderValue = HeaderValue::from_static(
     "default-src 'none'; style-src 'self'; form-action 'self' http://127.0.0.1:* http://localhost:*; \
      frame-ancestors 'none'; base-uri 'none'",

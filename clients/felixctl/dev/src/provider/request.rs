@@ -277,7 +277,8 @@ pub(super) fn loopback(text: &str) -> Option<Url> {
     let url: Url = text.parse().ok()?;
     let host = url.host_str().is_some_and(|host| HOSTS.contains(&host));
     let plain = url.username().is_empty() && url.password().is_none() && url.fragment().is_none();
-    // The raw text is compared later, so it must name the host without relying on URL normalisation.
+    // The token request is later compared with the raw text. So check the host in the raw text too, and not only in the
+    // normalised URL.
     let as_written = HOSTS.iter().any(|host| {
         let rest = text
             .strip_prefix("http://")

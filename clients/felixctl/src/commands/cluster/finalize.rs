@@ -56,7 +56,7 @@ async fn await_migration(app: &App) -> Result<(), Failure> {
         tokio::time::sleep(CHECK_AGAIN).await;
     }
     app.output.note(
-        "The hosts have moved to the tenant felix-system, and every unused host key \
+        "The hosts have moved to the tenant felix-system, and every host key that no host holds \
          is revoked. Until now, any administrator of their old tenant could take the \
          certificate authority's key. Replace it with `felixctl cluster rotate-ca`.",
     );

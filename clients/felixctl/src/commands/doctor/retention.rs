@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use super::{Findings, Status, text};
 
-/// Checks what the brokers of a cluster report.
+/// Finds streams that are exempt from retention, using the reports from a cluster's brokers.
 pub(super) fn check_brokers(brokers: &[Value], findings: &mut Findings) {
     let streams = brokers
         .iter()
@@ -21,7 +21,7 @@ pub(super) fn check_brokers(brokers: &[Value], findings: &mut Findings) {
     name(streams.collect(), first, findings);
 }
 
-/// Checks the logs that a standalone broker lists.
+/// Finds streams that are exempt from retention, using a standalone broker's list of logs.
 pub(super) fn check_logs(logs: &[Value], findings: &mut Findings) {
     let streams = logs
         .iter()

@@ -10,7 +10,8 @@ use crate::output::counted;
 use crate::parse::show_size;
 use crate::settings::Settings;
 
-/// The name of the check on shards. Scripts look for it, and treat the check as passed if it has no problems.
+/// The name of the check on shards. Scripts look for this name in the output, and treat the check as passed if it
+/// reports no problems.
 const SHARDS: &str = "shards";
 const MOVES: &str = "moves";
 const STREAMS_NAMED_MAX: usize = 5;

@@ -39,7 +39,8 @@ pub(super) async fn run(app: &App, args: &GroupConsume) -> Result<(), Failure> {
         None => format!("felixctl-{}-{}", std::process::id(), now_ms()),
     };
     let mut signals = Signals::listen()?;
-    // With `--ack none`, turn key order off. Otherwise each unacknowledged record would block its key.
+    // With `--ack none`, do not keep records in order by key. Otherwise each unacknowledged record would hold back the
+    // later records with the same key.
     let order = match args.ack {
         AckMode::Auto => KeyOrder::WithinBatch,
         AckMode::None => KeyOrder::Ignore,
@@ -168,7 +169,7 @@ async fn print_jobs(
     Ok(())
 }
 
-/// Reports a lost claim and continues. Any other failure stops the worker.
+/// Checks the result of settling a job. A lost claim is only reported; any other failure stops the worker.
 fn check(settled: Result<(), SettleFailed>) -> Result<(), Failure> {
     match settled {
         Err(SettleFailed::Call(error)) => return Err(Failure::from(error)),

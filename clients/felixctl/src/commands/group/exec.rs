@@ -148,9 +148,9 @@ fn spawn(stream: &str, command: &str, record: &GroupRecord, group: Pid) -> io::R
         .spawn()
 }
 
-/// Builds the shell script for a job. A single command is given a `trap`, so that the shell survives a signal and
-/// reports the command's exit status. A list of commands is not: after a signal the shell would run the next command,
-/// and could report success for a half-finished job.
+/// Builds the shell script for a job. A single command is prefixed with a `trap`, so that the shell survives a signal
+/// and reports the command's exit status. A list of commands gets no `trap`. With one, the shell would run the next
+/// command after a signal, and could report success for a half-finished job.
 fn script(command: &str) -> String {
     let runs_script = |word| matches!(word, "." | "source" | "eval" | "!");
     if command.contains([';', '&', '|', '(', '`', '\n'])
@@ -162,9 +162,9 @@ fn script(command: &str) -> String {
     }
 }
 
-/// A process group that is killed when the worker exits. The group's leader is a shell that waits on a pipe from the
-/// worker, and kills the group when the pipe closes. That works even after `kill -9`. The leader also keeps the group's
-/// id from being reused.
+/// A process group that is killed when the worker exits, even if the worker gets `kill -9`. The group's leader is a
+/// shell that waits on a pipe from the worker, and kills the group when the pipe closes. While the leader lives, the
+/// system cannot reuse the group's id.
 struct ProcessGroup {
     leader: Child,
     id: Pid,

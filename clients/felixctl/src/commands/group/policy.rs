@@ -35,7 +35,7 @@ pub(super) async fn run(app: &App, args: &GroupPolicy) -> Result<(), Failure> {
                 .map_err(|error| match shard {
                     0 => Failure::from(error),
                     _ => Failure::from(error).with_hint(format!(
-                        "shards below {shard} have the new policy; run the command again"
+                        "only the shards before shard {shard} have the new policy; run the command again"
                     )),
                 })?;
         } else if group.retry_policy(shard).await? != policy {

@@ -49,7 +49,7 @@ pub(super) fn write(text: &[u8]) -> io::Result<()> {
 
 /// Whether standard output is a pipe that has lost its reader.
 pub(super) async fn is_closed() -> bool {
-    /// The wait must be short, because a full pipe never becomes writable.
+    /// How long to wait for standard output to become writable. It is short, because a full pipe may never do so.
     const READY_TIMEOUT: Duration = Duration::from_millis(100);
     // Use the unchecked constructor. The checked constructor would make standard output non-blocking, which would also
     // affect the jobs that share it.

@@ -4,13 +4,14 @@ use felix_client::{Client, GroupRecord, PageLimits, ReadFailed};
 
 use crate::output::{Output, counted};
 
-/// Reports offset gaps that retention caused. Transaction markers and compaction also leave gaps, so this asks the
-/// broker whether a gap lies before the shard's oldest offset.
+/// Reports offset gaps that retention caused. Transaction markers and compaction also leave gaps. To tell them apart,
+/// it asks the broker whether the gap starts before the shard's oldest offset.
 pub(super) struct Removals<'a> {
     output: Output,
     client: &'a Client,
     stream: &'a str,
-    /// Cleared after the broker refuses a read. A token limited to one group may lack the right to read the stream.
+    /// Whether to keep asking the broker about gaps. Cleared after a `forbidden` error, because a token that is limited
+    /// to one group may lack the right to read the stream.
     may_ask: bool,
 }
 
@@ -24,8 +25,8 @@ impl<'a> Removals<'a> {
         }
     }
 
-    /// Checks one batch of claimed records. Retention removes the oldest records, so it can only have caused the first
-    /// gap.
+    /// Warns if retention removed records just before this batch. Only the batch's first gap is checked, because
+    /// retention always removes the oldest records.
     pub(super) async fn report(&mut self, records: impl IntoIterator<Item = &GroupRecord>) {
         let after_gap = records.into_iter().find(|it| it.skipped_before > 0);
         let Some(record) = after_gap.filter(|_| self.may_ask) else {

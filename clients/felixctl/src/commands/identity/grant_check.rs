@@ -15,8 +15,8 @@ use crate::settings::TOKEN_BYTES_MAX;
 /// The approximate size of a token without its permissions: the header, signature and other claims.
 const TOKEN_BASE_BYTES: usize = 600;
 
-/// Warns if a role has no rules, or makes a holder's token too large. The change to the role has already succeeded, so
-/// this check is silently skipped if the caller may not list the rules.
+/// Warns if a role has no rules, or if it makes the token of a principal with that role too large. The change to the
+/// role has already succeeded, so this check is silently skipped if the caller may not list the rules.
 pub(super) async fn check_role(output: Output, api: &Api, tenant: &TenantRoutes, role: &str) {
     let groupings = api.all(tenant.groupings()).await.unwrap_or_default();
     let holders: Vec<&str> = select(&groupings, "role", role)
@@ -39,7 +39,8 @@ pub(super) async fn check_role(output: Output, api: &Api, tenant: &TenantRoutes,
         ));
     }
     for holder in holders {
-        // Each permission is `"action:object",` in JSON, which is then encoded as base64.
+        // Estimate the token's size. Each permission appears as `"action:object",` in the token's JSON, and the JSON is
+        // encoded as base64.
         let permissions = permissions(holder, &groupings, &rules);
         let json: usize = permissions
             .iter()

@@ -19,8 +19,8 @@ type Ready = (
     &'static [Action],
 );
 
-/// The built-in roles. `role:publisher` may not use transactional ids, because using another application's id would
-/// fence that application.
+/// The built-in roles. `role:publisher` may not use transactional ids, because a publisher that used another
+/// application's id would fence that application's producer.
 pub(super) const READY: [Ready; 3] = [
     ("role:publisher", &[Action::StreamPublish], &[], &[]),
     (
@@ -37,7 +37,7 @@ pub(super) const READY: [Ready; 3] = [
     ),
 ];
 
-/// The roles that have rules in a tenant, or that hold other roles.
+/// The roles that are defined in a tenant. A role counts as defined if it has rules or includes other roles.
 pub(super) struct Roles {
     /// `None` if the caller may not list roles. In that case only the control plane checks the role.
     defined: Option<Vec<String>>,

@@ -17,7 +17,7 @@ use crate::exit::Failure;
 use crate::output::Output;
 use crate::parse::show_size;
 
-/// How far reading may run ahead of sending, counted by [`Record::bytes`].
+/// The most bytes of records that may be read but not yet sent, as measured by [`Record::bytes`].
 const READ_AHEAD_BYTES: usize = 2 << 20;
 /// The longest line of NDJSON. JSON can need six bytes for one byte of a record, as in `\u0001`.
 const JSON_LINE_BYTES_MAX: usize = 6 * RECORD_BYTES_MAX;

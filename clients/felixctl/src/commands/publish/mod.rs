@@ -28,7 +28,7 @@ use crate::parse::LineSet;
 use crate::progress::{self, Unit};
 use crate::settings::Settings;
 
-/// The limits of a round. They also bound how many records a lost connection can leave unconfirmed.
+/// The limits on the size of one round. They also bound how many records a lost connection can leave unconfirmed.
 const ROUND_RECORDS_MAX: usize = 1024;
 const ROUND_BYTES_MAX: usize = 1 << 20;
 /// The shortest pause before a refused batch is sent again.
@@ -180,8 +180,8 @@ impl Rounds<'_> {
         lines
     }
 
-    /// Sends batches until all are stored. Gives up if no batch is stored within `--timeout`, counted from the end of
-    /// the first pause that the broker asks for.
+    /// Sends batches, and resends refused ones, until all are stored. Gives up if no batch is stored for the length of
+    /// `--timeout`. That timer starts after the first pause, and is reset whenever a batch is stored.
     async fn round(&mut self, mut batches: Vec<Batch>) -> Result<(), Failure> {
         let mut deadline = None;
         loop {

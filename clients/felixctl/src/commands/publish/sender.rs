@@ -14,8 +14,8 @@ use super::input::Line;
 use super::record::Record;
 use crate::cli::{AckWord, Pub};
 
-/// Extra time on top of `--timeout`, so that the client library times out first. Its error is better, because it names
-/// the broker's last refusal.
+/// Extra time on top of `--timeout`, so that the client library times out first. The library's error is more useful,
+/// because it includes the broker's last refusal.
 const GRACE: Duration = Duration::from_secs(1);
 
 const TIMED_OUT: &str = "--timeout has passed; `felixctl doctor` shows whether the shard is served";
@@ -45,14 +45,16 @@ pub(super) enum Sender {
 /// Chooses each record's shard.
 #[derive(Clone, Copy)]
 pub(super) struct Router {
-    /// `None` when there is only one record, which the broker routes.
+    /// The stream's shard count and routing. `None` when there is only one record to publish, which the broker routes
+    /// itself.
     pub(super) width: Option<Width>,
     pub(super) keep_shards: bool,
 }
 
 impl Router {
-    /// Picks a record's shard. A record with a key is routed by that key, so that it lands on the same shard as later
-    /// records with the key. An imported record without a key goes to the shard that it was exported from.
+    /// Picks a record's shard. With `--keep-shards`, an imported record goes to the shard that it was exported from.
+    /// Otherwise a record with a key is routed by that key, so that it lands with later records that have the same key.
+    /// An imported record without a key keeps its shard if this stream has that shard.
     pub(super) fn shard(self, record: &Record) -> u32 {
         match (record.shard, self.width) {
             (Some(shard), _) if self.keep_shards => shard,
@@ -88,8 +90,9 @@ impl Sender {
         })
     }
 
-    /// Groups lines into one batch per shard, so that resending a batch keeps the order. An idempotent producer instead
-    /// gets a new batch whenever the key changes: it takes only one key per batch, and keeps the order itself.
+    /// Groups lines into batches. A plain publisher gets one batch per shard, so that resending a refused batch cannot
+    /// reorder the shard's records. An idempotent producer accepts only one key per batch, so it gets a new batch
+    /// whenever the key changes. That is safe, because the producer keeps its batches in order.
     pub(super) fn batches(&self, lines: Vec<Line>, router: Router) -> Vec<Batch> {
         let mut batches: Vec<Batch> = Vec::new();
         let mut newest: BTreeMap<u32, usize> = BTreeMap::new();
@@ -120,8 +123,8 @@ impl Sender {
         batches
     }
 
-    /// Sends the batches in order without waiting in between, and returns one answer for each.
-    /// Gives up on all of them when one makes no progress for `patience`.
+    /// Sends the batches in order without waiting in between, and returns one answer for each. If a batch makes no
+    /// progress for the duration `patience`, gives up on all the batches.
     pub(super) async fn send(
         &self,
         batches: &[Batch],
