@@ -31,9 +31,9 @@ pub(crate) struct Seen {
     pub(crate) secure: bool,
     /// The `Host` header, in lower case and without the scheme's default port.
     pub(crate) host: Option<String>,
-    /// Whether the client is certainly on this machine. A loopback connection may come from a local proxy that
-    /// relays remote clients. So a request with forwarding headers counts only if a trusted proxy reports a
-    /// loopback address.
+    /// Whether the client is certainly on this machine. A loopback connection does not prove that, because a local
+    /// proxy may relay remote clients. So if the request has forwarding headers, this is true only when a trusted
+    /// proxy reports a loopback address.
     pub(crate) is_from_here: bool,
 }
 

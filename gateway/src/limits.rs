@@ -29,8 +29,8 @@ pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// under 40 KB, so this limit mainly protects file descriptors.
 pub(crate) const CONNECTIONS_MAX: usize = 20_000;
 
-/// The connections allowed per session, used to derive the per-address connection limit when there is no proxy. A
-/// browser opens several connections to load a page.
+/// How many connections a client address may open for each session that it is allowed. A browser needs several
+/// connections to load a page. This limit does not apply behind a proxy.
 pub(crate) const CONNECTIONS_PER_SESSION: usize = 8;
 
 /// A response must start within this time, so that a client cannot hold a connection by sending its request
@@ -82,8 +82,8 @@ pub(crate) const PEOPLE_PER_CONNECTION: usize = 200;
 /// The most events that a feed (a subscription shared by browsers) keeps for slow browsers.
 pub(crate) const EVENTS_HELD_MAX: usize = 1_024;
 
-/// The most bytes that a feed (a shared subscription) keeps, however many browsers read it. This limit matters
-/// for large records.
+/// The most bytes of events that a feed (a shared subscription) keeps, however many browsers read it. With large
+/// records, a feed reaches this limit before [`EVENTS_HELD_MAX`].
 pub(crate) const EVENTS_HELD_BYTES_MAX: usize = 32 * 1024 * 1024;
 
 /// The most bytes of keys and values in a watched cache. A browser receives the cache's whole contents in one

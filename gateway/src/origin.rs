@@ -41,7 +41,7 @@ pub(crate) enum Page {
 /// The allowed origins.
 #[derive(Clone, Debug)]
 pub(crate) struct Origins {
-    /// The gateway's own origin, if configured. Otherwise it is taken from each request.
+    /// The gateway's own origin, if it is configured. If `None`, the origin is derived from each request.
     own: Option<String>,
     others: Vec<String>,
 }

@@ -16,7 +16,8 @@ use crate::app::App;
 use crate::identity::{Ask, Presented};
 use crate::limits::ROOMS_KNOWN_MAX;
 
-/// Rooms that are known to exist. Entries are not invalidated: if a room is deleted later, subscribing to it fails.
+/// Rooms that are known to exist. A deleted room is not removed from this set, so a later join does not recreate
+/// it, and subscribing to it fails.
 #[derive(Debug, Default)]
 pub(crate) struct Rooms {
     known: Mutex<HashSet<(String, String)>>,

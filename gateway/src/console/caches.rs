@@ -98,7 +98,8 @@ async fn managed(caller: &Caller, namespace: &str) -> Result<Vec<CacheRecord>, R
     };
     match api.caches(console.tenant(), &namespace).await {
         Ok(records) => Ok(records),
-        // The control plane lists nothing for a user who manages nothing here.
+        // The control plane refuses a user who manages nothing in this namespace. Treat that, and a missing
+        // namespace, as an empty list.
         Err(CallFailed::Refused {
             status: 403 | 404, ..
         }) => Ok(Vec::new()),

@@ -44,7 +44,7 @@ pub(super) async fn show(caller: Caller) -> Result<Json<Value>, Refusal> {
         .filter(|(_, one)| one.tenant_id == tenant && one.kind == "stream")
         .filter(|(_, one)| !one.replicas.is_empty() || !one.joining.is_empty())
         .collect();
-    // Measure the lag of shards that are being moved first, because there may not be time for all shards.
+    // Put the shards that are being moved first, because there may not be time to measure the lag of all shards.
     replicated.sort_by_key(|(_, one)| one.joining.is_empty());
     let asked = brokers
         .iter()

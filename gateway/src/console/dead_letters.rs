@@ -36,8 +36,8 @@ pub(super) struct Wanted {
     limit: Option<usize>,
 }
 
-/// The dead letters to redrive or discard. The request must list them, because "all" could include dead letters
-/// that were added after the user looked.
+/// The dead letters to redrive or discard. The request must list their offsets. There is no option for "all",
+/// because that could include dead letters that the user has not seen yet.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Chosen {

@@ -8,17 +8,18 @@ pub(super) const CALLS: usize = 16;
 pub(super) const LIVES: usize = 8;
 /// The most concurrent write requests per user. Each may carry a body of up to [`BODY_BYTES`].
 pub(super) const CHANGES: usize = 4;
-/// Bytes of request bodies in memory, across all users. Decoding a body takes up to three times its size.
+/// The most bytes of request bodies in memory, across all users. Decoding a body takes up to three times its size.
 pub(super) const BODIES_BYTES: usize = 256 * 1024 * 1024;
-/// The most pasted tokens that are cached per user. Beyond that, the user's least recently used token is evicted.
+/// The most tokens that are cached for a user who pastes tokens into the console instead of signing in. Beyond
+/// that, the user's least recently used token is evicted.
 pub(super) const TOKENS: usize = 8;
 /// The most users whose connections are kept open. The least recently active user is evicted first.
 pub(super) const PEOPLE: usize = 256;
-/// The most new tokens that brokers may be checking at once, for all client addresses together. Each check
+/// The most unverified tokens that brokers may be checking at once, for all client addresses together. Each check
 /// opens a broker connection, so this limit bounds the cost of invalid tokens.
 pub(super) const NEW_TOKENS: usize = 64;
-/// The most new tokens that brokers may be checking at once for one client address. The value allows several tabs
-/// to open together.
+/// The most unverified tokens that brokers may be checking at once for one client address. The value allows several
+/// tabs to open together.
 pub(super) const NEW_TOKENS_PER_ADDRESS: usize = 8;
 /// A user who is idle for this long is forgotten, and the user's connections are closed.
 pub(super) const IDLE: Duration = Duration::from_secs(300);
@@ -52,7 +53,7 @@ pub(super) const MATCHES: usize = 100;
 pub(super) const NEEDLE_BYTES: usize = 512;
 /// The most shards that one live view follows.
 pub(super) const TAIL_SHARDS: usize = 64;
-/// Records queued for a browser that is slower than the stream. Further records are dropped and counted.
+/// The most records that are queued for a browser that cannot keep up. Further records are dropped and counted.
 pub(super) const TAIL_WAITING: usize = 512;
 /// The most records in one event of a live view.
 pub(super) const TAIL_BATCH: usize = 128;
@@ -64,8 +65,8 @@ pub(super) const GROUP_STREAMS: usize = 50;
 pub(super) const LETTERS: usize = 100;
 /// How many of a key's newest versions its history shows.
 pub(super) const VERSIONS: usize = 200;
-/// How long to wait for another change while reading a key's history. Only deleted keys need this timeout, because
-/// their last version is unknown.
+/// How long to wait for another change while reading a key's history. Only a deleted or missing key needs this
+/// timeout, because it has no current version at which to stop.
 pub(super) const HISTORY_QUIET: Duration = Duration::from_millis(700);
 /// The most shards per leader whose replica lag the cluster page measures. Each shard costs one request.
 pub(super) const LAG_SHARDS: usize = 200;

@@ -1,8 +1,10 @@
 //! Guards the console that `felixctl console` serves on loopback with its user's credentials.
 //!
-//! Other users of the machine can reach the port, so every API request needs a key. The first browser to open the link
-//! trades the link's secret for that key. The page sends the key in a header: a cookie would also be sent to other
-//! users' servers on 127.0.0.1, because cookies ignore ports.
+//! Other users of the machine can reach the port, so every API request needs an access key. `felixctl console`
+//! prints a one-time link, and the first browser to open it exchanges the link's secret for the key.
+//!
+//! The page sends the key in a header, not in a cookie. Cookies ignore ports, so a cookie would also be sent to
+//! other users' servers on 127.0.0.1.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

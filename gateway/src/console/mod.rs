@@ -69,8 +69,8 @@ fn api(app: &App) -> Router<App> {
         .merge(of_streams())
         .merge(of_caches())
         .merge(of_groups())
-        // Unknown API paths need their own route. A fallback would never run, because the page's route matches
-        // every other path below `/console`.
+        // Give unknown API paths their own route. A fallback handler would never run, because the route that serves
+        // the console's files matches every other path below `/console`.
         .route(
             "/{*rest}",
             any(|| async { Refusal::not_found("the console's API has no such path") }),

@@ -74,8 +74,8 @@ pub(super) struct Person {
     tokens: TokenSource,
     client: OnceCell<Client>,
     used: Mutex<Instant>,
-    /// The user's tokens for the brokers and for the control plane. Dropping either value ends the control plane
-    /// session that issued its token.
+    /// The user's broker token. The next field holds the control plane token. Dropping either field ends the
+    /// control plane session that issued its token.
     broker: Option<Granted>,
     controlplane: Option<Granted>,
     watch: Option<JoinHandle<()>>,
@@ -161,8 +161,9 @@ impl Console {
         self.keep(key, Arc::new(person))
     }
 
-    /// Checks the claims that need no signing key. The gateway must enforce loopback-only tokens itself,
-    /// because a broker on the same machine sees only the gateway's address.
+    /// Runs the checks on a token's claims that do not need the signing key. The gateway must refuse remote use of
+    /// a loopback-only token itself. A broker on the same machine cannot, because it sees only the gateway's
+    /// address.
     fn check_claims(&self, claims: &Claims, seen: &Seen) -> Result<(), Refusal> {
         if claims.tenant != self.tenant.as_ref() {
             let message = format!("the token is not for tenant {}", self.tenant);
@@ -173,8 +174,8 @@ impl Console {
                 "wrong token audience; the console needs a broker token (audience felix-broker)";
             return Err(Refusal::forbidden("forbidden", message));
         }
-        // A delegated token is valid only with the client certificate of the service that it was issued to, and
-        // the sender has not presented that certificate.
+        // A delegated token is valid only together with the client certificate of the service that it was issued
+        // to. The browser has not presented that certificate, so refuse the token.
         if claims.actor().is_some() {
             let message = "the console does not accept delegated tokens; sign in instead";
             return Err(Refusal::forbidden("forbidden", message));
@@ -274,7 +275,7 @@ async fn of_session(app: &App, id: &SessionId, name: Option<String>) -> Result<P
     person.broker = Some(broker);
     person.controlplane = api;
     person.watch = Some(tokio::spawn(async move {
-        // An error means that the membership was dropped, which also ends the sign-in.
+        // Ignore an error. It means that the session's `Membership` was dropped, so the session is over too.
         let _ = ended.wait_for(Option::is_some).await;
         over.cancel();
     }));

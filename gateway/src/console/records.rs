@@ -113,7 +113,7 @@ impl Log<'_> {
         match error(found.error) {
             None => unpack(batches.joined(), from, until),
             Some(RawError::OffsetOutOfRange) => {
-                // Retention removed the offset after the page asked for it.
+                // Retention removed the records at this offset after the browser chose it.
                 let message = format!("offset {from} is no longer retained");
                 Err(Refusal::unavailable("offset_too_old", message).with_number(Some(found.start)))
             }

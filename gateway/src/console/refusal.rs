@@ -64,7 +64,7 @@ impl Refusal {
         }
     }
 
-    /// The request is invalid.
+    /// The error for an invalid request.
     pub(super) fn invalid(message: impl fmt::Display) -> Self {
         Self::new(StatusCode::BAD_REQUEST, "invalid", message)
     }
@@ -93,7 +93,7 @@ impl Refusal {
         }
     }
 
-    /// The request cannot be served at the moment.
+    /// The error for a request that cannot be served at the moment.
     pub(super) fn unavailable(code: &str, message: impl fmt::Display) -> Self {
         Self {
             retry: Again::Later,
@@ -106,7 +106,7 @@ impl Refusal {
         Self::unavailable("full", message)
     }
 
-    /// The user has reached a per-user limit.
+    /// The error for reaching a per-user limit.
     pub(super) fn too_many(what: &str, most: usize) -> Self {
         let message =
             format!("you have reached the limit of {most} {what}; close some tabs or wait");

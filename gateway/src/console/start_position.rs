@@ -29,7 +29,8 @@ pub(super) fn parse(text: &str, now: SystemTime) -> Result<StartPosition, Refusa
         return Ok(StartPosition::Offset(offset));
     }
     let time = match text.strip_prefix('-') {
-        // Refuse a bare negative number instead of reading it as seconds, because in `felixctl` it is a record count.
+        // Refuse a negative number without a unit. `felixctl` reads `-10` as the last ten records, so reading it as
+        // seconds here would surprise the user.
         Some(ago) if ago.parse::<f64>().is_ok() => None,
         Some(ago) => duration(ago).ok().and_then(|ago| now.checked_sub(ago)),
         None => zoned_time(text).filter(|time| *time >= UNIX_EPOCH),

@@ -15,8 +15,8 @@ use super::Secret;
 use super::desk::TokenClient;
 use super::now;
 
-/// The most sessions that may wait in the queue. On overflow, the session with the latest deadline is dropped and
-/// left to expire. Signed-out sessions are due immediately, so sessions of closed tabs never displace them.
+/// The most sessions that may wait to be ended. On overflow, the session with the latest deadline is dropped from
+/// the queue and left to expire. A sign-out is due immediately, so a flood of closed tabs cannot push it out.
 const WAITING_MAX: usize = 16_384;
 
 #[derive(Clone, Debug)]

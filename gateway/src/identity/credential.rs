@@ -28,9 +28,9 @@ pub(super) struct ProviderToken {
 pub(super) enum Credential {
     Held(ProviderToken),
     Session(Arc<Session>),
-    /// A newer token, sent by a page that joined with the gateway's sign-in cookie. The token determines the
-    /// permissions. The session still ends when the sign-in ends, because signing out must close all of the
-    /// browser's sockets.
+    /// A newer provider token, sent by a page that first joined with the gateway's sign-in cookie. The token
+    /// determines the permissions. The cookie's sign-in is kept too, because signing out must still close all of
+    /// the browser's sockets.
     Renewed {
         shown: ProviderToken,
         session: Arc<Session>,

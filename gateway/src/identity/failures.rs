@@ -18,8 +18,8 @@ const AT_ONCE: u64 = 32;
 /// The interval after which a user regains one attempt. The resulting rate is a fiftieth of the control plane's
 /// limit for one address.
 const ONE_MORE_MS: u64 = 5_000;
-/// How long a rejection is remembered. The time is short, because the token becomes valid as soon as the tenant
-/// adds its identity provider.
+/// How long a rejection is remembered. The time is short, because a rejected token can become valid, for example
+/// when the tenant adds the token's identity provider.
 const REFUSED_MS: u64 = 5_000;
 /// The most users whose failures are counted separately. Further users share one count.
 const ACCOUNTS_MAX: usize = 16_384;
@@ -208,8 +208,8 @@ mod tests {
             let who = shown(&number.to_string(), 0);
             match failures.attempt(&who, TimeMs(0)) {
                 Ok(attempt) if number < REFUSED_MAX + 100 => attempt.refused(&no(), TimeMs(0)),
-                // Drop the remaining attempts. That still creates an account, but avoids scanning the full table of
-                // rejections each time.
+                // Drop the remaining attempts instead of rejecting them. Each still creates an account, and the
+                // test avoids scanning the full table of rejections every time.
                 Ok(_) => {}
                 Err(failed) => assert!(matches!(failed, Failed::Undecided(_))),
             }

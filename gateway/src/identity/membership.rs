@@ -1,9 +1,11 @@
 //! Holds one session's token, renews it, and ends the session when renewal is refused.
 //!
-//! All of this state is in one object that is dropped with the session. So a refresh cannot outlive its
-//! session, and a session never runs two refreshes at once. The session's token source renews a token after two
-//! thirds of its lifetime, or at once when a broker refuses it. Renewal also detects a removed user: brokers end
-//! the user's streams, and the renewal that follows fails.
+//! All of this state is in one object that is dropped with the session. So a refresh cannot outlive its session,
+//! and a session never runs two refreshes at once.
+//!
+//! The session's token source renews a token after two thirds of its lifetime, or at once when a broker refuses it.
+//! This is also how the gateway learns that a user has lost access: the brokers end the user's streams, the token
+//! source tries to renew, and the control plane refuses.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -51,8 +53,8 @@ struct State {
     /// Whether the current token still has to be handed to the token source.
     unspent: bool,
     chain: Option<Secret>,
-    /// The previous refresh token, which a newer sign-in replaced, and the expiry time of the last token issued
-    /// with it.
+    /// The refresh token that the session used before the page sent a newer sign-in. It is paired with the expiry
+    /// time of the last token issued with it.
     earlier: Option<(TimeMs, Secret)>,
 }
 
@@ -180,9 +182,9 @@ impl Membership {
         outcome
     }
 
-    /// Stores a new token, unless it belongs to another user, lacks a required permission, or arrives after this
-    /// session has ended. In those cases, ends the token's control plane session instead. One lock covers both
-    /// checking and storing, so a concurrent `end` cannot miss the new token.
+    /// Stores a new token. The token is refused if it belongs to another user, lacks a required permission, or
+    /// arrives after this browser session has ended. The control plane session of a refused token is ended. One
+    /// lock covers both checking and storing, so a concurrent `end` cannot miss the new token.
     fn put<T>(
         &self,
         issued: Issued,

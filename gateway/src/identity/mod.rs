@@ -139,7 +139,7 @@ impl Identity {
     }
 
     /// Returns the token source for opening shared connections, or `None` if connections are not shared. Its tokens
-    /// grant no other permissions.
+    /// can open a connection but grant no permissions.
     pub(crate) fn connection_tokens(&self) -> Option<TokenSource> {
         self.shared.desk.actor()?;
         let desk = Arc::clone(&self.shared.desk);

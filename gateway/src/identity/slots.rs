@@ -1,5 +1,5 @@
-//! Shares the gateway's own broker connections among users. Each connection opens on first use, and a new
-//! user gets the least busy one. A connection carries a limited number of streams, so more are added as users
+//! Shares the gateway's own broker connections among users. Each connection opens on first use, and a new user gets
+//! the least busy one. A connection carries a limited number of QUIC streams, so the pool adds connections as users
 //! arrive.
 
 use std::sync::Arc;

@@ -12,12 +12,12 @@ pub use file::ScopeRefused;
 
 use self::buckets::Rates;
 
-/// The most [`SharedStreams`] that are added to a scope. Each adds two permissions to the user's token, and tokens
-/// have a size limit.
+/// The most streams from [`SharedStreams`] that are added to a scope. Each stream adds two permissions to the
+/// user's token, and tokens have a size limit.
 const SHARED_STREAMS_MAX: usize = 32;
 
-/// Supplies streams that are added to every scope. Pages refer to them by their real names, and the user's roles
-/// still apply.
+/// Supplies streams that are added to every scope. Pages refer to these streams by their names at the broker, not
+/// by an alias. A user can use them only as far as the user's roles allow.
 pub trait SharedStreams: std::fmt::Debug + Send + Sync {
     /// Returns the stream names. Called whenever a browser connects; only the first 32 names are used.
     fn names(&self) -> Vec<StreamName>;

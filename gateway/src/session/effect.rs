@@ -34,8 +34,9 @@ pub(crate) struct Subscribe {
     pub(crate) from: Begin,
     /// The log (incarnation and generation) that the offset in `from` belongs to.
     pub(crate) log: Option<LogId>,
-    /// The number that identifies this subscription in binary events. An unnamed subscription (one without a slot)
-    /// uses the stream's index. That index is the same for all browsers, so they can share one encoded event.
+    /// The number that identifies this subscription in binary events. If the browser did not name the subscription,
+    /// the number is the stream's index. That index is the same for all browsers, so they can share one encoded
+    /// event.
     pub(crate) sub: u32,
 }
 

@@ -244,8 +244,8 @@ impl Join {
     }
 }
 
-/// Validates the id that a page sends as `session`. If the scope's field is also called `session`, that key
-/// holds the scope's value, and the page has no id.
+/// Validates the page id, which a page sends in the `session` key of `join`. If the scope file also uses `session`
+/// as its `scope.field`, that key holds the scope's value instead, and the page has no id.
 fn page_name(name: Option<String>, field: &str) -> Result<Option<String>, Fault> {
     match name.filter(|_| field != "session") {
         Some(name) if !crate::scope::is_plain(&name) => Err(Fault::bad_request(

@@ -82,8 +82,8 @@ pub(crate) struct Writes {
     queues: BTreeMap<QueueId, Queue>,
 }
 
-/// A queue of writes that stay in order. Publishes to one stream are pipelined, and any other write waits for
-/// earlier answers.
+/// A queue of writes that stay in order. Consecutive publishes to the same stream are pipelined. Any other write
+/// waits until all earlier writes are answered.
 #[derive(Debug, Default)]
 pub(crate) struct Queue {
     waiting: VecDeque<Write>,

@@ -29,8 +29,8 @@ pub(super) fn random() -> Result<Secret, getrandom::Error> {
     Ok(Secret::new(URL_SAFE_NO_PAD.encode(bytes)))
 }
 
-/// Reads one of the gateway's cookies, if it is well formed. A cookie that appears twice is ignored, because
-/// the gateway cannot have set both.
+/// Reads one of the gateway's cookies, if it is well formed. A cookie that appears twice is ignored, because the
+/// gateway sets only one, and cannot tell which value is its own.
 pub(super) fn read(headers: &HeaderMap, name: &str) -> Option<Secret> {
     let mut left = COOKIES_BYTES_MAX;
     let mut found = None;

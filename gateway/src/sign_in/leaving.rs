@@ -1,5 +1,6 @@
-//! Tracks sign-outs that continue at the identity provider. Each holds the ID token to send to the provider, and
-//! then the `state` value that the browser must bring back. Callers supply the current time.
+//! Tracks sign-outs that continue at the identity provider. An entry first holds the ID token to send to the
+//! provider. Once the browser has been redirected, it holds the `state` value that the browser must bring back.
+//! Callers supply the current time.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -86,7 +87,7 @@ impl Leaving {
         let leave = self.0.get(&key)?;
         let in_time = now.saturating_duration_since(leave.began_at) < LOGOUT_TIME;
         match &leave.stage {
-            // Comparing hashes keeps the timing from revealing the secrets.
+            // Compare hashes, so that the comparison's timing reveals nothing about the secret.
             Stage::There { state: sent, .. } if in_time && *sent == state.digest() => {}
             Stage::Here { .. } | Stage::There { .. } => return None,
         }

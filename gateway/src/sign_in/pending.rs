@@ -83,7 +83,7 @@ impl Pending {
     ) -> Result<Login, NotTaken> {
         let key = state.digest();
         let login = self.0.get(&key).ok_or(NotTaken::Unknown)?;
-        // Comparing hashes keeps the timing from revealing the secrets.
+        // Compare hashes, so that the comparison's timing reveals nothing about the secret.
         if browser.map(Secret::digest) != Some(login.browser) {
             return Err(NotTaken::AnotherBrowser);
         }

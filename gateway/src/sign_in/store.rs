@@ -95,8 +95,8 @@ impl Session {
                 let good = now() < state.until;
                 good.then(|| state.id_token.clone()).ok_or_else(over)
             }
-            // Only this error means that the provider no longer accepts the user. Its other refusals concern the
-            // gateway's client registration.
+            // Only an error that asks for a new sign-in means that the provider no longer accepts the user. The
+            // provider's other refusals concern the gateway's client registration.
             Err(ProviderFailed::Refused(word)) if felix_auth::oidc::needs_sign_in(&word) => {
                 tracing::info!("a sign-in ended: the provider refused to renew it");
                 self.end();

@@ -37,8 +37,9 @@ impl Beat {
     }
 
     /// Records a sign of life: the browser sent something, or a blocked send made progress. A send that completes
-    /// at once does not count, because the kernel buffers data even for a browser that has gone. Also called while
-    /// the gateway has paused reading, because it cannot see the browser's pongs then.
+    /// at once does not count, because the kernel buffers data even for a browser that has gone.
+    ///
+    /// The gateway also calls this while it has paused reading the socket, because it cannot see pongs then.
     pub(super) const fn heard(&mut self, now: Duration) {
         self.heard = now;
     }

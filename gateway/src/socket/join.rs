@@ -52,8 +52,8 @@ pub(super) type Permits = (
     Option<SlotGuard>,
 );
 
-/// Waits for the first message and answers it. The guard `waiting` counts the socket against the per-address limit
-/// on sockets that have not joined yet.
+/// Waits for the first message and answers it. While the guard `waiting` is held, the socket counts against its
+/// address's limit on sockets that have not joined yet.
 ///
 /// # Errors
 /// The reason for closing the socket. If the join was refused, the browser has already been sent the error.
@@ -372,8 +372,8 @@ fn hello(
     .to_text()
 }
 
-/// Returns the aliases of the optional resources on which the user may not perform every action that the scope file
-/// lists.
+/// Returns the aliases of the optional resources that the user cannot fully use. A resource is included if the user
+/// lacks permission for any action that the scope file lists for it.
 fn missing<'a>(scope: &'a Scope, rights: &Rights) -> Vec<&'a str> {
     let lacks = |wanted: bool, has: &[bool], place: usize| wanted && has.get(place) != Some(&true);
     let streams = scope.streams.iter().enumerate().filter_map(|(place, one)| {

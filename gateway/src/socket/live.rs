@@ -49,7 +49,7 @@ pub(super) struct Live {
     pub(super) session: Session,
     pub(super) granted: Arc<Granted>,
     asks: ScopePermissions,
-    /// The token permissions from which the session's per-resource `Rights` were last computed.
+    /// The token's permissions at the last check. The session's per-resource `Rights` were computed from them.
     rights_checked: Arc<Permissions>,
     calls: Calls,
     namespace: String,

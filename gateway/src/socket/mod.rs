@@ -28,8 +28,8 @@ use crate::limits::{
 use crate::metrics::Limited;
 use crate::origin::OriginRefused;
 
-/// Counts, by client address, the sockets that have not joined yet. The limit has the same value as the per-address
-/// session limit, and also applies behind a proxy.
+/// Counts, by client address, the sockets that have not joined yet. An address may have up to `sessions_per_ip`
+/// such sockets. Unlike the per-address limit on connections, this limit also applies behind a proxy.
 type Unjoined = Arc<Slots<IpAddr>>;
 
 pub(crate) fn routes() -> Router<App> {

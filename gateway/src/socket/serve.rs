@@ -286,7 +286,7 @@ impl SessionLoop {
         if let Poll::Ready(sent) = polled {
             return sent.map(|()| Sent::AtOnce).map_err(|_| Goodbye::Gone);
         }
-        // Sends rarely block, so box this future to keep it out of every session's memory.
+        // Box this future, so that a session needs its memory only in the rare case that a send blocks.
         Box::pin(self.wait(sending)).await.map(|()| Sent::Late)
     }
 

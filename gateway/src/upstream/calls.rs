@@ -22,7 +22,8 @@ use crate::session::writes::Write;
 /// Resolves to a write's reply, if it has one.
 pub(crate) type Answering = Pin<Box<dyn Future<Output = Option<String>> + Send>>;
 
-/// Resolves when the next write in the queue may start. Its output is the future for this write's reply.
+/// The start of a write. It resolves when the next write in the queue may start, and yields a second future that
+/// resolves to this write's reply.
 pub(crate) type Beginning = Pin<Box<dyn Future<Output = Answering> + Send>>;
 
 /// Makes one session's calls to the brokers.

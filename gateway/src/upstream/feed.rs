@@ -62,7 +62,8 @@ pub(crate) struct Reader<S: Source> {
 
 /// Why a feed stopped reading through one browser's client.
 pub(super) enum Stopped {
-    /// The feed must read its source again from the start.
+    /// The feed must reopen its subscription or watch, because the browser left or the broker is resending a
+    /// cache's entries.
     Restart,
     /// The broker refused this browser or ended its subscription.
     Failed(ReadFailed),
@@ -141,7 +142,7 @@ impl<S: Source> Feeds<S> {
                 Stopped::Failed(failed) => {
                     tracing::debug!(source = ?feed.source, %failed, "a shared subscription failed; trying another browser's token");
                     // Stop using this browser's token, but keep the browser as a reader. If the user has lost
-                    // permission, the browser's session ends the subscription itself.
+                    // permission, the browser's session notices that separately and ends the subscription.
                     feed.state.lock().handles.remove(&id);
                     why = failed.to_string();
                 }

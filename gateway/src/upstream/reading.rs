@@ -191,8 +191,8 @@ impl Reading {
         })
     }
 
-    /// Moves from the browser's own subscription to the shared feed, in two steps. Once caught up, the browser
-    /// joins the feed as a reader. Its own subscription keeps reading up to the feed's position, and is then
+    /// Moves from the browser's own subscription to the shared feed, in two steps. First, once it has caught up,
+    /// the browser joins the feed as a reader. Then its own subscription reads up to the feed's position, and is
     /// dropped.
     fn switch_to_feed(&mut self) {
         let next = self.next;
