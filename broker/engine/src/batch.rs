@@ -113,7 +113,8 @@ impl Draft {
         self.part.as_deref()
     }
 
-    /// Wraps a list of payloads, without log bytes. In-memory streams build those only when a reader asks for them.
+    /// Wraps a list of payloads. The batch has no record batch v2 bytes yet: an in-memory stream builds them only when
+    /// a reader asks for that format.
     pub fn from_payloads(native: Payloads, timestamp_ms: TimeMs) -> Self {
         Self {
             count: native.count,
@@ -230,10 +231,10 @@ pub struct Batch {
     pub is_transactional: bool,
     /// Its size as counted against limits: its log bytes, its payload list, and a fixed overhead.
     pub bytes_len: u64,
-    /// The publisher. Set only on live batches; a batch read from the log carries the publisher in its internal
-    /// headers.
+    /// The publisher. Set only on newly published batches. A batch that was read from the log carries the publisher in
+    /// its internal headers.
     pub publisher: Option<Arc<str>>,
-    /// The key all records share. Known for live native batches only.
+    /// The key that all its records share. Set only on batches that a native client has just published.
     pub key: Option<Bytes>,
     log: OnceLock<Bytes>,
     native: OnceLock<Payloads>,
@@ -268,7 +269,7 @@ impl Batch {
         })
     }
 
-    /// The length of its log bytes or, if it has none, of its payload list.
+    /// The size of the batch's record batch v2 or, if it has none, of its payload list, in bytes.
     pub fn size(&self) -> u64 {
         let log = self.log.get().map(Bytes::len);
         let native = || self.native.get().map_or(0, |payloads| payloads.bytes.len());
@@ -280,8 +281,8 @@ impl Batch {
         self.log.get()
     }
 
-    /// Its record batch v2, which `make` builds on first use. `make` must patch in [`Self::base`] and
-    /// [`Self::generation`].
+    /// The batch in the record batch v2 format, which `make` builds on first use. `make` must write [`Self::base`] and
+    /// [`Self::generation`] into the header.
     pub fn log_or(&self, make: impl FnOnce() -> Bytes) -> &Bytes {
         self.log.get_or_init(make)
     }
@@ -296,12 +297,12 @@ impl Batch {
         self.native.get_or_init(make)
     }
 
-    /// The record batch v2 in the form that readers see, if [`Self::shown_or`] has built it.
+    /// The record batch v2 with the broker's internal data removed, if [`Self::shown_or`] has built it.
     pub fn shown(&self) -> Option<&Bytes> {
         self.shown.get()
     }
 
-    /// Its record batch v2 in the form that readers see, which `make` builds on first use.
+    /// The record batch v2 with the broker's internal data removed, for readers. `make` builds it on first use.
     pub fn shown_or(&self, make: impl FnOnce() -> Bytes) -> &Bytes {
         self.shown.get_or_init(make)
     }

@@ -1,9 +1,9 @@
 //! One shard of a cache. It stores keys and counters in the same kind of log as a stream.
 //!
 //! [`CacheShard`] wraps a [`Shard`], which orders and commits the records, and keeps an index of the committed ones.
-//! The writes that one input causes (a turn) become one batch. Reads see only committed records. Conditional writes and
-//! counter adds also see uncommitted writes, so their answers wait until those writes commit. If a write fails, every
-//! operation that depended on it fails too.
+//! Handling one input is called a *turn*. The writes of a turn are collected into one batch. Reads see only committed
+//! records. Conditional writes and counter adds also see uncommitted writes, so their answers wait until those writes
+//! commit. If a write fails, every operation that depended on it fails too.
 //!
 //! ```text
 //!            ops                              committed
@@ -64,7 +64,7 @@ pub struct CacheTicket(pub u64);
 pub enum Condition {
     /// The key has no live entry. An expired or deleted key counts as absent.
     Absent,
-    /// A live entry of exactly this version.
+    /// The key has a live entry with exactly this version.
     Version(Offset),
 }
 
@@ -151,7 +151,7 @@ pub enum CacheOp {
 pub struct Found {
     /// Offset of the record that set it.
     pub version: Offset,
-    /// When it expires; `None`: never.
+    /// When the entry expires, or `None` if it never does.
     pub expires: Option<TimeMs>,
     /// The value's length in bytes.
     pub length: u32,
@@ -357,7 +357,7 @@ pub struct CacheShard {
     once: Once<i64>,
     overlay: Overlay,
     intents: Intents,
-    /// The open transactions and the coordinators' fences, including changes by the batches in flight.
+    /// The open transactions and the coordinators' fences, with the batches in flight applied.
     admitted: Gate,
     waiting: Waiting,
     /// Batches that `shard` has not answered yet, oldest first.
@@ -471,7 +471,8 @@ impl CacheShard {
         self.evict(now, effects);
     }
 
-    /// Sets whether the disk is full. If it is, the shard refuses puts and new adds, but still accepts deletes.
+    /// Sets whether the disk is full. While it is, the shard refuses puts and counter adds. It still accepts deletes,
+    /// and answers retries of earlier adds.
     pub fn set_full(&mut self, is_full: bool) {
         self.is_full = is_full;
     }

@@ -96,7 +96,7 @@ pub enum Effect {
         from: Offset,
         /// The page's size limit in bytes. A single batch may exceed it.
         max_bytes: u32,
-        /// The stable mark. The page must contain only records below it.
+        /// The shard's [stable mark](crate::Shard::stable). The page must contain only records below it.
         until: Offset,
     },
     /// End a subscription. The shard forgets the reader.

@@ -149,8 +149,8 @@ pub enum Input {
     PageRead {
         /// The reader that asked for the page.
         reader: ReaderId,
-        /// The `from` of the `Read`. If the reader waits at another offset, the page is ignored: it was read for an
-        /// earlier reader with the same id.
+        /// The `from` of the `Read`. If the reader is waiting for a different offset, the page was read for an earlier
+        /// reader with the same id, and is ignored.
         from: Offset,
         /// The result of the read.
         page: Page,

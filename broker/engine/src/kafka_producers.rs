@@ -216,8 +216,8 @@ impl KafkaProducers {
                 Some(newest) => {
                     self.by_age.insert((newest.base, producer));
                 }
-                // All of this producer's batches were rolled back, so forget it. It had no committed batch: `admit`
-                // never drops one to make room for a batch in flight.
+                // All of this producer's batches were rolled back, so forget it. No committed batch is forgotten this
+                // way, because `admit` never drops a committed batch to make room for one in flight.
                 None => {
                     self.producers.remove(&producer);
                 }

@@ -22,8 +22,8 @@ pub struct Announcement {
     pub at: TimeMs,
 }
 
-/// The start time of the renewed lease. Returns `None` unless every peer has announced a catalogue revision no newer
-/// than this broker's own.
+/// The time from which the renewed lease runs: that of the oldest announcement. Returns `None` if a peer has made no
+/// announcement, or has a newer catalogue than this broker.
 #[must_use]
 pub fn renewed_from(own: Announcement, peers: &[Option<Announcement>]) -> Option<TimeMs> {
     peers.iter().try_fold(own.at, |oldest, peer| {

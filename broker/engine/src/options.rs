@@ -38,8 +38,8 @@ pub enum Storage {
         /// [`Batch::bytes_len`](crate::Batch::bytes_len). The stream always holds at least one
         /// batch, whatever its size.
         ring_bytes: u64,
-        /// The largest backlog of one reader, in bytes. It is capped at `ring_bytes`. Under `drop_new` the cap is half
-        /// of that, because the stream must hold both the slow readers' backlogs and the new records.
+        /// The largest backlog of one reader, in bytes. It is capped at `ring_bytes`. Under `drop_new` it is capped at
+        /// half of `ring_bytes`, because the stream must hold both the slow readers' backlogs and the new records.
         reader_bytes: u64,
         /// The policy for a reader whose backlog exceeds `reader_bytes`.
         overflow: Overflow,

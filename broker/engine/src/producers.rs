@@ -14,8 +14,8 @@ use crate::refused::AppendRefused;
 use crate::transactions::{TransactionTable, Writer};
 
 /// How many committed batches are remembered for each producer. This is more than any existing Felix client has in
-/// flight. Uncommitted batches do not count towards this limit, so that this many remain after a rollback. They are
-/// bounded by the limit on bytes in flight.
+/// flight. Uncommitted batches are remembered in addition, so a rollback never leaves too few. The shard's limit on
+/// bytes in flight bounds the uncommitted batches.
 pub(crate) const REMEMBERED_BATCHES: usize = 64;
 
 /// A producer's batch and its offsets in the log.
@@ -85,7 +85,7 @@ impl ProducerTable {
         self.producers.len() + self.kafka.len()
     }
 
-    /// Whether no producers are remembered.
+    /// Whether the table has no producers and no trace of a transaction.
     pub fn is_empty(&self) -> bool {
         self.len() == 0 && self.transactions.is_unused()
     }
@@ -132,8 +132,8 @@ impl ProducerTable {
         self.kafka.judge(produced, Offset::ZERO)
     }
 
-    /// Checks a transaction's write. The write can be a duplicate only of a batch in the same
-    /// transaction, because kafkajs reuses a failed batch's sequence number after an abort.
+    /// Checks a transaction's write. Only a batch of the same transaction can make it a duplicate, because the kafkajs
+    /// client reuses a failed batch's sequence number after an abort.
     pub(crate) fn judge_write(&self, writer: &Writer, produced: Option<KafkaProduced>) -> Verdict {
         match (self.transactions.admitted().admit(writer), produced) {
             (Err(refused), _) => Verdict::Refuse(refused),
@@ -250,8 +250,8 @@ impl ProducerTable {
                 known.last = batch.base;
                 self.by_age.insert((known.last, producer));
             } else {
-                // All of this producer's batches were rolled back, so forget it. It had no committed batch: `admit`
-                // never drops one to make room for a batch in flight.
+                // All of this producer's batches were rolled back, so forget it. No committed batch is forgotten this
+                // way, because `admit` never drops a committed batch to make room for one in flight.
                 self.producers.remove(&producer);
             }
         }

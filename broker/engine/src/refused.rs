@@ -84,7 +84,7 @@ pub enum AppendRefused {
     /// The batch belongs to a transaction that is not open on this shard.
     #[error("the producer has no such open transaction on this shard; it has ended or timed out")]
     NoTransaction,
-    /// The batch is not part of the transaction that its producer has open on this shard.
+    /// The producer has a transaction open on this shard, and the batch is not part of it.
     #[error("the producer has a transaction open on this shard, and must end it first")]
     TransactionOpen,
     /// The `Begin` is older than a marker from the same coordinator. The coordinator sends a new

@@ -131,7 +131,7 @@ impl Outage {
     }
 
     /// Whether a request may wait longer. The limit counts from the start of the outage, so that pipelined requests do
-    /// not each wait the full time. A request after a pause longer than the limit begins a new outage.
+    /// not each wait the full time. If no request was seen for longer than the limit, a new outage begins.
     pub fn may_hold(&mut self, now: TimeMs, limit_ms: u64) -> bool {
         if now.since(std::mem::replace(&mut self.last_seen, now)) > limit_ms {
             self.began = now;

@@ -48,7 +48,7 @@ pub struct Shard {
     in_flight_bytes: u64,
     answers: Answers,
     producers: ProducerTable,
-    /// Committed batches up to `committed`.
+    /// The newest committed batches, kept in memory. They end at `committed`.
     window: Window,
     /// Batches that left the window but that a slow reader still needs (`overflow: drop_new`).
     kept: Kept,
@@ -105,7 +105,7 @@ impl Shard {
     }
 
     /// Declares that the recovered log holds only leader-change records from `first` on. The next conditional append
-    /// may then expect any of their offsets, so that a change of leader does not make it fail.
+    /// may give any of their offsets as its expected offset, so that a change of leader does not make the append fail.
     #[must_use]
     pub fn with_start_records(mut self, first: Offset) -> Self {
         self.start_records = first..self.end;
@@ -118,7 +118,7 @@ impl Shard {
         self.is_full = is_full;
     }
 
-    /// The end of the last committed record that readers are sent. Control batches may follow it.
+    /// The end of the last committed record that is delivered to readers. Control batches may follow it.
     pub fn visible_end(&self) -> Offset {
         self.transactions().visibility().visible_end()
     }

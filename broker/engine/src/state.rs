@@ -197,7 +197,7 @@ pub struct StateView {
     once: Once<i64>,
     /// The offset of the newest commit below the committed mark.
     as_of: Option<Offset>,
-    /// Commits that were appended and are not committed, in order.
+    /// The entity commits that are appended but still in flight, in order.
     flights: VecDeque<Flight>,
     /// The newest uncommitted change of each key: the commit's offset, and the key's new version (`None` after a
     /// delete).
@@ -273,8 +273,8 @@ impl StateView {
         }
     }
 
-    /// Whether a commit's record is still needed. That is the case if the commit holds a current value, deletes a value
-    /// that a replay would otherwise bring back, or has an idempotency key that is still remembered.
+    /// Whether a commit's record is still needed. It is needed if the commit holds a key's current value, deletes a key
+    /// that has not been set since, or has an idempotency key that is still remembered.
     #[must_use]
     pub fn keeps(&self, offset: Offset, commit: &Commit) -> bool {
         let is_remembered = |id: &Bytes| self.once.needs(id, offset);
@@ -284,8 +284,8 @@ impl StateView {
                 let newest = self.index.get(&index_key(&commit.entity, change.key()));
                 match change {
                     Change::Put { .. } => newest.is_some_and(|entry| entry.offset == offset),
-                    // A later put makes this deletion unnecessary. A later deletion would too, but the index does not
-                    // record deletions.
+                    // The deletion is needed, or a replay could bring the old value back. A later put makes it
+                    // unnecessary. A later deletion would too, but the index does not record deletions.
                     Change::Delete { .. } => newest.is_none_or(|entry| entry.offset <= offset),
                 }
             })

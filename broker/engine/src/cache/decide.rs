@@ -397,7 +397,8 @@ impl CacheShard {
         AtTail { found, seen: None }
     }
 
-    /// Returns the stored key, or else a copy. Keeping the request's bytes would keep its whole frame in memory.
+    /// Returns the shard's stored copy of `key`, or makes a new copy. Storing a slice of the request instead would keep
+    /// the request's whole frame in memory.
     pub(super) fn entry_key(&self, key: &[u8]) -> Key {
         self.index
             .key(key)
@@ -405,8 +406,8 @@ impl CacheShard {
             .unwrap_or_else(|| Key::from(key))
     }
 
-    /// Submits the batch if it is full. Call this before evaluating an operation: if the log refuses the batch, the
-    /// operation must not depend on its records.
+    /// Submits the batch if it is full. Call this before evaluating an operation, not after. The log may refuse the
+    /// batch, and the operation must not have read records that are then rolled back.
     pub(super) fn submit_full(&mut self, now: TimeMs, effects: &mut Vec<CacheEffect>) {
         if let Some(building) = &self.building
             && building.builder.bytes() >= BATCH_BYTES

@@ -19,7 +19,7 @@ pub(super) struct Overlay {
 #[derive(Clone, Debug)]
 pub(super) struct Pending {
     pub(super) offset: Offset,
-    /// `None` after a delete.
+    /// The value and its expiry time, or `None` if the record is a delete.
     value: Option<(Bytes, Option<TimeMs>)>,
 }
 

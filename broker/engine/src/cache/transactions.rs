@@ -241,6 +241,6 @@ fn conflict(key: &[u8]) -> Rejection {
     let key = String::from_utf8_lossy(key);
     Rejection {
         kind: RejectionKind::Conflict,
-        message: format!("another transaction holds key `{key}`; run this one again"),
+        message: format!("another transaction holds key `{key}`; retry the transaction"),
     }
 }

@@ -90,9 +90,8 @@ impl CacheShard {
         }
     }
 
-    /// Writes checkpoint records, which hold a counter's sum, so that compaction can drop the
-    /// earlier adds. Skips a counter if its last checkpoint covers all its adds or is at or above
-    /// `below`.
+    /// Writes checkpoint records, which hold a counter's sum, so that compaction can drop the earlier adds. A counter
+    /// is skipped if it has had no adds since its last checkpoint, or if that checkpoint is at or above offset `below`.
     ///
     /// Each call examines a limited number of counters, starting after the key `after`. It returns the key to pass to
     /// the next call, or `None` when no counters are left.
@@ -125,8 +124,8 @@ impl CacheShard {
     /// Whether compaction must keep a record. Always true for a counter's last deletion, because [`Compaction`] decides
     /// when to drop that record.
     ///
-    /// A record can be dropped before its replacement is on disk, because the journal flushes
-    /// before it drops anything.
+    /// The record that supersedes a dropped record need not be flushed yet, because the journal flushes before it drops
+    /// anything.
     #[must_use]
     pub fn keeps(&self, record: &Keyed, offset: Offset, time: TimeMs, now: TimeMs) -> bool {
         // The index does not include uncommitted records.
@@ -169,7 +168,7 @@ impl CacheShard {
         self.sums.walk(after)
     }
 
-    /// The committed idempotent adds at or above `from`, by offset.
+    /// The remembered idempotency keys of the committed adds at or above offset `from`, in offset order.
     pub fn remembered(&self, from: Offset) -> impl Iterator<Item = (&Key, &Remembered<i64>)> {
         let committed = self.shard.committed();
         self.once

@@ -123,16 +123,16 @@ impl CacheShard {
     fn holder(&self, op: &CacheOp, arrived: Offset) -> Option<Offset> {
         let intents = &self.intents;
         let is_earlier = |holder: &Offset| *holder < arrived;
-        // A write to a counter also waits for a later transaction if the write could make that
-        // transaction's adds overflow.
+        // A write to a counter also waits for a transaction that began after the write arrived, if the write could make
+        // that transaction's adds overflow.
         let counter = |key: &[u8], new_sum: Option<i64>| {
             let is_tight = || new_sum.is_some_and(|sum| !intents.swing(key).fits(sum));
             let holder = intents.find(|intent| intent.counters.contains_key(key));
             holder.filter(|holder| is_earlier(holder) || is_tight())
         };
         match op {
-            // A get may read a key that a transaction has only checked, but it must not overtake a
-            // write that waits for that key.
+            // A get may read a key that a transaction has checked but not changed. However, if a write is already
+            // waiting for that key, the get must wait behind the write.
             CacheOp::Get { key } => intents.holder(key, Lock::Shared).or_else(|| {
                 let is_behind = |_: &Offset| self.waiting.written_keys().any(|it| *it == **key);
                 intents.holder(key, Lock::Exclusive).filter(is_behind)

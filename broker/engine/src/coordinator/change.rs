@@ -5,9 +5,9 @@
 //! key:   tenant_len u16, tenant, group_len u16, group, then nothing for the group itself,
 //!        or number u64, shard u32 for a position, or 12 bytes 0xff and the member's id for a member
 //! value: group:    version u8 (1), kind u8 (0 classic, 1 consumer), generation u32, type_len u16, protocol type,
-//!                  then nothing, or what `classic_record.rs` says
+//!                  then nothing, or the members (see `classic_record.rs`)
 //!        position: version u8 (1), offset u64, generation i64, committed_at_ms u64, metadata to the end
-//!        member:   version u8 (1), and what `member_record.rs` says
+//!        member:   version u8 (1), then the fields in `member_record.rs`
 //! ```
 //!
 //! The newest record of a key wins. A record without a value deletes its key.

@@ -15,8 +15,8 @@ use super::consumer::ClassicSession;
 use super::member_record::{BAD, number, put_count, put_text};
 use crate::membership::{ClassicSnapshot, Client, MemberId, MemberSnapshot, Protocol, Who};
 
-/// The size limit of a group's encoded members. A larger group is saved without members, who then rejoin after a
-/// restart. Kafka's limit is a quarter of this.
+/// The size limit of a group's encoded members. A larger group is saved without its members, so they must rejoin after
+/// a restart. Kafka's limit is a quarter of this.
 const MEMBERS_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 pub(super) fn write(to: &mut BytesMut, group: &ClassicSnapshot) {

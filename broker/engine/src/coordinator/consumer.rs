@@ -3,7 +3,7 @@
 //! There are three epochs. The group epoch grows when the members or their subscriptions change. The target epoch is
 //! the group epoch at which the assignment was last computed. A member reaches the target epoch once it has given up
 //! every partition outside its target. A partition goes to a new member only after its previous owner has given it up,
-//! so it never has two owners. A member that names a wrong epoch gets nothing.
+//! so it never has two owners. A heartbeat with a wrong epoch is refused.
 //!
 //! Every change to a member is stored as a [`MemberRecord`], because a member that does not notice a broker's restart
 //! keeps working on its partitions. The caller must write the members that [`Consumer::touched`] returns to the log
@@ -103,7 +103,7 @@ impl Consumer {
         self.members.iter().map(|(id, member)| member.view(id))
     }
 
-    /// Whether a member reads a stream.
+    /// Whether any member subscribes to the stream with this number.
     pub fn reads(&self, number: u64) -> bool {
         self.topics().any(|topic| topic.number == number)
     }
@@ -175,8 +175,8 @@ impl Consumer {
         held
     }
 
-    /// Checks that a member may commit offsets. The member's previous epoch is accepted too: a
-    /// member commits before it gives up partitions, when it may not know its new epoch yet.
+    /// Checks that a member may commit offsets. The member's previous epoch is accepted too. A member commits just
+    /// before it gives up partitions, and at that point it may not know its new epoch yet.
     pub fn may_commit(&self, who: &Who, epoch: i64) -> Result<(), NotCommitted> {
         if epoch < 0 && who.member.is_empty() {
             return match self.members.is_empty() {
@@ -436,8 +436,8 @@ impl Consumer {
 
     /// Replays a member's record. `None` removes the member.
     ///
-    /// If two members' records claim a partition or an instance id, the later record wins. The earlier owner must have
-    /// given it up, in a record that never reached the log.
+    /// If two members' records claim a partition or an instance id, the later record wins. Such a conflict means that
+    /// the earlier owner gave it up, but the record of that change never reached the log.
     pub(super) fn restore(&mut self, id: &MemberId, kept: Option<MemberRecord>) {
         let Some(kept) = kept else {
             if let Some(gone) = self.members.remove(id) {
@@ -474,7 +474,8 @@ impl Consumer {
         for member in self.members.values_mut() {
             member.resume(now, self.options.session_ms);
         }
-        // Recomputing the assignment changes it only if some member records never reached the log.
+        // If any member records never reached the log, the restored assignment may be incomplete. Otherwise recomputing
+        // it changes nothing.
         if self.share_out() {
             self.epoch += 1;
             self.target_epoch = self.epoch;

@@ -44,7 +44,8 @@ impl Coordinator {
         }
     }
 
-    /// Applies a change that has reached the log. Call it in log order. The members in memory are already up to date.
+    /// Applies a change that has reached the log. Call it in log order. A change to a member does not alter the member
+    /// in memory, which was updated before the write.
     pub fn apply(&mut self, change: Change) {
         match change {
             Change::Group {
@@ -403,7 +404,7 @@ impl Coordinator {
         if let Some(before) = known.deadline.take() {
             self.deadlines.remove(&(before, id.clone()));
         }
-        // Keep the deadline in the future. Everything due now was just handled.
+        // Keep the deadline in the future. The call has just handled every timeout that is due now.
         known.deadline = known
             .members
             .next_deadline()
@@ -495,9 +496,8 @@ impl Recipients {
     }
 }
 
-/// The changes that must be in the log before members are answered. If an answer depends on a
-/// change that is still in flight, the change is written again. The answer then waits for only this
-/// one write.
+/// The changes that must be in the log before members are answered. If an answer depends on a change that is still in
+/// flight, that change is included again, so that the answer has only one write to wait for.
 fn to_write(id: &GroupId, known: &mut Group, told: &Recipients) -> Vec<Change> {
     let mut changes = Vec::new();
     let stands = known.version();

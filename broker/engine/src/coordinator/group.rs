@@ -37,8 +37,8 @@ pub struct GroupId {
 }
 
 impl GroupId {
-    /// The id of a native group of the stream with this number. Its tenant field contains a slash, which no real
-    /// tenant's name does, so Kafka clients cannot reach the group.
+    /// The id of a native group that reads the stream with this number. The id's tenant field contains a slash. Real
+    /// tenant names cannot contain one, so Kafka clients cannot reach the group.
     pub fn native(tenant: &str, stream: u64, group: &str) -> Self {
         Self {
             tenant: format!("{tenant}/native"),
@@ -50,9 +50,9 @@ impl GroupId {
 /// Whether a member or the broker assigns a group's partitions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// The member that leads the group assigns.
+    /// The group's leader, one of its members, assigns the partitions.
     Classic,
-    /// The broker assigns.
+    /// The broker assigns the partitions.
     Consumer,
 }
 
@@ -124,7 +124,7 @@ pub(super) struct Group {
     pub(super) unsure: BTreeSet<MemberId>,
     /// The newest version of the group's record that is in the log or is being written to it.
     pub(super) written: Option<Version>,
-    /// The version that the log has.
+    /// The newest version of the group's record that has reached the log.
     pub(super) durable: Option<Version>,
     /// When its last member left.
     pub(super) empty_since: TimeMs,
@@ -239,7 +239,8 @@ impl Group {
         }
     }
 
-    /// The member records to write: those that changed, and the record of `told` if it may not be in the log yet.
+    /// The member records to write: those of the members that changed, and that of `told`, the member about to be
+    /// answered, if its record may not be in the log yet.
     pub(super) fn members_to_write(
         &mut self,
         told: Option<&MemberId>,
@@ -268,7 +269,8 @@ impl Group {
             Members::Consumer(consumer) => consumer.kept(id),
             Members::Classic(_) => None,
         };
-        // If the member in memory differs from the stored record, a newer record is still being written or was lost.
+        // Mark the member as stored only if this record matches the member in memory. Otherwise a newer record is still
+        // being written, or its write failed.
         if stands == kept {
             self.unsure.remove(id);
         }

@@ -4,10 +4,10 @@
 //! flags u8 (1 instance, 2 rack, 4 assignor, 8 away, 16 range, 32 native, 64 classic), instance text, rack text,
 //! rebalance_ms u64, client text, host text, epoch u32, epoch_before u32,
 //! reads u32 times: namespace text, stream text, is_known u8, number u64 and width u32 if so,
-//! then what it may hold, what it has to give back and what it is to hold, each:
+//! then the assigned, revoking and target partitions, each:
 //! streams u32 times: number u64, shards u32 times: shard u32
 //! then for a native member: session timeout ms u64, epoch of its join u32
-//! then for a member of the classic protocol: what `classic_record.rs` says
+//! then for a member of the classic protocol: see `classic_record.rs`
 //! text: length u16, UTF-8
 //! ```
 //!

@@ -4,7 +4,8 @@
 //! once, holds the call, or returns changes to write. The caller applies the changes once they are
 //! in the log. [`Replay`] rebuilds a coordinator from the log when the shard opens.
 //!
-//! Members and assignments are written before a member learns of them, so members carry on after a restart.
+//! A member's id and assignment are written to the log before the member is told them. Members can therefore keep
+//! working after a broker restarts.
 
 mod assign;
 mod change;

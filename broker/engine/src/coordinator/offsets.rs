@@ -141,9 +141,8 @@ fn deleted(group_id: &GroupId, partition: Partition) -> Change {
     }
 }
 
-/// The changes that delete a group. The group's own record is deleted last, so that no offset or
-/// member outlives the group. Members are deleted again if their removal may not have reached the
-/// log.
+/// The changes that delete a group. The group's own record is deleted last, so that no offset or member outlives the
+/// group. The changes also delete former members whose removal may not have reached the log.
 fn delete_group(id: &GroupId, known: &Group) -> Vec<Change> {
     let positions = known.positions.keys();
     let mut changes: Vec<Change> = positions.map(|partition| deleted(id, *partition)).collect();

@@ -1,4 +1,4 @@
-//! Holds the offsets that open transactions have committed, until their markers arrive.
+//! Holds the offsets that clients commit within a transaction, until the transaction's commit or abort marker arrives.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -165,7 +165,7 @@ impl Coordinator {
         }
     }
 
-    /// The partitions in which an open transaction has committed an offset of the group.
+    /// The partitions for which an open transaction holds a pending offset of this group.
     pub fn unstable(&self, id: &GroupId) -> BTreeSet<Partition> {
         let pending = self.pending.by_group.get(id).into_iter().flatten();
         let partitions = pending.flat_map(|(_, offsets)| offsets.positions.keys());

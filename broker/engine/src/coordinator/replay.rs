@@ -43,7 +43,8 @@ impl Replay {
                 group_id,
                 kept: None,
             } => {
-                // The log may still hold members of the group, if the write that removed the last one failed.
+                // Drop any replayed members first. The log can still list members of a deleted group, if the write that
+                // removed its last member failed.
                 let options = self.core.options();
                 if let Members::Classic(classic) = &mut self.core.group(&group_id).members {
                     *classic = ClassicGroup::after(options.classic, classic.generation());

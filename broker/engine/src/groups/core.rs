@@ -26,7 +26,7 @@ pub(super) struct Lease {
     pub(super) group: GroupId,
     pub(super) holder: Holder,
     pub(super) deadline: TimeMs,
-    /// The offsets of the delivered records. Some may no longer be claimed under this lease.
+    /// The offsets of the delivered records. Some of these records may no longer be claimed under this lease.
     pub(super) offsets: Vec<u64>,
     /// How many of the records are still claimed under this lease.
     left: usize,
@@ -156,7 +156,7 @@ pub(super) struct Core {
     pub(super) polls: BTreeMap<Ticket, GroupId>,
     timers: BTreeSet<(TimeMs, Timer)>,
     pub(super) reads: BTreeMap<ReadId, Reading>,
-    /// Reads that wait for the group log to commit, each with the offset that it needs.
+    /// Reads that are held back until the group log is committed up to the given offset.
     early_reads: Vec<(u64, ReadId, Vec<Want>)>,
     settling: BTreeMap<SettlingId, Settling>,
     pub(super) feeds: BTreeMap<FeedId, GroupId>,
@@ -202,7 +202,7 @@ impl Core {
         self.moment.now
     }
 
-    /// The time of day.
+    /// The wall-clock time.
     pub(super) fn wall(&self) -> TimeMs {
         self.moment.wall
     }

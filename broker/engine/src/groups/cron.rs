@@ -2,7 +2,7 @@
 //!
 //! A run at a fixed time of day happens exactly once on the day that the clocks change. If its hour is skipped, it runs
 //! at the end of that hour. If its hour is repeated, it runs in the first of the two. The time zone rules are compiled
-//! in, so that no file is read.
+//! in, so this module reads no files.
 
 use std::cmp::Ordering;
 
@@ -72,8 +72,8 @@ impl Cron {
             .unix()
     }
 
-    /// Returns the time of the next run, given that `run` is due and may have been missed. The
-    /// result is after `now` if the policy skips all missed runs.
+    /// Returns the time of the next run, given that the run at time `run` is due and may have been missed. The result
+    /// is after `now` if the schedule's policy is to skip all missed runs.
     pub(super) fn catch_up(&self, run: TimeMs, now: TimeMs) -> TimeMs {
         let previous = || {
             self.pattern

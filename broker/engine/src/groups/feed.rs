@@ -57,8 +57,8 @@ impl Feed {
         self.batches.extend(batches);
     }
 
-    /// Whether a poll for `most` records should wait for the buffer to be refilled: too few records are buffered, and
-    /// the stream has more.
+    /// Whether a poll that wants up to `most` records should wait for the buffer to be refilled. It should if too few
+    /// records are buffered and the stream has more.
     pub(super) fn is_short(&self, most: usize, bytes_max: u64, tail: u64) -> bool {
         let at_hand = self.end.saturating_sub(self.position);
         self.asked != Demand::Parked

@@ -4,8 +4,8 @@
 //! ```text
 //!   0         position                    next                     tail
 //!   |  finished  |  finished, except the    |  never handed out       |
-//!   |            |  open records: owed,     |  (acks of an earlier    |
-//!   |            |  resting or claimed      |   state may lie ahead)  |
+//!   |            |  open records: owed,     |  (acks from before a    |
+//!   |            |  resting or claimed      |   restart may lie here) |
 //! ```
 //!
 //! Finished records are not stored. A record is finished if it was handed out and is no longer open.
@@ -39,8 +39,8 @@ pub(super) struct Fold {
     /// The total size of the dead letters' stored records.
     pub(super) dead_letter_bytes: u64,
     pub(super) policy: Option<RetryPolicy>,
-    /// `None` until the group is first used. Setting a retry policy does not count as using the
-    /// group.
+    /// The group's settings, or `None` until the group is first used. Setting a retry policy does not count as using
+    /// the group.
     pub(super) settings: Option<ShardSettings>,
     /// The unfinished records of each key, for claims that are ordered by key.
     pub(super) order: KeyOrder,

@@ -15,7 +15,8 @@ use super::ranges::Run;
 use super::request::{Answer, Description, GroupName, Holder, Settle, SettleRefused, Ticket};
 use super::reservations::ParkedClaim;
 
-/// Stands for a worker whose name was lost in a restart. Any worker may settle its claims.
+/// A placeholder for a claim's worker after a restart, when its name is no longer known. Any worker may settle these
+/// claims.
 pub(super) const UNKNOWN_HOLDER: Holder = Holder {
     connection: 0,
     member: None,
@@ -42,7 +43,8 @@ pub(super) struct Group {
     pub(super) inherited: u64,
     /// How many unfinished records retention removed.
     pub(super) trimmed: u64,
-    /// How many offsets retention removed before they were delivered. Reported with the next first delivery.
+    /// How many offsets retention removed before they were delivered. The next new record that is delivered reports
+    /// this count.
     pub(super) skipped: u64,
     /// The stream's start when the group was last trimmed.
     trimmed_below: u64,
@@ -262,7 +264,8 @@ impl Group {
         }
         // A group without a stored position begins at the stream's start, so it has lost nothing.
         if self.fold.persisted {
-            // Do not count the markers and aborted batches after the group's last record as lost.
+            // The offsets below `caught_up_to` that were never handed out hold only markers and aborted batches, so
+            // they do not count as trimmed.
             let never = self.never_handed_out(below);
             self.trimmed += never - self.never_handed_out(below.min(self.caught_up_to));
             self.skipped += never;

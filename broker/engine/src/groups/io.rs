@@ -179,8 +179,8 @@ pub enum Effect {
         /// The answer.
         answer: Answer,
     },
-    /// Attach a cursor to the stream's shard. The driver then answers each [`Effect::Pull`] with [`Input::Fed`], and
-    /// reports the cursor's end with [`Input::FeedEnded`].
+    /// Attach a cursor to the stream's shard. The driver then answers each [`Effect::Pull`] with [`Input::Fed`], or
+    /// with [`Input::FeedParked`] if there are no records yet. It reports the cursor's end with [`Input::FeedEnded`].
     Feed {
         /// The cursor's id.
         feed: FeedId,

@@ -66,8 +66,8 @@ pub const BURY_AGAIN_MS: u64 = 30_000;
 /// one frame and into one checkpoint.
 pub const REASON_BYTES_MAX: usize = 512;
 
-/// The most ranges of acknowledged offsets that a group tracks beyond its next delivery. Such ranges arise when workers
-/// acknowledge records that they received before a restart.
+/// The most ranges of acknowledged offsets that a group tracks among the records it has not handed out yet. Such ranges
+/// arise when workers acknowledge records that they received before a restart.
 pub const AHEAD_RANGES_MAX: usize = 10_000;
 
 /// The most entries in one page of a listing.
@@ -106,8 +106,8 @@ pub const SCHEDULES_MAX: usize = 10_000;
 /// The most bytes of scheduled records in one shard.
 pub const SCHEDULE_BYTES_MAX: u64 = 64 << 20;
 
-/// How long a schedule's id is remembered after its record was appended, in milliseconds. A retry within that time is
-/// recognised.
+/// How long a schedule's id is remembered after its record was appended, in milliseconds. Within that time, a repeated
+/// request with the same id has no effect.
 pub const FIRED_MS: u64 = 3_600_000;
 
 /// The most schedule ids that are remembered after their records were appended.

@@ -11,10 +11,10 @@
 //! 5  letter       offset, attempts, at ms, reason, record batch v2 of one record, or nothing
 //! 6  redriven     runs
 //! 7  discarded    runs
-//! 8  moved        to                    a seek; also what makes a group
+//! 8  moved        to                    a seek; also creates a group
 //! 9  deleted
-//! 10 skipped      below                 retention took what lies below
-//! 11 cut          end                   the stream's log lost what lies at or above
+//! 10 skipped      below                 retention removed the records below this offset
+//! 11 cut          end                   the stream's log lost the records at or above this offset
 //! 12 policy       0, or 1, attempts, backoff ms, maximum ms, multiplier, jitter percent
 //! 13 settings     shared, running limit or 0, rate or 0, period ms, shard, shards
 //! 14 queued       next, runs, count, (offset, key hash)*    taken from the stream: attempts 0
@@ -30,7 +30,7 @@
 //! 32 checkpoint   everything before it is superseded by the states that follow in the same batch
 //! 33 group        the state of a group
 //! 34 schedule     the state of a schedule
-//! 35 retention    as 22, but it replaces what earlier records said
+//! 35 retention    like 22, but replaces the earlier retention state
 //! 36 gate         the open transactions and the fences; a record 23 for each open transaction follows
 //!
 //! runs = count, (gap since the end of the run before, length)*
@@ -195,8 +195,8 @@ pub(super) fn only(batch: &Bytes) -> Option<Record> {
     Records::new(batch).ok()?.next()?.ok()
 }
 
-/// Extracts the record that is stored inside a dead letter's or schedule's group log record, if
-/// there is one.
+/// Extracts the stream record that is embedded in a group log record, if there is one. Dead letters and schedules embed
+/// records.
 pub(super) fn kept(at: Offset, group_log: &Record) -> Option<Record> {
     match Entry::read(at, group_log).ok()? {
         Entry::Group(_, Change::DeadLetter(letter)) => only(&letter.batch),

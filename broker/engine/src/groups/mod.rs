@@ -2,9 +2,9 @@
 //!
 //! A group is a position that several workers share. It hands out records, tracks their claims, and advances as they
 //! are finished. Deliveries, attempts, acks and dead letters are written to the *group log*, a second log beside the
-//! stream's, before the client is answered. Claims live only in memory. After a restart, their
-//! records are redelivered at once and keep their attempt counts. In shared groups and groups with
-//! a limit on running jobs, workers first get time to renew their claims.
+//! stream's, before the client is answered. Claims live only in memory. After a restart, claimed records are
+//! redelivered at once and keep their attempt counts. The exceptions are shared groups (whose workers all take jobs
+//! from every shard) and groups with a limit on running jobs. Their workers first get time to renew their claims.
 //!
 //! [`Groups::handle`] takes one [`Input`] and pushes the resulting [`Effect`]s. [`Groups::finish`] ends a turn and
 //! writes its changes to the group log as one batch. An answer is sent once every earlier change is committed.
@@ -78,9 +78,9 @@ use crate::refused::WriteFailure;
 pub struct GroupOptions {
     /// When a batch of the group log is committed. It matches the stream's setting.
     pub commit: CommitWhen,
-    /// How durable a schedule's `firing` mark (the log record that announces the append) must be before the scheduled
-    /// record is appended to the stream. Only `Flushed` prevents a duplicate after a power cut, so use it unless the
-    /// stream never flushes.
+    /// Before a scheduled record is appended to the stream, a `firing` mark in the group log announces the append. This
+    /// option sets how durable that mark must be first. Only `Flushed` prevents a duplicate after a power cut, so use
+    /// it unless the stream never flushes.
     pub fire: CommitWhen,
     /// The leader's generation, which is written into every batch of the group log.
     pub generation: Generation,
@@ -110,7 +110,7 @@ pub struct Totals {
     pub groups: u64,
     /// The number of unfinished records up to the tail, summed over all groups.
     pub lag: u64,
-    /// Claimed records.
+    /// The number of records that a worker has claimed or a transaction has reserved.
     pub in_flight: u64,
     /// Records waiting to be handed out again.
     pub owed: u64,
@@ -185,7 +185,7 @@ impl Groups {
         self.schedules.is_paused = is_paused;
     }
 
-    /// Postpones new dead letters, so that the remaining disk space is left for acks.
+    /// Sets whether new dead letters are postponed. Postponing them leaves the remaining disk space for acks.
     pub fn pause_dead_letters(&mut self, is_paused: bool) {
         self.core.are_dead_letters_paused = is_paused;
     }

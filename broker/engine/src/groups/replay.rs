@@ -264,7 +264,7 @@ impl Groups {
         }
     }
 
-    /// Extracts the record that is stored inside a dead letter's or schedule's group log record.
+    /// Extracts the stream record that is embedded in the group log record of a dead letter or a schedule.
     pub fn kept(at: Offset, group_log: &Record) -> Option<Record> {
         log::kept(at, group_log)
     }

@@ -11,11 +11,11 @@ use felix_model::{
 
 use super::{ControlRefused, Cron, ShardSettings, limits};
 
-/// Name of a consumer group: 1 to [`limits::NAME_BYTES_MAX`] bytes. Cloning shares it.
+/// The name of a consumer group: 1 to [`limits::NAME_BYTES_MAX`] bytes. Cloning is cheap.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct GroupName(Arc<str>);
 
-/// Id of a scheduled record: 1 to [`limits::NAME_BYTES_MAX`] bytes. Cloning shares it.
+/// The id of a scheduled record: 1 to [`limits::NAME_BYTES_MAX`] bytes. Cloning is cheap.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ScheduleId(Arc<[u8]>);
 
@@ -124,7 +124,8 @@ pub enum GroupRequest {
         /// `None` removes the policy.
         policy: Option<RetryPolicy>,
     },
-    /// Reports on delivered records. Answered by [`Answer::Settled`], with one result for each.
+    /// Acks, nacks or otherwise settles delivered records. Answered by [`Answer::Settled`], with one result for each
+    /// record.
     Settle(Settle),
     /// Lists dead letters. Answered by [`Answer::Letters`].
     Letters {
@@ -230,8 +231,8 @@ pub struct Poll {
     pub visibility_ms: u64,
     /// Whether to first take over the claims that this member holds on older connections.
     pub reclaim: bool,
-    /// The size limit of the answer, which the first record may exceed. Capped at [`limits::POLL_BYTES_MAX`]; 0 means
-    /// that cap.
+    /// The size limit of the answer, which the first record may exceed. It is capped at [`limits::POLL_BYTES_MAX`], and
+    /// 0 asks for that maximum.
     pub bytes_max: usize,
     /// The largest record that this worker can receive. Larger ones become dead letters.
     pub record_bytes_max: usize,
@@ -318,9 +319,9 @@ pub enum Which {
 pub enum SeekTo {
     /// To the oldest record that is still there.
     Earliest,
-    /// To the offset after the newest record.
+    /// To the shard's [stable mark](crate::Shard::stable), so that only new records are delivered.
     Latest,
-    /// To this offset, which must be between the oldest offset and the committed mark.
+    /// To this offset, which must be between the oldest offset and the shard's [stable mark](crate::Shard::stable).
     Offset(Offset),
 }
 
@@ -406,7 +407,8 @@ pub struct Delivery {
     pub record: Record,
     /// How many times the record has been handed out, including this delivery.
     pub attempts: u32,
-    /// How many offsets directly below this record hold no record. Set only on the first delivery.
+    /// How many offsets directly below this record hold no record. Set only when the record is delivered for the first
+    /// time.
     pub skipped_before: u64,
 }
 
@@ -434,7 +436,7 @@ pub struct Description {
     pub committed: Option<Offset>,
     /// The first offset never handed out.
     pub next: Offset,
-    /// The stable mark of the shard.
+    /// The shard's [stable mark](crate::Shard::stable).
     pub tail: Offset,
     /// Records that a worker has claimed or a transaction has reserved.
     pub in_flight: u64,
@@ -471,7 +473,7 @@ pub enum SettleRefused {
     /// No record has that offset yet.
     #[error("no record has this offset yet; the shard ends at {tail}")]
     PastTail {
-        /// The committed mark.
+        /// The shard's [stable mark](crate::Shard::stable).
         tail: Offset,
     },
     /// The record has not been delivered since the group's last seek or recovery. Poll again.
@@ -514,7 +516,7 @@ pub enum GroupRefused {
         offset: Offset,
         /// Oldest record held.
         oldest: Offset,
-        /// The committed mark.
+        /// The shard's [stable mark](crate::Shard::stable).
         tail: Offset,
     },
     /// The retry policy has an invalid value.
@@ -592,8 +594,8 @@ pub enum GroupRefused {
 }
 
 impl GroupRefused {
-    /// Adapts the refusal for a request that was never started. Such a request had no effect, so its outcome is not
-    /// unknown.
+    /// Turns `OutcomeUnknown` into `Closed`. Use it for a request that was never started, and so certainly had no
+    /// effect.
     pub(super) fn untouched(self) -> Self {
         if self == Self::OutcomeUnknown {
             Self::Closed

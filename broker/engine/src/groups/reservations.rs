@@ -4,9 +4,9 @@
 //! to their workers. Only one transaction can acknowledge a record, because a record that is
 //! reserved or finished cannot be reserved again.
 //!
-//! A non-transactional request to settle a reserved record waits until the transaction ends.
-//! Seeking or deleting a group drops its reservations. The result is the same as if the
-//! transactions had ended just before.
+//! A non-transactional request to settle a reserved record waits until the transaction ends. Seeking or deleting a
+//! group drops its reservations, with the same result as if the transactions had ended just before the seek or
+//! deletion.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -43,8 +43,8 @@ pub enum ControlRefused {
     Rejected(Rejection),
 }
 
-/// A worker's claim on a reserved record. The claim can expire only after an abort has returned the
-/// record to the worker.
+/// A worker's claim on a record that a transaction has reserved. The claim does not expire during the reservation. Its
+/// deadline applies again if the transaction aborts.
 #[derive(Debug)]
 pub(super) struct ParkedClaim {
     pub(super) holder: Holder,
@@ -104,8 +104,8 @@ impl Reservations {
     /// Applies a control record. Returns the records of the transaction that it ends.
     fn apply(&mut self, record: ControlRecord) -> Records {
         let producer = record.control.producer.id;
-        // Pass a dummy offset. The gate's offsets only hold back the stream's readers, which never wait for the group
-        // log.
+        // Pass a dummy offset. The gate records offsets only to hold back a stream's readers, and the group log has no
+        // such readers.
         let ends = self.gate.apply(record.control, Offset::ZERO, record.at);
         match record.control.step {
             Step::Begin { .. } => drop(self.records.insert(producer, record.records)),

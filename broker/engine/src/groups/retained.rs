@@ -40,7 +40,7 @@ impl Retained {
         older.map_or(Offset::ZERO, |(next, _)| *next)
     }
 
-    /// The offset below which every record has an append time or is removed.
+    /// The offset below which every record is either covered by `times` or already removed.
     #[must_use]
     pub fn dated_to(&self) -> Offset {
         let dated = self.times.last().map(|(next, _)| *next);

@@ -6,8 +6,8 @@
 //! 2. The record is appended, with the schedule's id in the header `s`.
 //! 3. Once that append is committed, `fired` is written to the group log.
 //!
-//! After a crash between the two marks, recovery searches the stream from the marked end, and appends the record only
-//! if it is not there.
+//! After a crash between `firing` and `fired`, recovery searches the stream from the offset in the `firing` mark, and
+//! appends the record only if it is not there.
 
 mod recurring;
 
@@ -42,8 +42,8 @@ pub(super) struct Schedules {
     /// Schedules whose records are being appended.
     firing: BTreeSet<ScheduleId>,
     bytes: u64,
-    /// Ids of recently appended records. They age by the monotonic clock, so that a jump of the wall clock cannot make
-    /// a repeated request look new.
+    /// The ids of the schedules whose records were appended recently. Their age is measured by the monotonic clock, so
+    /// that a jump of the wall clock cannot make a repeated request look new.
     fired: BTreeMap<ScheduleId, TimeMs>,
     fired_order: BTreeSet<(TimeMs, ScheduleId)>,
     order: u64,

@@ -120,8 +120,8 @@ impl Group {
         }
     }
 
-    /// Takes over the claims that the same member holds on older connections. Each takeover counts as another attempt.
-    /// A connection can do this only once.
+    /// Requeues the records that the same member has claimed on older connections, and returns up to `most` of them to
+    /// deliver first. Each redelivery counts as another attempt. A connection can do this only once.
     fn reclaim(
         &mut self,
         core: &mut Core,

@@ -130,7 +130,8 @@ impl Group {
         }
     }
 
-    /// Sets a timer to serve the group again when its oldest job start no longer counts against the rate limit.
+    /// Sets a timer to serve the group again once the oldest of its recent job starts stops counting against the rate
+    /// limit.
     pub(super) fn wait_for_rate(&self, core: &mut Core) {
         let oldest = self.recent_starts(core).next();
         if let Some((expires, _)) = oldest {
@@ -138,8 +139,8 @@ impl Group {
         }
     }
 
-    /// The expiry time and number of job starts of each recent time bucket. Buckets more than a period in the future
-    /// were written by a wrong clock and are ignored.
+    /// For each recent time bucket, when it stops counting against the rate limit and how many jobs started in it. A
+    /// bucket more than one period in the future was written while the clock was wrong, and is ignored.
     fn recent_starts(&self, core: &Core) -> impl Iterator<Item = (TimeMs, u64)> {
         let (now, per_ms) = (
             core.now(),

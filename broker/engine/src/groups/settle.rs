@@ -24,7 +24,7 @@ pub(super) enum RecordState {
     Open(State),
     /// Finished, or the offset never held a record.
     Done,
-    /// The group has no record of a delivery, but the record may have been delivered before a restart.
+    /// The group knows of no delivery, but the record may have been delivered before a restart.
     Inherited,
 }
 

@@ -16,7 +16,8 @@ const CHUNK_SLOTS: usize = 4096;
 /// The number of slot numbers in one page of the sorted list. An insert shifts half a page on average.
 const PAGE_SLOTS: usize = 1024;
 
-/// Maps keys to values. Slot numbers limit it to fewer than 2^32 keys, but that many keys would take over 300 GB.
+/// Maps keys to values. Slot numbers are `u32`, so the map holds fewer than 2^32 keys. That many would take over 300
+/// GB.
 #[derive(Debug)]
 pub(super) struct KeyMap<V> {
     slots: Slots<V>,

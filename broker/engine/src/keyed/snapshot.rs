@@ -176,8 +176,8 @@ pub struct Loaded {
 }
 
 impl Loaded {
-    /// The offset of the newest record that the snapshot reflects. If the log ends at or below it, the log has lost
-    /// records.
+    /// The offset of the newest record that the snapshot reflects. If the log ends at or below this offset, the log has
+    /// lost records since the snapshot was written.
     #[must_use]
     pub fn newest(&self) -> Option<Offset> {
         let entries = self.entries.iter().map(|(_, entry)| entry.offset);

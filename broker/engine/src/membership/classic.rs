@@ -10,7 +10,7 @@
 //!
 //! Joins are answered once all members have joined, which ends `Preparing`. The answer names the generation and the
 //! leader, and only the leader gets the list of members. The leader sends all assignments with its sync, and each
-//! member's sync is answered with its own. This module never decodes subscriptions or assignments.
+//! member's sync is answered with that member's assignment. This module never decodes subscriptions or assignments.
 //!
 //! A member with an instance id may return under a new member id without a rebalance.
 
@@ -52,9 +52,11 @@ pub struct ClassicGroup {
     instances: BTreeMap<MemberId, MemberId>,
     /// Member ids that were given out but have not joined yet, with their expiry times.
     promised: BTreeMap<MemberId, TimeMs>,
-    /// The deadline of `Preparing` or `Completing`. The rebalance then goes on without the missing members.
+    /// The deadline of the `Preparing` or `Completing` phase. Once it passes, the rebalance goes on without the missing
+    /// members.
     round_ends: Option<TimeMs>,
-    /// The latest time until which the group's first rebalance waits for more members. `None` if it is not waiting.
+    /// While the group's first rebalance waits for more members, the time beyond which that wait cannot be extended.
+    /// Otherwise `None`.
     gathering: Option<TimeMs>,
 }
 

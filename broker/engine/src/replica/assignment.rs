@@ -11,7 +11,7 @@ pub struct MemberId(pub u32);
 
 /// The brokers that hold a log, and the one assigned to lead it.
 ///
-/// Only one change is allowed within a generation: `joining` becomes `replicas` once the leader reports
+/// Within a generation, the assignment can change in only one way: `joining` becomes `replicas` once the leader reports
 /// [`Event::Seated`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Assignment {
@@ -104,8 +104,8 @@ pub enum Phase {
     Waiting,
     /// The replica receives the leader's records.
     Following,
-    /// The new leader waits for promises to reject older leaders. It needs them from enough replicas that have lost no
-    /// records.
+    /// The new leader waits for the replicas to promise that they will reject older leaders. Enough of the promises
+    /// must come from replicas that have lost no records.
     Fencing,
     /// The new leader fetches the most up-to-date log from another replica.
     Fetching,

@@ -34,8 +34,8 @@ pub struct Follower {
     pub member: MemberId,
     /// Whether it keeps up.
     pub state: FollowerState,
-    /// How many committed records the follower is not known to have. If it has not answered this leader, only this
-    /// generation's records count.
+    /// How many committed records the follower may be missing. If the follower has not answered this leader yet, only
+    /// the records of the current generation are counted.
     pub lag: u64,
     /// Whether the follower may have lost records that it acknowledged.
     pub may_have_forgotten: bool,
@@ -53,7 +53,7 @@ pub enum FollowerState {
 }
 
 impl Replica {
-    /// Takes the loss of records that the latest take-over found, if any.
+    /// Takes the report of lost records from the latest take-over, if that take-over found a loss.
     pub fn take_shortfall(&mut self) -> Option<Shortfall> {
         self.shortfall.take()
     }

@@ -32,8 +32,8 @@ impl History {
         self.0.last().is_some_and(|(last, _)| *last == generation)
     }
 
-    /// The generations whose logs are known to start with this log's records below `end`: the generation of the last
-    /// record below `end`, and all later generations.
+    /// The generations that are known to build on this log's records below `end`: the generation of the last such
+    /// record, and all later generations in the history.
     pub(super) fn continued_by(&self, end: Offset) -> Vec<Generation> {
         let later = self.0.iter().filter(|(_, start)| *start >= end);
         std::iter::once(self.tip(end).generation)
@@ -81,9 +81,9 @@ impl History {
     pub(super) fn begin(&mut self, generation: Generation, end: Offset) {
         self.0.retain(|(_, start)| *start < end);
         self.0.push((generation, end));
-        // Never forget the newest generation that is known to be committed. Otherwise a majority
-        // could rely on a replica that shares no generation with this history. A generation is
-        // known to be committed if more records follow its start record.
+        // Never forget the newest generation that is known to be committed. Otherwise this history might share no
+        // generation with that of a replica that the majority depends on. A generation is known to be committed if more
+        // records follow its start record.
         let has_data = |pair: &[(Generation, Offset)]| matches!(pair, [(_, start), (_, next)] if next.since(*start) > 1);
         let committed = self.0.windows(2).rposition(has_data).unwrap_or(0);
         let excess = self.0.len().saturating_sub(GENERATIONS_KEPT);

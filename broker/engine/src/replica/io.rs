@@ -28,8 +28,8 @@ pub struct Promise {
     pub leader: Option<MemberId>,
     /// The records that the replica may have lost since it last caught up with a leader.
     pub forgotten: Forgotten,
-    /// Whether the replica may have acknowledged records that are not flushed. Cleared when the log has had no writes
-    /// for a while, and by the driver after it closes the log.
+    /// Whether the replica may have acknowledged records that are not flushed. The replica clears this flag when the
+    /// log has had no writes for a while, and the driver clears it after closing the log.
     pub is_dirty: bool,
     /// The generations of its log.
     pub history: History,
@@ -109,7 +109,7 @@ pub enum Input {
     Connected(MemberId),
     /// A batch that the broker wants to append. Ignored unless this replica is serving as leader.
     Propose(Bytes),
-    /// The log holds everything below this offset.
+    /// The log has stored every record below this offset.
     Held(Offset),
     /// Answers the [`Effect::Flush`] with this ticket.
     Flushed(u64),
@@ -123,7 +123,7 @@ pub enum Input {
     Staged,
     /// A [`DiskOp`] failed, or the log failed at any other time.
     Failed(Fault),
-    /// Answers the [`Effect::Read`] for this member with this ticket.
+    /// Answers the [`Effect::Read`] that had the same member and ticket.
     Loaded(MemberId, u64, Loaded),
 }
 
@@ -178,7 +178,7 @@ pub enum Read {
     /// One chunk of a copy of the log, by index. The ticket identifies the copy. Reading chunk zero fixes the copy's
     /// content.
     Chunk(u32),
-    /// The list of records that compaction has left.
+    /// The list of records that survived compaction.
     Survivors,
 }
 
@@ -191,7 +191,7 @@ pub enum Loaded {
     Gone,
     /// A chunk.
     Chunk(Chunk),
-    /// The list of records that compaction has left, in the journal's format.
+    /// The list of records that survived compaction, in the journal's format.
     Survivors(Bytes),
     /// The disk failed.
     Failed,

@@ -36,8 +36,8 @@ pub(super) struct Leading {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Change {
     None,
-    /// The next replica set does not count towards commits yet. It is catching up to the given offset, which was the
-    /// log's end at the given time.
+    /// The next replica set does not count towards commits yet, because it is still catching up. The fields are the log
+    /// end that it must reach, and the time at which the log ended there.
     CatchingUp(Offset, TimeMs),
     /// A commit needs a majority of both the current and the next replica set.
     Joint,
@@ -224,8 +224,8 @@ impl Leading {
 impl Votes<'_> {
     /// The lowest log end among the members that must catch up before the replica set changes.
     ///
-    /// If any member leaves, the whole next set must catch up, because the leaving member deletes
-    /// its copy. Otherwise only the new members must catch up.
+    /// If any member leaves, the whole next set must catch up, because the leaving member deletes its copy. Otherwise
+    /// only the new members must catch up. Once `is_overdue` is set, some unresponsive members are left out.
     fn slowest_awaited(self, is_overdue: bool) -> Offset {
         let Assignment {
             replicas, joining, ..

@@ -50,7 +50,8 @@ pub(super) struct Local {
     pub(super) committed: Offset,
     /// The committed mark from before the broker restarted.
     pub(super) was_committed: Offset,
-    /// The highest committed mark that lay beyond the log's end when the log was opened.
+    /// The highest committed mark that was found to lie beyond the log's end when the log was opened. It shows that
+    /// committed records were lost.
     pub(super) lost_committed: Offset,
     /// The generation in which an operator last accepted a loss.
     pub(super) loss: Generation,
@@ -212,7 +213,7 @@ impl Local {
         self.last_ticket
     }
 
-    /// The deadline for something that starts now.
+    /// The time that is `commit_deadline_ms` from now.
     pub(super) fn deadline(&self) -> TimeMs {
         self.now.plus(self.limits.commit_deadline_ms)
     }
@@ -262,8 +263,8 @@ impl Local {
             }
             Fault::Missing | Fault::Damaged => self.promise.forgotten = Forgotten::Anything,
         }
-        // Update `forgotten` in the queued saves too. They would otherwise overwrite the value that the driver stored
-        // when it found that the disk was restored.
+        // Update `forgotten` in the queued `Save` effects too. If the driver found that the disk was restored, it has
+        // already stored the new value, and those effects would overwrite it with the old value.
         for effect in &mut self.effects {
             if let Effect::Save(promise) = effect {
                 promise.forgotten = self.promise.forgotten;

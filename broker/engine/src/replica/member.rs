@@ -223,7 +223,8 @@ impl Replica {
             self.senders.retain(|id, _| new.replicas.contains(id));
             self.assignment = new;
         } else if new.leader == self.local.me && (new != *old || is_used_up) {
-            // After a restore from a backup, the control plane can repeat an old assignment, or the current one.
+            // The assignment names this member as leader, but in a generation that it cannot use. A control plane that
+            // was restored from a backup can repeat an old assignment, or the current one.
             self.ask_for_generation(Generation::ZERO, Cause::Used);
         }
     }
@@ -338,7 +339,7 @@ impl Replica {
             self.promise(generation, from);
             if was_leader {
                 // Ask for a new generation, because a control plane that was restored from a backup may still name this
-                // member as leader. Any other control plane ignores the request.
+                // member as leader. A control plane that is up to date ignores the request.
                 self.ask_for_generation(generation, Cause::Used);
             }
         }
@@ -346,9 +347,9 @@ impl Replica {
         match &mut self.receiver {
             Some(receiver) if generation == promised && receiver.from == from => {
                 match (&body, &self.role) {
-                    // The sender has not started this generation, so its log may lack committed records. This happens
-                    // if a control plane that was restored from a backup gave the generation out twice, and each of two
-                    // replicas believes that the other is the leader.
+                    // Ignore the offer: the sender has not started this generation, so its log may lack committed
+                    // records. This happens if a control plane gives a generation out twice after it was restored from
+                    // a backup. Two replicas can then each believe that the other is the leader.
                     (Downstream::Offer(offer), Role::Follower)
                         if !offer.history.has_started(generation) =>
                     {

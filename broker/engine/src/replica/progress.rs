@@ -19,9 +19,9 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// Moves the counter to the current time in microseconds. Call it at each start of the broker. If the disk is an
-    /// older copy, the counter jumps over the values that the disk has lost, which reveals the loss. If the clock went
-    /// back, the only harm is that a loss may go unnoticed.
+    /// Makes the counter jump to the current time in microseconds. Call it at each start of the broker. If the disk is
+    /// an older copy, the jump skips the values that the newer disk had reached. A peer that remembers a skipped value
+    /// then reveals the loss. If the clock went back, the only harm is that a loss may go unnoticed.
     pub fn start(&mut self, wall_clock: TimeMs) {
         let before = self.value;
         self.value = wall_clock.0.saturating_mul(1_000).max(before);

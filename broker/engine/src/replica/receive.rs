@@ -15,7 +15,7 @@ use super::timer::Backoff;
 pub(super) struct Receiver {
     pub(super) from: MemberId,
     hello: Backoff,
-    /// The end that the sender first offered. Set once the local log is a prefix of the sender's.
+    /// The log end in the sender's first offer. Set once the local log is a prefix of the sender's log.
     offered_end: Option<Offset>,
     acknowledged: Offset,
     is_fenced: bool,
@@ -157,8 +157,8 @@ impl Receiver {
             return;
         }
         let held = local.held;
-        // The replica has recovered from its loss once it reaches `offered_end`. The leader offered that end after the
-        // loss, so it covers every record that this replica had acknowledged.
+        // A replica that may have lost records is trusted again once it reaches `offered_end`. The leader made that
+        // offer after the loss, so the offer covers every record that this replica had acknowledged.
         if held >= offered_end
             && local.promise.forgotten != Forgotten::Nothing
             && !local.is_leader()

@@ -36,7 +36,7 @@ pub(super) struct Sender {
     /// The start offset that the member was last told to trim its log to.
     start: Offset,
     cleaned_to: Offset,
-    /// The ticket of the pending read that lists the records left by compaction.
+    /// The ticket of the pending read that lists the records that survived compaction.
     listing: Option<u64>,
 }
 
@@ -93,7 +93,7 @@ impl Sender {
         self.state == State::Streaming && (self.next == local.end || local.tail.covers(self.next))
     }
 
-    /// The next offset to send, if it will be sent soon.
+    /// The next offset to send, or `None` while the sender is probing the member or sending it a copy of the log.
     pub(super) fn wants(&self) -> Option<Offset> {
         (!self.is_probing() && !self.is_copying()).then_some(self.next)
     }

@@ -16,12 +16,12 @@ const HEADER: &[u8] = b"continues";
 /// unknown, so this is far more than a replica ever lags.
 pub const OFFSETS_SKIPPED: u32 = 1_000_000_000;
 
-/// A loss of records that a take-over found and that no operator had accepted.
+/// A loss of records that a new leader found during its take-over, and that no operator had accepted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Shortfall {
     /// These offsets were committed, but no replica had them any more.
     Lost(Range<Offset>),
-    /// Most copies may have lost records, but it is not known whether they did.
+    /// A majority of the replicas may have lost records, so committed records may be missing.
     Possible,
 }
 
@@ -29,9 +29,9 @@ pub enum Shortfall {
 /// skip it and Kafka tools can print it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StartRecord {
-    /// The generation of the record before this one, followed by any later generations whose logs are known to start
-    /// with the same records as this log. Generation zero stands for an unreplicated log. The list is empty if an
-    /// earlier release wrote this record.
+    /// The first entry is the generation of the preceding record in the log. The other entries are later generations
+    /// that are known to build on the same records. Generation zero stands for an unreplicated log. The list is empty
+    /// if an earlier release wrote this record.
     pub generations: Vec<Generation>,
 }
 
@@ -66,7 +66,8 @@ impl StartRecord {
         }
     }
 
-    /// Encodes the record as a batch that takes up `offsets` offsets, as if compaction had removed its other records.
+    /// Encodes the record as a batch that spans `offsets` offsets. The batch holds only this record, so the other
+    /// offsets look as if compaction had removed their records.
     ///
     /// # Errors
     /// The list of generations is too long for a batch.

@@ -44,8 +44,8 @@ impl Tail {
         Some((batches, end))
     }
 
-    /// Drops the batches that are on disk. Batches from `wanted` on are kept, as long as the total
-    /// stays within `bytes_max`.
+    /// Drops the batches below `held`, which are already on disk. Batches from `wanted` on are kept for the followers,
+    /// as long as the total size stays within `bytes_max`.
     pub(super) fn release(&mut self, held: Offset, wanted: Option<Offset>, bytes_max: usize) {
         while let Some((offsets, batch)) = self.batches.front()
             && offsets.end <= held

@@ -187,8 +187,8 @@ impl Shard {
             || (self.start_records.end == self.end && self.start_records.contains(&offset))
     }
 
-    /// Whether `offset` is the end of the log as readers see it. Readers never get markers or
-    /// aborted records, so an expected offset may ignore those.
+    /// Whether `offset` is the end of the log as readers see it. Readers never get markers or aborted records, so a
+    /// conditional append may expect an offset that does not count them.
     fn is_end_for_readers(&self, offset: Offset) -> bool {
         let view = self.transactions().visibility();
         let last_marker = view.kafka_ends(self.committed).listed;

@@ -117,8 +117,8 @@ impl Answers {
         }
     }
 
-    /// Fails the answers that depend on failed offsets, including later refusals that were based on those appends.
-    /// Returns how many of the failed appends will be answered.
+    /// Fails the answers of the appends that `failure` affects. Also replaces any later refusal that may have been
+    /// caused by those appends. Returns how many of the failed appends will be answered.
     fn fail(&mut self, failure: Failure) -> u64 {
         let mut appends = 0;
         let mut failed = false;
@@ -229,9 +229,9 @@ impl Shard {
         if matches!(self.status, Status::Poisoned | Status::Closed(_)) || !self.is_durable() {
             return;
         }
-        // After a failed flush, every uncommitted batch is in doubt. After a failed write, the
-        // earlier uncommitted batches are in doubt too, because they will not be flushed now. The
-        // journal either undoes the failed batches or reports that it is poisoned.
+        // Only a full disk lets the earlier uncommitted batches still commit. After a failed flush, every uncommitted
+        // batch is in doubt. After a failed write, the earlier uncommitted batches are in doubt too, because they will
+        // not be flushed now. The journal either undoes the failed batches or reports that it is poisoned.
         let keep = match why {
             WriteFailure::Full => from.max(self.committed),
             WriteFailure::Io | WriteFailure::Poisoned => self.committed,

@@ -1,9 +1,8 @@
 //! Handles slow readers of an in-memory stream.
 //!
-//! The window's size is the limit on one reader's backlog. Under `drop_old`, a batch that leaves
-//! the window is lost. Under `block`, a batch stays in the window while a reader needs it. Under
-//! `drop_new`, a batch that leaves the window is kept while a reader needs it and the ring buffer
-//! has room.
+//! The *window* holds the newest batches, and its size is the limit on one reader's backlog. Under `drop_old`, a batch
+//! that leaves the window is lost. Under `block`, a batch stays in the window while a reader needs it. Under
+//! `drop_new`, a batch that leaves the window is kept while a reader needs it and the ring buffer has room.
 //!
 //! ```text
 //!             kept (holes where no reader needs it)  window (no holes)

@@ -27,8 +27,8 @@ pub(super) struct Reader {
     pub(super) position: Offset,
     pub(super) state: State,
     max_bytes: u32,
-    /// Offsets passed since the last delivery that hold nothing for readers: control batches, aborted records
-    /// and what was compacted away.
+    /// How many offsets the reader has skipped since the last delivery, because they hold control batches or aborted
+    /// records, or were compacted away.
     skipped: u64,
     /// Records lost since the last delivery.
     pub(super) lost: u64,

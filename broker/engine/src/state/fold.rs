@@ -177,8 +177,8 @@ impl StateSnapshot {
                 Some(piece)
             }
             Step::AsOf => {
-                // Entity state has no counters, so the snapshot's section for counters is used to store the newest
-                // commit's offset.
+                // Store the newest commit's offset in the snapshot's section for counters, which entity state does not
+                // otherwise use.
                 let key = Key::from(b"as_of".as_slice());
                 let newest = view.as_of.map(|offset| Sum {
                     sum: 0,

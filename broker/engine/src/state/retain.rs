@@ -47,8 +47,8 @@ impl Sieve {
         true
     }
 
-    /// An offset above every deletion that this pass dropped. A snapshot from before this offset is
-    /// unusable, because a replay would miss those deletions.
+    /// The offset after the last deletion that this pass dropped. A snapshot from before this offset is unusable,
+    /// because a replay from that snapshot would miss the dropped deletions.
     #[must_use]
     pub fn deletions_below(&self) -> Offset {
         self.deletions_below

@@ -16,8 +16,8 @@ use felix_model::{BatchHeader, Offset, ProducerId, TimeMs};
 
 use super::gate::Gate;
 
-/// How many aborts are archived in one file. A file takes 192 KiB, and is loaded for each read of the part of the log
-/// that it covers.
+/// How many aborted transactions are archived in one file. A file takes 192 KiB. It is loaded whenever the part of the
+/// log that it covers is read.
 pub const BLOCK_ABORTS: usize = 8192;
 
 const MAGIC: &[u8] = b"FXA1";
@@ -29,8 +29,8 @@ type Entry = [u64; 3];
 pub struct Aborts {
     /// The offset at which each recently aborted transaction began, keyed by its producer and the offset of its marker.
     recent: BTreeMap<(ProducerId, Offset), Offset>,
-    /// The archived aborts, oldest first. Each block is paired with the lowest `first` of that block and all later
-    /// blocks.
+    /// The archived aborts, oldest first. Each block is paired with the lowest offset at which a transaction began, in
+    /// that block or any later one.
     blocks: Vec<(AbortBlock, Offset)>,
     compacted_to: Offset,
 }
@@ -41,7 +41,8 @@ pub struct AbortBlock {
     first: Offset,
     first_marker: Offset,
     end: Offset,
-    /// A checksum of the entries. It detects a stale file from a log that had other records at these offsets.
+    /// A checksum of the entries. It detects a stale file that was written when the log had different records at these
+    /// offsets.
     id: u32,
 }
 
@@ -54,8 +55,8 @@ pub struct AbortList {
 
 /// Rebuilds a block's list from the log.
 ///
-/// The replay looks only at control records. A reader may have loaded aborted records that compaction has since
-/// removed, but their markers stay in the log for much longer.
+/// The replay looks only at control records. It cannot rely on the aborted records themselves, because compaction may
+/// remove them after a reader has loaded them. Their markers stay in the log for much longer.
 #[derive(Debug)]
 pub struct AbortReplay {
     list: AbortList,
@@ -122,7 +123,7 @@ impl Aborts {
         Some(AbortList { block, entries })
     }
 
-    /// Replaces the aborts of the last [`Self::next_list`] by their block.
+    /// Drops the aborts that [`Self::next_list`] last returned from memory, and keeps their block instead.
     pub(super) fn archive(&mut self, block: AbortBlock) {
         self.recent.retain(|(_, marker), _| *marker >= block.end);
         let earlier = self.blocks.iter_mut().rev().map(|(_, lowest)| lowest);

@@ -122,8 +122,8 @@ pub enum Effect {
         ticket: Ticket,
         /// The answer.
         answer: Answer,
-        /// Whether the driver must confirm its leadership before it answers. Set if the call wrote nothing, because a
-        /// deposed leader could then report a stale state.
+        /// Whether the driver must confirm its leadership before it answers. Set if the call wrote nothing. Without a
+        /// write, a deposed leader would not notice that it was deposed, and could report a stale state.
         must_confirm: bool,
     },
 }
@@ -137,7 +137,8 @@ pub struct Message {
     pub participant: Participant,
     /// The record.
     pub control: Control,
-    /// If this is the `Begin` of a prepared participant, the call that carries the participant's writes.
+    /// For a `Begin` to a [prepared](super::ParticipantKind::is_prepared) participant, the call that carries the
+    /// participant's writes.
     pub writes_of: Option<Ticket>,
     /// How many earlier attempts failed. The driver uses this count to back off before it reports another failure.
     pub failures: u32,

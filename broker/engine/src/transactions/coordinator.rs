@@ -30,8 +30,8 @@ pub struct Coordinator {
     unfinished: BTreeSet<TransactionalId>,
     /// The newest catalogue revision that was passed to [`Self::follow_catalogue`].
     revision: Option<u64>,
-    /// For each tenant, a catalogue revision. The ids that were taken before it are already marked as orphans (left
-    /// over from a deleted tenant).
+    /// For each tenant, the catalogue revision below which its ids have been swept. The ids that were taken before that
+    /// revision are left over from a deleted tenant, and are already marked as orphans.
     swept_below: BTreeMap<Arc<str>, u64>,
     pause: Option<Pause>,
     is_closed: bool,
@@ -108,8 +108,8 @@ impl Coordinator {
     }
 
     /// Aborts the transactions of deleted tenants and deletes their transactional ids. `created` returns the revision
-    /// at which a tenant was created, or `None` if this catalogue has no such tenant. An id that was taken at a later
-    /// revision than `revision` is left alone, because its tenant may be newer than this catalogue.
+    /// at which a tenant was created, or `None` if this catalogue has no such tenant. An id that a producer took after
+    /// `revision` is left alone, because its tenant may be newer than this catalogue.
     pub fn follow_catalogue(
         &mut self,
         now: TimeMs,

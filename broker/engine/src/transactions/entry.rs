@@ -18,8 +18,9 @@ use crate::input::Ticket;
 /// The most calls that wait for one id. A correct client sends one at a time.
 const QUEUED_MAX: usize = 16;
 
-/// The delay before a background write. It applies when a failed write is retried, and before the log records that a
-/// transaction has finished. A busy id never needs the latter write, because its next transaction replaces the record.
+/// The delay before a background write (one that no call asked for). It applies after a failed write, and before
+/// recording that a transaction has finished. A busy id never needs to record that, because its next transaction
+/// replaces the record anyway.
 const BACKGROUND_PAUSE_MS: u64 = 1_000;
 
 /// The coordinator's state that an [`Entry`] needs to handle one event.
@@ -244,8 +245,8 @@ impl Entry {
         let is_due = self
             .background_due(cx.options)
             .is_some_and(|it| it <= cx.now);
-        // A due abort, or the deletion of a deleted tenant's id, goes before any call. Other background writes wait
-        // until no call is queued.
+        // Two background writes go before any call: an abort that is due, and the deletion of an id whose tenant was
+        // deleted. Other background writes wait until no call is queued.
         if self.is_orphaned || self.must_abort(cx.now) || (is_due && self.queued.is_empty()) {
             if is_due {
                 self.write(self.background_write(cx.now), cx);
@@ -265,8 +266,8 @@ impl Entry {
         own.into_iter().chain(queued).min()
     }
 
-    /// Whether the open transaction has prepared participants. With no active call, this means that a commit was
-    /// started and will never be completed.
+    /// Whether the open transaction has prepared participants. Only a commit adds those, so if no call is active, that
+    /// commit was interrupted and will never be completed.
     fn is_abandoned(&self) -> bool {
         // Checking the last participant is enough, because the prepared kinds sort last.
         let last = self.transaction().and_then(|it| it.participants.last());

@@ -8,8 +8,8 @@ use felix_model::{Offset, ProducerId, ShardIndex, TimeMs};
 
 use crate::refused::AppendRefused;
 
-/// The open transactions of one participant, and its fences. A fence is the coordinator's log position below which a
-/// `Begin` is refused as late.
+/// The open transactions of one participant, and its fences. Each coordinator has one fence, which is a position in
+/// that coordinator's log. A `Begin` from before the fence is refused as late.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Gate {
     open: BTreeMap<ProducerId, Begun>,
@@ -58,8 +58,8 @@ impl Gate {
         let fence = self.fence(control.coordinator);
         match control.step {
             Step::Begin { .. } if is_open => Ruling::Acknowledge,
-            // This transaction's marker may already be in the log. No second marker would follow, so the transaction
-            // would stay open for ever.
+            // Refuse a late `Begin`, because its transaction's marker may already be in the log. No second marker would
+            // follow, so the transaction would stay open for ever.
             Step::Begin { .. } if control.position < fence => {
                 Ruling::Refuse(AppendRefused::LateBegin)
             }

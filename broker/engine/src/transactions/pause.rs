@@ -17,7 +17,7 @@ pub const PAUSE_MS_MAX: u64 = 2_000;
 pub(super) struct Pause {
     pub(super) backup: u64,
     pub(super) until: TimeMs,
-    /// The decision records that are held back. Each id's entry just sees a slow write.
+    /// The decision records that are held back. To an id's `Entry`, a held record looks like a slow write.
     held: BTreeMap<TransactionalId, Record>,
 }
 

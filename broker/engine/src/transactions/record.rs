@@ -75,8 +75,8 @@ pub struct Participant {
 pub struct Record {
     /// The only producer that may use the id.
     pub producer: ProducerEpoch,
-    /// The earlier producer that may still ask for the current epoch, either as a retry or because its transaction
-    /// timed out.
+    /// The previous producer id and epoch. A producer that sends them in `Init` still gets the current epoch, because
+    /// it is retrying that call or its transaction timed out.
     pub previous: Option<ProducerEpoch>,
     /// The catalogue's revision when a producer last took the id. It distinguishes a deleted tenant from a later tenant
     /// with the same name.
@@ -85,8 +85,8 @@ pub struct Record {
     pub timeout_ms: u32,
     /// When the id was last used.
     pub updated: TimeMs,
-    /// The log position of the last record in which the id got a new owner, opened a transaction or decided one. Calls
-    /// repeat the stamp, so that delayed duplicates can be refused.
+    /// The log position of the last record in which the id got a new owner, opened a transaction or decided one.
+    /// Clients send the stamp back in their calls, so that delayed duplicates can be refused.
     pub stamp: Stamp,
     /// The id's latest transaction.
     pub transaction: Option<Transaction>,
@@ -229,7 +229,7 @@ impl Record {
         }
     }
 
-    /// The outcome, if this record has not been written yet and decides a transaction.
+    /// The outcome that this record decides, if it is a new decision that has not been written to the log yet.
     pub fn decision(&self) -> Option<Outcome> {
         let outcome = self.transaction.as_ref()?.outcome;
         outcome.filter(|_| self.stamp == OWN_POSITION)

@@ -14,8 +14,8 @@ use super::aborts::Aborts;
 pub struct Visibility {
     /// The end of the last record below the stable mark that is not aborted.
     visible: Offset,
-    /// The ends for Kafka clients. Non-transactional batches update them only while a transaction is undecided. See
-    /// [`Self::kafka_ends`].
+    /// The end offsets for Kafka clients. Non-transactional batches update this field only while a transaction is
+    /// undecided, so read it through [`Self::kafka_ends`].
     ends: KafkaEnds,
     /// The transactions whose marker is not committed, by their first offset.
     undecided: BTreeMap<Offset, Undecided>,
@@ -42,7 +42,8 @@ struct Undecided {
     /// transaction.
     deliverable: Offset,
     first_record: Option<Offset>,
-    /// The end offsets of this transaction's batches. Of the batches between two `Begin`s, only the last is listed.
+    /// The end offsets of this transaction's batches. A new end replaces the previous one, unless another undecided
+    /// transaction began between the two batches.
     batch_ends: Vec<Offset>,
 }
 
@@ -57,7 +58,7 @@ impl Visibility {
         self.visible
     }
 
-    /// The ends for Kafka clients that also read uncommitted records.
+    /// The end offsets for Kafka clients that also read uncommitted records.
     pub fn kafka_ends(&self, committed: Offset) -> KafkaEnds {
         if !self.undecided.is_empty() {
             return self.ends;
@@ -68,8 +69,8 @@ impl Visibility {
         }
     }
 
-    /// The ends for Kafka clients that read only committed records. As in Kafka, these ends stop at an undecided
-    /// transaction's first record, not at its `Begin`. They can therefore lie past the stable mark.
+    /// The end offsets for Kafka clients that read only committed records. As in Kafka, these offsets stop at an
+    /// undecided transaction's first record, not at its `Begin`. They can therefore lie past the stable mark.
     pub fn stable_kafka_ends(&self, committed: Offset) -> KafkaEnds {
         let oldest = self.ends_before.first_key_value();
         oldest.map_or_else(|| self.kafka_ends(committed), |(_, ends)| *ends)
@@ -183,7 +184,7 @@ impl Visibility {
         (self.ends.listed, self.ends.fetched) = (end, end);
     }
 
-    /// Notes that readers get the batch that ends at `end`, once every earlier transaction is decided.
+    /// Records that the batch ending at `end` becomes visible to readers once every earlier transaction is decided.
     fn deliver_up_to(&mut self, end: Offset) {
         let known = match self.undecided.range_mut(..end).next_back() {
             Some((_, earlier)) => &mut earlier.deliverable,

@@ -18,8 +18,8 @@ use crate::membership::{
     ClassicSync, Client, Joined, MemberId, MemberSnapshot, MembershipRefused, Protocol, Who,
 };
 
-/// The assignors that come with Kafka's clients. They need no user data in an assignment, so the broker can assign in
-/// their place.
+/// The assignors that come with Kafka's clients. They need no user data in an assignment, so the broker's assignor can
+/// replace them.
 const STANDARD_ASSIGNORS: [&str; 4] = ["range", "roundrobin", "sticky", "cooperative-sticky"];
 
 /// The stored session of a member that uses the classic protocol.
@@ -80,7 +80,8 @@ impl Consumer {
         }
         let mut group = Self::new(options, classic.generation() + 1);
         for (id, mut kept) in records {
-            // A cooperative member may still be working on partitions that its leader left unassigned.
+            // A member that rebalances cooperatively may still be working on partitions that the leader assigned to no
+            // member. Keep only those as partitions to revoke.
             kept.revoking.retain(|partition| taken.insert(*partition));
             let mut member = Member::restored(kept);
             member.resume(now, options.session_ms);
@@ -90,9 +91,9 @@ impl Consumer {
         Some(group)
     }
 
-    /// Converts the members into a classic group that must rebalance. Returns `None` until every
-    /// member uses the classic protocol and has reached the group's epoch. The classic group would
-    /// refuse offset commits from an older epoch.
+    /// Converts the members into a classic group that must rebalance. Returns `None` until every member uses the
+    /// classic protocol and has reached the group's epoch. The epoch matters because the classic group would refuse the
+    /// offset commits of a member that is still on an older epoch.
     pub(in crate::coordinator) fn to_classic(&self) -> Option<ClassicSnapshot> {
         if self.members.is_empty() {
             return None;

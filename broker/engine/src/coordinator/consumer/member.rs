@@ -30,9 +30,10 @@ pub struct MemberRecord {
     pub host: String,
     /// Its epoch.
     pub epoch: u32,
-    /// The member's previous epoch, which it still uses if it missed the answer with the new one.
+    /// The member's previous epoch. The member keeps sending this epoch if it missed the answer that carried the new
+    /// epoch.
     pub epoch_before: u32,
-    /// The static member has left temporarily. It is removed unless it returns within its session.
+    /// Whether this static member has left temporarily. It is removed unless it returns within its session timeout.
     pub is_away: bool,
     /// The partitions that it may own now.
     pub assigned: BTreeSet<Partition>,
@@ -126,8 +127,8 @@ impl Member {
         self.needs_assignment |= *held != self.kept.assigned;
     }
 
-    /// Moves the member towards its target, leaving out `taken`, which other members own. Returns whether its
-    /// assignment changed.
+    /// Moves the member towards its target assignment. The partitions in `taken` are skipped, because other members own
+    /// them. Returns whether the member's assignment changed.
     pub(super) fn approach(
         &mut self,
         now: TimeMs,
@@ -142,7 +143,8 @@ impl Member {
         let surplus: BTreeSet<Partition> = surplus.copied().collect();
         if surplus.is_empty() {
             if kept.epoch != target_epoch {
-                // If several answers in a row are lost, the member still uses the last epoch that it confirmed.
+                // Update `epoch_before` only if the member has confirmed its current epoch. If several answers in a row
+                // are lost, the member keeps sending the last epoch that it confirmed.
                 if std::mem::take(&mut self.knows_epoch) {
                     kept.epoch_before = kept.epoch;
                 }

@@ -83,7 +83,7 @@ pub struct NativeAssignment {
     pub generation: u64,
     /// The shards, in ascending order.
     pub shards: Vec<u32>,
-    /// When the next heartbeat is due.
+    /// The time until the next heartbeat is due, in milliseconds.
     pub heartbeat_ms: u64,
 }
 

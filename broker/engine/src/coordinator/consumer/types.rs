@@ -102,7 +102,7 @@ pub enum HeartbeatRefused {
     OtherKind,
 }
 
-/// Why positions were not committed. Nothing changed.
+/// Why a commit of offsets was refused. Nothing changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NotCommitted {
     /// The caller is not a current member.

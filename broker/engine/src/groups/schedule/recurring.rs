@@ -1,7 +1,7 @@
 //! Repeats schedules according to their cron expressions.
 //!
-//! Each run is appended like a single scheduled record. One log record then both ends the run and names the next,
-//! so a crash can neither repeat a run nor end the schedule.
+//! Each run is appended like a single scheduled record. A single group log record then marks the run as done and stores
+//! the time of the next run. A crash can therefore neither repeat a run nor stop the schedule.
 
 use std::sync::Arc;
 

@@ -98,7 +98,7 @@ impl ClassicGroup {
     fn complete(&mut self, now: TimeMs, effects: &mut Vec<ClassicEffect>) {
         self.gathering = None;
         self.round_ends = None;
-        // A static member stays until its session expires.
+        // Remove the members that did not rejoin. A static member stays until its session expires.
         self.keep_only(
             |member| member.joining.is_some() || member.instance.is_some(),
             effects,

@@ -10,7 +10,7 @@ use super::{ClassicGroup, Member};
 /// A classic group without its timers and waiting requests.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClassicSnapshot {
-    /// Increases with every change within a generation that must be stored.
+    /// Increases whenever the stored state changes but the generation does not.
     pub revision: u64,
     /// Whether the assignments are current. If not, a restart begins a rebalance.
     pub is_stable: bool,
