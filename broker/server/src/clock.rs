@@ -28,7 +28,7 @@ pub(crate) fn expiry_now() -> TimeMs {
     CLOCK.read(unix_time(), STARTED.elapsed())
 }
 
-/// The largest difference so far between the wall clock and the uptime (slowed by 1 %), in microseconds.
+/// Holds the largest value so far of the wall clock minus 99 % of the uptime, in microseconds.
 struct SteadyClock(AtomicU64);
 
 impl SteadyClock {

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-/// The largest record of any stream, whatever its setting: 15.75 MiB. The reply that delivers it to a group's worker,
-/// with its key, must fit in one frame.
+/// The upper bound on any stream's record size limit: 15.75 MiB. The reply that delivers a record and its key to a
+/// group's worker must fit in one frame.
 pub const STREAM_RECORD_BYTES_MAX: u32 = (16 << 20) - (256 << 10);
 
 /// The size limit of a ClientHello, which the broker buffers before it chooses a TLS configuration.
@@ -57,8 +57,8 @@ pub(crate) const HELD_REQUEST_BYTES: usize = 1024;
 /// The most subscriptions that one connection may have.
 pub(crate) const SUBSCRIPTIONS_PER_CONNECTION_MAX: usize = 4096;
 
-/// Bytes that a subscription reads from its shard at a time. This fills several bursts of datagrams, yet keeps the
-/// memory of ten thousand subscriptions bounded.
+/// Bytes that a subscription reads from its shard at a time. This is enough for several bursts of datagrams, and small
+/// enough that ten thousand subscriptions fit in memory.
 pub(crate) const PULL_BYTES: u32 = 256 * 1024;
 
 /// Frames below this size are copied into one buffer before they go to the transport. Many small
@@ -113,8 +113,8 @@ pub(crate) const ROUTES_REMEMBERED_MAX: usize = 64;
 /// streams.
 pub(crate) const FETCHED_REMEMBERED_MAX: usize = 1_024;
 
-/// Bytes of batches in one fetch reply, unless the first batch alone is larger. The rest of the frame has room for the
-/// results of many thousand shards.
+/// Bytes of batches in one fetch reply, unless the first batch alone is larger. This leaves room in the frame for the
+/// per-shard fields of many thousands of shards.
 pub(crate) const FETCH_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 /// The most shards in one fetch. The reply must fit a result for each shard into one frame.

@@ -264,7 +264,7 @@ async fn seat(cluster: &Cluster, key: &ShardKey) {
     }
 }
 
-/// Stores a shard's replica sets if they changed. It writes nothing for a shard that always had one copy.
+/// Stores a shard's replica sets if they changed. Writes nothing for a shard that has never been replicated.
 async fn remember(cluster: &Cluster, key: &ShardKey, assignment: &Assignment) {
     let (log, sets) = (key.log("data"), sets_of(assignment));
     let is_new = match cluster.replicas.sets(&log) {

@@ -17,7 +17,7 @@ use super::stream::shard::StreamActor;
 use super::stream::{Kind, StreamHandle, StreamSpec, Streams};
 use crate::errors::closed;
 
-/// The spec of `_groups` or `_transactions`. They belong to no tenant, and clients cannot name them.
+/// The spec of `_groups` or `_transactions`. These internal streams belong to no tenant, and clients cannot name them.
 pub(crate) fn internal_spec(id: StreamId) -> StreamSpec {
     StreamSpec {
         id,

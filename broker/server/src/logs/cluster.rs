@@ -46,7 +46,7 @@ impl ShardKey {
         .into()
     }
 
-    /// The shard and the kind of log that an id from [`ShardKey::log`] names.
+    /// Parses an id from [`ShardKey::log`] back into the shard and the kind of log.
     pub(super) fn of_log(log: &str) -> Option<(Self, &str)> {
         let mut parts = log.rsplitn(4, '/');
         let kind = parts.next()?;
@@ -141,7 +141,8 @@ pub(crate) struct Cluster {
     pub(super) handovers: AtomicU64,
     /// Requests for the control plane. Each replica sends at most a few per assignment, which bounds this queue.
     requests: mpsc::UnboundedSender<ShardRequest>,
-    /// Stalled take-overs, which this broker will resign from. Each replica adds at most a few per generation.
+    /// The queue of stalled take-overs, which this broker will resign from. Each replica adds at most a few entries per
+    /// generation.
     stalled: mpsc::UnboundedSender<Stalled>,
     pub(super) state: Mutex<State>,
     pub(super) followers: Mutex<Followers>,
@@ -165,7 +166,7 @@ pub(super) struct Replicated {
     pub(super) generation: Generation,
     leader: Option<BrokerId>,
     pub(super) logs: HashMap<LogId, Reached>,
-    /// Whether a task is waiting for the successor to catch up.
+    /// Whether a task is waiting for the shard's next leader to catch up, in order to hand the shard over.
     pub(super) is_handing_over: bool,
 }
 
@@ -532,7 +533,7 @@ impl Cluster {
 
 /// Whether a shard uses replication. A shard with a single copy normally does not, so its offsets
 /// have no gaps and it can restart without the control plane. A single copy that has lost records
-/// does use replication, because it needs a start record to skip their offsets.
+/// does use replication, because it needs a leader's start record to skip the lost offsets.
 pub(super) fn is_replicated(assignment: &Assignment) -> bool {
     assignment.replicas.len() > 1
         || !assignment.joining.is_empty()

@@ -44,8 +44,8 @@ impl CommitWait {
         self.changed.notify_all();
     }
 
-    /// Waits until every earlier write is committed and returns the committed mark, or `None` if leadership ended.
-    /// A leader without a majority steps down, which bounds the wait.
+    /// Waits until every earlier write is committed and returns the committed mark, or `None` if leadership ended. The
+    /// wait is bounded, because a leader without a majority steps down.
     pub(super) fn wait(&self) -> Option<Offset> {
         let written = Offset(self.written.load(Ordering::Acquire));
         let mut state = self.state.lock();

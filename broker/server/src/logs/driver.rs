@@ -1,9 +1,9 @@
 //! Runs a state machine on a log. Streams, caches, work queues and coordinators all use it.
 //!
-//! The driver has no task of its own. The thread that brings an input takes the lock and runs a
-//! turn, which also handles every input that arrived meanwhile. Decide under the lock, and answer
-//! after releasing it. Under the lock, a machine may only add to queues: its log's write queue, a
-//! reader's mailbox, or another driver's inbox.
+//! The driver has no task of its own. The thread that has an input takes the lock and runs the
+//! machine. It also handles every input that arrived meanwhile. Decisions are made under the lock,
+//! and answers are sent after the lock is released. Under the lock, a machine may only add to
+//! queues: its log's write queue, a reader's mailbox, or another driver's inbox.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};

@@ -69,8 +69,8 @@ struct Slot<S: Spec> {
     /// The error from the last attempt to open the shard, if that failed.
     open_failure: Mutex<Option<String>>,
     admitted: TaskTracker,
-    /// For an in-memory shard in a cluster: the generation in which this broker leads it, as of catalogue revision
-    /// `revision`. Together they form a [`Tenure`].
+    /// The generation in which this broker leads the shard. This field and `revision` form a [`Tenure`], which only
+    /// in-memory shards in a cluster use.
     generation: AtomicU32,
     revision: AtomicU64,
     state: S::PerShard,

@@ -1,6 +1,7 @@
 //! Asks the control plane for a planned change of leader once another replica has caught up.
 //!
-//! The change itself is an ordinary new generation; `assign.rs` finishes the requests in flight.
+//! The new leader starts a new generation, as after any other change of leader. `assign.rs` finishes the requests in
+//! flight.
 
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;

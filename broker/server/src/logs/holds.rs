@@ -51,8 +51,8 @@ impl Holds {
         }
     }
 
-    /// Lets a job that removes records start, unless a backup holds the logs. The job must stop
-    /// soon after [`Self::is_held`] becomes true.
+    /// Call this before starting a job that removes records. Returns `None` if a backup holds the
+    /// logs. The job must stop soon after [`Self::is_held`] becomes true.
     pub(super) fn enter(&self) -> Option<RwLockReadGuard<'_, ()>> {
         self.jobs.try_read().filter(|_| !self.is_held())
     }

@@ -18,9 +18,10 @@ const RENEWAL: Duration = Duration::from_millis(250);
 /// One broker's right to serve its in-memory shards.
 #[derive(Debug, Default)]
 pub(super) struct Lease {
-    /// When the lease ends, by [`steady`].
+    /// When the lease ends, on the [`steady`] clock.
     ends: AtomicU64,
-    /// The catalogue revision that this broker announced to its peers. It serves no request under an older revision.
+    /// The catalogue revision that this broker announced to its peers. The broker serves no request under an older
+    /// revision.
     revision: AtomicU64,
     /// When this broker first saw that it leads each shard.
     arrivals: Mutex<HashMap<ShardKey, (Generation, Announcement)>>,

@@ -93,7 +93,7 @@ impl<S: Spec> Registry<S> {
         }
     }
 
-    /// Returns whether the directory is gone.
+    /// Removes a directory with its contents, and returns whether it is gone.
     pub(super) async fn remove_tree(&self, directory: PathBuf) -> bool {
         let Some(store) = self.store.clone() else {
             return true;
@@ -131,8 +131,8 @@ impl<S: Spec> Registry<S> {
             let spec =
                 find(catalogue, &found.id).filter(|spec| spec.incarnation() == found.incarnation);
             if let Some(spec) = spec {
-                // Open only unreplicated shards, because replicas open their own logs. `open` logs and lists any
-                // damage, so its result is not needed.
+                // Open only unreplicated shards, because replicas open their own logs. Ignore the result, because
+                // `open` logs any damage and adds it to the shard listing.
                 if self.role(&spec, found.shard).ok() == Some(Role::Alone) {
                     let _ = self.open(&self.handle(spec), found.shard).await;
                 }

@@ -483,7 +483,7 @@ impl Completions for Progress {
         };
         self.report(WriteReport::Failed(from, why));
         if let Some(quorum) = &self.quorum {
-            // Leadership ended. The replica's event closes the shard.
+            // Leadership ended. The replica reports that in a separate event, which closes the shard.
             return quorum.end();
         }
         counter.increment(1);
@@ -499,8 +499,8 @@ impl Completions for Progress {
 pub(crate) struct Marks {
     /// The oldest retained offset.
     pub(crate) start: Offset,
-    /// The end offset that the broker reports to native clients. The offsets between it and `stable` hold no records
-    /// for readers.
+    /// The end offset that the broker reports to native clients. The offsets between `visible` and `stable` hold no
+    /// records for readers.
     pub(crate) visible: Offset,
     /// Readers see the records below this offset. `start` can exceed it only after a trim.
     pub(crate) stable: Offset,
@@ -583,7 +583,7 @@ pub(crate) fn replay(
     })
 }
 
-/// Like [`replay`], with control batches.
+/// Like [`replay`], but includes control batches.
 pub(crate) fn replay_all(
     reader: &LogReader,
     range: Range<Offset>,

@@ -51,14 +51,15 @@ impl Losses {
         self.note(&format!("{key} lost data: {file} was removed or cut"));
     }
 
-    /// Records that shards are served from a restored data directory. It adds one line for all shards not yet recorded.
+    /// Records that shards are served from a restored data directory. Adds a single line that names every shard not
+    /// recorded before.
     pub(super) fn note_restore(&self, shards: &[ShardKey]) {
         let mut names: Vec<_> = shards.iter().map(ToString::to_string).collect();
         names.retain(|name| self.restored.lock().insert(name.clone()));
         if !names.is_empty() {
             let names = names.join(", ");
             self.note(&format!(
-                "the data directory was restored from an older copy; these may have lost their newest records: {names}"
+                "the data directory was restored from an older copy; these shards may have lost their newest records: {names}"
             ));
         }
     }

@@ -39,7 +39,7 @@ pub(crate) mod work_queue;
 use felix_journal::SyncMode;
 use tokio_util::task::TaskTracker;
 
-/// Makes a tracker for requests in flight, with one token each. Its `wait` returns whenever no token is left.
+/// Creates a tracker in which each request in flight holds one token. Its `wait` returns whenever no token is left.
 pub(crate) fn tracker() -> TaskTracker {
     let tracker = TaskTracker::new();
     tracker.close();

@@ -1,9 +1,9 @@
 //! Decides whether a reader's position is still part of a shard's log.
 //!
-//! A reader's position names the generation in which it last read. The records that it read are
-//! still there unless one of two things happened: the log now ends or changes generation below the
-//! reader's offset, or a later leader started without that generation's log. The check assumes that
-//! every subscription ends when the generation changes.
+//! A reader's position names the generation in which it last read. The records that it read may be
+//! gone in two cases. In the first, that generation now ends below the reader's offset. In the
+//! second, a later leader started without that generation's records. The check assumes that every
+//! subscription ends when the generation changes.
 
 use std::hash::{BuildHasher, RandomState};
 use std::ops::Range;
@@ -22,7 +22,8 @@ pub(super) fn memory_incarnation() -> Incarnation {
     Incarnation(RandomState::new().hash_one(0) >> 11)
 }
 
-/// Checks whether a reader's offset, which it reached in the log `known`, is still valid in the shard's `current` log.
+/// Checks whether a reader's offset is still valid in the shard's `current` log. `known` identifies the log in which
+/// the reader reached that offset.
 pub(crate) async fn check(
     (log, marks): (Option<Log>, Marks),
     current: LogId,
@@ -79,8 +80,8 @@ pub(crate) fn kept_by_takeover(
     let page = log.read(end, 1, log.end())?;
     Ok(match page.batches.first().and_then(StartRecord::parse) {
         Some(record) if record.continues(generation) => Some(end),
-        // The new leader did not continue `generation`. The reader may have seen uncommitted writes of a deposed
-        // leader, and it is unknown where those begin.
+        // The new leader's log does not continue the log of `generation`. The reader may have seen uncommitted writes
+        // of a deposed leader, and it is unknown where those begin.
         Some(_) => Some(log.start()),
         None => None,
     })

@@ -18,7 +18,7 @@ use super::mailbox::{Delivery, Mailbox, ReaderEvent};
 pub(crate) trait Readable: StateMachine {
     fn shard(&self) -> &Shard;
     fn readers(&mut self) -> &mut Readers;
-    /// Passes an input to the shard, and its effects to [`Readers::perform`].
+    /// Passes an input to the shard, then passes the resulting effects to [`Readers::perform`].
     fn handle_log(&mut self, input: Input, io: &mut Io<Self>);
     /// Returns the page that `read` gets from the log, without the records that readers must not see. Blocking.
     fn page(_driver: &Driver<Self>, _log: &Log, read: impl Fn() -> Page) -> Page {

@@ -23,7 +23,7 @@ use crate::metrics::Metrics;
 /// The first and the longest pause before a closed shard is opened again.
 const REOPEN_AFTER: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(30));
 
-/// How long a shard that moves waits for requests that were admitted and have not reached it yet.
+/// How long a planned close of a shard waits for admitted requests to reach the shard.
 const ADMITTED_WAIT: Duration = Duration::from_secs(2);
 
 /// Whether to keep the files of a stream or cache that left the catalogue.

@@ -10,7 +10,7 @@ use felix_replication::{Follower, FollowerState, Health, LogId, MemberId, Phase}
 
 use super::cluster::{Cluster, ShardKey};
 
-/// A follower is current while it gets each committed record within this time.
+/// A follower counts as up to date if it receives each committed record within this time.
 const CURRENT_WITHIN: Duration = Duration::from_secs(1);
 
 /// A connected follower counts as silent only after this long without progress, because answers on a slow link are
@@ -29,7 +29,7 @@ pub(crate) struct Survey {
     pub(crate) exceptions: Vec<ShardReport>,
     /// The most committed records that any follower lacks.
     pub(crate) worst_lag: u64,
-    /// Shards of which this broker holds a copy while their leader is down.
+    /// The number of shards that this broker follows and whose leader is down.
     pub(crate) leaderless: u64,
 }
 
@@ -199,7 +199,7 @@ impl Cluster {
         }
     }
 
-    /// Why this broker's replicas do not lead a shard yet.
+    /// Explains why this broker has not finished taking over a shard.
     pub(super) fn takeover_outage(&self, key: &ShardKey) -> Outage {
         let found = self.logs_of(key).into_iter().find_map(|log| {
             let health = self.replicas.health(&log)?;

@@ -31,7 +31,8 @@ pub(crate) struct SpaceGate {
     room: Arc<Room>,
     /// The cluster and the shard. `None` for an unreplicated shard.
     shard: Option<(Weak<Cluster>, ShardKey)>,
-    /// Whether the log holds the positions of Kafka groups, which are written even on a full disk.
+    /// Whether the log belongs to an internal stream. Internal streams are written even on a full disk, so that Kafka
+    /// groups can still store their positions.
     is_internal: bool,
     refusals: Counter,
 }
@@ -144,7 +145,7 @@ impl Cluster {
 
     /// Whether the replicas that have room are enough to commit a write.
     fn majority_has_room(&self, shard: &Assignment, room: &Room) -> bool {
-        // Until the cluster enables this feature, other brokers may not report that their disks are full.
+        // Until the cluster enables `DISK_RECOVERY`, other brokers may not report that their disks are full.
         let is_announced = |catalogue: &Catalogue| {
             catalogue
                 .cluster()

@@ -76,7 +76,7 @@ pub(crate) trait Spec: Debug + PartialEq + Send + Sync + Sized + 'static {
         shard: ShardIndex,
         actor: &Actor<Self>,
     );
-    /// Keeps a follower ready to take over. Blocking.
+    /// Updates a follower's state from its log, so that the follower can take over quickly. Blocking.
     fn follow(
         registry: &Registry<Self>,
         handle: &Handle<Self>,

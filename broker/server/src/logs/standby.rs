@@ -49,7 +49,8 @@ impl<T> Standby<T> {
                 generation: Generation::default(),
             })
         });
-        // Skip this pass if a compaction is under way. The replay could otherwise see a value and miss its deletion.
+        // Skip this pass if a compaction is under way. The replay could otherwise apply a value but miss the record
+        // that deletes it.
         let (from, floor) = (built.end, log.tombstone_floor());
         if floor > from.max(log.cleaned_to()) {
             return Ok(());

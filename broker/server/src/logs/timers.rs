@@ -17,11 +17,11 @@ const SLEEP_MAX: Duration = Duration::from_secs(1);
 /// A state machine's next timeout on each of the three clocks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Due {
-    /// By [`clock::steady`].
+    /// The timeout on [`clock::steady`].
     pub(crate) steady: Option<TimeMs>,
-    /// By [`clock::now`].
+    /// The timeout on [`clock::now`].
     pub(crate) wall: Option<TimeMs>,
-    /// By [`clock::expiry_now`].
+    /// The timeout on [`clock::expiry_now`].
     pub(crate) expiry: Option<TimeMs>,
 }
 

@@ -140,7 +140,8 @@ impl Coordinating {
                 let call = message.writes_of.map(|ticket| ticket.0 as usize);
                 let writes =
                     call.and_then(|call| self.calls.get(call)?.1.get(&message.participant));
-                // Skip a `Begin` whose call has already ended. Its writes are gone, so it would reserve nothing.
+                // Skip a `Begin` whose call has already ended. The call's writes are gone, so the `Begin` would reserve
+                // nothing.
                 if call.is_none() || writes.is_some() {
                     let sending = (self.courier)(&message, writes.cloned().unwrap_or_default());
                     io.answer(Task::Send(Box::new(message), sending));
@@ -233,8 +234,8 @@ impl TransactionShard {
             Delivery::Failed => true,
             Delivery::Rejected(_) => message.writes_of.is_none(),
         };
-        // Pause before the coordinator builds the next `Begin`. If an already built `Begin` waited, other markers would
-        // overtake it every time.
+        // Back off here, before the coordinator builds the retry. If the pause came after a `Begin` was built, the
+        // markers of other transactions would overtake that `Begin` every time.
         if is_resent {
             let pause = 2u64.saturating_pow(message.failures);
             tokio::time::sleep(Duration::from_millis(pause.min(RESEND_PAUSE_MS_MAX))).await;

@@ -80,8 +80,8 @@ impl Store {
                 if let Shortfall::Lost(offsets) = shortfall {
                     self.losses.note_offsets(&log, offsets);
                 } else if let Some((key, _)) = ShardKey::of_log(&log)
-                    // Record a possible loss only if the disk was restored. In the other cases, the copies merely moved
-                    // to another disk or lost power.
+                    // Record an unconfirmed loss only if this disk was restored. Otherwise the copies are in doubt only
+                    // because they moved to another disk or lost power.
                     && cluster.is_restored(&key)
                 {
                     restored.push(key);

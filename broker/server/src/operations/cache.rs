@@ -181,8 +181,8 @@ impl Parts {
         })
     }
 
-    /// Merges the shards' pages of counters. Every shard sent a full page or all of its rows, so no
-    /// row is missing among the first `limit`.
+    /// Merges the shards' pages of counters. Every shard sent either a full page or all of its
+    /// rows, so the first `limit` merged rows have no gaps.
     fn merge_counters(&mut self) -> Outcome {
         let (mut all, mut more) = (Vec::new(), false);
         for part in self.pages.drain(..) {

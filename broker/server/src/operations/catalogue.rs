@@ -140,7 +140,8 @@ pub(crate) struct Holder {
     pub(crate) token: Token,
 }
 
-/// A token's text. Only a broker in a cluster keeps it, because it forwards requests under the client's token.
+/// A token's text. Only a broker in a cluster keeps the text, which it needs to forward requests on the client's
+/// behalf.
 #[derive(Clone, Default)]
 pub(crate) struct Token(pub(crate) Option<Arc<str>>);
 

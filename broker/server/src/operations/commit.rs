@@ -233,7 +233,7 @@ impl<D: FnOnce(Result<Committed, Refused>) + Send + 'static> Request for Commit<
         let Self { op, done } = self;
         let metrics = Arc::clone(&to.client.shared.metrics);
         let options = state_snapshot::options(&to.handle.spec());
-        // Check before writing the marker, so that an invalid commit leaves no file behind.
+        // Check before writing the marker file, so that an invalid commit leaves no file behind.
         if let Err(refused) = op.check(options.commit_bytes_max) {
             metrics.publish_refused.increment(1);
             return done(Err(refusal(&refused, &Leadership::default())));

@@ -4,7 +4,8 @@
 //! answer. When the budget is spent, publishes wait in their tenant's queue. Released bytes go to
 //! the waiting tenants by deficit round robin, so a tenant that floods the broker delays only
 //! itself. Each tenant is guaranteed `budget / (tenants + 1)`, and a quarter of the budget is
-//! reserved for tenants below that share. So no tenant has to wait for another's backlog to clear.
+//! reserved for tenants that use less than that. So no tenant has to wait for another's backlog to
+//! clear.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;

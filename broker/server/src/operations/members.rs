@@ -17,7 +17,7 @@ use super::shared::Shared;
 use crate::clock::steady;
 use crate::logs::coordinator::CoordinatorShard;
 
-/// A native group that this broker coordinates and the caller may consume.
+/// A native group that this broker coordinates, and in which the caller may consume records.
 pub(crate) struct Members {
     coordinator: Arc<CoordinatorShard>,
     id: GroupId,
@@ -102,7 +102,7 @@ impl Members {
             .map_err(|refused| refusal(&refused))
     }
 
-    /// Each member with its shards and the milliseconds since its last call.
+    /// Lists each member with its shards and the milliseconds since its last call.
     pub(crate) fn list(&self) -> Vec<(MemberId, Vec<u32>, u64)> {
         self.coordinator.look(|core| {
             let Some((_, GroupView::Consumer(group))) = core.view(&self.id) else {

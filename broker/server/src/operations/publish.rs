@@ -63,7 +63,7 @@ pub(crate) struct KafkaBatch {
     pub(crate) draft: Draft,
     pub(crate) size: Size,
     pub(crate) is_idempotent: bool,
-    /// The shard's generation according to the producer.
+    /// The generation that the producer believes the shard is in.
     pub(crate) generation: Option<u64>,
 }
 

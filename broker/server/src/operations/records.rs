@@ -90,8 +90,8 @@ pub(crate) fn measure(content: &Content, spec: &StreamSpec) -> Result<Size, Fail
 }
 
 /// The size of each record in a verified batch, as counted against the stream's limit. The first
-/// 65,535 bytes of a key do not count, just as for a plain payload. The two rules match so that
-/// every exported record can be imported again.
+/// 65,535 bytes of a key do not count. The same holds for the key of a plain payload, so any record
+/// that was published and exported can be imported again.
 pub(crate) fn record_sizes(batch: &Bytes) -> impl Iterator<Item = usize> {
     let length = |bytes: Option<Bytes>| bytes.map_or(0, |bytes| bytes.len());
     let records = felix_model::Records::new(batch)

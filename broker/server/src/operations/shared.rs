@@ -44,7 +44,7 @@ pub(crate) struct Shared {
     pub(crate) connections: Arc<OpenConnections>,
     pub(crate) quotas: Quotas,
     pub(crate) port: u16,
-    /// Cancelled when the broker asks its clients to leave. It still serves those that are connected.
+    /// Cancelled when the broker asks its clients to leave. The broker still serves the clients that remain connected.
     pub(crate) leaving: CancellationToken,
     pub(crate) draining: AtomicBool,
 }

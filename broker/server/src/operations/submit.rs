@@ -85,7 +85,7 @@ impl<S: Spec> Target<'_, S> {
     }
 }
 
-/// Identifies a shard by the memory address of its stream's or cache's handle, and its index.
+/// Identifies a shard: the memory address of the stream or cache handle, and the shard's index.
 type Key = (usize, ShardIndex);
 
 type Held = Pin<Box<dyn Future<Output = ()> + Send>>;
@@ -126,8 +126,9 @@ impl<S: Spec> Way<S> {
 
 /// Submits a request to its shard. Requests of one client to one shard arrive in the order of these calls.
 ///
-/// It does not wait for a leader or for the shard to open. It does wait for room in the tenant's queue, in a tunnel, or
-/// among the held requests. A shard's first commit and a coordinator's first call also wait for the shard to prepare.
+/// This function does not wait for a leader or for the shard to open. It does wait for room in the tenant's queue, in a
+/// tunnel, or among the requests that wait for their shards. A shard's first commit and a coordinator's first call also
+/// wait for one-time setup.
 pub(crate) async fn submit<R: Request>(to: Target<'_, R::Spec>, request: R) {
     let way = find_way::<R>(to, request.may_forward());
     let location = way.location();

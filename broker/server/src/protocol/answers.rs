@@ -124,7 +124,7 @@ impl Answers {
         self.ready.notify_one();
     }
 
-    /// Counts an in-process call as done. Its answer went through its own channel.
+    /// Counts an in-process call as done. Such a call is answered through a separate channel, so no reply is queued.
     pub(crate) fn call_ends_in_process(&self) {
         let mut state = self.lock();
         state.calls = state.calls.saturating_sub(1);

@@ -22,7 +22,7 @@ use crate::logs::mailbox::Delivery;
 /// The encoding of a subscription's events.
 #[derive(Clone, Debug)]
 pub(crate) enum Form {
-    /// Binary batches, the same bytes for every subscriber of this form.
+    /// Binary batches, whose bytes are the same for every subscriber with these options.
     Shared { offsets: bool, stamps: bool },
     /// Binary batches that name the subscription.
     PerSubscription {
@@ -140,8 +140,8 @@ impl Progress {
     }
 }
 
-/// Returns the frame that all subscribers of this form share. Returns `None` unless the batch is sent whole, in one
-/// frame, with no gap before it.
+/// Returns the frame that all subscribers with this encoding share. Returns `None` unless the batch is sent whole, in
+/// one frame, with no gap before it.
 fn shared(
     form: &Form,
     batch: &Batch,

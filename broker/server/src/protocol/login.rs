@@ -156,8 +156,8 @@ fn ends_at(principal: &Principal) -> u64 {
     principal.expires_at_ms.0.saturating_add(leeway)
 }
 
-/// The time at which to warn the client. That is when a third of the token's remaining lifetime is left, but no earlier
-/// than `EXPIRY_WARNING_MS_MAX` before the token expires.
+/// The time at which to warn the client that its token will expire. This is two thirds of the way from `now` to the
+/// expiry, but at most `EXPIRY_WARNING_MS_MAX` before the expiry.
 fn warns_at(principal: &Principal, now: TimeMs) -> u64 {
     let left = principal.expires_at_ms.0.saturating_sub(now.0);
     let ahead = (left / 3).min(EXPIRY_WARNING_MS_MAX);

@@ -73,7 +73,7 @@ impl BackupRefused {
     }
 }
 
-/// Copies a consistent prefix of every log below `to`, which must be empty or absent. A record that was
+/// Copies a consistent prefix of every log into the directory `to`, which must be empty or absent. A record that was
 /// acknowledged before the call is in the copy. A shard that cannot be opened fails the backup.
 pub(crate) async fn write(shared: &Arc<Shared>, to: PathBuf) -> Result<Report, BackupRefused> {
     if shared.shards.cluster().is_some() {
@@ -125,8 +125,8 @@ fn prepare(store: &Store, to: &Path) -> Result<(), BackupRefused> {
 /// only part of a transaction.
 async fn copy_in_order(shared: &Shared, to: &Path) -> Result<Vec<Copied>, BackupRefused> {
     let mut copies = Vec::new();
-    // List the shards again before each stage, so that every copied Kafka position points into a
-    // copied log.
+    // List the shards again before each stage. Otherwise a copied Kafka position could point into a
+    // new log that the backup lacks.
     for turn in Turn::ALL {
         for shard in list(shared, to).await? {
             if Turn::of(&shard.resource) == turn {

@@ -124,8 +124,8 @@ fn disk_state(store: &Weak<Store>) -> Option<DiskState> {
     })
 }
 
-/// The id that this broker had under this peer key. A broker with a different key is a new member, and must not claim
-/// the old id.
+/// Reads the broker id that was saved for this peer key. A broker with a different key is a new member, and must not
+/// claim the old id.
 fn remembered_id(disk: &dyn Disk, file: &Path, fingerprint: &str) -> Option<BrokerId> {
     let is_damaged = |file: &[u8], spare: &[u8]| {
         spare::is_near(file, spare) || !file.starts_with(fingerprint.as_bytes())

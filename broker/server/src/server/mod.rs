@@ -167,7 +167,7 @@ async fn launch(config: Config, embedding: Embedding) -> Result<Running, StartRe
         address: config.metrics_listen,
         source,
     })?;
-    // The writes in flight when the disk fills up must fit into its reserve.
+    // When the disk fills up, the writes in flight must fit into its reserved space.
     let inflight_bytes = store.as_ref().map_or(config.inflight_bytes, |store| {
         store.journal.room().limit(config.inflight_bytes)
     });

@@ -91,8 +91,8 @@ fn sets_to_change(cluster: &Cluster, request: &ShardRequest) -> Option<Sets> {
 async fn send(membership: &Membership, batch: &[ShardRequest]) {
     let mut warned = false;
     while let Err(error) = membership.change_shards(batch).await {
-        // The control plane does not know yet that it was restored from a backup, so tell it. A broker that restarted
-        // after the restore can detect it only from its shards' replica sets.
+        // This refusal means that the control plane does not know that it was restored from a backup, so tell it. If
+        // this broker restarted after the restore, outdated replica sets are its only evidence of the restore.
         if matches!(&error, CallFailed::Refused { code, .. } if code == ClusterConflict::NotRestored.code())
         {
             let _ = membership.report_restore().await;

@@ -67,8 +67,8 @@ impl super::Running {
 }
 
 impl ShardCopier {
-    /// Copies a shard below `to`, laid out as in a data directory, and returns the size of its log. The copy holds
-    /// every write that was acknowledged before the call.
+    /// Copies a shard into the directory `to`, laid out as in a data directory, and returns the size of its log. The
+    /// copy holds every write that was acknowledged before the call.
     ///
     /// # Errors
     /// When this broker does not lead the shard, or the copy fails.
@@ -118,8 +118,8 @@ pub(super) async fn copy_shard(
             };
             tokio::task::spawn_blocking(move || {
                 let copied = job.copy_stream(&spec, &log, groups.as_ref())?;
-                // The `_transactions` shards are copied last. If they are still unused, the copies
-                // of the other shards cannot contain part of a transaction.
+                // The `_transactions` shards are copied last. If no transaction has used them by
+                // then, the copies of the other shards cannot contain part of a transaction.
                 if job.noted.is_none() && spec.id == StreamId::transactions() && is_used(&served) {
                     return Err(start_over(
                         "transactions are in use; back up with this release's felix-backup, which supports them",
@@ -242,9 +242,9 @@ impl Job {
                 noted.is_replicated && now.0 <= noted.generation.0.saturating_add(1)
             }
         };
-        // An interrupted compaction can drop records without advancing `cleaned_to`, unless it is
-        // the log's first compaction. So unless compaction was paused for the whole backup, accept
-        // only a log that was never compacted.
+        // A log's first compaction always advances `cleaned_to` if it drops records. A later one
+        // may not, if it is interrupted. So if compaction was not paused for the whole backup,
+        // accept only a log that was never compacted.
         let was_held = is_same_or_next && self.store.holds.renew(noted.backup);
         let cleaned_to_max = if was_held {
             until.cleaned_to
@@ -276,7 +276,8 @@ pub(super) async fn open_stream(
     let Some(log) = served.2.log().filter(|_| !id.is_internal()) else {
         return Ok((served, None));
     };
-    // Check for a group log that exists but is not open. A new leader may still be fetching it, or it may be damaged.
+    // Open the group log if it is on disk or the shard is replicated. A log that is not open may still exist: it may be
+    // damaged, or a new leader may still be fetching it.
     let directory = group_log_beside(&handle.spec().directory(&store.root, shard));
     let is_on_disk = store.disk.list(&directory).map_or_else(
         |error| error.kind() != std::io::ErrorKind::NotFound,

@@ -99,7 +99,7 @@ impl Wake for Task {
     }
 }
 
-/// Restores the thread's earlier state, also after a panic.
+/// Restores the thread's previous `Catch` state when dropped, even after a panic.
 struct Scope(Catch);
 
 impl Drop for Scope {

@@ -36,8 +36,8 @@ const DRAINED_BYTES_MAX: u64 = 64 * 1024;
 
 const LIMITS: ServerLimits = ServerLimits {
     streams: CLIENT_STREAMS_MAX,
-    // This window is smaller than QUIC's, so that a window full of tiny publishes stays within the
-    // budget for small frames.
+    // This window is smaller than QUIC's, so that a window full of tiny publishes stays within
+    // `h2`'s budget for small data frames.
     stream_window: RECEIVE_WINDOW_BYTES / 4,
     connection_window: RECEIVE_WINDOW_BYTES * 2,
 };

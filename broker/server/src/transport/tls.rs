@@ -146,8 +146,8 @@ fn transport(loopback: bool, send_window: u64) -> TransportConfig {
 /// Endpoint settings: accept larger datagrams than the default of 1472 bytes.
 pub(crate) fn endpoint_config() -> EndpointConfig {
     let mut config = EndpointConfig::default();
-    // This is twice the largest datagram that the broker sends, and the receive buffers scale with it. The call cannot
-    // fail, because the value is within 1200..=65527.
+    // This is twice the largest datagram that the broker sends. A higher value would enlarge the receive buffers. The
+    // call cannot fail, because the value is within 1200..=65527.
     let _ = config.max_udp_payload_size(8192);
     config
 }

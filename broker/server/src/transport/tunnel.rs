@@ -40,7 +40,7 @@ const TUNNELS_MAX: usize = 8192;
 /// The most requests queued for one tunnel. Each may be as large as a frame.
 const QUEUED_MAX: usize = 16;
 
-/// Bytes that are read or gathered for writing at a time.
+/// The size of a tunnel's read buffer, and the target size of one write.
 const BUFFER_BYTES: usize = 32 * 1024;
 
 /// How often a tunnel checks that its peer is still reachable. A paused or cut-off peer never

@@ -40,8 +40,8 @@ impl Caches {
         let live = actor.stats().live_bytes;
         let dirty = log.reader().dirty_bytes();
         let is_worth = if log.space.is_any_full() {
-            // The disk is full, so compact after any write: even a few small deletions can make much of the log
-            // obsolete.
+            // A disk is full, so do not wait for much new data to be written. Even a few small deletions can make much
+            // of the log obsolete.
             dirty > 0 && bytes >= live.saturating_add(LOG_BYTES_MIN)
         } else {
             dirty >= LOG_BYTES_MIN.max(live / 2)
@@ -78,8 +78,8 @@ impl Caches {
         let end = log.flush().map_err(|error| error.to_string())?;
         actor.report(Input::Flushed { end });
         let below = end.min(actor.marks().committed);
-        // Save the index first. If compaction removed a deletion that the saved index does not
-        // have, a restart would bring the key back.
+        // Save the index first. Otherwise compaction could remove a deletion that is newer than the
+        // saved index, and a restart would bring the deleted key back.
         if !self.write_index(handle, shard, actor, log) {
             return Err("the cache's index could not be saved".into());
         }

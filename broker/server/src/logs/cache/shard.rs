@@ -56,11 +56,11 @@ pub(crate) struct Answered {
     effect: Effect,
 }
 
-/// Whether an op changes the log.
+/// The kind of change that an operation makes, if any.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Effect {
     Reads,
-    /// A put. Unlike the answer to a delete, the answer to a put always shows whether a record was written.
+    /// A put. Its answer always shows whether a record was written. The answer to a delete may not.
     Puts,
     Deletes,
     Adds,
@@ -266,7 +266,7 @@ impl CacheActor {
         self.with(|cache, io| {
             cache.decide_ops(io);
             if let (Some(log), Step::Begin { .. }) = (&io.log, control.step) {
-                // Each write is logged twice: in the intent, and with the marker.
+                // Each write is logged twice: first with the `Begin` (as an intent), and again with the commit marker.
                 let bytes: u64 = writes.iter().map(TransactionWrite::bytes).sum();
                 cache.check_space(log, 2 * bytes);
             }
@@ -288,7 +288,7 @@ impl CacheActor {
         cache.core.intents().committed().iter().copied().collect()
     }
 
-    /// The committed mark, and the encoded transactions as of that mark.
+    /// Returns the committed offset, and the encoded state of the shard's transactions at that offset.
     pub(super) fn intents(&self) -> (Offset, Vec<u8>) {
         let core = &self.lock().core;
         (core.shard().committed(), core.intents().encode())
@@ -306,7 +306,8 @@ impl CacheActor {
         }
     }
 
-    /// Writes some of the counters' checkpoints. Returns the key to continue after.
+    /// Writes checkpoints for a limited number of counters whose keys sort above `after`. Returns the next call's
+    /// `after`, or `None` when no counters are left.
     pub(crate) fn checkpoint(self: &Arc<Self>, below: Offset, after: Option<&Key>) -> Option<Key> {
         self.with(|cache, io| {
             cache.decide_ops(io);
@@ -390,7 +391,7 @@ impl CacheActor {
             }
             match form {
                 Keyed::Delete { key } if cache.core.entry(key).is_none() => Fate::LastDeletion,
-                // A replica that missed this deletion must not keep the counter.
+                // Treat this like an entry's last deletion. Otherwise a replica that missed it would keep the counter.
                 Keyed::DeleteCounter { key } if !cache.core.has_counter(key) => Fate::LastDeletion,
                 Keyed::Delete { .. }
                 | Keyed::DeleteCounter { .. }

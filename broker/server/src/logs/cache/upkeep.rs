@@ -22,8 +22,8 @@ const VALUE_BYTES_MIN: u64 = 1024 * 1024;
 /// [`INDEX_BYTES_PER_KEY`]. The threshold bounds how much log is replayed after a crash.
 const GROWTH_BYTES: u64 = 32 * 1024 * 1024;
 
-/// The index is saved once the log has grown by this many bytes per key. That is a quarter of a key's size in the index
-/// (about 64 bytes), because replaying records is slower than loading an index.
+/// The index is saved once the log has grown by this many bytes per key. A key takes about 64 bytes in the index. The
+/// threshold is only a quarter of that, because replaying records is slower than loading an index.
 const INDEX_BYTES_PER_KEY: u64 = 64 / 4;
 
 impl Caches {
@@ -105,7 +105,7 @@ impl Caches {
         }
     }
 
-    /// Saves a shard's index. Logs a failure and returns `false`.
+    /// Saves a shard's index. On failure, logs the error and returns `false`.
     pub(super) fn write_index(
         &self,
         handle: &CacheHandle,

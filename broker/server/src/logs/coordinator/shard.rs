@@ -28,7 +28,8 @@ pub(crate) type CoordinatorShard = Driver<Coordinating>;
 pub(crate) struct Coordinating {
     pub(super) core: Coordinator,
     pub(super) stream: Arc<StreamActor>,
-    /// The producer and connection tag of each transactional offset commit that is being written.
+    /// For each transactional offset commit that is being written: its producer, and the tag that identifies its
+    /// connection.
     pub(super) tags_in_flight: Vec<(ProducerId, u64)>,
     /// The callbacks of calls that wait for a later event, such as the end of a rebalance.
     parked: HashMap<Ticket, Callback<GroupAnswer>>,

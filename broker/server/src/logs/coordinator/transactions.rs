@@ -1,7 +1,8 @@
 //! Lets a shard of `_groups` take part in transactions.
 //!
-//! A transaction's offsets are a transactional batch between its `Begin` and its marker, as on any stream. Each record
-//! has a header `tag` with the eight bytes that identify the connection that sent it.
+//! The offsets that a transaction commits are stored as a transactional batch. As on any stream, the batch lies between
+//! the transaction's `Begin` and its marker. Each record has a header `tag` with the eight bytes that identify the
+//! connection that sent it.
 
 use std::sync::Arc;
 
@@ -30,7 +31,7 @@ pub(crate) enum NotHeld {
 }
 
 impl CoordinatorShard {
-    /// Stores a transaction's offsets. They take effect with its commit marker.
+    /// Stores a transaction's offsets. They take effect when the transaction's commit marker is written.
     pub(crate) fn commit_in_transaction(
         self: &Arc<Self>,
         (id, commit): (&GroupId, &OffsetCommit),
@@ -122,7 +123,7 @@ impl Coordinating {
         Ok((batch, changes, stored))
     }
 
-    /// Appends a batch. `then` runs in log order, and returns the answer to give.
+    /// Appends a batch. `then` is called with the outcome, in log order, and returns a closure that answers the caller.
     fn append_then(
         &self,
         batch: Draft,

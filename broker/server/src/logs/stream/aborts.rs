@@ -97,7 +97,7 @@ impl AbortFiles {
             replay.observe(&BatchHeader::parse(batch)?, batch);
             Ok(())
         })?;
-        // Retention ran during the replay, so the replay may have seen a `Begin` and missed its marker.
+        // If retention moved the start during the replay, the replay may have seen a `Begin` and missed its marker.
         if log.start() > from {
             return Err(OutcomeUnknown::Overtaken);
         }
@@ -180,8 +180,8 @@ impl<'a> AbortLookup<'a> {
         Ok(())
     }
 
-    /// Replaces each aborted batch by a control batch with the same offsets. It cuts the page at the first control batch
-    /// after a record, because a delivery ends there.
+    /// Replaces each aborted batch with a control batch that has the same offsets. Truncates the page at the first
+    /// control batch that follows a data batch, because a delivery ends there.
     fn hide(&mut self, batches: &mut Vec<Arc<Batch>>) -> Result<(), OutcomeUnknown> {
         let (mut used, mut has_records) = (0, false);
         for batch in batches.iter_mut() {

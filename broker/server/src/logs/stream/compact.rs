@@ -42,7 +42,7 @@ pub(crate) enum NotCompacted {
 }
 
 impl Streams {
-    /// Compacts every open shard of a compacted stream that is due. Blocking, and rate-limited.
+    /// Compacts the open shards of compacted streams, where compaction is due. Blocking, and rate-limited.
     pub(crate) fn compact(&self) {
         let compacted = self.open_shards_of(|spec| {
             matches!(
@@ -240,7 +240,8 @@ fn is_worth(actor: &StreamActor, log: &Log) -> bool {
         || is_urgent && dirty_bytes_below(&reader, stable) > COMPACT_WHEN_FULL_BYTES
 }
 
-/// Compacts by key, and also drops superseded commits whose changes and idempotency keys are no longer needed.
+/// A compaction rule that keeps each key's newest record. It also drops a superseded commit if the entity state no
+/// longer needs that commit's changes or idempotency key.
 struct CommitsToo<'a> {
     newest: NewestByKey,
     removed: NeededByState<'a>,

@@ -1,5 +1,5 @@
-//! Saves compaction's notes beside a log. The notes list the transactions whose records have all been removed, so that
-//! the grace period of their markers survives a restart.
+//! Saves compaction's notes beside a log. The notes list the transactions whose records have all been removed. The
+//! markers of those transactions are kept for a grace period, and saving the notes lets that period survive a restart.
 //!
 //! ```text
 //! generation u32 | cleaned to u64 | notes | crc32c u32                                           (big-endian)

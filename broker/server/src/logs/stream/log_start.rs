@@ -23,7 +23,8 @@ const HEADERS: &str = "trim-headers";
 /// The type of a trim's control record, far above those that Kafka uses.
 const TRIM_RECORD: u8 = 100;
 
-/// Keeps requests and replays from writing the files at once. Deletions are rare, so one lock serves all shards.
+/// Keeps a request and a replay from writing the two files at the same time. Trims are rare, so one lock serves all
+/// shards.
 static WRITING: Mutex<()> = Mutex::new(());
 
 /// Builds the control record for a trim that deletes the records below `before`.

@@ -1,9 +1,8 @@
-//! Saves the table of idempotent producers beside a log, so that opening it replays only what came later.
+//! Saves the table of idempotent producers beside a log, so that recovery replays only the later records.
 //!
-//! Followers save snapshots too, which keeps a take-over short. Any marker files that the covered
-//! records need are written before the snapshot. Truncating the log need not remove the snapshot,
-//! because loading checks the snapshot's position against the log, just as a reader's position is
-//! checked.
+//! Followers save snapshots too, which keeps a take-over short. The log's marker files are brought
+//! up to date before a snapshot is written. Truncating the log need not remove the snapshot,
+//! because loading checks that the snapshot's position is still part of the log.
 
 use std::path::{Path, PathBuf};
 
@@ -163,7 +162,7 @@ fn recover(
     if rebuild(log, *saved..options.end, &mut producers, archive)? {
         Marker::Commits.set(store, directory)?;
     }
-    // The replay did not see the aborted records that compaction has removed.
+    // Tell the table how far compaction got, because the replay did not see the aborted records that were removed.
     producers.transactions.forget_compacted(log.cleaned_to());
     if has_removed_begin(log, &producers)? {
         // Compaction ran during the replay or after the snapshot, and may also have removed the
@@ -180,7 +179,7 @@ fn recover(
 /// Whether replaying this log from `snapshot` could miss a transaction's commit or abort.
 fn may_miss_outcomes(snapshot: &ProducerSnapshot, log: &LogReader) -> bool {
     let whole_from = log.start().max(log.cleaned_to());
-    // Retention or compaction may have removed the marker that ends a transaction that is still open in the snapshot.
+    // The snapshot may have an open transaction whose marker was since removed by retention or compaction.
     let lacks_marker = snapshot.has_undecided() && snapshot.end < whole_from;
     // The log may have been replaced by another replica's less compacted copy. That copy can hold aborted records that
     // the snapshot no longer lists.

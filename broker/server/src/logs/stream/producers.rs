@@ -77,8 +77,8 @@ fn observe_kafka(
 /// The producer, sequence and digest of a batch, if it is from an idempotent producer.
 fn produced(log: &bytes::Bytes) -> Result<Option<Produced>, felix_model::BatchRefused> {
     let header = BatchHeader::parse(log)?;
-    // Skip a batch that lost records to compaction, because its digest would not match. Compaction leaves a batch whole
-    // while its retries must still be detected.
+    // Skip a batch that lost records to compaction, because its digest would not match. Skipping is safe, because
+    // compaction leaves a batch whole for as long as its retries must be detected.
     if header.records() < header.offsets() {
         return Ok(None);
     }

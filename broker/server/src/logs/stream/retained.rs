@@ -32,7 +32,7 @@ pub(super) struct Recording(Log, oneshot::Receiver<Answer>);
 impl Recording {
     fn begin(groups: &Arc<QueueActor>, change: Retained) -> Self {
         let (done, answer) = oneshot::channel();
-        // The receiver may be gone, because no caller waits for a change that has only append times.
+        // The receiver may be gone, because no caller waits for a write that only records append times.
         let reply = Box::new(move |answer| drop(done.send(answer)));
         groups.ask(GroupRequest::Retain(Box::new(change)), reply);
         Self(groups.own_log(), answer)
@@ -107,8 +107,8 @@ impl Streams {
         });
         if let (true, Some(log), Some(groups)) = (has_newcomers, actor.log(), actor.groups()) {
             let marks = actor.marks();
-            // This call assigns append times to the newest records. Its result is ignored, because the periodic
-            // retention task removes expired records.
+            // Call `first_retained` for its side effect: it assigns append times to the newest records. Its result is
+            // ignored, because the periodic retention task removes expired records.
             log.first_retained(spec.retention().unwrap_or_default(), now(), marks.committed)?;
             if let Some(change) = self.change(actor, marks.start, Some(now().plus(1)))? {
                 Recording::begin(&groups, change).wait()?;
@@ -121,8 +121,8 @@ impl Streams {
     /// record, the commits would be treated as coming from an older release, which suspends retention.
     ///
     /// # Errors
-    /// The leader lost its majority. Other failures of the group log are only logged, and do not
-    /// stop commits.
+    /// The write to a replicated group log failed, as when the leader has lost its majority. Other
+    /// failures of the group log are only logged, and do not stop commits.
     pub(crate) async fn cover_commits(
         self: &Arc<Self>,
         handle: &Arc<StreamHandle>,
@@ -155,8 +155,8 @@ impl Streams {
         Ok(())
     }
 
-    /// Builds the next retention record, if one is needed. It is needed for a higher start, or when a record appended
-    /// before `due_below` has no recorded time. Blocking.
+    /// Builds the next retention record, if one is needed. One is needed if the start offset has risen, or if a record
+    /// was appended before `due_below` and its append time is not recorded yet. Blocking.
     fn change(
         &self,
         actor: &StreamActor,

@@ -101,7 +101,7 @@ impl Streams {
         (handle, shard, actor): &Served<StreamSpec>,
     ) -> Result<Offset, RecoveryError> {
         // Read the shard's offsets before checking for commits, so that a commit that arrives in between lies above
-        // those offsets.
+        // those offsets and is not removed.
         let (marks, spec, now) = (actor.marks(), handle.spec(), now());
         let mut policy = spec.retention().unwrap_or_default();
         if spec.has_bounds() && self.is_exempt(&spec, actor) {
@@ -200,7 +200,8 @@ fn free(actor: &StreamActor) -> Result<(), RecoveryError> {
     }
     if actor.has_commits() {
         // Flush first. Otherwise a power cut could lose the commit that deleted the last state
-        // value, when the commit that wrote the value is already gone.
+        // value. The state would then need the commit that wrote the value, which is about to be
+        // removed.
         log.flush()?;
     }
     Ok(log.forget_before(start)?)

@@ -93,7 +93,7 @@ pub(crate) struct Stream {
     view: Option<Box<StateView>>,
     saved: Saved,
     state_answers: Vec<StateAnswer>,
-    /// The tasks to wake at the first commit after `watched`.
+    /// The tasks to wake when the committed offset moves past `watched`.
     watchers: Slab<Arc<Notify>>,
     watched: Offset,
     feeds: HashMap<FeedId, ReaderId>,
@@ -391,7 +391,7 @@ impl StreamActor {
         !self.lock().core.producers().is_empty()
     }
 
-    /// The records that slow readers lost since the last call.
+    /// The number of records that slow readers lost since the last call.
     pub(super) fn take_drops(&self) -> u64 {
         let mut stream = self.lock();
         let lost = stream.core.stats().lost_records;

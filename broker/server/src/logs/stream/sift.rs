@@ -1,4 +1,4 @@
-//! Frees the disk below the start of a shard with entity state.
+//! Frees the disk space below a shard's start offset when the shard has entity state.
 //!
 //! State values are read from the commits that wrote them, so those commits stay in the log, hidden
 //! from readers. Compaction drops everything else. Followers, backups and recovery therefore need
@@ -49,8 +49,8 @@ impl Streams {
         let cleaned_to = reader.cleaned_to();
         let done = self.compact_below(served, &log, start)?;
         // Followers repeat a compaction only if it reached a higher offset than the previous one.
-        // If an earlier compaction by key got further than this pass, compact once more, to just
-        // past the offset that it reached.
+        // An earlier compaction by key may have got further than this pass. In that case, compact
+        // once more, to just past the earlier compaction's offset.
         if done.records_dropped > 0 && done.cleaned_to <= cleaned_to && log.role() != Role::Alone {
             if actor.marks().end <= cleaned_to {
                 actor.append(

@@ -48,7 +48,7 @@ pub(super) fn load(
         ready
     } else {
         let mut fold = from_snapshot(store.disk.as_ref(), &path(directory), opened.end);
-        // Retention may have removed deletions that are newer than the snapshot.
+        // Discard the snapshot if retention or compaction may have removed deletions that are newer than it.
         if fold.covered() < reader.start().max(reader.tombstone_floor()) {
             fold = StateFold::new(options.once);
         }

@@ -111,7 +111,7 @@ impl Streams {
         Ok(())
     }
 
-    /// Retries opening the groups of every shard whose groups failed to open.
+    /// Retries opening the consumer groups of each shard where that failed with a temporary error.
     pub(crate) fn open_owed_groups(self: &Arc<Self>) {
         for handle in self.handles() {
             for shard in 0..handle.spec().shards {
@@ -196,7 +196,7 @@ impl Streams {
         let group_log = opened.log;
         let mut options = GroupOptions::new(opened.commit);
         // On an unreplicated shard, the data log and the group log count generations separately. Use the higher
-        // generation, because `replay_groups` compares the two.
+        // generation, because `replay_groups` looks the group log's generation up in the data log.
         options.generation = opened.generation.max(actor.generation());
         if spec.sync == SyncMode::None {
             options.fire = CommitWhen::Written;
@@ -220,8 +220,8 @@ impl Streams {
         let mut core = replay.finish(moment, opened.end, &appended);
         core.set_skipped(skipped_offsets(&data.reader()));
         actor.adopt(core.retained(), state_options);
-        // Flush if the groups were rewound to the log's recovered end. Otherwise a second power cut could lose the
-        // rewind and keep the stream's newer records.
+        // Flush if the groups were rewound to the log's recovered end. Otherwise a second power cut could undo the
+        // rewind but keep the stream's new records, and the groups would skip them.
         let needs_flush =
             cut.is_some() || (replicated.is_none() && core.group_log_end() > opened.end);
         let machine = WorkQueue::new(core, group_log.clone(), actor);
@@ -305,9 +305,9 @@ fn cut_path(group_log: &Path) -> PathBuf {
 }
 
 fn read_cut(store: &Store, path: &Path) -> Result<Option<Offset>, DiskError> {
-    // The file and its spare may hold two different offsets that are both valid and share most of
-    // their bytes. So treat them as damaged only if their lengths differ or exactly one bit
-    // differs.
+    // The file and its spare copy may hold two different valid offsets, and those would share most
+    // of their bytes. A small difference therefore does not prove damage. Assume damage only if the
+    // lengths differ or exactly one bit differs.
     let is_damaged = |file: &[u8], spare: &[u8]| {
         let bits = file.iter().zip(spare).map(|(a, b)| (a ^ b).count_ones());
         file.len() != spare.len() || bits.sum::<u32>() == 1
@@ -355,7 +355,7 @@ fn wait_for_appends(actor: &StreamActor) -> Result<(), String> {
     }
 }
 
-/// Returns the scheduled records in `doubts` that the stream's log contains.
+/// Returns the ids of the scheduled records in `doubts` that were already appended to the stream's log.
 fn look_for(log: &Log, doubts: &[InDoubt], end: Offset) -> Result<Vec<ScheduleId>, RecoveryError> {
     let mut found = Vec::new();
     let Some(from) = doubts.iter().map(|doubt| doubt.from).min() else {

@@ -22,7 +22,7 @@ use crate::logs::mailbox::ReaderEvent;
 use crate::logs::stream::shard::{self as stream, StreamActor};
 use crate::logs::timers::Due;
 
-/// How often due schedules check whether a full stream has room again.
+/// How often to check for free disk space while a full disk holds back scheduled records that are due.
 const FULL_RECHECK_MS: u64 = 1_000;
 
 /// The groups of one shard in service.

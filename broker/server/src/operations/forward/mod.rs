@@ -24,7 +24,7 @@ use tokio::sync::mpsc;
 pub(crate) trait Tunnels: std::fmt::Debug + Send + Sync {
     /// The tunnel to a broker, if one is open with the client's current token.
     fn get(&self, broker: BrokerId) -> Option<Tunnel>;
-    /// Like `get`, but opens it if need be.
+    /// Like `get`, but opens a tunnel if there is none.
     fn open(&self, broker: BrokerId) -> Opening<'_, Tunnel>;
 }
 

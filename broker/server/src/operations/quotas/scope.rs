@@ -16,7 +16,8 @@ pub(super) struct Scope {
     rate: Option<RateLimit>,
     pub(super) subscriptions: u64,
     pub(super) connections: u64,
-    /// The caches' size at the last measurement, plus the bytes written since. It is never below their real size.
+    /// The caches' size at the last measurement, plus the bytes written since. This estimate is never below the real
+    /// size.
     pub(super) cache_bytes: u64,
 }
 
@@ -31,7 +32,7 @@ impl Scope {
         }
     }
 
-    /// Applies new quotas. If the rates are unchanged, the buckets keep their debt.
+    /// Applies new quotas. If the rates are unchanged, the token buckets are not reset.
     pub(super) fn set(&mut self, limits: QuotaLimits, now: Duration) {
         let rates = |limits: &QuotaLimits| {
             (

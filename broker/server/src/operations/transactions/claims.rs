@@ -48,8 +48,8 @@ pub(crate) async fn admit(
             handle.index(of.shard)?;
             check_durable(&handle.spec())?;
         }
-        // Attempt 0 matches whichever delivery is current, so a stalled worker could acknowledge a record that was
-        // since redelivered.
+        // Refuse attempt 0, which matches whichever delivery is current. It would let a stalled worker acknowledge a
+        // record that was since redelivered.
         if of.claims.iter().any(|claim| claim.attempts == 0) {
             let message =
                 "a transaction must give the attempt number of each record that it acknowledges";

@@ -1,7 +1,8 @@
 //! Checks that quotas and disks have room for the records that a transaction's call writes.
 //!
-//! A call pays in advance for the decision and the markers that it makes necessary. Ending a transaction therefore
-//! needs no further quota or disk space. If a commit carries writes for which there is no room, it aborts at once.
+//! A call that adds shards to a transaction is charged in advance for the decision record and for those shards'
+//! markers. Ending a transaction therefore needs no further quota or disk space. If a commit carries writes for which
+//! there is no room, it aborts at once.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -41,8 +42,8 @@ pub(crate) fn charge(
     (id, call): (&TransactionalId, &Call),
     writes: &BTreeMap<Participant, Writes>,
 ) -> Result<Charged, Failure> {
-    // `Init` is free if the id has a transaction, because producers use it to abort or to recover from an abort. It
-    // clears the transaction, so the next `Init` is charged.
+    // `Init` is free if the id has a transaction, because producers use it to abort or to recover from an abort. `Init`
+    // clears the transaction, so a second `Init` is charged.
     let has_transaction =
         |core: &Coordinator| core.record(id).is_some_and(|it| it.transaction.is_some());
     let none = BTreeSet::new();
@@ -56,8 +57,8 @@ pub(crate) fn charge(
         }
         Call::Init { .. } | Call::End { .. } | Call::Abort => return Ok(Charged::default()),
     };
-    // Do not add a participant whose disk is full. Even if it refused the `Begin`, it would have to write a marker into
-    // its disk's reserve.
+    // Refuse the call if the coordinator or a new participant has no disk space. A full participant could refuse the
+    // `Begin`, but it would still have to write a marker into its reserved space.
     if actor.log().is_some_and(|log| !log.space.has_room(0))
         || participants.iter().any(|it| is_full(client, id, it))
     {
@@ -77,9 +78,9 @@ pub(crate) fn charge(
     })
 }
 
-/// Charges a transaction's offsets, as one record each. They are never refused, because the Kafka listener's retry
-/// would appear to come from another connection and abort the transaction. The next `Add` is throttled or refused
-/// instead.
+/// Charges a transaction's offsets, as one record each. The offsets are never refused, because the Kafka listener would
+/// retry them. The retry would appear to come from another connection, which aborts the transaction. Instead, the next
+/// `Add` is throttled or refused.
 pub(crate) fn charge_offsets(client: &Client, streams: &List<OffsetsOf>) {
     let costs = || {
         let cost = Cost {
@@ -163,7 +164,7 @@ fn is_full(client: &Client, id: &TransactionalId, participant: &Participant) -> 
     client.shared.shards.is_full(resource, participant.shard)
 }
 
-/// The cost of records that brokers write for a transaction.
+/// The quota cost of the records that brokers write for a transaction, such as markers.
 fn own_records(records: u64) -> Cost {
     Cost {
         bytes: records * TRANSACTION_RECORD_BYTES,

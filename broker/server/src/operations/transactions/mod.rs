@@ -103,7 +103,7 @@ pub(crate) fn allow(client: &Client, id: &str) -> Result<TransactionalId, Failur
     })
 }
 
-/// Like [`allow`], for a write to a participant.
+/// Like [`allow`], but for a write to one of the transaction's shards.
 pub(crate) fn writer(
     client: &Client,
     id: &str,

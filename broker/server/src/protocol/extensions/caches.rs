@@ -200,7 +200,7 @@ fn decode(ask: Ask) -> Result<Call, Failure> {
     })
 }
 
-/// A limit of 0 asks for a full page.
+/// Converts the client's limit into a page size. A limit of 0 asks for a full page.
 fn page_limit(asked: u32) -> u32 {
     if asked == 0 { LIST_MAX } else { asked }
 }

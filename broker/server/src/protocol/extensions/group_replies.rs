@@ -44,7 +44,7 @@ pub(crate) enum Form {
         reply: fn(Scheduled) -> Reply,
     },
     Cancelled,
-    /// `next` is the shard in which the listing continues after this one, if any.
+    /// A page of schedules. `next` is the shard in which the listing continues after this one, if any.
     Schedules {
         shard: u32,
         next: Option<u32>,
@@ -273,7 +273,7 @@ fn of(record: Option<&Record>) -> List<Header> {
     record.map_or_else(List::default, headers)
 }
 
-/// Returns the record's user headers. They arrived in one frame, so they fit in a reply.
+/// Returns the record's user headers. The headers arrived in one frame, so they also fit in one reply.
 fn headers(record: &Record) -> List<Header> {
     if record.headers.is_empty() && record.internal.is_empty() {
         return List::default();

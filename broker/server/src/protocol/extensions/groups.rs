@@ -488,7 +488,8 @@ fn which(offsets: Option<&List<u64>>) -> Which {
     })
 }
 
-/// A limit of 0 asks for a full page. The shard caps every limit at its page size.
+/// Converts the client's limit into a page size. A limit of 0 asks for a full page. The shard caps every limit at its
+/// page size.
 fn page(limit: u32) -> u32 {
     if limit == 0 { u32::MAX } else { limit }
 }

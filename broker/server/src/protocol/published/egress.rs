@@ -230,7 +230,7 @@ impl<M: Readable> Egress<M> {
                 CloseReason::Deleted => Stop::Deleted,
                 CloseReason::Moved | CloseReason::Reopening => self.resume_at(resume),
                 // Wait for the connection to close, so that the client resumes elsewhere. Finishing the stream would
-                // tell it that the subscription is over.
+                // tell the client that the subscription is over.
                 CloseReason::Stopping => {
                     self.conn.closed().await;
                     Stop::Silent

@@ -19,7 +19,7 @@ use crate::protocol::events::micros;
 use crate::protocol::group_errors::{refused, unsettled};
 use crate::protocol::stream::StreamState;
 
-/// The largest record that fits a JSON answer: base64 takes four bytes for three.
+/// The largest record that fits in a JSON answer. Base64 encodes every three bytes as four.
 const JSON_RECORD_BYTES_MAX: usize = (PAYLOAD_BYTES_MAX - 64 * 1024) / 4 * 3;
 
 /// Answers with more payload than this are encoded on a blocking thread, so that they do not hold up the thread that

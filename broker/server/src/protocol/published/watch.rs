@@ -341,7 +341,7 @@ fn is_overtaken(position: Offset, log: Option<&LogReader>) -> bool {
 }
 
 /// Encodes current values, which must be in offset order. If a value was overwritten and compacted away meanwhile, the
-/// key's latest value is sent instead, so that the count matches the announced one. May block.
+/// key's latest value is sent instead, so that the client gets as many values as it was told to expect. May block.
 fn retained_frames(actor: &CacheActor, rows: Vec<(Key, Entry)>) -> Result<Vec<Bytes>, Failure> {
     let log = actor.log().map(|log| log.reader());
     let mut ahead = Ahead::default();
@@ -365,7 +365,7 @@ fn retained_frames(actor: &CacheActor, rows: Vec<(Key, Entry)>) -> Result<Vec<By
     Ok(frames)
 }
 
-/// Records read ahead, for rows that lie close together.
+/// A read-ahead buffer of records. It saves reads when the wanted values lie close together in the log.
 #[derive(Default)]
 struct Ahead(VecDeque<Record>);
 

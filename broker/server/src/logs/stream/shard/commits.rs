@@ -63,15 +63,15 @@ impl Saved {
 pub(crate) type Row = (Bytes, StateFound);
 
 impl StreamActor {
-    /// Checks and appends a commit. The shard's commit marker must already be on disk.
+    /// Checks and appends a commit. The shard's marker file for commits must already be on disk.
     pub(crate) fn commit(self: &Arc<Self>, op: CommitOp, options: StateOptions, done: Done) {
         self.with(|stream, io| {
             let ticket = Ticket(stream.waiting.insert(Reply::Commit(done)) as u64);
             stream.check_space(op.size(), io);
             let now = stream.now();
             let view = stream.view.get_or_insert_with(|| {
-                // Recovery builds a view if the log has any commit, so this is the shard's first. There is no snapshot
-                // yet, so the next recovery replays the whole log.
+                // This is the shard's first commit, because recovery builds a view if the log has any. There is no
+                // snapshot yet, so the next recovery replays the whole log.
                 stream.saved = Saved {
                     covered: Offset::ZERO,
                     bytes_since: io.log.as_ref().map_or(0, |log| log.reader().bytes()),

@@ -1,4 +1,4 @@
-//! Shows a stream shard's transactions to readers, operators and compaction.
+//! Exposes a stream shard's transactions to readers, operators and compaction.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -40,7 +40,7 @@ impl StreamActor {
         }
     }
 
-    /// Whether `marker` is the newest marker that this shard has from the marker's coordinator.
+    /// Whether `marker` is the newest one that its coordinator has written to this shard.
     pub(crate) fn is_fence(&self, marker: &Control) -> bool {
         let core = &self.lock().core;
         marker.position >= core.transactions().committed().fence(marker.coordinator)

@@ -47,7 +47,7 @@ pub(crate) fn allow(client: &Client, group: &Text, action: Action) -> Result<Gro
     })
 }
 
-/// Like [`allow`], and waits for the group's coordinator.
+/// Like [`allow`], but also waits for the group's coordinator.
 pub(super) async fn coordinator(
     client: &Client,
     group: &Text,

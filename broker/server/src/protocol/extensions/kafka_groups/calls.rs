@@ -290,7 +290,7 @@ fn over_limit(ask: &ConsumerHeartbeat) -> Option<String> {
     })
 }
 
-/// Truncates a client id or host to `NAME_BYTES_MAX`. They are only for display, so a long one is not refused.
+/// Truncates a client id or host to `NAME_BYTES_MAX`. These names are only for display, so a long name is not refused.
 fn truncate(text: &Text) -> String {
     let text = text.as_str();
     let end = text.floor_char_boundary(NAME_BYTES_MAX);
@@ -346,8 +346,8 @@ fn heartbeat(
     let topics = Topics::of(client);
     group_shard.decide(
         |now, core, effects| {
-            // Upgrading the group resolves topics without a permission check. Otherwise other members would lose the
-            // partitions that this caller may not read.
+            // When a classic group is upgraded to KIP-848, look its topics up without a permission check. Otherwise
+            // other members would lose the partitions that this caller may not read.
             core.upgrade(now, &group_id, &beat, &|topic| topics.named(topic), effects);
             core.beat(now, &group_id, beat, &|name| topics.readable(name), effects)
         },

@@ -199,7 +199,7 @@ const EMPTY: DescribedShard = DescribedShard {
     bytes: 0,
 };
 
-/// Whether a shard is neither open nor on disk. Always `false` in a cluster, where another broker may have it.
+/// Whether a shard is neither open nor on disk. Always `false` in a cluster, where another broker may hold the shard.
 async fn is_unused(shared: &Shared, shard: &Shard) -> bool {
     if shard.handle.open_actor(shard.index).is_some()
         || shared.names.catalogue().cluster().is_formed()

@@ -331,8 +331,8 @@ pub(super) fn end_of(
     let asked = Generation(u32::try_from(of).unwrap_or(u32::MAX));
     let low = reader.generation_end(asked, start..end)?;
     let low = kept_by_takeover(reader, asked, low)?.map_or(low, |kept| kept.max(start));
-    // If compaction removed the generation's last record, the lookup finds a later batch. So ignore
-    // generations above the requested one.
+    // If compaction removed the generation's last record, the lookup finds a batch of a later
+    // generation. Ignore such a result.
     let before = match low > start {
         true => generation_at(reader, Offset(low.0 - 1), end)?.filter(|found| *found <= asked.0),
         false => None,

@@ -330,7 +330,7 @@ fn producer(id: u64, epoch: i16) -> ProducerEpoch {
     ProducerEpoch { id, epoch }
 }
 
-/// Converts the stamp that the client sent. A missing stamp becomes a value that matches no transactional id.
+/// Converts the stamp that the client sent. A missing stamp becomes the default value, which never equals a real stamp.
 fn stamp(sent: Option<impl Into<Stamp>>) -> Stamp {
     sent.map(Into::into).unwrap_or_default()
 }
