@@ -22,7 +22,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
 const PAUSES: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(2)];
 const ANSWER_BYTES_MAX: usize = 1 << 20;
 
-/// The file with a service account's key. It is read for each exchange.
+/// The file that holds a service account's key. It is read again for every token request.
 #[derive(Clone, Debug)]
 pub(crate) enum Key {
     File(PathBuf),

@@ -1,4 +1,5 @@
-//! Computes the wait before the next attempt. Pure: the caller supplies the randomness and does the waiting.
+//! Computes the wait before the next attempt. This module does no I/O: the caller supplies the randomness and does the
+//! waiting.
 
 use std::time::Duration;
 

@@ -1,8 +1,8 @@
 //! Tracks the known brokers and the connections to them, and reconnects after a loss.
 //!
 //! The broker that answered first is the entry broker. Requests go there unless a route or a redirect says otherwise.
-//! Configured brokers always remain candidates, but each discovery replaces the discovered ones. A broker that failed
-//! is tried last.
+//! Configured brokers always stay on the list of brokers to try. Discovered brokers are replaced whenever the client
+//! fetches a new list from the cluster. A broker that failed is tried last.
 
 mod discovery;
 mod liveness;
@@ -74,7 +74,7 @@ impl State {
 
 /// Why a dial failed, and whether to try other brokers.
 enum DialFailed {
-    /// The token was refused or is missing, so no other broker would accept the client either.
+    /// The token was refused or is missing. Every other broker would refuse the client too.
     Final(ConnectFailed),
     Attempt(Attempt),
 }
@@ -170,8 +170,8 @@ impl Brokers {
             extensions,
             ..
         } = link.granted;
-        // Direct routing falls back on forwarding, and only brokers with the `requests` extension can forward every
-        // kind of write.
+        // When a shard's leader is unreachable, direct routing needs another broker to forward the request. Only
+        // brokers with the `requests` extension can forward every kind of write.
         let may_be_direct = !self.config.forward
             && features.contains(Features::TOPOLOGY | Features::SHARD_OWNERS)
             && extensions.contains(Extension::Requests);
@@ -402,8 +402,8 @@ impl Brokers {
         };
         let address = &candidate.address;
         let name = address.server_name(self.config.server_name.as_deref(), candidate.learned);
-        // A configured broker may be the only one that the client can reach, for example through a tunnel. Offer its
-        // connection to the dialer as a relay to the other brokers.
+        // A configured broker may be the only one that the client can reach, for example through a tunnel. Pass its
+        // connection to the dialer. If that connection uses TCP, the dialer can relay through it to the other brokers.
         let given = &self.config.brokers;
         let via = given
             .iter()
@@ -506,8 +506,8 @@ impl Brokers {
 }
 
 impl DialFailed {
-    /// Adds the broker's reason for closing the connection. The broker checks a client certificate after the client
-    /// considers the handshake complete, so a rejection only shows on the first read from a stream.
+    /// If the broker closed the connection, adds its reason to this error. The broker checks a client certificate after
+    /// the client considers the handshake complete, so a rejection only shows on the first read from a stream.
     fn explained(self, connection: &Connection) -> Self {
         match self {
             Self::Attempt(attempt) => Self::Attempt(Attempt {

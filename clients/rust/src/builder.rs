@@ -142,8 +142,8 @@ impl Builder {
         self
     }
 
-    /// Asks `provider` for a token on first use, after two thirds of the token's life, and when a broker refuses it. If
-    /// the provider fails, so does the request that needed the token. See [`TokenSource`].
+    /// Gets tokens from `provider`. It is called on first use, after two thirds of a token's lifetime, and when a
+    /// broker refuses a token. If the provider fails, the request that needed the token fails too. See [`TokenSource`].
     #[must_use]
     pub fn token_provider<F, Fut, E>(mut self, provider: F) -> Self
     where
@@ -214,8 +214,8 @@ impl Builder {
         self
     }
 
-    /// The name that brokers' certificates must carry. By default, a certificate must carry the dialled name or IP
-    /// address, or the first broker's name. `localhost` is also accepted for any IP address.
+    /// The name that brokers' certificates must carry. By default, a certificate must carry either the dialled address
+    /// or the DNS name of the first configured broker. `localhost` is also accepted for any IP address.
     #[must_use]
     pub fn server_name(mut self, name: impl Into<String>) -> Self {
         self.server_name = Some(name.into());
@@ -244,7 +244,7 @@ impl Builder {
     }
 
     /// How many connections to keep to each broker; 1 by default. Publishers and subscriptions are spread across them.
-    /// More only help when one core cannot encrypt fast enough.
+    /// Extra connections help only when one core cannot encrypt fast enough.
     #[must_use]
     pub fn connections(mut self, connections: usize) -> Self {
         self.connections = connections.max(1);

@@ -141,7 +141,7 @@ impl Client {
         })
     }
 
-    /// Sends a retryable message and returns its answer. The broker must have `features`.
+    /// Sends a message that is safe to retry, and returns its answer. The broker must have `features`.
     pub(crate) async fn query(
         &self,
         request: impl Into<Message>,

@@ -126,7 +126,7 @@ impl CredentialsFile {
         if self.certificates.trim().is_empty() {
             return self.system_roots;
         }
-        // Count the certificates, because the PEM parser silently skips one whose first line is damaged.
+        // Count the certificates, because the PEM parser silently skips a certificate whose first line is damaged.
         let count = self.certificates.matches("END CERTIFICATE").count();
         tls::roots_from_pem(self.certificates.as_bytes(), "").is_ok_and(|it| it.len() == count)
     }

@@ -278,7 +278,7 @@ pub enum ReadFailed {
         cause: crate::ResetCause,
         /// The offset that was asked for.
         from: u64,
-        /// The first offset from which the log differs from what was read.
+        /// The first offset at which the log no longer matches the records that were read.
         at: u64,
     },
     /// The broker ended a running subscription.

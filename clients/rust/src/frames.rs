@@ -189,8 +189,8 @@ impl Assembler {
         }))
     }
 
-    /// Whether a frame's payload is only partly read. Only then is the end of the stream an error: the protocol treats
-    /// an end before or inside a header as clean.
+    /// Whether a frame's payload is only partly read. If the stream ends in that state, it is an error. The protocol
+    /// allows a stream to end before or inside a header.
     fn is_inside_payload(&self) -> bool {
         self.body.is_some()
     }

@@ -20,7 +20,8 @@ use crate::session::{Opened, RequestFailed, TOKEN_RENEWALS, is_about_token, open
 use crate::token::TokenSource;
 use crate::transport::{Connection, SendStream};
 
-/// If a second token is refused within this time of reopening the renewal stream, the task pauses before it retries.
+/// After a token is refused, the renewal task reopens its stream at once. If the new token is also refused within this
+/// time, the task pauses before the next attempt.
 const KEPT: Duration = Duration::from_secs(1);
 
 /// Starts the renewal task. It ends with the connection, or when the handle aborts it.
@@ -49,7 +50,7 @@ struct Keeper {
 
 /// Why the renewal stream ended.
 enum Ended {
-    /// Another stream may be opened.
+    /// The stream was lost or could not be opened. The task tries again.
     Lost,
     /// The broker ended the stream because it refused the stream's token.
     Refused,
@@ -119,8 +120,8 @@ impl Keeper {
         }
     }
 
-    /// Sends a new token for the streams that were opened under `identity`. Returns `None` if the renewal stream is
-    /// lost.
+    /// Sends a replacement for an expiring token. `identity` is the id from the broker's expiry warning. Returns `None`
+    /// if the renewal stream is lost.
     async fn renew(&self, identity: u64, send: &mut SendStream, frames: &mut Frames) -> Option<()> {
         let mut also: Vec<u64> = vec![identity];
         let mut refused: Option<Arc<str>> = None;

@@ -57,8 +57,8 @@ pub(crate) struct Shared {
 struct State {
     outbox: Outbox,
     pending: HashMap<u64, Pending, BuildHasherDefault<CorrelationHasher>>,
-    /// No pending call times out before this. One timer serves all calls, because a timer per call would cost more than
-    /// the call itself.
+    /// No pending call has a deadline earlier than this. One timer serves all calls, because a timer per call would
+    /// cost more than the call itself.
     next_deadline: Option<Instant>,
     correlation: u64,
     lost: Option<String>,

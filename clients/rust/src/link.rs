@@ -41,7 +41,7 @@ pub(crate) struct Carrier {
     pub(crate) keeper: Option<AbortHandle>,
 }
 
-/// A connection, its broker and its owner.
+/// A connection, the address of its broker, and its owner if the connection is borrowed.
 #[derive(Debug)]
 pub(crate) struct Place {
     pub(crate) connection: Connection,

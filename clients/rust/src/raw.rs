@@ -1,8 +1,8 @@
 //! Low-level calls for building a Kafka listener: record batches as stored in the log, and Kafka groups. Needs a broker
 //! with the `raw` extension.
 //!
-//! The calls and replies are the wire crate's types, and their fields are documented there. Calls are sent in the order
-//! in which [`RawStream::send_append`] returned, and may be answered in any order.
+//! The calls and replies are the wire crate's types, and their fields are documented there. Appends are sent in the
+//! order in which their [`RawStream::send_append`] calls returned. They may be answered in any order.
 
 mod coordinators;
 mod leaders;
@@ -155,7 +155,8 @@ impl Raw {
     }
 
     /// Sends a call about groups. `wait` is added to the request timeout, because a join is answered only when the
-    /// other members have joined. It is not retried after a lost answer, because Kafka clients retry by themselves.
+    /// other members have joined. The call is not retried after a lost answer, because Kafka clients retry by
+    /// themselves.
     ///
     /// # Errors
     /// [`CallFailed`]; errors of the group or member are in the reply.

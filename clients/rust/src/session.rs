@@ -24,7 +24,7 @@ pub(crate) struct Wants {
     pub(crate) publishers: bool,
     /// The append time of each event.
     pub(crate) timestamps: bool,
-    /// Binary calls.
+    /// Binary calls, in addition to JSON messages.
     pub(crate) requests: bool,
     /// Batches as stored in the log, and the related calls.
     pub(crate) raw: bool,
@@ -65,8 +65,8 @@ pub(crate) const TOKEN_RENEWALS: Wants = Wants {
 };
 
 impl Wants {
-    /// Builds the list of requested features. Whatever the broker's default is, the client asks it to acknowledge a
-    /// publish only after writing it, and to include the offset.
+    /// Builds the list of requested features. The list always overrides the broker's default for acknowledgements: they
+    /// must be sent only after the write, and must include the offset.
     fn offer(self) -> Offer {
         let flags = Flags::ALL.without(Flags::EVENT_PUBLISHER | Flags::EVENT_TIMESTAMPS);
         Offer {

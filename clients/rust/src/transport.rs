@@ -178,7 +178,8 @@ impl Dialer {
     }
 }
 
-/// Starts `second` when `first` has failed or used up its head start, and returns the first success.
+/// Runs `first`, and also starts `second` once `first` has failed or has run for `HEAD_START`. Returns the first
+/// success or final error.
 async fn race<T>(
     first: impl Future<Output = Result<T, DialFailed>>,
     second: impl Future<Output = Result<T, DialFailed>>,

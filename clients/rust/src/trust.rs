@@ -89,8 +89,9 @@ impl Aliases {
     }
 
     /// Whether the certificate may match an alias instead of the dialled address. Unless the user configured a server
-    /// name, a certificate issued by `felix-host` must match the address, or one host could impersonate another. A
-    /// loopback address is exempt, because it leads either to this machine or into a tunnel that the user set up.
+    /// name, a certificate issued by `felix-host` must match the dialled address. Otherwise one host could impersonate
+    /// another. A loopback address is exempt, because it leads either to this machine or into a tunnel that the user
+    /// set up.
     fn apply(&self, leaf: &CertificateDer<'_>, dialled: &ServerName<'_>) -> bool {
         let is_loopback =
             matches!(dialled, ServerName::IpAddress(ip) if IpAddr::from(*ip).is_loopback());

@@ -15,8 +15,8 @@ const MEMBERS_INTERVAL: Duration = Duration::from_secs(300);
 
 impl Brokers {
     /// Refreshes the list of live brokers until the client is closed. These requests also keep the token renewed. When
-    /// a new broker appears, refreshes the control plane's addresses too, because the new host may run a control plane
-    /// instance.
+    /// a new broker appears, this task also refreshes the control plane's addresses, because the new host may run a
+    /// control plane instance.
     pub(crate) async fn discover(brokers: Weak<Self>) {
         let mut last_asked = None;
         while let Some(this) = brokers.upgrade().filter(|this| !this.lock().closed) {

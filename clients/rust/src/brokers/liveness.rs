@@ -42,9 +42,9 @@ impl Brokers {
         Some(live)
     }
 
-    /// Asks a second configured broker whether `first` is marked down, and if so switches to the second broker. `first`
-    /// cannot be asked itself: a broker that is cut off from its cluster still accepts clients, and still believes that
-    /// it leads its shards.
+    /// Asks a second configured broker whether `first` is marked down, and if so switches to the second broker. The
+    /// answer of `first` cannot be trusted: a broker that is cut off from its cluster still accepts clients, and still
+    /// believes that it leads its shards.
     pub(super) async fn confirm_entry(
         self: &Arc<Self>,
         first: Arc<Link>,
@@ -147,7 +147,7 @@ impl Brokers {
     }
 }
 
-/// Returns once the broker is silent and marked down, or with `None` when the client is gone.
+/// Waits until the broker is silent and the cluster has marked it down. Returns `None` if the client is dropped first.
 async fn until_dead(
     brokers: &Weak<Brokers>,
     connection: &Connection,

@@ -45,8 +45,8 @@ impl Brokers {
         Arc::new(Self {
             config: Config {
                 token,
-                // Always forward. Otherwise each borrowing client would keep its own routes, and streams to every
-                // broker.
+                // Send everything to one broker, which forwards it. Otherwise each borrowing client would need its own
+                // routing table and its own streams to every broker.
                 forward: true,
                 ..carrier.config.clone()
             },

@@ -74,9 +74,10 @@ impl Builder {
     /// Fills the settings that are still unset from `felixctl`'s environment variables, and then from the
     /// [credentials file](Self::with_credentials) in `FELIX_CREDENTIALS` or from a context.
     ///
-    /// A context named in `FELIX_CONTEXT` takes the place of that file. If neither variable is set, the current context
-    /// is used, but only if no broker was given. This keeps the context's token from going to another cluster. If the
-    /// context holds a user's login, the client gets tokens by running `felixctl token show`.
+    /// If `FELIX_CONTEXT` names a context, that context is used instead of the file in `FELIX_CREDENTIALS`. If neither
+    /// variable is set, the current context is used, but only if no broker was given. This keeps the context's token
+    /// from going to another cluster. If the context holds a user's login, the client gets tokens by running
+    /// `felixctl token show`.
     ///
     /// # Errors
     /// When the context cannot be read, or the broker, tenant or token is still missing.

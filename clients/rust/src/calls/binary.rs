@@ -1,7 +1,7 @@
 //! Sends the calls of the `requests` and `raw` extensions, many at once on one stream.
 //!
-//! The futures of rarely taken branches are boxed. Unboxed, they would make each call's future many times larger, and
-//! that future is moved several times.
+//! The futures of rarely taken branches are boxed. Otherwise each call's future would be many times larger, which is
+//! costly because that future is moved several times.
 
 use std::future::poll_fn;
 use std::marker::PhantomData;

@@ -21,9 +21,9 @@ pub(crate) enum Repeat {
     Unapplied,
     /// Never retries, because the retry would arrive after later calls. Redirects are still followed.
     Never,
-    /// Like [`Always`](Self::Always), but if the call's condition fails on a retry, the outcome is reported as unknown,
-    /// because the unanswered attempt may have been applied. When dead-lettering, a record that is already finished on
-    /// a retry counts as a success.
+    /// Retries like [`Always`](Self::Always). If the call's condition fails on a retry, the unanswered attempt may have
+    /// been applied, so the outcome is reported as unknown. When dead-lettering, a record that is already finished on a
+    /// retry counts as a success.
     Conditional,
 }
 

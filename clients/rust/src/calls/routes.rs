@@ -1,8 +1,9 @@
 //! Sends publishes and cache calls to the leader of their shard, or else to the default (entry) broker, which forwards
 //! them.
 //!
-//! Every broker forwards, so an outdated route only costs a hop. A change of route could reorder writes, though. So
-//! each request holds a read lock on its shard's path until it is answered, and changing the path takes the write lock.
+//! Any broker can forward a request, so an outdated route only costs an extra hop. But switching to another broker
+//! could reorder writes. To prevent that, each request holds a read lock on its shard's path (the broker that it goes
+//! to) until it is answered. Changing the path takes the write lock.
 
 use std::collections::HashMap;
 use std::sync::Arc;

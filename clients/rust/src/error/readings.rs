@@ -47,8 +47,8 @@ pub enum CommitFailed {
 #[non_exhaustive]
 pub enum SettleFailed {
     /// The claim lapsed, or the record was settled or given to another worker. The record may be delivered again. If
-    /// the consumer has ended or released the shard, the client reports a lapsed claim itself, without asking the
-    /// broker.
+    /// the claim has lapsed and the consumer no longer holds the shard, the client returns this error without asking
+    /// the broker.
     #[error("the claim on record {offset} (delivery {attempts}) is no longer valid ({code})")]
     Stale {
         /// The record's offset.

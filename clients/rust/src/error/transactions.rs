@@ -6,8 +6,8 @@ use felix_wire::extension::transactions::{TransactionAnswer, TransactionError};
 
 use super::{CallFailed, Refused, Retry};
 
-/// Why a transaction did not commit. Except with [`OutcomeUnknown`](Self::OutcomeUnknown), none of its writes took
-/// effect. Each variant holds a human-readable explanation.
+/// Why a transaction did not commit. None of its writes took effect, unless the error is
+/// [`OutcomeUnknown`](Self::OutcomeUnknown). Each variant holds a human-readable explanation.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum TransactionFailed {
@@ -27,7 +27,7 @@ pub enum TransactionFailed {
     /// Another client took this client's fixed transactional id.
     #[error("this client lost its transactional id; connect again to take it back: {0}")]
     Fenced(String),
-    /// The commit was sent, but its outcome could not be learned. All writes took effect, or none.
+    /// The commit was sent, but its outcome could not be learned. Either all writes took effect, or none did.
     #[error("the transaction may have committed; check its writes before you run it again: {0}")]
     OutcomeUnknown(String),
     /// The transaction was used after its commit or abort.

@@ -60,8 +60,8 @@ pub(super) struct ShardGuard {
 pub(super) struct WaitGuard(Arc<Assignment>);
 
 impl Assignment {
-    /// Returns the shards that the worker may claim records from. If a heartbeat failed with a fatal error, returns
-    /// that error once instead.
+    /// Returns the shards that the worker may claim records from. After a heartbeat has failed with a fatal error, the
+    /// next call returns that error instead.
     pub(super) fn shards(&self) -> Result<BTreeSet<u32>, CallFailed> {
         let mut state = self.lock();
         state.error.take().map_or(Ok(()), Err)?;
@@ -107,7 +107,7 @@ impl Assignment {
         WaitGuard(Arc::clone(self))
     }
 
-    /// Sends heartbeats, the first after `pause`. Leaves the group when the sender of `closed` is dropped.
+    /// Waits for `pause`, and then sends heartbeats in a loop. Leaves the group when the sender of `closed` is dropped.
     pub(super) async fn run(
         self: Arc<Self>,
         group: Group,
@@ -155,8 +155,8 @@ impl Assignment {
         state.expelled = false;
         state.assigned = answer.shards;
         state.expires = answer.holds.map(|holds| now + holds);
-        // If this heartbeat freed a revoked shard, send the next one at once, because another worker is waiting for
-        // that shard.
+        // If this worker no longer holds a shard that it just reported as held, send another heartbeat at once. Another
+        // worker is waiting for that shard.
         let freed = !held.is_subset(&state.held(now));
         Ok(if freed { Duration::ZERO } else { answer.again })
     }

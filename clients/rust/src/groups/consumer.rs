@@ -194,7 +194,7 @@ struct Supervisor {
 /// The handle of one shard's poller.
 #[derive(Debug)]
 struct PollerHandle {
-    /// Tells its poller to stop.
+    /// Tells the poller to stop.
     stop: watch::Sender<bool>,
     task: Id,
 }

@@ -68,7 +68,7 @@ impl Job {
         self.fail_with_delay(reason, None).await
     }
 
-    /// Like [`fail`](Self::fail), but a delay replaces the policy's backoff.
+    /// Like [`fail`](Self::fail), but the given delay is used instead of the retry policy's backoff.
     pub async fn fail_with_delay(
         self,
         reason: &str,

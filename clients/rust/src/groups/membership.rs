@@ -19,11 +19,11 @@ const HEARTBEAT_MIN: Duration = Duration::from_millis(50);
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct GroupMember {
-    /// Its name.
+    /// The member's name.
     pub name: String,
-    /// The shards it takes jobs from. In a shared group, these are all shards.
+    /// The shards that the member takes jobs from. In a shared group, these are all shards.
     pub shards: Vec<u32>,
-    /// The time since its last heartbeat.
+    /// The time since the member's last heartbeat.
     pub last_seen: Duration,
 }
 

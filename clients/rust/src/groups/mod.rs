@@ -51,14 +51,14 @@ pub struct Group {
     client: Client,
     names: Names,
     name: Text,
-    /// If set, this handle settles only claims from this incarnation of the stream. A stream gets a new incarnation
-    /// when it is deleted and created again.
+    /// If set, this handle settles claims only while the stream has this incarnation id. A stream gets a new
+    /// incarnation when it is deleted and created again.
     incarnation: Option<u64>,
 }
 
 impl Client {
-    /// Returns a handle for a group. The group is created by its first poll, at the oldest record, or by
-    /// [`create`](Group::create).
+    /// Returns a handle for a group. The first poll creates the group at the oldest record, unless
+    /// [`create`](Group::create) was called before.
     ///
     /// # Errors
     /// When the stream name is invalid.
@@ -71,7 +71,7 @@ impl Client {
         })
     }
 
-    /// The groups of one shard of a stream, by name. Needs a broker with the `requests` extension.
+    /// Lists the groups on one shard of a stream, ordered by name. Needs a broker with the `requests` extension.
     pub async fn groups(
         &self,
         stream: &str,
@@ -115,9 +115,9 @@ impl Group {
         &self.names
     }
 
-    /// Returns a handle that settles claims only on the incarnation of the stream that `origin` names. If the stream
-    /// has since been deleted and created again, settling fails with `stale_claim`. [`Job`] and [`Delivery`] use a
-    /// pinned handle automatically.
+    /// Returns a handle that is tied to the stream that `origin` came from. If that stream has since been deleted and
+    /// created again, the broker refuses to settle the handle's claims, with the code `stale_claim`. [`Job`] and
+    /// [`Delivery`] use a pinned handle automatically.
     #[must_use]
     pub fn pinned(&self, origin: Origin) -> Self {
         Self {

@@ -43,8 +43,8 @@ impl Poller {
         }
     }
 
-    /// Polls until told to stop, then waits until its delivered records are settled or have lapsed. After that the
-    /// shard may be released.
+    /// Polls until told to stop, then waits until the delivered records are settled or their claims have lapsed. After
+    /// that the shard may be released.
     pub(super) async fn run(mut self) {
         let settler = Arc::new(Settler::default());
         let (options, shard) = (Arc::clone(&self.options), self.shard);

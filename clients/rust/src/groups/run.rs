@@ -58,7 +58,8 @@ impl WorkerOptions {
     /// Calls `handler` for each job and renews the claim meanwhile. `Ok` finishes the job. An error or a panic fails
     /// the attempt, and the error or panic message becomes the reason.
     ///
-    /// After `stop`, handlers that outlast the [grace period](Self::grace) are cancelled, and their attempts do not count.
+    /// After `stop`, handlers that outlast the [grace period](Self::grace) are cancelled. Those attempts do not count
+    /// towards the attempt limit.
     ///
     /// # Errors
     /// [`CallFailed`] when the worker cannot join the group, or a poll fails with an error that retrying cannot fix.

@@ -134,8 +134,8 @@ impl Settler {
         state.lapses = state.lapses.max(Some(lapses));
     }
 
-    /// Waits until no record is outstanding, or all claims have lapsed and all operations are answered. Then closes the
-    /// settler. Cancel-safe.
+    /// Waits until every delivered record is settled, or until all claims have lapsed and all operations are answered.
+    /// Then closes the settler. Cancel-safe.
     async fn finish(&self) {
         while let Some(lapses) = self.close_if_finished() {
             let quieter = self.quieter.notified();
@@ -146,8 +146,8 @@ impl Settler {
         }
     }
 
-    /// Closes the settler if its work is done, and then returns `None`. Otherwise returns `Some(deadline)`: check again
-    /// at the deadline, if there is one, or when `quieter` is notified.
+    /// If the settler's work is done, closes it and returns `None`. Otherwise returns `Some` with an optional deadline.
+    /// The caller must check again at that deadline, or when `quieter` is notified.
     fn close_if_finished(&self) -> Option<Option<Instant>> {
         let mut state = self.lock();
         let lapses = state.lapses.filter(|lapses| *lapses > Instant::now());
@@ -156,7 +156,7 @@ impl Settler {
         (!state.closed).then_some(lapses)
     }
 
-    /// Settles claims while `work` runs, and then until the outstanding ones are settled or have lapsed.
+    /// Settles claims while `work` runs. Afterwards, continues until all remaining claims are settled or have lapsed.
     pub(super) async fn run_during(
         &self,
         group: &Group,

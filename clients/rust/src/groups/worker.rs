@@ -202,7 +202,7 @@ impl Worker {
         self.assignment.is_shared()
     }
 
-    /// Returns the next job that is already claimed. If there is none, first claims up to `max` jobs.
+    /// Returns the next claimed job. If no claimed job is waiting, claims up to `max` jobs first.
     async fn first_of(&mut self, max: u32) -> Result<Job, CallFailed> {
         if let Some(job) = self.claimed.pop_front() {
             return Ok(job);
@@ -295,8 +295,8 @@ impl Worker {
         });
     }
 
-    /// Stops polling a shard until it has records. An unreachable shard is not polled either, so it does not delay the
-    /// other shards.
+    /// Stops polling a shard until the broker reports that it has records. An unreachable shard therefore stays out of
+    /// the polling rotation, and does not delay the other shards.
     fn wait(&mut self, shard: u32, pause: Duration) {
         let group = self.options.group.clone();
         let wait = GroupWait {

@@ -62,7 +62,7 @@ pub struct Change {
     pub offset: u64,
     /// The shard.
     pub shard: u32,
-    /// When the value expires, Unix milliseconds; `None` for never.
+    /// When the value expires, in Unix milliseconds; `None` if it never expires.
     pub expires_at_ms: Option<u64>,
     /// Whether this is a value that existed before the watch began, rather than a live change.
     pub retained: bool,
@@ -80,9 +80,9 @@ pub enum WatchSignal {
         /// The number of current values.
         values: u64,
     },
-    /// The shard's current values are sent again. A key that is not among them may have been deleted. This happens when
-    /// undelivered history was compacted, the cache lost its contents, or the watch was interrupted while receiving
-    /// current values.
+    /// The shard's current values are sent again. A key that is not among them may have been deleted. The values are
+    /// resent when undelivered changes were compacted away, the cache lost its contents, or the watch was interrupted
+    /// while receiving current values.
     Resnapshot {
         /// The shard.
         shard: u32,

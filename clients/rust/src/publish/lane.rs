@@ -18,7 +18,7 @@ use crate::error::{CallFailed, PublishFailed, Refused, Retry};
 pub(crate) struct Lane<T> {
     /// The sequence number for the next batch.
     next: u64,
-    /// The unacknowledged batches in sequence order, with no gaps up to `next`.
+    /// The unacknowledged batches. Their sequence numbers are consecutive, and end just before `next`.
     unanswered: VecDeque<Entry<T>>,
     phase: Phase,
     epoch: u32,
@@ -35,7 +35,7 @@ struct Entry<T> {
 enum Phase {
     /// New batches are sent at once.
     Flowing,
-    /// New batches wait while old ones are resent. `resend` is the next sequence to send.
+    /// New batches wait while earlier batches are resent. `resend` is the sequence number of the next batch to resend.
     Recovering {
         resend: u64,
     },

@@ -4,7 +4,8 @@ use bytes::{BufMut as _, Bytes, BytesMut};
 
 use crate::limits::{COPY_BYTES_MAX, SCRATCH_BYTES};
 
-/// The bytes to write, in order. Headers and short payloads are copied together, and long payloads are only referenced.
+/// The bytes to write, in order. Headers and short payloads are copied into one buffer. Long payloads are shared
+/// without copying.
 #[derive(Debug, Default)]
 pub(crate) struct Outbox {
     chunks: Vec<Bytes>,

@@ -2,7 +2,8 @@
 //!
 //! A publisher encodes its frame under a short lock. If nothing is in flight it also writes the frame, so an idle
 //! stream costs no task switch. Otherwise frames are buffered, and the driver task, which also reads the answers,
-//! writes them all at once each time it runs. Writes therefore grow with the load, without a configured delay.
+//! writes them all at once each time it runs. So the size of each write grows with the load, and no batching delay
+//! needs to be configured.
 
 mod driver;
 
@@ -359,8 +360,8 @@ impl State {
         }
     }
 
-    /// Removes and returns the waiter for this answer. Answers may come out of order unless the broker promised an
-    /// order.
+    /// Removes and returns the waiter for the publish with this request id. Answers may arrive out of order, unless the
+    /// broker has agreed to send them in order.
     fn answer(&mut self, id: u64) -> Option<(Waiting, u32)> {
         let index = usize::try_from(id.checked_sub(self.first_id)?).ok()?;
         let pending = self.pending.get_mut(index)?;

@@ -61,7 +61,7 @@ struct State {
     pipe: Option<Pipe>,
     /// Set while the resend task is running.
     round: bool,
-    /// The delay and redirect that the resend task must apply before it continues.
+    /// How long the resend task must wait before it continues, and the leader to switch to, if any.
     due: Option<Due>,
     /// When the current run of failures began, and its backoff.
     trouble: Option<(Instant, Backoff)>,
@@ -126,7 +126,7 @@ impl IdempotentProducer {
         self.send(record).await?.await
     }
 
-    /// Publishes records of one key as one batch.
+    /// Publishes records with the same key as one batch.
     pub async fn publish_batch<I>(&self, records: I) -> Result<Published, PublishFailed>
     where
         I: IntoIterator<Item: Into<Record>>,

@@ -19,8 +19,8 @@ use crate::client::{Client, Inner};
 use crate::error::{CallFailed, PublishFailed};
 use crate::record::Record;
 
-/// Publishes to one stream. Cheap to clone. While the connection lasts, records that a handle and its clones publish to
-/// one shard are appended in call order.
+/// Publishes to one stream. Cheap to clone. As long as the connection lasts, each shard appends records in the order in
+/// which this handle and its clones published them.
 ///
 /// [`publish`](Self::publish) waits for the answer. To keep many publishes in flight, use [`send`](Self::send), which
 /// waits only until the in-flight limits allow another publish, and returns a [`Receipt`] to await later.

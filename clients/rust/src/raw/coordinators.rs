@@ -80,7 +80,7 @@ impl Raw {
         inner.ask_leader(at, &names, shard, ask, how).await
     }
 
-    /// Like [`Self::fetch`], with Kafka's view of transactions.
+    /// Like [`Self::fetch`], but shows transactional records as a Kafka broker would.
     pub async fn kafka_fetch(&self, fetch: KafkaFetch) -> Result<KafkaFetched, CallFailed> {
         let patience = Duration::from_millis(fetch.max_wait_ms.into());
         self.ask(fetch, Repeat::Always, patience).await
@@ -110,7 +110,7 @@ impl RawStream {
         self.queue(append.shard, Append(append.into())).await
     }
 
-    /// Like [`Self::offsets`], with Kafka's view of transactions.
+    /// Like [`Self::offsets`], but accounts for transactions as a Kafka broker would.
     pub async fn kafka_offsets(
         &self,
         ask: KafkaListOffsets,

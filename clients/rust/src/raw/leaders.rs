@@ -27,7 +27,7 @@ impl Raw {
     }
 
     /// Like [`Raw::describe`], but gets each shard's description from its leader. If a leader does not answer, its
-    /// shards keep the error from the first broker's description.
+    /// shards keep the error code that the initial `describe` call returned for them.
     pub async fn describe_at_leaders(
         &self,
         describe: RawDescribe,
@@ -62,8 +62,8 @@ fn is_complete(stream: &DescribedStream) -> bool {
     stream.shards.iter().all(|shard| shard.error == 0)
 }
 
-/// Merges another broker's description of a stream into `ours`. Takes over the shards that the other broker serves, and
-/// combines the flags that describe the stream's commits.
+/// Merges another broker's description of a stream into `ours`. Copies the entries of the shards that the other broker
+/// serves, and combines the flags that describe the stream's commits.
 fn merge(ours: &mut DescribedStream, theirs: &DescribedStream) -> Result<(), CallFailed> {
     let mut served = theirs.shards.iter().map(|it| (it.error == 0).then_some(it));
     let shards = ours.shards.iter();

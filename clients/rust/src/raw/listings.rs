@@ -82,8 +82,8 @@ impl RawStream {
             }));
         }
         if !open.is_empty() {
-            // Ignore an error here, and list the transactions without their ids. They may well be open because a
-            // coordinator is down, and that is when the operator needs the list.
+            // Ignore an error here, and list the transactions without their ids. A coordinator that is down is a likely
+            // reason for open transactions, so the list must be available in that case too.
             let known = self.raw.transactions(true, usize::MAX).await;
             let known = known.unwrap_or_default().into_iter();
             let ids: HashMap<_, _> = known.map(|it| (it.producer, it.id)).collect();

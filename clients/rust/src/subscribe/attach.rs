@@ -204,8 +204,8 @@ impl SubscribeRequest {
         }
     }
 
-    /// Subscribes from a point in time. If no record is that recent yet, subscribes at the end and then looks up the
-    /// time again, to catch a record that was appended in between.
+    /// Subscribes from a point in time. If no record is that recent yet, subscribes at the end of the log. It then
+    /// repeats the lookup, in case a record was appended between the first lookup and the subscription.
     async fn attach_at_time(&self, time: SystemTime) -> Result<Attached, ReadFailed> {
         let stream = self.target.stream();
         let ask = || self.client.offset_for_time(stream, self.shard, time);

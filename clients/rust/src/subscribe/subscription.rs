@@ -235,7 +235,7 @@ impl Subscription {
         }
     }
 
-    /// Handles one frame. `Ok(None)` means that there is nothing to report, unless the subscription has ended.
+    /// Handles one frame. `Ok(None)` means either that there is nothing to report or that the subscription has ended.
     fn handle_frame(&mut self, frame: Incoming) -> Signalled {
         match decode_frame(self.wish.shard, frame) {
             Ok(Decoded::Batch(batch)) => Ok(Some(Signal::Batch(self.account(batch)))),

@@ -1,9 +1,9 @@
 //! Supplies tokens: a fixed one, or fresh ones from a provider.
 //!
 //! All Felix clients follow the same rules. Each new stream asks the source for a token. The source calls the provider
-//! on first use, and again after two thirds of the token's life. Concurrent callers share one fetch. If a fetch times
-//! out, the waiting callers fail, but its token is still cached when it arrives. A token that a broker refuses is
-//! dropped, and the request is retried once if there is a different token.
+//! on first use, and again after two thirds of the token's life. Concurrent callers share one fetch. If a fetch takes
+//! too long, the waiting callers fail, but the token is still cached if it arrives later. A token that a broker refuses
+//! is dropped, and the request is retried once if there is a different token.
 
 mod policy;
 
@@ -40,7 +40,7 @@ type Fetch = Pin<Box<dyn Future<Output = Result<String, String>> + Send>>;
 type Provider = dyn Fn() -> Fetch + Send + Sync;
 pub(crate) type FailureHandler = Arc<dyn Fn(&TokenFailed) + Send + Sync>;
 
-/// A fixed token or a provider of tokens. Cheap to clone; clones share what was fetched.
+/// A fixed token or a provider of tokens. Cheap to clone; clones share the cached token.
 #[derive(Clone)]
 pub struct TokenSource(Kind);
 
@@ -189,7 +189,7 @@ impl Refreshing {
     }
 
     async fn fetch(self: Arc<Self>) -> Fetched {
-        // Clear the flight even if the provider panics, so that the next caller starts a new fetch.
+        // Clear the in-progress fetch even if the provider panics, so that the next caller starts a new fetch.
         let _landed = Finally(|| self.lock().flight = None);
         let fetched = match (self.provider)().await {
             Ok(token) if token.trim().is_empty() => Err(TokenFailed::Empty),

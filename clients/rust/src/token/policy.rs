@@ -1,4 +1,4 @@
-//! Decides when to use, renew or drop a cached token. Pure: time is an argument.
+//! Decides when to use, renew or drop a cached token. This module reads no clock: the caller passes the time.
 
 use std::sync::Arc;
 
@@ -31,7 +31,7 @@ struct Held {
 
 #[derive(Clone, Copy, Debug)]
 struct Life {
-    /// Unix milliseconds. Invariant: refresh_at ≤ expires_at.
+    /// When to renew the token, in Unix milliseconds. It is never later than `expires_at`.
     refresh_at: u64,
     expires_at: u64,
 }

@@ -55,7 +55,7 @@ struct Commit<'a> {
     raw: Raw,
     session: &'a mut Session,
     timeout_ms: u32,
-    /// The time limit for the writes. The same limit applies separately to finding out the outcome.
+    /// The time limit for each of the commit's two phases: sending the writes, and finding out the outcome.
     patience: Duration,
 }
 
@@ -255,8 +255,8 @@ impl Commit<'_> {
                 id: self.session.id.clone(),
                 producer: producer.id.0,
                 epoch: producer.epoch,
-                // Have the coordinator check the stamp. Otherwise a delayed duplicate of this call could open a new
-                // transaction after this one has ended.
+                // Have the coordinator check the stamp, which changes with each transaction. Otherwise a delayed
+                // duplicate of this call could open a new transaction after this one has ended.
                 checks_stamp: true,
                 stamp: self.session.stamp.map(Into::into),
                 streams: streams.clone(),

@@ -24,8 +24,8 @@ const THROTTLE_MAX: Duration = Duration::from_secs(30);
 /// Each configured id or pattern has a pool. With more pools than this, the client frees the unused ones.
 const POOLS_MAX: usize = 1024;
 
-/// When a fixed id's pool is freed, the client remembers the id's producer. It keeps at least this many such producers,
-/// and at most twice as many.
+/// When a fixed id's pool is freed, the client remembers the id's producer. At least this many recent producers are
+/// kept, and at most twice as many.
 const REMEMBERED: usize = 50_000;
 
 /// The transactional ids of one client.
@@ -46,7 +46,7 @@ struct Pools {
 #[derive(Debug)]
 pub(super) struct Pool {
     pattern: Arc<str>,
-    /// For a fixed id whose earlier pool was freed, the producer that the id had then.
+    /// The fixed id's last producer, if an earlier pool for this id was freed.
     remembered: Option<ProducerEpoch>,
     permits: Semaphore,
     idle: Mutex<Vec<Session>>,

@@ -48,7 +48,7 @@ impl Transactions {
     /// A trailing `*` stands for a random suffix. The client then reuses up to 64 such ids, one for each concurrent
     /// commit. The default is `felix-client-*`. A fixed id commits one transaction at a time, and its first commit
     /// [fences](TransactionFailed::Fenced) every client that used the id before. A client remembers its last 50,000
-    /// fixed ids. It treats an older id as new, so it fences other clients again when it next uses that id.
+    /// fixed ids. If it uses an id that it has forgotten, it fences other clients again.
     pub fn id(mut self, id: &str) -> Self {
         self.id = id.into();
         self

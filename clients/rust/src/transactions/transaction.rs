@@ -29,7 +29,8 @@ const RERUNS: ReconnectPolicy = ReconnectPolicy {
 /// Writes that take effect together, or not at all. Nothing is sent before [`commit`](Self::commit), except reads.
 /// Clones share the transaction.
 ///
-/// Streams and caches are in the client's namespace. Conditions apply to a key as it was before the transaction.
+/// Streams and caches are in the client's namespace. Conditions are checked against a key's state before the
+/// transaction, ignoring the transaction's own writes.
 #[derive(Clone, Debug)]
 pub struct Transaction {
     options: Transactions,
@@ -38,7 +39,8 @@ pub struct Transaction {
     attempt: u32,
     first_began: Instant,
     backoff: Backoff,
-    /// Set when [`Transactions::run`] commits the transaction, in which case this handle must not commit it.
+    /// Set on the handle that [`Transactions::run`] passes to its closure. `run` does the commit, so this handle must
+    /// not.
     is_borrowed: bool,
 }
 

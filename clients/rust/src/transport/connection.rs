@@ -155,7 +155,8 @@ impl Connection {
             Self::Quic(quic) => {
                 let stats = quic.stats();
                 Traffic {
-                    // Count `IMMEDIATE_ACK` frames too: if the peer supports them, loss probes send them, not `PING`.
+                    // Count `IMMEDIATE_ACK` frames too. If the peer supports that frame type, a loss probe uses it
+                    // instead of `PING`.
                     sent: stats.frame_tx.stream
                         + stats.frame_tx.ping
                         + stats.frame_tx.immediate_ack,

@@ -192,7 +192,7 @@ impl Asking<'_> {
         Ok(answer!(answer, GroupDeadLetterList, self.request_id)?.offsets)
     }
 
-    /// Builds a page of dead letters from their offsets alone.
+    /// Builds a page of dead letters. The base protocol reports only their offsets.
     pub(super) fn page(offsets: Vec<u64>, after: Option<u64>, limit: u32) -> Asked {
         let limit = usize::try_from(limit).unwrap_or(usize::MAX);
         let limit = if limit == 0 { usize::MAX } else { limit };

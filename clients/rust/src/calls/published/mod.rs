@@ -177,8 +177,8 @@ impl<'a> Asking<'a> {
     ) -> Result<Message, CallFailed> {
         let mut call = MessageCall::new(self.brokers, request).needs(features, name);
         call.how = self.how;
-        // Leave retrying after a lost answer to the outer retry loop. Only that loop handles a condition that fails on
-        // the retry because the first attempt was applied.
+        // Leave retrying after a lost answer to the outer retry loop. If the first attempt was applied, the condition
+        // fails on the retry, and only that loop handles this case.
         if call.how.repeat == Repeat::Conditional {
             call.how.repeat = Repeat::Unapplied;
         }

@@ -29,7 +29,7 @@ pub(super) enum ShardEvent {
     Resnapshot {
         shard: u32,
     },
-    /// Changes follow in the order of the log, from this position.
+    /// Live changes follow in log order, starting at this position.
     Live {
         shard: u32,
         position: LogPosition,
@@ -87,7 +87,7 @@ impl Progress {
 
 /// Whether a watch is delivering current values or live changes.
 enum Phase {
-    /// `left` current values remain, followed by changes from `resume`.
+    /// The broker has `left` more current values to send. Live changes then follow, starting at offset `resume`.
     Retained {
         left: u64,
         resume: u64,
@@ -245,8 +245,8 @@ impl Follow {
             {
                 return Ended::WatcherGone;
             }
-            // Current values are not in offset order, so a watch that is interrupted while it receives them must start
-            // them again.
+            // Current values are not in offset order, so an interrupted watch cannot resume among them. It must receive
+            // them all again.
             if matches!(phase, Phase::Live) {
                 place.from = WatchFrom::Offset(next);
             }
