@@ -183,7 +183,7 @@ impl<'a> Connector<'a> {
             .ok()
     }
 
-    /// Reads everything that a topic, stream or file holds now.
+    /// Reads all current records of a topic, stream or file.
     pub(crate) async fn scan(&self, target: &Target) -> Outcome<Box<dyn Feed>> {
         match target {
             Target::Topic(topic) => {
@@ -195,13 +195,13 @@ impl<'a> Connector<'a> {
             Target::File(..) | Target::Cache(..) | Target::Counter(_) | Target::Webhook(_) => {
                 Err(Failure::rejected(
                     "invalid_config",
-                    "dead letters can be read back only from a topic, a stream or a regular file",
+                    "dead letters can be read back only from a topic, a stream or a file other than `-`",
                 ))
             }
         }
     }
 
-    /// Reads what one partition of the source holds now. A file is read from its beginning.
+    /// Reads the current records of one source partition. A file is read from its beginning.
     pub(crate) async fn scan_source(
         &self,
         partition: &Partition,

@@ -23,7 +23,7 @@ pub struct Translation {
     prefix: String,
     /// The group's offset in the source.
     committed: u64,
-    /// The group's offset in the copy so far.
+    /// The group's offset in the copy, as far as the scan has advanced it.
     pub offset: u64,
     /// The highest source offset that the group has moved past.
     pub passed: Option<u64>,
@@ -32,7 +32,7 @@ pub struct Translation {
 /// The record that a group must read next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Next {
-    /// The copy of the record at this source offset.
+    /// The copy of a record that the group has not read. The value is that record's source offset.
     Unread(u64),
     /// A record whose source header is missing, or names another pipeline or source partition.
     Foreign,

@@ -1,6 +1,7 @@
 //! Wraps a failed record in headers that say why it failed, and unwraps it again.
 //!
-//! The dead letters are a log, so nothing is removed from them. Replaying or dropping a letter appends an audit entry.
+//! Dead letters are stored in a log, so they cannot be removed. Replaying or dropping one appends an audit entry
+//! instead.
 
 use bytes::Bytes;
 use serde::Serialize;
@@ -17,7 +18,8 @@ const FIRST: &str = "record-id";
 const RESOLVES: &str = "resolves";
 /// The header that marks a dead letter stored without the record's contents. Its value is [`Record::digest`].
 const SHORTENED: &str = "shortened";
-/// The header that identifies the run that read a line of standard input, since line numbers restart in each run.
+/// The header that identifies the pipeline run, if the source is standard input. Line numbers alone are ambiguous,
+/// because they restart in each run.
 const RUN: &str = "source-run";
 /// The size limit for the key and the error message of a shortened dead letter.
 const SHORT_BYTES_MAX: usize = 200;

@@ -27,8 +27,8 @@ pub(crate) const EXPRESSION_DEPTH_MAX: usize = 48;
 pub(crate) const TASK_STACK_BYTES: usize = 32 << 20;
 /// The longest chain of lookups in which each depends on the result of the one before.
 pub(crate) const LOOKUP_ROUNDS_MAX: usize = 8;
-/// A task stops transforming and delivers its results once their total cost reaches this. That bounds the task's
-/// memory, and gives it a chance to stop.
+/// Once a task's results have cost this much in total, the task delivers them before it transforms more records. That
+/// bounds the task's memory, and gives it a chance to stop.
 pub(crate) const SLICE_COST: u64 = 2_000_000;
 /// The largest schema file or registry response.
 pub(crate) const SCHEMA_BYTES_MAX: u64 = 4 << 20;
@@ -51,7 +51,7 @@ pub(crate) const DECIMAL_DIGITS_MAX: u64 = 1000;
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// The timeout of the first login to a Kafka cluster, and of a request for a token or a schema.
 pub(crate) const LOGIN_TIMEOUT: Duration = Duration::from_secs(15);
-/// A send without an answer counts as blocked after this long.
+/// A task is reported as blocked once its send has gone unanswered for this long.
 pub(crate) const ALARM_AFTER: Duration = Duration::from_secs(5);
 /// The longest wait between attempts to reach a broker or a webhook that is down.
 pub(crate) const OUTAGE_DELAY_MAX: Duration = Duration::from_secs(5);

@@ -1,7 +1,7 @@
 //! Stores the log's id with each committed offset, so that the offset is never applied to a recreated log.
 //!
-//! An offset's metadata is its lineage (see [`crate::once`]), followed by `;log=SCOPE/ID@OFFSET` once the log's id is
-//! known.
+//! An offset's metadata is its deduplication id (the lineage, see [`crate::once`]), followed by `;log=SCOPE/ID@OFFSET`
+//! once the log's id is known.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -55,8 +55,8 @@ impl LogId {
         *self == Self::new(cluster, &self.id)
     }
 
-    /// Whether this log is a recreation of `old`. Returns `false` if `old` is from another cluster, because then a tool
-    /// has copied the offsets on purpose.
+    /// Whether this log is a recreation of `old`. Returns `false` if `old` is from another cluster. That means that a
+    /// tool copied the offsets here on purpose, so they are valid.
     pub(crate) fn replaces(&self, old: &Self) -> bool {
         self.scope == old.scope && self.id != old.id
     }

@@ -1,7 +1,7 @@
 //! Appends to a shard so that no source record appears twice. This implements `effectively_once`.
 //!
 //! Each record carries its source offset in a header. The position is therefore stored atomically with the output, and
-//! needs no change to the stream's retention.
+//! the stream needs no special retention settings.
 //!
 //! All owners of a source partition write as the same idempotent producer, so the broker accepts an append only at that
 //! producer's next sequence number. If an earlier owner or an unanswered attempt has written in the meantime, the
@@ -41,8 +41,9 @@ pub trait Log: Send + Sync {
     /// Reads some committed records from `from`, and returns them with the next offset to read. It may wait briefly.
     fn read(&self, from: u64) -> BoxFuture<'_, Outcome<(Vec<Record>, u64)>>;
 
-    /// Appends all the records or none. The append succeeds, and returns `None`, if the producer is new or `sequence`
-    /// is its next sequence number. Otherwise returns a sequence number that the producer has already reached.
+    /// Appends all the records or none. Returns `None` on success, which requires that the producer is new or that
+    /// `sequence` is its next sequence number. Otherwise appends nothing, and returns a sequence number that the
+    /// producer has already reached.
     fn append<'a>(
         &'a self,
         producer: &'a str,
@@ -93,7 +94,8 @@ impl Writer {
         ))
     }
 
-    /// Finds the producer's last source position by reading backwards. An instance never searches an offset twice.
+    /// Finds the producer's last source position by reading backwards. Offsets that this writer has already read are
+    /// not read again.
     async fn position(&mut self, log: &dyn Log, producer: &str) -> Outcome<Option<SourcePosition>> {
         let (mut low, end) = match self.range {
             Some(range) => range,
@@ -160,7 +162,7 @@ impl Writer {
     }
 }
 
-/// The sequence that follows a batch. As in Kafka, sequences count records and have 31 bits.
+/// The sequence number that follows a batch. As in Kafka, sequence numbers count records and wrap at 31 bits.
 pub fn after(sequence: u32, records: usize) -> u32 {
     u32::try_from((u64::from(sequence) + records as u64) % (1 << 31)).unwrap_or(0)
 }

@@ -7,7 +7,7 @@ use crate::failure::Outcome;
 use crate::record::{Partition, Record};
 use crate::transaction::{Address, unsupported};
 
-/// Takes the records of a destination, or dead letters.
+/// Writes records to a destination, or stores dead letters.
 pub trait Sink: Send + Sync {
     /// Writes records and gives one outcome for each.
     fn send<'a>(&'a self, origin: &'a Origin, records: &'a [Record])
@@ -31,8 +31,8 @@ pub trait Sink: Send + Sync {
 pub struct Origin {
     /// The partition that the records were read from.
     pub partition: Partition,
-    /// The deduplication id of `effectively_once` (see [`crate::once`]), or empty. When standard input is replayed
-    /// to a webhook or a counter, it holds the id of the run that read the line.
+    /// The deduplication id of `effectively_once` (see [`crate::once`]), or empty. When a dead letter from standard
+    /// input is replayed to a webhook or a counter, this field holds the id of the run that first read the line.
     pub lineage: String,
 }
 

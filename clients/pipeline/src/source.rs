@@ -60,7 +60,7 @@ pub trait Source: Send + Sync {
     /// Reads an assigned partition from its committed offset, or else from its oldest record.
     fn open(&self, partition: &Partition, committed: Option<u64>) -> Outcome<Box<dyn Feed>>;
 
-    /// Commits positions to the group. The group refuses the commit if this member is stale.
+    /// Commits positions to the group. The group refuses the commit if it has replaced this member.
     fn commit<'a>(&'a self, positions: &'a [(Partition, Position)]) -> BoxFuture<'a, Outcome>;
 
     /// For `exactly_once`: a producer whose transactions commit this partition's position.
@@ -80,7 +80,8 @@ pub(crate) fn no_answer() -> Failure {
 pub enum Change {
     /// These partitions now belong to this instance.
     Assigned(Vec<Partition>),
-    /// These partitions are being revoked. The engine may still commit them, and drops the sender to hand them over.
+    /// These partitions are being revoked. The engine may still commit their offsets. It then drops the sender to hand
+    /// the partitions over.
     Revoked(Vec<Partition>, oneshot::Sender<()>),
     /// These partitions already belong to another instance. The engine drops the sender once their tasks have stopped.
     Lost(Vec<Partition>, oneshot::Sender<()>),
@@ -92,7 +93,7 @@ pub enum Change {
 #[derive(Clone, Copy)]
 pub(crate) enum Seek {
     Offset(u64),
-    /// At the first record whose timestamp is at least this.
+    /// Starts at the first record with this timestamp or a later one.
     Time(i64),
 }
 
@@ -102,7 +103,7 @@ pub trait Feed: Send {
     /// should retry after any failure except [`Rejected`](crate::failure::Class::Rejected).
     fn next(&mut self) -> BoxFuture<'_, Outcome<Vec<Record>>>;
 
-    /// Takes the position change that made [`next`](Self::next) return no records.
+    /// Returns and clears the jump that made [`next`](Self::next) return no records.
     fn take_jump(&mut self) -> Option<Jump> {
         None
     }

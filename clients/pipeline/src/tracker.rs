@@ -59,8 +59,8 @@ pub struct Progress {
 #[derive(Default)]
 struct Window {
     epoch: u64,
-    /// The records from the first unfinished one on. Each entry is an offset and the number of destinations that have
-    /// not finished that record.
+    /// The first unfinished record and all records after it. Each entry is an offset and the number of destinations
+    /// that have not finished that record.
     open: VecDeque<(u64, u32)>,
     finished: u64,
     confirmed: u64,

@@ -1,8 +1,8 @@
 //! Defines the interface through which `exactly_once` commits records together with their source offset.
 //!
-//! Each source partition has its own transactional id. Its owner takes the id, and only then reads the committed
-//! offset. Taking the id fences every earlier owner, so two instances never commit the same records, even while both
-//! believe that they own the partition.
+//! Each source partition has its own transactional id. The partition's owner takes that id, and only then reads the
+//! committed offset. Taking the id fences every earlier owner, so two instances never commit the same records, even
+//! while both believe that they own the partition.
 
 use std::time::Duration;
 
@@ -76,13 +76,14 @@ pub(crate) fn id(group: &str, topic: &str, index: u32) -> String {
     format!("{group}/{topic}/{index}")
 }
 
-/// The transaction timeout, which follows the session timeout. A dead instance's open transaction then blocks the
-/// destinations' readers for about as long as the instance keeps its partitions.
+/// The transaction timeout: the session timeout, clamped to the allowed range. If an instance dies, its open
+/// transaction therefore times out at about the time when its partitions are reassigned. Until then it blocks the
+/// destinations' readers.
 pub(crate) fn timeout(plan: &Plan) -> Duration {
     plan.session_timeout.clamp(TIMEOUT_MIN, TIMEOUT_MAX)
 }
 
-/// How many writes at the front fit in one batch of at most `bytes_max`. It is at least one.
+/// How many of the leading `writes` fit in one batch of at most `bytes_max` bytes. The result is at least one.
 pub(crate) fn fitting(writes: &[Write<'_>], bytes_max: usize) -> usize {
     let (mut bytes, mut bytes_max) = (0, bytes_max);
     let fitting = writes.iter().take_while(|write| {

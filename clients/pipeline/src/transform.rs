@@ -24,8 +24,9 @@ pub(crate) struct Transform {
     pub(crate) remove: Vec<Vec<String>>,
     pub(crate) key: Option<Expression>,
     pub(crate) headers: Vec<(String, Expression)>,
-    /// Whether to remove a header when its expression cannot run on a tombstone. Set for webhooks: the receiver trusts
-    /// the headers that the file sets, so a producer's header of the same name must not get through.
+    /// Whether to remove a header when its expression cannot run on a tombstone. This is set for webhooks. A webhook's
+    /// receiver trusts the headers that the pipeline file sets, so a source record's header with the same name must not
+    /// reach it.
     pub(crate) removes_skipped_headers: bool,
     pub(crate) timestamp: Option<Expression>,
 }

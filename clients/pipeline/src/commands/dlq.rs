@@ -291,7 +291,7 @@ impl DeadLetterReader<'_> {
             .is_true(filter, &Subject::new(&letter.partition, &record))
     }
 
-    /// Warns about the letters that were left out, and fails if a requested letter is missing.
+    /// Warns about the dead letters that were left out, and fails if a requested dead letter is missing.
     fn finish(&self) -> Result<(), Exit> {
         let Pass {
             foreign,

@@ -91,8 +91,8 @@ impl From<Failure> for Exit {
 /// Runs the command that the arguments name, and exits.
 pub fn main() -> ! {
     let cli = Cli::parse();
-    // Turn logging off for the `dlq` commands. They print their own results, and librdkafka would log an error for each
-    // unreachable broker, even one that they do not need.
+    // Turn logging off for the `dlq` commands. They print their own results, and librdkafka would log an error for
+    // every unreachable broker, including brokers that the command does not need.
     if !matches!(cli.command, Command::Dlq(_)) || std::env::var_os("RUST_LOG").is_some() {
         felix_process::log_to_stderr();
     }

@@ -62,7 +62,7 @@ pub(super) async fn run(plan: Plan) -> Result<(), Exit> {
         publisher.abort();
         let _ = timeout(Duration::from_secs(1), cache.delete(&key)).await;
     }
-    // Leak the engine, because dropping a client blocks while its broker is down.
+    // Leak the engine. Dropping it would drop its clients, which blocks while a broker is down.
     std::mem::forget(engine);
     result
 }

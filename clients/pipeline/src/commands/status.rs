@@ -29,7 +29,7 @@ struct Row {
     committed: Option<u64>,
     end: Option<u64>,
     lag: Option<u64>,
-    /// How many records after the committed offset the source no longer has.
+    /// The number of records that the source removed before the group committed them.
     lost: u64,
     /// Why the partition's end offset is unknown.
     #[serde(skip_serializing_if = "Option::is_none")]

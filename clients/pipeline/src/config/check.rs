@@ -24,14 +24,14 @@ pub(super) struct Checker<'a> {
     pub(super) file: &'a PipelineFile,
     pub(super) directory: &'a Path,
     pub(super) delivery: Delivery,
-    /// `None` for a registry that has an error.
+    /// Each registry by name, or `None` if its entry in the file has an error.
     pub(super) registries: Vec<(String, Option<Arc<Registry>>)>,
     pub(super) errors: Vec<Problem>,
     pub(super) warnings: Vec<Problem>,
 }
 
 impl Plan {
-    /// Checks the text of a pipeline file. Its relative paths start at `directory`.
+    /// Checks the text of a pipeline file. Relative paths in the file are resolved against `directory`.
     pub fn parse(text: &str, directory: &Path) -> Result<Self, Vec<Problem>> {
         let mut file: PipelineFile = parse_yaml(text).map_err(|problem| vec![problem])?;
         let tests = std::mem::take(&mut file.tests);

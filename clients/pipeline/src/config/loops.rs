@@ -42,8 +42,9 @@ pub(super) fn is_same_file(a: &Path, b: &Path) -> bool {
     a == b || resolved(a).is_some_and(|a| Some(a) == resolved(b))
 }
 
-/// Whether two entries under `kafka` name the same cluster. A shared address is not enough if either entry has a login:
-/// on Felix, two logins can belong to different tenants, each with its own topics.
+/// Whether two entries under `kafka` name the same cluster. They do if their `brokers` values are identical. One shared
+/// address is also enough, but only if neither entry has a login: on Felix, two logins can belong to different tenants,
+/// each with its own topics.
 pub(super) fn is_same_cluster(a: &KafkaCluster, b: &KafkaCluster) -> bool {
     let addresses = |cluster: &KafkaCluster| -> Vec<String> {
         let each = cluster

@@ -59,7 +59,7 @@ pub struct Plan {
 }
 
 pub(crate) enum Input {
-    /// Names that begin with `^` are patterns.
+    /// Kafka topics. Names that begin with `^` are patterns.
     Topics(Box<Cluster>, Vec<String>),
     Streams(Vec<String>),
     File(PathBuf, Format),
@@ -83,7 +83,7 @@ pub(crate) enum Target {
 #[derive(Clone)]
 pub(crate) struct Topic {
     pub(crate) cluster: Cluster,
-    /// May contain [`SOURCE_TOPIC`].
+    /// The topic's name, which may contain [`SOURCE_TOPIC`].
     pub(crate) name: String,
     pub(crate) partitioning: Partitioning,
     pub(crate) create: bool,
@@ -141,8 +141,8 @@ impl Retry {
 }
 
 impl Plan {
-    /// Picks the action for a failed record. If the record exceeds a limit or its schema is missing, `skip` becomes
-    /// `dead_letter`, or `halt` if the file has no dead letters.
+    /// Picks the action for a failed record. A record is never skipped for exceeding a limit or lacking its schema. In
+    /// those cases `skip` becomes `dead_letter`, or `halt` if the file has no `dead_letters`.
     pub(crate) fn on_error(&self, destination: &Destination, failure: &Failure) -> OnError {
         match (
             destination.on_error,
@@ -175,7 +175,7 @@ impl Plan {
         Ok(())
     }
 
-    /// Fetches the schemas that these records are read and written with.
+    /// Fetches the schemas needed to decode and encode these records.
     pub(crate) async fn schemas(&self, batch: &[Record]) -> Outcome<Schemas<'_>> {
         self.find_fixed_schemas().await?;
         Schemas::fetch(self.decoder.as_ref(), batch, &self.retry).await

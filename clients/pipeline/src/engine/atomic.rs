@@ -1,7 +1,7 @@
 //! Delivers a batch for `exactly_once`. Each transaction writes to every destination and to the dead letters together.
 //!
-//! A transaction opens only when its records are ready. It is never open while a task waits for the source, a schema,
-//! an operator or the limit on dead letters, because that would hold back the destinations' readers.
+//! A transaction opens only when its records are ready. An open transaction blocks the destinations' readers. So no
+//! transaction is open while a task waits for the source, a schema, an operator or the dead letter rate limit.
 
 use std::collections::VecDeque;
 
@@ -154,7 +154,7 @@ impl<'a> AtomicBatch<'a> {
         count > 0
     }
 
-    /// How many records at the front can go into the next transaction.
+    /// How many records at the front of the batch can go into the next transaction.
     fn ready(&mut self, most: usize) -> usize {
         let entries = self.entries.iter_mut().take(most);
         entries
@@ -225,7 +225,7 @@ impl<'a> AtomicBatch<'a> {
 }
 
 impl Entry<'_> {
-    /// Reports why the record cannot be committed yet. Then waits for the retry delay, an operator's skip, or the rate
+    /// Reports why this record cannot be committed yet. Then waits for the retry delay, an operator's skip, or the rate
     /// limit on dead letters.
     async fn wait(&mut self, alarms: &[Alarm<'_>]) {
         for (output, alarm) in self.outputs.iter_mut().zip(alarms) {
@@ -352,7 +352,7 @@ impl<'a> Output<'a> {
     }
 }
 
-/// Counts the committed outputs of one destination, and finishes them in the tracker.
+/// Counts the committed outputs of one destination, and marks them as finished in the commit tracker.
 fn finish<'a: 'b, 'b>(route: &Route<'_>, outputs: impl Iterator<Item = &'b Output<'a>>) {
     let (mut delivered, mut filtered, mut parts) = (Vec::new(), Vec::new(), 0);
     for output in outputs {

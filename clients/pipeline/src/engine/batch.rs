@@ -65,7 +65,7 @@ impl Transformer<'_> {
         }
     }
 
-    /// The top-level fields of a value that the destinations read. `None` if one of them needs the whole value.
+    /// The top-level fields of a value that the destinations read. `None` if any destination needs the whole value.
     fn fields(&self) -> Option<Fields<'_>> {
         let mut fields = Fields::new();
         for Destination {

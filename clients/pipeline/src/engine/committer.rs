@@ -95,7 +95,7 @@ impl Committer {
         }
     }
 
-    /// Commits an offset without records.
+    /// Commits an offset in a transaction that writes no records.
     pub(super) async fn advance(&mut self, engine: &Engine, ticket: &Ticket, offset: u64) {
         let alarm = Alarm::new(engine, &ticket.partition, TRANSACTION);
         while self.done < Some(offset) {

@@ -126,7 +126,7 @@ impl Route<'_> {
             assert_eq!(
                 outcomes.len(),
                 records.len(),
-                "a sink answers for every record"
+                "a sink must return one outcome for each record"
             );
 
             let (mut ended, mut again, mut blocker) = (Vec::new(), Vec::new(), None);
@@ -221,7 +221,7 @@ impl Route<'_> {
         self.engine.plan.on_error(self.destination, failure) == OnError::Halt && !self.has_end()
     }
 
-    /// Counts a failed attempt and decides whether another follows.
+    /// Counts a failed attempt, and decides whether to retry.
     fn tries_again(&self, sending: &mut Sending<'_>, class: Class) -> bool {
         let plan = &self.engine.plan;
         let at_most_once = plan.delivery == Delivery::AtMostOnce;
@@ -279,15 +279,15 @@ impl Route<'_> {
     async fn dead_letter(&self, mut failed: Vec<Failed<'_>>) -> Outcome {
         let (plan, partition) = (&self.engine.plan, &self.origin.partition);
         let Some(sink) = &self.engine.endpoints.dead_letters else {
-            unreachable!("`on_error: dead_letter` is refused without dead letters");
+            unreachable!("a checked plan with `on_error: dead_letter` has `dead_letters`");
         };
         let alarm = Alarm::new(self.engine, partition, DEAD_LETTERS);
         let origin = Origin {
             partition: partition.clone(),
             lineage: String::new(),
         };
-        // Never shorten a dead letter from standard input. Replaying a shortened letter reads the record from the
-        // source again, and standard input cannot be read twice.
+        // Never shorten a dead letter from standard input. To replay a shortened dead letter, the pipeline must read
+        // the record from the source again, and standard input cannot be read twice.
         let may_shorten = run_of(plan).is_none();
         let (mut failed_waves, mut shortened) = (0, BTreeSet::new());
         while let Some(offset) = failed.first().map(|failed| failed.source.offset) {
@@ -311,7 +311,7 @@ impl Route<'_> {
             assert_eq!(
                 outcomes.len(),
                 letters.len(),
-                "a sink answers for every record"
+                "a sink must return one outcome for each record"
             );
             let (mut again, mut blocker) = (Vec::new(), None);
             for (failed, outcome) in wave.into_iter().zip(outcomes) {
@@ -456,7 +456,8 @@ impl Route<'_> {
             == Ok(true)
     }
 
-    /// Whether the source is a file. A file pipeline exits with an error in the cases where other pipelines block.
+    /// Whether the source is a file. Where other pipelines would block on a record, a pipeline that reads a file exits
+    /// with an error.
     fn has_end(&self) -> bool {
         matches!(self.engine.plan.input, Input::File(..))
     }

@@ -1,7 +1,7 @@
 //! Runs a pipeline. Each assigned partition has a task, and one main loop handles rebalances and commits offsets.
 //!
-//! Because the same loop does both, it never commits a partition after handling its revocation. With `exactly_once`,
-//! each task commits in its own transactions instead; see [`crate::transaction`].
+//! Because one loop does both, a partition's offset is never committed after the partition has been given up. With
+//! `exactly_once`, each task commits in its own transactions instead; see [`crate::transaction`].
 
 mod atomic;
 mod batch;
@@ -202,7 +202,7 @@ impl PartitionTasks {
         }
     }
 
-    /// Lets tasks finish their batches, commits what they finished, and ends them.
+    /// Lets these partitions' tasks finish their batches, commits their progress, and stops the tasks.
     async fn hand_over(&mut self, partitions: &[Partition]) {
         let engine = self.engine.clone();
         let deadline = Instant::now() + engine.plan.drain_timeout;
@@ -224,7 +224,7 @@ impl PartitionTasks {
         self.abandon(partitions).await;
     }
 
-    /// Ends tasks at once, without a commit.
+    /// Stops these partitions' tasks at once, without a commit.
     async fn abandon(&mut self, partitions: &[Partition]) {
         for (_, task) in partitions
             .iter()

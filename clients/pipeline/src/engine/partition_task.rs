@@ -27,8 +27,8 @@ use crate::source::{Cause, Feed, Jump};
 use crate::tracker::Ticket;
 use crate::transform::{Fault, Transformed};
 
-/// The prefix of a lineage, which is the deduplication id of `effectively_once` (see [`crate::once`]). The prefix tells
-/// a lineage apart from offset metadata that other consumers committed.
+/// The prefix of a lineage, which is the deduplication id of `effectively_once` (see [`crate::once`]). A lineage is
+/// stored in the committed offset's metadata, and the prefix distinguishes it from metadata that other consumers wrote.
 const LINEAGE_PREFIX: &str = "felix-";
 
 pub(super) struct PartitionTask {
@@ -88,8 +88,8 @@ impl PartitionTask {
         Ok(())
     }
 
-    /// Awaits a read. With `exactly_once`, if no records arrive within `commit_interval` of the last commit, commits
-    /// just the read position, which may have moved past offsets that hold no records.
+    /// Awaits a read. The read position can advance past offsets that hold no records. So with `exactly_once`, this
+    /// commits the position alone if no records arrive within `commit_interval` of the last commit.
     async fn commit_while<T>(&self, read: impl Future<Output = T>) -> T {
         let mut read = std::pin::pin!(read);
         if let Some(committer) = &self.committer {
@@ -267,8 +267,8 @@ impl PartitionTask {
         Ok(())
     }
 
-    /// Skips a record whose schema is missing. The destinations that halted drop it, and the others apply their
-    /// `on_error`.
+    /// Skips a record whose schema is missing. Destinations with `on_error: halt` drop the record, and the others apply
+    /// their own `on_error`.
     async fn skip(&self, number: u64, record: &Record, failure: &Failure) -> Outcome {
         let (routes, batch) = (Vec::from_iter(self.routes()), std::slice::from_ref(record));
         let fault = Fault {

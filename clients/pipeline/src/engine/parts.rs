@@ -7,7 +7,7 @@ use crate::dead_letter::Failed;
 /// How a record, or one of its parts, left the queue.
 pub(super) enum End<'a> {
     Delivered,
-    /// An operator skipped it.
+    /// An operator skipped the record.
     Skipped,
     Failed(Failed<'a>),
 }

@@ -58,7 +58,7 @@ pub(crate) struct Blocked {
 #[derive(Default)]
 pub(super) struct Board {
     ends: BTreeMap<Partition, u64>,
-    /// The partitions whose end offset could not be fetched while the others answered.
+    /// The partitions whose end offset could not be fetched, although other partitions answered.
     silent: BTreeMap<Partition, Blocked>,
     /// The reasons why tasks are blocked now, keyed by the number of the [`Alarm`] that reported each one.
     blocked: BTreeMap<u64, (Partition, Blocked)>,
@@ -130,8 +130,8 @@ impl Engine {
             progress.into_iter().map(|part| part.partition).collect();
         let source = &self.endpoints.source;
         if partitions.is_empty() {
-            // An outage revokes all assigned partitions, so ask the source for its partitions instead. Do not probe the
-            // consumer group, because it does not answer during a rebalance.
+            // No partition is assigned, which may be due to an outage. Probe the source by asking it for its
+            // partitions. Do not probe the consumer group, because it does not answer during a rebalance.
             let mut all = source.partitions();
             let all = if let Ok(all) = timeout(ALARM_AFTER, &mut all).await {
                 all
@@ -221,7 +221,7 @@ impl Engine {
 }
 
 impl Blocked {
-    /// Describes why a task is blocked. If it was already blocked, `before` supplies the start time.
+    /// Describes why a task is blocked. If the task was already blocked, the start time is taken from `before`.
     fn new(
         offset: Option<u64>,
         destination: &str,

@@ -12,7 +12,8 @@ use super::json::not_json;
 use super::number;
 use crate::failure::Outcome;
 
-/// Decodes one JSON text. Tracks the unread text, which starts after the last number that the parser reported.
+/// Decodes one JSON text. To find each number's digits, it keeps the text that follows the last number that the parser
+/// reported.
 struct Decoder<'a> {
     rest: &'a str,
 }

@@ -48,8 +48,8 @@ const FUNCTIONS: [(&str, &str); 18] = [
 /// The keys of `hmac_sha256`, by name.
 pub(crate) type Secrets = BTreeMap<String, hmac::Key>;
 
-/// The results of `cache()` and `counter()`. CEL cannot wait, so a lookup that is not `known` fails and is added to
-/// `wanted`. The task then fetches all wanted keys and evaluates again.
+/// The results of `cache()` and `counter()`. CEL evaluation is synchronous, so a lookup whose key is not in `known`
+/// fails, and the key is added to `wanted`. The task then fetches all wanted keys and evaluates again.
 #[derive(Default)]
 pub(crate) struct Lookups {
     pub(crate) known: BTreeMap<(Table, String), Option<Bytes>>,
@@ -222,7 +222,7 @@ impl State {
             lookups.wanted.entry(entry.0).or_default().insert(entry.1);
             return Err(Failure::rejected(
                 LOOKUP_LIMIT,
-                "too many lookups depend on the result of an earlier lookup; to look up each item of a list, use `split`",
+                "too many lookups must be made one after another; to look up each item of a list, use `split`",
             ));
         };
         self.meter.charge(0, found.as_ref().map_or(0, Bytes::len))?;

@@ -34,9 +34,9 @@ pub(super) enum Guard {
     Digits,
     /// Rounds a number that is too long for 64 bits to a double.
     Round,
-    /// Refuses a number that has more digits than a double.
+    /// Refuses a number that has more digits than a double can hold.
     Number,
-    /// Refuses a list that holds a number with more digits than a double.
+    /// Like `Number`, but checks each item of a list.
     Numbers,
     /// Counts all of a loop's steps against the record's cost limit. For a loop over a map, it also sorts the keys, so
     /// that their order is the same every time.
@@ -329,8 +329,8 @@ fn order(a: &dyn Val, b: &dyn Val) -> Outcome<Ordering> {
     })
 }
 
-/// Converts a number that CEL cannot hold exactly to a double, and fails if it has too many digits. Returns `None` for
-/// any other value.
+/// If the value is a number that CEL cannot hold exactly, converts it to a double. Fails if that number has too many
+/// digits. Returns `None` for any other value.
 fn short_double(value: &dyn Val) -> Outcome<Option<Box<dyn Val>>> {
     let converted = with_long(value, |long| {
         long.to_double_if_short().map(double).ok_or_else(|| {

@@ -132,7 +132,7 @@ pub fn set(text: &str, path: &[String], new: &[u8], out: &mut Vec<u8>) -> Outcom
         .iter()
         .rposition(|(name, _)| name.0 == first.as_str());
     let added = last.is_none().then_some((first.as_str(), "null"));
-    // Earlier copies of a repeated field are left out, so that no parser finds the old value.
+    // If the field occurs several times, drop its earlier occurrences, so that no parser can find the old value.
     let entries = fields
         .iter()
         .enumerate()

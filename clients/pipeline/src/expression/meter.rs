@@ -10,7 +10,8 @@ use crate::failure::{Failure, Outcome};
 const COST_LIMIT: &str = "cost_limit";
 /// The error code for a record that needs a value larger than `limits.size`.
 const SIZE_LIMIT: &str = "size_limit";
-/// The error code for a record whose lookup has no answer yet.
+/// The error code for a lookup that has not been fetched yet. The record fails with this code only if it needs too many
+/// rounds of lookups.
 pub(crate) const LOOKUP_LIMIT: &str = "lookup_limit";
 /// Handling this many bytes costs as much as one operation.
 pub(crate) const BYTES_PER_OPERATION: u64 = 16;

@@ -61,8 +61,8 @@ struct Part {
     form: Form,
 }
 
-/// The shape of an expression. A plain field access or a map literal is written by copying JSON text, which preserves
-/// the original bytes and the order of fields.
+/// The shape of an expression. For a plain field access or a map literal, the result is built by copying JSON text.
+/// That preserves the original bytes and the order of fields.
 enum Form {
     /// A variable and a path of field names, as in `value.a.b`.
     Field(String, Vec<String>),
@@ -281,7 +281,8 @@ impl Evaluator {
         Ok(())
     }
 
-    /// Appends a plain field byte for byte, or a map literal in its written order. Returns `false` for anything else.
+    /// Appends the result by copying JSON text: a plain field keeps its bytes, and a map literal keeps the order of its
+    /// entries. Returns `false` for any other expression.
     fn copy(&self, part: &Part, subject: &Subject<'_>, out: &mut Vec<u8>) -> Outcome<bool> {
         if let Some(text) = self.field(part, subject)? {
             out.extend_from_slice(text.as_bytes());

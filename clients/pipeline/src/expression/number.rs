@@ -19,7 +19,7 @@ pub(super) struct LongNumber {
     decimal: Decimal,
 }
 
-/// `sign × 0.digits × 10^exponent`, without zeros at either end of the digits.
+/// A number in the form `sign × 0.digits × 10^exponent`. `digits` has no leading or trailing zeros.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Decimal {
     sign: i8,

@@ -9,8 +9,9 @@ use cel::common::ast::{
 use super::analysis::{literal, namespace};
 use super::guard::Guard;
 
-/// The accumulator variable of CEL's macros. A loop step that uses it gets no guards around its operands, because the
-/// library appends in place only if it recognizes the step's original form.
+/// The accumulator variable of CEL's macros. A loop step that uses it must stay in its original form, without guards
+/// around its operands. Otherwise the library would not recognize the step, and would not append to the accumulator in
+/// place.
 const ACCUMULATOR: &str = "@result";
 /// The hidden variable that holds a call's target and arguments while the call's cost is estimated.
 const OPERANDS: &str = "@operands";

@@ -1,4 +1,4 @@
-//! Gives expressions their variables.
+//! Supplies the variables that expressions read from a record.
 
 use std::collections::HashMap;
 
@@ -40,7 +40,8 @@ impl<'a> Subject<'a> {
         }
     }
 
-    /// Whether the record is a tombstone and the expression needs a value or an item, so that it cannot be evaluated.
+    /// Whether this record lacks data that the expression needs. That happens when the record is a tombstone and the
+    /// expression reads its value or a `split` item.
     pub(crate) fn lacks(&self, expression: &Expression) -> bool {
         self.record.value.is_none()
             && (expression.reads_value() || (expression.reads_item() && self.item.is_none()))

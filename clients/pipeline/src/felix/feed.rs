@@ -14,8 +14,8 @@ use crate::once::Log;
 use crate::record::{Partition, Record};
 use crate::source::{Cause, Feed, Jump};
 
-/// How often to check whether an in-memory shard's log was replaced. The stream's id (its incarnation) does not reveal
-/// this, because it stays the same when such a shard loses its records.
+/// How often to check whether an in-memory shard's log was replaced. An in-memory shard can lose its records while the
+/// stream's id (its incarnation) stays the same, so checking that id is not enough.
 const MEMORY_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 pub(super) struct ShardFeed {

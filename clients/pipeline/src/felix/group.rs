@@ -74,7 +74,7 @@ impl Group {
         Ok(partitions)
     }
 
-    /// Stays in the group, and reports each change of ownership.
+    /// Keeps this instance in the group, and reports each change in the shards that it owns.
     pub(super) async fn run_membership(self: Arc<Self>, changes: mpsc::UnboundedSender<Change>) {
         let mut logged = None;
         loop {
@@ -174,7 +174,8 @@ impl Group {
             .ok_or_else(|| bad_call("the group's assignment does not hold a valid member rank"))
     }
 
-    /// Takes this member's shards and sends heartbeats until the group's generation ends. Returns why it ended.
+    /// Reports this member's shards as assigned, and sends heartbeats until the group's generation ends. Returns why it
+    /// ended.
     async fn hold(
         &self,
         (rank, count): (u64, u64),

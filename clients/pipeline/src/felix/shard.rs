@@ -33,7 +33,7 @@ pub(super) enum Page {
     Records {
         records: Vec<Record>,
         next: u64,
-        /// The generation of the last batch.
+        /// The leader generation (Kafka's leader epoch) of the last batch.
         generation: Option<u64>,
     },
     /// A leader change truncated the log. `generation` now ends at offset `end`, so any records that were read from
@@ -67,8 +67,8 @@ impl Shard {
         Ok(answer)
     }
 
-    /// Fetches records, starting at offset `from`. The fetch fails if `incarnation` is neither 0 nor the stream's
-    /// current id. `last_generation` is the leader generation of the record before `from`.
+    /// Fetches records, starting at offset `from`. Unless `incarnation` is 0, it must match the stream's current id, or
+    /// the fetch fails. `last_generation` is the leader generation of the record before `from`.
     pub(super) async fn page(
         &self,
         from: u64,
@@ -207,7 +207,7 @@ impl Log for Shard {
         Box::pin(self.at_leader(|leader| self.offsets(leader)))
     }
 
-    /// Skips records that retention has removed.
+    /// Reads from offset `from`, skipping any records that retention has removed.
     fn read(&self, from: u64) -> BoxFuture<'_, Outcome<(Vec<Record>, u64)>> {
         Box::pin(async move {
             match self.page(from, 0, None).await {
@@ -285,7 +285,7 @@ impl Log for Shard {
 }
 
 /// Builds a batch for an idempotent producer. The producer id must be 63 random bits. A hash of the name `producer` is
-/// random enough, because the name contains the random lineage.
+/// random enough, because the name contains a random deduplication id (the lineage).
 fn batch(producer: &str, sequence: u32, records: &[Record]) -> Result<Bytes, BuildRefused> {
     let id = ProducerId(felix_model::key_hash(producer.as_bytes()) >> 1);
     let stamp = ProducerStamp {

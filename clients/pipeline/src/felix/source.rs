@@ -1,4 +1,5 @@
-//! Reads streams. The offsets are stored in a Kafka consumer group, which refuses commits from stale members.
+//! Reads streams. The offsets are stored in a Kafka consumer group, which refuses commits from a member that it has
+//! replaced.
 
 use std::sync::Arc;
 

@@ -182,7 +182,7 @@ impl StreamProducer {
         appended.map(drop).map_err(append_failure)
     }
 
-    /// Adds the source offset to the transaction. The group refuses the offset if this member is stale.
+    /// Adds the source offset to the transaction. The group refuses the offset if it has replaced this member.
     async fn send_offset(&self, offset: u64) -> Outcome {
         let position = Position {
             offset,
@@ -262,8 +262,8 @@ fn by_shard<'a>(writes: &[Write<'a>]) -> BTreeMap<Partition, ShardWrites<'a>> {
         .collect()
 }
 
-/// Converts an append error to a failure, which blames the records only if they can cause that error. For example,
-/// fencing of the producer must not send its records to the dead letters.
+/// Converts an append error to a failure. The records are blamed only for errors that a record can cause. For example,
+/// if the producer is fenced, its records must not become dead letters.
 fn append_failure(error: CallFailed) -> Failure {
     let is_invalid = RECORD_ERRORS.contains(&error.raw_error());
     let failure = failure(PublishFailed::Call(error));

@@ -17,8 +17,8 @@ use crate::failure::{Failure, Outcome};
 use crate::limits::REQUEST_TIMEOUT;
 use crate::source::Layout;
 
-/// The topic settings that a copied topic inherits: those that decide which records it keeps. Other settings are not
-/// inherited, because they depend on the cluster or would change the records, as `message.timestamp.type` does.
+/// The topic settings that a copied topic inherits: those that decide which records it keeps. The other settings either
+/// depend on the cluster, or would change the records (for example `message.timestamp.type`).
 const COPIED: [&str; 7] = [
     "cleanup.policy",
     "delete.retention.ms",

@@ -77,8 +77,8 @@ impl Feed for QueueFeed {
                 }
                 self.keep_until_lost(&mut records);
                 if let Some(last) = records.last() {
-                    // If the consumer moved back, it will reach the offset in `handled` again. A reset there would be a
-                    // new one, so stop ignoring it.
+                    // If the consumer moved back, it will reach the offset in `handled` again. Clear `handled` in that
+                    // case, so that a new reset at that offset is not ignored as a duplicate.
                     self.handled = self.handled.filter(|at| Some(*at) < self.next);
                     self.next = Some(last.offset + 1);
                     return Ok(records);

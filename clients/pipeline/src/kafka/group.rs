@@ -1,7 +1,7 @@
 //! Keeps a consumer in its group, and subscribes it to the topics that the source names.
 //!
-//! Each partition has its own bounded queue in librdkafka, so a slow task holds up only its own fetches. One thread
-//! polls for the group's events and nothing else, so it never misses `max.poll.interval.ms`.
+//! Each partition has its own bounded queue in librdkafka, so a slow task delays only its own fetches. A dedicated
+//! thread polls for the group's events, so the consumer never exceeds `max.poll.interval.ms`.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -108,7 +108,7 @@ pub(super) fn consumer<C: ConsumerContext>(
 ) -> Outcome<BaseConsumer<C>> {
     let consumer: BaseConsumer<C> = config.create_with_context(context).map_err(unavailable)?;
     if config.get("sasl.mechanism") == Some("OAUTHBEARER") {
-        // Poll once to fetch the token: librdkafka has put its request for one at the front of the queue.
+        // Poll once to fetch the token. librdkafka's token request is the first event in the queue.
         consumer.poll(Duration::ZERO);
     }
     Ok(consumer)
@@ -130,8 +130,8 @@ fn probe(cluster: &Cluster, directory: &Path) -> Outcome {
         .create_with_context(Probe::default())
         .map_err(|error| invalid(format!("{error}; check the files under `tls`")))?;
     let (probe, deadline) = (consumer.context(), Instant::now() + LOGIN_TIMEOUT);
-    // Keep polling until a reason arrives. A broker may close the connection before the client has read the reason,
-    // which may then arrive on the next attempt.
+    // Keep polling until the reason for the refusal is known. A broker may close the connection before the client has
+    // read the reason. The client may then get it on the next attempt.
     let is_refused = || probe.has_tried_all.load(Ordering::Relaxed) && probe.cause.lock().is_some();
     while !is_refused() && Instant::now() < deadline {
         consumer.poll(PROBE_INTERVAL);

@@ -94,7 +94,7 @@ impl GroupOffsets {
         Ok(positions.elements().first().and_then(offset_of) < Some(offset))
     }
 
-    /// Passes records to `visit` until it breaks. Returns `None` at the end of the partition.
+    /// Passes records to `visit` until it returns `Break`. Returns `None` if the partition ends first.
     pub(super) fn read<T>(
         &self,
         partition: &Partition,

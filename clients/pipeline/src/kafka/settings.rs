@@ -10,8 +10,8 @@ use super::admin::Admin;
 use crate::config::{Cluster, SOURCE_TOPIC, Topic};
 use crate::failure::{Failure, Outcome};
 
-/// The settings that are compared even if the source uses its broker's default, because they decide which records a
-/// topic keeps.
+/// These settings decide which records a topic keeps, so they are compared even if the source topic leaves them at the
+/// broker's default.
 const ALWAYS_COMPARED: [&str; 3] = ["cleanup.policy", "retention.bytes", "retention.ms"];
 /// The topic settings that take effect on Felix. It stores all others without applying them.
 const APPLIED_BY_FELIX: [&str; 5] = [
@@ -22,7 +22,8 @@ const APPLIED_BY_FELIX: [&str; 5] = [
     "retention.ms",
 ];
 
-/// One warning for each setting of these source topics that differs in their copies, or has no effect there.
+/// Compares these source topics with their copies. Returns a warning for each setting that differs in the copy or has
+/// no effect there.
 pub(crate) async fn compare_settings(
     source: &Cluster,
     copy: &Topic,

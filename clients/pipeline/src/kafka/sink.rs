@@ -44,10 +44,10 @@ pub(crate) struct TopicSink {
     topic: Topic,
     directory: PathBuf,
     may_repeat: bool,
-    /// The source whose settings new topics copy. `None` for the dead letter sink.
+    /// The source from which a newly created topic gets its settings. `None` for the dead letter sink.
     model: Option<Model>,
-    /// The source's topic patterns, used to detect loops. Set only if a topic that this sink writes to later could
-    /// match one of them.
+    /// The source's topic patterns, used to detect loops. Empty unless this sink could later write to a new topic that
+    /// matches one of the patterns.
     read_too: Vec<String>,
     /// The topics that are known to exist.
     prepared: Mutex<BTreeSet<String>>,
@@ -125,7 +125,7 @@ impl TopicSink {
         Ok(sink)
     }
 
-    /// The topic that takes the records of a source topic.
+    /// The destination topic for the records of this source topic.
     async fn topic_for(&self, source: &Arc<str>) -> Outcome<String> {
         let name = self.topic.name.replace(SOURCE_TOPIC, source);
         if matches(&self.read_too, &name) {
@@ -141,8 +141,8 @@ impl TopicSink {
         (self.topic.partitioning == Partitioning::Preserve).then_some(origin.partition.index)
     }
 
-    /// Ensures that the topic exists, and limits batches to its `max.message.bytes`. `source` is the topic that it
-    /// copies, or `None` if it gets the records of all source topics.
+    /// Ensures that the topic exists, and limits batches to its `max.message.bytes`. `source` names the topic being
+    /// copied, or is `None` if all source topics are merged into this topic.
     async fn prepare(&self, name: &str, source: Option<&Arc<str>>) -> Outcome {
         let is_prepared = || self.prepared.lock().contains(name);
         if is_prepared() {

@@ -241,8 +241,8 @@ pub(super) fn commit_list(
     consumer: &BaseConsumer<Member>,
     entries: &[(Partition, u64, String)],
 ) -> Outcome<TopicPartitionList> {
-    // Start from the consumer's positions, because only they carry leader epochs. The partition's next owner needs the
-    // epoch to notice a truncated log.
+    // Build the list from the consumer's positions, because no other offsets include the leader epoch. The partition's
+    // next owner needs the epoch to notice a truncated log.
     let mut list = consumer.position().map_err(unavailable)?;
     // Mark every offset as invalid first. librdkafka does not commit partitions whose offset stays invalid.
     list.set_all_offsets(Offset::Invalid).map_err(unavailable)?;

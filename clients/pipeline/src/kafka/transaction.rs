@@ -161,7 +161,7 @@ impl TopicProducer {
         })
     }
 
-    /// Adds the source offset to the transaction. The group refuses the offset if this member is stale.
+    /// Adds the source offset to the transaction. The group refuses the offset if it has replaced this member.
     async fn send_offset(&self, offset: u64) -> Outcome {
         let position = Position {
             offset,

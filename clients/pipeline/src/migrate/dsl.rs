@@ -81,7 +81,7 @@ const DIFFERENCES: [(&[&str], &str); 4] = [
     ),
 ];
 
-/// The differences in behaviour that a user must know for this expression.
+/// Returns warnings about how this expression's translation behaves differently from the original.
 pub(super) fn differences(text: &str) -> impl Iterator<Item = &'static str> {
     let found = DIFFERENCES
         .into_iter()
@@ -89,7 +89,8 @@ pub(super) fn differences(text: &str) -> impl Iterator<Item = &'static str> {
     found.map(|(_, difference)| difference)
 }
 
-/// The filter of a `match_value`. A number or a boolean also matches as text.
+/// Builds the filter for StreamForge's `match_value`. If `wanted` looks like a number or a boolean, the field may hold
+/// either that value or the same text.
 pub(super) fn route(path: &str, wanted: &str) -> Option<String> {
     guarded("value", path, Kind::Any, |field| {
         Some(if is_scalar(wanted) {
@@ -443,7 +444,7 @@ fn function_comparison(left: &str, operator: &str, right: &str, depth: usize) ->
     }
 }
 
-/// Wraps `test` so that it is false when a field that `expressions` read is missing or null.
+/// Wraps `test` so that it is false if any field used in `expressions` is missing or null.
 fn unless_null(expressions: &[&str], test: String) -> Option<String> {
     let pointers = expressions.iter().flat_map(|text| pointers(text));
     let guards = pointers.map(|path| holds("value", &path, Kind::NotNull));

@@ -13,7 +13,7 @@ use crate::source::Seek;
 #[derive(Default)]
 pub(super) struct History {
     letters: BTreeMap<Partition, BTreeMap<u64, Letter>>,
-    /// The oldest timestamp among the letters of each partition.
+    /// The oldest timestamp among the dead letters of each partition.
     oldest_ms: BTreeMap<Partition, Option<i64>>,
     /// Later writes to the destination keys that the dead letters would overwrite.
     by_key: BTreeMap<Bytes, Writes>,
@@ -23,7 +23,7 @@ pub(super) struct History {
 
 struct Letter {
     digest: String,
-    /// Whether the source still has the letter's record, and therefore the later records too.
+    /// Whether the source still has the dead letter's record, and therefore the later records too.
     is_in_source: bool,
 }
 
@@ -104,8 +104,8 @@ impl History {
         }
     }
 
-    /// Checks that a dead letter is safe to replay. Fails if a newer record has one of its keys, or if the source
-    /// cannot rule that out.
+    /// Checks that a dead letter is safe to replay. Fails if a newer record wrote one of the same keys, or if the
+    /// source's records are not enough to tell.
     pub(super) fn check(&self, partition: &Partition, record: &Record, keys: &[Bytes]) -> Outcome {
         let same_source_key = record
             .key

@@ -64,8 +64,8 @@ impl<'a> Replay<'a> {
         }
     }
 
-    /// Adds a dead letter to those that must not overwrite newer data. Call [`read_source`](Self::read_source) after
-    /// adding the last one.
+    /// Registers a dead letter, so that its replay cannot overwrite newer data. Call [`read_source`](Self::read_source)
+    /// after registering all dead letters.
     pub(crate) async fn guard(&mut self, letter: &DeadLetter) -> Outcome {
         // Ignore errors here: the replay reports them later.
         let Ok(destination) = self.destination(&letter.destination) else {
@@ -195,7 +195,7 @@ impl<'a> Replay<'a> {
         encoded.ok().and(output.key)
     }
 
-    /// Replays a letter, or with `dry_run` only checks it. Returns `false` if the destination now filters it out.
+    /// Replays a dead letter. With `dry_run`, only checks it. Returns `false` if the destination now filters it out.
     pub(crate) async fn replay(&mut self, letter: &DeadLetter, dry_run: bool) -> Outcome<bool> {
         let destination = self.destination(&letter.destination)?;
         let (record, outputs) = self.outputs(destination, letter).await?;
@@ -229,7 +229,7 @@ impl<'a> Replay<'a> {
         })
     }
 
-    /// The letter's source record, and the destination's output for it.
+    /// The dead letter's source record, and the destination's output for it.
     async fn outputs(
         &self,
         destination: &Destination,
@@ -253,7 +253,7 @@ impl<'a> Replay<'a> {
         Ok((record, outputs))
     }
 
-    /// Reads the source record of a dead letter that was too large to include it.
+    /// Reads a dead letter's record from the source, for a record that was too large to store in the dead letter.
     async fn fetch(&self, letter: &DeadLetter, digest: &str) -> Outcome<Record> {
         let offset = letter.record.offset;
         let mut found = None;

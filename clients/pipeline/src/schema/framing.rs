@@ -13,14 +13,14 @@ use crate::config::file::KeyOrValue;
 use crate::failure::{Class, Failure, Outcome};
 use crate::record::Record;
 
-/// The `decode` of a source.
+/// Applies a source's `decode` setting.
 pub(crate) struct Decoder {
     pub(crate) registry: Arc<Registry>,
     pub(crate) parts: Vec<KeyOrValue>,
     pub(crate) size_max: u64,
 }
 
-/// The `encode.key` or `encode.value` of a destination.
+/// Applies a destination's `encode.key` or `encode.value` setting.
 pub(crate) struct Encoder {
     pub(crate) part: KeyOrValue,
     /// The schema to write with. `None` means the source record's schema.
@@ -253,7 +253,7 @@ impl FixedSchema {
                         failure.during(format_args!("`file` in subject {subject}"))
                     })?
                 }
-                (_, None) => unreachable!("`subject` is refused without a registry's `url`"),
+                (_, None) => unreachable!("a checked `subject` has a registry `url`"),
             };
             self.writer_for(id, self.registry.get(id).await?)
         };
@@ -265,7 +265,8 @@ impl FixedSchema {
         matches!(self.choice, Choice::File { register: true, .. })
     }
 
-    /// A writer for checks, if the schema is available without asking a registry. Its schema id is a placeholder, 0.
+    /// Returns a writer for offline checks, if the schema is available without asking a registry. Its schema id is a
+    /// placeholder, 0.
     pub(crate) fn local(&self) -> Option<Outcome<Writer>> {
         let schema = match &self.choice {
             Choice::Id(id) => self.registry.known(*id)?,

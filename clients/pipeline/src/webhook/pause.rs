@@ -10,7 +10,8 @@ use tokio::time::{Instant, sleep_until};
 use crate::failure::{Failure, Outcome};
 use crate::limits::{ALARM_AFTER, RETRY_AFTER_MAX};
 
-/// A pause shared by all requests to one webhook. It holds the response that caused it, and its end time if it has one.
+/// A pause shared by all requests to one webhook. It holds the failure that caused the pause, and the time at which the
+/// pause ends, if ever.
 #[derive(Default)]
 pub(super) struct Pause(Mutex<Option<(Failure, Option<Instant>)>>);
 

@@ -17,7 +17,7 @@ use crate::failure::Outcome;
 use crate::limits::{AVRO_MEMORY_MAX, DATA_DEPTH_MAX};
 use crate::schema::{invalid_schema, mismatch, too_deep};
 
-/// The digits of the largest `long`.
+/// The number of digits in the largest `long`.
 const LONG_DIGITS: usize = 19;
 
 struct Reader<'n, 'a> {
@@ -162,7 +162,8 @@ impl<'a> Reader<'_, 'a> {
                 names()
             )));
         }
-        // Try exact types first, and then those that round a number or read text as base64.
+        // Try the types that hold the value exactly first. Then try the types that would round a number or decode text
+        // as base64.
         candidates.sort_by_key(|(_, variant)| match self.names.resolve(variant) {
             Schema::Float => 2,
             Schema::Double | Schema::Bytes | Schema::Fixed(_) => 1,

@@ -45,8 +45,8 @@ fn adapt_type(schema: &mut Value) {
     match schema {
         Value::Array(items) => items.iter_mut().for_each(adapt_type),
         Value::Object(keys) => {
-            // Remove a string's logical type, or the library would reformat UUIDs. Remove aliases, or the library could
-            // confuse an alias with another field's name.
+            // Remove a string's logical type, because the library would reformat UUIDs. Remove aliases, because the
+            // library could confuse an alias with another field's name.
             if keys.get("type").is_some_and(|name| name == "string") {
                 keys.remove("logicalType");
             }

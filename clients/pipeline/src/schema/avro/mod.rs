@@ -34,7 +34,7 @@ self_cell::self_cell!(
     }
 );
 
-/// A schema, and those that it refers to.
+/// A schema, and the schemas that it refers to.
 type Schemas = (Schema, Vec<Schema>);
 
 struct Prepared<'a> {
@@ -100,8 +100,8 @@ impl Avro {
                     out.text(":")
                 };
                 for (RecordField { name, schema, .. }, reader) in fields {
-                    // Only string fields are skipped when they are not wanted. Other fields are always written to the
-                    // JSON, so that its size limit also bounds the work of decoding them.
+                    // An unwanted field is skipped only if it is a string. All other fields are written to the JSON, so
+                    // that the JSON's size limit also bounds the work of decoding them.
                     if let Some(reader) = reader {
                         begin(name, out)?;
                         to_json::write(&read_value(reader, &mut data)?, schema, names, out)?;
@@ -206,8 +206,8 @@ fn needs_too_much_memory() -> Failure {
     ))
 }
 
-/// Whether this union's values are wrapped in their type's name in JSON. That is so if it has several types besides
-/// null.
+/// Whether this union's values are written in JSON as `{"type name": value}`. That form is used if the union has
+/// several types besides null.
 fn is_tagged(variants: &[Schema]) -> bool {
     let mut types = variants.iter().filter(|one| !matches!(one, Schema::Null));
     types.nth(1).is_some()

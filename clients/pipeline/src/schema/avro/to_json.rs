@@ -118,7 +118,7 @@ fn write_decimal(number: &BigDecimal, out: &mut Output) -> Outcome {
     })?)
 }
 
-/// Names a number that is not finite.
+/// The text that represents NaN or an infinity in JSON.
 fn name_of(number: f64) -> &'static str {
     if number.is_nan() {
         "NaN"

@@ -97,7 +97,7 @@ impl Client {
         Schema::parse(language, &stored.schema, &linked.references)
     }
 
-    /// The id of a subject's version, or of its newest.
+    /// The schema id of this version of a subject, or of the newest version if `version` is `None`.
     pub(crate) async fn id_of_version(&self, subject: &str, version: Option<u32>) -> Outcome<u32> {
         let version = version.map_or_else(|| "latest".to_owned(), |number| number.to_string());
         let Id { id } = self

@@ -24,7 +24,7 @@ pub(super) type ById = HashMap<u32, Outcome<Arc<Schema>>>;
 /// An entry of `registries`.
 pub(crate) struct Registry {
     name: String,
-    /// `None` if the schemas are in files.
+    /// The registry's HTTP client, or `None` if the schemas are in files.
     pub(crate) client: Option<Client>,
     on_outage: OnOutage,
     known: Mutex<HashMap<u32, Arc<Schema>>>,
