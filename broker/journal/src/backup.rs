@@ -1,7 +1,7 @@
 //! Backs up a log while it is being written, and restores a backup.
 //!
-//! A copy is an ordinary log directory: segments up to a batch boundary and a durable mark, but no indexes. It can be
-//! opened and inspected like any other log.
+//! A copy is an ordinary log directory without indexes. It holds the segments up to a batch boundary, and a durable
+//! mark (the file that records how far the log is synced). It can be opened and inspected like any other log.
 
 pub mod tree;
 
@@ -99,7 +99,8 @@ pub fn copy_current(
         let mut segments = shared.segments().clone();
         let ids = segments.iter().map(|segment| segment.id);
         if !ids.take(before.len()).eq(before) {
-            // Compaction may have dropped records during the flush, and their replacements may lie beyond `until`.
+            // The segments changed during the flush, so start over. Compaction may have dropped a record because of a
+            // newer one that lies beyond `until`.
             continue;
         }
         segments.retain(|segment| segment.base <= until);
@@ -249,7 +250,7 @@ fn copy_segments(
     Ok(copied)
 }
 
-/// The manifest entry for a compacted segment whose copy stops at `end`.
+/// Builds the compaction manifest's entry for a compacted segment that is copied only up to `end`.
 fn entry_of(base: u64, sparse: Sparse, end: &End) -> Entry {
     let copied = Sparse {
         bytes: end.bytes,

@@ -24,8 +24,8 @@ pub fn is_due(log: &LogReader) -> bool {
     dirty > limits::COMPACT_FROM_BYTES && dirty > log.bytes().saturating_sub(dirty)
 }
 
-/// Like [`is_due`], for a log with transactions. Only the bytes below the stable mark count, because transactions from
-/// that offset on may be undecided and cannot be compacted. The segment that holds the mark counts in part.
+/// Like [`is_due`], for a log with transactions. Only the bytes below `stable` count, even if that offset is in the
+/// middle of a segment. Transactions from `stable` on may be undecided, so they cannot be compacted yet.
 #[must_use]
 pub fn is_due_below(log: &LogReader, stable: Offset) -> bool {
     let dirty = dirty_bytes_below(log, stable);
@@ -51,9 +51,9 @@ pub struct NewestByKey {
     newest: HashMap<[u64; 2], u64, BuildHasherDefault<Folded>>,
     covered: Offset,
     remembered: Remembered,
-    /// The keys for which this pass has kept a value so far. Their tombstones must stay even after the grace period, or
-    /// the deleted value would reappear. For example, an old value survives in a batch that `remembered` keeps whole. A
-    /// false positive only delays a tombstone's removal, because each pass hashes differently.
+    /// A Bloom filter of the keys for which this pass has kept a value. A deleted value can survive, for example in a
+    /// batch that `remembered` keeps whole. Its tombstone must then outlast the grace period, or the value would
+    /// reappear. A false positive only delays a tombstone's removal, because each pass hashes differently.
     kept_values: KeyFilter,
     recent_since: i64,
     deletions_until: Option<u64>,
@@ -66,7 +66,8 @@ pub struct NewestByKey {
 pub struct Remembered {
     /// Each producer's last committed batch, which determines its next sequence number.
     pub last: BTreeSet<Offset>,
-    /// The earlier batches, used to detect retries. They are kept for [`limits::PRODUCER_GRACE_MS`].
+    /// Each producer's earlier batches, which are needed to detect retries. They are kept for
+    /// [`limits::PRODUCER_GRACE_MS`].
     pub earlier: BTreeSet<Offset>,
 }
 
@@ -106,7 +107,7 @@ impl NewestByKey {
         Self::gather_at_most(limits::COMPACT_KEYS_MAX, log, options, pause)
     }
 
-    /// Like [`NewestByKey::gather`], with another limit on the number of keys.
+    /// Like [`NewestByKey::gather`], but the caller sets the maximum number of keys.
     pub fn gather_at_most(
         keys_max: usize,
         log: &LogReader,
@@ -116,7 +117,8 @@ impl NewestByKey {
         Self::gather_committed(keys_max, log, options, &|_| false, pause)
     }
 
-    /// Like [`NewestByKey::gather_at_most`], but skips aborted batches, because their records replace nothing.
+    /// Like [`NewestByKey::gather_at_most`], but skips aborted batches, because an aborted record does not supersede
+    /// older records with the same key.
     pub fn gather_committed(
         keys_max: usize,
         log: &LogReader,
@@ -265,8 +267,9 @@ impl NewestByKey {
     }
 }
 
-/// Whether a record carries broker operations: internal headers other than the publisher's name and the producer's
-/// sequence. A scheduled record counts as a plain one, because the headers after its schedule come from the user.
+/// Whether a record carries operations for the broker. That is the case if it has any internal header besides the
+/// publisher's name and the producer's sequence number. A scheduled record never counts, because the headers that
+/// follow its schedule header come from the user.
 fn has_operations(record: &Record) -> bool {
     if schedule_id(record).is_ok_and(|id| id.is_some()) {
         return false;

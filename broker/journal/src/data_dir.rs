@@ -89,7 +89,7 @@ pub enum DataDirRefused {
         /// One of the files.
         entry: String,
     },
-    /// Its identity file cannot be parsed.
+    /// The directory's identity file cannot be parsed.
     #[error("cannot parse {}: {why}", file.display())]
     Unreadable {
         /// The file.
@@ -243,7 +243,7 @@ fn is_damaged(file: &[u8], spare: &[u8]) -> bool {
 
 fn parse_identity(root: &Path, bytes: &[u8]) -> Result<Identity, DataDirRefused> {
     let file = root.join(IDENTITY);
-    // The format is read on its own first: a newer build may have added fields.
+    // Parse only the format version first. A newer build may have added fields that would make the full parse fail.
     let format: Format =
         serde_json::from_slice(bytes).map_err(|error| DataDirRefused::Unreadable {
             file: file.clone(),
@@ -298,7 +298,7 @@ pub fn group_log_dir(
     group_log_beside(&log_dir(root, stream, incarnation, shard))
 }
 
-/// The path of the group log beside a shard's log.
+/// The path of a shard's group log, which holds its consumer groups' state, given the path of its data log.
 #[must_use]
 pub fn group_log_beside(log_dir: &Path) -> PathBuf {
     log_dir.with_file_name(GROUP_LOG)

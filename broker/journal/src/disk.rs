@@ -1,8 +1,8 @@
 //! The disk operations that the journal uses. The same code runs on a real file system and on a simulated one that
 //! tears, loses and reorders unsynced writes.
 //!
-//! Every call blocks, and none is durable by itself. `sync_data` makes a file's bytes durable, and `sync_dir` a
-//! directory's entries. The helpers in `durable` combine the calls correctly.
+//! Every call blocks, and no change is durable until it is synced. `sync_data` makes a file's bytes durable, and
+//! `sync_dir` makes a directory's entries durable. The helpers in `durable` combine the calls correctly.
 
 use std::fmt::Debug;
 use std::io;
@@ -94,7 +94,7 @@ pub type Boot = [u8; 16];
 
 /// An open file. All methods take `&self`: one writer and any number of readers share it.
 pub trait DiskFile: Send + Sync + Debug {
-    /// Reads at a position, up to the length of `into`. Fewer bytes mean the end of the file.
+    /// Reads at a position, up to the length of `into`. A short read means that the end of the file was reached.
     fn read_at(&self, into: &mut [u8], position: u64) -> io::Result<usize>;
 
     /// Writes all buffers back to back, starting at a position.
@@ -158,7 +158,7 @@ pub struct DiskError {
     pub doing: &'static str,
     /// The file or directory.
     pub path: PathBuf,
-    /// The kind the operating system reported.
+    /// The kind of error that the operating system reported.
     pub kind: io::ErrorKind,
     /// The operating system's message.
     pub message: String,

@@ -17,7 +17,7 @@ pub fn create(disk: &dyn Disk, path: &Path) -> Result<Arc<dyn DiskFile>, DiskErr
     Ok(file)
 }
 
-/// Renames within one directory; durable when it returns.
+/// Renames a file within one directory, and syncs the directory.
 ///
 /// # Errors
 /// Any I/O error. After a failed sync, either name may survive a power cut.
@@ -39,7 +39,8 @@ pub fn unlink(disk: &dyn Disk, path: &Path) -> Result<(), DiskError> {
 /// directories, because the process that created them may have crashed before syncing.
 pub fn create_dirs(disk: &dyn Disk, dir: &Path) -> Result<(), DiskError> {
     let parent = dir.parent().filter(|parent| !parent.as_os_str().is_empty());
-    // Trying to create the directory is a cheap test for its existence, however many entries it has.
+    // Test whether the directory exists by trying to create it. Unlike listing it, that is cheap even if it has many
+    // entries.
     let created = match (disk.create_dir(dir), parent) {
         (Err(error), Some(parent)) if error.kind() == io::ErrorKind::NotFound => {
             create_dirs(disk, parent)?;
@@ -56,7 +57,7 @@ pub fn create_dirs(disk: &dyn Disk, dir: &Path) -> Result<(), DiskError> {
     match created {
         Ok(()) => {}
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
-        // Creating can fail although the directory exists, if we only have permission to traverse its parent.
+        // The directory may exist despite this error. That happens if we may traverse its parent but not write to it.
         Err(error) => {
             return match disk.list(dir) {
                 Err(listed) if listed.kind() == io::ErrorKind::PermissionDenied => Ok(()),

@@ -74,8 +74,8 @@ pub enum WriteFailure {
     Poisoned,
 }
 
-/// Receives a log's write progress. Journal threads call it, one call at a time for each log.
-/// The methods must not block, and the only method of the log's handle that they may call is [`LogHandle::write`].
+/// Receives a log's write progress. Journal threads call it, one call at a time for each log. The methods must not
+/// block. They may call [`LogHandle::write`], but no other method of the log's handle.
 pub trait Completions: Send + Sync + 'static {
     /// Reports that everything below `end` is written, and so survives a crash of this process. In `OnCommit` mode, a
     /// sync and a call to `flushed` follow.
@@ -84,9 +84,9 @@ pub trait Completions: Send + Sync + 'static {
     /// Reports that everything below `end` is synced, and so survives power loss.
     fn flushed(&self, end: Offset);
 
-    /// Reports that nothing at or above `from` was written. If the log is poisoned, it means that nothing at or above
-    /// `from` will become durable. Batches that the caller queued before this call are dropped without a further
-    /// report. The next batch must begin at `from`.
+    /// Reports that nothing at or above `from` was written. If `why` is `Poisoned`, the promise is weaker: those
+    /// batches may have been written, but will never be reported as durable. Batches that the caller queued before this
+    /// call are dropped without a further report. The next batch must begin at `from`.
     fn failed(&self, from: Offset, why: WriteFailure);
 }
 

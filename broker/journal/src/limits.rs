@@ -1,7 +1,7 @@
 //! The journal's fixed limits, each with its reason.
 
-/// Bytes of log between two entries of an offset index: a lookup reads at most this much to find its batch, and
-/// an active segment of 256 MiB keeps at most 128 KiB of index in memory.
+/// The distance between two entries of an offset index, in bytes of log. A lookup reads at most this much to find its
+/// batch. An active segment of 256 MiB keeps at most 128 KiB of index in memory.
 pub const INDEX_SPACING_BYTES: u32 = 16 * 1024;
 
 /// The size at which a segment is rolled. Kafka's format allows up to 2 GiB.
@@ -14,8 +14,9 @@ pub const RETAINED_SEGMENTS: u64 = 8;
 /// The smallest segment size that is derived from a retention limit. Smaller segments would make too many files.
 pub const RETAINED_SEGMENT_BYTES_MIN: u64 = 1024 * 1024;
 
-/// How many generations a restore skips. The original log may have used later generations after the backup was taken.
-/// Skipping them keeps a reader's position in such a generation from being valid in the restored log.
+/// How many generations a restore skips. The original log may have moved on to later generations after the backup was
+/// taken, and readers may hold positions in them. The restored log must not reuse those generations, or it would accept
+/// such a position as valid.
 pub const RESTORE_SKIPS_GENERATIONS: u32 = 10_000;
 
 /// The largest segment a Kafka index can address.
@@ -74,8 +75,8 @@ pub const DELETION_GRACE_MS: u64 = 24 * 60 * 60 * 1000;
 /// read the records needs the marker to learn whether they were committed or aborted.
 pub const MARKER_GRACE_MS: u64 = 24 * 60 * 60 * 1000;
 
-/// The maximum number of offset ranges in which a compaction pass remembers the transactions that have no records left.
-/// That many ranges take about 5 MiB.
+/// Compaction uses a set of offset ranges to remember which transactions have no records left. This is the maximum
+/// number of ranges. A full set takes about 5 MiB.
 pub const EMPTIED_RUNS_MAX: usize = 128 * 1024;
 
 /// How long compaction keeps an idempotent producer's earlier batches whole, so that a retry after a restart is
@@ -88,8 +89,8 @@ pub const LOW_DISK_REFUSE_PERCENT: u64 = 2;
 /// The maximum size of the free space reserve. Two percent of a large disk is too much to leave unused.
 pub const LOW_DISK_REFUSE_BYTES: u64 = 1024 * 1024 * 1024;
 
-/// The minimum size of the free space reserve, unless a quarter of the disk is less. It leaves room for the records in
-/// flight and for a compaction.
+/// The minimum size of the free space reserve. It leaves room for the records in flight and for a compaction. On a very
+/// small disk, the reserve is a quarter of the disk instead.
 pub const LOW_DISK_REFUSE_BYTES_MIN: u64 = 64 * 1024 * 1024;
 
 /// The maximum size of the preallocated emergency space. It is several times what 10,000 shards need to store their
@@ -99,6 +100,6 @@ pub const BALLAST_BYTES_MAX: u64 = 32 * 1024 * 1024;
 /// The broker logs a warning when less than this share of the disk is available.
 pub const LOW_DISK_WARN_PERCENT: u64 = 10;
 
-/// How often free disk space is measured, to notice what other programs use. The broker counts its own writes in
-/// between.
+/// How often free disk space is measured, to notice what other programs use. Between measurements, the broker subtracts
+/// its own writes.
 pub const SPACE_CHECK_MS: u64 = 1_000;

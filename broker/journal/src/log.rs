@@ -70,12 +70,13 @@ pub(crate) fn mark_file(dir: &Path) -> PathBuf {
 use index::IndexedBatch;
 use segment::Reach;
 
-/// One shard's log. Single writer; blocking.
+/// One shard's log. It has a single writer, and its methods block.
 #[derive(Debug)]
 pub struct Log {
     shared: Arc<Shared>,
     options: LogOptions,
-    /// The segment size that the log was opened with. Retention may lower the size in `options` below this.
+    /// The segment size that the log was opened with. Retention may choose a smaller size, which is stored in
+    /// `options`.
     segment_bytes_max: u64,
     /// Records below this offset are known to have an append time.
     dated_to: u64,
@@ -224,8 +225,9 @@ impl Log {
         Ok(())
     }
 
-    /// Truncates the bytes that a failed write left. With `is_final`, it also syncs the truncation. That is needed on a
-    /// full disk: the caller is told that nothing was written, so a power cut must not bring the bytes back.
+    /// Truncates the bytes that a failed write left. Set `is_final` if the disk was full, so that the truncation is
+    /// also synced. In that case the caller is told that nothing was written, so a power cut must not bring the bytes
+    /// back.
     fn undo(
         &self,
         file: &dyn DiskFile,
@@ -355,7 +357,7 @@ impl Log {
         let mut reserved = Some(0);
         let file = match self.prepared.take() {
             Some(file) => {
-                // The prepare job already reserved as much space as it could.
+                // The background job that created this file has already preallocated as much space as it could.
                 reserved = Some(self.options.segment_bytes);
                 let next = self.shared.dir.join(names::NEXT);
                 let durable::Unsynced =

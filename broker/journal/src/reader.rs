@@ -80,7 +80,7 @@ pub enum ReadRefused {
 pub struct TimePoint {
     /// Its offset.
     pub offset: Offset,
-    /// Its time in unix ms, at or after the one asked for.
+    /// The record's time in Unix ms, which is at or after the requested time.
     pub timestamp_ms: i64,
 }
 
@@ -181,7 +181,8 @@ impl LogReader {
                 }
             }
         }
-        // Retention kept removing segments faster than we read them, so `from` is gone too.
+        // All attempts failed because retention removed segments faster than we could read them. Report that `from` has
+        // been removed.
         Err(ReadRefused::BelowStart {
             oldest: Offset(self.shared.start()),
         })
@@ -193,8 +194,8 @@ impl LogReader {
     /// See [`ReadRefused`]. Reading at the end offset is `PastEnd`, and records that do not decode are `Damaged`.
     pub fn record(&self, offset: Offset) -> Result<Option<Record>, ReadRefused> {
         match self.find_record(offset, 1)? {
-            // Retry with a larger read, which also checks the segment's offsets. A corrupt offset could be hiding the
-            // record.
+            // A corrupt batch offset can make the record look missing. Retry with a larger read, because a single-batch
+            // read may skip the check of the segment's offsets.
             None => self.find_record(offset, READ_BYTES_MIN),
             found => Ok(found),
         }
@@ -297,7 +298,7 @@ impl LogReader {
         self.offset_for_time_in(TimeScope::Records, time_ms, until)
     }
 
-    /// Like [`Self::offset_for_time`], among the batches of `scope`.
+    /// Like [`Self::offset_for_time`], but `scope` selects which batches can match.
     pub fn offset_for_time_in(
         &self,
         scope: TimeScope,
@@ -453,7 +454,7 @@ impl LogReader {
         segments.iter().map(below).sum()
     }
 
-    /// Largest record time held in unix ms, or -1 when there is none.
+    /// The largest record timestamp in the log, in Unix ms, or -1 if there is none.
     #[must_use]
     pub fn max_timestamp(&self) -> i64 {
         self.shared
@@ -465,7 +466,7 @@ impl LogReader {
     }
 
     /// The largest time of a record in `offsets`, or -1. Only the batches of `scope` count. Reads every segment that
-    /// may hold that record.
+    /// could hold the record with the largest time.
     pub fn max_record_time(
         &self,
         scope: TimeScope,

@@ -1,8 +1,8 @@
 //! Changes that only a replica makes to its log: truncating it, replacing it by a peer's copy, and repeating a peer's
 //! compaction.
 //!
-//! A replacement is built in `<dir>.staged`. Renaming that to `<dir>.ready` commits it, and [`finish_replacement`] then
-//! moves it into place, also after a crash.
+//! A replacement is built in `<dir>.staged`. Renaming that directory to `<dir>.ready` commits the replacement.
+//! [`finish_replacement`] then moves it into place, and completes the move after a crash.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -77,7 +77,7 @@ pub fn refresh(disk: &dyn Disk, path: &Path, bytes: &[u8]) {
     if let Err(error) = written {
         tracing::warn!(
             %error,
-            "cannot write the second copy of a file; it has only one intact copy until it is next opened"
+            "cannot write a file or its spare copy; only one copy is intact until the file is next opened"
         );
     }
 }

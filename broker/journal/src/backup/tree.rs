@@ -1,4 +1,4 @@
-//! Checks and restores a directory tree of logs and small files. Every backup and restore command uses this walk.
+//! Checks and restores a directory tree of logs and small files. Every backup and restore command uses this module.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

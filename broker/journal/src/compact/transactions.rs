@@ -20,8 +20,8 @@ pub trait Decisions {
     /// Whether a batch holds records of an aborted transaction. `None` if that cannot be found out, which stops the pass.
     fn is_aborted(&self, batch: &BatchHeader) -> Option<bool>;
 
-    /// Whether this is the newest marker from its coordinator. That marker must stay, so that the shard still refuses a
-    /// late `Begin` after it has replayed the log.
+    /// Whether `marker` is the newest commit or abort marker from its transaction coordinator. That marker must stay,
+    /// so that the shard still refuses a late `Begin` after it has replayed the log.
     fn is_fence(&self, marker: &Control) -> bool;
 }
 
@@ -30,8 +30,8 @@ pub trait Decisions {
 #[derive(Debug, Default)]
 pub struct Emptied {
     since: TimeMs,
-    /// Offset ranges, from start to end. Every `Begin` in a range belongs to an emptied transaction, and so does every
-    /// marker in it that has no `Begin`.
+    /// Maps the start of each offset range to its end. Every `Begin` in these ranges belongs to a transaction with no
+    /// records left. The same holds for every marker in them whose `Begin` is already gone.
     runs: BTreeMap<Offset, Offset>,
 }
 
@@ -91,7 +91,7 @@ pub struct WithTransactions<'a> {
     ranged_to: Offset,
 }
 
-/// A transaction whose marker the pass has not reached.
+/// A transaction whose commit or abort marker this compaction pass has not reached yet.
 #[derive(Default)]
 struct Seen {
     /// The transaction's `Begin` and its range from `next_range`. `None` if retention or an interrupted pass removed
@@ -151,7 +151,8 @@ impl<'a> WithTransactions<'a> {
         }
         let name = |it: &Control| (it.coordinator, it.number);
         let begin = self.open.get(&producer).and_then(|it| it.begin.as_ref());
-        // A marker ends the producer's open transaction only if the coordinator and the number match.
+        // A marker ends the producer's open transaction only if it names the same coordinator and transaction number as
+        // the `Begin`.
         let seen = match begin.is_none_or(|(begin, _)| name(begin) == name(&control)) {
             true => self.open.remove(&producer).unwrap_or_default(),
             false => Seen::default(),

@@ -128,8 +128,8 @@ impl Disk for RealDisk {
     }
 }
 
-/// Syncs a directory. Some shared mounts do not support that. Like PostgreSQL, we ignore their error and report all
-/// others.
+/// Syncs a directory. Some shared mounts cannot sync directories and return an error. Like PostgreSQL, we ignore that
+/// error and report all others.
 fn sync_if_supported(dir: &File) -> io::Result<()> {
     use io::ErrorKind::{InvalidInput, Unsupported};
     match dir.sync_all() {
@@ -144,7 +144,8 @@ struct RealFile(File);
 
 impl Drop for RealFile {
     fn drop(&mut self) {
-        // Unlock explicitly. A starting child process may hold a copy of the descriptor, which would keep the lock.
+        // Unlock explicitly. Closing the file is not enough, because a child process that was just forked may still
+        // hold a copy of the descriptor.
         let _ = self.0.unlock();
     }
 }

@@ -88,7 +88,7 @@ pub enum Fault {
     Full,
     /// The error that an overlay file system returns for renaming a directory of a lower layer.
     CrossesDevices,
-    /// The machine stops in the middle of this call; every later one fails until [`SimDisk::power_cut`] or
+    /// The machine stops in the middle of this call. Every later call fails until [`SimDisk::power_cut`] or
     /// [`SimDisk::kill`].
     Crash,
 }
@@ -121,7 +121,7 @@ struct Inner {
     faults: BTreeMap<u64, Fault>,
     read_faults: Vec<PathBuf>,
     capacity: u64,
-    /// Handles from an older epoch are invalid.
+    /// Increases with each kill or power cut. File handles that were opened in an earlier epoch are invalid.
     epoch: u64,
     stopped: bool,
     /// The number of power cuts so far, which [`Disk::boot`] returns as the boot id.

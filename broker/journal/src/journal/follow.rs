@@ -9,8 +9,8 @@ use crate::replica::Survivors;
 
 impl LogHandle {
     /// Compacts a follower's log to match the leader's, keeping the records in `survivors`. Like
-    /// [`LogHandle::compact`], it first waits for any other log's compaction. It then calls `pause` once before it
-    /// changes anything.
+    /// [`LogHandle::compact`], it first waits for any other log's compaction. It then makes one extra call to `pause`,
+    /// so that the caller can cancel before anything is changed.
     pub fn compact_to(
         &self,
         mut survivors: Survivors,

@@ -11,7 +11,8 @@ use super::room::Room;
 use crate::disk::{Boot, Disk, DiskError, DiskFile, Entry, Space, is_full};
 use crate::durable;
 
-/// Wraps another disk. Calls on paths outside the data directory pass through unchanged, as they may be on any disk.
+/// Wraps another disk. Calls on paths outside the data directory are not counted, because those paths may be on a
+/// different file system.
 #[derive(Debug)]
 pub(super) struct MeteredDisk {
     pub(super) inner: Arc<dyn Disk>,

@@ -9,8 +9,8 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 
 /// A first-in, first-out queue for several threads.
 ///
-/// The thread that went to sleep last is woken first, because its caches are warm. While items follow each other
-/// closely, one idle thread spins briefly before it sleeps, which saves the next item a wake-up.
+/// The thread that went to sleep last is woken first, because its CPU caches are warm. While items arrive in quick
+/// succession, one idle thread spins briefly before it sleeps. It can then take the next item without being woken.
 #[derive(Debug)]
 pub(super) struct Queue<T> {
     state: Mutex<State<T>>,
@@ -157,7 +157,8 @@ impl<T> Agenda<T> {
             if wait.is_zero() || state.stopped {
                 let item = state.items.remove(&key);
                 if !state.items.is_empty() {
-                    // Other threads may be sleeping past the due time of the next item.
+                    // Wake another thread to take over the next item. Otherwise the others could sleep past its due
+                    // time.
                     self.changed.notify_one();
                 }
                 return item;

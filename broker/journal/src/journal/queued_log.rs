@@ -353,8 +353,9 @@ impl QueuedLog {
     /// Writes and syncs the queued batches, and refuses further ones.
     pub(super) fn close(self: &Arc<Self>, pool: &Arc<Pool>) -> Result<(), SyncFailed> {
         self.inbox().closed = true;
-        // The lock waits for running background work and keeps new work from starting. A second `close` also waits for
-        // the first, because its caller may reopen the directory next.
+        // Taking the write lock waits for running background work and keeps new work from starting. It also makes a
+        // second `close` wait for the first. That matters because the second caller may reopen the directory as soon as
+        // its call returns.
         let mut closed = self.closed.write();
         if std::mem::replace(&mut *closed, true) {
             return Ok(());
@@ -405,7 +406,8 @@ impl QueuedLog {
     }
 
     fn writer(&self) -> MutexGuard<'_, Writer> {
-        // A panic during an append leaves unreported bytes past the log's end. The next append overwrites them.
+        // The writer stays usable after a panic during an append. Such a panic leaves only unreported bytes past the
+        // log's end, and the next append overwrites them.
         self.writer.lock()
     }
 }
@@ -442,8 +444,8 @@ impl Writer {
 
     fn append_failed(&mut self, failed: &AppendFailed) {
         match failed {
-            // Report a poisoned log as such, whatever caused the failure. The failed write may not have been undone, so
-            // recovery could still find it.
+            // If the log is poisoned, report `Poisoned` whatever caused the failure. The other errors promise that
+            // nothing was written, but this write may not have been undone, so recovery could still find it.
             _ if self.log.is_poisoned() => self.poisoned(),
             AppendFailed::Poisoned => self.poisoned(),
             AppendFailed::Full => self.fail(WriteFailure::Full),

@@ -1,7 +1,7 @@
 //! Tracks the free space of the disk, and decides which writes are allowed when little is left.
 //!
 //! The reserve is the amount of free space below which the disk counts as full. The ballast is space that the broker
-//! preallocates and releases when a write finds no room. It counts as free space here.
+//! preallocates and releases when a write finds no room. This module counts the ballast as free space.
 //!
 //! ```text
 //! free space below   effect
@@ -116,8 +116,8 @@ impl Room {
         self.full.load(Relaxed)
     }
 
-    /// Whether `bytes` more of records can be written while staying well clear of the point at which record writes
-    /// fail. This stays true for a short while after the disk starts to count as full.
+    /// Whether another `bytes` of records can be written with a safe margin left before record writes start to fail.
+    /// The result can still be `true` shortly after [`Room::is_full`] has become `true`.
     #[must_use]
     pub fn has_margin(&self, bytes: u64) -> bool {
         self.fits_records(bytes, 4)
@@ -187,8 +187,8 @@ impl Room {
     /// Returns whether a batch may be written although space is short.
     fn draw_on_reserve(&self, dir: &Path, batch: &Bytes) -> bool {
         let (bytes, header) = (batch.len() as u64, BatchHeader::parse(batch));
-        // Treat `Begin` like a record, although other control batches are always allowed. Otherwise empty transactions
-        // could grow the log of a follower with a full disk without limit.
+        // Control batches are always allowed, except for `Begin`, which is treated like a record. Otherwise a follower
+        // with a full disk would accept any number of empty transactions.
         let is_begin =
             || Control::parse(batch).is_some_and(|it| matches!(it.step, Step::Begin { .. }));
         if header.as_ref().is_ok_and(BatchHeader::is_control) && !is_begin() {
@@ -223,8 +223,9 @@ impl Room {
         fits
     }
 
-    /// Whether writing `bytes` more of records would use at most `1 / share` of the reserve. If not, they still fit
-    /// while they use at most `1 / share` of the preallocated emergency space.
+    /// Whether another `bytes` of records may be written. They fit if at most `1 / share` of the reserve is used
+    /// afterwards. They also fit if all records written since the disk became full take at most `1 / share` of the
+    /// ballast (the preallocated emergency space), and a quarter of the ballast stays free.
     fn fits_records(&self, bytes: u64, share: u64) -> bool {
         let (left, reserve, ballast) =
             (self.left_after(bytes), self.reserve(), self.ballast_bytes());
@@ -248,7 +249,8 @@ impl Room {
         self.left_after(bytes) >= 4 * self.reserve()
     }
 
-    /// Counts bytes that were written or allocated, and measures the disk when the estimate is not good enough.
+    /// Counts bytes that were written or allocated, and measures the disk again once the count is large or suggests
+    /// that the disk is full.
     pub(super) fn note_used(&self, bytes: u64) {
         if !self.holds_records {
             return self.look();
@@ -318,7 +320,11 @@ impl Room {
                     "the disk is full and takes no new records; lower a stream's retention, purge one, or grow the disk"
                 );
             } else {
-                tracing::info!(total, available, "the disk takes new records again");
+                tracing::info!(
+                    total,
+                    available,
+                    "the disk is no longer full and accepts new records again"
+                );
             }
             self.on_change.get().inspect(|wake| wake());
         }

@@ -20,7 +20,8 @@ use crate::reader::LogReader;
 
 const ENTRY_BYTES: u64 = 20;
 
-/// The file is rewritten only if at least this many entries are obsolete. Fewer would free less than a 4 KiB page.
+/// The file is rewritten only if at least this many entries are obsolete. Removing fewer would free less than a 4 KiB
+/// page.
 const PRUNED_MIN: u64 = 200;
 
 /// Every record below `next` was appended at or before `time`.
@@ -131,7 +132,8 @@ impl<'a> AppendTimes<'a> {
         durable::replace(self.disk, &self.path, bytes.get(from..).unwrap_or_default())
     }
 
-    /// Binary-searches the leading entries for which `holds` is true. Returns their count and the last of them.
+    /// Uses a binary search to count the entries at the start of the file for which `holds` is true. Returns that count
+    /// and the last such entry.
     fn search(&self, holds: impl Fn(AppendTime) -> bool) -> Result<(u64, AppendTime), DiskError> {
         let (mut low, mut high, mut last) = (0, self.entries, AppendTime::default());
         while low < high {

@@ -226,8 +226,8 @@ impl Log {
         }
         let id = job.segment.id;
         self.unsealed.retain(|unsealed| unsealed.segment.id != id);
-        // Sealing syncs the segment and its directory, so the oldest sealed segments are durable even without a sync of
-        // the whole log.
+        // Advance the durable end past the oldest segments that are now sealed. Sealing syncs a segment and its
+        // directory, so they are durable even without a sync of the whole log.
         while let Some(oldest) = self
             .unsynced
             .first()

@@ -8,9 +8,9 @@
 //!   write the indexes and the seal, remove the other old files
 //! ```
 //!
-//! After a crash before the commit, the next open removes the new file. After a crash later, it finishes the change.
-//! Offsets never change: a batch keeps its first and last offset, and the manifest records where batches may be
-//! missing.
+//! If the process crashes before the commit, the next open removes the new file. If it crashes after the commit, the
+//! next open finishes the replacement. Offsets never change: a batch keeps its first and last offset, and the manifest
+//! records where batches may be missing.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -47,8 +47,8 @@ pub trait Keep {
         BatchFate::ByRecord
     }
 
-    /// Returns an offset above every tombstone that this rule dropped while the tombstone was its key's newest record.
-    /// Below this offset, the log may no longer show that a key was deleted.
+    /// Returns the offset below which the log may no longer show that a key was deleted. It lies above every tombstone
+    /// that this rule has dropped, except for tombstones that a newer record had superseded.
     fn deletions_below(&self) -> Offset {
         Offset::ZERO
     }
@@ -227,7 +227,7 @@ impl CompactJob {
     ///
     /// `settle` runs before each commit and must sync the log, so that a record's replacement is durable before the
     /// record is dropped. `pause` runs about every 256 KiB, with the bytes read since its last call. It may wait, or
-    /// break to stop the compaction. Committed segments then stay compacted.
+    /// return `Break` to stop the compaction. Segments that were already committed stay compacted.
     pub fn run(
         &self,
         keep: &mut dyn Keep,
@@ -238,7 +238,8 @@ impl CompactJob {
         if self.shared.is_poisoned() {
             return Err(SyncFailed::Poisoned.into());
         }
-        // Make the names of the later segments durable. If they were lost, the log would end with a compacted segment.
+        // Sync the directory, so that the segments after the compacted ones survive a power cut. If they were lost, the
+        // log would end with a compacted segment.
         let disk = self.shared.files.disk().as_ref();
         self.shared
             .sync(|| durable::sync_later(disk, &self.shared.dir))?;
@@ -454,8 +455,8 @@ impl Run<'_> {
     }
 }
 
-/// The input of one merged segment is at most this many times the target segment size. This limits the work that is
-/// lost if compaction is interrupted.
+/// Limits how much input is merged into one new segment, as a multiple of the target segment size. That bounds the work
+/// that is lost if compaction is interrupted.
 const GROUP_SEGMENTS_MAX: u64 = 8;
 
 /// The space that compaction leaves free on the disk.

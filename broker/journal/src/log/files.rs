@@ -13,7 +13,7 @@ use super::index::Index;
 use crate::disk::{Disk, DiskFile};
 
 /// The files of one data directory that are open for reading, with their indexes. An evicted file stays open while a
-/// reader holds it, and does not count against the limit.
+/// reader still holds it, but no longer counts against the cache's limit.
 #[derive(Debug)]
 pub struct OpenFiles {
     disk: Arc<dyn Disk>,

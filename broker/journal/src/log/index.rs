@@ -137,8 +137,8 @@ impl Index {
         (points, moments)
     }
 
-    /// Decodes the two index files of a segment of `bytes`. `None` unless the entries are whole, increasing and inside
-    /// the segment. Each entry is also checked against its batch when it is used.
+    /// Decodes the two index files of a segment that is `bytes` long. `None` unless the entries are whole, increasing
+    /// and inside the segment. Each entry is also checked against its batch when it is used.
     pub(crate) fn decode(mut points: &[u8], mut moments: &[u8], bytes: u64) -> Option<Self> {
         if !points.len().is_multiple_of(POINT_BYTES) || !moments.len().is_multiple_of(MOMENT_BYTES)
         {

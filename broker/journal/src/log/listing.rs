@@ -69,8 +69,8 @@ impl Listing {
             }
         }
         let leftovers = entries.iter().filter(|entry| found.is_leftover(entry));
-        // Remove the `.start` marker files last. They hide the old segments that retention replaced with a trimmed
-        // copy, so those segments would rejoin the log if the markers went first.
+        // Remove the `.start` marker files last. A marker excludes the old segment that retention replaced with a
+        // trimmed copy. If the marker were removed first, a crash could make that segment part of the log again.
         let leftovers = leftovers.chain(markers);
         Ok(Self {
             leftovers: leftovers.map(|entry| entry.name.clone()).collect(),

@@ -36,7 +36,7 @@ pub(crate) struct Sparse {
 /// A segment that compaction wrote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Entry {
-    /// Its first offset, and the name of its file.
+    /// The segment's first offset, which is also the name of its file.
     pub(crate) base: u64,
     pub(crate) sparse: Sparse,
     /// A serial number that distinguishes its file from others with the same first offset; see [`names::cleaned`].

@@ -43,8 +43,9 @@ pub struct Recovered {
     pub truncated_bytes: u64,
     /// Bytes that had been synced but were missing or had to be cut off. Any value above zero means the disk lost data.
     pub lost_durable_bytes: u64,
-    /// Whether the log was closed cleanly during this boot, with everything durable. If not, offsets at or above `end`
-    /// may have been given out before the crash, so the caller must append under `last_generation + 1`.
+    /// Whether the log was closed cleanly, with everything durable, and the machine has not rebooted since. If not,
+    /// offsets at or above `end` may have been used for records that are now lost, so the caller must append under
+    /// `last_generation + 1`.
     pub clean: bool,
 }
 

@@ -43,7 +43,8 @@ pub(crate) struct Plan {
 
 impl Plan {
     /// How many synced bytes are lost, either because recovery cuts them off or because the file is shorter than the
-    /// durable mark says. The journal's own truncations never count as a loss, because it lowers the mark first.
+    /// durable mark says. A deliberate truncation never counts as a loss, because the journal lowers the mark before it
+    /// truncates.
     pub(crate) fn lost_durable_bytes(&self) -> u64 {
         match (&self.cut, self.mark, self.segments.last()) {
             (Some(cut), _, _) => cut.durable_bytes,
@@ -63,7 +64,7 @@ pub(crate) struct Planned {
     pub(crate) sparse: Option<Sparse>,
     /// The serial number in the file's temporary name, if compaction has not renamed the file yet.
     pub(crate) swap: Option<u64>,
-    /// Its length, end offset and largest timestamp, once any torn tail is cut off.
+    /// The segment's length, end offset and largest timestamp, once any torn tail is cut off.
     pub(crate) reach: Reach,
     pub(crate) last_generation: u32,
     /// Its seal (summary file), if that is valid.

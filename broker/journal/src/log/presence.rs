@@ -17,8 +17,8 @@ const PREFIX: &str = "first.";
 
 impl Log {
     /// Stops all writes to the log if another program removed, replaced or truncated `file`. There are two checks: a
-    /// quick one on the open file, and a slower one by path. The slower one runs only after a flush, or to confirm a
-    /// change that the quick one found.
+    /// quick one on the open file, and a slower one by path. The slower check runs only for the first write after a
+    /// sync, or to confirm a change that the quick check found.
     pub(super) fn check_active_file(&self, file: &dyn DiskFile) -> Result<(), AppendFailed> {
         let (shared, bytes) = (&self.shared, self.active.bytes());
         let is_due = shared.durable() == shared.end() || file.was_changed(bytes, None);
@@ -47,7 +47,8 @@ impl Shared {
         let (bytes, path) = (active.bytes(), active.path(self));
         let open = active.live().file.clone();
         let file = open.or_else(|| self.files.disk().open_read_only(&path).ok());
-        // The change counts only if this is still the newest segment. Compaction may replace an older one.
+        // Report the change only if this is still the newest segment. Otherwise compaction may have replaced the file,
+        // which is normal.
         file.is_some_and(|file| file.was_changed(bytes, Some(&path)))
             && self.segments().last().is_some_and(|it| it.id == active.id)
     }

@@ -118,8 +118,8 @@ fn blank(disk: &dyn Disk) -> Mark {
     }
 }
 
-/// Creates an empty log, and makes its directory entries durable. One directory sync covers both files: if a crash
-/// leaves only one of them, the next open still sees a new log.
+/// Creates an empty log, and makes its directory entries durable. One directory sync is enough for both the segment and
+/// the durable mark. If a crash leaves only one of those files, the next open still sees a new log.
 fn create(disk: &dyn Disk, dir: &Path) -> Result<(), DiskError> {
     durable::create_dirs(disk, dir)?;
     let path = dir.join(names::MARK);
@@ -360,8 +360,8 @@ impl Log {
     }
 
     /// Writes the durable mark file. If the mark raises the generation, the file is also synced. Readers may see
-    /// records of the new generation before they are durable, so a power cut must not let that generation be used
-    /// again.
+    /// records of the new generation before those records are durable. If a power cut then lost the mark, the same
+    /// generation would be reused for different records.
     fn write_mark(&self, mark: &Mark, is_raised: bool) -> Result<(), DiskError> {
         let disk = self.shared.files.disk();
         let path = self.shared.dir.join(names::MARK);

@@ -55,8 +55,8 @@ impl From<SyncFailed> for TruncateRefused {
 }
 
 impl Log {
-    /// Truncates the log to `end`, which must be a batch boundary. Only a restore or a follower may do this, and only
-    /// to records that nothing depends on.
+    /// Truncates the log to `end`, which must be a batch boundary. Call this only during a restore or on a follower,
+    /// and only if nothing depends on the removed records.
     pub fn truncate_to(&mut self, end: Offset) -> Result<(), TruncateRefused> {
         if end >= self.end() {
             return Ok(());

@@ -1,8 +1,9 @@
 //! Removes the oldest records of a log to keep it within its bounds of size and age.
 //!
-//! A segment is closed at an eighth of each bound, so removing whole segments usually suffices. When it does not, for
-//! example after a bound was lowered, `trim` cuts the front off the oldest segment. Segments are removed oldest first,
-//! with a directory sync after each, so that a power cut never leaves a hole.
+//! A segment is closed once it reaches an eighth of the size bound or of the age bound, so removing whole segments
+//! usually suffices. When it does not, for example after a bound was lowered, `trim` cuts the front off the oldest
+//! segment. Segments are removed oldest first, with a directory sync after each, so that a power cut never leaves a
+//! hole.
 
 use std::sync::Arc;
 
@@ -44,7 +45,7 @@ impl Sweep {
         }
     }
 
-    /// How far a log of `bytes` exceeds its size bound.
+    /// By how many bytes a log of size `bytes` exceeds its size bound.
     pub(super) fn excess(&self, bytes: u64) -> u64 {
         self.max_bytes.map_or(0, |max| bytes.saturating_sub(max))
     }
@@ -155,10 +156,10 @@ impl RetainJob {
 }
 
 impl Log {
-    /// Applies retention below `never_past`, and returns the first offset that readers should see. A few expired
-    /// records below that offset may stay on disk until their segment is removed.
+    /// Applies retention to the records below offset `never_past`, and returns the first offset that readers should
+    /// see. A few expired records below the returned offset may stay on disk until their segment is removed.
     ///
-    /// Call it every few seconds, even without bounds, because each call also records append times.
+    /// Call it every few seconds, even if the policy sets no bounds, because each call also records append times.
     ///
     /// # Errors
     /// Any I/O error. The start may have moved anyway, and the next call removes the remaining files.

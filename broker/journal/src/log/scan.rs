@@ -59,7 +59,7 @@ pub(crate) struct Scan<'file> {
     end: u64,
     /// The offset at which the next batch should start.
     pub(crate) expected: u64,
-    /// The checksum of the header bytes that the batches' own checksums omit; see `seal`.
+    /// A running checksum of the header bytes that each batch's own checksum does not cover; see the `seal` module.
     pub(crate) headers_crc: u32,
     /// The compacted front of the segment, in which offsets may be missing.
     sparse: Option<Sparse>,

@@ -47,8 +47,8 @@ pub(crate) struct Segment {
 /// The file and index that the writer keeps open.
 #[derive(Debug, Default)]
 pub(crate) struct Live {
-    /// The file stays open from the first write until the last sync, because closing it with unsynced data could hide a
-    /// write error.
+    /// The file stays open from the first write until the last sync. If it were closed with unsynced data, the kernel
+    /// might never report that writing the data failed.
     pub(crate) file: Option<Arc<dyn DiskFile>>,
     /// The indexes while they grow.
     pub(crate) index: Option<Index>,

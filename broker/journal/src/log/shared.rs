@@ -36,7 +36,8 @@ pub(crate) struct Shared {
     forgotten: Mutex<Vec<Arc<Segment>>>,
     /// Held while files are synced, so that only one sync runs at a time; see [`Shared::sync`].
     syncing: Mutex<()>,
-    /// The compaction manifest. Everything that changes the closed segments holds this lock, except retention.
+    /// The compaction manifest. Compaction, trimming and truncation hold this lock while they change closed segments.
+    /// Retention does not need it to remove whole segments.
     manifest: Mutex<Manifest>,
     /// Copies of the manifest's offsets, which can be read without its lock.
     cleaned_to: AtomicU64,
@@ -83,7 +84,8 @@ impl Shared {
         })
     }
 
-    /// Closes the files that were kept open for readers. An open file keeps its space after it is deleted.
+    /// Closes the files that were kept open for readers. A deleted file does not free its disk space until it is
+    /// closed.
     pub(crate) fn close_files(&self) {
         let mut segments = self.segments().clone();
         segments.extend(self.forgotten().iter().cloned());

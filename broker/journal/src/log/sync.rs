@@ -17,7 +17,8 @@ pub struct SyncJob {
     shared: Arc<Shared>,
     /// The files to sync, oldest first, so that no segment becomes durable before an older one.
     files: Vec<(PathBuf, Arc<dyn DiskFile>)>,
-    /// The count of directory changes that this sync covers. `None` if the directory needs no sync.
+    /// How many directory changes had been made when this sync began. The sync makes them all durable. `None` if the
+    /// directory needs no sync.
     entries: Option<u64>,
     mark: Mark,
     mark_file: Option<Arc<dyn DiskFile>>,

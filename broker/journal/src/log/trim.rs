@@ -1,8 +1,9 @@
 //! Cuts the front off the oldest segment, by copying the rest into a segment of its own.
 //!
 //! For a moment both files exist and overlap. A marker file, `<base>.start`, tells recovery that the log starts with
-//! the segment of that base, if that segment exists. The steps are: write the copy under a temporary name, create the
-//! marker, rename the copy, remove the old segment, and remove the marker. Each step is durable before the next begins.
+//! the segment whose first offset is `<base>`, if that segment exists. The steps are: write the copy under a temporary
+//! name, create the marker, rename the copy, remove the old segment, and remove the marker. Each step is durable before
+//! the next begins.
 
 use std::path::Path;
 use std::sync::Arc;

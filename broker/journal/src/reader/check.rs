@@ -79,9 +79,9 @@ impl LogReader {
         Ok(())
     }
 
-    /// Before a read from a small compacted segment of a replica, checks the segment's offsets, unless they were
-    /// checked recently. Single-batch reads can touch many segments, so the checks that they trigger share one rate
-    /// limit across all logs.
+    /// Checks a segment's offsets before a read, unless they were checked recently. This applies only to small
+    /// compacted segments of a replica. Single-batch reads can touch many segments, so the checks that they trigger
+    /// share one rate limit across all logs.
     pub(super) fn check_offsets(
         &self,
         segment: &Segment,

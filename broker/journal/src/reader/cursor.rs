@@ -39,7 +39,8 @@ impl<'a> Cursor<'a> {
         offset: u64,
     ) -> Result<Self, Refused> {
         let end = segment.bytes();
-        // Read the generations after the segment's length, so that they cover every batch before `end`.
+        // Read the segment's length first and the generations second, so that the generations cover every batch before
+        // `end`.
         let generations = shared.source().as_ref().map(|source| source.generations());
         let point = segment.point_before(shared, offset)?;
         let (position, expected, promised) = match point {

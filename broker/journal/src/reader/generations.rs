@@ -7,8 +7,8 @@ use felix_model::{BatchHeader, Generation, Offset};
 use super::{LogReader, ReadRefused};
 
 impl LogReader {
-    /// The first offset in `range` that holds a batch of a later generation, or the end of the range. Generations never
-    /// decrease within a log, so this uses a binary search.
+    /// Finds where the given generation ends: the first offset in `range` with a batch of a later generation, or else
+    /// the end of the range. Generations never decrease within a log, so this uses a binary search.
     pub fn generation_end(
         &self,
         generation: Generation,

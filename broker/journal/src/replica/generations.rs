@@ -2,8 +2,8 @@
 
 use felix_model::{BatchHeader, Generation, Offset};
 
-/// The first offset of each generation of a log, oldest first. Generation zero is the time before the log was
-/// replicated.
+/// The first offset of each generation of a log, oldest first. Generation zero covers the records that were written
+/// before the log was replicated.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Generations(pub Vec<(Generation, Offset)>);
 

@@ -1,7 +1,7 @@
 //! Overwrites damaged batches with intact ones from another replica.
 //!
-//! Replicas store the same bytes for a batch, so the right one fits exactly where the damaged one is. Nothing else in
-//! the file changes, and a crash during the write leaves the batch no worse than it was.
+//! Replicas store the same bytes for a batch, so an intact copy fits exactly in the place of the damaged batch. Nothing
+//! else in the file changes, and a crash during the write leaves the batch no worse than it was.
 
 use std::fmt::Debug;
 use std::io::{ErrorKind, IoSlice};
@@ -114,18 +114,18 @@ impl LogReader {
             let _ = segment.reindex(shared);
         }
         if segment.check_headers(shared, &scan?).is_err() {
-            // The headers still fail the seal's checksum, and that checksum can locate the damage only if a single bit
-            // is wrong. Call `fetch` with a check that rejects every batch, so that the source decides whether to
-            // abandon this copy of the log.
+            // The headers still do not match the checksum in the segment's seal (summary file). We cannot tell which
+            // batch is damaged, because that checksum can only locate a single wrong bit. So call `fetch` with a check
+            // that rejects every batch. The source then decides whether to abandon this copy of the log.
             source.fetch(Offset(segment.base), &|_| false)?;
         }
         Ok(())
     }
 }
 
-/// Repairs one segment of the closed log in `dir`. It picks the first segment that keeps the log from opening or has
-/// lost flushed data. If there is none, it picks the segment that holds `suspect`. Returns `Ok` only if something
-/// changed.
+/// Repairs one segment of the closed log in `dir`. If a damaged segment keeps the log from opening, that segment is
+/// repaired. If the log has lost flushed data, the newest segment is repaired. Otherwise it is the segment that holds
+/// `suspect`. Returns `Ok` only if something changed.
 pub fn mend(
     disk: &dyn Disk,
     dir: &Path,
@@ -163,7 +163,7 @@ pub fn mend(
         Ok(target.write(batch, position)?)
     });
     if is_changed && !matches!(mended, Err(NotMended::Io(_))) {
-        // Any remaining defect may be a torn tail, which recovery cuts off.
+        // Report success even if a defect remains. It may be a torn tail, which recovery cuts off.
         return Ok(file.sync_data().doing("sync", &path)?);
     }
     let (scan, seal) = (mended?, target.seal);
@@ -276,8 +276,8 @@ impl<'a> Target<'a> {
     }
 }
 
-/// Whether two batches differ in exactly one of three parts: the offset, the other header fields before the checksum,
-/// or the remaining bytes.
+/// Whether two batches differ in exactly one of three parts: the offset, the rest of the header up to and including the
+/// checksum, or the remaining bytes.
 fn resemble(intact: &[u8], damaged: &[u8]) -> bool {
     let parts = [0..8, 8..21, 21..intact.len()].into_iter();
     let differing = parts.filter(|part| intact.get(part.clone()) != damaged.get(part.clone()));

@@ -41,7 +41,7 @@ struct Part {
 }
 
 impl Prefix {
-    /// The most bytes that this many chunks can take.
+    /// The maximum total size of `chunks` chunks, in bytes.
     #[must_use]
     pub fn bytes_of(chunks: u32) -> u64 {
         u64::from(chunks) * CHUNK_BYTES
@@ -71,8 +71,7 @@ impl Prefix {
                     DiskError::new("open", &segment.path(shared), &ErrorKind::NotFound.into())
                 }
             })?;
-            // Copy only the compacted part of the last compacted segment, because the segment may continue past that
-            // part.
+            // The last compacted segment may end with records that were not compacted. Copy only its compacted part.
             let (next, length) = match segment.sparse {
                 Some(sparse) if Some(index) == compacted => (sparse.next, sparse.bytes),
                 Some(_) | None => (segment.next(), segment.bytes()),
@@ -110,7 +109,7 @@ impl Prefix {
         self.end
     }
 
-    /// How many chunks it has.
+    /// The number of chunks in the copy.
     #[must_use]
     pub fn chunks(&self) -> u32 {
         u32::try_from(self.parts.len() + 1).unwrap_or(u32::MAX)
@@ -133,7 +132,7 @@ impl Prefix {
 }
 
 /// Stores a chunk beside the log in `dir`, which may be open. Chunks come in order, and index zero starts a new copy.
-/// After the last one the copy is checked and flushed, and ready for [`super::replace`].
+/// After the last chunk, the copy is checked and synced. It is then ready for [`super::replace`].
 ///
 /// # Errors
 /// Any I/O error, or `InvalidData` if the chunks do not form a log.

@@ -12,8 +12,8 @@ use crate::log::{Listing, Scan, Stop, valid_after};
 /// The result of reading a replica's files at an offset.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Salvaged {
-    /// The batch that holds the offset, and some that follow. If compaction removed that batch, they start at the next
-    /// one.
+    /// The batch that holds the offset, followed by some later batches. If compaction removed that batch, the list
+    /// starts with the next remaining batch.
     Batches(Vec<Bytes>),
     /// Retention or compaction has removed the offset.
     Gone,

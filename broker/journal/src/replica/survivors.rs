@@ -4,7 +4,8 @@
 //! below u64 | tombstone floor u64 | per run of survivors: offsets skipped, offsets kept      (big-endian; LEB128)
 //! ```
 //!
-//! An empty run means that the batch that ends at that offset was replaced by a stub.
+//! A run with zero offsets kept marks a stub: the batch that ends at the run's offset was replaced by a placeholder
+//! without its records.
 
 use std::ops::Range;
 

@@ -48,7 +48,8 @@ fn settle(change: &Change, medium: &mut Vec<u8>, random: &mut Random) {
     }
 }
 
-/// Keeps a prefix of the write, or a random set of its sectors. The new length may survive without the bytes.
+/// Keeps a prefix of the write, or a random set of its sectors. The file may keep its new length even if the written
+/// bytes are lost.
 fn tear(change: &Change, medium: &mut Vec<u8>, random: &mut Random) {
     let Change::Write { position, bytes } = change else {
         return change.apply(medium);

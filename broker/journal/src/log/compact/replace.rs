@@ -128,8 +128,9 @@ fn write_derived(
     Ok(())
 }
 
-/// Deletes the files of the replaced segments, except the first, which the rename overwrote. If deleting fails,
-/// retention later removes the old files before it removes the new segment, so they never become part of the log again.
+/// Deletes the files of the replaced segments, except the first, which the rename overwrote. If that fails, the files
+/// are left for retention to delete. Retention deletes them before the new segment, so they can never become part of
+/// the log again.
 fn remove(shared: &Shared, taken: &[Arc<Segment>]) -> Result<(), DiskError> {
     let mut waiting: Vec<_> = taken.iter().skip(1).cloned().collect();
     let result = waiting.iter().try_for_each(|old| {

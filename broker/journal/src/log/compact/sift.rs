@@ -11,7 +11,8 @@ use super::{BatchFate, Keep};
 pub(super) enum Sifted {
     /// The batch is kept unchanged.
     Whole,
-    /// Some records were dropped. This is the batch of the remaining ones, or a stub.
+    /// Some records were dropped. Holds a new batch with the remaining records, or a stub that replaces an aborted
+    /// batch.
     Thin(BatchHeader, Bytes),
     /// All records were dropped.
     Gone,
