@@ -72,8 +72,9 @@ impl App {
         Self { member, ..self }
     }
 
-    /// Fills in the configured default `sync` mode for new streams and caches that specify none. Those that already
-    /// exist are skipped, because a repeated create request would conflict if their `sync` differs from the default.
+    /// Fills in the configured default `sync` mode for new streams and caches that specify none. Existing streams and
+    /// caches are skipped. Their mode may differ from the default, and filling it in would then make a repeated create
+    /// request fail as a conflict.
     pub(crate) fn with_default_sync(&self, mut command: Command) -> Command {
         if let Command::CreateResources {
             tenant_id,

@@ -274,8 +274,8 @@ impl Authority {
         self.submit_with(command, Vec::new(), None).await
     }
 
-    /// As [`Authority::submit`], for a command that may move or add replicas of existing shards. `observed` supplies
-    /// the brokers' free disk space for that choice.
+    /// As [`Authority::submit`], for a command that may move or add replicas of existing shards. `observed` holds the
+    /// brokers' free disk space, which is used to choose where the replicas go.
     pub(crate) async fn submit_observing(
         &self,
         command: Command,

@@ -47,7 +47,8 @@ pub struct Config {
     /// A file that holds `raft_peer_token`.
     pub raft_peer_token_file: Option<PathBuf>,
     /// This member's certificate (PEM), with the DNS name `felix-raft-` plus its number. With `raft_tls_key` and
-    /// `raft_tls_ca`, it turns on mutual TLS between members. If a peer token is also set, members need both.
+    /// `raft_tls_ca`, it turns on mutual TLS between members. If a peer token is also set, members must present both a
+    /// certificate and the token.
     pub raft_tls_cert: Option<PathBuf>,
     /// The private key of `raft_tls_cert` (PEM).
     pub raft_tls_key: Option<PathBuf>,
@@ -105,13 +106,13 @@ pub struct Config {
     /// Allows `http` URLs for identity providers. For tests only: anyone on the network path could impersonate any
     /// user.
     pub oidc_allow_insecure_http: bool,
-    /// Allows identity providers at private network addresses. Turn it on if yours has one.
+    /// Allows identity providers at private network addresses. Turn it on if your provider is on a private network.
     pub oidc_allow_private_idp: bool,
     /// Extra CA certificates (PEM) for identity providers, in addition to the system's. Set it if a private CA signed
     /// your provider's certificate.
     pub oidc_ca: Option<PathBuf>,
-    /// Allows delegating a token that names no actor, which is the service that may act with it. Gateways up to 0.3.0
-    /// need this.
+    /// Allows a token to be delegated even if it does not name the service (the actor) that may use it. Gateways up to
+    /// 0.3.0 need this.
     pub delegate_unbound_tokens: bool,
     /// How long to keep serving at shutdown while reporting not ready, in ms. Raise it if load balancers are slow to
     /// notice.
@@ -420,8 +421,8 @@ impl Config {
             .map_err(|error| ConfigRefused::Contradiction(format!("oidc_ca {error}")))
     }
 
-    /// Returns the rules that restrict the addresses of identity providers. Loopback is allowed if private addresses
-    /// are, or if the API itself listens on loopback.
+    /// Returns the rules that restrict the addresses of identity providers. A provider on loopback is allowed if
+    /// `oidc_allow_private_idp` is set, or if the API itself listens on loopback.
     #[must_use]
     pub const fn oidc_addresses(&self) -> AddressRules {
         AddressRules {

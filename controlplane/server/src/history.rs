@@ -125,8 +125,9 @@ impl History {
 
     /// Returns a change feed's rows from sequence number `since` on, and the number after the last row.
     ///
-    /// If row `since` is no longer kept, the first row returned has a number above `since`. If no rows are kept at all,
-    /// the returned next number is above `since`. Either gap tells the client to fetch a snapshot.
+    /// If row `since` is no longer kept, the client sees a gap and knows that it must fetch a snapshot. The gap shows
+    /// in the first row's sequence number, which is above `since`. If there are no rows, it shows in the returned
+    /// number.
     pub(crate) fn rows_from(&self, feed: Feed, since: u64) -> (Vec<Value>, u64) {
         let [tenants, namespaces, streams, caches] = &self.rows;
         let rows = match feed {

@@ -12,14 +12,15 @@ pub use felix_process::tls::RELOAD_INTERVAL as CERTIFICATES_PAUSE;
 /// and their callers would time out anyway.
 pub const COMMANDS_WAITING_MAX: usize = 1024;
 
-/// The most commands in one flush. At this size, the cost of the flush per command is already negligible.
+/// The most commands in one flush. A higher limit would gain little, because each command's share of the flush is
+/// already negligible.
 pub const COMMANDS_PER_FLUSH: usize = 256;
 
 /// The most bytes of records in one flush, which bounds the size of a ledger batch.
 pub const FLUSH_BYTES: usize = 4 * 1024 * 1024;
 
-/// How many times commands are retried after another instance wrote first. Every race has a winner, so this limit is
-/// reached only if many processes write continuously.
+/// How many times commands are retried after another instance wrote first. One of the competing instances always
+/// succeeds, so this limit is reached only if many of them write continuously.
 pub const RACES_MAX: usize = 32;
 
 /// The pause before retrying after a failure to read other instances' records.
@@ -29,7 +30,7 @@ pub const FOLLOW_RETRY: Duration = Duration::from_secs(1);
 /// the queue drains quickly.
 pub const READS_WAITING_MAX: usize = 4096;
 
-/// How long a read waits for the newest state. Longer than an election, shorter than a client's timeout.
+/// How long a read waits for the newest state. It is longer than a Raft election, but shorter than a client's timeout.
 pub const CONFIRM_TIME: Duration = Duration::from_secs(8);
 
 /// Bytes of records read from the ledger at a time, at startup and when applying other instances' records.
@@ -222,8 +223,8 @@ pub const FRESH_REPORTS_WAIT: Duration = Duration::from_secs(7);
 /// How long a broker may send no heartbeat before it is marked down: five heartbeat intervals.
 pub const SILENCE_MAX: Duration = Duration::from_millis(1500);
 
-/// The shorter heartbeat timeout for a broker whose connection has closed. A live broker reconnects much sooner than
-/// this.
+/// The shorter heartbeat timeout for a broker whose connection has closed. A broker that is still alive reconnects well
+/// before this timeout expires.
 pub const SILENCE_AFTER_CLOSE: Duration = Duration::from_millis(500);
 
 /// If no broker sends a heartbeat for this long, the control plane itself is probably at fault. When heartbeats resume,
@@ -247,6 +248,6 @@ pub const RECOVERY_TIME: Duration = Duration::from_secs(10);
 /// How long the set of brokers must stay unchanged, with no manual shard move, before an automatic rebalance starts.
 pub const REBALANCE_AFTER: Duration = Duration::from_secs(300);
 
-/// How many ledger entries the audit index reads at a time when it extends backwards. That is enough for a page of the
-/// default size.
+/// How many ledger entries the audit index reads at a time when it looks for older lines. That is enough for a page of
+/// the default size.
 pub const AUDIT_INDEX_STEP: u64 = 256;

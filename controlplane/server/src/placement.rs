@@ -121,7 +121,8 @@ impl Timers {
             self.since_rebalance = Duration::ZERO;
         }
         let status = cluster.status();
-        // At the first check of a recovery, ignore `elapsed`, because the recovery may have only just begun.
+        // When this check is the first to see that the cluster is recovering from a restore, ignore `elapsed`. The
+        // recovery may have only just begun.
         self.recovering = match (status.recovering, self.recovering.is_zero()) {
             (false, _) => Duration::ZERO,
             (true, true) => MOVE_PAUSE,

@@ -7,7 +7,7 @@ use crate::config::{Config, ConfigRefused, RaftState, StorageBackend};
 use crate::ledger::raft::peers::{PeerSecurity, PeerToken, TOKEN_CHARS_MIN, TlsFiles};
 use crate::ledger::raft::{Draw, Layout, MemberOptions, PeerOptions, Timing};
 
-/// The most members. More would only slow down every append.
+/// The maximum number of Raft members. More members would only slow down every append.
 const MEMBERS_MAX: usize = 7;
 
 fn contradiction<T>(text: impl Into<String>) -> Result<T, ConfigRefused> {

@@ -7,7 +7,8 @@ use felix_meta::{RevocationRecord, RevokedKind, TenantEntry};
 
 /// The parts of a token by which it can be revoked, such as its id, session or principal.
 pub(crate) trait Facets {
-    /// Returns the kind and id of each part. Issuers are left out, because a token holds only their digest.
+    /// Returns the kind and id of each part. The issuer is left out, because a token holds only a digest of its
+    /// issuer's name.
     fn names(&self) -> Vec<(RevokedKind, &str)>;
     /// Whether an identity provider authenticated the token's subject or actor.
     fn was_vouched_for(&self) -> bool;

@@ -59,9 +59,9 @@ pub(crate) fn open_dir(dir: &Path, cluster: &ClusterId) -> Result<DiskLedger, Ru
     )?)
 }
 
-/// Returns the directory's disk, with a ballast file: a placeholder that is deleted to free space when the disk is
-/// full. An operator frees space by deleting a stream or lowering its retention. Both write to the ledger, so the
-/// ledger must stay writable on a full disk.
+/// Returns the directory's disk, with preallocated emergency space (ballast) that is released when the disk is full. An
+/// operator frees space by deleting a stream or lowering its retention. Both write to the ledger, so the ledger must
+/// stay writable on a full disk.
 fn disk_of(dir: &DataDir) -> Result<Arc<dyn Disk>, DataDirRefused> {
     Ok(disk_with_ballast(Arc::new(RealDisk), dir.root())?)
 }

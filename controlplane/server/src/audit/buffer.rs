@@ -31,9 +31,9 @@ pub(crate) struct Note<'a> {
 
 /// Holds audit events that are not yet in the ledger.
 ///
-/// The first event of each kind is written at once. Repeats are counted, and the counts are written once per flush
-/// interval. So a client that fails a thousand times a second adds two lines per interval, and a crash loses only
-/// counts.
+/// Two events are the same if they have the same tenant, kind, reason, principal and address. The first occurrence of
+/// an event is written at once. Repeats are counted, and the counts are written once per flush interval. So a client
+/// that fails a thousand times a second adds two lines per interval, and a crash loses only counts.
 #[derive(Debug, Default)]
 pub(crate) struct AuditBuffer {
     notes: Mutex<Notes>,
@@ -111,16 +111,16 @@ impl AuditBuffer {
         self.write_pages(authority, pages).await;
     }
 
-    /// Writes all buffered audit events and resets the repeat counts, so the next event of each kind is written at
-    /// once.
+    /// Writes all buffered audit events and resets the repeat counts, so the next occurrence of each event is written
+    /// at once.
     pub(crate) async fn write(&self, authority: &Authority) {
         let _one = self.writing.lock().await;
         let pages = self.guard().take_all();
         self.write_pages(authority, pages).await;
     }
 
-    /// Writes the pages to the ledger. A page that certainly was not written goes back into the buffer. A page that may
-    /// have been written is dropped, because writing it twice would inflate its counts.
+    /// Writes the pages to the ledger. If a write certainly failed, its page goes back into the buffer. If the outcome
+    /// is unknown, the page is dropped, because writing it twice would inflate its counts.
     async fn write_pages(&self, authority: &Authority, pages: Vec<Page>) {
         for Page { tenant, records } in pages {
             let command = Command::Audited {
@@ -171,7 +171,7 @@ impl Notes {
             false => {
                 self.overflowed = true;
                 // If the tenant already has buffered events, keep the merged record in that tenant's audit log, so that
-                // the overflow shows there. Otherwise the record goes to the cluster's audit log.
+                // the overflow shows there. Otherwise the record appears only in the cluster's audit log.
                 let tenant = tenant.filter(|_| held.is_some()).cloned();
                 (tenant, key.with_many())
             }

@@ -62,7 +62,7 @@ struct Known {
 }
 
 impl Index {
-    /// Returns a page of a tenant's audit, or of the cluster's.
+    /// Returns a page of a tenant's audit log, or of the cluster's audit log.
     ///
     /// One call examines at most [`AUDIT_LINES_LOOKED_AT`] lines and reads about [`AUDIT_ENTRIES_READ`] entries. So a
     /// page may be short or empty and still not be the last. `head` identifies the newest line of the whole audit log,
@@ -118,7 +118,8 @@ impl Index {
         after: u64,
     ) -> Result<Lines, ReadFailed> {
         let mut known = self.known.lock().await;
-        // Get the catalogue while holding the lock. Otherwise another query could extend the index past this catalogue.
+        // Get the catalogue while holding the lock. Otherwise another query could extend the index to a newer revision
+        // than this catalogue has.
         let catalogue = authority.catalogue();
         known.catch_up(authority, catalogue.revision()).await?;
         let head = tenant.map_or_else(
@@ -203,8 +204,8 @@ async fn lines_between(
     Ok(lines)
 }
 
-/// Returns how many bytes of the ledger to read for line `n`. If the next line is many revisions later, the limit
-/// allows only one entry, so that other tenants' entries in between are not read.
+/// Returns how many bytes of the ledger to read for line `n`. If the next line is many revisions later, it returns 1,
+/// which reads a single entry and so skips the other tenants' entries in between.
 fn bytes_for(lines: &[Revision], n: usize) -> usize {
     let is_dense = match (lines.get(n), lines.get(n + 1)) {
         (Some(line), Some(after)) => after.0.saturating_sub(line.0) <= AUDIT_GAP_READ,

@@ -64,7 +64,7 @@ pub(super) fn replay(ledger: &dyn Ledger) -> Result<(Catalogue, Vault, History),
     Ok((catalogue, vault, history))
 }
 
-/// Loads the snapshot, or returns an empty state if there is no usable snapshot. Lacking one only slows startup,
+/// Loads the snapshot, or returns an empty state if there is no usable snapshot. A missing snapshot only slows startup,
 /// because the state can be rebuilt from the records in the ledger and its archive.
 fn read_snapshot(ledger: &dyn Ledger) -> (Catalogue, Vault) {
     let found = match ledger.snapshot() {

@@ -234,8 +234,8 @@ impl Writer {
         let rows = changes(&self.staged, &event);
         let entry = self.staged.entry(now(), event, job.by.clone());
         self.staged.apply_entry(&entry);
-        // Events have only string keys, so they always serialise to JSON. If one does not, its record is empty and the
-        // flush fails before it writes anything.
+        // Events have only string keys, so they always serialise to JSON. If serialising fails anyway, the record is
+        // left empty, which makes the flush fail before it writes anything.
         let record = record::write(&entry, job.secrets.clone()).unwrap_or_default();
         Ok(Some(Staged {
             entry: Arc::new(entry),

@@ -48,8 +48,8 @@ pub(crate) async fn list(
     Ok(Json(addresses))
 }
 
-/// Guesses each member's API URL, because the ledger holds only Raft addresses. It assumes that the distance between
-/// the Raft port and the API port is the same on every member.
+/// Guesses each member's API URL, because the ledger holds only Raft addresses. It assumes that the difference between
+/// the Raft port number and the API port number is the same on every member.
 fn member_urls(app: &App) -> Vec<String> {
     let Some(core) = app.member.as_ref().and_then(Weak::upgrade) else {
         return Vec::new();

@@ -95,9 +95,10 @@ pub(crate) async fn list(
     }))
 }
 
-/// Executes a broker's requests to change the shards that it leads, and ignores outdated requests. With a `recall`
-/// request, the broker reports an assignment that it remembers. A `recall` gets 409 unless the control plane was
-/// restored from a backup, and is ignored if the broker did not hold the shard. Needs `node.manage` over that broker.
+/// Executes a broker's requests to change the shards that it leads, and ignores outdated requests. After the control
+/// plane is restored from a backup, a broker sends `recall` requests to report the assignments that it remembers.
+/// Without such a restore, a `recall` gets 409. It is ignored if the broker did not hold the shard. Needs `node.manage`
+/// over that broker.
 #[utoipa::path(post, path = "/v1/nodes/{node_id}/shards", tag = "nodes", params(("node_id" = String, Path)),
     request_body = ShardRequests, responses((status = 200, body = ShardsAnswer)))]
 pub(crate) async fn change(
@@ -130,8 +131,8 @@ pub(crate) async fn change(
     submit(&app, ClusterCommand::ChangeShards(broker_id, requests)).await
 }
 
-/// Assigns to this broker the streams and caches that were created before the cluster was formed. Use it if the
-/// standalone broker that held their data will never join. Needs `node.manage` over the cluster.
+/// Takes the streams and caches that were created before the cluster was formed, and assigns them to this broker. Use
+/// it if the standalone broker that held their data will never join. Needs `node.manage` over the cluster.
 #[utoipa::path(post, path = "/v1/nodes/{node_id}/adopt", tag = "nodes", params(("node_id" = String, Path)),
     responses((status = 200, body = ShardsAnswer)))]
 pub(crate) async fn adopt(

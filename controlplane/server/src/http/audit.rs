@@ -58,7 +58,7 @@ async fn page(
     let asked = lines.read()?;
     let page = app.index.page(&app.authority, tenant, &asked).await;
     page.map(Json).map_err(|error| {
-        tracing::error!(%error, "the audit cannot be read");
+        tracing::error!(%error, "cannot read the audit log");
         Refusal::internal()
     })
 }

@@ -1,4 +1,4 @@
-//! Parses request bodies and names after the caller is authenticated.
+//! Parses request bodies, and the names in request paths, after the caller is authenticated.
 
 use std::str::FromStr;
 

@@ -67,8 +67,9 @@ pub(crate) async fn heartbeat(
         progress,
     } = body.read()?;
     if let Some(seen) = seen.filter(|seen| *seen > app.authority.catalogue().position()) {
-        // The broker has seen a newer revision than this instance, so the ledger may have been restored from a backup.
-        // More often this instance just lags behind another, and then `Restored` writes nothing.
+        // The broker has seen a newer revision than this instance has, so the ledger may have been restored from a
+        // backup. More often, this instance just lags behind another. In that case the `Restored` command changes
+        // nothing.
         let restored = ClusterCommand::Restored {
             seen,
             now: crate::clock::now(),

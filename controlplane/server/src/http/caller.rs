@@ -167,7 +167,7 @@ impl App {
     /// when another instance has just created the key.
     ///
     /// # Errors
-    /// A refusal if the token is invalid for a reason that a newer catalogue cannot change.
+    /// A refusal if the token is invalid and would still be invalid with a newer catalogue.
     pub(crate) fn is_known_here(&self, credentials: &Credentials) -> Result<bool, Refusal> {
         let outcome = credentials.presented().and_then(|token| {
             let tenant = claimed_tenant(token)?;

@@ -1,7 +1,8 @@
 //! Handles `?consistency=linearizable`, which makes any GET read the newest state.
 //!
 //! Without it, a read uses this instance's catalogue, which may lag slightly behind other instances. Confirming the
-//! newest revision costs work on every member, so it needs a token even on public paths.
+//! newest revision causes work on every Raft member, so a request with this parameter needs a token even on public
+//! paths.
 
 use axum::extract::{Request, State};
 use axum::http::Method;

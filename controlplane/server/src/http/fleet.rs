@@ -101,7 +101,7 @@ async fn admit(
     Ok(options.dry_run)
 }
 
-/// Enables features, and returns all those that are in use afterwards.
+/// Enables the given features, and returns all features that are enabled afterwards.
 async fn enable(
     app: &App,
     features: &BTreeSet<String>,

@@ -69,7 +69,8 @@ pub(crate) async fn authorize(
     let principal = caller.principal().subject.to_string();
     let (action, what) = match asked.operation {
         HostOperation::View => return Ok(Json(Authorized { principal })),
-        // Until `cluster finalize` has run, no role has `backup.create`, so accept `node.manage` instead.
+        // Until `cluster finalize` has run, there is no system tenant and no role has `backup.create`. Accept
+        // `node.manage` instead.
         HostOperation::Download if app.authority.catalogue().installation().is_none() => {
             (Action::NodeManage, "downloaded")
         }

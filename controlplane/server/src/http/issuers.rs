@@ -63,7 +63,7 @@ pub(crate) async fn set(
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Removes an identity provider. Its sessions end and its users' tokens are revoked.
+/// Removes an identity provider. The sessions of its users end, and their tokens are revoked.
 #[utoipa::path(delete, path = "/v1/tenants/{tenant_id}/idp-issuers/{issuer}", tag = "identity providers",
     params(("tenant_id" = String, Path), ("issuer" = String, Path)), responses((status = 204)))]
 pub(crate) async fn remove(

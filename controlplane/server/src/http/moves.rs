@@ -63,8 +63,8 @@ pub(crate) struct MoveSpec {
     dry_run: bool,
 }
 
-/// Makes a broker the leader of a shard. If the broker holds no copy of the shard, it replaces the old leader in the
-/// replica set. This works even while moves are paused. Needs `node.manage` over the cluster.
+/// Makes a broker the leader of a shard. If the broker holds no copy of the shard, it takes the old leader's place in
+/// the replica set. This works even while moves are paused. Needs `node.manage` over the cluster.
 #[utoipa::path(post, path = "/v1/shard-moves", tag = "nodes", operation_id = "start_move", request_body = MoveSpec,
     responses((status = 200, body = Object, description = "step, assignment, dry_run")))]
 pub(crate) async fn start(

@@ -15,9 +15,9 @@ use super::error::Refusal;
 use super::tokens::node_credential;
 use crate::app::App;
 
-/// Creates a credential that lets a node follow the catalogue and manage itself, and nothing else. Needs `node.manage`
-/// over the node, or over the cluster, and `node.view` over the cluster. The node's access rules are written into the
-/// system tenant, or into the caller's tenant if there is no system tenant.
+/// Creates a credential that lets a node follow the catalogue and manage itself, and nothing else. Needs two
+/// permissions: `node.view` over the cluster, and `node.manage` over either the node or the cluster. The node's access
+/// rules are written into the system tenant, or into the caller's tenant if there is no system tenant.
 #[utoipa::path(post, path = "/v1/nodes/{node_id}/credential", tag = "nodes",
     params(("node_id" = String, Path)), responses((status = 201, body = TokenAnswer)))]
 pub(crate) async fn credential(

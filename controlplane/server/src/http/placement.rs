@@ -186,7 +186,7 @@ pub(super) fn measures(health: &ClusterHealth) -> Vec<Measure> {
         ),
         gauge(
             "felix_cluster_shards_under_replicated",
-            "Shards with fewer current copies than they should have.",
+            "Shards with fewer in-sync copies than they should have.",
             short,
         ),
         gauge(

@@ -47,7 +47,7 @@ pub(crate) async fn list(
     Ok(Json(window.cut(whole.chain(namespaces).chain(principals))))
 }
 
-/// Sets the quota of the tenant itself. Its own administrators may only tighten it.
+/// Sets the quota of the tenant itself. The tenant's own administrators may only tighten this quota.
 #[utoipa::path(put, path = "/v1/tenants/{tenant_id}/quotas", tag = "quotas",
     params(("tenant_id" = String, Path)), request_body = QuotaLimits,
     responses((status = 200, body = QuotaItem)))]

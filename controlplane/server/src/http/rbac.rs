@@ -2,7 +2,7 @@
 //!
 //! A caller can grant access only to objects that the caller may administer. This is checked for the object of a new
 //! rule, and for every rule of a role that is assigned. An ordinary tenant cannot administer the cluster or its nodes.
-//! Rules about those are written at bootstrap, or by an administrator in the system tenant.
+//! Rules that grant such access are written at bootstrap, or by an administrator in the system tenant.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,8 +28,8 @@ use crate::clock::now;
 const WHERE_OPERATORS_ARE: &str =
     "permissions on the cluster are granted to accounts of the tenant felix-system";
 
-/// The rules for which the caller has `rbac.view`. Returns a page if `limit` or `cursor` is given, and a bare
-/// array otherwise.
+/// Lists the rules. A rule is included only if the caller has `rbac.view` over its object. Returns a page if `limit` or
+/// `cursor` is given, and a bare array otherwise.
 #[utoipa::path(get, path = "/v1/tenants/{tenant_id}/rbac/policies", tag = "rbac",
     params(("tenant_id" = String, Path), ("limit" = Option<u32>, Query), ("cursor" = Option<String>, Query)),
     responses((status = 200, body = Page<Policy>, description = "a bare array when neither limit nor cursor is given")))]
@@ -95,8 +95,8 @@ pub(crate) async fn remove_policy(
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// The assignments of roles whose rules the caller may view. Returns a page if `limit` or `cursor` is given, and a bare
-/// array otherwise.
+/// Lists the role assignments. An assignment is included only if the caller may view all rules of its role. Returns a
+/// page if `limit` or `cursor` is given, and a bare array otherwise.
 #[utoipa::path(get, path = "/v1/tenants/{tenant_id}/rbac/groupings", tag = "rbac",
     params(("tenant_id" = String, Path), ("limit" = Option<u32>, Query), ("cursor" = Option<String>, Query)),
     responses((status = 200, body = Page<Grouping>, description = "a bare array when neither limit nor cursor is given")))]
@@ -296,7 +296,7 @@ fn sees(caller: &Caller, object: &Object) -> bool {
     caller.permissions().holds(Action::RbacView, object)
 }
 
-/// Whether the caller may perform `action` on the object of each of the role's rules. For a role without rules, the
+/// Whether the caller may perform `action` on every object that the role's rules name. For a role without rules, the
 /// caller needs `action` on the whole tenant, because the role may get any permission later.
 fn role_is_within(
     catalogue: &Catalogue,

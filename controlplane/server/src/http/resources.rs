@@ -80,8 +80,8 @@ fn must_manage_all(
     Ok(())
 }
 
-/// Builds the response, with the items in request order. Items that `event` names were created, and the rest already
-/// existed.
+/// Builds the response, with the items in request order. An item was newly created if it appears in `event`. Otherwise
+/// it already existed.
 fn answer(
     app: &App,
     tenant: &str,

@@ -65,8 +65,8 @@ pub(crate) async fn get(
     held(&app, &tenant, &namespace, &template).map(Json)
 }
 
-/// Creates or replaces a template. Existing rooms keep their streams and caches. Any that the template adds are created
-/// when a room is next opened.
+/// Creates or replaces a template. Existing rooms keep their streams and caches. If the new template has additional
+/// streams or caches, each room gets them when it is next opened.
 #[utoipa::path(put, path = "/v1/tenants/{tenant_id}/namespaces/{namespace}/templates/{template}", tag = "templates",
     params(("tenant_id" = String, Path), ("namespace" = String, Path), ("template" = String, Path)),
     request_body = TemplateSpec, responses((status = 200, body = TemplateRecord)))]
@@ -214,8 +214,8 @@ fn held(
         .map_err(|missing| Refusal::not_found(missing.to_string()))
 }
 
-/// Builds the response, with the room's streams and caches in template order. Those that `event` names were created,
-/// and the rest already existed.
+/// Builds the response, with the room's streams and caches in template order. An item was newly created if it appears
+/// in `event`. Otherwise it already existed.
 fn answer(
     app: &App,
     record: &TemplateRecord,

@@ -1,5 +1,5 @@
 //! Routes that list, create and delete tenants. They need `tenant.manage` over the installation. A tenant's own
-//! administrator cannot delete it, because that also deletes its keys.
+//! administrator cannot delete the tenant, because that would also delete its signing keys.
 
 use axum::Json;
 use axum::extract::{Path, State};

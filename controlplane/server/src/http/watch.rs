@@ -61,7 +61,8 @@ fn with_error_body(response: Response) -> Response {
     Refusal::unread(status).into_response()
 }
 
-/// The parts of a request that are logged. The query string is left out.
+/// The parts of a request that are logged. The query string is left out, because it does not help to identify the
+/// caller.
 struct RequestLine {
     listener: &'static str,
     method: Method,

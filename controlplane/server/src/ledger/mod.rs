@@ -64,8 +64,8 @@ pub trait Ledger: Send + Sync + Debug + 'static {
     /// Subscribes to [`Ledger::revision`], which changes when any writer's records become readable here.
     fn watch(&self) -> watch::Receiver<Revision>;
 
-    /// Atomically appends records after `expected`, which must be the newest revision. On success they are readable
-    /// here and as durable as this kind of ledger allows. They survive at least a local power cut.
+    /// Atomically appends records after `expected`, which must be the newest revision. On success they are readable in
+    /// this process and as durable as this kind of ledger allows. They survive at least a local power cut.
     ///
     /// # Errors
     /// [`AppendRefused`], whose variant says whether the records may have been stored anyway. After
@@ -85,8 +85,8 @@ pub trait Ledger: Send + Sync + Debug + 'static {
     /// [`ConfirmFailed`] when the newest revision cannot be determined.
     fn confirm(&self) -> Result<Revision, ConfirmFailed>;
 
-    /// Saves a snapshot of the state at a revision, so that startup can skip the earlier records. It replaces an older
-    /// snapshot, but not a newer one from another writer.
+    /// Saves a snapshot of the state at a revision, so that startup can skip the earlier records. The new snapshot
+    /// replaces an older one, but never a newer one from another writer.
     ///
     /// # Errors
     /// [`ReadFailed`] when it cannot be saved. The previous snapshot then remains.

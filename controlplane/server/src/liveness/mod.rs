@@ -102,8 +102,8 @@ async fn judge(authority: &Authority, heartbeats: &Heartbeats) {
         let mut round = std::mem::take(&mut *heartbeats.round());
         let heard = round.heard.iter().copied().collect();
         let Some(pooled) = authority.pool_heartbeats(heard).await else {
-            // Heartbeats could not be shared, so this instance may have missed some that reached others. Restart the
-            // timers.
+            // The exchange of heartbeats failed, so this instance may have missed heartbeats that reached other
+            // instances. Restart every broker's timeout.
             detector = Detector::default();
             continue;
         };

@@ -73,8 +73,8 @@ impl Reports {
     pub(crate) async fn share(&self, authority: &Authority) {
         let exchange = {
             let mut state = self.lock();
-            // Apply catalogue changes on every call, so that a shard with a new leader shows as unreported only
-            // briefly.
+            // Apply catalogue changes on every call. After a leader change, a shard then shows as having no report only
+            // for a short time.
             state.health.follow(&authority.catalogue());
             let known = state
                 .latest
@@ -95,9 +95,9 @@ impl Reports {
             let record = catalogue.cluster().broker(broker);
             let is_own = record.is_some_and(|record| record.spec.disk_id == report.disk_id);
             let mut state = self.lock();
-            // Skip reports older than the latest one. A re-elected Raft leader still has reports from its earlier term.
-            // If a broker's clock was set back, its new reports also look old, and are accepted again once the latest
-            // one expires.
+            // Skip a report that is no newer than the one we have, because a re-elected Raft leader still holds reports
+            // from its earlier term. If a broker's clock was set back, its new reports look old too. They are accepted
+            // again once the report that we have expires.
             let latest = state.latest.get(&broker);
             let is_old = latest.is_some_and(|(sequence, at)| {
                 report.sequence <= *sequence && at.elapsed() <= REPORT_AGE_MAX

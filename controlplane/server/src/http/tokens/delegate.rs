@@ -69,7 +69,7 @@ fn read(spec: &DelegateSpec) -> Result<Option<Vec<Permission>>, Refusal> {
 }
 
 /// Refuses a user's token unless it names `actor` as the service that may act with it. This stops another service from
-/// using a stolen token.
+/// using a stolen token. With `delegate_unbound_tokens`, a token that names no service is accepted too.
 fn must_be_for(app: &App, subject: &Principal, actor: &str) -> Result<(), Refusal> {
     if subject.actor.is_some() {
         return Err(Refusal::forbidden("the token is delegated already"));
@@ -111,8 +111,8 @@ fn answer(
 ) -> Result<DelegateAnswer, Refusal> {
     let catalogue = app.authority.catalogue();
     let entry = catalogue.tenant(tenant.as_ref()).ok_or_else(nothing_left)?;
-    // Check the user's token for revocations again, against the catalogue used for minting. The new token is dated
-    // after those revocations, so it would otherwise escape them.
+    // Check the user's token for revocations again, against the catalogue used for minting. Those revocations will not
+    // apply to the new token, because it is issued after them.
     if let Some(by) = concerning(entry, subject).covers(subject) {
         return Err(Refusal::revoked(format!("`subject_token`: {by}")));
     }

@@ -143,8 +143,8 @@ fn groups_of(vouched: &Vouched) -> Vec<String> {
 }
 
 /// Ends the user's sessions that still list a group which the user has left, so that the change applies on all devices.
-/// Sessions created after the provider issued this token are kept, because a browser may present an old token with
-/// outdated groups.
+/// Sessions created after the provider issued this token are kept. A browser may present an old token, whose groups are
+/// older than those of a later session.
 async fn leave_groups(
     app: &App,
     (tenant, entry): (&TenantId, &TenantEntry),
@@ -229,9 +229,9 @@ async fn refuse_untrusted(app: &App, token: &UpstreamToken) -> Refusal {
     }
 }
 
-/// Authenticates a service account by its key. A key normally works only for the tenant that it names. The key of an
-/// account in the system tenant works for every tenant. The tenant name in such a key is ignored, because some hosts
-/// got their keys before the system tenant existed.
+/// Authenticates a service account by its key. A key normally works only for the tenant that it names. If the account
+/// is in the system tenant, its key works for every tenant. Such a key need not name the system tenant, because some
+/// hosts got their keys before that tenant existed.
 async fn account(app: &App, tenant: &str, bearer: &str) -> Result<Authenticated, Refusal> {
     let credential = ServiceCredential::from_text(bearer).map_err(|_| {
         app.stats.auth_rejected("service_key_malformed");

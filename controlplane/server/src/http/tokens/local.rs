@@ -101,8 +101,8 @@ pub(crate) fn dev_token(
 }
 
 /// As [`dev_token`], but also opens a session, so that the token can be refreshed. A request with `ttl_seconds` gets no
-/// session, because a refreshed token would keep neither that lifetime nor the restriction of long-lived tokens to
-/// loopback.
+/// session, because a refresh would not keep the requested lifetime. A refresh would also drop the restriction that a
+/// long-lived token works only on loopback.
 pub(crate) async fn dev_session(
     app: &App,
     tenant: &TenantId,

@@ -86,7 +86,8 @@ pub(super) fn mint_for(
 }
 
 /// Mints the token again if the rules, revocations or signing key changed while the session was being written. The
-/// first token may have come from a stale catalogue, and so grant a permission that had already been removed.
+/// first token may have been minted from a stale catalogue. It could then grant a removed permission although it was
+/// issued after the removal.
 pub(super) fn mint_again(
     app: &App,
     tenant: &TenantId,

@@ -105,9 +105,9 @@ async fn login(
     outcome
 }
 
-/// Whether a login was refused for a bad credential. Only such failures count towards throttling an address. A valid
-/// user who lacks permissions does not count. All users behind a gateway share one address, so that user would slow
-/// down the others.
+/// Whether a login was refused for a bad credential. Only such failures count towards throttling an address. Refusing a
+/// valid user who lacks permissions does not count. All users behind a gateway share one address, so counting that
+/// refusal would slow down the other users.
 fn proves_nothing(refusal: &Refusal) -> bool {
     match refusal.status {
         StatusCode::UNAUTHORIZED => true,

@@ -40,9 +40,9 @@ pub(crate) async fn node_credential(
     open(app, &tenant, principal).await
 }
 
-/// Moves a broker's session from `tenant` to the system tenant, if the broker has access rules but no session there
-/// yet. The broker's sessions in `tenant` are ended, so that only the first caller with an old credential gets a new
-/// one.
+/// Moves a broker's session from `tenant` to the system tenant. This happens only if the system tenant already has
+/// access rules for the broker, but no session. The broker's sessions in `tenant` are ended, so that only the first
+/// caller with an old credential gets a new one.
 pub(super) async fn move_session(
     app: &App,
     tenant: &TenantId,
@@ -71,7 +71,7 @@ pub(super) async fn move_session(
     // If the revocation fails, just log it, because the broker must still get its credential. The old sessions end
     // anyway once their access rules are removed.
     if let Err(error) = app.authority.submit(revoke).await {
-        tracing::warn!(%error, principal, "the broker's old sessions were not ended");
+        tracing::warn!(%error, principal, "cannot end the broker's old sessions");
     }
     Ok(Some(credential))
 }

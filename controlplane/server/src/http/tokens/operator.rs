@@ -1,8 +1,8 @@
 //! Gives an operator of the installation a token for an application's tenant.
 //!
 //! The token has the operator's permissions on the cluster. If those include `tenant.manage`, the token also has an
-//! administrator's permissions in the application's tenant. It has no session, so that tenant stores no credential that
-//! gives access to the system tenant.
+//! administrator's permissions in the application's tenant. The token has no session. The application's tenant
+//! therefore never stores a credential that gives access to the system tenant.
 
 use felix_auth::{Action, Claims, Held, Object, tenant_admin_policies};
 use felix_meta::TenantEntry;

@@ -26,8 +26,9 @@ fn ended() -> Refusal {
     Refusal::sign_in_again("the refresh token is not valid; sign in again")
 }
 
-/// Returns the time after which a session that began at an identity provider cannot be refreshed, because the user's
-/// groups may be stale. A service account's session has no such limit, because every refresh checks the account again.
+/// Returns the time after which a session can no longer be refreshed. A sign-in through an identity provider has this
+/// limit because the user's groups may become stale. A service account's session has no such limit, because every
+/// refresh checks the account again.
 fn ends_at(app: &App, session: &SessionRecord) -> Option<TimeMs> {
     let longest = app.config.sign_in_max_age_seconds.saturating_mul(1000);
     let ends = session.created_at_ms.0.saturating_add(longest);

@@ -78,8 +78,8 @@ impl Address {
                 let mut options: PgConnectOptions = format!("postgres://{user}{host}{path}")
                     .parse()
                     .map_err(|_| AddressRefused::Malformed)?;
-                // With `sslmode=require` and a root certificate, libpq verifies the server, but the driver would accept
-                // any certificate. Follow libpq.
+                // Given `sslmode=require` and a root certificate, verify the server as libpq does. The sqlx driver
+                // would otherwise accept any certificate.
                 if has_root && matches!(options.get_ssl_mode(), PgSslMode::Require) {
                     options = options.ssl_mode(PgSslMode::VerifyCa);
                 }

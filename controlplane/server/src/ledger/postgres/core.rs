@@ -92,8 +92,8 @@ impl Core {
         tip.clone()
     }
 
-    /// Checks that the database still has `known`, which was this process's newest record when the query was sent. Then
-    /// advances the tip to the database's newest record.
+    /// Checks that the database still has the record `known`, the newest record that this process knew of when it sent
+    /// the query. Then advances the tip to the database's newest record.
     ///
     /// # Errors
     /// A message for operators if the database lacks the known record, belongs to another cluster or has a newer

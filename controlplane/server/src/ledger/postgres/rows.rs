@@ -155,9 +155,9 @@ pub(super) async fn newest(connection: &mut PgConnection, known: Revision) -> Re
 
 /// Inserts a batch atomically and notifies the listeners.
 ///
-/// The primary key refuses a duplicate revision only while that row is in the table, not once it is archived. So the
-/// statement locks the row that precedes the batch, or row 1 if the batch starts the ledger. Until the statement ends,
-/// a trim cannot archive the locked row or any later one.
+/// The primary key cannot reject a duplicate of a revision that has been moved to the archive. To prevent such a
+/// duplicate, the statement locks the row that precedes the batch, or row 1 if the batch starts the ledger. Until the
+/// statement ends, a trim cannot archive the locked row or any later one.
 pub(super) async fn insert(
     connection: &mut PgConnection,
     batch: &Batch,

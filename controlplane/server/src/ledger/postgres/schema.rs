@@ -23,8 +23,8 @@ pub(super) async fn migrate(
     // Check without the lock first, because usually there is nothing to migrate.
     let (mut version, mut owner) = read_version(connection).await.map_err(refused)?;
     if version < VERSION {
-        // Lock before the transaction begins, so that it sees tables that another instance has just created. On any
-        // error the connection is dropped, which releases the lock.
+        // Take the lock before the transaction begins, so that the transaction sees tables that another instance has
+        // just created. On any error the connection is dropped, which releases the lock.
         lock(connection, "SELECT pg_advisory_lock($1)")
             .await
             .map_err(refused)?;

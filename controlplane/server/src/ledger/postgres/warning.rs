@@ -1,8 +1,8 @@
 //! Turns a PostgreSQL warning into an error.
 //!
 //! If a commit's wait for a synchronous standby is cancelled, PostgreSQL reports success. It only warns that the commit
-//! may not have reached a standby. The warning's text depends on the server's language, so any warning is treated as
-//! this one. sqlx exposes warnings only as log events.
+//! may not have reached a standby. The warning's text depends on the server's language, so every warning is assumed to
+//! mean that. The warnings are captured from log events, because sqlx exposes them in no other way.
 
 use std::fmt::Debug;
 use std::sync::{Arc, OnceLock};

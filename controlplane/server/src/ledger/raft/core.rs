@@ -63,7 +63,8 @@ pub struct Timing {
     pub heartbeat: Duration,
     /// The shortest election timeout.
     pub election_min: Duration,
-    /// The longest election timeout (exclusive). Each start picks a random value in the range.
+    /// The longest election timeout (exclusive). At startup, a member picks a random timeout between `election_min` and
+    /// this value.
     pub election_max: Duration,
     /// How long an append or a confirmation may take.
     pub answer: Duration,

@@ -48,7 +48,7 @@ pub enum LogFailed {
         why: String,
     },
     /// An entry is out of sequence.
-    #[error("entry {found} is out of sequence; the log expects {expected}")]
+    #[error("raft entry {found} is out of sequence; the log expects entry {expected}")]
     Gap {
         /// The next index.
         expected: u64,

@@ -1,8 +1,8 @@
 //! Stores the Raft log, the vote and the purge point on disk.
 //!
 //! Each entry is its own journal batch, so that the log can be truncated between any two entries. Entry `base + n` is
-//! at offset `n` in the directory that `log.json` names. A purge beyond the last entry starts a new directory, because
-//! it leaves a gap in the indexes and offsets cannot have gaps.
+//! at offset `n` in the directory that `log.json` names. A purge beyond the last entry leaves a gap in the Raft
+//! indexes. Journal offsets cannot have gaps, so such a purge starts a new directory.
 
 use std::fmt::Debug;
 use std::ops::{Bound, RangeBounds};
@@ -163,9 +163,9 @@ impl LogStore {
         held.vote.is_none() && held.last.is_none()
     }
 
-    /// Makes the log consistent with the last applied entry. If the log lacks that entry, it is replaced by an empty
-    /// log that starts after it. This is safe because an applied entry is committed, so any entries that conflict with
-    /// it were never committed.
+    /// Makes the log consistent with the last applied entry. If that entry is missing and was not purged, the log is
+    /// replaced by an empty one that starts after the entry. This is safe because an applied entry is committed, so any
+    /// entries that conflict with it were never committed.
     pub(crate) fn agree_with(&self, applied: Option<LogId>) -> Result<(), LogFailed> {
         let Some(applied) = applied else {
             return Ok(());
@@ -183,7 +183,7 @@ impl LogStore {
             _ => {
                 tracing::warn!(
                     index = applied.index,
-                    "restarting the raft log after the last applied entry"
+                    "the raft log lacks the last applied entry; starting an empty log after that entry"
                 );
                 held.begin_at(applied)
             }
@@ -289,7 +289,7 @@ impl StoreState {
         let end = Offset(upto.index + 1 - self.file.base);
         if let Err(error) = self.log.forget_before(end) {
             // Only warn, because the entries are already unreachable and the next purge removes them.
-            tracing::warn!(%error, "purged entries were not removed");
+            tracing::warn!(%error, "cannot delete purged entries from the raft log");
         }
         Ok(())
     }
@@ -313,7 +313,7 @@ impl StoreState {
         if let Err(error) =
             durable::remove_log(&*self.raft_dir.disk, &directory(&self.raft_dir, old))
         {
-            tracing::warn!(%error, "an old raft log was not removed");
+            tracing::warn!(%error, "cannot delete an old raft log");
         }
         Ok(())
     }
@@ -329,7 +329,8 @@ impl StoreState {
     }
 }
 
-/// Downgrades a stored leader's vote to a candidate's, so that a restarted member does not resume leading.
+/// If the stored vote says that this member is the leader, makes it a candidate instead. A restarted member then does
+/// not resume leading.
 ///
 /// With its stored vote, openraft would let the member lead again at once. The member would then confirm reads from its
 /// applied state, which may lack writes that it acknowledged before it stopped. As a candidate it must win a new term,

@@ -1,10 +1,10 @@
 //! Manages the Raft membership: forms the cluster, adds and removes members, and readmits those with a new disk.
 //!
 //! The membership ties each voter to a storage id, which identifies its disk. A voter that returns with an empty disk
-//! has lost its vote and its log, so a majority of the others removes it. It then rejoins as a learner, and becomes a
-//! voter once it holds everything that was committed when the leader first saw it. Before the removal, the leader
-//! records the member under `expects` in the leader's own membership entry. If the leader changes, the next one then
-//! knows to add the member again.
+//! has lost its vote and its log, so a majority of the others removes it. The member then rejoins as a learner. It
+//! becomes a voter again once it holds every entry that was committed when the leader first saw it as a learner. Before
+//! the removal, the leader adds the member to the `expects` list in its own membership entry. That list tells any later
+//! leader to add the member again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -116,8 +116,9 @@ impl Core {
         *logged = now;
     }
 
-    /// Triggers a checkpoint once `UNWRITTEN_BYTES` of records were added, however few entries that is. This limits
-    /// memory use after a crash, because openraft then loads all entries since the last checkpoint.
+    /// Triggers a checkpoint once `UNWRITTEN_BYTES` of records were added, even if they came in only a few Raft
+    /// entries. This limits memory use after a crash, because openraft then loads all entries since the last
+    /// checkpoint.
     async fn checkpoint_if_due(&self) {
         let much = self.records.held().unwritten >= UNWRITTEN_BYTES;
         if much && let Err(error) = self.raft.trigger().snapshot().await {
@@ -133,8 +134,8 @@ impl Core {
             .map_err(|error| error.to_string())
     }
 
-    /// Forms a new cluster if this member is configured to, has the lowest number, and finds all peers running with
-    /// blank disks.
+    /// Forms a new cluster if three conditions hold: this member is configured to form one, it has the lowest number,
+    /// and all peers are running with blank disks.
     async fn form(&self) {
         let peers = &self.options.peers;
         let first = peers.keys().next() == Some(&self.options.member);
@@ -174,7 +175,7 @@ impl Core {
         }
         tracing::info!(members = members.len(), "forming a new cluster");
         if let Err(error) = self.initialize(members).await {
-            tracing::warn!(%error, "the cluster was not formed");
+            tracing::warn!(%error, "cannot form the raft cluster");
         }
     }
 
@@ -258,7 +259,8 @@ impl Core {
         holds.is_some_and(|holds| holds.is_some_and(|last| last.index + 1 >= upto))
     }
 
-    /// Removes a member whose storage id has changed. It first adds the member to `expects`, so that it can rejoin.
+    /// Removes a member whose storage id has changed. The member is first put on the `expects` list, so that the leader
+    /// later adds it again.
     async fn evict(
         &self,
         member: u64,

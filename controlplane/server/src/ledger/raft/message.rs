@@ -129,7 +129,7 @@ pub(crate) struct Here {
     pub(crate) storage: StorageId,
     /// Whether the member has never voted or stored an entry.
     pub(crate) blank: bool,
-    /// The peers with which it would form a new cluster, if it is configured to.
+    /// The peers with which the member would form a new cluster. `None` if it is not configured to form one.
     pub(crate) forms: Option<BTreeMap<u64, String>>,
 }
 

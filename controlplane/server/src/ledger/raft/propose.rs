@@ -28,9 +28,9 @@ const TRY: Duration = Duration::from_millis(1500);
 /// the control plane can still accept commands that free space.
 pub(crate) const RESERVE_BYTES: u64 = 16 * 1024 * 1024;
 
-/// Appends up to this size, such as deleting a stream, need only a quarter of the reserve to be free. If another
-/// program fills the disk, the ballast file (a placeholder that reserves space) is deleted. That frees twice the
-/// required amount, so small appends still work.
+/// Appends up to this size, such as deleting a stream, need only a quarter of the reserve to be free. The preallocated
+/// emergency space (the ballast) counts as free, and covers that quarter twice over. So small appends still work after
+/// another program has filled the disk.
 const SMALL_APPEND_BYTES: u64 = 64 * 1024;
 
 /// The outcome of one append attempt.
@@ -161,7 +161,8 @@ impl Core {
         }
         match timeout(wait, self.raft.client_write(proposal)).await {
             Ok(Ok(written)) => Ok(written.data),
-            // The entry may already be in this member's log and in others', so it may still commit.
+            // This member is no longer the leader. The entry may still commit, because it may already be in some
+            // members' logs.
             Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_)))) => {
                 Err(Refused::unknown("leadership was lost"))
             }

@@ -144,8 +144,8 @@ impl RaftDir {
             .map_err(|error| unreadable(error.to_string()))
     }
 
-    /// Durably replaces a small file with one line of JSON and one with its checksum. Without the checksum, a flipped
-    /// digit in a vote would still parse.
+    /// Durably replaces a small file. The new file has a line of JSON, followed by a line with its checksum. Without
+    /// the checksum, a flipped digit in a vote would still parse.
     pub(crate) fn write<T: Serialize>(&self, name: &str, value: &T) -> Result<(), RaftDirRefused> {
         let file = self.file(name);
         let mut bytes = serde_json::to_vec(value).map_err(|error| RaftDirRefused::Unreadable {

@@ -8,7 +8,7 @@
 //! ```
 //!
 //! The last header shows how far the Raft log was applied, so the record log needs no sync on each write. If a power
-//! cut loses its tail, those entries are applied again from the Raft log, which keeps every entry since the last
+//! cut loses the newest records, they are applied again from the Raft log, which keeps every entry since the last
 //! checkpoint.
 
 use std::sync::Arc;
@@ -205,7 +205,7 @@ impl RecordLog {
     /// Makes the current applied position visible to readers, and wakes all waiters.
     pub(crate) fn publish(&self) {
         let reach = self.held().reach();
-        // Update both under the lock, so that `reach` and the watch channel always agree.
+        // Hold the lock while updating the position and the watch channel, so that the two always agree.
         let mut published = self.published.lock();
         *published = reach;
         self.revision.send_if_modified(|known| {

@@ -75,11 +75,11 @@ impl From<StorageId> for String {
 pub struct Member {
     /// Its peer address as `host:port`, or empty for a single voter.
     pub address: String,
-    /// The storage id of the member's disk. Raft RPCs to the member carry this id, and it refuses them if its own
-    /// differs.
+    /// The storage id of the member's disk. Raft RPCs to the member carry this id. The member refuses them if its disk
+    /// has a different id.
     pub storage: StorageId,
-    /// Members waiting to be added, with their addresses. The leader stores them in its own entry, where the next
-    /// leader finds them and finishes adding them.
+    /// Members waiting to be added, with their addresses. The leader stores this list in its own membership entry, so
+    /// that the next leader can finish adding them.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub expects: BTreeMap<u64, String>,
 }

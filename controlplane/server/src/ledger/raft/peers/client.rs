@@ -114,8 +114,8 @@ impl HttpTransport {
         let status = response.status();
         if status != StatusCode::OK {
             let detail = format!("it answered {status}");
-            // Count the message as not delivered only if the peer listener's header says so. Without the header, a
-            // proxy may have forwarded the message, or the listener may have read it and timed out.
+            // Only the `UNREAD` header proves that the message was not delivered. Without it, the error may come from a
+            // proxy that had already forwarded the message, or from a listener that read it and then timed out.
             return Err(match response.headers().contains_key(UNREAD) {
                 true => unreachable(detail),
                 false => CallFailed::Lost { member, detail },

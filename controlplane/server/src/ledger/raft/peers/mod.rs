@@ -24,7 +24,7 @@ pub(crate) const MEMBER: &str = "x-felix-member";
 /// The response header that tells the caller that its message was refused without being read.
 pub(crate) const UNREAD: &str = "x-felix-unread";
 
-/// The largest message or reply, in bytes. The largest message holds one entry with one append.
+/// The largest message or reply, in bytes. It leaves room for a Raft entry that carries the largest possible append.
 pub(crate) const MESSAGE_BYTES_MAX: usize = 34 * 1024 * 1024;
 
 /// The most messages handled at once. Each member sends only a few to each peer.
