@@ -1,4 +1,4 @@
-//! Sends one JSON request of the base Felix protocol on a new stream, and reads its answer.
+//! Sends one JSON request of the published protocol on a new stream, and reads its answer.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

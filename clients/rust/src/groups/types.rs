@@ -48,7 +48,7 @@ pub struct GroupRecord {
     pub skipped_before: u64,
     /// When the record was appended, in Unix milliseconds; 0 if the broker does not report it.
     pub timestamp_ms: i64,
-    /// The record's key. Always `None` from a broker that speaks only the base Felix protocol.
+    /// The record's key. Always `None` from a broker that speaks only the published protocol.
     pub key: Option<Bytes>,
     /// The record's headers, in order.
     pub headers: Vec<(Bytes, Option<Bytes>)>,

@@ -98,7 +98,7 @@ impl Cache {
     }
 
     /// Reads many keys and returns their entries in the same order. This takes one request, or a few if the values are
-    /// large. A broker that speaks only the base Felix protocol needs one request per key.
+    /// large. A broker that speaks only the published protocol needs one request per key.
     pub async fn get_many<K>(
         &self,
         keys: impl IntoIterator<Item = K>,

@@ -1,4 +1,4 @@
-//! Translates consumer group calls for the base Felix protocol, which settles only one record per request.
+//! Translates consumer group calls for the published protocol, which settles only one record per request.
 
 use felix_wire::extension::requests::{
     Claim, Claimed, DeadLetter, DeadLetters, GroupDeleted, GroupDescribed, GroupExtend,
@@ -192,7 +192,7 @@ impl Asking<'_> {
         Ok(answer!(answer, GroupDeadLetterList, self.request_id)?.offsets)
     }
 
-    /// Builds a page of dead letters. The base protocol reports only their offsets.
+    /// Builds a page of dead letters. The published protocol reports only their offsets.
     pub(super) fn page(offsets: Vec<u64>, after: Option<u64>, limit: u32) -> Asked {
         let limit = usize::try_from(limit).unwrap_or(usize::MAX);
         let limit = if limit == 0 { usize::MAX } else { limit };
