@@ -159,6 +159,16 @@ test("a transaction finishes a job only for the group that delivered it", async 
   await finish("g");
 });
 
+test("a worker with an invalid timeout stops without spending an attempt", async () => {
+  const stream = create("stream", "--shards", "1");
+  await client.publish(stream, "job");
+  const group = client.group(stream, "g");
+  const worker = group.transactionalWorker(() => {}, { timeoutMs: 15_000_000 });
+  await assert.rejects(worker.run(), { code: "invalid_transaction_timeout" });
+  const [job] = await group.poll(0, { waitMs: 120_000 });
+  assert.equal(job.attempts, 1);
+});
+
 test("a token function is asked again, and its error is reported", async () => {
   const tokens = ["nonsense", JSON.parse(readFileSync(process.env.READY, "utf8")).token];
   const token = async () => tokens.shift() ?? Promise.reject(new Error("none left"));

@@ -73,6 +73,27 @@ def test_a_job_is_finished_only_for_the_group_and_stream_that_delivered_it(dev):
             txn.ack(group, new)
 
 
+def test_a_worker_with_an_invalid_timeout_stops_without_spending_an_attempt(dev):
+    stream = dev.stream("--shards", 1)
+    with felix.connect() as client:
+        group = client.group(stream, "g")
+        client.publish(stream, "job")
+        with raises(felix.FelixError, "invalid_transaction_timeout"):
+            group.transactional_worker(lambda txn, job: None, timeout=15_000).run()
+        assert [job.attempts for job in group.poll(0, wait=PATIENCE)] == [1]
+
+
+def test_a_function_that_yields_is_refused(dev):
+    def body(txn, job=None):
+        yield
+
+    with felix.connect() as client:
+        with raises(TypeError, "must not yield"):
+            client.transact(body)
+        with raises(TypeError, "must not yield"):
+            client.group(dev.stream(), "g").transactional_worker(body)
+
+
 async def test_an_async_worker_applies_each_job_once_although_attempts_fail(dev):
     stream, cache = dev.stream(), dev.cache()
 

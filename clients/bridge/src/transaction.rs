@@ -22,13 +22,17 @@ pub(crate) struct Transaction {
     attempt: Mutex<Outcome<felix_client::Transaction>>,
 }
 
+/// Takes the arguments `id`, `timeout` and `attempts`.
+pub(crate) fn options(client: &Client, args: &mut Args) -> Outcome<Transactions> {
+    let mut options = client.transactions();
+    options = args.apply(options, "id", |it, id: String| it.id(&id))?;
+    options = args.apply(options, "timeout", Transactions::timeout)?;
+    args.apply(options, "attempts", Transactions::attempts)
+}
+
 impl Transaction {
     pub(crate) fn begin(client: Client, mut args: Args) -> Outcome<Arc<Self>> {
-        let mut options = client.transactions();
-        options = args.apply(options, "id", |it, id: String| it.id(&id))?;
-        options = args.apply(options, "timeout", Transactions::timeout)?;
-        options = args.apply(options, "attempts", Transactions::attempts)?;
-        let attempt = Mutex::new(Ok(options.begin()));
+        let attempt = Mutex::new(Ok(options(&client, &mut args)?.begin()));
         Ok(Arc::new(Self { client, attempt }))
     }
 

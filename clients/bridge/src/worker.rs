@@ -10,8 +10,8 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::args::Args;
 use crate::failure::{Failure, Outcome};
-use crate::groups;
 use crate::value::{Value, row};
+use crate::{groups, transaction};
 
 type Done = oneshot::Sender<Result<(), String>>;
 
@@ -41,9 +41,8 @@ impl Worker {
         let mut options = groups::group(client, &mut args)?.worker(&args.text("name")?);
         options = args.apply(options, "visibility", WorkerOptions::visibility)?;
         options = args.apply(options, "grace", WorkerOptions::grace)?;
-        if args.or_default("handler_acks")? {
-            options = options.handler_acks();
-        }
+        let handler_acks: bool = args.or_default("handler_acks")?;
+        let transactions = transaction::options(client, &mut args)?;
         options = match args.required("concurrency")? {
             0 => {
                 return Err(Failure::wrong_value(
@@ -68,7 +67,11 @@ impl Worker {
             }
         };
         tokio::spawn(async move {
-            let ended = Box::pin(options.run_until(stopped, handler)).await;
+            let ended = if handler_acks {
+                Box::pin(options.run_with_handler_acks(&transactions, stopped, handler)).await
+            } else {
+                Box::pin(options.run_until(stopped, handler)).await
+            };
             let _ = sender.send(Message::Ended(ended));
         });
         Ok(Arc::new(Self {

@@ -76,7 +76,8 @@ export class Group {
         txn.ack(this, job);
         return handler(txn, job, context);
       });
-    return new Worker(this.#handle, { ...this.where, handler_acks: true }, handle, options);
+    const args = { ...this.where, handler_acks: true, id: options.id, timeout: seconds(options.timeoutMs) };
+    return new Worker(this.#handle, args, handle, options);
   }
 
   /** Claims records. Unlike a worker, it renews no claims and keeps no order for keys. */

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from ._calls import Args, Async, Blocking, Handle, nothing, operation
 from ._records import DeadLetter, GroupRecord, ShardProgress, start_of
-from ._transaction import AsyncTransaction, Transaction, transact, transact_async
+from ._transaction import AsyncTransaction, Transaction, refuse_generator, transact, transact_async
 from ._worker import AsyncWorker, Worker
 
 if TYPE_CHECKING:
@@ -158,16 +158,18 @@ class Group(_Group[Callable[[GroupRecord], object], Worker], Blocking):
         """Like `worker`, but each job is finished in one transaction with its writes. See `Connection.transact`."""
         if not callable(handler) or inspect.iscoroutinefunction(handler):
             raise TypeError("the handler must be a plain function; for an async one, use felix.connect_async")
+        refuse_generator(handler)
+        options = {"id": id, "timeout": timeout}
 
         def handle(job: GroupRecord) -> None:
             def body(txn: Transaction) -> object:
                 txn.ack(self, job)
                 return handler(txn, job)
 
-            transact(self._handle, {"id": id, "timeout": timeout}, body)
+            transact(self._handle, options, body)
 
         args = {"concurrency": concurrency, "name": name, "visibility": visibility, "grace": grace}
-        return Worker(self._handle, {**self._where, **args, "handler_acks": True}, handle)
+        return Worker(self._handle, {**self._where, **args, **options, "handler_acks": True}, handle)
 
 
 class AsyncGroup(_Group[Callable[[GroupRecord], Awaitable[object]], AsyncWorker], Async):
@@ -189,13 +191,14 @@ class AsyncGroup(_Group[Callable[[GroupRecord], Awaitable[object]], AsyncWorker]
         """Like `worker`, but each job is finished in one transaction with its writes. See `Connection.transact`."""
         if not callable(handler):
             raise TypeError("the handler must be an async function")
+        options = {"id": id, "timeout": timeout}
 
         async def handle(job: GroupRecord) -> None:
             async def body(txn: AsyncTransaction) -> None:
                 txn.ack(self, job)
                 await handler(txn, job)
 
-            await transact_async(self._handle, {"id": id, "timeout": timeout}, body)
+            await transact_async(self._handle, options, body)
 
         args = {"concurrency": concurrency, "name": name, "visibility": visibility, "grace": grace}
-        return AsyncWorker(self._handle, {**self._where, **args, "handler_acks": True}, handle)
+        return AsyncWorker(self._handle, {**self._where, **args, **options, "handler_acks": True}, handle)

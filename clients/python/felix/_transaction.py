@@ -130,7 +130,14 @@ class AsyncTransaction(_Transaction, Async):
         self.abort()
 
 
+def refuse_generator(body: object) -> None:
+    """Calling a generator function runs none of its code, so the transaction would commit without its writes."""
+    if inspect.isgeneratorfunction(body) or inspect.isasyncgenfunction(body):
+        raise TypeError("the function of a transaction must not yield")
+
+
 def transact(connection: Handle, options: Args, body: Callable[[Transaction], T]) -> T:
+    refuse_generator(body)
     handle = begin(connection, options)
     while True:
         txn = Transaction(handle, is_borrowed=True)

@@ -278,6 +278,27 @@ async fn concurrent_transactions_on_one_key_lose_no_update() -> Outcome {
 }
 
 #[tokio::test]
+async fn a_worker_that_lost_its_id_stops_without_spending_an_attempt() -> Outcome {
+    let (cluster, client, leader) = start().await?;
+    let transactions = client.transactions().id("only");
+    transactions.run(deposit).await?;
+    let successor = cluster.client(leader).await?;
+    successor.transactions().id("only").run(deposit).await?;
+    client.publish("jobs", "deposit").await?;
+    let (group, options) = (client.group("jobs", "g")?, transactions.clone());
+    let handler = move |_| {
+        let options = options.clone();
+        async move { options.run(deposit).await }
+    };
+    let worker = group.worker("w");
+    let running = worker.run_with_handler_acks(&transactions, std::future::pending(), handler);
+    let ended = tokio::time::timeout(PATIENCE, running).await?;
+    assert_eq!(ended.err().ok_or("no error")?.code(), "producer_fenced");
+    assert_eq!(claim(&group).await?.attempts, 1);
+    Ok(())
+}
+
+#[tokio::test]
 async fn each_job_takes_effect_once_although_a_broker_dies() -> Outcome {
     const JOBS: u32 = 20;
     let (mut cluster, client, leader) = start().await?;

@@ -65,6 +65,17 @@ impl TransactionFailed {
         }
     }
 
+    /// This error as a [`CallFailed`], or `None` if a retry may fix it.
+    pub(crate) fn as_fatal(&self) -> Option<CallFailed> {
+        if self.retry() != Retry::Fatal {
+            return None;
+        }
+        if let Self::Call(failed) = self {
+            return Some(failed.clone());
+        }
+        Self::refused(self.code(), self.to_string()).as_fatal()
+    }
+
     /// Builds the error for a refusal that a retry of the transaction will not fix.
     pub(crate) fn refused(code: &str, message: String) -> Self {
         Self::Call(CallFailed::Refused(Refused {

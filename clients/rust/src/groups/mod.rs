@@ -33,7 +33,7 @@ pub use self::job::Job;
 pub use self::membership::GroupMember;
 pub use self::retry::AfterFailure;
 pub(crate) use self::retry::is_unsupported;
-pub(crate) use self::run::terminated;
+pub(crate) use self::run::{HandlerFailed, terminated};
 pub use self::types::{
     Claim, DeadLetter, GroupRecord, GroupStanding, LettersMoved, Origin, PollOptions, Position,
     Unsettled,

@@ -15,6 +15,14 @@ use crate::error::CallFailed;
 /// How long a stopping worker waits for the broker to settle its jobs. Any remaining claims simply expire.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(15);
 
+/// Why a handler failed.
+pub(crate) enum HandlerFailed {
+    /// The attempt failed for this reason, and counts against the job.
+    Attempt(String),
+    /// No job can succeed on this worker. It releases the job, and stops with this error.
+    Worker(CallFailed),
+}
+
 impl WorkerOptions {
     /// How many handlers [`run`](Self::run) runs at once; 1 by default.
     pub fn concurrency(mut self, jobs: usize) -> Self {
@@ -25,13 +33,6 @@ impl WorkerOptions {
     /// How long running handlers may take after the signal to stop; 25 s by default.
     pub fn grace(mut self, grace: Duration) -> Self {
         self.grace = grace;
-        self
-    }
-
-    /// Declares that each handler [acknowledges its job in a transaction](crate::Transaction::ack). The worker then
-    /// sends no acknowledgement of its own when the handler succeeds.
-    pub fn handler_acks(mut self) -> Self {
-        self.handler_acks = true;
         self
     }
 
@@ -73,6 +74,24 @@ impl WorkerOptions {
         F: Future<Output = Result<(), E>> + Send + 'static,
         E: Display,
     {
+        let handler = move |record| {
+            let handled = handler(record);
+            async move {
+                let failed = |error: E| HandlerFailed::Attempt(format!("{error:#}"));
+                handled.await.map_err(failed)
+            }
+        };
+        self.run_jobs(stop, handler).await
+    }
+
+    pub(crate) async fn run_jobs<F>(
+        self,
+        stop: impl Future<Output = ()>,
+        handler: impl Fn(GroupRecord) -> F + Send + Sync + 'static,
+    ) -> Result<(), CallFailed>
+    where
+        F: Future<Output = Result<(), HandlerFailed>> + Send + 'static,
+    {
         let (concurrency, grace, handler) = (self.concurrency, self.grace, Arc::new(handler));
         let mut stop = pin!(stop);
         let mut worker = tokio::select! {
@@ -87,7 +106,10 @@ impl WorkerOptions {
                 () = &mut stop => break Ok(()),
                 Some(ended) = running.handlers.join_next_with_id() => {
                     running.settle(ended);
-                    continue;
+                    match running.fault.take() {
+                        Some(fault) => break Err(fault),
+                        None => continue,
+                    }
                 }
                 claimed = worker.next_batch(free), if free > 0 => claimed,
             };
@@ -97,9 +119,7 @@ impl WorkerOptions {
             };
             for job in jobs {
                 let (handler, record) = (Arc::clone(&handler), GroupRecord::clone(&job));
-                let task = running.handlers.spawn(async move {
-                    handler(record).await.map_err(|error| format!("{error:#}"))
-                });
+                let task = running.handlers.spawn(async move { handler(record).await });
                 running.jobs.insert(task.id(), job);
             }
             // Yield so that quick handlers can finish, and the next poll can claim more jobs at once.
@@ -132,16 +152,23 @@ impl WorkerOptions {
 /// The jobs that have begun and are not settled yet.
 #[derive(Default)]
 struct Running {
-    handlers: JoinSet<Result<(), String>>,
+    handlers: JoinSet<Result<(), HandlerFailed>>,
     jobs: HashMap<Id, Job>,
     settling: JoinSet<()>,
+    /// The error with which a handler has asked the worker to stop.
+    fault: Option<CallFailed>,
 }
 
 impl Running {
     /// Reports a job's result to the broker in the background, so that another handler can start at once.
-    fn settle(&mut self, ended: Result<(Id, Result<(), String>), JoinError>) {
+    fn settle(&mut self, ended: Result<(Id, Result<(), HandlerFailed>), JoinError>) {
         let (id, outcome) = match ended {
-            Ok((id, outcome)) => (id, Some(outcome)),
+            Ok((id, Ok(()))) => (id, Some(Ok(()))),
+            Ok((id, Err(HandlerFailed::Attempt(reason)))) => (id, Some(Err(reason))),
+            Ok((id, Err(HandlerFailed::Worker(fault)))) => {
+                self.fault = Some(fault);
+                (id, None)
+            }
             Err(error) => (error.id(), error.is_panic().then(|| Err(error.to_string()))),
         };
         let Some(job) = self.jobs.remove(&id) else {

@@ -51,7 +51,8 @@ pub struct WorkerOptions {
     pub(super) key_order: KeyOrder,
     pub(super) concurrency: usize,
     pub(super) grace: Duration,
-    pub(super) handler_acks: bool,
+    /// Whether each handler acknowledges its own job, in a transaction.
+    pub(crate) handler_acks: bool,
 }
 
 impl Group {

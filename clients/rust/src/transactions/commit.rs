@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use super::Transactions;
-use super::ids::Session;
+use super::ids::{Pool, Session};
 use super::outcome::{Next, Pending, stamp_of};
 use super::writes::{Publish, Writes};
 use crate::calls::{Repeat, Width, ask_width, millis_u32};
@@ -53,6 +53,7 @@ struct Plan {
 /// One commit under one transactional id.
 struct Commit<'a> {
     raw: Raw,
+    pool: &'a Pool,
     session: &'a mut Session,
     timeout_ms: u32,
     /// The time limit for each of the commit's two phases: sending the writes, and finding out the outcome.
@@ -79,6 +80,7 @@ pub(super) async fn commit(options: Transactions, writes: Writes) -> Result<(), 
     let request_timeout = inner.brokers.config.request_timeout;
     let commit = Commit {
         raw: options.client.raw(),
+        pool: &pool,
         session: &mut session,
         timeout_ms,
         patience: Duration::from_millis(timeout_ms.into()) + request_timeout,
@@ -164,8 +166,16 @@ impl Commit<'_> {
         }
     }
 
-    /// Starts a new epoch. This aborts the id's open transaction, and resets all sequences.
+    /// Starts a new epoch, and records in the pool whether the id can be used. Workers stop if it cannot.
     async fn init(&mut self) -> Result<ProducerEpoch, TransactionFailed> {
+        let started = self.start_epoch().await;
+        let refusal = started.as_ref().err().and_then(TransactionFailed::as_fatal);
+        self.pool.set_refusal(self.timeout_ms, refusal);
+        started
+    }
+
+    /// A new epoch aborts the id's open transaction, and resets all sequences.
+    async fn start_epoch(&mut self) -> Result<ProducerEpoch, TransactionFailed> {
         self.session.timeout_ms = None;
         loop {
             let held = self.session.producer;

@@ -50,6 +50,8 @@ pub(super) struct Pool {
     remembered: Option<ProducerEpoch>,
     permits: Semaphore,
     idle: Mutex<Vec<Session>>,
+    /// The timeout and the error of the latest attempt to start an epoch, if a retry cannot fix that error.
+    refusal: Mutex<Option<(u32, CallFailed)>>,
 }
 
 /// The client's state for one transactional id.
@@ -94,6 +96,7 @@ impl Ids {
             remembered: (ids.recent.remove(pattern)).or_else(|| ids.older.remove(pattern)),
             permits: Semaphore::new(permits),
             idle: Mutex::default(),
+            refusal: Mutex::default(),
         });
         if ids.pools.len() >= POOLS_MAX {
             ids.free_unused();
@@ -151,6 +154,16 @@ impl Pool {
 
     pub(super) fn give_back(&self, session: Session) {
         self.idle.lock().push(session);
+    }
+
+    /// Why the pool's ids cannot be used with this timeout, if the coordinator has refused them.
+    pub(super) fn refusal(&self, timeout_ms: u32) -> Option<CallFailed> {
+        let (refused_ms, refusal) = self.refusal.lock().clone()?;
+        (refused_ms == timeout_ms).then_some(refusal)
+    }
+
+    pub(super) fn set_refusal(&self, timeout_ms: u32, refusal: Option<CallFailed>) {
+        *self.refusal.lock() = refusal.map(|refusal| (timeout_ms, refusal));
     }
 }
 

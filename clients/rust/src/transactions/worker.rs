@@ -4,9 +4,10 @@ use std::error::Error;
 use std::fmt::Display;
 use std::sync::Arc;
 
-use super::Transaction;
+use super::{Transaction, Transactions};
+use crate::calls::millis_u32;
 use crate::error::CallFailed;
-use crate::groups::{GroupRecord, WorkerOptions, terminated};
+use crate::groups::{GroupRecord, HandlerFailed, WorkerOptions, terminated};
 
 impl WorkerOptions {
     /// Like [`run_in_transactions_until`](Self::run_in_transactions_until), stopping at SIGTERM or Ctrl-C.
@@ -25,8 +26,8 @@ impl WorkerOptions {
     /// each job takes effect exactly once, although [`Transactions::run`](crate::Transactions::run) may call the
     /// handler several times.
     ///
-    /// This method uses the default transaction options. For other options, run the transaction yourself, and set
-    /// [`handler_acks`](Self::handler_acks).
+    /// This method uses the default transaction options. For other options, use
+    /// [`run_with_handler_acks`](Self::run_with_handler_acks).
     pub async fn run_in_transactions_until<F, E>(
         self,
         stop: impl Future<Output = ()>,
@@ -36,6 +37,7 @@ impl WorkerOptions {
         F: Future<Output = Result<(), E>> + Send + 'static,
         E: Display,
     {
+        let transactions = self.group.client().transactions();
         let shared = Arc::new((self.group.clone(), handler));
         let transact = move |job: GroupRecord| {
             let shared = Arc::clone(&shared);
@@ -50,6 +52,42 @@ impl WorkerOptions {
                 group.client().transactions().run(body).await
             }
         };
-        self.handler_acks().run_until(stop, transact).await
+        self.run_with_handler_acks(&transactions, stop, transact)
+            .await
+    }
+
+    /// Like [`run_until`](Self::run_until), for a handler that runs its own transaction with the options
+    /// `transactions`, and [acknowledges its job](Transaction::ack) in it.
+    ///
+    /// # Errors
+    /// Also fails when the client cannot use the transactional id: another client took it, a permission is missing, or
+    /// the timeout is invalid. Every job would fail in that case, so the worker releases its jobs without counting an
+    /// attempt.
+    pub async fn run_with_handler_acks<F, E>(
+        mut self,
+        transactions: &Transactions,
+        stop: impl Future<Output = ()>,
+        handler: impl Fn(GroupRecord) -> F + Send + Sync + 'static,
+    ) -> Result<(), CallFailed>
+    where
+        F: Future<Output = Result<(), E>> + Send + 'static,
+        E: Display,
+    {
+        self.handler_acks = true;
+        let ids = &transactions.client.inner.transactional_ids;
+        let (pool, timeout_ms) = (ids.pool(&transactions.id), millis_u32(transactions.timeout));
+        pool.set_refusal(timeout_ms, None);
+        let handler = move |record| {
+            let (handled, pool) = (handler(record), Arc::clone(&pool));
+            async move {
+                handled
+                    .await
+                    .map_err(|error| match pool.refusal(timeout_ms) {
+                        Some(refusal) => HandlerFailed::Worker(refusal),
+                        None => HandlerFailed::Attempt(format!("{error:#}")),
+                    })
+            }
+        };
+        self.run_jobs(stop, handler).await
     }
 }
