@@ -89,7 +89,7 @@ actions! {
 impl Action {
     /// The older, wider actions that allow this one over the same object.
     ///
-    /// This keeps tokens working that were minted before the narrower actions existed.
+    /// Tokens that were minted before the narrower actions existed therefore keep working.
     #[must_use]
     pub const fn implied_by(self) -> &'static [Self] {
         match self {

@@ -44,7 +44,7 @@ impl CertificateNames {
     }
 
     /// Whether the certificate names a principal, by the URI `felix:principal:<id>` or by a DNS name or IP address
-    /// equal to the id. An id that is a hash matches only by URI.
+    /// equal to the id. A principal whose id is a hash can be named only by the URI.
     #[must_use]
     pub fn speak_for(&self, principal: &str) -> bool {
         let by_uri = |uri: &str| uri.strip_prefix(PRINCIPAL_URI) == Some(principal);

@@ -34,8 +34,9 @@ pub enum Verdict {
         /// The grant.
         by: Permission,
     },
-    /// A stream-wide grant would allow the request, but the principal's group grants for this action and stream limit
-    /// it to other groups.
+    /// A stream-wide grant would allow the request, but the principal also has group grants for this action on the
+    /// stream. Those grants restrict the principal to the groups that they name, and the requested group is not among
+    /// them.
     Restricted {
         /// The stream-wide grant that would allow the request.
         would: Permission,
@@ -72,11 +73,11 @@ pub struct NearMiss {
 /// The part of a grant that does not match a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Lacks {
-    /// It covers the resource, but for another action.
+    /// The grant covers the resource, but for another action.
     Action,
-    /// It has the right action and namespace, but covers other names.
+    /// The grant has the right action and namespace, but covers other names.
     Name,
-    /// It has the right action, but another namespace or scope.
+    /// The grant has the right action, but another namespace or scope.
     Place,
 }
 
@@ -208,8 +209,8 @@ fn near(permissions: &Permissions, action: Action, resource: &Resource<'_>) -> V
         .filter_map(|grant| {
             let for_action = grant.action == action || action.implied_by().contains(&grant.action);
             let lacks = if grant.object.covers(resource) {
-                // If a grant matches both the action and the resource, a group grant has restricted it. That is not a
-                // near miss.
+                // A grant that matches both the action and the resource is not a near miss. It failed only because a
+                // group grant restricts it.
                 (!for_action).then_some(Lacks::Action)?
             } else if !for_action {
                 return None;

@@ -174,8 +174,8 @@ pub struct Jwks {
 
 /// The keys that verify tokens of one tenant, by key id.
 ///
-/// Every key uses Ed25519. A token's header can name a key, but cannot choose its algorithm. The empty set refuses
-/// every token with the error for an unknown key.
+/// Every key uses Ed25519. A token's header can name a key, but cannot choose its algorithm. If the set is empty, every
+/// token is refused with the error for an unknown key.
 #[derive(Clone, Default)]
 pub struct KeySet(BTreeMap<String, VerifyingKey>);
 

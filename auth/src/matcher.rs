@@ -137,7 +137,8 @@ impl Permissions {
             })
     }
 
-    /// Whether the object is within the scope of a grant for this action. This check authorises changes to rules.
+    /// Whether some grant for `action` contains `object`. This decides whether the principal may change the rules on
+    /// that object.
     #[must_use]
     pub fn holds(&self, action: Action, object: &Object) -> bool {
         self.grants()

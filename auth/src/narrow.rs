@@ -30,9 +30,9 @@ pub enum NarrowRefused {
 
 /// Narrows `grants` to `ask`. The result never allows more than the grants did.
 ///
-/// A request that is wider than a grant yields the grant itself. An implied action can be requested by its own name.
-/// Group grants restrict stream-wide grants, so a group grant stays in the result, even if it was not requested,
-/// whenever it restricts a grant that was kept.
+/// A request that is wider than a grant yields the grant itself. If a grant's action implies a narrower action, the
+/// narrower one can be requested alone. A group grant that restricts a kept stream-wide grant is always kept too, even
+/// if it was not requested. Dropping it would widen the result.
 ///
 /// # Errors
 /// [`NarrowRefused`] if nothing is left, or if the request mixes both forms.

@@ -174,7 +174,8 @@ impl Object {
 
     /// Whether a grant over this object covers the resource.
     ///
-    /// It looks at one grant alone; [`crate::Permissions`] also knows how group grants restrict wider ones.
+    /// This considers only the one grant. [`crate::Permissions`] also applies the restrictions that group grants put on
+    /// stream-wide grants.
     #[must_use]
     pub fn covers(&self, resource: &Resource<'_>) -> bool {
         if self.tenant() != resource.tenant() {
@@ -458,7 +459,7 @@ fn group_within(
         return None;
     }
     let namespace = space.intersect(namespace)?;
-    // Only `*` may follow a `*`, so the grammar cannot express one named group of every stream.
+    // The grammar cannot express "this group on every stream", because only `*` may follow a `*`.
     if stream == NamePattern::Any && *group != NamePattern::Any {
         return None;
     }

@@ -2,8 +2,8 @@
 
 /// The target of a request, borrowed from the request.
 ///
-/// Wildcards appear only in grants ([`crate::Object`]), never in a request. A whole cache and a key prefix do stand for
-/// many keys, and need a grant that is at least as wide.
+/// Wildcards appear only in grants ([`crate::Object`]), never in a request. A request for a whole cache or a key prefix
+/// still covers many keys, so it needs a grant that covers all of them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Resource<'a> {
     /// The whole installation.

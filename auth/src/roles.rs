@@ -10,7 +10,8 @@ use crate::token::Audience;
 /// The role that the first administrators of a tenant are given.
 pub const TENANT_ADMIN_ROLE: &str = "role:tenant-admin";
 
-/// The longest chain of roles that is followed from a user. The limit also ends loops of roles.
+/// The longest chain of roles that is followed from a user. The limit also stops the search if roles inherit from each
+/// other in a cycle.
 const ROLE_STEPS_MAX: usize = 16;
 
 /// A borrowed rule that allows a subject to perform an action on an object.
@@ -115,8 +116,8 @@ fn add_intermediate_roles<'a>(
         let more: Vec<&str> = subjects
             .iter()
             .copied()
-            // Skip groups that only lead to a role. Removing a group's role assignment revokes tokens by that role, so
-            // the token need not list the group.
+            // A token need not list a group that only leads to a role. If the group loses the role, every token that
+            // lists the role is revoked.
             .filter(|subject| !subject.starts_with("group:") && !giving.contains(subject))
             .filter(|subject| {
                 roles_of

@@ -5,8 +5,8 @@
 //! service account key  fsk_<tenant>.<key id>.<secret>
 //! ```
 //!
-//! Ids are 32 hexadecimal digits, and secrets are 32 random bytes in base64url. Only a secret's digest is stored, and
-//! 256 random bits cannot be guessed from it.
+//! Ids are 32 hexadecimal digits, and secrets are 32 random bytes in base64url. Only a secret's digest is stored. A
+//! secret has 256 random bits, so it cannot be guessed from its digest.
 
 use std::fmt;
 
@@ -53,8 +53,8 @@ impl Secret {
         hex_digest(self.0.as_bytes())
     }
 
-    /// Whether the secret matches a digest, compared in constant time. If `digest` is `None`, it returns `false` in the
-    /// same time.
+    /// Whether the secret matches a digest, compared in constant time. If `digest` is `None`, the check takes just as
+    /// long and returns `false`.
     #[must_use]
     pub fn fits(&self, digest: Option<&str>) -> bool {
         const DUMMY_DIGEST: &str =

@@ -20,7 +20,7 @@ pub const ISSUER: &str = "felix-auth";
 /// tokens.
 pub const TOKEN_BYTES_MAX: usize = 16 * 1024;
 
-/// How far two clocks may differ, in seconds, before a token is early or late.
+/// The clock skew that is tolerated when a token's times are checked, in seconds.
 pub const LEEWAY_SECONDS: u64 = 5;
 
 /// The longest lifetime (`exp - iat`) of a token, in seconds: 30 days for a developer's token, plus an hour. This keeps
@@ -165,8 +165,8 @@ pub enum MintFailed {
 /// Signs the claims.
 ///
 /// # Errors
-/// [`MintFailed`] if signing fails, or if verifiers would refuse the token. The latter is checked here so that the
-/// error reaches the caller, who can fix it.
+/// [`MintFailed`] if signing fails, or if verifiers would refuse the token. Checking the verifiers' limits here reports
+/// the problem to the caller, who can fix it.
 pub fn mint(key: &SigningKey, claims: &Claims) -> Result<String, MintFailed> {
     let issued_at = claims.issued_at_ms.0 / 1000;
     let life = claims.expires_at.saturating_sub(issued_at);

@@ -42,8 +42,8 @@ pub enum TokenRefused {
     /// The tenant has no key with the token's key id, or the token's header has no key id.
     #[error("no key of the tenant verifies this token")]
     UnknownKey,
-    /// The signature is invalid. The message is that of [`Self::UnknownKey`], so an attacker cannot probe for tenants
-    /// or keys.
+    /// The signature is invalid. The message is the same as for [`Self::UnknownKey`], so that an attacker cannot probe
+    /// for tenants or keys.
     #[error("no key of the tenant verifies this token")]
     BadSignature,
     /// A required claim is missing, or a claim has the wrong type.
@@ -84,7 +84,7 @@ pub enum TokenRefused {
 }
 
 impl TokenRefused {
-    /// A name for logs and metrics; it never changes its meaning.
+    /// A stable error code for logs and metrics.
     #[must_use]
     pub const fn code(&self) -> &'static str {
         match self {
@@ -273,7 +273,8 @@ struct ReadHeader<'a> {
     crit: Option<IgnoredAny>,
 }
 
-/// Deserialises a field that is present as [`Some`], even if it is `null`, so that it can be told from an absent field.
+/// Returns [`Some`] for any field that is present, even if its value is `null`. Only an absent field then becomes
+/// `None`.
 fn present<'de, D, T>(input: D) -> Result<Option<T>, D::Error>
 where
     D: Deserializer<'de>,

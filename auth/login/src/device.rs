@@ -1,7 +1,7 @@
 //! Runs the device flow (RFC 8628): the user opens a page on any machine and types a short code.
 //!
-//! The library's own device flow is not used. It refuses an answer that has both `verification_uri` and
-//! `verification_url`, and does not handle Google's deviations from the standard.
+//! The OpenID Connect library has its own device flow, which is not used here. That flow refuses an answer that has
+//! both `verification_uri` and `verification_url`, and does not handle Google's deviations from the standard.
 
 use std::time::Duration;
 
@@ -21,7 +21,8 @@ const INTERVAL_SECONDS_MAX: u64 = 60;
 const LIFE_SECONDS_MAX: u64 = 1_800;
 const GRANT: &str = "urn:ietf:params:oauth:grant-type:device_code";
 
-/// A device sign-in that waits for the user. Its text comes from the provider, so escape it for a terminal.
+/// A device sign-in that waits for the user. Its strings come from the provider, so escape them before printing them to
+/// a terminal.
 #[derive(Debug, Deserialize)]
 pub struct Device {
     /// The code to type.

@@ -34,7 +34,8 @@ type Client = CoreClient<
     EndpointMaybeSet,
 >;
 
-/// Calls return a boxed future so that the library's generic code is compiled once, here.
+/// The future of a call to the provider. It is boxed so that the OpenID Connect library's generic code is compiled only
+/// in this crate.
 pub(crate) type Call<'a, T> = BoxFuture<'a, Result<T, ProviderFailed>>;
 
 /// A client's registration at a provider.
@@ -298,7 +299,8 @@ impl Provider {
         metadata: &Metadata,
     ) -> Result<User, ProviderFailed> {
         let client = self.client(metadata);
-        // Some providers add the client's project as a second audience. `azp` must then name the client.
+        // Some providers add the client's project as a second audience. The `azp` (authorized party) claim must then
+        // name the client.
         let verifier = client
             .id_token_verifier()
             .set_other_audience_verifier_fn(|_| true);
@@ -325,8 +327,8 @@ impl Provider {
         })
     }
 
-    /// The scopes to request. `offline_access` is left out if the provider does not offer it, because Google refuses
-    /// it.
+    /// The scopes to request. `offline_access` is left out unless the provider offers it, because Google refuses a
+    /// request for that scope.
     pub(crate) fn scopes(&self, metadata: &Metadata) -> Vec<&str> {
         let offered = metadata.scopes_supported();
         let offline = offered.is_none_or(|all| all.iter().any(|it| it.as_str() == OFFLINE));
@@ -343,8 +345,8 @@ impl Provider {
             .collect()
     }
 
-    /// The client's secret, if the provider accepts it in a Basic header. OpenID Connect Discovery makes that the
-    /// default method.
+    /// The client's secret, if the provider accepts it in a Basic header. A provider that lists no authentication
+    /// methods accepts Basic, as OpenID Connect Discovery specifies.
     pub(crate) fn basic_secret(&self, metadata: &Metadata) -> Option<&Secret> {
         let methods = metadata.token_endpoint_auth_methods_supported();
         let basic =

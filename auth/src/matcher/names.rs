@@ -78,7 +78,8 @@ pub(super) struct Names {
     prefixes: Box<[Span]>,
 }
 
-/// An exact name. `head` holds its first eight bytes after the shared prefix, so that a search rarely reads the text.
+/// An exact name. `head` caches the eight bytes that follow the prefix shared by all exact names, so that a search
+/// rarely has to read the full name.
 #[derive(Clone, Copy, Debug)]
 struct Exact {
     head: u64,
@@ -102,7 +103,7 @@ impl Names {
                 shorter = Some(prefix);
             }
         }
-        // The names are sorted, so all share the common prefix of the first and the last.
+        // The names are sorted, so any prefix that the first and the last name share is shared by all.
         let common = match (exact.first(), exact.last()) {
             (Some(first), Some(last)) => {
                 let pairs = first.bytes().zip(last.bytes());
@@ -162,7 +163,7 @@ impl Names {
     }
 }
 
-/// The first eight bytes, padded with zeros, as a number that sorts like them.
+/// Packs the first eight bytes, padded with zeros, into a number. Such numbers sort in the same order as the bytes.
 fn head(bytes: &[u8]) -> u64 {
     if let Some(first) = bytes.first_chunk::<8>() {
         return u64::from_be_bytes(*first);

@@ -18,8 +18,8 @@ use super::url::BadUrl;
 /// How long a document is used before it is fetched again.
 const FRESH: Duration = Duration::from_secs(300);
 
-/// The shortest time between two fetches of one URL, even if the first failed. So forged tokens with invented key ids
-/// cause at most one fetch in this time.
+/// The shortest time between two fetches of one URL, even if the first failed. It limits how many fetches an attacker
+/// can cause by sending tokens with invented key ids.
 const BETWEEN_FETCHES: Duration = Duration::from_secs(30);
 
 /// How long a document is used while its provider cannot be reached.
@@ -311,7 +311,7 @@ impl<T> Slot<T> {
         Some(at.saturating_duration_since(*got_at))
     }
 
-    /// Whether the last fetch began within this time.
+    /// Whether the last fetch began less than `time` before `at`.
     fn is_within(&self, time: Duration, at: Instant) -> bool {
         self.tried_at
             .is_some_and(|tried| at.saturating_duration_since(tried) < time)

@@ -5,8 +5,8 @@
 //! key, but cannot choose its algorithm.
 //!
 //! ID tokens and access tokens are accepted: JWTs whose `typ` is absent, `JWT` or `at+jwt`. Their audience must be one
-//! that the tenant lists for the issuer. Logout tokens, refresh tokens, proofs and tokens bound to the bearer's key
-//! (`cnf`) are refused.
+//! that the tenant lists for the issuer. Logout tokens, refresh tokens and proof-of-possession JWTs are refused. So are
+//! tokens that are bound to the bearer's key (`cnf`).
 //!
 //! Documents are fetched through [`Fetch`]. [`crate::fetch::HttpFetch`] is the implementation that uses the network.
 

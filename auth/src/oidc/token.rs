@@ -36,9 +36,10 @@ pub struct Trust<'a> {
     pub discovery_url: Option<&'a str>,
     /// The URL of its keys. Defaults to the one in the discovery document.
     pub jwks_url: Option<&'a str>,
-    /// The claim that names the person. One that begins with `/` is a path into nested claims (RFC 6901).
+    /// The claim that identifies the user. A value that begins with `/` is a JSON Pointer (RFC 6901) into nested
+    /// claims.
     pub subject_claim: &'a str,
-    /// The claim that lists the user's groups. It may also be a path.
+    /// The claim that lists the user's groups. It may also be a JSON Pointer.
     pub groups_claim: &'a str,
 }
 
@@ -91,7 +92,7 @@ pub enum UpstreamRefused {
     /// It is neither an access token nor an ID token.
     #[error("the token is neither an access token nor an ID token")]
     WrongType,
-    /// The token is bound to a key that its holder must prove possession of, which cannot be checked here.
+    /// The token is valid only with proof that the caller holds a certain key. Felix cannot check such a proof.
     #[error("the token is bound to a key of its bearer and cannot be presented alone")]
     Bound,
     /// The token's header names no key, and the issuer does not have exactly one key.
@@ -129,7 +130,7 @@ pub enum UpstreamRefused {
     /// The issuer has no key with this id, even after a refresh of its key set.
     #[error("the issuer has no key with the token's key id")]
     UnknownKey,
-    /// The issuer has several keys of this id.
+    /// The issuer has several keys with the token's key id.
     #[error("the issuer has several keys with the token's key id")]
     AmbiguousKey,
     /// The token's algorithm differs from its key's.
@@ -157,7 +158,7 @@ pub enum UpstreamRefused {
 }
 
 impl UpstreamRefused {
-    /// A name for logs and metrics; it never changes its meaning.
+    /// A stable error code for logs and metrics.
     #[must_use]
     pub const fn code(&self) -> &'static str {
         match self {
@@ -480,7 +481,8 @@ fn audiences(claims: &Map<String, Value>) -> Result<Vec<String>, UpstreamRefused
     }
 }
 
-/// Reads a time claim in whole seconds. Providers may write fractions, so `round` must round in the stricter direction.
+/// Reads a time claim in whole seconds. Providers may write fractions of a second, and `round` must round them in the
+/// direction that shortens the token's validity.
 #[expect(
     clippy::cast_possible_truncation,
     clippy::cast_sign_loss,

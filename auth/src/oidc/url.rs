@@ -15,7 +15,7 @@ pub enum BadUrl {
     /// It is not a URL, or is too long.
     #[error("not a URL of at most {URL_BYTES_MAX} bytes")]
     Malformed,
-    /// It is neither `https`, nor `http` where that is allowed.
+    /// The URL does not use `https`, and no rule allows its scheme.
     #[error("the URL must begin with `https://`")]
     NotHttps,
     /// It contains a user name or password, which would end up in logs.
@@ -65,7 +65,7 @@ pub fn check_url(text: &str, rules: AddressRules) -> Result<Url, BadUrl> {
     Ok(url)
 }
 
-/// Checks the name of an issuer, which is a URL that is also compared as text.
+/// Checks an issuer's name. The name must be a URL, although tokens are matched against it as plain text.
 ///
 /// # Errors
 /// [`BadUrl`] for the first check that fails.

@@ -22,8 +22,8 @@ pub(crate) type Request = (LogId, (Generation, Offset));
 
 /// A replica's answer for one page of its log.
 pub(crate) enum Checksums {
-    /// There is no answer. Either the replica is not leading or following in the requested generation, or it cannot
-    /// read the page now, or the requesting broker is not a replica of the log.
+    /// No checksums are available. Either the replica is not leading or following in the requested generation, or it
+    /// cannot read the page now, or the requesting broker is not a replica of the log.
     Unknown,
     /// The page is damaged, and could not be repaired yet.
     Damaged,

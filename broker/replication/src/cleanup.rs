@@ -30,7 +30,7 @@ struct Jobs {
     is_cancelled: AtomicBool,
     /// Each job that may change the log holds a read lock on this, so that `cancel` can wait for it.
     running: RwLock<()>,
-    /// The leader's newest list of the records that survived compaction, until a job applies it.
+    /// The leader's newest list of the records that survived compaction. It waits here until a job applies it.
     survivors: Mutex<Option<Bytes>>,
     /// The highest start offset that the leader has sent.
     start: Mutex<Offset>,
@@ -99,8 +99,8 @@ impl Jobs {
         let Some(_running) = self.enter().filter(|_| is_needed) else {
             return Ok(());
         };
-        // Record the append times first. They come from modification times, and trimming copies a segment into a new
-        // file, which would make its records look new.
+        // Record the append times first, because they are derived from the files' modification times. Trimming copies a
+        // segment into a new file, so its records would otherwise look new.
         date(log)?;
         // Roll whenever the leader drops a segment, so that segments stay about as small as the leader's.
         let rolled = log.roll();

@@ -30,8 +30,8 @@ pub struct DiskState {
     pub progress: u64,
     /// The receiver's progress counter, as the sender remembers it.
     pub remembered: u64,
-    /// Echoes the last `remembered` value from the receiver, to confirm that the sender has compared it with its own
-    /// progress counter.
+    /// The last `remembered` value that the receiver sent. Echoing it confirms that the sender has compared that value
+    /// with its own progress counter.
     pub checked: u64,
     /// Whether the sender's disk is too full to accept new records.
     pub is_full: bool,
@@ -308,7 +308,7 @@ macro_rules! lists {
 
 lists!(MemberId, (u64, u64), (Generation, Offset));
 
-/// Record batches carry their own lengths, and fill the rest of the frame.
+/// A list of record batches has no count. Each batch carries its own length, and the list fills the rest of the frame.
 impl Field for Vec<Bytes> {
     fn put(&self, out: &mut Vec<u8>) {
         self.iter().for_each(|batch| out.put_slice(batch));

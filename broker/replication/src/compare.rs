@@ -74,7 +74,7 @@ struct Due {
 enum Verdict {
     /// A replica cannot answer now.
     Unknown,
-    /// The next offset to compare, and how many batches all replicas had.
+    /// The replicas agree. Holds the next offset to compare, and the number of batches that all replicas had.
     Equal(Offset, usize),
     Diverged(Offset, Vec<MemberId>),
 }
@@ -167,7 +167,7 @@ impl Round<'_> {
                 true
             }
             Verdict::Diverged(offset, followers) => {
-                // Keep the log due, so that every round compares this page again.
+                // Mark the log as not done, so that every round compares this page again.
                 progress.done_at = None;
                 if progress.diverged_at.replace(offset).is_none() {
                     (self.report)(Compared::Diverged {

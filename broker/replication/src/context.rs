@@ -24,7 +24,8 @@ use crate::watch;
 /// A request to the task of one log. Dropping a reply channel refuses the request.
 pub(crate) enum Command {
     Input(Input),
-    /// A completion from the journal, tagged with `Store::opening`, so that it is ignored if the log was closed since.
+    /// A completion from the journal. The number is the log's `Store::opening`, so the task can ignore a completion
+    /// from before the log was last closed.
     Journal(u64, Input),
     Assign(Box<Assign>),
     Lead(Arc<dyn Completions>, oneshot::Sender<Leader>),

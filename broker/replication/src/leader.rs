@@ -24,7 +24,7 @@ pub struct Leader {
     pub start: Offset,
     /// The log's end when this handle was created. Everything below it is committed, and the first write begins here.
     pub end: Offset,
-    /// The local log. Use it only for reads, retention, rolling and compaction, and only below the committed offset.
+    /// The local log. Use it only for reads, retention, rolling and compaction, and only below the committed mark.
     /// Followers repeat retention and compaction automatically. Never write to it or close it.
     pub log: LogHandle,
     pub(crate) serial: u64,
@@ -46,8 +46,8 @@ impl Leader {
     /// the value, confirm, and then answer. Concurrent calls share one round of messages.
     ///
     /// # Errors
-    /// Fails if this leader is deposed or released before a majority answers. It is deposed at the latest when the
-    /// commit deadline passes.
+    /// Fails if this leader is deposed or released before a majority answers. If no majority answers within the commit
+    /// deadline, the leader steps down.
     pub async fn confirm(&self) -> Result<(), NotLeading> {
         let (reply, answer) = oneshot::channel();
         self.mailbox.post(Command::Confirm(self.serial, reply));

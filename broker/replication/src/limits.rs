@@ -11,17 +11,17 @@ pub(crate) const PROTOCOL_WITH_REVISIONS: u8 = 2;
 /// From this version on, brokers tell each other the state of their disks.
 pub(crate) const PROTOCOL_WITH_DISKS: u8 = 3;
 
-/// The default [`crate::Options::commit_deadline`]. It is longer than a busy disk takes to flush, and shorter than
-/// clients wait.
+/// The default [`crate::Options::commit_deadline`]. It is longer than a flush on a busy disk, and shorter than the
+/// clients' timeout.
 pub const COMMIT_DEADLINE: Duration = Duration::from_secs(5);
 
 /// The maximum number of unacknowledged bytes per log and follower. It allows 400 MB/s at a round trip of 10 ms.
 pub(crate) const WINDOW_BYTES: usize = 4 * MIB;
-/// The size limit of one append. Other logs wait behind it on the connection.
+/// The size limit of one append message. It is small because other logs' messages wait behind it on the connection.
 pub(crate) const APPEND_BYTES: usize = MIB / 2;
 /// The size limit of a frame: the largest batch, plus room for the frame's own fields.
 pub(crate) const FRAME_BYTES_MAX: usize = felix_model::limits::BATCH_BYTES_MAX + MIB;
-/// With this much queued for a peer, further messages are dropped and their logs retry.
+/// Once this many bytes are queued for a peer, further messages are dropped. The replicas that sent them retry later.
 pub(crate) const QUEUE_BYTES_MAX: usize = 64 * MIB;
 /// With this much queued for a peer, catch-up reads pause, so that live writes go first.
 pub(crate) const QUEUE_BYTES_BUSY: usize = MIB;
@@ -33,7 +33,8 @@ pub(crate) const DISK_JOBS: usize = 16;
 pub(crate) const COMMANDS_PER_TURN: usize = 256;
 /// The maximum number of inbound connections that have not proved their identity yet.
 pub(crate) const HANDSHAKES_MAX: usize = 128;
-/// The promises file is rewritten when it reaches twice its size after the last rewrite, plus this many bytes.
+/// The promises file is rewritten once it has doubled in size since the last rewrite, and grown by this many bytes
+/// more.
 pub(crate) const PROMISES_SLACK_BYTES: u64 = 64 * 1024;
 
 /// Each end of a connection sends something this often.

@@ -100,7 +100,7 @@ pub struct Storage {
     pub dir: PathBuf,
     /// Takes effect when the log is next opened.
     pub options: LogOptions,
-    /// When a record counts as stored on this replica: once it is flushed with `OnCommit`, and otherwise once it is
-    /// written. Changing the mode reopens the log, and makes a leader ask for a new generation.
+    /// With `OnCommit`, a record counts as stored on this replica once it is flushed. With any other mode, it counts
+    /// once it is written. Changing the mode reopens the log, and makes a leader ask for a new generation.
     pub sync: SyncMode,
 }

@@ -33,7 +33,8 @@ use crate::repairs::Repairs;
 use crate::salvage;
 use crate::tls::{self, Identity};
 
-/// An authenticated connection between two brokers, for the broker's own use.
+/// An authenticated connection between two brokers that carries traffic other than replication, such as forwarded
+/// requests.
 pub type Tunnel = tokio_rustls::TlsStream<TcpStream>;
 
 /// Receives messages and requests from peers. Its methods must not block. A peer can reach only the logs whose
@@ -67,8 +68,9 @@ pub(crate) struct Peers {
     /// Whether any peer has reported a full disk. Every write checks this, so it is an atomic and needs no lock.
     is_any_full: AtomicBool,
     promises: Arc<Promises>,
-    /// Held from detecting a restored disk until the replicas have been told. Otherwise a replica could answer another
-    /// peer's `Fence` (a new leader's first message) before it knows that it may have lost records.
+    /// This lock is held from the moment a restored disk is detected until the replicas have been told. Otherwise a
+    /// replica could answer another peer's `Fence` (a new leader's first message) before it knows that it may have lost
+    /// records.
     checking: Mutex<()>,
     sent: AtomicU64,
     received: AtomicU64,
@@ -216,8 +218,8 @@ impl Peers {
             let is_any_full = links.values().any(|link| link.disk.lock().is_full);
             self.is_any_full.store(is_any_full, Ordering::SeqCst);
         }
-        // Keep the remembered value until the peer confirms that it has checked it. If the peer's disk was restored,
-        // that value is the evidence.
+        // Do not update the counter that we remember for the peer until the peer confirms that it has checked our old
+        // value. If the peer's disk was restored, the old value is the evidence.
         if state.checked == self.promises.progress_with(link.id).1 {
             self.promises.note_peer(link.id, state.progress);
         }
@@ -303,7 +305,8 @@ impl Peers {
         let version =
             tls::replication_version(stream.get_ref().1).ok_or(io::ErrorKind::Unsupported)?;
         let (mut input, output) = tokio::io::split(stream);
-        // Only the first ping shows that the peer has accepted this broker's certificate.
+        // Wait for the peer's first ping. A completed handshake does not yet show that the peer has accepted this
+        // broker's certificate.
         timeout(SILENCE, input.read_u32()).await??;
         link.set_queue(Some(Vec::new()));
         self.inbox.connected(link.id);

@@ -1,4 +1,4 @@
-//! Saves a broker's progress counter and committed offsets while its logs change, and sends the counter to its peers.
+//! Saves a broker's progress counter and committed marks while its logs change, and sends the counter to its peers.
 
 use std::sync::Arc;
 

@@ -27,7 +27,7 @@ use crate::codec::get;
 use crate::options::{LogId, Sets};
 
 const FILE: &str = "promises";
-/// Stands in for the boot id on a system that has none. There, every crash counts as a power cut.
+/// Stands in for the boot id on a system that has none. On such a system, every crash counts as a power cut.
 const UNKNOWN_BOOT: u128 = u128::MAX;
 
 /// The contents of the promises file at startup.
@@ -74,7 +74,7 @@ pub(crate) struct Promises {
 /// Updates that are saved in the background a moment later. No reply to a peer waits for them.
 #[derive(Debug, Default)]
 struct Notes {
-    /// The stored end and the committed end of each log.
+    /// For each log, the end of its stored records and its committed mark.
     marks: HashMap<LogId, (Offset, Offset)>,
     peers: HashMap<MemberId, u64>,
 }
@@ -126,7 +126,7 @@ impl Promises {
         self.state.lock().table.sets.get(log).cloned()
     }
 
-    /// The log's committed end, as last saved in the promises file.
+    /// The log's committed mark, as last saved in the promises file.
     pub(crate) fn committed(&self, log: &str) -> Offset {
         let table = &self.state.lock().table;
         table.committed.get(log).copied().unwrap_or_default()
@@ -138,8 +138,8 @@ impl Promises {
         table.held.get(log).copied().unwrap_or_default()
     }
 
-    /// Lowers the log's saved end. Call it before truncating the log. Otherwise the log would end below its saved end,
-    /// which looks like a restore.
+    /// Lowers the end offset that the promises file records for the log. Call it before truncating the log. A log that
+    /// ends below its recorded end looks as if it was restored from an older copy.
     pub(crate) async fn lower_held(&self, log: &LogId, end: Offset) {
         if let Some((held, _)) = self.notes.lock().marks.get_mut(log) {
             *held = end.min(*held);
@@ -174,8 +174,8 @@ impl Promises {
         (table.progress.value, remembered.unwrap_or(0))
     }
 
-    /// Checks whether `remembered` shows that this disk was restored from an older copy. If so, marks in every promise
-    /// that records may be lost. Returns `true` only for a newly detected restore.
+    /// Checks whether `remembered` shows that this disk was restored from an older copy. If so, every log's promise is
+    /// marked as possibly having lost records. Returns `true` only for a newly detected restore.
     pub(crate) fn check_progress(&self, remembered: u64) -> bool {
         let mut state = self.state.lock();
         if !state.table.progress.has_lost(remembered) {
@@ -196,7 +196,7 @@ impl Promises {
         self.state.lock().went_back
     }
 
-    /// Notes a log's new stored end and committed end, to be saved in the background.
+    /// Notes the end of a log's stored records and its committed mark. They are saved in the background.
     pub(crate) fn note_marks(&self, log: &LogId, marks: (Offset, Offset)) {
         let earlier = self.notes.lock().marks.insert(Arc::clone(log), marks);
         if earlier.is_none() {
@@ -254,7 +254,7 @@ impl Promises {
 
 fn warn_of_restore() {
     tracing::warn!(
-        "the data directory was copied or restored; its replicas must catch up before they count towards electing a leader"
+        "the data directory was copied or restored; its replicas must catch up before they count towards a new leader's majority"
     );
 }
 

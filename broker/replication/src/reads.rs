@@ -90,8 +90,8 @@ fn read_chunk(
     index: u32,
 ) -> Result<Loaded, ReadRefused> {
     if index == 0 {
-        // Check the files first, which also reports damage for repair. They are sent unchanged, and the receiver would
-        // refuse a damaged copy.
+        // Check the files before sending them, because they are sent unchanged and the receiver would refuse a damaged
+        // copy. Any damage that the check finds is reported for repair.
         log.check_compacted(Offset::ZERO..Offset::MAX)?;
     }
     let prefix = pinned

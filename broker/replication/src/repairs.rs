@@ -112,7 +112,7 @@ impl Repairs {
         context.is_none_or(|context| offset < context.promises.committed(&self.id))
     }
 
-    /// Asks a peer for intact batches. An unreachable peer counts as unreadable. Blocking.
+    /// Asks a peer for intact batches. Returns `Salvaged::Unreadable` if the peer cannot be reached. Blocking.
     fn ask(&self, peer: MemberId, from: Offset) -> Salvaged {
         let context = self.context.upgrade();
         let Some(context) = context.filter(|context| context.peers.is_connected(peer)) else {
@@ -218,9 +218,9 @@ impl Source for Mender {
         Generations(self.repairs.history().0)
     }
 
-    /// Returning `Gone` discards this copy, and the replica then has no vote until it is copied again. So this happens
-    /// in only two cases: no peer can ever supply the batch, or the leader no longer has the batch and can send a whole
-    /// copy instead.
+    /// Fetches the batches at `from` from a peer. If it returns `Gone`, the local copy is discarded, and the replica
+    /// counts towards no majority until the log is copied again. It therefore returns `Gone` in only two cases: no peer
+    /// can ever supply the batch, or the leader no longer has the batch and can send a whole copy instead.
     fn fetch(&self, from: Offset, fits: &dyn Fn(&Bytes) -> bool) -> Result<Vec<Bytes>, NotMended> {
         let (me, assignment) = (self.repairs.me, self.repairs.assignment.lock().clone());
         // If this broker is the only replica, never discard its open log, which can still serve its intact records.

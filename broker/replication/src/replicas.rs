@@ -116,8 +116,8 @@ impl Replicas {
         self.context.peers.announced(peer)
     }
 
-    /// Starts to store and exchange the progress counter, committed offsets and disk state. Earlier releases cannot
-    /// read these, so call it only once every broker of the cluster supports them. The setting survives restarts.
+    /// Starts to store and exchange the progress counter, committed marks and disk state. Earlier releases cannot read
+    /// these, so call it only once every broker of the cluster supports them. The setting survives restarts.
     pub fn enable_progress(&self) {
         self.context.promises.start_progress();
     }
@@ -136,7 +136,8 @@ impl Replicas {
     }
 
     /// Checks this broker's disk against the last [`Replicas::progress`] that the control plane remembers. If the disk
-    /// was restored to an earlier state, its replicas must catch up before they count towards electing a leader.
+    /// was restored to an earlier state, its replicas must catch up before they count towards the majority that a new
+    /// leader needs to take over.
     pub fn check_progress(&self, remembered: u64) {
         self.context.peers.check_progress(remembered);
     }
@@ -150,12 +151,14 @@ impl Replicas {
 
     /// Advances [`Replicas::progress`] after a change to a log that is not replicated.
     pub fn note_single_copies(&self) {
-        // Offsets are stored only for logs with a promise. This id has none, so the note only advances the counter.
+        // Use a dummy log id. Offsets are stored only for logs that have a promise, so this note only advances the
+        // counter.
         let (log, marks) = (LogId::from("single-copies"), (Offset::ZERO, Offset::ZERO));
         self.context.promises.note_marks(&log, marks);
     }
 
-    /// Returns the record losses that this broker has found while taking over as leader, since the last call.
+    /// Returns the losses of records that this broker has detected since the last call. It detects them when it takes
+    /// over as a log's leader.
     #[must_use]
     pub fn take_shortfalls(&self) -> Vec<(LogId, Shortfall)> {
         std::mem::take(&mut self.context.shortfalls.lock())
@@ -293,9 +296,9 @@ impl Replicas {
     /// Returns a handle for writing to the log. Call it between [`Event::Leading`] and [`Event::Deposed`]. An earlier
     /// [`Leader`] handle that was not released receives a failure, but its writes are committed before this returns.
     ///
-    /// `completions` is called from a runtime task, one call at a time and with no lock held. `written` and then
-    /// `flushed` report each offset once a majority, including this broker, has stored the records below it. The last
-    /// call is `failed(committed, Poisoned)`.
+    /// `completions` is called from a runtime task, one call at a time and with no lock held. Whenever a majority that
+    /// includes this broker has stored more records, `written` and then `flushed` are called with the new committed
+    /// mark. The last call is `failed(committed, Poisoned)`.
     ///
     /// # Errors
     /// Fails at once if this broker does not lead the log.
@@ -389,8 +392,9 @@ impl Replicas {
         }
     }
 
-    /// Stops replicating a log whose only replica is on this broker. This must succeed before the broker writes to the
-    /// log directly, and again after a restart. It costs nothing for a log that is not replicated.
+    /// Stops replicating a log whose only replica is on this broker. The call must succeed before the broker writes to
+    /// the log directly. That also applies to the first write after a restart. It costs nothing for a log that is not
+    /// replicated.
     pub async fn make_single(&self, log: &LogId) -> Result<(), DiskError> {
         self.remove(log).await;
         if !self.context.promises.contains(log) {

@@ -1,6 +1,7 @@
 //! Asks a peer for intact batches, and answers such requests.
 //!
-//! The answer comes from the files and never waits for the log's task, which may itself be waiting for a peer.
+//! A broker answers by reading the log's files directly. It must not wait for the log's task, which may itself be
+//! waiting for a peer.
 
 use std::io;
 

@@ -29,8 +29,8 @@ pub(crate) struct Store {
     pub(crate) mailbox: Mailbox,
     pub(crate) storage: Storage,
     pub(crate) log: Option<LogHandle>,
-    /// Counts how often the log was closed. Completions carry this number, so that those from before a close are
-    /// ignored.
+    /// Counts how often the log was closed. Each journal completion carries this number, so a late completion from
+    /// before a close can be ignored.
     pub(crate) opening: u64,
     pub(crate) repairs: Arc<Repairs>,
 }

@@ -46,7 +46,7 @@ struct Task {
     /// The last failure that was logged, so that a repeated failure is logged only once.
     last_failure: String,
     health: Arc<Mutex<Health>>,
-    /// The log's stored end and committed end, as last passed to `Promises::note_marks`.
+    /// The end of the log's stored records and its committed mark, as last passed to `Promises::note_marks`.
     noted: (Offset, Offset),
 }
 
@@ -233,8 +233,8 @@ impl Task {
         let mut must_poll = true;
         while std::mem::take(&mut must_poll) {
             let effects = self.replica.poll(self.now(), wall_clock());
-            // Set `timed_out` before carrying out the effects. `Deposed` fails the writer, and it comes before the
-            // event that names the cause.
+            // Set `timed_out` before carrying out the effects. The `Deposed` effect fails the waiting writes, and the
+            // event that reports the timeout comes only after it.
             if let Some(writer) = &self.writer
                 && effects.iter().any(reports_no_majority)
             {
@@ -316,8 +316,9 @@ impl Task {
                     sleep(RETRY).await;
                     saving = begin();
                 }
-                // A leader's writes wait until its promise is saved as dirty, so a slow save must fail them. With no
-                // writer, keep waiting: the broker decides when to abandon a slow takeover.
+                // A leader cannot write until its promise is saved with `is_dirty` set, so a save that times out must
+                // fail the waiting writes. If there is no writer yet, keep waiting: the broker decides when to abandon
+                // a slow takeover.
                 Err(_) if self.writer.is_some() || patience == RETRY => patience = RETRY,
                 Err(_) if context.peers.is_stopped() => return ControlFlow::Break(()),
                 Err(_) => continue,

@@ -107,8 +107,8 @@ impl Addresses {
     /// not provide them.
     pub fn learn(self: &Arc<Self>, client: &Client, token: &str) {
         let mut last = self.last_learned.lock();
-        // Do not ask a loopback address for other members. A local control plane would fail together with this process
-        // anyway, and the address may be a proxy that must not be bypassed.
+        // Do not ask a loopback address for other members. If the control plane runs on this machine, it fails together
+        // with this process, so failover would not help. The address may also be a proxy that must not be bypassed.
         if last.is_some_and(|last| last.elapsed() < LEARN_INTERVAL)
             || self.given.iter().all(|url| Self::is_loopback(url))
         {
@@ -142,7 +142,8 @@ impl Addresses {
     }
 
     fn replace_learned(&self, from: &str, mut learned: Vec<String>) {
-        // Never downgrade from `https`. Members behind a proxy that terminates TLS advertise `http` addresses.
+        // If we connected over `https`, ignore `http` addresses. Members advertise those when they are behind a proxy
+        // that terminates TLS.
         learned.retain(|url| url.starts_with("https://") || !from.starts_with("https://"));
         let mut known = self.known.lock();
         known.retain(|url| self.given.contains(url) || learned.contains(url));

@@ -415,7 +415,7 @@ pub(crate) fn read_changes(
     let entries = body
         .get("entries")
         .and_then(serde_json::Value::as_array)
-        .ok_or_else(|| malformed("no list of entries"))?
+        .ok_or_else(|| malformed("the answer has no entry list"))?
         .iter()
         .map(felix_meta::Entry::from_json)
         .collect::<Result<_, _>>()?;

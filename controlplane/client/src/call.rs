@@ -305,7 +305,7 @@ impl Caller {
             }
             HttpFailed::Certificate { detail, .. } => {
                 let detail = format!(
-                    "{detail}; it demands a client certificate of an authority that it trusts"
+                    "{detail}; the server requires a client certificate from an authority that it trusts"
                 );
                 CallFailed::Unreachable { url, detail }
             }

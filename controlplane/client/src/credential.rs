@@ -123,7 +123,8 @@ impl Given {
         Ok((TokenSource::Held(held), Some(credential)))
     }
 
-    /// The world-readable files. They are not refused, because Kubernetes mounts secrets that way by default.
+    /// The credential files that every user can read. They cause only a warning, because Kubernetes mounts secrets that
+    /// way by default.
     fn exposed_files(&self) -> impl Iterator<Item = &PathBuf> {
         let files = self.token_file.iter().chain(&self.refresh_token_file);
         files.filter(|file| {
@@ -259,8 +260,8 @@ impl Credential {
         let renewed = self.renewal.renew(&refresh).await;
         let renewed = renewed.map_err(|error| {
             let error = NotRenewed::from(error);
-            // Discard an unsaved refresh token only after a permanent refusal. It is the only usable one, because the
-            // token in the file is used up.
+            // Keep an unsaved refresh token unless the refusal is permanent. The refresh token in the file is already
+            // used up, so the unsaved one is the only way to renew.
             if error.is_final() {
                 *self.unsaved.lock() = None;
             }

@@ -32,7 +32,8 @@ pub enum FollowerState {
     },
 }
 
-/// Keeps a copy of the control plane's catalogue up to date. Clones share it, and dropping the last one stops it.
+/// Keeps a copy of the control plane's catalogue up to date. Clones share the copy. Updates stop when the last clone is
+/// dropped.
 ///
 /// The copy is kept when the control plane fails. It goes back to an older state only if the control plane itself was
 /// restored from a backup.
@@ -115,7 +116,8 @@ impl Follower {
         }
     }
 
-    /// The current copy. Drop it soon: while it is held, each change must copy the parts that it touches.
+    /// The current copy. Drop the result soon: while a caller holds it, every update has to clone the parts of the
+    /// catalogue that it changes.
     #[must_use]
     pub fn current(&self) -> Arc<Catalogue> {
         Arc::clone(&self.shared.catalogue.borrow())

@@ -2,13 +2,15 @@
 
 use std::time::Duration;
 
-/// Time to connect. The control plane is nearby, so this leaves room for resending a lost packet twice.
+/// The timeout for connecting. The control plane is on a nearby network, so this is long enough to resend a lost packet
+/// twice.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Time for an answer. A create waits for one flush of the control plane's disk.
+/// The timeout of an ordinary call. It allows for calls that create something, which wait for the control plane to
+/// flush its disk.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Time for one of several addresses to say whether it is ready.
+/// The timeout of a readiness probe, which the client uses to choose among several addresses.
 pub const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a probe may go unanswered before the next address is probed in parallel.
@@ -38,18 +40,19 @@ pub const PAGE_ITEMS: usize = 1000;
 /// more.
 pub const ERROR_BYTES_MAX: usize = 64 * 1024;
 
-/// Bytes of a successful answer that are read. The largest real answer is a page of a thousand sessions of 64 KiB each.
+/// The most bytes read from a successful answer. The largest real answer is a page of a thousand sessions of 64 KiB
+/// each.
 pub const ANSWER_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// Bytes of a catalogue snapshot that are read. It has a few kilobytes for each stream, and up to 100,000 revocations
-/// of a few hundred bytes for each tenant.
+/// The most bytes read from a catalogue snapshot. A snapshot has a few kilobytes for each stream, and up to 100,000
+/// revocations of a few hundred bytes for each tenant.
 pub const SNAPSHOT_BYTES_MAX: usize = 1024 * 1024 * 1024;
 
 /// The most pages read for one listing. No listing has more than a million items.
 pub const PAGES_MAX: usize = 1_001;
 
-/// How long an idle connection is kept. Older control planes close it after 30 s, so the client closes it first to
-/// avoid racing a request against that.
+/// How long an idle connection is kept. Older control planes close it after 30 s, so the client closes it sooner.
+/// Otherwise it could send a request just as the server closes the connection.
 pub const IDLE_TIME: Duration = Duration::from_secs(20);
 
 /// The pause before a failed renewal of a credential is retried.
@@ -70,15 +73,17 @@ pub const REFUSED_PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duratio
 /// before the broker is marked down.
 pub const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Pause after a failed heartbeat. A broker whose connection closed has half a second to send the next.
+/// The pause after a failed heartbeat. It is short because a broker whose connection has closed is marked down unless
+/// its next heartbeat arrives within half a second.
 pub const HEARTBEAT_RETRY: Duration = Duration::from_millis(100);
 
-/// Heartbeats pause once the broker's runtime has left a task waiting for this long, so that a hung broker is replaced.
+/// Heartbeats pause if the broker's runtime has not run a probe task within this time. The control plane then marks the
+/// hung broker down and gives its shards other leaders.
 pub const STUCK_AFTER: Duration = Duration::from_secs(5);
 
 /// Pause between attempts to register.
 pub const REGISTER_RETRY: Duration = Duration::from_millis(500);
 
-/// How many times a starting broker tries to register. The attempts last longer than it can take for an earlier broker
-/// of the same name to be marked down.
+/// How many times a starting broker tries to register. If an earlier broker had the same name, the attempts must
+/// continue until the control plane has marked that broker down.
 pub const REGISTER_ATTEMPTS: u32 = 70;

@@ -155,8 +155,9 @@ impl Membership {
     /// # Errors
     /// [`CallFailed`]. Repeating a call is safe.
     pub async fn report_restore(&self) -> Result<(), CallFailed> {
-        // This position is ahead of all of epoch 0 and behind every later epoch. So the control plane starts a new
-        // epoch only if it has never recorded a restore.
+        // Claim to have seen the last possible position of epoch 0. A control plane that is still in epoch 0 concludes
+        // that it was restored, and starts a new epoch. One that has already recorded a restore is in a later epoch,
+        // and does nothing.
         let seen = Position {
             epoch: 0,
             revision: Revision(u64::MAX),

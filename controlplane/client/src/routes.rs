@@ -21,8 +21,8 @@ use serde_json::Value;
 
 pub use crate::route::{Request, Route, quote};
 
-/// Generates a function for each route in the table. The function's arguments are percent-encoded into the path. If it
-/// takes `&self`, the path is prefixed with that of `self`.
+/// Generates a function for each route in the table. The function's arguments are percent-encoded into the path. If the
+/// function takes `&self`, the path starts with the prefix that `self` holds.
 macro_rules! table {
     ($(
         $name:ident($(&$this:ident $(,)?)? $($part:ident),*):

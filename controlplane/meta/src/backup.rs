@@ -120,8 +120,9 @@ pub struct LogEnd {
 /// The recorded ends, keyed by shard.
 pub type Ends = BTreeMap<(ResourceId, Incarnation, ShardIndex), ShardEnd>;
 
-/// Keeps the ends in `noted` that the same leader lists again in `later`, the answers to [`Step::Confirm`]. Any other
-/// end may come from a deposed leader, whose log may lack transaction markers.
+/// Returns the ends in `noted` that are confirmed. An end is confirmed if the same leader lists its shard again in
+/// `later`, which holds the answers to [`Step::Confirm`]. An unconfirmed end may come from a deposed leader, whose log
+/// may lack transaction markers.
 #[must_use]
 pub fn confirmed(noted: Vec<ShardEnd>, later: &[ShardEnd]) -> Ends {
     let key = |it: &ShardEnd| (it.resource.clone(), it.incarnation, it.shard);

@@ -64,7 +64,8 @@ pub struct Catalogue {
     pub(crate) recent: Recent,
 }
 
-/// The number of changes in each published feed. Each count is also the sequence number of that feed's next change.
+/// The number of changes in each change feed of the published API. Each count is also the sequence number of that
+/// feed's next change.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Sequences {
     /// Changes to tenants.
@@ -163,8 +164,8 @@ impl Catalogue {
         }
     }
 
-    /// The incarnation for resources that the next event creates. It includes the epoch, so that after a restore it is
-    /// still higher than any incarnation that was assigned after the backup.
+    /// The incarnation for resources that the next event creates. It is the next revision plus the epoch. A restore
+    /// sets the revision back but raises the epoch, so an incarnation is never reused.
     #[must_use]
     pub const fn next_incarnation(&self) -> Incarnation {
         Incarnation(self.revision.next().0 + self.cluster.epoch())

@@ -102,7 +102,8 @@ pub enum Command {
     /// Trust an identity provider, or change its settings.
     SetIssuer(TenantId, IssuerRecord),
     /// Trust an identity provider that no tenant uses yet. The command is refused if this tenant already trusts the
-    /// provider with different settings, or if only other tenants trust it. Either would affect existing users.
+    /// provider with different settings. It is also refused if another tenant trusts the provider and this one does
+    /// not. In both cases the change would affect existing users.
     AddIssuer(TenantId, IssuerRecord),
     /// Stop trusting an identity provider.
     RemoveIssuer {

@@ -97,8 +97,9 @@ impl Catalogue {
         tenant == TENANT && self.installation().is_some()
     }
 
-    /// Whether `account` has moved to the system tenant with all its keys, as a control plane member's old account
-    /// does. The keys behind its tokens then stay valid, so deleting the old account need not end its subscriptions.
+    /// Whether the system tenant has an account with the same name as `account` and all of its keys. That is the case
+    /// once a control plane member's account has moved there. The keys stay valid, so deleting the old account need not
+    /// end the subscriptions that were opened with its tokens.
     pub(crate) fn has_moved(&self, tenant: &str, account: &ServiceAccountRecord) -> bool {
         let installation = self.installation().filter(|_| tenant != TENANT);
         let moved = installation.and_then(|entry| entry.service_accounts.get(&account.name));

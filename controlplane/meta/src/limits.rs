@@ -25,13 +25,14 @@ pub const BROKER_ID_CLAIMED_MAX: u32 = 1 << 20;
 /// Features that a broker may report.
 pub const FEATURES_MAX: u64 = 256;
 
-/// Deletions that are remembered for brokers that were down.
+/// How many deletions of streams and caches are remembered, so that a broker that was down can still delete their
+/// files.
 pub const DELETIONS_KEPT: usize = 10_000;
 
 /// Leadership transfers that may run at once. They copy no data, but each pauses a shard briefly.
 pub const HANDOVERS_MAX: usize = 64;
 
-/// The weight of an empty shard in a rebalance, so that small shards are spread by number.
+/// The size that a rebalance adds to every shard, so that small or empty shards are spread evenly by count.
 pub const SHARD_WEIGHT_MIB: u64 = 64;
 
 /// Shards listed in one error message.
@@ -50,7 +51,7 @@ pub const SHARD_REQUESTS_MAX: usize = 1_500;
 /// Shards in one broker report. Even with the longest names and details, this many fit in a request body.
 pub const SHARDS_REPORTED_MAX: usize = 1_000;
 
-/// Bytes of a display name. It is shown in a column of a listing.
+/// Bytes of a display name, which must fit in a column of a listing.
 pub const DISPLAY_NAME_BYTES_MAX: usize = 256;
 
 /// Bytes of a region, and of each part of a rule. The limit is generous because a group's name includes its identity
@@ -95,8 +96,8 @@ pub const SESSIONS_PER_TENANT_MAX: usize = 100_000;
 /// Sessions that every tenant is guaranteed, regardless of other tenants.
 pub const SESSIONS_PER_TENANT_SURE: usize = 1_000;
 
-/// A tenant at its session limit ends one session in this many (1%) at once, because finding the oldest sessions needs
-/// a full scan.
+/// When a tenant reaches its session limit, its session count is divided by this number, and that many sessions (1%)
+/// are ended together. Finding the oldest sessions needs a full scan, which would be too slow for every sign-in.
 pub const SESSIONS_ENDED_SHARE: usize = 100;
 
 /// Sessions of one principal. Opening another ends the least recently refreshed one.
@@ -130,7 +131,8 @@ pub const REVOCATION_PRUNE_SLACK_MS: u64 = 6 * 3600 * 1000;
 /// works because verifiers accept dates up to five seconds ahead.
 pub const REVOCATION_REACH_MS: u64 = 1_000;
 
-/// The most that a cutoff may lie after the time of its decision, when it is moved forward to pass the previous cutoff.
+/// A revocation's cutoff is moved forward to lie after the previous cutoff, but at most this far past the time of its
+/// decision.
 pub const REVOCATION_REACH_MS_MAX: u64 = 4_000;
 
 /// How far in the future a requested cutoff may lie. A later one would block tokens that are not minted yet.
@@ -148,7 +150,8 @@ pub const AUDITED_RECORDS_MAX: usize = 256;
 /// Templates of one namespace. An application needs only one, which is looked up by name when a client joins a room.
 pub const TEMPLATES_PER_NAMESPACE_MAX: usize = 64;
 
-/// Streams and caches of one room. One event creates them all, and each is a log.
+/// Streams and caches of one room. The limit is low because a single event creates them all, and each needs its own
+/// log.
 pub const ROOM_ITEMS_MAX: usize = 32;
 
 /// Bytes of a room's scope, as in the gateway's protocol.

@@ -11,8 +11,8 @@ use crate::cluster::ResourceId;
 use crate::event::Event;
 use crate::shared::SharedMap;
 
-/// How many changes are kept. A reader that is further behind rescans everything, but that cost is spread over at least
-/// this many changes.
+/// How many changes are kept. A reader that is further behind rescans everything. That happens at most once per this
+/// many changes, so it costs little overall.
 const KEPT: u64 = 4096;
 
 /// The latest changes, numbered. They are not part of the state: they are neither stored nor compared.

@@ -61,10 +61,10 @@ pub enum StreamKind {
 /// How many copies must have a record before it counts as written.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub enum Consistency {
-    /// When the leader has it.
+    /// A record counts as written when the leader has it.
     #[default]
     Leader,
-    /// When a majority of the copies has it.
+    /// A record counts as written when a majority of the copies has it.
     Quorum,
 }
 
@@ -438,7 +438,7 @@ pub struct CachePatch {
 pub struct VerifyingKey {
     /// The key id, which tokens carry in their header.
     pub kid: String,
-    /// The Ed25519 point, 32 bytes in base64url without padding.
+    /// The Ed25519 public key: 32 bytes in base64url without padding.
     pub x: String,
 }
 

@@ -16,7 +16,7 @@ type Boxes<V> = BTreeMap<Label, Arc<BTreeMap<String, Arc<V>>>>;
 /// Records by name, in the order of the names' bytes.
 ///
 /// A clone only raises a reference count. Changing a shared `Shelf` copies the list of buckets and one bucket. This
-/// matters because a tenant may have a million sessions, and every sign-in changes one. It serialises as a plain map.
+/// matters because a tenant may have 100,000 sessions, and every sign-in changes one. It serialises as a plain map.
 #[derive(Debug)]
 pub struct Shelf<V> {
     len: usize,

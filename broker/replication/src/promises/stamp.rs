@@ -53,7 +53,8 @@ pub(crate) fn copied_at(dir: &Path) -> Option<SystemTime> {
 }
 
 /// Marks a restored log as handled, so that it does not count as restored again. Call it once the log's promise records
-/// the restore. The mark is the directory's modification time, because retention relies on the files' times.
+/// the restore. It does this by setting the directory's modification time. The files' own times must not change,
+/// because retention relies on them.
 pub(crate) fn accept_copy(dir: &Path) {
     if let Some(at) = copied_at(dir)
         && let Err(error) = File::open(dir).and_then(|dir| dir.set_modified(at))

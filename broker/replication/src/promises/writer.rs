@@ -25,8 +25,8 @@ pub(super) struct State {
     pub(super) table: Table,
     /// Whether the next write starts the progress counter.
     pub(super) starts_progress: bool,
-    /// A progress value that this broker once reached but its disk does not have, which proves a restore. Cleared once
-    /// the file records the loss.
+    /// A value of this broker's progress counter that others remember, but that its disk has lost. This proves that the
+    /// disk was restored. The field is cleared once the file records the restore.
     pub(super) lost: Option<u64>,
     /// Whether a peer or the control plane has revealed a restored disk since the broker started.
     pub(super) went_back: bool,
@@ -37,7 +37,8 @@ pub(super) struct Writer {
     path: PathBuf,
     boot: u128,
     state: Arc<Mutex<State>>,
-    /// None after a failure: a failed flush must not be repeated on the same file.
+    /// The open file. It is `None` after a failure, so that the next write creates a new file: a failed flush must not
+    /// be retried on the same one.
     file: Option<Arc<dyn DiskFile>>,
     bytes: u64,
     rewrite_at: u64,
@@ -121,8 +122,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Replaces the file with one that has no obsolete entries. If a restore was detected, the new file records it
-    /// together with the promises that it marks.
+    /// Replaces the file with one that has no obsolete entries. If a restore was detected, the same write records the
+    /// restore and marks every promise as possibly having lost records.
     fn rewrite(&mut self) -> Result<Arc<dyn DiskFile>, DiskError> {
         let (mut table, starts_progress, lost) = {
             let state = self.state.lock();

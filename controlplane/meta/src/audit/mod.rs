@@ -36,7 +36,8 @@ pub struct By {
     pub request: String,
 }
 
-/// An audited action that did not change the catalogue. Equal records that are close in time are merged and counted.
+/// An audited action that did not change the catalogue. Identical actions that happen close together are merged into
+/// one record with a count.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct AuditRecord {
     /// The action, such as `login` or `refused`.

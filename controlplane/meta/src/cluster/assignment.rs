@@ -82,7 +82,7 @@ pub struct Assignment {
     /// The replica that the leader should hand over to, once that replica has caught up.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub successor: Option<BrokerId>,
-    /// The latest generation that an operator started by accepting the loss of records.
+    /// The generation that began when an operator last promoted a replica and accepted the loss of records.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub loss_generation: Option<Generation>,
     /// How many times an operator has accepted the loss of records on this shard.
@@ -198,7 +198,8 @@ pub struct ShardRequest {
 pub enum ShardChange {
     /// Raises the generation, and keeps the leader and the replica sets.
     NewGeneration {
-        /// The new generation must exceed this one: the highest that the leader knows a replica to have promised.
+        /// The highest generation that any replica has promised, as far as the leader knows. The new generation must be
+        /// higher.
         above: Generation,
     },
     /// Makes `joining` the replica set. The leader sends this once majorities of both the old and the new set hold this
@@ -211,8 +212,9 @@ pub enum ShardChange {
         /// The next leader.
         to: BrokerId,
     },
-    /// Reinstates the assignment that a broker saw in `generation`, and that was lost when the ledger was restored from
-    /// a backup. The request is refused if the ledger was never restored, and ignored unless the broker held the shard.
+    /// Reinstates an assignment that was lost when the ledger was restored from a backup. The broker sends the
+    /// assignment as it saw it in `generation`. The request is refused if the ledger was never restored, and ignored
+    /// unless the broker held the shard.
     Recall {
         /// The leader.
         leader: BrokerId,

@@ -7,8 +7,8 @@ use felix_model::NodeId;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// Identifies one broker name with one disk. Ids start at 1. The same name with another disk or key gets another id, so
-/// an empty disk never counts as the replica it replaced.
+/// Identifies the combination of a broker name and a disk. Ids start at 1. The same name with another disk or key gets
+/// another id, so an empty disk never counts as the replica it replaced.
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, ToSchema,
 )]
@@ -56,8 +56,8 @@ pub struct Registration {
     /// The [features](super::FEATURES) of its release.
     #[serde(default)]
     pub features: BTreeSet<String>,
-    /// The id that the broker had before. A ledger restored from a backup that predates the broker assigns this id
-    /// again.
+    /// The id that the broker had before. If the ledger was restored from a backup made before the broker joined, the
+    /// broker gets this id back.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub broker_id: Option<BrokerId>,
 }

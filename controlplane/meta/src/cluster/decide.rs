@@ -60,7 +60,8 @@ pub enum ClusterCommand {
     },
     /// End the recovery that follows a restore, and resume assigning shards.
     EndRecovery,
-    /// Forget all brokers and assignments. The broker that brings the restored records founds the cluster again.
+    /// Forget all brokers and assignments, because the whole cluster was restored from a backup. The broker that has
+    /// the restored data then founds the cluster again.
     Restore,
     /// Decide the inner command, using the data from heartbeats.
     Observing(Observed, Box<Self>),
@@ -82,7 +83,8 @@ pub enum ClusterConflict {
         "without broker `{0}` these shards would have no majority: {1}. Start or add brokers first, or undo a drain with `felixctl broker restore`. If their data is gone for good, see `felixctl shard promote`"
     )]
     NoMajority(NodeId, String),
-    /// The broker holds the only copies of some shards. Draining it would move them.
+    /// Removing the broker now would leave some shards without a majority. Draining it first would move its copies to
+    /// spare brokers.
     #[error(
         "broker `{0}` is needed by these shards: {1}. Run `felixctl broker drain {0} --wait` first"
     )]
@@ -338,7 +340,8 @@ impl Catalogue {
     }
 }
 
-/// The highest allowed epoch. An incarnation is the epoch plus a revision, and must fit a JavaScript number exactly.
+/// The highest allowed epoch. An incarnation is the epoch plus a revision, and must be small enough for a JavaScript
+/// number to represent it exactly.
 const EPOCH_MAX: u64 = 1 << 52;
 
 pub(super) fn listing(assigned: Vec<Assigned>) -> Option<Event> {
@@ -399,7 +402,8 @@ impl Cluster {
             .filter_map(|id| Some(self.broker(*id)?.spec.node_id.clone()))
             .collect();
         if replicas.is_empty() {
-            // Prefer a lost broker's replacement, because its disk may have been restored from a backup.
+            // No replica is live. Prefer a broker that has registered under a lost broker's name, because its disk may
+            // hold the shard, restored from a backup.
             let successors = lost
                 .iter()
                 .filter_map(|name| self.broker_named(name.as_str()));

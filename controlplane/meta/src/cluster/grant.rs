@@ -67,8 +67,8 @@ impl Cluster {
 
     /// Whether `broker` may reinstate an assignment that was lost in a ledger restore. It may if the current assignment
     /// lists it. If several moves were lost, they are replayed in turn: each holder reinstates the assignment that
-    /// names the next holder. A broker listed only in the recalled assignment may do so only if all current members are
-    /// gone for good.
+    /// names the next holder. If `current` does not list the broker, `recalled` must list it, and every member of
+    /// `current` must be gone for good.
     fn may_recall(&self, broker: BrokerId, current: &Assignment, recalled: &Assignment) -> bool {
         let may_return = |id| {
             self.broker(id).is_some_and(|it| {
@@ -106,7 +106,8 @@ impl Cluster {
             ShardChange::Seated if shard.joining.is_empty() => return None,
             ShardChange::Seated => shard.replicas = std::mem::take(&mut shard.joining),
             ShardChange::Resign => {
-                // Round robin, so that two broken replicas do not hand the shard back and forth.
+                // Choose the next leader in round-robin order, so that two broken replicas do not hand the shard back
+                // and forth.
                 let others = shard
                     .replicas
                     .iter()

@@ -43,7 +43,8 @@ use crate::shared::SharedMap;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cluster {
     brokers: SharedMap<BrokerId, BrokerRecord>,
-    /// The founding broker, and the revision up to which all streams and caches were assigned to it.
+    /// The broker that founded the cluster, and the revision at which it did, plus the epoch. Streams and caches whose
+    /// incarnation is at most that number start on this broker.
     founder: Option<(BrokerId, Revision)>,
     #[serde(default, skip_serializing_if = "is_default")]
     id: Option<String>,
@@ -129,8 +130,8 @@ impl Cluster {
         self.status
     }
 
-    /// When a restore of the ledger was last detected, in Unix milliseconds, or 0. Revisions of different epochs cannot
-    /// be compared.
+    /// The ledger's epoch: the time in Unix milliseconds at which a restore was last detected, or 0 if there was none.
+    /// Revisions of different epochs cannot be compared.
     #[must_use]
     pub const fn epoch(&self) -> u64 {
         self.epoch
@@ -170,8 +171,8 @@ impl Cluster {
         })
     }
 
-    /// Every assigned shard, with the internal streams last. Otherwise their shards would crowd the users' shards out
-    /// of a message that names only a few.
+    /// Every assigned shard, with the internal streams last. Messages name only the first few shards, and those should
+    /// be the users' own.
     pub(crate) fn shards_internal_last(
         &self,
     ) -> impl Iterator<Item = (&ResourceId, ShardIndex, &Assignment)> {

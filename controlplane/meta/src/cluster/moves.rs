@@ -46,7 +46,8 @@ pub enum MoveReason {
 }
 
 impl Move {
-    /// Moves the role of `from` in a shard to `to`. If `to` already holds a copy, only leadership moves.
+    /// Creates a move in which `to` takes the place of `from` in the shard. If `to` already holds a copy, only
+    /// leadership moves.
     pub(super) fn new(
         shard: &Assignment,
         from: BrokerId,

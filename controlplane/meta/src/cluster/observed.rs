@@ -90,7 +90,7 @@ impl Cluster {
             return true;
         };
         let needed = u64::from(shard.mib) + incoming.0.get(&broker).copied().unwrap_or_default();
-        // The shard may be up to a quarter larger than recorded, because its leader reports only growth beyond that.
+        // Add a margin of a quarter, because a leader reports a new size only once the shard has grown by that much.
         needed + needed / 4 < room
     }
 

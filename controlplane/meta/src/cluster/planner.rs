@@ -152,7 +152,8 @@ impl Planner<'_> {
     fn first(&self, demand: &Demand) -> Option<Assignment> {
         let (founder, founded_at) = self.cluster.founder?;
         // Streams that predate the cluster start on the founding broker, which has their records. An internal stream
-        // that is added later does not: the founder has none of its records, and may be long gone.
+        // that is added later is placed like a new stream, because the founder has none of its records and may be long
+        // gone.
         let groups = ResourceId::Stream(StreamId::kafka_groups());
         let is_late = demand.resource.is_internal() && self.cluster.placement(&groups).is_some();
         if demand.incarnation.0 <= founded_at.0 && !is_late {

@@ -39,14 +39,15 @@ impl Catalogue {
             spec: spec.clone(),
             state: BrokerState::Live,
         };
-        // An empty broker must not serve streams whose records lie on a standalone broker that has yet to register.
+        // If durable streams or caches exist, their records are on a standalone broker, and only that broker may found
+        // the cluster. An empty broker would serve them without their records.
         let has_data = || {
             self.streams().any(|stream| stream.durable) || self.caches().any(|cache| cache.durable)
         };
         let founder = !self.cluster.is_formed() && (spec.standalone_data || !has_data());
         let changed = founder || self.cluster.broker(broker.id) != Some(&broker);
         // Only a new cluster gets an id. A standalone node with data gets none, because clients already know it by its
-        // old id. Releases without `DISK_RECOVERY` cannot read a cluster id.
+        // old id. The id also needs the `DISK_RECOVERY` feature, because older releases cannot read it.
         let is_new = founder && !spec.standalone_data && features.contains(DISK_RECOVERY);
         Ok(changed.then_some(Event::BrokerRegistered {
             broker,

@@ -247,8 +247,9 @@ pub(super) fn new_revocation(
 }
 
 /// The cutoff (`not_before_ms`) for a revocation decided at `now`. It lies slightly in the future, to cover tokens that
-/// are being minted from the old state. It also lies after the earlier cutoffs: new tokens are dated after those
-/// cutoffs, so their dates may be ahead of the clock.
+/// are being minted from the old state. Tokens minted since an earlier revocation are dated after its cutoff, which may
+/// be ahead of the clock. To cover those too, the new cutoff is moved past the latest one, up to
+/// `REVOCATION_REACH_MS_MAX` from now.
 fn cutoff(entry: &TenantEntry, now: TimeMs) -> TimeMs {
     let soon = now.0.saturating_add(REVOCATION_REACH_MS);
     let last = now.0.saturating_add(REVOCATION_REACH_MS_MAX);

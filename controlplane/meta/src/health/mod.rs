@@ -27,7 +27,7 @@ use crate::shared::SharedMap;
 pub struct ClusterHealth {
     catalogue: Catalogue,
     /// For each shard, a catalogue position at which its current generation was already assigned. A report from an
-    /// earlier position says nothing about the shard.
+    /// earlier position may describe an older generation, so it is not used for the shard.
     assigned_at: SharedMap<ResourceId, Vec<Position>>,
     reports: BTreeMap<BrokerId, Arc<BrokerReport>>,
 }
@@ -97,8 +97,8 @@ impl ClusterHealth {
         self.report(broker).is_some_and(|report| report.is_full)
     }
 
-    /// Whether a copy counts as in sync. A copy in an unknown state counts too, unless it is a follower and the
-    /// leader's report is partial.
+    /// Whether a copy counts as in sync. A copy in an unknown state is assumed to be in sync. The exception is a
+    /// follower whose leader sent a partial report, which may have left out that follower's problem.
     #[must_use]
     pub fn is_in_sync(&self, shard: &Assignment, copy: &CopyReport) -> bool {
         let is_doubtful = copy.broker != shard.leader

@@ -114,7 +114,7 @@ pub struct CopyReport {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum CopyState {
-    /// It holds everything that was committed a second ago.
+    /// The copy holds every record that was committed more than a second ago.
     Current,
     /// It is catching up.
     Behind,

@@ -10,7 +10,7 @@ use utoipa::ToSchema;
 use crate::limits::{REVOCATION_PRUNE_SLACK_MS, SESSION_TOKEN_LIFE_MS_MAX, TOKEN_LIFE_MS_MAX};
 use crate::shelf::Shelf;
 
-/// The longest lifetime of a token that a revocation of this kind can cover.
+/// How long a token can live if a revocation of this kind applies to it.
 const fn life_ms(kind: RevokedKind) -> u64 {
     match kind {
         RevokedKind::Session => SESSION_TOKEN_LIFE_MS_MAX,
