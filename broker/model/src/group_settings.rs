@@ -33,9 +33,9 @@ pub enum BadGroupSettings {
         "{limit} is {jobs}, but must be at least {shards}: one job for each shard of the stream"
     )]
     TooLow {
-        /// Which limit.
+        /// The name of the limit.
         limit: &'static str,
-        /// Its value.
+        /// The limit's value.
         jobs: u32,
         /// The stream's shard count.
         shards: u32,
@@ -46,7 +46,7 @@ pub enum BadGroupSettings {
 }
 
 impl GroupSettings {
-    /// Shared and without limits: the settings of a group that a worker creates.
+    /// The settings of a group that a worker creates: `shared` is true, and there are no limits.
     pub const SHARED: Self = Self {
         shared: true,
         max_running: None,

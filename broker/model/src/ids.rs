@@ -69,8 +69,8 @@ number! {
 }
 
 number! {
-    /// Distinguishes a stream from an earlier one of the same name. Old offsets, positions and handles
-    /// carry the old incarnation and so never reach the new stream.
+    /// Distinguishes a stream from an earlier one of the same name. Positions and handles carry their stream's
+    /// incarnation, so those of a deleted stream are never applied to its replacement.
     Incarnation(u64)
 }
 
@@ -92,8 +92,8 @@ impl Incarnation {
 }
 
 number! {
-    /// A point in time in milliseconds: since the Unix epoch in a broker, since the start of the run in
-    /// the simulator.
+    /// A point in time, in milliseconds. A broker counts from the Unix epoch, and the simulator counts from the start
+    /// of its run.
     TimeMs(u64)
 }
 
@@ -154,7 +154,7 @@ impl TimeMs {
     /// The earliest time.
     pub const ZERO: Self = Self(0);
 
-    /// The time `ms` later; saturates.
+    /// Adds `ms` milliseconds, saturating on overflow.
     #[must_use]
     pub fn plus(self, ms: u64) -> Self {
         Self(self.0.saturating_add(ms))

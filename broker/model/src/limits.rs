@@ -20,9 +20,9 @@ pub const RECORD_BYTES_DEFAULT: usize = 1024 * 1024;
 /// Largest record any stream may allow. It equals the frame limit, because a record arrives in one frame.
 pub const RECORD_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// The maximum number of records in a batch. A frame has room for four million empty payloads, and each
-/// would grow from 4 bytes on the wire to about 12 in the log. Real clients send far fewer than a million records per
-/// batch.
+/// The maximum number of records in a batch. Without this limit, one frame could carry four million empty payloads, and
+/// each would grow from 4 bytes on the wire to about 12 in the log. Real clients send far fewer than a million records
+/// per batch.
 pub const BATCH_RECORDS_MAX: u32 = 1 << 20;
 
 /// Largest batch, header included. It fits a full frame of payloads plus the record format's overhead: at
@@ -46,8 +46,9 @@ pub const UNPACKED_BYTES_FREE: usize = 1024 * 1024;
 /// size, and zstd's highest ordinary compression level uses it.
 pub const ZSTD_WINDOW_LOG_MAX: u32 = 23;
 
-/// Smallest record: one byte each for its length, attributes, two deltas, two lengths and the header count. A
-/// claimed record count is checked against this before any memory is reserved.
+/// The size of the smallest record: one byte each for its length, attributes, timestamp delta, offset delta, key
+/// length, value length and header count. It bounds how many records a batch can hold, so a forged record count is
+/// refused before any memory is reserved.
 pub const RECORD_BYTES_MIN: usize = 7;
 
 /// Longest name of a publisher. The event frame stores its length in one byte.

@@ -30,7 +30,7 @@ pub enum BadName {
         limit: usize,
     },
     /// The first character is not allowed at the start of a name.
-    #[error("a name begins with a letter or digit, not with byte 0x{byte:02x}")]
+    #[error("a name must begin with a letter or digit, not with byte 0x{byte:02x}")]
     Start {
         /// The first byte.
         byte: u8,
@@ -38,7 +38,7 @@ pub enum BadName {
     /// The string contains a byte that is not allowed in this kind of name.
     #[error("byte 0x{byte:02x} at position {at} is not allowed in a name")]
     Byte {
-        /// Which byte.
+        /// The offending byte.
         byte: u8,
         /// Its position, from 0.
         at: usize,
@@ -202,7 +202,7 @@ name! {
 }
 
 name! {
-    /// A cluster. Brokers use it to refuse data directories and peers of another cluster.
+    /// A cluster's id. Brokers use it to refuse data directories and peers that belong to another cluster.
     ClusterId, Alphabet::Name, NAME_BYTES_MAX
 }
 

@@ -33,7 +33,7 @@ const HEADER_SEQUENCE: &[u8] = b"#";
 /// The metadata that the broker stores with a native publish.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct InternalHeaders<'a> {
-    /// The publisher's name, for streams that report it; at most
+    /// The publisher's name, if the stream tells subscribers who published each record. At most
     /// [`PUBLISHER_BYTES_MAX`](crate::limits::PUBLISHER_BYTES_MAX) bytes.
     pub publisher: Option<&'a str>,
     /// The idempotent producer and this batch's sequence.

@@ -78,7 +78,7 @@ impl RetryPolicy {
         check("jitter", self.jitter_percent.into(), "%", 0..=100)
     }
 
-    /// The delay after this failed attempt, before jitter. The first attempt is 1.
+    /// The delay, without jitter, after attempt number `attempt` has failed. Attempts are numbered from 1.
     pub fn delay(&self, attempt: u32) -> Duration {
         Duration::from_millis(self.jittered_ms(attempt, 0))
     }

@@ -33,8 +33,8 @@ pub struct UnknownRouting {
 }
 
 impl Routing {
-    /// The shard of a key. An empty key is hashed like any other. Without a key, or with at most one shard,
-    /// it is shard 0.
+    /// The shard of a key. An empty key is hashed like any other. Returns shard 0 if there is no key, or if `shards` is
+    /// at most 1.
     #[must_use]
     pub fn shard(self, key: Option<&[u8]>, shards: u32) -> ShardIndex {
         let Some(key) = key.filter(|_| shards > 1) else {
@@ -135,7 +135,7 @@ fn jump(mut key: u64, shards: u32) -> u64 {
     bucket
 }
 
-/// MurmurHash2 in 32 bits with Kafka's seed; Kafka prints it as a signed number.
+/// The 32-bit MurmurHash2 of a key, with Kafka's seed. Kafka treats the same bits as a signed number.
 #[must_use]
 pub fn murmur2(key: &[u8]) -> u32 {
     const MULTIPLIER: u32 = 0x5bd1_e995;

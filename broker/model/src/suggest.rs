@@ -6,8 +6,8 @@ const EDITS_MAX: usize = 3;
 
 /// Returns up to three names that are closest to what was typed, best first.
 ///
-/// Up to a third of the letters, and at most three, may be swapped, missing, added or wrong. Case is ignored. A name
-/// that begins with what was typed also matches.
+/// Up to a third of the letters, and at most three, may be swapped, missing, added or wrong. Case is ignored. If at
+/// least three bytes were typed, a name that begins with them also matches.
 #[must_use]
 pub fn close_matches<'a>(typed: &str, names: impl IntoIterator<Item = &'a str>) -> Vec<String> {
     let typed = typed.to_lowercase();

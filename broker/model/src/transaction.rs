@@ -1,8 +1,9 @@
-//! The control records that begin and end a transaction in a participant's log, and the limits of transactions.
+//! The limits of transactions, and the control records that begin and end a transaction in each participant's log. A
+//! participant is a shard that the transaction writes to.
 //!
-//! Each control record has a control batch to itself, whose header has the transactional bit, the producer id and the
-//! epoch. The record's key and value use Kafka's format, so Kafka clients recognise commit and abort markers, and skip
-//! `Begin`.
+//! Each control record is stored in its own control batch. The batch's header has the transactional bit, the producer
+//! id and the epoch. The record's key and value use Kafka's format, so Kafka clients recognise commit and abort
+//! markers, and skip `Begin`.
 //!
 //! ```text
 //! key:            version i16 (0) | type i16 (0 abort, 1 commit, 101 begin)
@@ -121,7 +122,7 @@ pub struct Control {
     pub producer: ProducerEpoch,
     /// The shard of `_transactions` that coordinates the transaction.
     pub coordinator: ShardIndex,
-    /// The transaction's number: the position of the record that opened it.
+    /// The transaction's number, which is the position in the coordinator's log of the record that opened it.
     pub number: Stamp,
     /// A position in the coordinator's log. For a marker, it is where the outcome was decided. For `Begin`, it is a
     /// committed position at which the transaction was still undecided.

@@ -16,7 +16,7 @@ use crate::flags::Flags;
 use crate::frame::{HEADER_BYTES, Header, length_field};
 use crate::message::{Message, PublishError, PublishOk};
 
-/// The broker that leads the shard a forwarded batch went to.
+/// The leader of a shard, as reported to a client that sent its request to another broker.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Owner {
     /// Its id.
@@ -27,7 +27,7 @@ pub struct Owner {
     pub generation: u64,
 }
 
-/// The answer to one acknowledged publish.
+/// The answer to a publish that asked for an ack.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Ack {
     /// The request's id.

@@ -42,7 +42,7 @@ pub enum Code {
     StaleClaim = 15,
     /// The token or its principal was revoked.
     Revoked = 16,
-    /// A keyed publish was routed for a different number of shards.
+    /// The client routed a keyed publish with a shard count that differs from the stream's.
     StaleWidth = 17,
     /// The cluster has not enabled the requested feature.
     FeatureNotEnabled = 18,
@@ -337,7 +337,7 @@ impl Failure {
         }
     }
 
-    /// Sends the client to the broker that leads a shard.
+    /// Creates a failure that redirects the client to the shard's leader.
     pub fn not_leader(owner: Owner) -> Self {
         let mut failure = Self::new(
             Code::NotLeader,

@@ -31,7 +31,8 @@ pub struct EventHead<'a> {
 
 impl EventHead<'_> {
     /// Encodes the frame up to the payload list, which the caller sends next. This lets all subscribers share one
-    /// encoded list. `stamps` says whether `list` is a [`Payloads`] list or was made by [`stamped`].
+    /// encoded list. `stamps` says whether `list` includes timestamps (see [`stamped`]) or is a plain [`Payloads`]
+    /// list.
     ///
     /// A publisher name of more than 255 bytes is sent as empty, which means unknown.
     pub fn encode(&self, list: &Bytes, stamps: Stamps) -> BytesMut {

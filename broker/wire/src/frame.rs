@@ -153,7 +153,7 @@ pub fn split(buffer: &mut BytesMut, accepts: Accepts) -> Result<Option<Incoming>
     Ok(payload.map(|payload| Incoming::Published(Frame { flags, payload })))
 }
 
-/// Splits a header and its payload off a buffer, and returns the payload.
+/// Removes a header and its payload from the front of a buffer, and returns the payload.
 pub(crate) fn take(
     buffer: &mut BytesMut,
     header_bytes: usize,

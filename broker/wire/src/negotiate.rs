@@ -61,7 +61,7 @@ impl Features {
     pub const STREAM_PUBLISH_WINDOW: Self = Self(0x0002_0000);
     /// The broker answers `shard_owners`.
     pub const SHARD_OWNERS: Self = Self(0x0004_0000);
-    /// Publishes are answered only after the write, with offsets.
+    /// The broker acknowledges a publish only after it is committed, and includes its offset.
     pub const ACK_ON_COMMIT: Self = Self(0x0008_0000);
     /// The broker honours `consumer` and `reclaim` on a poll.
     pub const GROUP_CONSUMER: Self = Self(0x0010_0000);
@@ -212,7 +212,7 @@ impl Offer {
         }
     }
 
-    /// The `auth` that makes this offer.
+    /// Builds the `auth` message that makes this offer.
     pub fn auth(&self, tenant_id: impl Into<String>, token: impl Into<String>) -> Auth {
         let (first, second) = self.features.words(true);
         Auth {
@@ -225,7 +225,7 @@ impl Offer {
         }
     }
 
-    /// The client's capabilities before any grant.
+    /// The client's capabilities before the broker has granted anything.
     pub fn peer(&self) -> Peer {
         Peer {
             flags: self.flags.unwrap_or(Flags::ORIGINAL),
@@ -243,7 +243,7 @@ pub struct Served {
     pub flags: Flags,
     /// The requests that the broker answers, and the messages that it can send.
     pub features: Features,
-    /// The most unanswered publishes per stream; 0 to offer no window.
+    /// The maximum number of unanswered publishes on one stream. If 0, the broker offers no publish window.
     pub publish_window: u32,
     /// Every UDP port of the host that serves clients, if there is more than one.
     pub listener_ports: Vec<u16>,
@@ -316,7 +316,7 @@ pub struct Grant {
 /// A client's negotiated capabilities. The broker uses them to adapt everything that it sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Peer {
-    /// Frame layouts that may be used.
+    /// The frame flags that both sides support.
     pub flags: Flags,
     /// Features that both sides have.
     pub features: Features,
@@ -344,7 +344,7 @@ pub enum Ending {
     Moved(ShardMoved),
     /// The reader was too slow.
     Lagged(SubscriptionLagged),
-    /// The stream is gone.
+    /// The stream was deleted.
     Deleted(StreamDeleted),
     /// Any other failure, such as a revoked token.
     Failed(Failure),
@@ -442,7 +442,7 @@ impl Peer {
 /// The broker's grant, as the client sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Welcome {
-    /// Frame layouts the broker reads.
+    /// The frame flags that the broker can decode.
     pub flags: Flags,
     /// Features the broker has.
     pub features: Features,

@@ -221,8 +221,8 @@ impl Session {
         }
     }
 
-    /// Refuses a malformed message. The stream stays open only if the client can tell which request failed. For that,
-    /// the message's type must be readable, and for a publish so must its request id.
+    /// Refuses a malformed message. The stream stays open only if the client can tell which request failed. That
+    /// requires a readable `type`, and for a publish also a readable request id.
     fn malformed(&self, refused: MessageRefused, peer: &Peer) -> Refusal {
         let publishes = refused.request_type.as_deref().is_some_and(publishes);
         let failure = Failure::new(Code::InvalidRequest, refused.reason);
@@ -304,8 +304,8 @@ impl Slot {
 
 /// Orders the answers to one stream's acknowledged publishes.
 ///
-/// With a window granted, answers are sent in request order, and the broker stops reading while the window is full.
-/// Without one, each answer is sent as soon as it is ready.
+/// If the client was granted a publish window, answers are sent in request order, and the broker stops reading while
+/// the window is full. Otherwise each answer is sent as soon as it is ready.
 #[derive(Debug)]
 pub struct Window<T> {
     size: Option<usize>,
@@ -380,7 +380,8 @@ impl<T> Window<T> {
         }
     }
 
-    /// Like [`Self::fill`], for a successful publish. With `early_acks`, its answer is sent at once.
+    /// Like [`Self::fill`], for a successful publish. With the `early_acks` extension, the answer does not wait for the
+    /// answers to earlier publishes.
     pub fn acknowledge(&mut self, slot: Slot, answer: T, ready: &mut Vec<T>) {
         // protocol: early_acks.1
         match self.index_of(slot.0) {

@@ -30,9 +30,10 @@ pub struct BatchOptions {
 pub struct ProducerStamp {
     /// The producer's id.
     pub id: ProducerId,
-    /// Kafka's epoch; 0 for native producers.
+    /// Kafka's producer epoch; 0 for native producers.
     pub epoch: i16,
-    /// Kafka's sequence of the first record, or the low 31 bits of a native sequence.
+    /// For a Kafka producer, the first record's sequence number. For a native producer, the low 31 bits of the batch's
+    /// sequence number.
     pub base_sequence: i32,
 }
 
@@ -48,7 +49,7 @@ pub struct BatchBuilder {
 }
 
 impl BatchBuilder {
-    /// A batch without records.
+    /// Starts an empty batch.
     #[must_use]
     pub fn new(options: BatchOptions) -> Self {
         Self {

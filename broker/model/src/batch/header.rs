@@ -50,13 +50,13 @@ pub enum Compression {
     /// No compression.
     #[default]
     None,
-    /// RFC 1952.
+    /// Gzip (RFC 1952).
     Gzip,
     /// Either a raw Snappy block or the Java library's `xerial` framing. Felix reads both, and writes `xerial`.
     Snappy,
     /// The LZ4 frame format. Felix writes independent blocks.
     Lz4,
-    /// RFC 8878.
+    /// Zstandard (RFC 8878).
     Zstd,
 }
 
@@ -115,7 +115,7 @@ pub struct BatchHeader {
     pub batch_length: i32,
     /// The generation of the leader that appended the batch. Producers send 0 or -1, and the leader overwrites it.
     pub leader_epoch: i32,
-    /// Always 2.
+    /// The version of the batch format, which is always 2.
     pub magic: i8,
     /// CRC-32C over everything after this field.
     pub crc: u32,
@@ -131,7 +131,8 @@ pub struct BatchHeader {
     pub producer_id: i64,
     /// Kafka's producer epoch; 0 for a native producer, -1 without a producer.
     pub producer_epoch: i16,
-    /// Kafka's sequence of the first record, or the low 31 bits of a native sequence; -1 without a producer.
+    /// For a Kafka producer, the first record's sequence number. For a native producer, the low 31 bits of the batch's
+    /// sequence number. It is -1 if the batch has no producer.
     pub base_sequence: i32,
     /// How many records follow.
     pub record_count: i32,
@@ -317,9 +318,9 @@ impl BatchHeader {
     }
 }
 
-/// Writes the base offset and the generation into a batch. The checksum covers neither field, so the batch
-/// stays valid. `batch` must begin with a whole header; shorter slices are left as they are. Both values
-/// always fit their fields: see [`Offset::MAX`] and [`Generation::next`].
+/// Writes the base offset and the generation into a batch. The checksum covers neither field, so the batch stays valid.
+/// `batch` must begin with a whole header; shorter slices are left as they are. The offset and the generation always
+/// fit their fields; see [`Offset::MAX`] and [`Generation::next`].
 pub fn patch(batch: &mut [u8], base: Offset, generation: Generation) {
     debug_assert!(batch.len() >= HEADER_BYTES && base <= Offset::MAX);
     if let Some(field) = batch.first_chunk_mut() {
@@ -366,7 +367,7 @@ pub fn set_append_time(batch: &mut [u8], now_ms: i64) {
     }
 }
 
-/// Appends a header, with its length and checksum as given.
+/// Appends a header. Its length and checksum fields are copied, not computed.
 pub(crate) fn put_header(out: &mut BytesMut, header: &BatchHeader) {
     out.put_i64(header.base_offset);
     out.put_i32(header.batch_length);

@@ -58,7 +58,7 @@ pub enum BatchRefused {
     /// Forbidden attribute bits are set.
     #[error("attribute bits 0x{bits:04x} are not allowed")]
     Attributes {
-        /// The offending bits alone.
+        /// The forbidden bits that are set.
         bits: u16,
     },
     /// The compression code is unknown.
@@ -89,7 +89,7 @@ pub enum BatchRefused {
     /// The compressed block is damaged.
     #[error("the {codec} block cannot be decoded")]
     Undecodable {
-        /// Which codec.
+        /// The codec's name.
         codec: &'static str,
     },
     /// The records expand beyond the limit for a block of their compressed size, as in a decompression bomb.
@@ -103,7 +103,7 @@ pub enum BatchRefused {
     /// A record is malformed.
     #[error("record {index} of the batch: {why}")]
     Record {
-        /// Which record, from 0.
+        /// The record's index in the batch, starting at 0.
         index: u32,
         /// The problem with the record.
         why: BadRecord,
@@ -126,7 +126,7 @@ pub enum BatchRefused {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadRecord {
     /// The record ends in the middle of a field.
-    #[error("cut off")]
+    #[error("truncated in the middle of a field")]
     Cut,
     /// A variable-length number does not end, or is out of range.
     #[error("a number is out of range")]
@@ -143,7 +143,7 @@ pub enum BadRecord {
         /// The number of extra bytes.
         bytes: usize,
     },
-    /// Offsets within a batch must rise and end where the header says.
+    /// A record's offset is not above the previous record's, or is beyond the batch's last offset.
     #[error("offset delta {delta} is not between {min} and {max}")]
     Offset {
         /// The record's delta.
@@ -184,7 +184,7 @@ pub enum BuildRefused {
         /// [`crate::limits::BATCH_RECORDS_MAX`].
         limit: u32,
     },
-    /// A batch without records is not appended.
+    /// The batch has no records.
     #[error("a batch needs at least one record")]
     Empty,
     /// Two timestamps are too far apart to encode as a delta.
@@ -206,10 +206,10 @@ pub enum BuildRefused {
     /// Compression failed.
     #[error("the {codec} encoder failed")]
     Unpackable {
-        /// Which codec.
+        /// The codec's name.
         codec: &'static str,
     },
-    /// The publisher's name does not fit the event frame.
+    /// The publisher's name is too long to send to subscribers in an event frame.
     #[error("a publisher name of {bytes} bytes is over the limit of {limit}")]
     Publisher {
         /// The name's length, in bytes.

@@ -1,5 +1,5 @@
-//! Decompresses records within [`crate::limits`]. It never reserves more memory than the compressed bytes
-//! could expand to.
+//! Decompresses records, and enforces the size limits in [`crate::limits`]. This module never reserves more memory than
+//! the compressed bytes could expand to.
 
 use std::fmt;
 use std::io::{self, Read};
@@ -22,7 +22,7 @@ use blocks::BlockReader;
 /// The bytes requested from a codec in one read.
 const STEP_BYTES: usize = 16 * 1024;
 
-/// The most bytes that `packed` compressed bytes may expand to.
+/// The limit on the decompressed size, for an input of `packed` bytes.
 fn limit_for(packed: usize) -> usize {
     packed
         .saturating_mul(UNPACKED_RATIO_MAX)
@@ -166,7 +166,7 @@ impl<'a> Window<'a> {
         self.start = self.start.saturating_add(bytes).min(self.buffer.len());
     }
 
-    /// The number of visible bytes left. It is 0 only at the end of the input.
+    /// The number of decompressed bytes that are buffered and unread. It is 0 only at the end of the input.
     pub(super) fn left(&mut self) -> Result<usize, BatchRefused> {
         self.show(1)?;
         Ok(self.visible().len())
@@ -180,7 +180,8 @@ impl<'a> Window<'a> {
     /// input, so that much memory is not reserved in advance.
     fn show(&mut self, bytes: usize) -> Result<(), BatchRefused> {
         while self.visible().len() < bytes {
-            // Drop the read bytes once they fill half the buffer, so that each byte moves once on average.
+            // Discarding consumed bytes shifts the rest of the buffer. Wait until half of it is consumed, so that each
+            // byte is shifted only once on average.
             if self.start >= STEP_BYTES && self.start * 2 >= self.buffer.len() {
                 self.buffer.drain(..self.start);
                 self.start = 0;

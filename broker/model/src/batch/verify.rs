@@ -13,8 +13,8 @@ pub fn checksum(bytes: &[u8]) -> u32 {
 }
 
 /// Checks the header and checksum of the batch at the front of `bytes`. More bytes may follow, starting at
-/// [`BatchHeader::total_bytes`]. This is enough for recovery and scrubbing, because a batch with the right
-/// checksum is the one that was appended.
+/// [`BatchHeader::total_bytes`]. This is enough for recovery and scrubbing, because a matching checksum shows that the
+/// batch has not changed since it was appended.
 ///
 /// # Errors
 /// When the header is invalid, the batch is truncated, or the checksum does not match.

@@ -52,7 +52,7 @@ impl Commit {
     /// Reads a record of a stream's log. Returns `None` if it is not a commit.
     ///
     /// # Errors
-    /// When it is a commit with a malformed header.
+    /// When the record is a commit, but one of its headers is malformed.
     pub fn read(record: &Record) -> Result<Option<Self>, BatchRefused> {
         let mut changes = Vec::new();
         let mut idempotency = None;

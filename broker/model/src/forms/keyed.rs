@@ -152,7 +152,7 @@ impl KeyedHeaders {
 
 /// Builds a batch of cache and counter records, all with the same timestamp.
 ///
-/// A record that is refused leaves the batch as it was.
+/// If adding a record fails, the batch is unchanged.
 #[derive(Debug)]
 pub struct KeyedBuilder {
     batch: BatchBuilder,

@@ -15,7 +15,7 @@ use crate::transaction::{Control, Outcome, Step};
 pub struct TransactionRecord {
     /// The coordinator's `Begin` or marker.
     pub control: Control,
-    /// The encoded writes of an intent. A marker has none.
+    /// For a `Begin`, the transaction's pending writes in encoded form. Empty for a commit or abort marker.
     pub writes: Bytes,
 }
 

@@ -99,8 +99,8 @@ struct Extent {
 }
 
 impl Extent {
-    /// Measures the first run that starts at or above the offset delta `below`. Leaves `progress` before the
-    /// run's first record.
+    /// Skips the records whose offset delta is less than `below`, and measures the run that follows. Leaves `progress`
+    /// before the run's first record.
     fn measure(
         bytes: &[u8],
         progress: &mut Progress,

@@ -22,7 +22,8 @@ pub fn payload_digest<'a>(payloads: impl IntoIterator<Item = &'a [u8]>) -> u64 {
     digest.finish()
 }
 
-/// An incremental digest. It folds in each payload's length and its 8-byte words with a wide multiplication.
+/// An incremental digest. It mixes each payload's length, and then each 8-byte word of the payload, into its state with
+/// a 128-bit multiplication.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Digest {
     state: u64,

@@ -39,7 +39,7 @@ pub enum PayloadsRefused {
     /// A payload is truncated.
     #[error("payload {index} is truncated: it needs {length} bytes, but {have} remain")]
     Cut {
-        /// Which payload, from 0.
+        /// The payload's index in the list, starting at 0.
         index: u32,
         /// Its length field.
         length: u32,
@@ -56,8 +56,8 @@ pub enum PayloadsRefused {
     },
 }
 
-/// A payload list in its wire format. After [`Payloads::parse`] or [`Payloads::build`], `count` payloads fill
-/// `bytes` exactly. Cloning shares the bytes.
+/// A payload list in its wire format. [`Payloads::parse`] and [`Payloads::build`] guarantee that `bytes` holds exactly
+/// `count` payloads. Cloning shares the bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Payloads {
     /// The whole list, its count included.

@@ -44,7 +44,8 @@ pub enum Extension {
     Raw,
     /// Renews a token without closing the streams that use it.
     Reauth,
-    /// Subscriptions and watches name the log that their offsets belong to.
+    /// Subscriptions and watches pair their offsets with a log id, so that a reader notices if the log was truncated or
+    /// recreated.
     Positions,
     /// A broker that is about to exit tells its clients to use another.
     Goaway,
@@ -323,7 +324,7 @@ pub enum Request {
     PublishRecords(PublishRecords),
     /// An operation on a cache, a counter, a commit or a group.
     Call(Call),
-    /// Supplies a new token for an identity.
+    /// Replaces a token that is about to expire.
     Renew(Renew),
 }
 
@@ -480,7 +481,7 @@ impl From<Failure> for Refused {
     }
 }
 
-/// Splits an extension frame off a buffer that starts with [`MAGIC`].
+/// Removes one extension frame from the front of a buffer that starts with [`MAGIC`].
 pub(crate) fn split(
     buffer: &mut BytesMut,
     body_bytes_max: usize,

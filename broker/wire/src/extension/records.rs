@@ -1,7 +1,7 @@
 //! The `records` extension, which publishes and delivers record batches in the log's own format.
 //!
 //! A subscription that asked for records gets `deliver` frames instead of event batches. Its event stream still starts
-//! with the published protocol's hello, and ends with one of the published protocol's terminal messages.
+//! with `event_stream_hello`, and ends with one of the usual JSON messages, such as `shard_moved`.
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 
@@ -208,8 +208,7 @@ const LOST: u16 = 0x0002;
 /// ```
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Deliver {
-    /// Records below this offset are not part of the delivery: a batch is sent whole even when the
-    /// subscription begins inside it.
+    /// The first offset to deliver. Batches are sent whole, so the client must skip any records below this offset.
     pub first: u64,
     /// How many offsets immediately before `first` hold no event.
     pub skipped_before: u64,

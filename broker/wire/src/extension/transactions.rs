@@ -1,8 +1,9 @@
-//! The calls of transactions. They belong to the `raw` extension, and serve both Kafka and native clients.
+//! Transaction calls. They belong to the `raw` extension, and serve both Kafka and native clients.
 //!
-//! A call with a transactional id must go to the id's coordinator: the broker that leads the id's shard of
-//! `_transactions`. Any other broker refuses it with `not_leader`. Such a call names only the tenant, and leaves the
-//! namespace and the stream name empty.
+//! The calls that acquire a transactional id, or that open, end or describe its transaction, must go to the id's
+//! coordinator. That is the broker that leads the id's shard of `_transactions`. Any other broker refuses them with
+//! `not_leader`. These calls name only the tenant, and leave the namespace and the stream name empty.
+//! `TransactionAppend` and `TransactionOffsets` go instead to the leader of the shard that they write to.
 
 mod calls;
 mod error;

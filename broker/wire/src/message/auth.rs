@@ -46,7 +46,7 @@ impl fmt::Debug for Auth {
 /// The token is valid. Sent only to a client that offered `client_flags`; others get `ok`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuthOk {
-    /// Frame layouts the broker can read and write.
+    /// The frame flags that the broker can decode and encode.
     pub server_flags: u16,
     /// The low 32 bits of the features that the broker grants.
     #[serde(skip_serializing_if = "Option::is_none")]

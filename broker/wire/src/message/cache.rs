@@ -209,7 +209,7 @@ pub struct CacheWatch {
     /// The key prefix to watch. An empty prefix matches every key.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub prefix: Option<String>,
-    /// The shard a prefix watch reads.
+    /// For a prefix watch, the shard to watch.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub shard: Option<u32>,
     /// The offset of the first change that the client has not seen. The watch resumes there.
@@ -243,7 +243,7 @@ pub struct CacheWatchStarted {
     /// The number of current values that precede the changes. Present only if the watch asked for them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub retained_count: Option<u64>,
-    /// `positions` extension: the log that the following offsets belong to.
+    /// The log that the watch's offsets refer to. Requires the `positions` extension.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub log: Option<LogId>,
     /// Set if the requested position is not part of this log. Requires the `positions` extension.

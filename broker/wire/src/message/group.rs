@@ -113,7 +113,7 @@ pub struct GroupNack {
     /// The delay before redelivery, in milliseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub delay_ms: Option<u64>,
-    /// The delivery's attempt number; 0 for the current delivery.
+    /// The delivery's attempt number, or 0 to mean whichever delivery is current.
     #[serde(
         default,
         deserialize_with = "super::text::null_is_default",

@@ -11,7 +11,7 @@ pub struct LogId {
     /// Changes when the stream or cache is recreated. For an in-memory stream or cache, it also changes when the broker
     /// that held the data is lost.
     pub incarnation: u64,
-    /// Rises after a crash or a change of leader, whether or not records were lost.
+    /// The shard's generation. It increases after a crash or a change of leader, whether or not records were lost.
     pub generation: u32,
 }
 
@@ -36,7 +36,7 @@ pub enum ResetCause {
     Recreated,
 }
 
-/// Tells a reader that it does not resume at the offset it asked for.
+/// Tells a reader that it could not be resumed at the position that it asked for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogReset {
     /// The reason for the reset.

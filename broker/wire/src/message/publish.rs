@@ -14,7 +14,7 @@ pub enum AckMode {
     None,
     /// Asks for an ack per payload. The broker treats each frame as one batch, so it still sends only one ack.
     PerMessage,
-    /// Once per batch.
+    /// Asks for one ack per batch.
     PerBatch,
 }
 
@@ -40,7 +40,7 @@ pub struct PublishOne {
     /// Shard to write to instead of hashing the key.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub shard: Option<u32>,
-    /// Required when an answer is wanted.
+    /// Echoed in the ack. Required if the publish asks for an ack.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub request_id: Option<u64>,
     /// When to answer. Absent means never.
@@ -70,7 +70,7 @@ pub struct PublishBatch {
     /// Shard to write to instead of hashing the key.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub shard: Option<u32>,
-    /// Required when an answer is wanted.
+    /// Echoed in the ack. Required if the publish asks for an ack.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub request_id: Option<u64>,
     /// When to answer. Absent means never.
@@ -293,7 +293,7 @@ pub struct TrimBefore {
     pub shard: u32,
     /// First offset that stays readable.
     pub before: u64,
-    /// The offset the trim record must get.
+    /// The trim is refused unless this is the shard's next offset.
     pub expected_offset: u64,
     /// Opaque bytes returned to readers that ask for a trimmed offset.
     #[serde(

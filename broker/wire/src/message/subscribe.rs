@@ -30,10 +30,10 @@ pub struct Subscribe {
     /// Accepted and ignored: the broker assigns the id.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub subscription_id: Option<u64>,
-    /// Absent means latest.
+    /// Where to start reading. Defaults to [`Start::Latest`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub start: Option<Start>,
-    /// Absent means shard 0.
+    /// The shard to read. Defaults to shard 0.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub shard: Option<u32>,
     /// The preferred queue length, in batches. The broker treats it as a hint.
@@ -67,7 +67,7 @@ pub struct Subscribed {
     /// The queue length granted, in batches.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub queue_capacity: Option<u32>,
-    /// `positions` extension: the log that the following offsets belong to.
+    /// The log that the subscription's offsets refer to. Requires the `positions` extension.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub log: Option<LogId>,
     /// Set if the requested position is not part of this log. Requires the `positions` extension.
@@ -79,7 +79,7 @@ pub struct Subscribed {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum CursorReason {
-    /// Retention has removed the record at that offset.
+    /// Retention or a trim has removed the record at the requested offset.
     TooOld,
     /// The offset is greater than the shard's next offset. The next offset itself is a valid start.
     InFuture,

@@ -26,7 +26,7 @@ const FLG_CONTENT_CHECKSUM: u8 = 1 << 2;
 const FLG_DICTIONARY: u8 = 1;
 /// Set in a block's size when the block is not compressed.
 const STORED: u32 = 1 << 31;
-/// How far back a linked block may refer.
+/// How many bytes of earlier output a linked block may refer back to.
 const HISTORY_BYTES: usize = 64 * 1024;
 /// LZ4's maximum expansion: a block decompresses to at most 255 bytes per input byte, plus `RATIO_SLACK`.
 const RATIO_MAX: usize = 255;

@@ -34,7 +34,7 @@ layout! {
         append_time_ms: i64,
         /// The oldest offset of the shard.
         start: u64,
-        /// How long the sender should pause to stay within its rate, in milliseconds.
+        /// How long the sender should pause to stay within its rate limit, in milliseconds.
         throttle_ms: u64,
         /// The batch is a duplicate and was not appended again.
         repeated: bool = 0x0002,

@@ -21,7 +21,8 @@ layout! {
         group: Text,
         /// The member's id, which the member chooses.
         member: Text,
-        /// The member's epoch. 0 joins, -1 leaves, and -2 leaves temporarily and keeps the instance id.
+        /// The member's epoch, or a special value: 0 to join, -1 to leave, or -2 to leave temporarily and keep the
+        /// instance id.
         epoch: i64,
         /// The member's static instance id, which survives restarts.
         instance: Option<Text> = 0x0001,
@@ -29,7 +30,8 @@ layout! {
         rack: Option<Text> = 0x0002,
         /// How long the member may take to give up shards, in milliseconds.
         rebalance_ms: Option<u32> = 0x0004,
-        /// The member's full subscription; absent if unchanged. The sender must resolve any pattern.
+        /// The member's full subscription; absent if unchanged. The sender must expand any topic pattern into stream
+        /// names.
         streams: Option<List<StreamName>> = 0x0008,
         /// The preferred assignor, `uniform` or `range`; absent for no preference.
         assignor: Option<Text> = 0x0010,

@@ -68,11 +68,11 @@ item! {
         stable: u64,
         /// The oldest offset.
         start: u64,
-        /// Set if the sender's log has diverged: the last generation that it may share with this log.
+        /// If the sender's log has diverged from this one, the last generation that both logs may have in common.
         diverging: Option<u64>,
         /// The offset at which the generation `diverging` ends in this log. Meaningless without `diverging`.
         diverging_end: u64,
-        /// The size of this shard's part of the reply's batches, in bytes.
+        /// How many bytes of the reply's `batches` belong to this shard.
         bytes: u32,
     }
 }
@@ -221,7 +221,8 @@ impl FetchHead {
     }
 }
 
-/// Patches the lengths in a frame whose last field is still empty, so that `more` bytes can follow.
+/// Updates the frame's length and the length prefix of its last field, which must still be empty. The caller then sends
+/// `more` bytes as that field's contents.
 pub(in crate::extension) fn lengthen(
     frame: &mut BytesMut,
     more: usize,

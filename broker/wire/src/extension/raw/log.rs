@@ -210,7 +210,7 @@ impl DescribedStream {
     pub const MAY_PUBLISH: u32 = 0x0010;
     /// The caller may subscribe.
     pub const MAY_SUBSCRIBE: u32 = 0x0020;
-    /// The caller may manage.
+    /// The caller may manage the stream.
     pub const MAY_MANAGE: u32 = 0x0040;
     /// This broker can add shards to the stream, and none of the shards that it leads holds atomic commits. Set only if
     /// the request had `want_shards`.

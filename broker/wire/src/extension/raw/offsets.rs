@@ -33,7 +33,7 @@ layout! {
     KafkaCommit {
         /// The group.
         group: Text,
-        /// The generation, or the member's epoch; -1 if the sender is not a member.
+        /// The group's generation, or the member's epoch in a KIP-848 group; -1 if the sender is not a member.
         generation: i64,
         /// The member's id; empty if the sender is not a member.
         member: Text,

@@ -149,7 +149,7 @@ layout! {
 /// Encoded as a presence byte, followed by the entry if there is one.
 impl Field for Option<Entry> {
     fn put(&self, into: &mut BytesMut, field: &'static str) -> Result<(), PublishTooLong> {
-        // The optional version supplies the presence byte.
+        // Encoding the version as an `Option` writes the presence byte for the whole entry.
         self.as_ref().map(|entry| entry.version).put(into, field)?;
         match self {
             Some(entry) => {

@@ -15,7 +15,8 @@ layout! {
         changes: List<Change>,
         /// The offset that the record must get. Otherwise the commit is refused with `offset_mismatch`.
         expected_offset: Option<u64> = 0x0001,
-        /// The versions that the entity's keys must have. The first mismatch is refused with `version_mismatch`.
+        /// The versions that the entity's keys must have. Otherwise the commit is refused with `version_mismatch`,
+        /// which reports the first key that differs.
         preconditions: Option<List<Precondition>> = 0x0002,
         /// An idempotency key of 1 to 128 bytes. A repeated commit with the same key is not applied again.
         once: Option<Bytes> = 0x0004,

@@ -1,4 +1,5 @@
-//! Consumer groups: polling, settling in batches, dead letters and administration.
+//! Calls for consumer groups: polling, settling claims in batches, dead letters and administration. A worker *settles*
+//! a claim by acknowledging the record, returning it for redelivery, or moving it to the dead letters.
 //!
 //! Every call names a shard and a group. A claim is identified by offset and attempt, so that a late answer for an
 //! earlier delivery has no effect.
@@ -57,7 +58,7 @@ item! {
         key: Option<Bytes>,
         /// Its headers, in order.
         headers: List<Header>,
-        /// Its value; absent for a deletion.
+        /// The record's value; absent for a tombstone.
         value: Option<Bytes>,
     }
 }
@@ -77,7 +78,7 @@ item! {
     Claim {
         /// The record's offset.
         offset: u64,
-        /// The delivery's attempt number; 0 for the current delivery.
+        /// The delivery's attempt number, or 0 to mean whichever delivery is current.
         attempts: u32,
     }
 }
@@ -265,7 +266,8 @@ layout! {
 }
 
 layout! {
-    /// Moves a group's position and cancels its claims. With `if_new`, only creates a new group at that position.
+    /// Moves a group's position and cancels its claims. With `if_new`, a group that is already in use is left
+    /// unchanged.
     GroupSeek {
         /// The shard.
         shard: u32,

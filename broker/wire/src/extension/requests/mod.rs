@@ -335,13 +335,14 @@ calls! {
     0x036a ShardAbort => ParticipantAnswer,
     /// Fetches record batches, including aborted ones.
     0x036b KafkaFetch => KafkaFetched,
-    /// Looks up offsets with Kafka's semantics, where the end includes transaction markers and uncommitted records.
+    /// Looks up offsets with Kafka's semantics, where the end offset also counts transaction markers and aborted
+    /// records.
     0x036c KafkaListOffsets => RawOffsetsFound,
     /// Reads one key of a cache for a transaction.
     0x036d TransactionGet => TransactionGot,
     /// Begins or ends a transaction on a participant.
     0x0371 ParticipantControl => ParticipantAnswer,
-    /// Asks whether a transaction is unfinished.
+    /// Asks a coordinator whether it will still end a transaction.
     0x0372 TransactionKnown => ParticipantAnswer,
 }
 

@@ -19,7 +19,8 @@ layout! {
         headers: List<Header>,
         /// The record's value.
         value: Bytes,
-        /// The schedule's id, which makes a repeated call harmless. If absent, the broker chooses one.
+        /// The schedule's id. Repeating the call with the same id does not schedule the record twice. If absent, the
+        /// broker chooses one.
         id: Option<Text> = 0x0001,
         /// The shard to write to instead of hashing the key.
         shard: Option<u32> = 0x0002,

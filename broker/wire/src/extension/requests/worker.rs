@@ -102,8 +102,9 @@ layout! {
 }
 
 layout! {
-    /// Claims records whose keys have no earlier unfinished record. Never waits. If the group is new, it is created in
-    /// shared mode, where any worker may claim from any shard.
+    /// Claims records, but skips any record that must wait for an unfinished earlier record with the same key. The call
+    /// returns at once, even if it claims nothing. If the group is new, it is created in shared mode, where any worker
+    /// may claim from any shard.
     GroupClaim {
         /// The shard.
         shard: u32,
@@ -115,7 +116,7 @@ layout! {
         max_records: u32,
         /// How long the claims last; 0 for the default.
         visibility_ms: u32,
-        /// First takes over this worker's claims from older connections.
+        /// Before claiming new records, takes over the claims that this worker held on older connections.
         reclaim: bool = 0x0001,
         /// Declares that the worker processes the records in order, so the broker may give it several with the same
         /// key.

@@ -8,8 +8,9 @@ use crate::extension::requests::field::{List, Text, item, layout};
 use crate::extension::requests::{Claim, Entry};
 
 item! {
-    /// The position in the coordinator's log at which a transactional id last opened or decided a transaction. While a
-    /// transaction is open, this position serves as its number.
+    /// A position in the coordinator's log. A transactional id gets a new stamp whenever one of its transactions is
+    /// opened, committed or aborted. A transaction is identified by the stamp from its opening, which is called its
+    /// number.
     Stamp {
         /// The coordinator's generation.
         generation: u32,
@@ -259,9 +260,9 @@ layout! {
         shard: u32,
         /// The control batch.
         batch: Bytes,
-        /// With `Begin` for a cache: the writes to check and reserve.
+        /// If the batch is a `Begin` for a cache's shard, the writes that the shard must check and reserve.
         caches: List<CacheWrite>,
-        /// With `Begin` for groups: the claims to check and reserve.
+        /// If the batch is a `Begin` for a shard's groups, the claims that they must check and reserve.
         claims: List<ClaimsOf>,
     }
 }

@@ -46,7 +46,8 @@ item! {
         producer: u64,
         /// The producer's epoch.
         epoch: i16,
-        /// Kafka's name: `Empty`, `Ongoing`, `PrepareCommit`, `PrepareAbort`, `CompleteCommit` or `CompleteAbort`.
+        /// The state, as Kafka names it: `Empty`, `Ongoing`, `PrepareCommit`, `PrepareAbort`, `CompleteCommit` or
+        /// `CompleteAbort`.
         state: Text,
         /// How long each transaction may stay open, in milliseconds.
         timeout_ms: u32,
@@ -63,7 +64,7 @@ layout! {
     TransactionListed {
         /// The ids, in order.
         transactions: List<TransactionListing>,
-        /// Whether more follow.
+        /// Whether more ids follow this page.
         more: bool = 0x0001,
     }
 }
@@ -85,9 +86,9 @@ item! {
         epoch: i16,
         /// The sequence of its last record; -1 if it has none in this epoch.
         last_sequence: i64,
-        /// The offset of its open transaction's `Begin`.
+        /// The offset of the `Begin` record of the producer's open transaction.
         open_offset: Option<u64>,
-        /// The offset of its open transaction's first record.
+        /// The offset of the first data record of the producer's open transaction.
         first_offset: Option<u64>,
         /// When the producer's open transaction began on this shard, in Unix milliseconds; -1 if none is open.
         started_ms: i64,
