@@ -163,7 +163,8 @@ impl Config {
         )
     }
 
-    /// The configuration as TOML, as `--print-config` shows it. It holds paths of secrets, never secrets.
+    /// The configuration as TOML, as `--print-config` shows it. It contains the paths of files that hold secrets, but
+    /// never the secrets themselves.
     pub fn to_toml(&self) -> String {
         felix_process::to_toml(self)
     }

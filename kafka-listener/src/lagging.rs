@@ -14,7 +14,7 @@ use tokio::time::{Instant, timeout};
 const KEPT: Duration = Duration::from_secs(1);
 /// How long Metadata waits for the control plane.
 const TIMEOUT: Duration = Duration::from_millis(500);
-/// How long the last answer is used after a failure.
+/// How long to keep using the previous answer after a call to the control plane fails.
 const KEPT_AFTER_FAILURE: Duration = Duration::from_secs(5);
 
 pub(crate) type Copies = HashSet<(ResourceId, ShardIndex, BrokerId)>;

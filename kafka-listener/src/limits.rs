@@ -9,16 +9,16 @@ pub(crate) const FRAME_BYTES_BEFORE_AUTH: usize = 64 * 1024;
 /// within by default.
 pub(crate) const FRAME_BYTES_MAX: usize = 100 * 1024 * 1024;
 
-/// Largest frame of a request that carries no records: 100,000 partitions of an offset commit fit.
+/// Largest frame of a request that carries no records. It is enough to commit the offsets of 100,000 partitions.
 pub(crate) const CONTROL_FRAME_BYTES_MAX: usize = 8 * 1024 * 1024;
 
-/// Most array elements in one request, in total. A fetch of 50,000 partitions uses half of them.
+/// The limit on the total number of array elements in one request. A fetch of 50,000 partitions uses half of it.
 pub(crate) const ELEMENTS_PER_REQUEST_MAX: usize = 100_000;
 
 /// Most partitions in one Metadata response. Each takes about 200 bytes, and a broker is built for 10,000 shards.
 pub(crate) const ANSWER_PARTITIONS_MAX: usize = 100_000;
 
-/// Most topics or groups of one request that are handled concurrently.
+/// How many of a request's topics or groups are handled concurrently.
 pub(crate) const GATHERED_AT_ONCE: usize = 64;
 
 /// Most topics in one describe call to a broker. The reply fits in a frame even if every topic has the maximum number
@@ -34,7 +34,7 @@ pub(crate) const UNANSWERED_MAX: usize = 64;
 /// Most bytes of unsent responses on one connection. At this limit, the connection stops reading and starting requests.
 pub(crate) const UNSENT_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// Buffer space reserved ahead of the received bytes. Beyond it, a frame takes memory only as its bytes arrive.
+/// How much of a request may be buffered before it must reserve its size from the listener's memory budget.
 pub(crate) const READ_AHEAD_BYTES: usize = 64 * 1024;
 
 /// Time for a frame to arrive, counted from its first byte or from its memory reservation. Long frames get extra time.
@@ -52,8 +52,8 @@ pub(crate) const LEFT_TIMEOUT: Duration = Duration::from_secs(5);
 /// An idle connection is closed after this long, as in Kafka (`connections.max.idle.ms`).
 pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Most client connections; further ones are closed at once. This limits only file descriptors, because
-/// `inflight_bytes` limits memory.
+/// Most client connections; further ones are closed at once. This limit only has to protect file descriptors, because
+/// `inflight_bytes` already limits memory.
 pub(crate) const CONNECTIONS_MAX: usize = 8_192;
 
 /// Time within which a client must complete the TLS handshake and log in.
@@ -68,7 +68,8 @@ pub(crate) const FETCH_SESSIONS_MAX: usize = 2_000;
 /// Most fetch sessions of one tenant.
 pub(crate) const FETCH_SESSIONS_PER_TENANT_MAX: usize = 1_000;
 
-/// Most partitions in all fetch sessions, and in one tenant's sessions. Each takes about 300 bytes.
+/// The limits on the partitions in all fetch sessions together, and in one tenant's sessions. Each partition takes
+/// about 300 bytes.
 pub(crate) const FETCH_SESSIONS_PARTITIONS_MAX: usize = 400_000;
 pub(crate) const FETCH_SESSIONS_PARTITIONS_PER_TENANT_MAX: usize = 200_000;
 
@@ -102,8 +103,8 @@ pub(crate) const SASL_BYTES_MAX: usize = 32 * 1024;
 /// Largest metadata of a committed offset (Kafka's `offset.metadata.max.bytes`).
 pub(crate) const OFFSET_METADATA_BYTES_MAX: usize = 4096;
 
-/// How long a transaction request waits for a busy transactional id or a failover. It is one second longer than a
-/// coordinator keeps a call waiting.
+/// How long a transaction request waits for a busy transactional id or a failover. A coordinator gives up waiting one
+/// second sooner, so that its answer arrives in time.
 pub(crate) const TRANSACTION_WAIT_MAX: Duration = Duration::from_secs(6);
 
 /// The pause between attempts to reach a transaction coordinator.
@@ -113,7 +114,7 @@ pub(crate) const TRANSACTION_RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// only one id, and forgetting a stamp only causes a retry.
 pub(crate) const STAMPS_MAX: usize = 32;
 
-/// Most logins that are cached, so that clients with the same token share connections to brokers.
+/// The maximum number of cached logins. The cache lets clients with the same token share connections to brokers.
 pub(crate) const LOGINS_SHARED_MAX: usize = 8192;
 
 /// How long a shutdown waits for accepted requests to be answered.

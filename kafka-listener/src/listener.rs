@@ -249,7 +249,7 @@ impl Running {
 }
 
 impl Shared {
-    /// Fails with the reason if the listener should get no new clients.
+    /// Checks whether the listener is ready for new clients. The error says why it is not.
     pub(crate) fn readiness(&self) -> Result<(), String> {
         if !self.serving.load(Ordering::Relaxed) {
             return Err("the listener is shutting down".into());

@@ -45,7 +45,7 @@ impl Node {
         })
     }
 
-    /// The listener beside a broker.
+    /// The listener that runs beside a broker, if the broker has one.
     pub(crate) fn beside(broker: &BrokerRecord) -> Option<Self> {
         Self::at(broker.spec.kafka_addr.as_deref()?)
     }
@@ -115,7 +115,7 @@ impl Routes<'_> {
             .unwrap_or_else(|| self.own.clone())
     }
 
-    /// This listener and those beside live brokers.
+    /// This listener, and every listener that runs beside a live broker.
     pub(crate) fn listeners(&self) -> BTreeSet<Node> {
         let live = self
             .catalogue

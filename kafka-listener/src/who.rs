@@ -29,7 +29,7 @@ pub(crate) struct Who {
     /// Whether this is the identity of connections that have not logged in.
     pub(crate) anonymous: bool,
     token: Arc<str>,
-    /// A control plane client, if the credential gave a token for it.
+    /// A control plane client, if the login has a token for the control plane.
     control: Option<ControlPlane>,
     raw: OnceCell<Raw>,
     /// The tenant's keys and revocations at the time the token was last verified.

@@ -41,7 +41,7 @@ pub(super) struct NewTopic {
     pub(super) settings: Settings,
 }
 
-/// Changes to the settings of a topic; `None` leaves one as it is.
+/// Changes to a topic's settings. A field that is `None` leaves its setting unchanged.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Settings {
     pub(super) cleanup: Option<Cleanup>,
@@ -51,12 +51,13 @@ pub(super) struct Settings {
     /// The retention in bytes. `Some(None)` means no limit.
     pub(super) max_size: Option<Option<u64>>,
     pub(super) max_record_bytes: Option<u32>,
-    /// Every setting as the client wrote it; `None` resets one.
+    /// The text that the client gave for each setting. A value of `None` resets the setting to its default.
     pub(super) written: BTreeMap<String, Option<String>>,
 }
 
 impl Settings {
-    /// The retention that a stream has with these settings.
+    /// The retention that results from applying these changes to `before`. Resetting `retention.ms` restores the age
+    /// limit from `default`.
     fn retention(&self, before: Retention, default: Retention) -> Retention {
         let max_age = match self.written.get("retention.ms") {
             Some(None) => Some(default.max_age_seconds),

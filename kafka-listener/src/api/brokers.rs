@@ -16,7 +16,7 @@ use crate::routes::{Node, Routes, Target};
 use crate::topics::Topic;
 use crate::wire::codes::{NOT_LEADER_OR_FOLLOWER, UNKNOWN_TOPIC_OR_PARTITION};
 
-/// The broker to call, or the error code to answer without a call.
+/// The broker to call, or the error code for the client if no broker can be called.
 pub(super) type Route = Result<Target, i16>;
 
 impl Ctx {
@@ -27,7 +27,7 @@ impl Ctx {
         }
     }
 
-    /// Routes to a partition's leader, unless the partition has lost its majority.
+    /// Routes a call to a partition's leader. Fails if at least half of the partition's replicas are down.
     pub(super) fn route(&self, routes: &Routes<'_>, topic: &Topic, shard: u32) -> Route {
         if self
             .shared
@@ -39,7 +39,7 @@ impl Ctx {
         Ok(routes.leader(topic, shard))
     }
 
-    /// Returns a client for one broker that uses the login's token.
+    /// Returns a client that calls one broker with the login's token.
     pub(super) async fn raw(&self, broker: Target) -> Result<Raw, CallFailed> {
         self.who
             .raw(&self.shared.upstream, self.address(broker).as_deref())
@@ -133,7 +133,8 @@ impl Ctx {
         results.collect()
     }
 
-    /// A broker's address. Returns `None` for the configured broker and for the broker in this process.
+    /// The address at which to call a broker. Returns `None` if the login's default connection should be used, as it is
+    /// for a standalone broker and for the broker in this process.
     fn address(&self, broker: Target) -> Option<String> {
         let id = broker?;
         let catalogue = self.shared.names.catalogue();

@@ -1,4 +1,5 @@
-//! FindCoordinator: names the listener that represents the coordinator of a group or a transactional id.
+//! FindCoordinator: finds the broker that coordinates a group or a transactional id, and returns the listener that
+//! represents that broker (see `routes.rs`).
 
 use std::sync::Arc;
 

@@ -144,7 +144,7 @@ fn described(
 ) -> CreatableTopicResult {
     let topics = ctx.topics();
     let Some(topic) = topics.named(asked.name.as_str()) else {
-        // The request only validated the topic and did not create it.
+        // The request had `validate_only`, so no topic was created.
         return result
             .with_num_partitions(asked.num_partitions.max(1))
             .with_replication_factor(match asked.replication_factor {

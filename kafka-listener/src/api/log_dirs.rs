@@ -1,4 +1,5 @@
-//! DescribeLogDirs: reports the size of every partition, in one directory that represents all the brokers' disks.
+//! DescribeLogDirs: reports the size of every partition. The response shows all the brokers' disks as a single
+//! directory.
 
 use std::collections::HashSet;
 use std::sync::Arc;

@@ -201,7 +201,8 @@ async fn make(ctx: &Ctx, name: &str) -> Option<Arc<Topics>> {
     }
 }
 
-/// Describes topics that exist. A topic whose partitions do not fit the response gets only its name and id.
+/// Describes existing topics. If a topic would take the response over its partition limit, only its name and id are
+/// listed.
 async fn found(ctx: &Ctx, topics: &[Arc<Topic>], operations: bool) -> Vec<MetadataResponseTopic> {
     let mut room = ANSWER_PARTITIONS_MAX;
     let fitting = topics

@@ -73,7 +73,8 @@ pub(crate) struct Ctx {
     /// Held while a produce request sends its batches, so that the next request's batches cannot overtake them.
     pub(crate) turn: tokio::sync::Mutex<()>,
     gaps: produce::Gaps,
-    /// Each transaction request locks this before anything else, so they run one at a time and in order.
+    /// The connection's transaction state. Each transaction request takes this lock first, so these requests run one at
+    /// a time and in order.
     transactions: Arc<tokio::sync::Mutex<transactions::Session>>,
     /// Whether the listener must rewind this client's committed offsets after a log truncation. See
     /// `groups/lost_tail.rs`.
@@ -123,8 +124,8 @@ impl Ctx {
         })
     }
 
-    /// Whether the brokers support transactions. Always true for a standalone broker, which refuses the calls itself if
-    /// it does not support them.
+    /// Whether the brokers support transactions. Always true for a standalone broker, because the catalogue does not
+    /// list its features. If that broker is too old, it refuses the calls itself.
     fn has_transactions(&self) -> bool {
         let catalogue = self.shared.names.catalogue();
         !catalogue

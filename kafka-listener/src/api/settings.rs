@@ -131,8 +131,8 @@ pub(super) fn of_topic(stream: &StreamRecord, default: Retention) -> Vec<Setting
         .into_iter()
         .zip(texts(&actual).into_iter().zip(texts(&unset)))
     {
-        // Use the text that a Kafka client wrote only if it still matches the stream, which may since have been changed
-        // through the HTTP API.
+        // Report the value as a Kafka client wrote it, but only if it still matches the stream's setting. The setting
+        // may since have been changed through the HTTP API.
         let current = written(name).filter(|text| {
             let mut parsed = actual.clone();
             parse(&mut parsed, name, Some(text)).is_ok() && parsed == actual
@@ -282,7 +282,8 @@ fn parse(settings: &mut Settings, name: &str, value: Option<&str>) -> Result<(),
         }
         "retention.ms" => {
             let age = bound(value).ok_or_else(|| bad("a number of milliseconds, or -1"))?;
-            // Streams count whole seconds. Round up, because 0 would delete everything at once.
+            // A stream's retention is in whole seconds. Round up, because a retention of 0 would delete every record at
+            // once.
             settings.max_age = Some(age.map(|ms| ms.div_ceil(1000).max(1)));
         }
         "retention.bytes" => {

@@ -73,8 +73,8 @@ pub(super) async fn can_grow(ctx: &Ctx, topic: &Topic) -> Result<bool, i16> {
             .next();
         let verdict = |index: &u32| {
             let stream = stream.as_ref()?;
-            // A broker knows about entity commits only in the shards that it serves, so trust its answer only for
-            // those.
+            // A stream that holds atomic commits cannot grow, but a broker sees only the commits in the shards that it
+            // serves. So use its answer only for those shards.
             let is_served = stream.shards.iter().nth(*index as usize)?.error == NONE;
             is_served.then(|| stream.is(DescribedStream::CAN_GROW))
         };

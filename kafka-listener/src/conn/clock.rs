@@ -14,7 +14,7 @@ pub(super) fn frame_time(bytes: usize) -> Duration {
     FRAME_TIMEOUT + Duration::from_secs((bytes / FRAME_BYTES_PER_SECOND_MIN) as u64)
 }
 
-/// The times from which a connection's timeouts run.
+/// The start times of a connection's timeouts.
 #[derive(Debug)]
 pub(super) struct Clock {
     opened: Instant,
@@ -22,7 +22,7 @@ pub(super) struct Clock {
     active: Instant,
     /// When bytes were last sent, or were queued in an empty outbox.
     sent: Instant,
-    /// The connection is throttled, and reads nothing until this time.
+    /// If the connection is throttled, the time until which it reads nothing.
     pub(super) muted: Option<Instant>,
     /// When the client closed its side.
     left: Option<Instant>,

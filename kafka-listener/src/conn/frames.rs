@@ -1,7 +1,8 @@
 //! Splits a connection's bytes into requests.
 //!
-//! A request is a four-byte length followed by that many bytes. Memory is allocated as the bytes arrive, never for the
-//! length alone. Beyond the read-ahead, a request must first reserve its size from the listener's memory budget.
+//! A request is a four-byte length followed by that many bytes. A declared length alone never causes a large
+//! allocation. Before the buffer grows beyond `READ_AHEAD_BYTES`, the request must reserve its size from the listener's
+//! memory budget.
 
 use std::pin::Pin;
 use std::time::Duration;
@@ -14,7 +15,8 @@ use super::clock::frame_time;
 use super::room::{Room, Taken};
 use crate::limits::READ_AHEAD_BYTES;
 
-/// Requests up to this size get all their memory at once.
+/// A request up to this size gets its whole buffer as soon as it has its memory reservation. For a larger request, the
+/// buffer grows as the bytes arrive.
 const AT_ONCE_BYTES: usize = 2 * 1024 * 1024;
 
 /// The buffer size reserved when nothing is buffered.
@@ -142,7 +144,7 @@ impl Frames {
         if self.buffer.len() >= whole.min(READ_AHEAD_BYTES) && length > 0 && self.held.is_none() {
             self.wait_for_room(length).await;
             if self.buffer.len() >= whole {
-                // The request was complete and only waited for memory.
+                // The whole request is already buffered. It was only waiting for its memory reservation.
                 return Ok(true);
             }
         }

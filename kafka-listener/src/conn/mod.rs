@@ -139,7 +139,8 @@ impl Conn {
                 return Ok(());
             }
             let reads = self.takes_more();
-            // If reading stopped because the client does not read its responses, the request timeout keeps running.
+            // Pause the request timeout while the listener is not reading, unless that is the client's fault for not
+            // reading its responses.
             frames.run_timeout(reads || !self.has_room());
             let (late, deadline) = self.clock.due(Awaited {
                 frame: frames.due(),

@@ -13,7 +13,8 @@ use crate::limits::FRAME_BYTES_MAX;
 #[derive(Debug)]
 pub(crate) struct Rooms {
     all: Arc<Semaphore>,
-    /// One tenant's limit: half the total, so that it cannot starve the others, but enough for the largest request.
+    /// The limit for one tenant. It is half the total, so that one tenant cannot starve the others, but it is never
+    /// less than the largest request.
     share: usize,
     tenants: Mutex<HashMap<TenantId, Weak<Semaphore>>>,
 }

@@ -24,7 +24,7 @@ use crate::wire::codes::{
 /// How a client proves who it is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Mechanism {
-    /// Tenant and token.
+    /// SASL/PLAIN, with the tenant as user name and a token as password.
     Plain,
     /// A bearer token.
     OAuthBearer,
@@ -190,7 +190,8 @@ impl Step {
         }
     }
 
-    /// Requires a renewed login to keep its principal. An anonymous connection may log in as any principal.
+    /// Refuses a renewed login whose principal differs from the previous login's. An anonymous connection may log in as
+    /// any principal.
     fn same_as_before(&self, who: Arc<Who>) -> Result<Arc<Who>, LoginRefused> {
         let other = self.before.as_ref().filter(|before| {
             !before.anonymous

@@ -1,4 +1,5 @@
-//! SASL/OAUTHBEARER (RFC 7628): a bearer token. If the token does not name the tenant, an extension does.
+//! SASL/OAUTHBEARER (RFC 7628): a bearer token. If the token does not name the tenant, the client must name it in a
+//! SASL extension.
 
 use bytes::Bytes;
 

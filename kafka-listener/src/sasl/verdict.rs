@@ -76,15 +76,15 @@ async fn principal(
         verify(token, tenant, Audience::Broker, &keys, now())
     };
     let judged = match judge() {
-        // The tenant or its key may be newer than the catalogue held here.
+        // The tenant or its key may be newer than the listener's copy of the catalogue.
         Err(TokenRefused::UnknownKey) if shared.names.lookups.catch_up().await => judge(),
         judged => judged,
     };
     judged.map_err(|refused| LoginRefused(refused.to_string()))
 }
 
-/// Exchanges a credential for Felix tokens at the control plane. Connections with the same credential share the result
-/// while one of them is open and the token has over half of its lifetime left.
+/// Exchanges a credential for Felix tokens at the control plane. Connections with the same credential share the tokens.
+/// The tokens are reused as long as one of these connections is open, and over half of their lifetime is left.
 async fn exchanged(
     shared: &Shared,
     named: Option<&str>,

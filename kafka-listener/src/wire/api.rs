@@ -2,7 +2,7 @@
 //!
 //! Some ranges deliberately include versions that are refused, because clients infer features from the ranges.
 //! librdkafka stops compressing if Produce starts above version 0, if FindCoordinator is missing, or if Fetch ends
-//! below version 10. The telemetry APIs are hidden because clients would use them.
+//! below version 10. The telemetry APIs are not announced, because clients would then start to send telemetry.
 
 use crate::conn::Weight;
 
@@ -16,10 +16,10 @@ macro_rules! apis {
         }
 
         impl Api {
-            /// All of them, in order of key.
+            /// Every supported API, ordered by key.
             pub(crate) const ALL: &'static [Self] = &[$(Self::$name,)*];
 
-            /// The api with this key, if it is served.
+            /// The API with this key, if it is supported.
             pub(crate) const fn from_key(key: i16) -> Option<Self> {
                 match key {
                     $($key => Some(Self::$name),)*
@@ -102,8 +102,8 @@ impl Api {
 }
 
 impl Api {
-    /// How large the API's responses can be. JoinGroup and SyncGroup count as light despite their size, because heavy
-    /// requests run one at a time. These requests wait for the group's other members, so two members that share a
+    /// How large the API's responses can be. Heavy requests run one at a time, so JoinGroup and SyncGroup count as
+    /// light despite their size. They wait for the group's other members, so if they were heavy, two members on one
     /// connection would block each other.
     pub(crate) const fn weight(self) -> Weight {
         match self {

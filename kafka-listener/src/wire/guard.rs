@@ -9,7 +9,7 @@ use super::read::Malformed;
 use super::schema;
 use crate::limits::ELEMENTS_PER_REQUEST_MAX;
 
-/// A field: the versions that have it, both inclusive, and its type.
+/// A field's type, and the inclusive range of versions that have the field.
 #[derive(Debug)]
 pub(super) struct Field {
     pub(super) versions: (i16, i16),
@@ -20,7 +20,7 @@ pub(super) struct Field {
 /// refuses a null where it is not allowed.
 #[derive(Debug)]
 pub(super) enum Kind {
-    /// This many bytes.
+    /// A field of this many bytes.
     Fixed(usize),
     Text,
     Blob,

@@ -40,7 +40,7 @@ impl Header {
         };
         // The client id never uses compact encoding, even in a flexible header.
         let client_id = reader.nullable_text(false)?.unwrap_or_default();
-        // Copied, because it outlives the frame and would keep all of it in memory.
+        // Copy the client id. It outlives the frame, and a slice would keep the whole frame in memory.
         header.client_id = Bytes::copy_from_slice(&client_id);
         reader.skip_tags(flexible_request(api, version))?;
         if is_legacy {

@@ -7,7 +7,8 @@ use bytes::Bytes;
 use super::read::{Malformed, Reader};
 use super::write::Writer;
 
-/// Rewrites the body. Version 2 has a retention time in place of each partition's timestamp; we use neither.
+/// Rewrites a version 1 body as version 2. Version 2 adds a retention time and drops each partition's timestamp. Felix
+/// uses neither field.
 ///
 /// # Errors
 /// [`Malformed`] if the body is not a version 1 request.

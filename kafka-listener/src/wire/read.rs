@@ -41,7 +41,7 @@ pub(crate) enum Malformed {
 #[derive(Clone, Debug)]
 pub(crate) struct Reader {
     bytes: Bytes,
-    /// Elements of all arrays and tagged fields so far.
+    /// The total number of array elements and tagged fields read so far.
     elements: usize,
 }
 

@@ -40,7 +40,8 @@ pub(super) async fn fetch(
     };
     match shares.as_slice() {
         [] => {
-            // Wait even without partitions, or the client would fetch in a busy loop.
+            // Wait even though there is nothing to fetch. An immediate response would make the client fetch in a busy
+            // loop.
             ctx.shared
                 .draining
                 .run_until_cancelled(tokio::time::sleep(wait))

@@ -24,7 +24,7 @@ use crate::wire::codes::{
 };
 use crate::wire::write::Writer;
 
-/// Batches below this size are copied into the response buffer. Larger ones are written from their own buffer.
+/// Batches below this size are copied into the response buffer. Larger ones are sent without copying.
 const SMALL_BYTES: usize = 2 * 1024;
 
 /// The tag of the `diverging_epoch` field.

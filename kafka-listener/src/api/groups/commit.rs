@@ -88,7 +88,7 @@ async fn positions(
     let mut shards: Vec<OffsetOf> = good
         .map(|(partition, _)| OffsetOf {
             shard: partition.partition_index.unsigned_abs(),
-            // Kafka stores negative offsets too. Committing -1 makes a group start afresh.
+            // Accept negative offsets, as Kafka does. A client commits -1 to make its group start afresh.
             offset: partition.committed_offset.cast_unsigned(),
             generation: partition.committed_leader_epoch.into(),
             metadata: partition.committed_metadata.as_ref().map(to_text),

@@ -127,7 +127,8 @@ fn ask(
     })
 }
 
-/// Returns a topic's stream name, even if the topic does not exist yet, so that members get it once it is created.
+/// Returns the name of a topic's stream. A topic that does not exist yet gets a name too, so that its partitions are
+/// assigned once it is created.
 fn place(ctx: &Ctx, topics: &Topics, name: &str) -> Option<StreamName> {
     let (namespace, stream) = match metadata::named(ctx, topics, name) {
         Ok(topic) => (topic.stream.namespace.clone(), topic.stream.stream.clone()),
@@ -303,7 +304,8 @@ fn shown_member(head: &Head, topics: &Topics, member: &ConsumerMember) -> Member
         .with_assignment(shown_share(topics, &member.assigned))
         .with_target_assignment(shown_share(topics, &member.target));
     if head.version >= 1 {
-        // The broker does not say which members use the classic protocol.
+        // Report every member as type 1 (consumer protocol), because the broker does not say which members use the
+        // classic protocol.
         shown.member_type = 1;
     }
     shown

@@ -60,7 +60,8 @@ fn names_any(member: &KafkaMember, is_hidden: &dyn Fn(&str) -> bool) -> bool {
     names.any(|name| is_hidden(utf8(&name)))
 }
 
-/// Reads the topic names of a consumer's subscription or assignment. `behind` skips the fields after each name.
+/// Reads the topic names of a consumer's subscription or assignment. The function `behind` must skip the fields that
+/// follow each name.
 fn topics_of(
     bytes: &[u8],
     behind: fn(&mut Reader) -> Result<(), Malformed>,

@@ -20,7 +20,7 @@ use crate::limits::DESCRIBE_TIMEOUT;
 use crate::topics::{TopicId, Topics};
 use crate::wire::codes::{INVALID_REQUEST, NONE};
 
-/// First version that asks for several groups.
+/// The first version in which a request can ask about several groups.
 const SEVERAL_FROM: i16 = 8;
 
 /// The partitions of one topic.
@@ -197,7 +197,7 @@ fn distinct(asked: Vec<RequestTopic>) -> Vec<RequestTopic> {
     all
 }
 
-/// Keeps the topics that exist and that the client may see. The others get no offsets.
+/// Keeps the topics that exist and that the client may see. The response has no offsets for the other topics.
 fn known(ctx: &Ctx, topics: &Topics, asked: &[RequestTopic]) -> Result<List<ShardsOf>, i16> {
     let known = asked.iter().filter_map(|asked| {
         let topic = metadata::named(ctx, topics, asked.topic.as_str()).ok()?;

@@ -11,7 +11,7 @@ use super::super::{Ctx, Head};
 use super::{call, to_kafka, to_text};
 use crate::wire::codes::{INVALID_REQUEST, NONE};
 
-/// First version that names several members.
+/// The first version in which a request can name several members.
 const SEVERAL_FROM: i16 = 3;
 
 pub(in super::super) async fn answer(

@@ -1,4 +1,5 @@
-//! ListGroups: lists the groups of the coordinators that this listener represents. Clients ask every listener.
+//! ListGroups: lists the groups on the coordinators that this listener represents (see `routes.rs`). Clients ask every
+//! listener and merge the results.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -15,7 +15,7 @@ use crate::wire::codes::{FENCED_LEADER_EPOCH, NONE};
 /// every version of the listener reports it to clients as "no epoch".
 const NOTED: i64 = i64::MIN / 2;
 
-/// Adds the current leader epoch to commits that have none.
+/// Records the current leader epoch in offset commits that have no epoch, so that a later truncation can be detected.
 pub(super) async fn note_epochs(ctx: &Ctx, topic: &Arc<Topic>, commits: &mut [OffsetOf]) {
     if topic.stream.replication_factor > 1 || !topic.stream.durable {
         return;
@@ -69,7 +69,8 @@ pub(super) async fn rewind_to_cut(
         } else if probe.error == FENCED_LEADER_EPOCH && (0..position.offset).contains(&cut.end) {
             tracing::warn!(topic = %topic.name, partition = position.shard, committed = position.offset, cut = cut.end, "a committed offset lies past the point where the log was truncated; the consumer resumes at that point");
             position.offset = cut.end;
-            // If the client committed no epoch, return none. Otherwise it might keep committing that epoch for ever.
+            // Return an epoch only if the client committed one. A client that does not track epochs might otherwise
+            // keep committing the returned epoch for ever.
             position.generation = if position.generation < 0 {
                 -1
             } else {

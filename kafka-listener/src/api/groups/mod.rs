@@ -101,7 +101,7 @@ async fn call_at<A: Asks>(
 fn code(error: i16) -> i16 {
     match error {
         NOT_LEADER_OR_FOLLOWER | LEADER_NOT_AVAILABLE => NOT_COORDINATOR,
-        // The member then finds the coordinator again and retries.
+        // Use a code that makes the member look up its coordinator again and retry.
         REQUEST_TIMED_OUT | KAFKA_STORAGE_ERROR | THROTTLING_QUOTA_EXCEEDED => {
             COORDINATOR_NOT_AVAILABLE
         }

@@ -1,6 +1,7 @@
 //! Keeps a producer's sequence numbers free of gaps while a partition changes its leader.
 //!
-//! A batch that the old leader redirects takes longer to arrive, so later batches wait for its response.
+//! A batch that was sent to the old leader is redirected, so a later batch sent straight to the new leader could
+//! overtake it. After the routing changes, new batches therefore wait until the earlier ones are answered.
 //!
 //! During a failover, batch A can fail with an unknown outcome and still be appended. The next batch, B, may reach the
 //! new leader first and be refused as out of order. librdkafka takes that as proof that A was not appended, and resends
@@ -25,12 +26,12 @@ const BATCHES_BEHIND: u8 = 4;
 /// Identifies a partition by its topic's `number` and its index.
 pub(super) type PartitionId = (u64, i32);
 
-/// The produce requests of one connection.
+/// Tracks one connection's produce requests in flight, and their recent failures.
 #[derive(Debug, Default)]
 pub(crate) struct Gaps {
     /// Each request holds a read lock until its failures are recorded.
     in_flight: RwLock<()>,
-    /// The revision of the catalogue that routed the requests in flight.
+    /// The catalogue revision that was used to route the requests in flight.
     routed_by: AtomicU64,
     /// For each partition, how many more out-of-order errors to attribute to an earlier failure and make retriable.
     explained: Mutex<HashMap<PartitionId, u8>>,

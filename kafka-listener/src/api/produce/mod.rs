@@ -38,7 +38,7 @@ use crate::wire::write::Writer;
 /// otherwise stop compressing.
 const SERVED_FROM: i16 = 3;
 
-/// First version that may carry zstd.
+/// The first version in which batches may be compressed with zstd.
 const ZSTD_FROM: i16 = 7;
 
 /// The lower and upper bound of a request's timeout.
@@ -123,7 +123,8 @@ pub(super) fn begin(ctx: &Arc<Ctx>, call: Call) -> Result<Work<Answer>, Unreadab
     }))
 }
 
-/// The error of a refused batch for a partition that exists.
+/// Returns a refused batch's partition and error code. Returns `None` if the batch was accepted or its partition does
+/// not exist.
 fn refused((partition, done): (Option<PartitionId>, &mut Done)) -> Option<(PartitionId, &mut i16)> {
     (done.error != NONE).then_some((partition?, &mut done.error))
 }
@@ -346,7 +347,7 @@ fn refusal(failed: &CallFailed) -> Done {
     }
     let error = failed.raw_error();
     let error = if error == RawError::ThrottlingQuotaExceeded {
-        // Nothing was appended. The client waits for the throttle time and sends the batch again.
+        // Nothing was appended, so use a retriable code. The client waits for the throttle time and resends the batch.
         NOT_LEADER_OR_FOLLOWER
     } else {
         error.number()
@@ -354,8 +355,8 @@ fn refusal(failed: &CallFailed) -> Done {
     tracing::debug!(code = name(error), %failed, "a batch was refused");
     Done {
         throttle_ms: failed.throttled_ms().unwrap_or(0),
-        // Send a retriable error instead of `UNKNOWN_SERVER_ERROR` (-1), after which a producer may duplicate a batch
-        // that is already in the log.
+        // Replace `UNKNOWN_SERVER_ERROR` (-1) with a retriable error. The batch may already be in the log, and after -1
+        // a producer could send it again as a new batch.
         ..Done::refused(if error < 0 {
             KAFKA_STORAGE_ERROR
         } else {

@@ -1,4 +1,5 @@
-//! AddPartitionsToTxn: opens a transaction unless one is open, and adds all of the partitions or none.
+//! AddPartitionsToTxn: adds partitions to a transaction, and opens the transaction first if necessary. If one partition
+//! is refused, none is added.
 
 use std::sync::Arc;
 
@@ -42,7 +43,8 @@ pub(in crate::api) async fn answer(
     AddPartitionsToTxnResponse::default().with_results_by_topic_v3_and_below(topics.collect())
 }
 
-/// Returns no codes if the partitions were added. If one was refused, returns a code for each, in request order.
+/// Returns an empty list if all partitions were added. If any was refused, returns an error code for each partition, in
+/// request order.
 async fn add(ctx: &Ctx, request: &AddPartitionsToTxnRequest) -> Result<Vec<i16>, i16> {
     let mut session = ctx.transactions.lock().await;
     let id = check_id(ctx, request.v3_and_below_transactional_id.as_str())?;

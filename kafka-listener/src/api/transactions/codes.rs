@@ -22,7 +22,7 @@ pub(in crate::api) fn is_not_enabled(failed: &CallFailed) -> bool {
     failed.code() == "feature_not_enabled"
 }
 
-/// Whether the client may not use its transactional id.
+/// Whether a call failed because the client lacks permission to use its transactional id.
 pub(in crate::api) fn is_forbidden(failed: &CallFailed) -> bool {
     is_not_enabled(failed) || reason(failed) == Some(TransactionError::Forbidden)
 }
@@ -34,7 +34,7 @@ fn reason(failed: &CallFailed) -> Option<TransactionError> {
     TransactionError::from_word(refused.reason.as_deref()?)
 }
 
-/// The code for a call that got no reply.
+/// The Kafka error code for a broker call that failed as a whole.
 pub(super) fn of_failure(failed: &CallFailed) -> i16 {
     if is_forbidden(failed) {
         return TRANSACTIONAL_ID_AUTHORIZATION_FAILED;
@@ -51,7 +51,7 @@ pub(super) fn of_failure(failed: &CallFailed) -> i16 {
     }
 }
 
-/// The code for an error in a reply.
+/// The Kafka error code for the `error` field of a broker's reply.
 pub(super) fn of_reply(error: i16) -> i16 {
     match error {
         LEADER_NOT_AVAILABLE

@@ -80,8 +80,9 @@ async fn commit(
         instance: instance.map(|instance| instance.as_str().into()),
         streams: List::build(streams).map_err(|_| INVALID_REQUEST)?,
     };
-    // Reuse the tag only after an attempt whose outcome is known. Any other attempt may still arrive during the next
-    // transaction, and must not share a tag with that transaction's offsets.
+    // The tag is a random number that tells the coordinator which offset commits belong together. Pick a new tag after
+    // an attempt whose outcome is unknown. That attempt may still arrive during the next transaction, and must not pass
+    // for one of that transaction's commits.
     let attempt = || {
         let tag = session.tag.take().or_else(|| getrandom::u64().ok());
         async move {

@@ -49,7 +49,8 @@ pub(super) fn state_name(listing: &TransactionListing) -> &str {
     }
 }
 
-/// Leaves out the participants that are not partitions, and the topics that the client may not see.
+/// Converts a listing to Kafka's form. Omits participants that are not topic partitions, such as caches, and topics
+/// that the client may not see.
 fn state(ctx: &Ctx, listing: &TransactionListing) -> TransactionState {
     let topics = ctx.topics();
     let mut partitions: BTreeMap<&str, Vec<i32>> = BTreeMap::new();

@@ -1,5 +1,5 @@
-//! ListTransactions: lists the transactional ids on the coordinators that this listener represents. Clients ask every
-//! listener.
+//! ListTransactions: lists the transactional ids on the coordinators that this listener represents (see `routes.rs`).
+//! Clients ask every listener and merge the results.
 
 use std::collections::HashSet;
 use std::sync::Arc;

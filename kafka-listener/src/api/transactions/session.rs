@@ -1,4 +1,4 @@
-//! Keeps a delayed request from a closed connection from changing its producer's next transaction.
+//! Protects a producer's next transaction from delayed requests that were sent on a connection that has since closed.
 //!
 //! Kafka's requests do not say which transaction they belong to (KAFKA-17754). Coordinators therefore keep a *stamp*
 //! for each transactional id, which changes whenever a transaction opens or is decided. Each connection remembers the
@@ -15,7 +15,7 @@ use super::{call, shard_of};
 use crate::api::Ctx;
 use crate::limits::{STAMPS_MAX, THROTTLE_MAX};
 
-/// The transaction state of one connection. It outlasts a renewed login.
+/// The transaction state of one connection. It is kept when the client renews its login.
 #[derive(Debug, Default)]
 pub(in crate::api) struct Session {
     /// The last stamp of each id, with the most recently used at the back.
@@ -33,8 +33,8 @@ impl Session {
         Some(stamp.clone())
     }
 
-    /// The remaining throttle time. It is applied only between transactions, because pausing inside one would delay its
-    /// readers.
+    /// The remaining throttle time. It is applied only between transactions, because a pause inside one would also
+    /// delay consumers, which cannot read past an open transaction with `read_committed`.
     pub(super) fn throttle_ms(&self) -> i32 {
         let left = |until: Instant| until.saturating_duration_since(Instant::now());
         let left = self.throttled_until.map(left).unwrap_or_default();

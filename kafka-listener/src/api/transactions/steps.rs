@@ -14,7 +14,7 @@ use super::codes::for_version;
 use crate::api::{Ctx, Head};
 use crate::wire::codes::NONE;
 
-/// Takes a transactional id, and returns its producer id, its new epoch and the throttle time.
+/// Acquires a transactional id, and returns its producer id, its new epoch and the throttle time.
 pub(in crate::api) async fn init(
     ctx: &Ctx,
     head: &Head,
