@@ -150,7 +150,7 @@ async fn bad_bodies_are_400_and_say_what_is_wrong() {
     for (body, word) in [
         (json!("text"), "struct"),
         (json!({}), "missing field"),
-        (with("stream", json!("-bad")), "begins with"),
+        (with("stream", json!("-bad")), "must begin with"),
         (with("stream", json!("a/b")), "not allowed"),
         (with("shards", json!(0)), "shards"),
         (with("shards", json!("two")), "u32"),
