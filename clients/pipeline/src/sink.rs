@@ -31,8 +31,8 @@ pub trait Sink: Send + Sync {
 pub struct Origin {
     /// The partition that the records were read from.
     pub partition: Partition,
-    /// The deduplication id of `effectively_once` (see [`crate::once`]), or empty. When a dead letter from standard
-    /// input is replayed to a webhook or a counter, this field holds the id of the run that first read the line.
+    /// The deduplication id of `effectively_once` (see [`crate::once`]), or empty. Records from standard input have
+    /// no lasting position. So when they are replayed to a webhook or a counter, this is the id of their original run.
     pub lineage: String,
 }
 

@@ -17,7 +17,7 @@ use super::fields::{
 /// A browser's first message.
 pub(crate) struct Join {
     pub(crate) features: Vec<String>,
-    /// If absent, the cookie of a gateway sign-in authenticates the user.
+    /// Without a token, the gateway's sign-in cookie authenticates the user.
     pub(crate) token: Option<String>,
     pub(crate) scope: String,
     pub(crate) namespace: Option<String>,

@@ -525,7 +525,7 @@ impl CacheShard {
         debug_assert_eq!(
             base,
             self.shard.end(),
-            "the batch must start at the offset that its answers report"
+            "the batch must start at the offset that was given to the callers"
         );
         let append = Append {
             ticket,

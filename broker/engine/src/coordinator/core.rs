@@ -460,7 +460,7 @@ impl Coordinator {
 /// The members that are about to get an answer.
 enum Recipients {
     Nobody,
-    /// Members of a classic group, who learn a generation or an assignment.
+    /// Members of a classic group. The answer gives them their generation or their assignment.
     ClassicMembers,
     /// A member of a KIP-848 or native group.
     Member(MemberId),

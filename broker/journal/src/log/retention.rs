@@ -216,7 +216,7 @@ impl Log {
         let never_past = never_past.min(self.end()).0;
         // Only log a failure here, because retention must still free space on a full disk.
         if let Err(error) = self.record_append_times(now, never_past) {
-            tracing::warn!(%error, "cannot record when records were appended; the next retention pass tries again");
+            tracing::warn!(%error, "cannot save the append times of records; the next retention pass tries again");
         }
         let older_than = |age: u64| {
             self.appended_before(TimeMs(now.0.saturating_sub(age)))

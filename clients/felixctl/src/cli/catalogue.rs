@@ -288,7 +288,7 @@ pub struct CacheCreate {
     /// Keep entries in a log on disk (true) or only in memory (false)
     #[arg(long, default_value_t = true, action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true", value_name = "BOOL")]
     pub durable: bool,
-    /// When writes are flushed to the disk; periodic flushes four times a second [default: periodic]
+    /// When writes are flushed to the disk; with periodic, that is four times a second [default: periodic]
     #[arg(long, value_parser = ["on_commit", "periodic", "none"], value_name = "MODE")]
     pub sync: Option<String>,
     /// Memory that each shard of an in-memory cache may use before it evicts keys [default: 64MiB]

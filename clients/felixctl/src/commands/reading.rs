@@ -267,7 +267,7 @@ pub(super) fn client_start(from: Start) -> felix_client::Start {
 /// Reports a subscription's signal on standard error, because standard output is for records.
 #[expect(
     clippy::wildcard_enum_match_arm,
-    reason = "batches, final signals and signals from a newer client need no notice"
+    reason = "the other signals print nothing"
 )]
 pub(super) fn report_signal(shard: u32, signal: &Signal) {
     let at = |at: &Option<u64>| at.map_or_else(String::new, |at| format!(" at offset {at}"));

@@ -74,7 +74,8 @@ impl History {
         }
     }
 
-    /// Adds a record that was read from the source. A dead letter's own record counts as a write only after its replay.
+    /// Adds a record that was read from the source. It counts as written to the sink, unless it became a dead letter.
+    /// A dead letter counts as written only after it is replayed.
     pub(super) fn add_read(
         &mut self,
         partition: &Partition,

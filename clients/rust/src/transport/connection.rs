@@ -192,7 +192,7 @@ fn certificate_alert(number: u64) -> Option<CertificateRefused> {
         45 => "it has expired, or is not valid yet",
         46 => "it is not acceptable",
         48 => "no authority that the broker trusts has signed it",
-        49 => "it may not be used here",
+        49 => "the broker denies it access",
         // A different authority with the same name signed the certificate, or the private key does not match.
         51 => "its signature is invalid",
         _ => return None,

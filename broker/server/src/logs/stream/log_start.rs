@@ -100,8 +100,8 @@ pub(crate) fn copy_start(disk: &dyn Disk, from: &Path, to: &Path) -> Result<(), 
     Ok(())
 }
 
-/// Stores `start` as the start offset of the log copy in `to`. `start` is an earlier start offset
-/// of the original log in `from`. Blocking.
+/// Makes a copy of a log begin at `start`, where the original began at some earlier time. `from`
+/// and `to` are the directories of the original and the copy. Blocking.
 pub(crate) fn copy_earlier_start(
     disk: &dyn Disk,
     (from, to): (&Path, &Path),

@@ -70,9 +70,9 @@ impl Streams {
     /// opened, an unreplicated shard saves the log's recovered `end` for the next attempt.
     ///
     /// # Errors
-    /// The groups cannot be opened, and either `end` cannot be saved or the shard is replicated. (A
-    /// replicated shard needs its group log to know which records were removed.) After an error the
-    /// shard must take no appends.
+    /// An unreplicated shard fails only if it cannot save `end` either. A replicated shard fails
+    /// whenever its groups cannot be opened, because it needs the group log to know which records
+    /// were removed. After an error the shard must take no appends.
     pub(crate) fn open_group_log_if_there(
         self: &Arc<Self>,
         handle: &Arc<StreamHandle>,

@@ -45,7 +45,7 @@ fn caller_address() -> String {
 /// does not reveal whether a tenant, account or session exists.
 async fn newest(app: &App, tenant: &str) -> Result<Option<Arc<TenantEntry>>, Refusal> {
     let confirmed = app.authority.confirmed().await.map_err(|failed| {
-        tracing::warn!(%failed, "cannot confirm the newest revision for a login");
+        tracing::warn!(%failed, "refusing a login: cannot confirm that the catalogue is up to date");
         Refusal::unavailable("the control plane's ledger cannot be reached now")
     })?;
     let initialized = |entry: &&Arc<TenantEntry>| entry.initialized;

@@ -40,9 +40,9 @@ pub(crate) async fn node_credential(
     open(app, &tenant, principal).await
 }
 
-/// Moves a broker's session from `tenant` to the system tenant. This happens only if the system tenant already has
-/// access rules for the broker, but no session. The broker's sessions in `tenant` are ended, so that only the first
-/// caller with an old credential gets a new one.
+/// Moves a broker's session from `tenant` to the system tenant. The broker must already have access rules there, and
+/// must not have a session there yet. Its sessions in `tenant` are ended, so an old credential can be exchanged only
+/// once.
 pub(super) async fn move_session(
     app: &App,
     tenant: &TenantId,
