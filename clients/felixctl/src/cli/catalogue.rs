@@ -69,7 +69,7 @@ pub struct StreamCreate {
         value_name = "GUARANTEE"
     )]
     pub delivery: String,
-    /// When written records are flushed to the disk; periodic flushes four times a second [default: periodic]
+    /// When written records are flushed to the disk; with periodic, that is four times a second [default: periodic]
     #[arg(long, value_parser = ["on_commit", "periodic", "none"], value_name = "MODE")]
     pub sync: Option<String>,
     /// How an in-memory stream handles a reader that cannot keep up [default: drop_new]
