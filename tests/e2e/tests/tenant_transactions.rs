@@ -50,6 +50,21 @@ async fn a_commit_with_more_writes_than_its_rate_allows_takes_effect() -> Outcom
     Ok(())
 }
 
+#[tokio::test]
+async fn records_that_a_quota_delays_past_the_timeout_fail_without_a_retry() -> Outcome {
+    let (_cluster, client) = start("--publish-bytes-per-second 100KiB").await?;
+    let timeout = std::time::Duration::from_secs(5);
+    let txn = client.transactions().timeout(timeout).begin();
+    for _ in 0..10 {
+        txn.publish("s", vec![0; 600_000])?;
+    }
+    let failed = txn.commit().await.err().ok_or("it committed")?;
+    assert_eq!(failed.code(), "limit_exceeded", "{failed}");
+    assert!(failed.to_string().contains("quota"), "{failed}");
+    assert!(txn.retry(failed).await.is_err());
+    Ok(())
+}
+
 /// Creates the tenant `other`, and connects as its administrator.
 async fn new_tenant(home: &Home, node: &Node) -> Outcome<Client> {
     let admins = json!({"initial_admin_principals": ["p:eve"]});

@@ -1,6 +1,8 @@
 //! Commits a transaction in three round trips: one `Add`, the appends of all shards at once, and one `End`.
 
 use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -219,11 +221,13 @@ impl Commit<'_> {
             let sequence = self.session.sequences.entry(shard.clone()).or_default();
             batches.push((shard, encode(records, producer, sequence)?));
         }
+        let deadline = Instant::now() + Duration::from_millis(self.timeout_ms.into());
         let number = self.add(plan, producer).await?;
-        let mut appends = JoinSet::new();
+        let (mut appends, throttled) = (JoinSet::new(), Arc::new(AtomicBool::new(false)));
         for ((names, shard), batches) in batches {
             let stream = self.raw.stream(names.namespace(), names.stream())?;
             let (id, shard) = (self.session.id.clone(), *shard);
+            let throttled = Arc::clone(&throttled);
             appends.spawn(async move {
                 for batch in batches {
                     let append = TransactionAppend {
@@ -233,7 +237,8 @@ impl Commit<'_> {
                         generation: None,
                         batch,
                     };
-                    stream.transaction_append(append).await?;
+                    let appended = stream.transaction_append(append).await?;
+                    throttled.fetch_or(appended.throttle_ms > 0, Ordering::Relaxed);
                 }
                 Ok(())
             });
@@ -241,6 +246,9 @@ impl Commit<'_> {
         while let Some(appended) = appends.join_next().await {
             let appended =
                 appended.map_err(|error| TransactionFailed::Aborted(error.to_string()))?;
+            if appended.is_err() && throttled.load(Ordering::Relaxed) && Instant::now() > deadline {
+                return Err(too_large_for_quota());
+            }
             appended.map_err(TransactionFailed::before_commit)?;
         }
         Ok((producer, number))
@@ -399,6 +407,13 @@ fn encode(
         records = rest;
     }
     Ok(batches)
+}
+
+/// Not worth a retry, because each attempt would block readers until its timeout and then fail in the same way.
+fn too_large_for_quota() -> TransactionFailed {
+    let message = "a quota delayed the transaction's records past its timeout; \
+                   commit fewer records at once, or raise the timeout or the quota";
+    TransactionFailed::refused(Code::LimitExceeded.name(), message.to_owned())
 }
 
 /// Converts the Kafka error code with which the coordinator refused a shard.
