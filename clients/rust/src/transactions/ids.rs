@@ -152,8 +152,12 @@ impl Pool {
         Ok((session, permit))
     }
 
+    /// Drops a random id whose transaction may be unfinished. That transaction may be waiting for a dead shard, and the
+    /// id's next commit would have to wait with it.
     pub(super) fn give_back(&self, session: Session) {
-        self.idle.lock().push(session);
+        if !session.is_random || session.timeout_ms.is_some() {
+            self.idle.lock().push(session);
+        }
     }
 
     /// Why the pool's ids cannot be used with this timeout, if the coordinator has refused them.
@@ -190,6 +194,19 @@ mod tests {
         let before = session.producer.replace(PRODUCER);
         pool.give_back(session);
         before
+    }
+
+    #[tokio::test]
+    async fn a_random_id_is_reused_only_if_its_transaction_finished() {
+        let pool = Ids::default().pool(&"id-*".into());
+        for timeout_ms in [Some(1), None] {
+            let (mut session, _permit) = pool.take().await.unwrap();
+            let id = session.id.clone();
+            session.timeout_ms = timeout_ms;
+            pool.give_back(session);
+            let (next, _permit) = pool.take().await.unwrap();
+            assert_eq!(next.id == id, timeout_ms.is_some());
+        }
     }
 
     #[tokio::test]
