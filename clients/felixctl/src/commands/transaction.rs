@@ -195,14 +195,15 @@ async fn abort(app: &App, client: &Client, id: &str, asking: Asking) -> Result<(
     if answer.error == 0 {
         return aborted(app, 1, &format!("aborted the transaction of {id}"));
     }
-    let hint = "`felixctl transaction ls` lists the open ones.";
     let error = TransactionError::from_number(answer.error);
     let failure = match error {
         Some(TransactionError::UnknownProducer) => {
             Failure::new(Exit::NotFound, format!("there is no transactional id {id}"))
-                .with_hint(hint)
+                .with_hint("`felixctl transaction ls` lists the open ones.")
         }
         Some(TransactionError::InvalidState) => {
+            let hint = "Only an Ongoing transaction can be aborted. A Prepare state is already decided and \
+                        waits for its shards; `felixctl doctor` finds any that are down.";
             Failure::new(Exit::Conflict, answer.message.to_string()).with_hint(hint)
         }
         _ => Failure::new(Exit::Unavailable, answer.message.to_string()),
