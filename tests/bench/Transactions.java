@@ -1,6 +1,7 @@
-// One transactional producer with Kafka's default settings. It warms up, measures, and prints a rate a second.
-// Transactions BOOTSTRAP records|commits PARTITIONS WARM_UP_SECONDS SECONDS
+// One transactional producer that warms up, measures, and prints a rate a second.
+// Transactions BOOTSTRAP records|commits PARTITIONS WARM_UP_SECONDS SECONDS [SETTING=VALUE...]
 
+import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Random;
@@ -23,11 +24,12 @@ public final class Transactions implements AutoCloseable {
     private final KafkaConsumer<byte[], byte[]> consumer;
     private long offset;
 
-    private Transactions(String bootstrap, String name) {
+    private Transactions(String bootstrap, String name, List<String> settings) {
         this.name = name;
         new Random(1).nextBytes(value);
-        producer = new KafkaProducer<>(Map.of("bootstrap.servers", bootstrap, "transactional.id", name),
-            new ByteArraySerializer(), new ByteArraySerializer());
+        var config = new HashMap<String, Object>(Map.of("bootstrap.servers", bootstrap, "transactional.id", name));
+        settings.forEach(setting -> config.put(setting.split("=")[0], setting.split("=")[1]));
+        producer = new KafkaProducer<>(config, new ByteArraySerializer(), new ByteArraySerializer());
         consumer = new KafkaConsumer<>(Map.of("bootstrap.servers", bootstrap, "group.id", name),
             new ByteArrayDeserializer(), new ByteArrayDeserializer());
         producer.initTransactions();
@@ -38,7 +40,7 @@ public final class Transactions implements AutoCloseable {
         boolean withOffsets = arguments[1].equals("commits");
         try (var admin = Admin.create(Map.of("bootstrap.servers", arguments[0]))) {
             admin.createTopics(List.of(new NewTopic(name, Integer.parseInt(arguments[2]), (short) 3))).all().get();
-            try (var load = new Transactions(arguments[0], name)) {
+            try (var load = new Transactions(arguments[0], name, List.of(arguments).subList(5, arguments.length))) {
                 load.rate(withOffsets, Double.parseDouble(arguments[3]));
                 System.out.println(load.rate(withOffsets, Double.parseDouble(arguments[4])));
             }
