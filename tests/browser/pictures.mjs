@@ -101,7 +101,7 @@ async function lived() {
 
 async function console_() {
   await lived();
-  const stops = ['clicks', 'orders', 'telemetry'].map(feeding);
+  const stops = ['clicks', 'orders', 'telemetry'].map((stream) => feeding(stream));
   const at = async (page, path) => {
     await page.goto(new URL(`/console/${path}`, ready().console_url).href);
     await page.waitForFunction(() => document.querySelector('.view') !== null && document.querySelector('.view .skeleton') === null);
