@@ -38,7 +38,7 @@ pub(crate) struct Allowed {
     published: HashMap<Bytes, Arc<StreamHandle>>,
     fetched: HashMap<Bytes, Arc<StreamHandle>>,
     /// The cache that was used last. Permissions are still checked for each key.
-    cache: Option<Arc<CacheHandle>>,
+    cache: Option<(Names, Arc<CacheHandle>)>,
     pub(crate) kafka_groups: HashSet<(Action, String)>,
 }
 
@@ -186,7 +186,7 @@ impl Client {
         namespace: &str,
         cache: &str,
     ) -> Result<CacheId, Failure> {
-        if let Some(known) = &self.allowed.lock().cache {
+        if let Some((_, known)) = &self.allowed.lock().cache {
             let id = &known.spec().id;
             if id.cache == *cache && id.namespace == *namespace && id.tenant == *tenant {
                 return Ok(id.clone());
@@ -198,15 +198,23 @@ impl Client {
 
     /// Looks up a cache. It checks no permission.
     pub(crate) async fn cache(&self, id: &CacheId) -> Result<Arc<CacheHandle>, Failure> {
-        if let Some(known) = &self.allowed.lock().cache
+        if let Some((_, known)) = &self.allowed.lock().cache
             && known.spec().id == *id
             && !known.is_gone()
         {
             return Ok(Arc::clone(known));
         }
         let found = Box::pin(self.shared.cache(id, &self.principal)).await?;
-        self.allowed.lock().cache = Some(Arc::clone(&found));
+        let names = Names::new(id.tenant.as_str(), id.namespace.as_str(), id.cache.as_str());
+        self.allowed.lock().cache = names.ok().map(|names| (names, Arc::clone(&found)));
         Ok(found)
+    }
+
+    /// Returns the cache that was used last, if it has these names. This avoids parsing them.
+    pub(crate) fn last_cache(&self, names: &Names) -> Option<Arc<CacheHandle>> {
+        let allowed = self.allowed.lock();
+        let (known, handle) = allowed.cache.as_ref()?;
+        (known.raw() == names.raw() && !handle.is_gone()).then(|| Arc::clone(handle))
     }
 }
 

@@ -56,9 +56,13 @@ enum Call {
 
 /// Carries out the calls on one cache that were read together.
 pub(crate) async fn turn(client: &Arc<Client>, Turn { names, requests }: Turn) {
-    let id = client.cache_id(names.tenant(), names.namespace(), names.stream());
+    let known = client.last_cache(&names);
+    let id = match &known {
+        Some(handle) => Ok(handle.spec().id.clone()),
+        None => client.cache_id(names.tenant(), names.namespace(), names.stream()),
+    };
     // Look the cache up only for an authorised call, so that an unauthorised client cannot learn whether it exists.
-    let mut found = None;
+    let mut found = known.map(Ok);
     let mut batch = Vec::with_capacity(requests.len());
     for (ask, caller) in requests {
         let allowed = id.as_ref().map_err(Failure::clone);
