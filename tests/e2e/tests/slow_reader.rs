@@ -153,6 +153,8 @@ async fn overflow(policy: &str) -> BTreeSet<u64> {
             batch = events.events() => batch.unwrap(),
             _ = trickle.tick() => {
                 client.publish("memory", payload(published)).await.unwrap();
+                let event = beside.next().await.unwrap().unwrap();
+                assert_eq!(number(&event.payload), published);
                 published += 1;
                 continue;
             }
