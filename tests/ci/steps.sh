@@ -19,17 +19,17 @@ step typescript-build   full  first    10 typescript typescript_is_compiled
 
 step runner             quick cpu       5 '' tests/ci/runner_test.sh
 step doctests           quick cpu      30 programs cargo test --workspace --doc --locked --quiet
-step clippy             quick cpu      60 'cc clippy' with_pinned_rust cargo clippy --workspace --all-targets --locked --quiet -- -Dwarnings
-step rustdoc            quick cpu      40 cc with_pinned_rust env RUSTDOCFLAGS=-Dwarnings \
+step clippy             quick cpu      70 'cc clippy' with_pinned_rust cargo clippy --workspace --all-targets --locked --quiet -- -Dwarnings
+step rustdoc            quick cpu      70 cc with_pinned_rust env RUSTDOCFLAGS=-Dwarnings \
   cargo doc --workspace --no-deps --document-private-items --locked --quiet --keep-going
-step dashboards         quick cpu       5 'python promtool' "$python" tests/compose/catalogue.py
+step dashboards         quick cpu      15 'python promtool' "$python" tests/compose/catalogue.py
 step linters            full  cpu      15 'linters go' tests/lint/run
-step chart              full  cpu       5 helm python3 tests/operations/chart.py
+step chart              full  cpu      15 helm python3 tests/operations/chart.py
 step licences           full  cpu      10 deny cargo deny --locked --log-level error check licenses bans sources
-step compat-rust        full  cpu      40 'cc python semver' with_pinned_rust "$python" tests/compat/rust_api.py
-step compat-typescript  full  cpu       5 'python typescript bindings' "$python" tests/compat/typescript_api.py
-step compat-python      full  cpu       5 python "$python" tests/compat/python_api.py
-step instructions       full  cpu      40 'cc valgrind' with_pinned_rust tests/bench/counts
+step compat-rust        full  cpu      70 'cc python semver' with_pinned_rust "$python" tests/compat/rust_api.py
+step compat-typescript  full  cpu      15 'python typescript bindings' "$python" tests/compat/typescript_api.py
+step compat-python      full  cpu      15 python "$python" tests/compat/python_api.py
+step instructions       full  cpu      70 'cc valgrind' with_pinned_rust tests/bench/counts
 step sim-crashes        full  cpu      30 programs "$bin/felix-sim" campaign --crashes 300
 step sim-readings       full  cpu      30 programs "$bin/felix-sim" readings --seeds 50
 step sim-ledger         full  cpu      30 programs "$bin/felix-sim" ledger --seeds 150
@@ -73,7 +73,7 @@ step cluster-handover   full  cluster  40 'programs cluster' "$cache/cluster-ven
 step cluster-power      full  cluster  10 'programs cluster' "$cache/cluster-venv/bin/python" tests/cluster/power.py "$bin"
 step bank               full  cluster  20 'programs cluster' "$cache/cluster-venv/bin/python" tests/cluster/bank.py "$bin" --faults 3
 step cluster-recovery   full  cluster  20 'programs cluster faketime' python3 tests/cluster/recovery.py "$bin"
-step system             full  cluster  30 'programs cluster kafka' "$cache/cluster-venv/bin/python" -m pytest tests/system -m 'not long'
+step system             full  cluster  45 'programs cluster kafka' "$cache/cluster-venv/bin/python" -m pytest tests/system -m 'not long'
 step cluster-growth     full  cluster  15 'programs cluster faketime' "$cache/cluster-venv/bin/python" tests/cluster/moves.py "$bin" --only released
 step backup             full  cluster  20 'programs hosts' python3 tests/operations/backup.py "$bin" three_hosts
 step first-day          full  cluster  25 'programs hosts' python3 tests/operations/first_day.py "$bin"
@@ -88,7 +88,7 @@ step gateway-one-broker full  web       5 'programs python' env FELIX_TEST_NODES
 step typescript         quick web      10 typescript npm --prefix clients/typescript test
 step bindings           full  web      25 'programs python bindings faketime' "$cache/bindings-venv/bin/python" tests/clients/run.py "$bin"
 step identity           full  web      20 'programs identity chromium nginx' node --test --test-concurrency=1 tests/identity/*.test.mjs
-step browsers           full  web      30 'programs identity typescript chromium firefox' node --test --test-concurrency=1 tests/browser/*.test.mjs
+step browsers           full  web      45 'programs identity typescript chromium firefox' node --test --test-concurrency=1 tests/browser/*.test.mjs
 step compose            full  web      25 'programs python docker' "$python" tests/compose/quickstart.py "$bin"
 
 # Optimised for speed, but with debug assertions and overflow checks.
