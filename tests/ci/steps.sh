@@ -1,7 +1,7 @@
 # Lists the steps of tests/run.
 #
-# Steps of one lane run in order. The lane 'first' runs alone, then the others run side by side. 'clients', 'cluster'
-# and 'web' mostly wait for servers, so keep them equally long; 'cpu' uses the time they leave. TOOLS names functions in tools.sh.
+# Steps of one lane run in order. The lane 'first' runs alone, then the others run side by side: 'clients' and 'web'
+# mostly wait for servers, and 'cpu' uses the time they leave. TOOLS names functions in tools.sh.
 # shellcheck shell=bash
 
 bin=${FELIX_PROGRAMS:?}
@@ -19,17 +19,17 @@ step typescript-build   full  first    10 typescript typescript_is_compiled
 
 step runner             quick cpu       5 '' tests/ci/runner_test.sh
 step doctests           quick cpu      30 programs cargo test --workspace --doc --locked --quiet
-step clippy             quick cpu      70 'cc clippy' with_pinned_rust cargo clippy --workspace --all-targets --locked --quiet -- -Dwarnings
-step rustdoc            quick cpu      70 cc with_pinned_rust env RUSTDOCFLAGS=-Dwarnings \
+step clippy             quick cpu      60 'cc clippy' with_pinned_rust cargo clippy --workspace --all-targets --locked --quiet -- -Dwarnings
+step rustdoc            quick cpu      40 cc with_pinned_rust env RUSTDOCFLAGS=-Dwarnings \
   cargo doc --workspace --no-deps --document-private-items --locked --quiet --keep-going
-step dashboards         quick cpu      15 'python promtool' "$python" tests/compose/catalogue.py
+step dashboards         quick cpu       5 'python promtool' "$python" tests/compose/catalogue.py
 step linters            full  cpu      15 'linters go' tests/lint/run
-step chart              full  cpu      15 helm python3 tests/operations/chart.py
+step chart              full  cpu       5 helm python3 tests/operations/chart.py
 step licences           full  cpu      10 deny cargo deny --locked --log-level error check licenses bans sources
-step compat-rust        full  cpu      70 'cc python semver' with_pinned_rust "$python" tests/compat/rust_api.py
-step compat-typescript  full  cpu      15 'python typescript bindings' "$python" tests/compat/typescript_api.py
-step compat-python      full  cpu      15 python "$python" tests/compat/python_api.py
-step instructions       full  cpu      70 'cc valgrind' with_pinned_rust tests/bench/counts
+step compat-rust        full  cpu      40 'cc python semver' with_pinned_rust "$python" tests/compat/rust_api.py
+step compat-typescript  full  cpu       5 'python typescript bindings' "$python" tests/compat/typescript_api.py
+step compat-python      full  cpu       5 python "$python" tests/compat/python_api.py
+step instructions       full  cpu      40 'cc valgrind' with_pinned_rust tests/bench/counts
 step sim-crashes        full  cpu      30 programs "$bin/felix-sim" campaign --crashes 300
 step sim-readings       full  cpu      30 programs "$bin/felix-sim" readings --seeds 50
 step sim-ledger         full  cpu      30 programs "$bin/felix-sim" ledger --seeds 150
@@ -65,21 +65,21 @@ step pipeline-sources   full  clients  15 'programs kafka' "$kafka_python" tests
 step pipeline-cutover   full  clients  10 'programs kafka' "$kafka_python" tests/pipeline/cutover.py "$bin"
 step pipeline-txn       full  clients  15 'programs kafka' "$kafka_python" tests/pipeline/transactions.py "$bin"
 step pipeline-failover  full  clients  10 'programs kafka' "$kafka_python" tests/pipeline/failover.py "$bin"
-
-step kills              full  cluster  15 programs "$bin/felix-e2e" kills --count 30
-step kills-readings     full  cluster  15 programs "$bin/felix-e2e" kills --readings --count 15
-step cluster-faults     full  cluster  20 'programs cluster identity chromium' "$cache/cluster-venv/bin/python" tests/cluster/faults.py "$bin" --faults 3
-step cluster-handover   full  cluster  40 'programs cluster' "$cache/cluster-venv/bin/python" tests/cluster/handover.py "$bin"
-step cluster-power      full  cluster  10 'programs cluster' "$cache/cluster-venv/bin/python" tests/cluster/power.py "$bin"
-step bank               full  cluster  20 'programs cluster' "$cache/cluster-venv/bin/python" tests/cluster/bank.py "$bin" --faults 3
-step cluster-recovery   full  cluster  20 'programs cluster faketime' python3 tests/cluster/recovery.py "$bin"
-step system             full  cluster  45 'programs cluster kafka' "$cache/cluster-venv/bin/python" -m pytest tests/system -m 'not long'
-step cluster-growth     full  cluster  15 'programs cluster faketime' "$cache/cluster-venv/bin/python" tests/cluster/moves.py "$bin" --only released
-step backup             full  cluster  20 'programs hosts' python3 tests/operations/backup.py "$bin" three_hosts
-step first-day          full  cluster  25 'programs hosts' python3 tests/operations/first_day.py "$bin"
-step connecting         full  cluster  45 'programs hosts cluster bindings' "$cache/cluster-venv/bin/python" tests/operations/test_connecting.py "$bin" -m 'not long'
-step installation       full  cluster  25 'programs hosts' python3 tests/operations/installation.py "$bin"
-step console-on-hosts   full  cluster  15 'programs hosts' python3 tests/operations/console.py "$bin"
+step kills              full  clients  15 programs "$bin/felix-e2e" kills --count 30
+step cluster-faults     full  clients  20 'programs cluster identity chromium' "$cache/cluster-venv/bin/python" tests/cluster/faults.py "$bin" --faults 3
+step cluster-handover   full  clients  40 'programs cluster' "$cache/cluster-venv/bin/python" tests/cluster/handover.py "$bin"
+step cluster-power      full  clients  10 'programs cluster' "$cache/cluster-venv/bin/python" tests/cluster/power.py "$bin"
+step bank               full  web      20 'programs cluster' "$cache/cluster-venv/bin/python" tests/cluster/bank.py "$bin" --faults 3
+step cluster-recovery   full  web      20 'programs cluster faketime' python3 tests/cluster/recovery.py "$bin"
+step system             full  web      30 'programs cluster kafka' "$cache/cluster-venv/bin/python" -m pytest tests/system -m 'not long'
+step cluster-growth     full  clients  15 'programs cluster faketime' "$cache/cluster-venv/bin/python" tests/cluster/moves.py "$bin" --only released
+step backup             full  clients  20 'programs hosts' python3 tests/operations/backup.py "$bin" three_hosts
+step kills-readings     full  clients  15 programs "$bin/felix-e2e" kills --readings --count 15
+step first-day          full  clients  25 'programs hosts' python3 tests/operations/first_day.py "$bin"
+step connecting         full  clients  45 'programs hosts cluster bindings' "$cache/cluster-venv/bin/python" tests/operations/test_connecting.py "$bin" -m 'not long'
+step installation       full  clients  25 'programs hosts' python3 tests/operations/installation.py "$bin"
+step console-on-hosts   full  clients  15 'programs hosts' python3 tests/operations/console.py "$bin"
+step compose            full  clients  25 'programs python docker' "$python" tests/compose/quickstart.py "$bin"
 
 step python-client      quick web      15 'programs python' "$python" tests/conformance/pypi_client.py "$bin"
 step gateway            quick web      15 'programs python' "$python" tests/conformance/gateway.py "$bin"
@@ -88,8 +88,7 @@ step gateway-one-broker full  web       5 'programs python' env FELIX_TEST_NODES
 step typescript         quick web      10 typescript npm --prefix clients/typescript test
 step bindings           full  web      25 'programs python bindings faketime' "$cache/bindings-venv/bin/python" tests/clients/run.py "$bin"
 step identity           full  web      20 'programs identity chromium nginx' node --test --test-concurrency=1 tests/identity/*.test.mjs
-step browsers           full  web      45 'programs identity typescript chromium firefox' node --test --test-concurrency=1 tests/browser/*.test.mjs
-step compose            full  web      25 'programs python docker' "$python" tests/compose/quickstart.py "$bin"
+step browsers           full  web      30 'programs identity typescript chromium firefox' node --test --test-concurrency=1 tests/browser/*.test.mjs
 
 # Optimised for speed, but with debug assertions and overflow checks.
 optimised=(--config profile.dev.opt-level=1 --locked --quiet)
