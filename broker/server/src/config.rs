@@ -23,6 +23,12 @@ pub struct Config {
     pub metrics_listen: SocketAddr,
     /// The directory for logs. Without it, the broker serves only in-memory streams.
     pub data_dir: Option<PathBuf>,
+    /// File with the keys that encrypt history in the object store. Every broker needs the same keys. Without it,
+    /// history is not encrypted.
+    pub history_key_file: Option<PathBuf>,
+    /// Bytes of memory for history that was read from the object store.
+    #[serde(deserialize_with = "bytes")]
+    pub history_cache_bytes: u64,
     /// This broker's name in the cluster; lowercase letters, digits, `-`, `.`, `_`.
     pub node_id: String,
     /// The address for other brokers (TCP, mutual TLS). Setting it makes this broker a member of the cluster.
@@ -137,6 +143,8 @@ impl Default for Config {
             advertise: None,
             metrics_listen: SocketAddr::from(([127, 0, 0, 1], 8080)),
             data_dir: None,
+            history_key_file: None,
+            history_cache_bytes: 256 * 1024 * 1024,
             node_id: "node-1".into(),
             peer_listen: None,
             peer_advertise: None,
@@ -179,6 +187,8 @@ pub const ENVIRONMENT: &[(&str, &str)] = &[
     ("FELIX_CLIENT_ADVERTISE_ADDR", "advertise"),
     ("FELIX_BROKER_METRICS_BIND", "metrics_listen"),
     ("FELIX_DURABLE_STORAGE_DIR", "data_dir"),
+    ("FELIX_HISTORY_KEY_FILE", "history_key_file"),
+    ("FELIX_HISTORY_CACHE_BYTES", "history_cache_bytes"),
     ("FELIX_NODE_ID", "node_id"),
     ("FELIX_INTERNAL_BIND", "peer_listen"),
     ("FELIX_NODE_ADVERTISE_ADDR", "peer_advertise"),

@@ -12,6 +12,7 @@ use crate::certificates::Certificates;
 use crate::change::{Changed, changes};
 use crate::cluster::{Cluster, Position};
 use crate::event::{ENTRY_VERSION, Entry, Event, STANDALONE_VERSION};
+use crate::history::Remote;
 use crate::identity::{
     IssuerRecord, PrincipalRecord, QuotaLimits, QuotaScope, Quotas, Revocations, ServiceAccounts,
     Sessions,
@@ -60,6 +61,8 @@ pub struct Catalogue {
     pub(crate) cluster: Cluster,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) certificates: Option<Arc<Certificates>>,
+    #[serde(default, skip_serializing_if = "crate::cluster::is_default")]
+    pub(crate) remote: Remote,
     #[serde(skip)]
     pub(crate) recent: Recent,
 }
@@ -281,6 +284,7 @@ impl Catalogue {
             tenants: tenants.collect(),
             cluster: self.cluster.clone(),
             certificates: None,
+            remote: self.remote.clone(),
             recent: Recent::default(),
             chain: ChainHead::default(),
         }
@@ -337,6 +341,7 @@ impl Catalogue {
         self.recent.note_event(event);
         for change in changes(self, event) {
             self.recent.note_record(&change.changed);
+            self.note_deleted_history(&change.changed);
             *self.sequences.of(&change.changed) += 1;
             if let Some((resource, incarnation)) = self.deletion(change.changed) {
                 self.cluster.delete(resource, incarnation);
@@ -344,6 +349,7 @@ impl Catalogue {
         }
         self.revision = self.revision.next();
         self.cluster.apply(event, self.revision);
+        self.remote.apply(event);
         match event {
             Event::TenantCreated { tenant } => {
                 self.ensure_tenant(&tenant.tenant_id);

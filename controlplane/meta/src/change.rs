@@ -133,6 +133,8 @@ pub fn changes(before: &Catalogue, event: &Event) -> Vec<Change> {
         | Event::LedgerRestored { .. }
         | Event::ClusterRestored
         | Event::CertificatesChanged { .. }
+        | Event::HistoryStoreSet { .. }
+        | Event::HistoryEmptied { .. }
         | Event::Withheld { .. } => Vec::new(),
     }
 }

@@ -103,6 +103,7 @@ pub(crate) fn stream(spec: &StreamSpec) -> Result<(), Invalid> {
     range("shards", spec.shards.into(), 1, SHARDS_MAX.into())?;
     replication(spec.replication_factor)?;
     retention(&spec.retention)?;
+    spec.local_retention.as_ref().map_or(Ok(()), retention)?;
     kafka_configs(&spec.kafka_configs)?;
     spec.region
         .as_deref()
@@ -113,6 +114,7 @@ pub(crate) fn stream(spec: &StreamSpec) -> Result<(), Invalid> {
 pub(crate) fn patch(patch: &StreamPatch) -> Result<(), Invalid> {
     patch.replication_factor.map_or(Ok(()), replication)?;
     patch.retention.as_ref().map_or(Ok(()), retention)?;
+    patch.local_retention.as_ref().map_or(Ok(()), retention)?;
     patch.max_record_bytes.map_or(Ok(()), record_bytes)
 }
 
@@ -210,7 +212,7 @@ pub(crate) fn key_id(kid: &str) -> Result<(), Invalid> {
     text("kid", kid, TEXT_BYTES_MAX)
 }
 
-fn text(field: &'static str, text: &str, limit: usize) -> Result<(), Invalid> {
+pub(crate) fn text(field: &'static str, text: &str, limit: usize) -> Result<(), Invalid> {
     if text.is_empty() {
         return Err(Invalid::Empty { field });
     }

@@ -5,6 +5,7 @@ use felix_model::{CacheName, Namespace, StreamName, TenantId, TimeMs};
 use crate::audit::AuditRecord;
 use crate::certificates::CertificateCommand;
 use crate::cluster::ClusterCommand;
+use crate::history::HistoryCommand;
 use crate::identity::{
     IssuerRecord, PrincipalRecord, QuotaLimits, QuotaScope, RevokedKind, ServiceKey, SessionRecord,
 };
@@ -250,6 +251,8 @@ pub enum Command {
     Cluster(ClusterCommand),
     /// Change the hosts' certificates.
     Certificates(CertificateCommand),
+    /// Change the history store.
+    History(HistoryCommand),
     /// Record audited actions that did not change the catalogue.
     Audited {
         /// The tenant, or `None` for the whole cluster.

@@ -170,6 +170,9 @@ pub enum Conflict {
     /// The hosts' certificates cannot be changed in this way now.
     #[error("{0}")]
     Certificates(&'static str),
+    /// The history store is missing, or is in use.
+    #[error("{0}")]
+    History(&'static str),
     /// A move, a drain or an upgrade is not possible now.
     #[error(transparent)]
     Cluster(#[from] ClusterConflict),
@@ -281,6 +284,7 @@ impl Catalogue {
                 Some(certificates) => Decision::Change(Event::CertificatesChanged { certificates }),
                 None => Decision::Unchanged,
             }),
+            Command::History(command) => self.decide_history(command),
             other => self.decide_identity(other),
         }
     }
@@ -363,6 +367,9 @@ impl Catalogue {
         if new_streams.is_empty() && new_caches.is_empty() {
             return Ok(Decision::Unchanged);
         }
+        for stream in &new_streams {
+            self.check_history(stream)?;
+        }
         let (streams, caches) = (new_streams, new_caches);
         Ok(Decision::Change(Event::ResourcesCreated {
             streams,
@@ -394,6 +401,10 @@ impl Catalogue {
         set(&mut now.cleanup, patch.cleanup);
         set(&mut now.timestamps, patch.timestamps);
         set(&mut now.max_record_bytes, patch.max_record_bytes);
+        set(&mut now.history, patch.history);
+        set(&mut now.local_retention, patch.local_retention);
+        now.may_have_history |= now.history;
+        self.check_history(&now)?;
         if let Some(covers) = patch.retention_covers_commits {
             let cluster = self.cluster();
             if cluster.brokers().next().is_some()

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use felix_model::{
-    CacheName, Incarnation, Namespace, NodeId, ShardIndex, StreamName, TenantId, TimeMs,
+    CacheName, Incarnation, Namespace, NodeId, ShardIndex, StreamId, StreamName, TenantId, TimeMs,
 };
 use serde::{Deserialize, Serialize};
 
@@ -11,6 +11,7 @@ use crate::audit::{Audit, AuditRecord, By};
 use crate::catalogue::Revision;
 use crate::certificates::Certificates;
 use crate::cluster::{Assigned, BrokerRecord, PlacementStatus, ResourceId};
+use crate::history::HistoryStore;
 use crate::identity::{
     IssuerRecord, PrincipalRecord, QuotaLimits, QuotaScope, RevocationRecord, ServiceAccountRecord,
     ServiceKey, SessionRecord,
@@ -446,6 +447,18 @@ pub enum Event {
         /// The state after the change.
         certificates: Certificates,
     },
+    /// The store for history was named, or its owner or keys changed.
+    HistoryStoreSet {
+        /// The store as it is now.
+        store: HistoryStore,
+    },
+    /// A deleted stream has no objects left in the history store.
+    HistoryEmptied {
+        /// The stream.
+        stream: StreamId,
+        /// The deleted incarnation.
+        incarnation: Incarnation,
+    },
 }
 
 impl Event {
@@ -507,6 +520,8 @@ impl Event {
             | Self::LedgerRestored { .. }
             | Self::ClusterRestored
             | Self::CertificatesChanged { .. }
+            | Self::HistoryStoreSet { .. }
+            | Self::HistoryEmptied { .. }
             | Self::ShardsAssigned { .. } => None,
             Self::TemplateSet { template } => Some(&template.tenant_id),
             Self::StreamUpdated { stream, .. } => Some(&stream.tenant_id),
@@ -598,6 +613,8 @@ impl Event {
             | Self::LedgerRestored { .. }
             | Self::ClusterRestored
             | Self::ShardsAssigned { .. }
+            | Self::HistoryStoreSet { .. }
+            | Self::HistoryEmptied { .. }
             | Self::Withheld { .. } => self.clone(),
         }
     }

@@ -21,6 +21,7 @@ mod command;
 mod decide;
 mod event;
 pub mod health;
+mod history;
 pub mod http;
 pub mod identity;
 pub mod installation;
@@ -48,6 +49,7 @@ pub use cluster::{
 pub use command::Command;
 pub use decide::{Conflict, Decision, Refused};
 pub use event::{ENTRY_VERSION, Entry, EntryRefused, Event};
+pub use history::{HistoryCommand, HistoryStore, LOCAL_RETENTION_SECONDS_DEFAULT};
 pub use identity::{
     ClaimMappings, IssuerRecord, PrincipalRecord, QuotaLimits, QuotaScope, Quotas,
     RevocationRecord, RevokedKind, ServiceAccountRecord, ServiceAccounts, ServiceKey, SessionAsk,

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use felix_model::limits::RECORD_BYTES_DEFAULT;
-use felix_model::{CacheName, Incarnation, Namespace, Routing, StreamName, TenantId};
+use felix_model::{CacheName, Incarnation, Namespace, Routing, StreamId, StreamName, TenantId};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -200,10 +200,31 @@ pub struct StreamRecord {
     /// Whether retention also applies to shards that an older release exempted because they hold commits.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub retention_covers_commits: bool,
+    /// Whether old records are uploaded to the history store.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub history: bool,
+    /// How long uploaded records stay on disk while `history` is on. The default is six hours.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub local_retention: Retention,
+    /// Whether `history` was ever on, so that the store may hold records of this stream.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub may_have_history: bool,
     /// Distinguishes this stream from earlier ones of the same name. It derives from the revision that created the
     /// stream.
     #[schema(value_type = u64)]
     pub incarnation: Incarnation,
+}
+
+impl StreamRecord {
+    /// The stream's full name.
+    #[must_use]
+    pub fn id(&self) -> StreamId {
+        StreamId {
+            tenant: self.tenant_id.clone(),
+            namespace: self.namespace.clone(),
+            stream: self.stream.clone(),
+        }
+    }
 }
 
 /// The body that creates a stream. A field left out takes its default.
@@ -250,6 +271,12 @@ pub struct StreamSpec {
     /// Largest record in bytes; default 1 MiB.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_record_bytes: Option<u32>,
+    /// Whether old records are uploaded to the history store; default false.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub history: Option<bool>,
+    /// How long uploaded records stay on disk; default six hours.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub local_retention: Option<Retention>,
     /// Topic settings for Kafka clients to read back.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub kafka_configs: BTreeMap<String, String>,
@@ -275,6 +302,8 @@ impl StreamSpec {
             cleanup: None,
             timestamps: None,
             max_record_bytes: None,
+            history: None,
+            local_retention: None,
             kafka_configs: BTreeMap::new(),
         }
     }
@@ -314,6 +343,12 @@ pub struct StreamPatch {
     /// Largest record in bytes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_record_bytes: Option<u32>,
+    /// Whether old records are uploaded to the history store.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub history: Option<bool>,
+    /// Replaces both limits on how long uploaded records stay on disk.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub local_retention: Option<Retention>,
     /// Topic settings for Kafka clients to read back. Null removes one.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub kafka_configs: BTreeMap<String, Option<String>>,

@@ -27,6 +27,8 @@ pub(crate) fn internal_spec(id: StreamId) -> StreamSpec {
         max_record_bytes: u32::try_from(RECORD_BYTES_MAX).unwrap_or(u32::MAX),
         timestamps: felix_meta::Timestamps::default(),
         retention_covers_commits: false,
+        local_retention: None,
+        may_have_history: false,
         kind: Kind::Durable {
             sync: SyncMode::OnCommit,
             retention: RetentionPolicy::default(),

@@ -113,12 +113,10 @@ pub(crate) fn spec(record: &StreamRecord, catalogue: &Catalogue, config: &Config
             },
         }
     };
+    let local_seconds = record.local_retention.max_age_seconds;
+    let local_seconds = local_seconds.unwrap_or(felix_meta::LOCAL_RETENTION_SECONDS_DEFAULT);
     StreamSpec {
-        id: StreamId {
-            tenant: record.tenant_id.clone(),
-            namespace: record.namespace.clone(),
-            stream: record.stream.clone(),
-        },
+        id: record.id(),
         incarnation: record.incarnation,
         shards: record.shards,
         routing: record.routing,
@@ -127,6 +125,11 @@ pub(crate) fn spec(record: &StreamRecord, catalogue: &Catalogue, config: &Config
             .min(crate::limits::STREAM_RECORD_BYTES_MAX),
         timestamps: record.timestamps,
         retention_covers_commits: record.retention_covers_commits,
+        local_retention: record.history.then(|| RetentionPolicy {
+            max_bytes: record.local_retention.max_size_bytes,
+            max_age_ms: Some(local_seconds.saturating_mul(1000)),
+        }),
+        may_have_history: record.may_have_history,
         kind,
     }
 }

@@ -76,6 +76,9 @@ impl Creation<'_> {
             timestamps: spec.timestamps.unwrap_or_default(),
             kafka_configs: spec.kafka_configs.clone(),
             retention_covers_commits: false,
+            history: spec.history.unwrap_or_default(),
+            local_retention: spec.local_retention.unwrap_or_default(),
+            may_have_history: spec.history.unwrap_or_default(),
             max_record_bytes: spec.max_record_bytes.unwrap_or(RECORD_BYTES_DEFAULT as u32),
             incarnation: self.incarnation,
         }
@@ -127,5 +130,8 @@ fn matches_request(held: &StreamRecord, wanted: &StreamRecord, spec: &StreamSpec
         wanted.kafka_configs.clone_from(&held.kafka_configs);
     }
     wanted.retention_covers_commits = held.retention_covers_commits;
+    wanted.history = spec.history.unwrap_or(held.history);
+    wanted.local_retention = spec.local_retention.unwrap_or(held.local_retention);
+    wanted.may_have_history = held.may_have_history;
     wanted == *held
 }

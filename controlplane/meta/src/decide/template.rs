@@ -87,6 +87,9 @@ impl Catalogue {
         if streams.is_empty() && caches.is_empty() {
             return Ok(Decision::Unchanged);
         }
+        for stream in &streams {
+            self.check_history(stream)?;
+        }
         if !held.rooms.contains(scope) {
             check_limit(
                 "rooms of this template",

@@ -36,6 +36,10 @@ pub(crate) struct StreamSpec {
     pub(crate) timestamps: felix_meta::Timestamps,
     /// Whether an operator has confirmed that retention may remove commits written by an older release.
     pub(crate) retention_covers_commits: bool,
+    /// The bounds on uploaded records on disk, if history is on.
+    pub(crate) local_retention: Option<RetentionPolicy>,
+    /// Whether history is on or ever was.
+    pub(crate) may_have_history: bool,
     pub(crate) kind: Kind,
 }
 
