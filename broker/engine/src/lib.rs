@@ -29,6 +29,7 @@ mod options;
 mod producer_snapshot;
 mod producers;
 mod refused;
+pub mod remote;
 pub mod replica;
 pub mod routing;
 mod shard;

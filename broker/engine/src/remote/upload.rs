@@ -1,0 +1,189 @@
+//! Builds the manifest of one round from the manifest that counts and the round's own pieces.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use felix_model::{Offset, TimeMs};
+
+use super::manifest::{GenerationStart, Manifest, Section, Sections, Span, total_bytes};
+use super::name::{ObjectKind, ObjectName, Round};
+use super::record::RemoteRecord;
+
+/// A round in progress.
+#[derive(Debug)]
+pub struct Upload {
+    pub(super) round: Round,
+    pub(super) previous: Arc<Manifest>,
+    pub(super) previous_name: Option<ObjectName>,
+    pub(super) manifest: Manifest,
+    /// The offsets that are still to be uploaded.
+    pub(super) remaining: Range<Offset>,
+    pub(super) section_pieces: usize,
+}
+
+/// A piece that the store has confirmed. It begins where the one before it ended. The fields are those of [`Span`].
+#[derive(Clone, Copy, Debug)]
+pub struct NewPiece {
+    /// A name from [`Upload::piece_name`].
+    pub name: ObjectName,
+    /// The offset after the piece's last batch.
+    pub end: Offset,
+    /// The piece's size in the store.
+    pub bytes: u64,
+    /// The size of its footer.
+    pub footer_bytes: u32,
+    /// The largest timestamp of a record.
+    pub largest_time: Option<i64>,
+    /// When the last batch was appended.
+    pub last_append: TimeMs,
+}
+
+/// The result of a round. Store the sections and the manifest, then append the record, and wait for its commit.
+#[derive(Clone, Debug)]
+pub struct Finished {
+    /// The new sections.
+    pub sections: Sections,
+    /// The new manifest.
+    pub manifest: Arc<Manifest>,
+    /// The record, which has the manifest's name.
+    pub record: RemoteRecord,
+    /// The objects that may be deleted once the record is committed. Pieces of sections that were not downloaded are
+    /// left for the next listing.
+    pub dropped: Vec<ObjectName>,
+    pub(super) is_short: bool,
+}
+
+impl Upload {
+    /// The offsets that are still to be uploaded. The round may finish before it has them all.
+    #[must_use]
+    pub fn remaining(&self) -> Range<Offset> {
+        self.remaining.clone()
+    }
+
+    /// Names a piece of this round. `random` must be new each time.
+    #[must_use]
+    pub fn piece_name(&self, random: [u8; 16]) -> ObjectName {
+        self.name(ObjectKind::Piece, random)
+    }
+
+    /// Adds the next piece.
+    ///
+    /// # Errors
+    /// The piece is not of this round, or does not extend the uploaded end within [`Self::remaining`]. Nothing changes.
+    pub fn add_piece(&mut self, piece: NewPiece) -> Result<(), NewPiece> {
+        let start = self.remaining.start;
+        let extends = piece.end > start && piece.end >= self.manifest.end;
+        if piece.name.round != self.round || !extends || piece.end > self.remaining.end {
+            return Err(piece);
+        }
+        // The round's first piece may replace a small last one.
+        self.manifest.pieces.pop_if(|last| last.offsets.end > start);
+        self.manifest.pieces.push(Span {
+            name: piece.name,
+            offsets: start..piece.end,
+            bytes: piece.bytes,
+            footer_bytes: piece.footer_bytes,
+            largest_time: piece.largest_time,
+            last_append: piece.last_append,
+        });
+        self.manifest.end = piece.end;
+        self.remaining.start = piece.end;
+        Ok(())
+    }
+
+    /// Adds a start record that one of the pieces holds. Repeats are ignored.
+    pub fn add_generation(&mut self, start: GenerationStart) {
+        let known = &mut self.manifest.generations;
+        if known.last().is_none_or(|last| last.offset < start.offset) {
+            known.push(start);
+        }
+    }
+
+    /// Sets the headers of the trim that set the log's start.
+    pub fn set_trim_headers(&mut self, headers: Bytes) {
+        self.manifest.trim_headers = headers;
+    }
+
+    /// Completes the manifest. `random` must return a new value each time.
+    pub fn finish(mut self, sections: &Sections, mut random: impl FnMut() -> [u8; 16]) -> Finished {
+        self.drop_unneeded();
+        let dropped = self.dropped(sections);
+        let bytes = self.manifest.bytes_from(self.manifest.start, sections);
+        let record = RemoteRecord {
+            manifest: self.name(ObjectKind::Manifest, random()),
+            start: self.manifest.start,
+            end: self.manifest.end,
+            bytes: bytes.unwrap_or_else(|_| total_bytes(self.manifest.spans())),
+        };
+        Finished {
+            sections: std::iter::from_fn(|| self.cut_section(&mut random)).collect(),
+            is_short: !self.remaining.is_empty(),
+            manifest: Arc::new(self.manifest),
+            record,
+            dropped,
+        }
+    }
+
+    fn name(&self, kind: ObjectKind, random: [u8; 16]) -> ObjectName {
+        ObjectName {
+            round: self.round,
+            random,
+            kind,
+        }
+    }
+
+    fn drop_unneeded(&mut self) {
+        let manifest = &mut self.manifest;
+        let needed = |spans: &[Span]| -> Vec<Span> {
+            spans
+                .iter()
+                .filter(|it| manifest.needs(it))
+                .cloned()
+                .collect()
+        };
+        (manifest.sections, manifest.pieces) =
+            (needed(&manifest.sections), needed(&manifest.pieces));
+        let Range { start, end } = manifest.start..manifest.end;
+        manifest.skipped.retain(|range| range.end > start);
+        manifest.generations.retain(|it| it.offset < end);
+        // Keep the generation in which the start lies.
+        let earlier = manifest
+            .generations
+            .partition_point(|it| it.offset <= start);
+        manifest.generations.drain(..earlier.saturating_sub(1));
+    }
+
+    fn dropped(&self, sections: &Sections) -> Vec<ObjectName> {
+        let (previous, next) = (&self.previous, &self.manifest);
+        let last = previous.pieces.last();
+        let is_replaced = |span: &Span| Some(span) == last && !next.pieces.contains(span);
+        let pieces = previous.pieces_from(previous.start, sections).flatten();
+        let all = pieces.chain(&previous.sections);
+        let gone = all.filter(|span| !next.needs(span) || is_replaced(span));
+        gone.map(|span| span.name)
+            .chain(self.previous_name)
+            .collect()
+    }
+
+    /// Moves the oldest pieces to a new section. The last piece stays, so that it can be replaced.
+    fn cut_section(
+        &mut self,
+        random: impl FnOnce() -> [u8; 16],
+    ) -> Option<(ObjectName, Arc<Section>)> {
+        if self.manifest.pieces.len() <= self.section_pieces {
+            return None;
+        }
+        let name = self.name(ObjectKind::Section, random());
+        let pieces: Vec<Span> = self.manifest.pieces.drain(..self.section_pieces).collect();
+        self.manifest.sections.push(Span {
+            name,
+            offsets: pieces.first()?.offsets.start..pieces.last()?.offsets.end,
+            bytes: total_bytes(pieces.iter()),
+            footer_bytes: 0,
+            largest_time: pieces.iter().filter_map(|piece| piece.largest_time).max(),
+            last_append: pieces.iter().map(|piece| piece.last_append).max()?,
+        });
+        Some((name, Arc::new(Section { pieces })))
+    }
+}
