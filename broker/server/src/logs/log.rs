@@ -27,6 +27,7 @@ use super::commit_wait::CommitWait;
 use super::holds::Holds;
 use super::leadership::Leadership;
 use super::losses::Losses;
+use super::object_store::ObjectStore;
 pub(crate) use super::open_failed::RecoveryError;
 use super::single_copies::SingleCopies;
 use super::space::SpaceGate;
@@ -47,6 +48,7 @@ pub(crate) struct Store {
     /// Set at startup if this broker belongs to a cluster.
     pub(crate) cluster: OnceLock<Arc<Cluster>>,
     pub(crate) holds: Arc<Holds>,
+    pub(crate) remote: ObjectStore,
     pub(super) losses: Losses,
     pub(super) single_copies: SingleCopies,
     corrupt: Mutex<BTreeMap<PathBuf, String>>,
@@ -132,6 +134,7 @@ impl Store {
             root: root.to_owned(),
             cluster: OnceLock::new(),
             holds: Arc::default(),
+            remote: ObjectStore::default(),
             corrupt: Mutex::default(),
             metrics,
         })

@@ -20,6 +20,7 @@ pub(crate) mod listing;
 pub(crate) mod log;
 mod losses;
 pub(crate) mod mailbox;
+pub(crate) mod object_store;
 pub(crate) mod open_failed;
 pub(crate) mod position;
 pub(crate) mod readers;

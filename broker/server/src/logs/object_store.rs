@@ -1,0 +1,112 @@
+//! Holds the broker's connection to the history store, and says whether the broker may change the store.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use felix_model::{Incarnation, StreamId};
+use felix_store::{Reader, Store};
+use parking_lot::Mutex;
+
+/// How long the disk's free space is watched to estimate when it will be full.
+const SPACE_WINDOW: Duration = Duration::from_secs(600);
+
+/// The history store, with this broker's keys.
+pub(crate) struct OpenStore {
+    pub(crate) store: Store,
+    /// Reads through the broker's one read cache.
+    pub(crate) reader: Reader,
+}
+
+/// The history store as this broker last found it. Each error says why the store cannot be used.
+pub(crate) struct ObjectStore {
+    access: Mutex<Access>,
+    free_bytes: Mutex<VecDeque<(Instant, u64)>>,
+}
+
+struct Access {
+    open: Result<Arc<OpenStore>, String>,
+    writable: Result<(), String>,
+}
+
+impl ObjectStore {
+    /// The store, for reading.
+    pub(crate) fn reader(&self) -> Result<Arc<OpenStore>, String> {
+        self.access.lock().open.clone()
+    }
+
+    /// The store, for uploading and deleting. Fails unless its `owner` matches and this broker has every key in use.
+    pub(crate) fn writer(&self) -> Result<Arc<OpenStore>, String> {
+        let access = self.access.lock();
+        let open = access.open.clone()?;
+        access.writable.clone().map(|()| open)
+    }
+
+    /// Replaces the store. It stays read-only until [`Self::set_writable`] allows changes.
+    pub(crate) fn set(&self, open: Result<Arc<OpenStore>, String>) {
+        let writable = Err("the history store's owner has not been checked yet".to_owned());
+        *self.access.lock() = Access { open, writable };
+    }
+
+    pub(crate) fn set_writable(&self, writable: Result<(), String>) {
+        self.access.lock().writable = writable;
+    }
+
+    /// Records the disk's free space.
+    pub(crate) fn note_free_bytes(&self, now: Instant, bytes: u64) {
+        let mut samples = self.free_bytes.lock();
+        samples.retain(|(at, _)| now.duration_since(*at) <= SPACE_WINDOW);
+        samples.push_back((now, bytes));
+    }
+
+    /// The seconds until the disk is full at its recent rate. `None` if its free space is not falling.
+    pub(crate) fn seconds_left(&self) -> Option<u64> {
+        let samples = self.free_bytes.lock();
+        let (&(then, before), &(now, free)) = (samples.front()?, samples.back()?);
+        let elapsed = now.duration_since(then).as_secs();
+        free.saturating_mul(elapsed)
+            .checked_div(before.checked_sub(free)?)
+    }
+}
+
+impl Default for ObjectStore {
+    fn default() -> Self {
+        let why = "no store is named for history; name one with `felixctl history set URL`";
+        Self {
+            access: Mutex::new(Access {
+                open: Err(why.to_owned()),
+                writable: Ok(()),
+            }),
+            free_bytes: Mutex::default(),
+        }
+    }
+}
+
+impl std::fmt::Debug for ObjectStore {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("ObjectStore").finish_non_exhaustive()
+    }
+}
+
+/// The prefix below which each shard of a stream has a prefix of its own.
+pub(crate) fn stream_prefix(id: &StreamId, incarnation: Incarnation) -> String {
+    format!("{id}@{}", incarnation.0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_time_left_follows_the_recent_fall_of_free_space() {
+        let (store, start) = (ObjectStore::default(), Instant::now());
+        let note = |seconds, bytes| {
+            store.note_free_bytes(start + Duration::from_secs(seconds), bytes);
+            store.seconds_left()
+        };
+        assert_eq!(note(0, 1000), None);
+        assert_eq!(note(10, 900), Some(90));
+        assert_eq!(note(20, 2000), None);
+        assert_eq!(note(620, 1000), Some(600));
+    }
+}
