@@ -96,6 +96,7 @@ step long-crashes       long  first   240 cc cargo run "${optimised[@]}" -p feli
 step long-readings      long  first   240 cc cargo run "${optimised[@]}" -p felix-sim -- readings --seeds 5000
 step long-ledger        long  first   240 cc cargo run "${optimised[@]}" -p felix-sim -- ledger --seeds 500
 step long-sim-cluster   long  first   240 cc cargo run "${optimised[@]}" -p felix-sim -- cluster --seeds 10000
+step long-sim-history   long  first    60 cc cargo run "${optimised[@]}" -p felix-sim -- history --seeds 10000
 step long-sim-moves     long  first   240 cc cargo run "${optimised[@]}" -p felix-sim -- moves --seeds 400
 step long-sim-transactions long first 120 cc cargo run "${optimised[@]}" -p felix-sim -- transactions --seeds 10000
 step long-model         long  first    60 'cc spin' tests/model/run --long

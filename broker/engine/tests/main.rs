@@ -16,6 +16,8 @@ mod model;
 mod producer_snapshot;
 mod random;
 #[cfg(test)]
+mod remote;
+#[cfg(test)]
 mod script;
 mod scripts;
 mod state;

@@ -1,11 +1,12 @@
 //! The simulator's command line: runs many seeds, or replays one.
 
+use std::collections::BTreeMap;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand, ValueEnum};
 use felix_sim::campaign::Campaign;
 use felix_sim::readings::{self, Kind};
-use felix_sim::{Mode, Plan, cluster, ledger, moves, run_twice, transactions};
+use felix_sim::{Mode, Plan, cluster, ledger, moves, remote, run_twice, transactions};
 
 /// Simulates a broker from seeds and checks every promise it makes about its log.
 #[derive(Debug, Parser)]
@@ -82,6 +83,18 @@ enum Command {
     },
     /// Runs seeds with transactions across streams, offsets and a cache. Fails at the first broken rule.
     Transactions {
+        /// How many seeds.
+        #[arg(long, default_value_t = 1_000)]
+        seeds: usize,
+        /// The first seed.
+        #[arg(long, default_value_t = 1)]
+        seed: u64,
+        /// Run the first seed only, and print what happens.
+        #[arg(long)]
+        print: bool,
+    },
+    /// Runs seeds that keep a log's history in a faulty object store. Fails at the first broken rule.
+    History {
         /// How many seeds.
         #[arg(long, default_value_t = 1_000)]
         seeds: usize,
@@ -201,6 +214,13 @@ fn main() -> ExitCode {
                 ..transactions::Plan::of(seed)
             }))
         }
+        Command::History { seeds, seed, print } => {
+            let seeds = (seed..=u64::MAX).take(if print { 1 } else { seeds });
+            keep_history(seeds.map(|seed| remote::Plan {
+                is_printed: print,
+                ..remote::Plan::of(seed)
+            }))
+        }
         Command::Replay { seed, mode, quiet } => replay(seed, mode, quiet),
     }
 }
@@ -284,6 +304,26 @@ fn transact(plans: impl Iterator<Item = transactions::Plan>) -> ExitCode {
         tally += outcome.tally;
     }
     println!("no rule was broken: {:?}", tally.0);
+    ExitCode::SUCCESS
+}
+
+fn keep_history(plans: impl Iterator<Item = remote::Plan>) -> ExitCode {
+    let mut tally = BTreeMap::<_, u64>::new();
+    for plan in plans {
+        let outcome = remote::run(plan);
+        if let Some(violation) = outcome.violation {
+            println!("{violation}");
+            println!(
+                "replay with: felix-sim history --seed {} --print",
+                plan.seed
+            );
+            return ExitCode::FAILURE;
+        }
+        for (event, count) in outcome.tally {
+            *tally.entry(event).or_default() += count;
+        }
+    }
+    println!("no rule was broken: {tally:?}");
     ExitCode::SUCCESS
 }
 

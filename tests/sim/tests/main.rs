@@ -6,6 +6,7 @@ mod ledger;
 mod lost_tail;
 mod moves;
 mod readings;
+mod remote;
 mod replica_races;
 mod routing;
 mod seeds;

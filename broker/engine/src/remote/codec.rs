@@ -6,7 +6,7 @@
 //! section:  "FXS1" | pieces: list of span | crc32c u32                                           (big-endian)
 //!
 //! list:       count u32 | items
-//! span:       name | first u64 | end u64 | bytes u64 | footer bytes u32 | largest time i64 | last append u64
+//! span:       name | first u64 | end u64 | bytes u64 | largest time i64 | last append u64
 //! name:       generation u32 | round u64 | random [u8; 16]
 //! generation: generation u32 | offset u64 | the generations that it continues: list of u32
 //! ```
@@ -185,7 +185,6 @@ fn put_span(span: &Span, to: &mut Vec<u8>) {
     put_name(&span.name, to);
     put_range(&span.offsets, to);
     to.put_u64(span.bytes);
-    to.put_u32(span.footer_bytes);
     to.put_i64(span.largest_time.unwrap_or(i64::MIN));
     to.put_u64(span.last_append.0);
 }
@@ -195,7 +194,6 @@ fn read_span(from: &mut &[u8], kind: ObjectKind) -> Option<Span> {
         name: read_name(from, kind)?,
         offsets: read_range(from)?,
         bytes: from.try_get_u64().ok()?,
-        footer_bytes: from.try_get_u32().ok()?,
         largest_time: Some(from.try_get_i64().ok()?).filter(|time| *time != i64::MIN),
         last_append: TimeMs(from.try_get_u64().ok()?),
     })

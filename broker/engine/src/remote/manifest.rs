@@ -23,8 +23,6 @@ pub struct Span {
     pub offsets: Range<Offset>,
     /// The piece's size in the store. For a section, the sum over its pieces.
     pub bytes: u64,
-    /// The size of the piece's footer, so that one request can read it. 0 for a section.
-    pub footer_bytes: u32,
     /// The largest timestamp of a record. `None` if there are only our own control records.
     pub largest_time: Option<i64>,
     /// When the last batch was appended. Retention by age uses this time.

@@ -9,7 +9,7 @@ use felix_model::Generation;
 pub struct Round {
     /// The generation of the leader that ran the round.
     pub generation: Generation,
-    /// Counts that leader's rounds, from 1.
+    /// Counts that leader's committed rounds, from 1.
     pub number: u64,
 }
 

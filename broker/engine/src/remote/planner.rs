@@ -74,7 +74,7 @@ pub struct Planner {
     limits: RoundLimits,
     record: Option<RemoteRecord>,
     manifest: Arc<Manifest>,
-    last_round: Round,
+    generation: Generation,
     last_began: Option<TimeMs>,
     is_in_round: bool,
     /// Whether the last round left records behind, so that the next need not wait.
@@ -95,15 +95,11 @@ impl Planner {
         limits: RoundLimits,
     ) -> Self {
         let (record, manifest) = committed.unzip();
-        let first = Round {
-            generation,
-            number: 0,
-        };
         Self {
             limits,
             record,
             manifest: manifest.unwrap_or_default(),
-            last_round: record.map_or(first, |it| it.manifest.round.max(first)),
+            generation,
             last_began: None,
             is_in_round: false,
             is_behind: false,
@@ -136,7 +132,6 @@ impl Planner {
         }
         self.is_in_round = true;
         self.last_began = Some(log.now);
-        self.last_round.number = self.last_round.number.saturating_add(1);
 
         let mut manifest = Manifest::clone(&self.manifest);
         manifest.start = manifest.start.max(log.start);
@@ -148,7 +143,7 @@ impl Planner {
             manifest.end = manifest.end.max(end);
         }
         Some(Upload {
-            round: self.last_round,
+            round: self.next_round(),
             previous: Arc::clone(&self.manifest),
             previous_name: self.record.map(|record| record.manifest),
             remaining: self.to_upload(&manifest, log),
@@ -182,6 +177,17 @@ impl Planner {
             let covers = |it: &Range<Offset>| it.start <= asked.start && asked.end <= it.end;
             !asked.is_empty() && !skipped.iter().any(covers)
         });
+    }
+
+    /// A failed round's number is used again. The next commit then covers its orphans, even after a restart.
+    fn next_round(&self) -> Round {
+        let first = Round {
+            generation: self.generation,
+            number: 0,
+        };
+        let mut round = self.record.map_or(first, |it| it.manifest.round.max(first));
+        round.number = round.number.saturating_add(1);
+        round
     }
 
     fn is_due(&self, log: &LogView, sections: &Sections) -> bool {

@@ -31,8 +31,6 @@ pub struct NewPiece {
     pub end: Offset,
     /// The piece's size in the store.
     pub bytes: u64,
-    /// The size of its footer.
-    pub footer_bytes: u32,
     /// The largest timestamp of a record.
     pub largest_time: Option<i64>,
     /// When the last batch was appended.
@@ -83,7 +81,6 @@ impl Upload {
             name: piece.name,
             offsets: start..piece.end,
             bytes: piece.bytes,
-            footer_bytes: piece.footer_bytes,
             largest_time: piece.largest_time,
             last_append: piece.last_append,
         });
@@ -180,7 +177,6 @@ impl Upload {
             name,
             offsets: pieces.first()?.offsets.start..pieces.last()?.offsets.end,
             bytes: total_bytes(pieces.iter()),
-            footer_bytes: 0,
             largest_time: pieces.iter().filter_map(|piece| piece.largest_time).max(),
             last_append: pieces.iter().map(|piece| piece.last_append).max()?,
         });

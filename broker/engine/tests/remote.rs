@@ -1,0 +1,282 @@
+//! The manifest of a log's history, and the timing of its rounds.
+
+use bytes::Bytes;
+use felix_engine::remote::{
+    BadObject, Finished, GenerationStart, LogView, Manifest, NeedsSection, NewPiece, ObjectName,
+    Place, Planner, RemoteRecord, RoundLimits, Section, Sections,
+};
+use felix_engine::replica::StartRecord;
+use felix_model::batch::checksum;
+use felix_model::{Generation, Offset, TimeMs};
+use proptest::prelude::*;
+use proptest::test_runner::{Config, RngSeed};
+
+const MIB: u64 = 1 << 20;
+const HOUR: u64 = 3_600_000;
+
+/// A leader whose sections hold two pieces.
+struct Leader {
+    planner: Planner,
+    sections: Sections,
+    names: u128,
+}
+
+impl Leader {
+    fn new() -> Self {
+        let limits = RoundLimits {
+            section_pieces: 2,
+            ..RoundLimits::default()
+        };
+        Self {
+            planner: Planner::new(Generation(3), None, limits),
+            sections: Sections::new(),
+            names: 0,
+        }
+    }
+
+    /// A leader with five pieces of ten offsets and 2 MiB. Each piece's times equal its end.
+    fn with_pieces() -> Self {
+        let mut leader = Self::new();
+        leader.round(&waiting(HOUR, 50), 2 * MIB).unwrap();
+        leader
+    }
+
+    /// Runs a round if one is due. Pieces end at multiples of ten.
+    fn round(&mut self, log: &LogView, piece_bytes: u64) -> Option<Finished> {
+        let mut upload = self.planner.begin(log, &self.sections)?;
+        let mut random = || {
+            self.names += 1;
+            self.names.to_be_bytes()
+        };
+        while !upload.remaining().is_empty() {
+            let remaining = upload.remaining();
+            let end = (remaining.start.0 / 10 * 10 + 10).min(remaining.end.0);
+            let piece = NewPiece {
+                name: upload.piece_name(random()),
+                end: Offset(end),
+                bytes: piece_bytes,
+                largest_time: Some(end as i64),
+                last_append: TimeMs(end),
+            };
+            upload.add_piece(piece).unwrap();
+        }
+        let record = StartRecord {
+            generations: vec![Generation(2)],
+        };
+        upload.add_generation(GenerationStart {
+            generation: Generation(3),
+            offset: Offset(1),
+            record,
+        });
+        upload.set_trim_headers(Bytes::from_static(b"why"));
+        let round = upload.finish(&self.sections, random);
+        self.planner.commit(&round);
+        self.sections.extend(round.sections.clone());
+        Some(round)
+    }
+
+    fn locate(&self, offset: u64) -> Place {
+        self.planner
+            .manifest()
+            .locate(Offset(offset), &self.sections)
+            .unwrap()
+    }
+}
+
+/// A log whose records up to `end` were appended at time 0.
+fn waiting(now: u64, end: u64) -> LogView {
+    LogView {
+        now: TimeMs(now),
+        stable_end: Offset(end),
+        waiting_bytes: 1,
+        waiting_since: Some(TimeMs::ZERO),
+        local_retention_ms: 6 * HOUR,
+        ..LogView::default()
+    }
+}
+
+#[test]
+fn a_round_waits_for_a_full_piece_an_hour_or_a_low_disk() {
+    let is_due = |log| Leader::new().round(&log, 1).is_some();
+    assert!(!is_due(waiting(HOUR - 1, 5)));
+    assert!(is_due(waiting(HOUR, 5)));
+    assert!(is_due(LogView {
+        waiting_bytes: 16 * MIB,
+        ..waiting(0, 5)
+    }));
+    assert!(is_due(LogView {
+        is_disk_low: true,
+        ..waiting(0, 5)
+    }));
+    assert!(is_due(LogView {
+        local_retention_ms: 9,
+        ..waiting(9, 5)
+    }));
+    assert!(!is_due(LogView {
+        waiting_since: None,
+        is_disk_low: true,
+        ..waiting(HOUR, 5)
+    }));
+}
+
+#[test]
+fn rounds_are_a_minute_apart_unless_the_disk_is_low() {
+    let full = |now| LogView {
+        waiting_bytes: 16 * MIB,
+        ..waiting(now, 60)
+    };
+    assert!(
+        Leader::with_pieces()
+            .round(&full(HOUR + 59_999), MIB)
+            .is_none()
+    );
+    assert!(
+        Leader::with_pieces()
+            .round(&full(HOUR + 60_000), MIB)
+            .is_some()
+    );
+    assert!(
+        Leader::with_pieces()
+            .round(
+                &LogView {
+                    is_disk_low: true,
+                    ..full(HOUR)
+                },
+                MIB
+            )
+            .is_some()
+    );
+}
+
+#[test]
+fn a_small_last_piece_is_replaced_only_while_it_is_on_disk() {
+    for (local_start, pieces) in [(0, 1), (1, 2)] {
+        let mut leader = Leader::new();
+        let small = leader
+            .round(&waiting(HOUR, 3), 100)
+            .unwrap()
+            .manifest
+            .pieces[0]
+            .name;
+        let log = LogView {
+            local_start: Offset(local_start),
+            ..waiting(2 * HOUR, 7)
+        };
+        let round = leader.round(&log, 100).unwrap();
+        assert_eq!(round.manifest.pieces.len(), pieces);
+        assert_eq!(round.dropped.contains(&small), pieces == 1);
+    }
+}
+
+#[test]
+fn a_lookup_opens_only_the_section_that_it_needs() {
+    let leader = Leader::with_pieces();
+    let (manifest, none) = (leader.planner.manifest(), Sections::new());
+    let second = NeedsSection(manifest.sections[1].name);
+    assert_eq!(manifest.locate(Offset(20), &none), Err(second));
+    let by_time = |sections| {
+        manifest
+            .pieces_where(Offset(0), sections, |it| it.largest_time >= Some(31))
+            .next()
+    };
+    assert_eq!(by_time(&none), Some(Err(second)));
+    assert_eq!(
+        by_time(&leader.sections).unwrap().unwrap().offsets,
+        Offset(30)..Offset(40)
+    );
+    assert_eq!(
+        manifest.locate(Offset(50), &none),
+        Ok(Place::Local(Offset(50)))
+    );
+}
+
+#[test]
+fn retention_removes_whole_pieces_and_keeps_at_least_its_bytes() {
+    let leader = Leader::with_pieces();
+    let manifest = leader.planner.manifest();
+    let start = |from, time, bytes| {
+        manifest
+            .retained_start(Offset(from), time, bytes, &leader.sections)
+            .unwrap()
+            .0
+    };
+    assert_eq!(start(0, None, None), 0);
+    assert_eq!(start(0, Some(TimeMs(30)), None), 20);
+    assert_eq!(start(0, None, Some(5 * MIB)), 20);
+    assert_eq!(start(15, None, Some(7 * MIB)), 15);
+}
+
+#[test]
+fn a_round_drops_the_expired_pieces_of_a_section() {
+    let mut leader = Leader::with_pieces();
+    let trimmed = |now, start| LogView {
+        start: Offset(start),
+        waiting_since: None,
+        ..waiting(now, 50)
+    };
+    assert!(leader.round(&trimmed(2 * HOUR, 9), MIB).is_none());
+    let round = leader.round(&trimmed(2 * HOUR, 35), MIB).unwrap();
+    // Three pieces, one section and the old manifest.
+    assert_eq!((round.dropped.len(), round.record.bytes), (5, 4 * MIB));
+    assert_eq!(leader.locate(34), Place::Expired);
+    assert!(leader.round(&trimmed(3 * HOUR, 35), MIB).is_none());
+}
+
+#[test]
+fn readers_stop_at_lost_offsets_until_an_operator_skips_them() {
+    let mut leader = Leader::with_pieces();
+    let log = LogView {
+        local_start: Offset(70),
+        ..waiting(2 * HOUR, 80)
+    };
+    leader.round(&log, 2 * MIB).unwrap();
+    assert_eq!(leader.locate(50), Place::Lost(Offset(50)..Offset(70)));
+    leader.planner.skip(Offset(50)..Offset(70));
+    let idle = LogView {
+        waiting_since: None,
+        ..log
+    };
+    leader.round(&idle, MIB).unwrap();
+    assert!(matches!(leader.locate(50), Place::Piece(_, Offset(70))));
+    assert!(leader.round(&idle, MIB).is_none());
+}
+
+#[test]
+fn names_records_and_manifests_read_back() {
+    let round = Leader::new().round(&waiting(HOUR, 50), MIB).unwrap();
+    let name = round.record.manifest;
+    assert_eq!(
+        name.to_string(),
+        "3-1-00000000000000000000000000000006.manifest"
+    );
+    assert_eq!(ObjectName::parse(&name.to_string()), Some(name));
+    assert_eq!(ObjectName::parse(&format!("0{name}")), None);
+    let batch = round.record.encode(TimeMs(1)).unwrap();
+    assert_eq!(RemoteRecord::parse(&batch), Some(round.record));
+    let mut bytes = round.manifest.encode();
+    assert_eq!(Manifest::decode(&bytes).as_ref(), Ok(&*round.manifest));
+    assert_eq!(Section::decode(&bytes), Err(BadObject::UnknownFormat));
+    bytes[9] ^= 1;
+    assert_eq!(Manifest::decode(&bytes), Err(BadObject::Checksum));
+}
+
+proptest! {
+    #![proptest_config(Config { rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..Config::default() })]
+
+    #[test]
+    fn a_changed_manifest_with_a_valid_checksum_is_refused_or_usable(changes: Vec<(usize, u8)>) {
+        let leader = Leader::with_pieces();
+        let mut bytes = leader.planner.manifest().encode();
+        bytes.truncate(bytes.len() - 4);
+        for (place, byte) in changes.into_iter().take(3) {
+            let place = place % bytes.len();
+            bytes[place] = byte;
+        }
+        bytes.extend(checksum(&bytes).to_be_bytes());
+        if let Ok(manifest) = Manifest::decode(&bytes) {
+            prop_assert_eq!(manifest.encode(), bytes);
+            let start = manifest.retained_start(Offset(5), None, Some(MIB), &leader.sections);
+            prop_assert!(start.ok().is_none_or(|start| start >= Offset(5)));
+        }
+    }
+}

@@ -1,0 +1,271 @@
+//! Runs a leader's rounds, retention and listings, as the broker's shell does.
+
+use std::sync::Arc;
+
+use felix_engine::remote::{
+    Finished, Garbage, LogView, Manifest, NewPiece, ObjectKind, Planner, RemoteRecord, RoundLimits,
+    Sections, Upload,
+};
+use felix_model::{Generation, Offset, TimeMs};
+
+use super::Twin;
+use super::store::Object;
+use super::world::World;
+
+/// Each batch counts as one byte.
+const LIMITS: RoundLimits = RoundLimits {
+    piece_bytes: 3,
+    small_piece_bytes: 2,
+    section_pieces: 3,
+    pause_ms: 2_000,
+    wait_ms: 5_000,
+};
+
+#[derive(Debug)]
+pub(super) struct Leader {
+    pub(super) id: u64,
+    /// `None` for a deposed leader, whose appends never commit.
+    pub(super) appended: Option<Vec<(Offset, Finished)>>,
+    planner: Planner,
+    sections: Sections,
+    /// The round whose objects are on their way to the store.
+    uploading: Option<Finished>,
+    /// The log as this leader last saw it.
+    view: LogView,
+}
+
+impl Leader {
+    /// Takes over the log. Returns `None` if the manifest cannot be read, which the checks report.
+    pub(super) fn new(id: u64, generation: Generation, world: &World) -> Option<Self> {
+        let (committed, sections) = match first_record(world) {
+            Some(record) => {
+                let (manifest, sections) = world.store.read_manifest(&record.manifest)?;
+                (Some((record, manifest)), sections)
+            }
+            None => (None, Sections::new()),
+        };
+        Some(Self {
+            id,
+            appended: Some(Vec::new()),
+            planner: Planner::new(generation, committed, LIMITS),
+            sections,
+            uploading: None,
+            view: LogView::default(),
+        })
+    }
+
+    /// Does whatever the current round needs next.
+    pub(super) fn advance(&mut self, world: &mut World) {
+        self.notice_commits(world);
+        let is_confirmed =
+            !world.store.is_awaited_by(self.id) || world.is(Twin::AppendsUnconfirmed);
+        if let Some(round) = self.uploading.take_if(|_| is_confirmed) {
+            return self.append(round, world);
+        }
+        if self.appended.is_some() {
+            self.view = view(self.planner.manifest(), world);
+        }
+        self.view.now = world.now;
+        if let Some(upload) = self.planner.begin(&self.view, &self.sections) {
+            self.uploading = Some(self.upload(upload, world));
+        }
+    }
+
+    /// Abandons the round, because one of its requests failed.
+    pub(super) fn fail(&mut self, world: &mut World) {
+        world.store.give_up(self.id);
+        if self.uploading.take().is_some() {
+            self.planner.abandon(world.now);
+            world.count("abandoned rounds");
+        }
+    }
+
+    /// Raises the local start and, at times, the start.
+    pub(super) fn retain(&self, world: &mut World) {
+        let (manifest, log) = (self.planner.manifest(), &mut world.log);
+        if self.appended.is_none() {
+            return;
+        }
+        let start = match world.random.below(12) {
+            0 => Offset(
+                world
+                    .random
+                    .between(log.start.0, log.committed.0.max(log.start.0)),
+            ),
+            1 | 2 => {
+                let kept = world.random.between(5, 30);
+                let start = manifest.retained_start(log.start, None, Some(kept), &self.sections);
+                start.unwrap_or(log.start)
+            }
+            _ => log.start,
+        };
+        if start > log.start {
+            (log.start, log.flushed) = (start, log.committed);
+        }
+        let early = self
+            .uploading
+            .as_ref()
+            .filter(|_| world.plan.twin == Some(Twin::DropsLocalEarly));
+        let uploaded = early.map_or(manifest.end, |round| round.record.end);
+        let wanted = Offset(uploaded.0.saturating_sub(world.random.below(4)));
+        log.local_start = log.local_start.max(log.start).max(wanted);
+    }
+
+    /// Lists the store and deletes the orphans.
+    pub(super) fn sweep(&self, world: &mut World) {
+        let Some(RemoteRecord {
+            manifest: mut name, ..
+        }) = self.planner.record()
+        else {
+            return;
+        };
+        let own = name;
+        if world.is(Twin::DeletesLaterRounds) {
+            name.round.generation = Generation(u32::MAX);
+        }
+        let Ok(garbage) = Garbage::new(name, self.planner.manifest(), &self.sections) else {
+            return;
+        };
+        let listed = world.store.objects.keys().copied();
+        let orphans: Vec<_> = listed
+            .filter(|it| garbage.contains(it) && *it != own)
+            .collect();
+        for orphan in orphans {
+            world.store.delete(orphan);
+            world.count(if self.appended.is_some() {
+                "orphans"
+            } else {
+                "deletions by a deposed leader"
+            });
+        }
+    }
+
+    fn upload(&self, mut upload: Upload, world: &mut World) -> Finished {
+        let mut names = 0;
+        let mut reused = Vec::new();
+        while !upload.remaining().is_empty() && !world.random.percent(20) {
+            let remaining = upload.remaining();
+            let wanted = remaining
+                .start
+                .plus(world.random.between(1, LIMITS.piece_bytes));
+            let end = wanted.min(remaining.end);
+            let piece = NewPiece {
+                name: upload.piece_name(world.random_name(&mut names)),
+                end,
+                bytes: end.since(remaining.start),
+                largest_time: None,
+                last_append: world.now,
+            };
+            let offsets = (remaining.start.0..end.0).map(Offset);
+            let batches = offsets.filter_map(|offset| Some((offset, world.log.get(offset)?.id)));
+            world
+                .store
+                .put(self.id, piece.name, Object::Piece(batches.collect()));
+            if upload.add_piece(piece).is_err() {
+                break;
+            }
+            if world.is(Twin::KeepsOldUploads) {
+                let earlier = *world
+                    .uploads
+                    .entry((remaining.start, end))
+                    .or_insert(piece.name);
+                reused.push((piece.name, earlier));
+            }
+        }
+        let mut round = upload.finish(&self.sections, || world.random_name(&mut names));
+        for (own, earlier) in reused {
+            let pieces = Arc::make_mut(&mut round.manifest).pieces.iter_mut();
+            let is_new_leader = own.round.generation > earlier.round.generation;
+            pieces
+                .filter(|it| it.name == own && is_new_leader)
+                .for_each(|it| it.name = earlier);
+        }
+        for (name, section) in &round.sections {
+            world
+                .store
+                .put(self.id, *name, Object::Encoded(section.encode()));
+        }
+        world.store.put(
+            self.id,
+            round.record.manifest,
+            Object::Encoded(round.manifest.encode()),
+        );
+        round
+    }
+
+    fn append(&mut self, round: Finished, world: &mut World) {
+        if world.is(Twin::DeletesBeforeCommit) {
+            round
+                .dropped
+                .iter()
+                .for_each(|name| world.store.delete(*name));
+        }
+        if world.is(Twin::SkipsCommit) {
+            self.planner.abandon(TimeMs::ZERO);
+        }
+        if let Some(appended) = &mut self.appended {
+            world.log.append(world.now, Some(round.record));
+            appended.push((world.log.end(), round));
+        }
+    }
+
+    fn notice_commits(&mut self, world: &mut World) {
+        let Some(appended) = &mut self.appended else {
+            return;
+        };
+        let committed = world.log.committed;
+        for (_, round) in appended.extract_if(.., |(end, _)| *end <= committed) {
+            self.planner.commit(&round);
+            world.count("rounds");
+            for name in &round.dropped {
+                world.store.delete(*name);
+                world.count(match name.kind {
+                    ObjectKind::Piece => "dropped pieces",
+                    ObjectKind::Section => "dropped sections",
+                    ObjectKind::Manifest => "dropped manifests",
+                });
+            }
+            self.sections.extend(round.sections);
+        }
+    }
+}
+
+/// The record from which a new leader starts.
+fn first_record(world: &World) -> Option<RemoteRecord> {
+    let is_readable = |it: &RemoteRecord| world.store.read_manifest(&it.manifest).is_some();
+    if world.is(Twin::KeepsOldManifest) {
+        return world.log.records().find(is_readable);
+    }
+    let newest = world.log.records().last();
+    if world.is(Twin::TrustsListing) {
+        let name = *world
+            .store
+            .objects
+            .keys()
+            .rfind(|it| it.kind == ObjectKind::Manifest)?;
+        let listed = newest.map(|it| RemoteRecord {
+            manifest: name,
+            ..it
+        });
+        return listed.filter(is_readable).or(newest);
+    }
+    newest
+}
+
+fn view(manifest: &Manifest, world: &mut World) -> LogView {
+    let log = &world.log;
+    let next = manifest.end.max(log.start);
+    let oldest = log
+        .committed_from(next)
+        .find(|batch| batch.record.is_none());
+    LogView {
+        now: world.now,
+        start: log.start,
+        local_start: log.local_start,
+        stable_end: log.committed,
+        waiting_bytes: log.committed.since(next),
+        waiting_since: oldest.map(|batch| batch.appended),
+        local_retention_ms: 4_000,
+        is_disk_low: world.random.percent(20),
+    }
+}

@@ -1,0 +1,64 @@
+//! History in a faulty object store, and protocols that are broken on purpose.
+
+use std::collections::BTreeSet;
+
+use felix_sim::remote::{Check, Plan, Twin, run};
+
+#[test]
+fn history_keeps_every_rule_in_a_sample_of_seeds() {
+    let mut seen = BTreeSet::new();
+    for seed in 1..=30 {
+        let outcome = run(Plan::of(seed));
+        assert_eq!(outcome.violation, None, "seed {seed}");
+        seen.extend(outcome.tally.into_keys());
+    }
+    for event in [
+        "abandoned rounds",
+        "deletions by a deposed leader",
+        "dropped pieces",
+        "dropped sections",
+        "failovers",
+        "late uploads",
+        "orphans",
+        "power cuts",
+        "refused requests",
+        "restarts",
+    ] {
+        assert!(seen.contains(event), "no {event} in {seen:?}");
+    }
+}
+
+#[test]
+fn a_seed_has_one_outcome() {
+    assert_eq!(run(Plan::of(1)), run(Plan::of(1)));
+    assert_ne!(run(Plan::of(1)), run(Plan::of(2)));
+}
+
+#[test]
+fn every_broken_twin_loses_a_record() {
+    for twin in [
+        Twin::ReusesNames,
+        Twin::AppendsUnconfirmed,
+        Twin::SkipsCommit,
+        Twin::TrustsListing,
+        Twin::SkipsFlush,
+        Twin::KeepsOldManifest,
+        Twin::KeepsOldUploads,
+        Twin::DropsLocalEarly,
+        Twin::DeletesBeforeCommit,
+        Twin::DeletesLaterRounds,
+    ] {
+        let mut violations = (1..=300).filter_map(|seed| {
+            run(Plan {
+                seed,
+                twin: Some(twin),
+                is_printed: false,
+            })
+            .violation
+        });
+        assert!(
+            violations.any(|it| it.check == Check::Read),
+            "{twin:?} was not caught"
+        );
+    }
+}
