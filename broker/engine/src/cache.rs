@@ -13,6 +13,7 @@
 //! ```
 
 mod apply;
+mod counters;
 mod decide;
 mod fold;
 mod overlay;
@@ -34,6 +35,7 @@ use crate::refused::AppendRefused;
 use crate::shard::Shard;
 use crate::transactions::{Gate, Rejection};
 
+use counters::Count;
 use decide::Building;
 use overlay::Overlay;
 use waiting::Waiting;
@@ -46,7 +48,7 @@ pub use waiting::LOCK_WAIT_MS;
 /// The longest key, in bytes. A key has at least one byte, and stays in memory as long as its entry exists.
 pub const KEY_BYTES_MAX: usize = 4096;
 
-/// The most expired entries that one [`CacheInput::Expire`] deletes.
+/// The most expired entries that one [`CacheInput::Expire`] deletes. It deletes as many counters too.
 pub const EXPIRED_PER_PASS_MAX: usize = 1024;
 
 /// The most entries that one [`CacheOp::List`] returns.
@@ -124,6 +126,8 @@ pub enum CacheOp {
         delta: i64,
         /// An idempotency key. A repeated add with the same key counts once.
         id: Option<Bytes>,
+        /// The time to live in milliseconds, for a counter that has no expiry yet. An add never moves an expiry.
+        ttl_ms: Option<u64>,
     },
     /// Read a counter's sum.
     Sum {
@@ -203,6 +207,8 @@ pub enum CacheAnswer {
         sum: Option<i64>,
         /// Whether the add repeats an earlier one with the same idempotency key. If so, `sum` is the original result.
         repeated: bool,
+        /// The time until the counter expires, in milliseconds. Set only in the answer to an add with a TTL.
+        expires_in_ms: Option<u64>,
     },
     /// Answers a transaction's `Begin` or marker once it is committed. `Some` gives the reason why the transaction must
     /// abort.
@@ -274,7 +280,7 @@ pub enum CacheInput {
     /// An input for the underlying [`Shard`]: a completion, subscription, page, trim or close. It must not be an
     /// append.
     Log(Input),
-    /// Delete up to [`EXPIRED_PER_PASS_MAX`] expired entries.
+    /// Delete up to [`EXPIRED_PER_PASS_MAX`] expired entries, and as many counters.
     Expire,
     /// A transaction's `Begin` or marker.
     Control(Box<CacheControl>),
@@ -324,7 +330,7 @@ impl Default for CacheOptions {
 pub struct CacheStats {
     /// The number of keys, including expired ones that are not deleted yet.
     pub keys: u64,
-    /// The number of counters.
+    /// The number of counters, including expired ones that are not deleted yet.
     pub counters: u64,
     /// Bytes of values in memory.
     pub value_bytes: u64,
@@ -393,11 +399,11 @@ enum Staged {
     },
     Add {
         key: Key,
-        sum: i64,
+        count: Count,
     },
     Checkpoint {
         key: Key,
-        sum: i64,
+        count: Count,
     },
     DeleteCounter {
         key: Key,
@@ -495,10 +501,13 @@ impl CacheShard {
         }
     }
 
-    /// The earliest expiry time. It is in the past if an expired entry has not been deleted yet.
+    /// The earliest expiry time. It is in the past if an expired entry or counter has not been deleted yet.
     #[must_use]
     pub fn next_due(&self) -> Option<TimeMs> {
-        self.index.next_due()
+        match (self.index.next_due(), self.sums.next_due()) {
+            (Some(entry), Some(counter)) => Some(entry.min(counter)),
+            (entry, counter) => entry.or(counter),
+        }
     }
 
     /// The committed entries whose keys start with `prefix` and are greater than `after`, including expired ones.

@@ -36,6 +36,7 @@ mod tests {
             key: Bytes::from_static(key.as_bytes()),
             delta: 1,
             id: None,
+            ttl_ms: None,
         }
     }
 
@@ -114,6 +115,7 @@ mod tests {
         let one = CacheAnswer::Sum {
             sum: Some(1),
             repeated,
+            expires_in_ms: None,
         };
         assert_eq!(outputs.answers[&3], Ok(one));
     }

@@ -84,7 +84,7 @@ mod tests {
                     }
                     (Expected::Deleted(live.map(|held| held.0)), records)
                 }
-                CacheOp::Add { key, delta, id } => {
+                CacheOp::Add { key, delta, id, .. } => {
                     if let Some((of, was, sum)) = id.as_ref().and_then(|id| self.once.get(id)) {
                         if of == key && was == delta {
                             return (Expected::Sum(Some(*sum)), 0);
@@ -218,6 +218,7 @@ mod tests {
                     tell: Tell::Removed,
                 },
                 _ => CacheOp::Add {
+                    ttl_ms: None,
                     key,
                     delta: match self.dice.roll(20) {
                         0 => i64::MAX,

@@ -4,7 +4,7 @@
 //! ```text
 //! cache durable [commit=flushed] | cache memory bytes=N
 //! 1 put KEY VALUE [ttl=N] [if=absent|VERSION] ; 2 get KEY ; 3 del KEY [if=VERSION] ; …      one turn
-//! N add KEY DELTA [id=ID] | N sum KEY | N list PREFIX [after=KEY] [limit=N]
+//! N add KEY DELTA [id=ID] [ttl=N] | N sum KEY | N list PREFIX [after=KEY] [limit=N]
 //! at N      expire      checkpoint N      written N | flushed N | failed N full|io|poisoned
 //! keeps OFFSET      what compaction does with a record      state
 //! ```
@@ -74,6 +74,7 @@ mod tests {
                 key,
                 delta: words[2].parse().unwrap(),
                 id: named(words, "id").map(bytes),
+                ttl_ms: named(words, "ttl").map(|ttl| ttl.parse().unwrap()),
             },
             "list" => CacheOp::List {
                 prefix: key,
@@ -109,9 +110,19 @@ mod tests {
                 Some(version) => format!("unmet, current version={version}"),
                 None => "unmet, nothing there".into(),
             },
-            CacheAnswer::Sum { sum, repeated } => {
+            CacheAnswer::Sum {
+                sum,
+                repeated,
+                expires_in_ms,
+            } => {
+                let left = expires_in_ms
+                    .map(|ms| format!(" for {ms} ms"))
+                    .unwrap_or_default();
                 let again = if *repeated { " (repeated)" } else { "" };
-                sum.map_or("never added to".into(), |sum| format!("sum={sum}{again}"))
+                sum.map_or_else(
+                    || "never added to".into(),
+                    |sum| format!("sum={sum}{left}{again}"),
+                )
             }
             CacheAnswer::Transaction(rejection) => format!("{rejection:?}"),
             CacheAnswer::Counters { rows, more } => {

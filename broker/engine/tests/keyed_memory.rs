@@ -64,7 +64,7 @@ mod tests {
             let mut sums = Sums::new();
             for number in 0..KEYS {
                 let key = Key::from(format!("{:020}", scattered(number)).as_bytes());
-                sums.add(key, 1, Offset(number));
+                sums.add(key, 1, None, Offset(number));
             }
             sums
         });

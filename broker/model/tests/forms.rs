@@ -29,11 +29,16 @@ mod tests {
                 expires,
             } => batch.put(key, value, *expires),
             Keyed::Delete { key } => batch.delete(key),
-            Keyed::Add { key, delta, once } => {
+            Keyed::Add {
+                key,
+                delta,
+                once,
+                expires,
+            } => {
                 let once = once.as_ref().map(|once| (once.id.as_ref(), once.sum));
-                batch.add(key, *delta, once)
+                batch.add_until(key, *delta, once, *expires)
             }
-            Keyed::Checkpoint { key, sum } => batch.checkpoint(key, *sum),
+            Keyed::Checkpoint { key, sum, expires } => batch.checkpoint_until(key, *sum, *expires),
             Keyed::DeleteCounter { key } => batch.delete_counter(key),
         }
         .unwrap();
@@ -71,11 +76,13 @@ mod tests {
             Keyed::Add {
                 key: key(b"c"),
                 delta: -2,
+                expires: None,
                 once: None,
             },
             Keyed::Add {
                 key: key(b"c"),
                 delta: 3,
+                expires: None,
                 once: Some(AddOnce {
                     id: key(b"a"),
                     sum: 1,
@@ -84,6 +91,7 @@ mod tests {
             Keyed::Checkpoint {
                 key: key(b"c"),
                 sum: 1,
+                expires: None,
             },
         ]
     }
@@ -337,12 +345,21 @@ mod tests {
             }),
             bytes(0..50).prop_map(|key| Keyed::Delete { key }),
             bytes(0..50).prop_map(|key| Keyed::DeleteCounter { key }),
-            (bytes(0..50), any::<i64>(), once).prop_map(|(key, delta, once)| Keyed::Add {
-                key,
-                delta,
-                once
+            (bytes(0..50), any::<i64>(), once, any::<Option<u32>>()).prop_map(
+                |(key, delta, once, at)| Keyed::Add {
+                    expires: at.map(|at| TimeMs(at.into())),
+                    key,
+                    delta,
+                    once
+                }
+            ),
+            (bytes(0..50), any::<i64>(), any::<Option<u32>>()).prop_map(|(key, sum, at)| {
+                Keyed::Checkpoint {
+                    key,
+                    sum,
+                    expires: at.map(|at| TimeMs(at.into())),
+                }
             }),
-            (bytes(0..50), any::<i64>()).prop_map(|(key, sum)| Keyed::Checkpoint { key, sum }),
         ]
     }
 

@@ -10,13 +10,7 @@ use crate::value::{Value, fields, row};
 pub(crate) async fn cache(client: Client, name: &str, mut args: Args) -> Outcome {
     let cache = client.cache(&args.text("cache")?)?;
     if name == "list" {
-        let options = ListOptions {
-            prefix: args.or_default("prefix")?,
-            after: args.optional("after")?,
-            limit: args.or_default("limit")?,
-            values: true,
-        };
-        let page = cache.list(options).await?;
+        let page = cache.list(list_options(&mut args)?).await?;
         let entries = page.entries.into_iter().map(|it| entry(it.key, it.entry));
         return Ok(row![Value::list(entries), page.next]);
     }
@@ -43,6 +37,15 @@ pub(crate) async fn cache(client: Client, name: &str, mut args: Args) -> Outcome
     })
 }
 
+fn list_options(args: &mut Args) -> Outcome<ListOptions> {
+    Ok(ListOptions {
+        prefix: args.or_default("prefix")?,
+        after: args.optional("after")?,
+        limit: args.or_default("limit")?,
+        values: true,
+    })
+}
+
 fn entry(key: String, entry: Entry) -> Value {
     let expiry = entry.expires_at_ms.map(Value::int);
     fields! { key: key, value: entry.value, version: entry.version, expires_at_ms: expiry }
@@ -50,6 +53,11 @@ fn entry(key: String, entry: Entry) -> Value {
 
 pub(crate) async fn counter(client: Client, name: &str, mut args: Args) -> Outcome {
     let counter = client.counter(&args.text("cache")?)?;
+    if name == "list" {
+        let page = counter.list(list_options(&mut args)?).await?;
+        let counters = page.counters.into_iter().map(|(key, sum)| row![key, sum]);
+        return Ok(row![Value::list(counters), page.next]);
+    }
     let key = args.text("key")?;
     Ok(match name {
         "get" => counter.get(&key).await?.into(),
@@ -57,6 +65,17 @@ pub(crate) async fn counter(client: Client, name: &str, mut args: Args) -> Outco
             (delta, Some(once)) => counter.add_once(&key, delta, once).await?.value.into(),
             (delta, None) => counter.add(&key, delta).await?.into(),
         },
+        "add_timed" => {
+            let (delta, ttl) = (args.required("delta")?, args.required("ttl")?);
+            let added = match args.optional::<Bytes>("once")? {
+                Some(once) => counter.add_once_with_ttl(&key, delta, once, ttl).await?,
+                None => counter.add_with_ttl(&key, delta, ttl).await?,
+            };
+            let left_ms = added.expires_in.unwrap_or_default().as_millis();
+            let left_ms = Value::int(u64::try_from(left_ms).unwrap_or(u64::MAX));
+            fields! { value: added.value, expires_in_ms: left_ms }
+        }
+        "delete" => counter.delete(&key).await?.into(),
         _ => return Err(Failure::unknown_call(name)),
     })
 }

@@ -99,7 +99,10 @@ impl Transaction {
                     version.map_or(Condition::Absent, Condition::Version),
                 )
             }
-            "add" => txn.add(&cache, &key, args.required("delta")?),
+            "add" => match (args.required("delta")?, args.optional("ttl")?) {
+                (delta, Some(ttl)) => txn.add_with_ttl(&cache, &key, delta, ttl),
+                (delta, None) => txn.add(&cache, &key, delta),
+            },
             _ => return Err(Failure::unknown_call(name)),
         }?)
     }

@@ -69,14 +69,16 @@ impl CacheShard {
                     self.values.remove(before.offset);
                 }
             }
-            Staged::Add { key, sum } => {
+            Staged::Add { key, count } => {
                 let (bytes, before) = (live_bytes(&key, 0), self.sums.len());
-                self.sums.add(key, sum, offset);
+                self.sums.add(key, count.sum, count.expires, offset);
                 if self.sums.len() > before {
                     self.live_bytes += bytes;
                 }
             }
-            Staged::Checkpoint { key, sum } => self.sums.checkpoint(key, sum, offset),
+            Staged::Checkpoint { key, count } => {
+                self.sums.checkpoint(key, count.sum, count.expires, offset);
+            }
             Staged::DeleteCounter { key } => {
                 if self.sums.remove(&key) {
                     self.live_bytes -= live_bytes(&key, 0);

@@ -3,16 +3,16 @@
 
 use bytes::Bytes;
 use felix_model::forms::{IDEMPOTENCY_KEY_BYTES_MAX, KeyedBuilder};
-use felix_model::native::payload_digest;
 use felix_model::{Offset, TimeMs};
 
+use super::counters::Adding;
 use super::{
     CacheAnswer, CacheEffect, CacheOp, CacheRefused, CacheShard, CacheTicket, Condition, Flight,
     Found, KEY_BYTES_MAX, LIST_EXPIRED_MAX, LIST_MAX, Staged, Tell,
 };
 use crate::batch::Draft;
 use crate::input::{AckWhen, Append, Input, Ticket};
-use crate::keyed::{Key, OnceVerdict, Remembered, Values};
+use crate::keyed::{Key, Remembered, Values};
 use crate::refused::AppendRefused;
 
 /// At this size, the batch under construction is submitted and a new one starts. The size is far below the log's limit,
@@ -31,19 +31,6 @@ struct AtTail {
     found: Option<Found>,
     /// The offset of the key's newest record in flight, if there is one.
     seen: Option<Offset>,
-}
-
-/// The idempotency key and digest of an add.
-struct Identified {
-    id: Bytes,
-    digest: u64,
-}
-
-/// The details of an add that [`Staged::Add`] does not hold.
-#[derive(Clone, Copy)]
-struct Adding<'a> {
-    delta: i64,
-    once: Option<&'a Identified>,
 }
 
 type Decided = Result<CacheAnswer, CacheRefused>;
@@ -68,16 +55,17 @@ impl CacheShard {
                 let after = after.as_deref();
                 Some(Ok(self.list(now, &prefix, after, (limit, value_bytes))))
             }
-            CacheOp::Sum { key } => {
-                let sum = self.sums.get(&key).map(|held| held.sum);
-                let repeated = false;
-                Some(Ok(CacheAnswer::Sum { sum, repeated }))
-            }
+            CacheOp::Sum { key } => Some(Ok(self.sum(now, &key))),
             CacheOp::ListCounters {
                 prefix,
                 after,
                 limit,
-            } => Some(Ok(self.list_counters(&prefix, after.as_deref(), limit))),
+            } => Some(Ok(self.list_counters(
+                now,
+                &prefix,
+                after.as_deref(),
+                limit,
+            ))),
             CacheOp::DeleteCounter { key } => check_key(&key)
                 .map(|()| self.delete_counter(now, ticket, &key, effects))
                 .map_or_else(|refused| Some(Err(refused)), |()| None),
@@ -93,9 +81,14 @@ impl CacheShard {
             CacheOp::Delete { key, version, tell } => check_key(&key)
                 .map(|()| self.delete(now, ticket, &key, version, tell, effects))
                 .map_or_else(|refused| Some(Err(refused)), |()| None),
-            CacheOp::Add { key, delta, id } => check_key(&key)
+            CacheOp::Add {
+                key,
+                delta,
+                id,
+                ttl_ms,
+            } => check_key(&key)
                 .and_then(|()| check_id(id.as_ref()))
-                .map(|()| self.add(now, ticket, &key, delta, id, effects))
+                .map(|()| self.add(now, ticket, &key, (delta, ttl_ms), id, effects))
                 .map_or_else(|refused| Some(Err(refused)), |()| None),
         };
         if let Some(outcome) = decided {
@@ -245,108 +238,6 @@ impl CacheShard {
         self.answer_with_batch(ticket, CacheAnswer::Deleted(removed));
     }
 
-    fn add(
-        &mut self,
-        now: TimeMs,
-        ticket: CacheTicket,
-        key: &[u8],
-        delta: i64,
-        id: Option<Bytes>,
-        effects: &mut Vec<CacheEffect>,
-    ) {
-        let identified = id.map(|id| Identified {
-            digest: add_digest(key, delta),
-            id,
-        });
-        if let Some(identified) = &identified {
-            match self.once.judge(now, &identified.id, identified.digest) {
-                OnceVerdict::New => {}
-                OnceVerdict::Again(known) => {
-                    let again = CacheAnswer::Sum {
-                        sum: Some(known.result),
-                        repeated: true,
-                    };
-                    let open = known.offset >= self.shard.committed();
-                    return self.answer(ticket, Ok(again), open.then_some(known.offset), effects);
-                }
-                OnceVerdict::Reused { offset } => {
-                    let open = offset >= self.shard.committed();
-                    let refused = Err(CacheRefused::IdReused { offset });
-                    return self.answer(ticket, refused, open.then_some(offset), effects);
-                }
-                OnceVerdict::Full { keys } => {
-                    let refused = Err(CacheRefused::IdsFull { keys });
-                    return self.answer(ticket, refused, None, effects);
-                }
-            }
-        }
-        if self.is_full {
-            let refused = Err(AppendRefused::StorageFull.into());
-            return self.answer(ticket, refused, None, effects);
-        }
-        let (before, seen) = self.sum_at_tail(key);
-        let before = before.unwrap_or(0);
-        let Some(sum) = before.checked_add(delta) else {
-            let refused = Err(CacheRefused::Overflow { sum: before, delta });
-            return self.answer(ticket, refused, seen, effects);
-        };
-        let key = Key::from(key);
-        let record = Staged::Add { key, sum };
-        let once = identified.as_ref();
-        self.stage(now, record, Some(Adding { delta, once }));
-        let answer = CacheAnswer::Sum {
-            sum: Some(sum),
-            repeated: false,
-        };
-        self.answer_with_batch(ticket, answer);
-    }
-
-    /// Stages a transaction's counter add in this turn's batch. The transaction's `Begin` has
-    /// already checked that the sum cannot overflow.
-    pub(super) fn stage_reserved_add(&mut self, now: TimeMs, key: Key, delta: i64) {
-        let sum = self.sum_at_tail(&key).0.unwrap_or(0).wrapping_add(delta);
-        let adding = Adding { delta, once: None };
-        self.stage(now, Staged::Add { key, sum }, Some(adding));
-    }
-
-    fn list_counters(&self, prefix: &[u8], after: Option<&[u8]>, limit: u32) -> CacheAnswer {
-        let mut counters = self.sums.with_prefix(prefix, after);
-        let page = counters.by_ref().take(limit.min(LIST_MAX) as usize);
-        let rows = page
-            .map(|(key, held)| (Key::clone(key), held.sum))
-            .collect();
-        let more = counters.next().is_some();
-        CacheAnswer::Counters { rows, more }
-    }
-
-    fn delete_counter(
-        &mut self,
-        now: TimeMs,
-        ticket: CacheTicket,
-        key: &[u8],
-        effects: &mut Vec<CacheEffect>,
-    ) {
-        let (sum, seen) = self.sum_at_tail(key);
-        let answer = CacheAnswer::Sum {
-            sum,
-            repeated: false,
-        };
-        if sum.is_none() {
-            return self.answer(ticket, Ok(answer), seen, effects);
-        }
-        let key = Key::from(key);
-        self.stage(now, Staged::DeleteCounter { key }, None);
-        self.answer_with_batch(ticket, answer);
-    }
-
-    /// A counter's sum including uncommitted writes, and the offset of the newest such write.
-    pub(super) fn sum_at_tail(&self, key: &[u8]) -> (Option<i64>, Option<Offset>) {
-        match self.overlay.sum(key) {
-            Some((sum, offset)) => (sum, Some(offset)),
-            None => (self.sums.get(key).map(|held| held.sum), None),
-        }
-    }
-
     fn check_put(&self, key: &[u8], value: &[u8]) -> Result<(), CacheRefused> {
         check_key(key)?;
         let bytes = (key.len() + value.len()) as u64;
@@ -417,7 +308,7 @@ impl CacheShard {
     }
 
     /// Adds a record to this turn's batch and returns its offset.
-    fn stage(&mut self, now: TimeMs, record: Staged, add: Option<Adding<'_>>) -> Offset {
+    pub(super) fn stage(&mut self, now: TimeMs, record: Staged, add: Option<Adding<'_>>) -> Offset {
         let end = self.shard.end();
         let building = self.building.get_or_insert_with(|| Building {
             builder: KeyedBuilder::new(now),
@@ -439,11 +330,14 @@ impl CacheShard {
                 expires,
             } => builder.put(key, value, *expires),
             Staged::Delete { key } => builder.delete(key),
-            Staged::Add { key, sum } => {
+            Staged::Add { key, count } => {
                 let delta = add.map_or(0, |add| add.delta);
-                builder.add(key, delta, once.map(|once| (once.id.as_ref(), *sum)))
+                let once = once.map(|once| (once.id.as_ref(), count.sum));
+                builder.add_until(key, delta, once, count.expires)
             }
-            Staged::Checkpoint { key, sum } => builder.checkpoint(key, *sum),
+            Staged::Checkpoint { key, count } => {
+                builder.checkpoint_until(key, count.sum, count.expires)
+            }
             Staged::DeleteCounter { key } => builder.delete_counter(key),
             Staged::Transaction { record, .. } => builder.transaction(record),
         };
@@ -451,12 +345,12 @@ impl CacheShard {
             pushed.is_ok(),
             "the batch must be submitted before it reaches its size limit"
         );
-        if let (Some(once), Staged::Add { sum, .. }) = (once, &record) {
+        if let (Some(once), Staged::Add { count, .. }) = (once, &record) {
             let what = Remembered {
                 digest: once.digest,
                 offset,
                 at: now,
-                result: *sum,
+                result: count.sum,
             };
             self.once.remember(&once.id, what);
         }
@@ -483,7 +377,7 @@ impl CacheShard {
     }
 
     /// Queues an answer until the record that was staged last commits.
-    fn answer_with_batch(&mut self, ticket: CacheTicket, answer: CacheAnswer) {
+    pub(super) fn answer_with_batch(&mut self, ticket: CacheTicket, answer: CacheAnswer) {
         if let Some(building) = &mut self.building {
             building.flight.answers.push((ticket, Ok(answer)));
         }
@@ -536,11 +430,6 @@ impl CacheShard {
         };
         self.advance(now, Input::Append(append), effects);
     }
-}
-
-/// Hashes an add's arguments, to detect an idempotency key that is reused for a different add.
-pub(super) fn add_digest(key: &[u8], delta: i64) -> u64 {
-    payload_digest([key, delta.to_be_bytes().as_slice()])
 }
 
 pub(super) fn check_key(key: &[u8]) -> Result<(), CacheRefused> {

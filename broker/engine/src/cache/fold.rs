@@ -4,7 +4,7 @@ use felix_model::batch::BatchRefused;
 use felix_model::forms::{Keyed, TransactionRecord};
 use felix_model::{Offset, Record, TimeMs};
 
-use super::decide::add_digest;
+use super::counters::add_digest;
 use crate::keyed::snapshot::Loaded;
 use crate::keyed::{Entry, Index, Intents, Key, Once, OnceBounds, Remembered, Sums};
 
@@ -84,14 +84,19 @@ impl Fold {
                     self.index.remove(&key);
                 }
             }
-            Keyed::Add { key, delta, once } => {
+            Keyed::Add {
+                key,
+                delta,
+                once,
+                expires,
+            } => {
                 let held = self.sums.get(&key);
                 if held.is_none_or(|held| held.offset < offset) {
                     // Compaction may have dropped earlier adds. If so, a later checkpoint corrects the sum.
                     let before = held.map_or(0, |held| held.sum);
                     let sum = once.as_ref().map(|once| once.sum);
                     let sum = sum.unwrap_or_else(|| before.wrapping_add(delta));
-                    self.sums.add(Key::from(key.as_ref()), sum, offset);
+                    self.sums.add(Key::from(key.as_ref()), sum, expires, offset);
                 }
                 if let Some(once) = once {
                     let what = Remembered {
@@ -109,9 +114,10 @@ impl Fold {
                     self.sums.remove(&key);
                 }
             }
-            Keyed::Checkpoint { key, sum } => {
+            Keyed::Checkpoint { key, sum, expires } => {
                 if self.sums.get(&key).is_none_or(|held| held.offset < offset) {
-                    self.sums.checkpoint(Key::from(key.as_ref()), sum, offset);
+                    self.sums
+                        .checkpoint(Key::from(key.as_ref()), sum, expires, offset);
                 }
             }
         }

@@ -5,14 +5,14 @@ use std::collections::HashMap;
 use bytes::Bytes;
 use felix_model::{Offset, TimeMs};
 
-use super::{Flight, Found, Staged};
+use super::{Count, Flight, Found, Staged};
 use crate::keyed::Key;
 
 /// The newest uncommitted record of each key.
 #[derive(Debug, Default)]
 pub(super) struct Overlay {
     entries: HashMap<Key, Pending>,
-    sums: HashMap<Key, (Option<i64>, Offset)>,
+    sums: HashMap<Key, (Option<Count>, Offset)>,
 }
 
 /// A cache entry's newest uncommitted record.
@@ -51,8 +51,8 @@ impl Overlay {
             .map(|(key, _)| Key::clone(key))
     }
 
-    /// The counter's uncommitted sum, and the offset of the record that set it. The sum is `None` after a deletion.
-    pub(super) fn sum(&self, key: &[u8]) -> Option<(Option<i64>, Offset)> {
+    /// The counter's uncommitted state, and the offset of the record that set it. The state is `None` after a deletion.
+    pub(super) fn count(&self, key: &[u8]) -> Option<(Option<Count>, Offset)> {
         self.sums.get(key).copied()
     }
 
@@ -73,8 +73,8 @@ impl Overlay {
                 self.entries
                     .insert(Key::clone(key), Pending { offset, value });
             }
-            Staged::Add { key, sum } | Staged::Checkpoint { key, sum } => {
-                self.sums.insert(Key::clone(key), (Some(*sum), offset));
+            Staged::Add { key, count } | Staged::Checkpoint { key, count } => {
+                self.sums.insert(Key::clone(key), (Some(*count), offset));
             }
             Staged::DeleteCounter { key } => {
                 self.sums.insert(Key::clone(key), (None, offset));

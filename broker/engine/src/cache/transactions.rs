@@ -32,7 +32,7 @@ impl TransactionWrite {
     pub fn bytes(&self) -> u64 {
         let value = match &self.change {
             Change::Put { value, .. } => value.len(),
-            Change::Delete | Change::Add(_) | Change::Check => 0,
+            Change::Delete | Change::Add { .. } | Change::Check => 0,
         };
         (self.key.len() + value) as u64
     }
@@ -134,7 +134,7 @@ impl CacheShard {
         for write in &call.writes {
             self.check_condition(now, write)?;
         }
-        self.check_counters(&intent)?;
+        self.check_counters(now, &intent)?;
         let offset = self.stage_control(now, call.control, intent.encode().into());
         self.intents.admit(offset, intent);
         Ok(())
@@ -175,9 +175,9 @@ impl CacheShard {
 
     /// Checks that the intent's adds cannot overflow a counter, whichever open transactions commit. Adds commute, so
     /// several transactions may add to the same counter.
-    fn check_counters(&self, intent: &Intent) -> Result<(), Rejection> {
+    fn check_counters(&self, now: TimeMs, intent: &Intent) -> Result<(), Rejection> {
         for (key, swing) in &intent.counters {
-            let sum = self.sum_at_tail(key).0.unwrap_or(0);
+            let sum = self.sum_at_tail(now, key);
             if self.intents.swing(key).plus(*swing).fits(sum) {
                 continue;
             }
@@ -210,7 +210,7 @@ impl CacheShard {
                 Change::Delete if self.version_at_tail(now, &key).is_some() => {
                     self.stage_record(now, Staged::Delete { key });
                 }
-                Change::Add(delta) => self.stage_reserved_add(now, key, delta),
+                Change::Add { delta, ttl_ms } => self.stage_reserved_add(now, key, delta, ttl_ms),
                 Change::Delete | Change::Check => {}
             }
         }

@@ -53,7 +53,7 @@ impl Compaction {
 }
 
 impl CacheShard {
-    /// Deletes expired entries, so that watchers see them expire.
+    /// Deletes expired entries, so that watchers see them expire, and expired counters.
     pub(super) fn expire(&mut self, now: TimeMs, effects: &mut Vec<CacheEffect>) {
         let due: Vec<Key> = self
             .index
@@ -67,6 +67,7 @@ impl CacheShard {
         for key in due {
             self.stage_own(now, Staged::Delete { key }, effects);
         }
+        self.expire_counters(now, effects);
         self.submit(now, effects);
     }
 
@@ -113,8 +114,8 @@ impl CacheShard {
         for (key, _) in seen.into_iter().filter(|(_, sum)| needs(sum)) {
             self.submit_full(now, effects);
             // The checkpoint follows the adds in flight, so its sum must include them.
-            if let (Some(sum), _) = self.sum_at_tail(&key) {
-                self.stage_own(now, Staged::Checkpoint { key, sum }, effects);
+            if let (Some(count), _) = self.count_at_tail(&key) {
+                self.stage_own(now, Staged::Checkpoint { key, count }, effects);
             }
         }
         self.submit(now, effects);

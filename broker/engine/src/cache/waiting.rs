@@ -76,7 +76,7 @@ impl CacheShard {
         let arrived = self.shard.end();
         for (ticket, op) in ops {
             self.submit_full(now, effects);
-            match self.holder(&op, arrived) {
+            match self.holder(now, &op, arrived) {
                 None => self.op(now, ticket, op, effects),
                 Some(_) if self.waiting.ops.len() >= WAITING_MAX => {
                     let outcome = Err(CacheRefused::Locked);
@@ -101,7 +101,7 @@ impl CacheShard {
                 self.submit_full(now, effects);
                 let holder = match self.intents.get(waiting.holder) {
                     Some(_) => Some(waiting.holder),
-                    None => self.holder(&waiting.op, waiting.arrived),
+                    None => self.holder(now, &waiting.op, waiting.arrived),
                 };
                 match holder {
                     Some(holder) => self.waiting.ops.push_back(WaitingOp { holder, ..waiting }),
@@ -120,7 +120,7 @@ impl CacheShard {
     }
 
     /// The offset of an intent that the operation must wait for.
-    fn holder(&self, op: &CacheOp, arrived: Offset) -> Option<Offset> {
+    fn holder(&self, now: TimeMs, op: &CacheOp, arrived: Offset) -> Option<Offset> {
         let intents = &self.intents;
         let is_earlier = |holder: &Offset| *holder < arrived;
         // A write to a counter also waits for a transaction that began after the write arrived, if the write could make
@@ -143,7 +143,7 @@ impl CacheShard {
             CacheOp::Sum { key } => counter(key, None),
             CacheOp::DeleteCounter { key } => counter(key, Some(0)),
             CacheOp::Add { key, delta, .. } => {
-                let sum = self.sum_at_tail(key).0.unwrap_or(0);
+                let sum = self.sum_at_tail(now, key);
                 counter(key, sum.checked_add(*delta))
             }
             CacheOp::List { prefix, after, .. } => intents

@@ -3,6 +3,7 @@
 //! ```text
 //! writes   each: kind u8 | key length u16 | key | 0 put: TTL u64 (all ones: none) | length u32 | value
 //!                                               | 1 delete | 2 add: delta i64 | 3 check
+//!                                               | 4 add with a TTL: delta i64 | TTL u64
 //! ```
 
 use std::collections::BTreeMap;
@@ -19,6 +20,7 @@ const PUT: u8 = 0;
 const DELETE: u8 = 1;
 const ADD: u8 = 2;
 const CHECK: u8 = 3;
+const ADD_WITH_TTL: u8 = 4;
 const NO_TTL: u64 = u64::MAX;
 
 /// A transaction's change to one key.
@@ -33,8 +35,13 @@ pub enum Change {
     },
     /// Removes the entry.
     Delete,
-    /// Adds this amount to the counter.
-    Add(i64),
+    /// Adds to the counter.
+    Add {
+        /// The amount to add.
+        delta: i64,
+        /// The time to live in milliseconds, counted from the commit's marker, for a counter that has no expiry yet.
+        ttl_ms: Option<u64>,
+    },
     /// Writes nothing, but keeps other writers from changing the entry.
     Check,
 }
@@ -92,7 +99,7 @@ impl Intent {
                 }
                 Change::Delete => Lock::Exclusive,
                 Change::Check => Lock::Shared,
-                Change::Add(delta) => {
+                Change::Add { delta, .. } => {
                     let total = totals.entry(key).or_default();
                     *total += i128::from(*delta);
                     let swing = intent.counters.entry(Key::clone(key)).or_default();
@@ -123,7 +130,8 @@ impl Intent {
             out.put_u8(match change {
                 Change::Put { .. } => PUT,
                 Change::Delete => DELETE,
-                Change::Add(_) => ADD,
+                Change::Add { ttl_ms: None, .. } => ADD,
+                Change::Add { .. } => ADD_WITH_TTL,
                 Change::Check => CHECK,
             });
             // The shard has checked the lengths of keys and values.
@@ -135,7 +143,12 @@ impl Intent {
                     out.put_u32(value.len() as u32);
                     out.put_slice(value);
                 }
-                Change::Add(delta) => out.put_i64(*delta),
+                Change::Add { delta, ttl_ms } => {
+                    out.put_i64(*delta);
+                    if let Some(ttl_ms) = ttl_ms {
+                        out.put_u64(*ttl_ms);
+                    }
+                }
                 Change::Delete | Change::Check => {}
             }
         }
@@ -156,7 +169,13 @@ impl Intent {
                     Change::Put { value, ttl_ms }
                 }
                 DELETE => Change::Delete,
-                ADD => Change::Add(from.try_get_i64().ok()?),
+                ADD | ADD_WITH_TTL => Change::Add {
+                    delta: from.try_get_i64().ok()?,
+                    ttl_ms: (kind == ADD_WITH_TTL)
+                        .then(|| from.try_get_u64())
+                        .transpose()
+                        .ok()?,
+                },
                 CHECK => Change::Check,
                 _ => return None,
             };

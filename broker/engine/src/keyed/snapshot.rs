@@ -8,6 +8,7 @@
 //!            2 counters   rows of key, sum i64, offset u64, checkpoint u64 (all ones: none)
 //!            3 once       rows of key, digest u64, offset u64, time u64, result i64
 //!            4 end        how many rows of each kind there were, u64 each; then the bytes of intents, if any
+//!            5 counters   like 2, with an expiry u64 (all ones: never) after each row; sorts as 2
 //! key        length u16 | bytes
 //! ```
 //!
@@ -35,6 +36,7 @@ const KIND_ENTRIES: u8 = 1;
 const KIND_SUMS: u8 = 2;
 const KIND_ONCE: u8 = 3;
 const KIND_END: u8 = 4;
+const KIND_EXPIRING_SUMS: u8 = 5;
 
 /// The largest payload of a chunk. Real chunks hold only a few thousand rows, so this limit only guards against a huge
 /// allocation for a corrupt length.
@@ -100,13 +102,23 @@ impl Writer {
         )
     }
 
-    /// Encodes a chunk of counters.
+    /// Encodes a chunk of counters. If none of them expires, older releases can read the chunk.
     pub fn sums<'a>(&mut self, rows: impl IntoIterator<Item = (&'a Key, Sum)>) -> Vec<u8> {
-        chunk(KIND_SUMS, rows, &mut self.sums, |out, (key, sum)| {
+        let rows: Vec<_> = rows.into_iter().collect();
+        let any_expires = rows.iter().any(|(_, sum)| sum.expires.is_some());
+        let kind = if any_expires {
+            KIND_EXPIRING_SUMS
+        } else {
+            KIND_SUMS
+        };
+        chunk(kind, rows, &mut self.sums, |out, (key, sum)| {
             put_key(out, key);
             out.put_i64(sum.sum);
             out.put_u64(sum.offset.0);
             out.put_u64(sum.checkpoint.map_or(NONE, |at| at.0));
+            if any_expires {
+                out.put_u64(sum.expires.map_or(NONE, |at| at.0));
+            }
         })
     }
 
@@ -196,10 +208,15 @@ pub fn read(source: &mut impl Read) -> Result<Loaded, SnapshotRefused> {
     for number in 0.. {
         let damaged = SnapshotRefused::Damaged { chunk: number };
         let (kind, payload) = read_chunk(source, number)?;
-        if kind < last_kind {
+        let rank = if kind == KIND_EXPIRING_SUMS {
+            KIND_SUMS
+        } else {
+            kind
+        };
+        if rank < last_kind {
             return Err(damaged);
         }
-        last_kind = kind;
+        last_kind = rank;
         let mut rows = payload.as_slice();
         let whole = match kind {
             KIND_INTENTS => {
@@ -208,6 +225,7 @@ pub fn read(source: &mut impl Read) -> Result<Loaded, SnapshotRefused> {
             }
             KIND_ENTRIES => take_rows(&mut rows, &mut loaded.entries, entry),
             KIND_SUMS => take_rows(&mut rows, &mut loaded.sums, sum),
+            KIND_EXPIRING_SUMS => take_rows(&mut rows, &mut loaded.sums, expiring_sum),
             KIND_ONCE => take_rows(&mut rows, &mut loaded.once, remembered),
             KIND_END => return end(rows, &intents, loaded).ok_or(damaged),
             _ => None,
@@ -277,7 +295,14 @@ fn sum(row: &mut &[u8]) -> Option<Sum> {
         sum,
         offset: Offset(offset),
         checkpoint: (checkpoint != NONE).then_some(Offset(checkpoint)),
+        expires: None,
     })
+}
+
+fn expiring_sum(row: &mut &[u8]) -> Option<Sum> {
+    let (sum, expires) = (sum(row)?, row.try_get_u64().ok()?);
+    let expires = (expires != NONE).then_some(TimeMs(expires));
+    Some(Sum { expires, ..sum })
 }
 
 fn remembered(row: &mut &[u8]) -> Option<Remembered<i64>> {
@@ -326,6 +351,7 @@ mod tests {
             sum: i64::MIN,
             offset: Offset(8),
             checkpoint: None,
+            expires: None,
         };
         let known = Remembered {
             digest: 1,
@@ -338,7 +364,10 @@ mod tests {
         for part in entries.chunks(2) {
             out.extend(writer.entries(part.iter().map(|(key, entry)| (key, *entry))));
         }
+        let expires = Some(TimeMs(7));
         out.extend(writer.sums([(&key("c"), sum)]));
+        out.extend(writer.sums([(&key("d"), Sum { expires, ..sum }), (&key("e"), sum)]));
+        out.extend(writer.sums([(&key("f"), sum)]));
         out.extend(writer.once([(&key("id"), &known)]));
         out.extend(writer.end());
         out
@@ -357,6 +386,8 @@ mod tests {
         assert_eq!(expiries, [Some(TimeMs(9)), None, Some(TimeMs(1))]);
         assert_eq!(loaded.sums[0].1.sum, i64::MIN);
         assert_eq!(loaded.sums[0].1.checkpoint, None);
+        let expiries = loaded.sums.iter().map(|(_, sum)| sum.expires);
+        assert!(expiries.eq([None, Some(TimeMs(7)), None, None]));
         assert_eq!(loaded.once[0].1.result, -5);
     }
 
@@ -384,6 +415,7 @@ mod tests {
                 sum: 0,
                 offset: Offset(0),
                 checkpoint: None,
+                expires: None,
             },
         )]);
         let mut out = head(Offset(0));

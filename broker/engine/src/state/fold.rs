@@ -184,6 +184,7 @@ impl StateSnapshot {
                     sum: 0,
                     offset,
                     checkpoint: None,
+                    expires: None,
                 });
                 self.step = Step::Once { from: Offset::ZERO };
                 Some(self.writer.sums(newest.map(|newest| (&key, newest))))

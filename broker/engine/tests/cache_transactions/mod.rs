@@ -51,10 +51,28 @@ fn transactions_on_a_shard_are_atomic_and_isolated_through_failures_and_crashes(
 #[test]
 fn later_transactions_do_not_delay_a_waiting_read_of_their_counter() {
     let mut world = World::new(0);
-    let first = world.begin(0, vec![write("c", Change::Add(1))]);
+    let first = world.begin(
+        0,
+        vec![write(
+            "c",
+            Change::Add {
+                delta: 1,
+                ttl_ms: None,
+            },
+        )],
+    );
     world.commit_all();
     world.ask(CacheOp::Sum { key: "c".into() });
-    world.begin(1, vec![write("c", Change::Add(1))]);
+    world.begin(
+        1,
+        vec![write(
+            "c",
+            Change::Add {
+                delta: 1,
+                ttl_ms: None,
+            },
+        )],
+    );
     world.commit_all();
     assert_eq!((world.locking().count(), world.asked.len()), (2, 1));
     world.end(first, Outcome::Commit);
@@ -82,10 +100,28 @@ fn a_waiting_write_goes_before_further_checks_and_gets_of_its_key() {
 #[test]
 fn a_full_shard_refuses_an_intent_but_takes_a_commit() {
     let mut world = World::new(0);
-    let prepared = world.begin(0, vec![write("c", Change::Add(7))]);
+    let prepared = world.begin(
+        0,
+        vec![write(
+            "c",
+            Change::Add {
+                delta: 7,
+                ttl_ms: None,
+            },
+        )],
+    );
     world.commit_all();
     world.cache.set_full(true);
-    let refused = world.begin(1, vec![write("d", Change::Add(1))]);
+    let refused = world.begin(
+        1,
+        vec![write(
+            "d",
+            Change::Add {
+                delta: 1,
+                ttl_ms: None,
+            },
+        )],
+    );
     world.end(prepared, Outcome::Commit);
     world.commit_all();
     world.check();
@@ -100,9 +136,27 @@ fn a_shard_at_its_limit_of_bytes_in_flight_takes_a_marker() {
     let shard = Shard::new(options, ProducerTable::new(0));
     let mut world = World::new(0);
     world.cache = CacheShard::new(shard, CacheOptions::default(), empty());
-    let prepared = world.begin(0, vec![write("c", Change::Add(7))]);
+    let prepared = world.begin(
+        0,
+        vec![write(
+            "c",
+            Change::Add {
+                delta: 7,
+                ttl_ms: None,
+            },
+        )],
+    );
     world.commit_all();
-    world.begin(1, vec![write("d", Change::Add(1))]);
+    world.begin(
+        1,
+        vec![write(
+            "d",
+            Change::Add {
+                delta: 1,
+                ttl_ms: None,
+            },
+        )],
+    );
     world.end(prepared, Outcome::Commit);
     world.commit_all();
     assert_eq!(world.sums, [("c".into(), 7)].into());

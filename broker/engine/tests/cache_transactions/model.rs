@@ -35,7 +35,7 @@ impl Transaction {
 }
 
 pub(super) fn adds(change: &Change) -> bool {
-    matches!(change, Change::Add(_))
+    matches!(change, Change::Add { .. })
 }
 
 pub(super) fn uses_entry(change: &Change) -> bool {
@@ -189,7 +189,7 @@ impl World {
                     self.entries.insert(key, (value, expires));
                 }
                 Change::Delete => drop(self.entries.remove(&key)),
-                Change::Add(delta) => {
+                Change::Add { delta, .. } => {
                     let sum = self.sums.entry(key).or_default();
                     *sum = sum.checked_add(delta).expect("a commit never overflows");
                 }

@@ -139,6 +139,7 @@ impl World {
                 key,
                 delta: self.delta(),
                 id: None,
+                ttl_ms: None,
             },
             5 => CacheOp::DeleteCounter { key },
             6 => CacheOp::Sum { key },
@@ -161,7 +162,10 @@ impl World {
             },
             2 => Change::Delete,
             3 | 4 => Change::Check,
-            _ => Change::Add(self.delta()),
+            _ => Change::Add {
+                delta: self.delta(),
+                ttl_ms: None,
+            },
         };
         let current = self.version(&key);
         let condition = match self.roll(8) {

@@ -36,6 +36,8 @@ pub enum Keyed {
         delta: i64,
         /// Set if the add has an idempotency key.
         once: Option<AddOnce>,
+        /// When the counter expires, or `None` if it never does.
+        expires: Option<TimeMs>,
     },
     /// Sets a counter to `sum`, replacing all earlier adds.
     Checkpoint {
@@ -43,6 +45,8 @@ pub enum Keyed {
         key: Bytes,
         /// Its sum.
         sum: i64,
+        /// When the counter expires, or `None` if it never does.
+        expires: Option<TimeMs>,
     },
     /// Deletes a counter.
     DeleteCounter {
@@ -137,11 +141,16 @@ impl KeyedHeaders {
                 expires,
             }),
             (None, None, None, None, None) => Ok(Keyed::Delete { key }),
-            (None, Some(delta), None, None, once) => Ok(Keyed::Add { key, delta, once }),
+            (None, Some(delta), None, expires, once) => Ok(Keyed::Add {
+                key,
+                delta,
+                once,
+                expires,
+            }),
             (None, None, Some(0), None, None) if self.is_deleted => {
                 Ok(Keyed::DeleteCounter { key })
             }
-            (None, None, Some(sum), None, None) => Ok(Keyed::Checkpoint { key, sum }),
+            (None, None, Some(sum), expires, None) => Ok(Keyed::Checkpoint { key, sum, expires }),
             (_, Some(_), _, _, _) => Err(malformed("+")),
             (_, None, Some(_), _, _) => Err(malformed("=")),
             (_, None, None, Some(_), _) => Err(malformed("x")),
@@ -221,10 +230,24 @@ impl KeyedBuilder {
         delta: i64,
         once: Option<(&[u8], i64)>,
     ) -> Result<(), BuildRefused> {
+        self.add_until(key, delta, once, None)
+    }
+
+    /// Like [`Self::add`], for a counter that may expire.
+    ///
+    /// # Errors
+    /// When the batch would exceed a limit.
+    pub fn add_until(
+        &mut self,
+        key: &[u8],
+        delta: i64,
+        once: Option<(&[u8], i64)>,
+        expires: Option<TimeMs>,
+    ) -> Result<(), BuildRefused> {
         let delta = delta.to_be_bytes();
         let delta = (HEADER_DELTA, Some(delta.as_slice()));
         let Some((id, sum)) = once else {
-            return self.push(key, None, &[delta]);
+            return self.push_counter(key, &[delta], expires);
         };
         let sum = sum.to_be_bytes();
         let headers = [
@@ -232,7 +255,7 @@ impl KeyedBuilder {
             (HEADER_IDEMPOTENCY, Some(id)),
             (HEADER_SUM_AFTER, Some(sum.as_slice())),
         ];
-        self.push(key, None, &headers)
+        self.push_counter(key, &headers, expires)
     }
 
     /// Adds the checkpoint of a counter.
@@ -240,8 +263,21 @@ impl KeyedBuilder {
     /// # Errors
     /// When the batch would exceed a limit.
     pub fn checkpoint(&mut self, key: &[u8], sum: i64) -> Result<(), BuildRefused> {
+        self.checkpoint_until(key, sum, None)
+    }
+
+    /// Like [`Self::checkpoint`], for a counter that may expire.
+    ///
+    /// # Errors
+    /// When the batch would exceed a limit.
+    pub fn checkpoint_until(
+        &mut self,
+        key: &[u8],
+        sum: i64,
+        expires: Option<TimeMs>,
+    ) -> Result<(), BuildRefused> {
         let sum = sum.to_be_bytes();
-        self.push(key, None, &[(HEADER_SUM, Some(sum.as_slice()))])
+        self.push_counter(key, &[(HEADER_SUM, Some(sum.as_slice()))], expires)
     }
 
     /// Adds a record that deletes a counter. Older releases, which cannot delete counters, read it as a reset to 0.
@@ -273,6 +309,20 @@ impl KeyedBuilder {
     /// When the batch is empty.
     pub fn finish(self) -> Result<BytesMut, BuildRefused> {
         self.batch.finish_with(self.attributes)
+    }
+
+    fn push_counter(
+        &mut self,
+        key: &[u8],
+        headers: &[(&[u8], Option<&[u8]>)],
+        expires: Option<TimeMs>,
+    ) -> Result<(), BuildRefused> {
+        let Some(expires) = expires else {
+            return self.push(key, None, headers);
+        };
+        let expiry = milliseconds(expires).to_be_bytes();
+        let expiry = [(HEADER_EXPIRY, Some(expiry.as_slice()))];
+        self.push(key, None, &[headers, expiry.as_slice()].concat())
     }
 
     fn push(

@@ -22,7 +22,7 @@
 //! All numbers are big-endian, and an expiry is in milliseconds since 1970. A record with "+" or "=" belongs
 //! to a counter and any other to a cache entry, so a cache key and a counter may have the same name. An
 //! idempotent add stores the sum, so that a retry can be answered after compaction has dropped the earlier
-//! adds.
+//! adds. If a counter expires, each of its adds and checkpoints also has "x".
 //!
 //! [`KeyedBuilder`] puts many cache and counter records into one batch. [`Keyed::read`] and [`Commit::read`]
 //! decode a record. [`shown()`] strips the internal headers for readers.

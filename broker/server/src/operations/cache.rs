@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::client::Client;
+use super::counters;
 use super::forward::{self, Leader};
 use super::quotas::Cost;
 use super::shared::Shared;
@@ -36,7 +37,10 @@ impl submit::Request for Vec<Request> {
         true
     }
 
-    async fn serve(self, _: Target<'_, CacheSpec>, actor: &Arc<CacheActor>) {
+    async fn serve(self, to: Target<'_, CacheSpec>, actor: &Arc<CacheActor>) {
+        if to.client.used.limits_counters() {
+            return actor.ask(counters::admit(to.client, to.handle, actor, self));
+        }
         actor.ask(self);
     }
 

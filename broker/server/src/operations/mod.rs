@@ -4,6 +4,7 @@ pub(crate) mod cache;
 pub(crate) mod catalogue;
 pub(crate) mod client;
 pub(crate) mod commit;
+pub(crate) mod counters;
 pub(crate) mod fair_queue;
 pub(crate) mod forward;
 pub(crate) mod group;

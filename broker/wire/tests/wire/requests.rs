@@ -138,6 +138,7 @@ fn bytes_after_the_last_field_are_refused() {
         reply(&Reply::CounterGet(CounterValue {
             value: None,
             repeated: false,
+            expires_in_ms: None,
         })),
     ] {
         let mut longer = BytesMut::from(&frame[..]);

@@ -227,6 +227,7 @@ fn keyed_asks(p: &Parts) -> Vec<Ask> {
         CounterAdd {
             key: p.text(),
             delta: p.signed,
+            ttl_ms: p.maybe(1_000),
             once: p.maybe(p.key()),
         }
         .into(),
@@ -415,6 +416,7 @@ pub(crate) fn replies(p: &Parts) -> Vec<Reply> {
 fn keyed_replies(p: &Parts) -> Vec<Reply> {
     let counter = CounterValue {
         value: p.maybe(p.signed),
+        expires_in_ms: p.maybe(1_000),
         repeated: p.set,
     };
     let listed = Listed {

@@ -473,6 +473,9 @@ pub struct QuotaSet {
     /// Bytes in caches, as in 1GiB
     #[arg(long, value_name = "SIZE|none")]
     pub cache_bytes: Option<String>,
+    /// Counters in caches; adds to existing counters are never refused
+    #[arg(long, value_name = "N|none")]
+    pub counters: Option<String>,
     /// The most bytes that one stream may keep, as in 100GiB
     #[arg(long, value_name = "SIZE|none")]
     pub stream_retention_bytes: Option<String>,

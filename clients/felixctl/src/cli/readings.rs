@@ -113,6 +113,9 @@ pub enum CounterCommand {
         /// Idempotency key (1 to 128 bytes): a retry with the same key counts only once
         #[arg(long, value_name = "KEY")]
         once: Option<String>,
+        /// Expire the counter after this time, unless it has an expiry already; later adds do not extend it
+        #[arg(long, value_parser = crate::parse::duration, value_name = "TIME")]
+        ttl: Option<Duration>,
     },
     /// Print the sum of a counter
     Get {

@@ -1,6 +1,6 @@
 //! `counter add | get | ls | rm`.
 
-use felix_client::Counter;
+use felix_client::{Added, Counter};
 use serde_json::json;
 
 use super::App;
@@ -23,6 +23,23 @@ pub(super) async fn run(app: &App, command: &CounterCommand) -> Result<(), Failu
 async fn run_on(app: &App, counter: &Counter, command: &CounterCommand) -> Result<(), Failure> {
     match command {
         CounterCommand::Get { key, .. } => print_sum(app, key, counter.get(key).await?, false),
+        CounterCommand::Add {
+            key,
+            delta,
+            once,
+            ttl: Some(ttl),
+            ..
+        } => {
+            let added = match once {
+                Some(once) => {
+                    counter
+                        .add_once_with_ttl(key, *delta, once.clone(), *ttl)
+                        .await?
+                }
+                None => counter.add_with_ttl(key, *delta, *ttl).await?,
+            };
+            print_timed(app, key, added)
+        }
         CounterCommand::Add {
             key,
             delta,
@@ -59,6 +76,27 @@ async fn run_on(app: &App, counter: &Counter, command: &CounterCommand) -> Resul
             .await
         }
     }
+}
+
+/// Prints the result of an add with a TTL. As JSON, it also has the time that is left.
+fn print_timed(app: &App, key: &str, added: Added) -> Result<(), Failure> {
+    const FIELDS: &[Field] = &[
+        Field::plain("key"),
+        Field::plain("value"),
+        Field::plain("repeated"),
+        Field::plain("expires_in_ms"),
+    ];
+    let Added {
+        value, repeated, ..
+    } = added;
+    if !app.output.is_json() {
+        return print_sum(app, key, Some(value), repeated);
+    }
+    let left = u64::try_from(added.expires_in.unwrap_or_default().as_millis()).ok();
+    let report = json!({"key": key, "value": value, "repeated": repeated, "expires_in_ms": left});
+    Ok(app
+        .output
+        .report(&Report::one("felixctl.counter/1", FIELDS, &report))?)
 }
 
 fn print_sum(app: &App, key: &str, value: Option<i64>, repeated: bool) -> Result<(), Failure> {

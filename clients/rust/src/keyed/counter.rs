@@ -1,5 +1,7 @@
 //! Counters: 64-bit sums that a cache stores by key, separately from its entries.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use felix_wire::extension::requests::{CounterAdd, CounterDelete, CounterGet, CounterList, Text};
 
@@ -12,14 +14,16 @@ use crate::error::{CacheFailed, CallFailed};
 #[derive(Clone, Debug)]
 pub struct Counter(Cache);
 
-/// The result of an idempotent add.
+/// The result of an add that is idempotent or has a TTL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Added {
     /// The sum.
     pub value: i64,
-    /// Whether the add had already been applied. If so, `value` is the counter's current sum.
+    /// Whether the add had already been applied. If so, `value` is the result of the original add.
     pub repeated: bool,
+    /// The time until the counter expires. `None` after an add without a TTL, and after a repeat that came too late.
+    pub expires_in: Option<Duration>,
 }
 
 /// One page of a list of counters.
@@ -49,13 +53,7 @@ impl Counter {
     /// [`CacheFailed::Call`]. With [`Retry::OutcomeUnknown`](crate::Retry::OutcomeUnknown) the add may have been
     /// applied, so it is not retried. Use [`add_once`](Self::add_once) for safe retries.
     pub async fn add(&self, key: &str, delta: i64) -> Result<i64, CacheFailed> {
-        let ask = CounterAdd {
-            key: key.into(),
-            delta,
-            once: None,
-        };
-        let value = self.0.ask(ask, Repeat::Unapplied).await?.value;
-        value.ok_or_else(without_a_sum)
+        Ok(self.send_add(key, delta, None, None).await?.value)
     }
 
     /// Adds to a counter, unless the same idempotency key (1 to 128 bytes) was used in the last ten minutes. The client
@@ -66,18 +64,73 @@ impl Counter {
         delta: i64,
         once: impl Into<Bytes>,
     ) -> Result<Added, CacheFailed> {
+        self.send_add(key, delta, None, Some(once.into())).await
+    }
+
+    /// Adds to a counter and, if it has no expiry yet, makes it expire after `ttl`, in one atomic step. Later adds do
+    /// not move the expiry, and the first add after it starts at 0. The counter thus counts one fixed window, as a rate
+    /// limiter needs.
+    ///
+    /// # Errors
+    /// As [`add`](Self::add). A `ttl` of zero is refused.
+    pub async fn add_with_ttl(
+        &self,
+        key: &str,
+        delta: i64,
+        ttl: Duration,
+    ) -> Result<Added, CacheFailed> {
+        self.send_add(key, delta, Some(ttl), None).await
+    }
+
+    /// Combines [`add_once`](Self::add_once) and [`add_with_ttl`](Self::add_with_ttl). A repeat does not count even
+    /// if the counter has expired meanwhile.
+    pub async fn add_once_with_ttl(
+        &self,
+        key: &str,
+        delta: i64,
+        once: impl Into<Bytes>,
+        ttl: Duration,
+    ) -> Result<Added, CacheFailed> {
+        self.send_add(key, delta, Some(ttl), Some(once.into()))
+            .await
+    }
+
+    async fn send_add(
+        &self,
+        key: &str,
+        delta: i64,
+        ttl: Option<Duration>,
+        once: Option<Bytes>,
+    ) -> Result<Added, CacheFailed> {
+        let repeat = if once.is_some() {
+            Repeat::Always
+        } else {
+            Repeat::Unapplied
+        };
         let ask = CounterAdd {
             key: key.into(),
             delta,
-            once: Some(once.into()),
+            once,
+            ttl_ms: ttl.map(ttl_ms),
         };
-        let counted = self.0.ask(ask, Repeat::Always).await?;
-        let value = counted.value.ok_or_else(without_a_sum)?;
-        let repeated = counted.repeated;
-        Ok(Added { value, repeated })
+        let counted = match self.0.ask(ask, repeat).await {
+            // An older broker does not know the TTL's flag.
+            Err(CallFailed::Refused(refused))
+                if ttl.is_some() && refused.reason.as_deref() == Some("malformed") =>
+            {
+                let feature = "counters with a TTL";
+                Err(CallFailed::Unsupported { feature })
+            }
+            outcome => outcome,
+        }?;
+        Ok(Added {
+            value: counted.value.ok_or_else(without_a_sum)?,
+            repeated: counted.repeated,
+            expires_in: counted.expires_in_ms.map(Duration::from_millis),
+        })
     }
 
-    /// The sum; `None` when nothing was ever added.
+    /// The sum; `None` if the counter does not exist or has expired.
     pub async fn get(&self, key: &str) -> Result<Option<i64>, CacheFailed> {
         let ask = CounterGet { key: key.into() };
         Ok(self.0.ask(ask, Repeat::Always).await?.value)
@@ -112,6 +165,11 @@ impl Counter {
         let next = last.map(|(key, _)| key.clone());
         Ok(CounterPage { counters, next })
     }
+}
+
+/// A counter's TTL in milliseconds, rounded up.
+pub(crate) fn ttl_ms(ttl: Duration) -> u64 {
+    u64::try_from(ttl.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX)
 }
 
 fn without_a_sum() -> CacheFailed {

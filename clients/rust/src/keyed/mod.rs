@@ -8,6 +8,7 @@ mod watch;
 
 pub use self::cache::{Cache, CachePage, Condition, Entry, KeyEntry, ListOptions};
 pub use self::commit::{Commit, Committed, State, StateEntry, StateRead};
+pub(crate) use self::counter::ttl_ms;
 pub use self::counter::{Added, Counter, CounterPage};
 pub(crate) use self::schedule::headers;
 pub use self::schedule::{Schedule, ScheduledRecord, Waiting};

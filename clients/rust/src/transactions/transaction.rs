@@ -183,7 +183,19 @@ impl Transaction {
     /// Adds to a counter.
     pub fn add(&self, cache: &str, key: &str, delta: i64) -> Result<(), TransactionFailed> {
         let key = self.key(cache, key)?;
-        self.edit(|writes| writes.add(key, delta))?
+        self.edit(|writes| writes.add(key, delta, None))?
+    }
+
+    /// Adds to a counter. If it has no expiry yet, it expires `ttl` after the commit.
+    pub fn add_with_ttl(
+        &self,
+        cache: &str,
+        key: &str,
+        delta: i64,
+        ttl: Duration,
+    ) -> Result<(), TransactionFailed> {
+        let key = self.key(cache, key)?;
+        self.edit(|writes| writes.add(key, delta, Some(ttl)))?
     }
 
     /// Applies all writes, or none. If this is cancelled, the commit goes on in the background.

@@ -12,14 +12,15 @@ use felix_wire::publish::Names;
 
 use crate::error::TransactionFailed;
 use crate::groups::Claim;
-use crate::keyed::{Condition, unsendable};
+use crate::keyed::{Condition, ttl_ms, unsendable};
 use crate::record::Record;
 
 #[derive(Debug, Default)]
 pub(super) struct Writes {
     pub(super) records: Vec<Publish>,
     entries: BTreeMap<Key, Entry>,
-    counters: BTreeMap<Key, i64>,
+    /// The total of each counter's adds, and the first TTL among them.
+    counters: BTreeMap<Key, (i64, Option<Duration>)>,
     /// The offset and the attempt of each acknowledged record.
     claims: BTreeMap<GroupShard, BTreeSet<(u64, u32)>>,
     /// A key with two conditions that cannot both hold.
@@ -100,12 +101,18 @@ impl Writes {
         (entry.value, entry.ttl, entry.is_written) = (Some(value), ttl, true);
     }
 
-    pub(super) fn add(&mut self, key: Key, delta: i64) -> Result<(), TransactionFailed> {
-        let sum = self.counters.entry(key).or_default();
+    pub(super) fn add(
+        &mut self,
+        key: Key,
+        delta: i64,
+        ttl: Option<Duration>,
+    ) -> Result<(), TransactionFailed> {
+        let (sum, first_ttl) = self.counters.entry(key).or_default();
         *sum = sum.checked_add(delta).ok_or_else(|| {
             let message = "the transaction's total for a counter overflows 64 bits".to_owned();
             TransactionFailed::refused(Code::InvalidRequest.name(), message)
         })?;
+        *first_ttl = first_ttl.or(ttl);
         Ok(())
     }
 
@@ -121,7 +128,8 @@ impl Writes {
             return Err(TransactionFailed::ConditionFailed(message));
         }
         let entries = self.entries.iter().map(|(key, entry)| entry.encode(key));
-        let counters = self.counters.iter().map(|(key, &delta)| CacheWrite {
+        let counters = self.counters.iter().map(|(key, &(delta, ttl))| CacheWrite {
+            ttl_ms: ttl.map(ttl_ms),
             delta,
             ..key.change(CacheWrite::ADD)
         });

@@ -144,8 +144,15 @@ async fn an_add_with_an_idempotency_key_is_repeated_until_it_is_answered() {
         assert_eq!(first, second);
         let value = Some(5);
         let repeated = true;
-        line.reply(id, Reply::CounterAdd(CounterValue { value, repeated }))
-            .await;
+        line.reply(
+            id,
+            Reply::CounterAdd(CounterValue {
+                value,
+                repeated,
+                expires_in_ms: None,
+            }),
+        )
+        .await;
         line
     };
     let (added, _line) = tokio::join!(counter.add_once("hits", 5, "job-1"), answer);

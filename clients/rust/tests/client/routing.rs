@@ -103,8 +103,15 @@ async fn a_publish_and_an_add_go_to_the_leader() {
         let mut line = conn.line().await;
         let (id, _) = line.call().await;
         let (value, repeated) = (Some(3), false);
-        line.reply(id, Reply::CounterAdd(CounterValue { value, repeated }))
-            .await;
+        line.reply(
+            id,
+            Reply::CounterAdd(CounterValue {
+                value,
+                repeated,
+                expires_in_ms: None,
+            }),
+        )
+        .await;
         line
     });
     assert_eq!(sum.unwrap(), 3);

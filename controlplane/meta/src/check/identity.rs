@@ -128,6 +128,7 @@ pub(crate) fn quota(scope: &QuotaScope, limits: &QuotaLimits) -> Result<(), Inva
         QuotaScope::Namespace(_) => &["connections"],
         QuotaScope::Principal(_) => &[
             "cache_bytes",
+            "counters",
             "stream_retention_bytes",
             "topic_retention_seconds",
         ],
@@ -138,7 +139,7 @@ pub(crate) fn quota(scope: &QuotaScope, limits: &QuotaLimits) -> Result<(), Inva
         }
         if bound.is_some() && meaningless.contains(&field) {
             return Err(Invalid::Contradiction(
-                "a namespace's quota cannot limit connections, and a principal's cannot limit cache bytes or retention",
+                "a namespace's quota cannot limit connections, and a principal's cannot limit cache bytes, counters or retention",
             ));
         }
     }

@@ -54,6 +54,9 @@ pub struct QuotaLimits {
     /// The age limit that a Kafka topic gets when its creator sets no `retention.ms`. Not allowed for a principal.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub topic_retention_seconds: Option<u64>,
+    /// Counters that the caches may hold together, on one broker. Not allowed for a principal.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub counters: Option<u64>,
 }
 
 impl QuotaLimits {
@@ -75,6 +78,7 @@ impl QuotaLimits {
                 self.topic_retention_seconds,
                 other.topic_retention_seconds,
             ),
+            counters: smaller(self.counters, other.counters),
             cache_bytes: smaller(self.cache_bytes, other.cache_bytes),
             stream_retention_bytes: smaller(
                 self.stream_retention_bytes,
@@ -91,7 +95,7 @@ impl QuotaLimits {
 
     /// Each limit with its name.
     #[must_use]
-    pub const fn named(&self) -> [(&'static str, Option<u64>); 7] {
+    pub const fn named(&self) -> [(&'static str, Option<u64>); 8] {
         [
             ("publish_bytes_per_second", self.publish_bytes_per_second),
             (
@@ -103,6 +107,7 @@ impl QuotaLimits {
             ("cache_bytes", self.cache_bytes),
             ("stream_retention_bytes", self.stream_retention_bytes),
             ("topic_retention_seconds", self.topic_retention_seconds),
+            ("counters", self.counters),
         ]
     }
 }

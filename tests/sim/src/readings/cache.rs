@@ -375,6 +375,7 @@ impl Cache {
         }
         let sent = once.filter(|_| !machine.plan.is(Twin::AddAgain));
         let op = CacheOp::Add {
+            ttl_ms: None,
             key,
             delta,
             id: sent.map(|id| Bytes::from(format!("once-{id}"))),

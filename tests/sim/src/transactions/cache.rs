@@ -151,7 +151,10 @@ fn writes(intent: Intent) -> Vec<TransactionWrite> {
     };
     let add = TransactionWrite {
         key: counter(intent.attempt),
-        change: Change::Add(1),
+        change: Change::Add {
+            delta: 1,
+            ttl_ms: None,
+        },
         condition: None,
     };
     vec![put, add]

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use felix_engine::cache::{
     CacheAnswer, CacheControl, CacheEffect, CacheInput, CacheOp, CacheRefused, CacheShard,
-    CacheStats, CacheTicket, Compaction, TransactionWrite,
+    CacheStats, CacheTicket, Compaction, EXPIRED_PER_PASS_MAX, TransactionWrite,
 };
 use felix_engine::keyed::{Entry, Key, Remembered, Sum};
 use felix_engine::transactions::Begun;
@@ -24,8 +24,11 @@ use crate::logs::log::Log;
 use crate::logs::readers::{Readable, Readers};
 use crate::logs::timers::Due;
 
-/// The shortest time between two passes that delete expired entries. Each pass deletes them in a batch.
+/// The usual time between two passes that delete expired entries. Each pass deletes them in a batch.
 const EXPIRY_INTERVAL_MS: u64 = 1_000;
+
+/// The time between passes while they find more expired keys than one pass may delete.
+const BACKLOG_INTERVAL_MS: u64 = 10;
 
 /// A cache shard in service.
 pub(crate) type CacheActor = Driver<Cache>;
@@ -101,7 +104,8 @@ pub(crate) struct Cache {
     /// log.
     waiting: Slab<(Done, Option<Bytes>, Effect)>,
     unconfirmed: Vec<Answered>,
-    expired_at: TimeMs,
+    /// The earliest time of the next pass that deletes expired keys.
+    next_pass: TimeMs,
     /// Held while the index is written.
     pub(super) index_lock: Arc<Mutex<()>>,
 }
@@ -115,9 +119,17 @@ impl StateMachine for Cache {
             driver::Input::Request(requests) => requests.into_iter().for_each(|it| self.add(it)),
             driver::Input::Write(report) => self.handle_log(report.into(), io),
             driver::Input::Timeout => {
-                self.expired_at = expiry_now();
                 self.decide_ops(io);
+                let before = self.core.shard().end();
                 self.decide(CacheInput::Expire, io);
+                let is_behind =
+                    self.core.shard().end().since(before) >= EXPIRED_PER_PASS_MAX as u64;
+                let pause = if is_behind {
+                    BACKLOG_INTERVAL_MS
+                } else {
+                    EXPIRY_INTERVAL_MS
+                };
+                self.next_pass = expiry_now().plus(pause);
             }
         }
     }
@@ -136,8 +148,7 @@ impl StateMachine for Cache {
     }
 
     fn next_timeout(&self) -> Due {
-        let earliest = self.expired_at.plus(EXPIRY_INTERVAL_MS);
-        let expiry = self.core.next_due().map(|due| due.max(earliest));
+        let expiry = self.core.next_due().map(|due| due.max(self.next_pass));
         Due {
             expiry: match self.core.next_lock_timeout() {
                 Some(timeout) => Some(expiry.map_or(timeout, |it| it.min(timeout))),
@@ -176,7 +187,7 @@ impl Cache {
             ops: Vec::new(),
             waiting: Slab::new(),
             unconfirmed: Vec::new(),
-            expired_at: TimeMs::ZERO,
+            next_pass: TimeMs::ZERO,
             index_lock: Arc::default(),
         }
     }
@@ -327,6 +338,11 @@ impl CacheActor {
 
     pub(crate) fn stats(&self) -> CacheStats {
         self.lock().core.stats()
+    }
+
+    /// Whether a counter has this key. It may be uncommitted, or have expired.
+    pub(crate) fn has_counter(&self, key: &[u8]) -> bool {
+        self.lock().core.has_counter_at_tail(key)
     }
 
     /// Sets the memory budget for cached values.

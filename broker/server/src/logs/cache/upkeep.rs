@@ -50,13 +50,15 @@ impl Caches {
         }
     }
 
-    /// The bytes of keys and values in the open caches of each namespace.
-    pub(crate) fn held(&self) -> BTreeMap<(TenantId, String), u64> {
+    /// The bytes of keys and values, and the number of counters, in the open caches of each namespace.
+    pub(crate) fn held(&self) -> BTreeMap<(TenantId, String), (u64, u64)> {
         let mut held = BTreeMap::new();
         for (handle, _, actor) in self.open_shards() {
             let id = &handle.spec().id;
             let of = (id.tenant.clone(), id.namespace.to_string());
-            *held.entry(of).or_insert(0) += actor.stats().live_bytes;
+            let ((bytes, counters), stats) = (held.entry(of).or_insert((0, 0)), actor.stats());
+            *bytes += stats.live_bytes;
+            *counters += stats.counters;
         }
         held
     }

@@ -52,10 +52,16 @@ pub(crate) fn encode(op: CacheOp, shard: ShardIndex) -> Ask {
             shard: Some(shard.0),
         }
         .into(),
-        CacheOp::Add { key, delta, id } => CounterAdd {
+        CacheOp::Add {
+            key,
+            delta,
+            id,
+            ttl_ms,
+        } => CounterAdd {
             key: text(key),
             delta,
             once: id,
+            ttl_ms,
         }
         .into(),
         CacheOp::Sum { key } => CounterGet { key: text(key) }.into(),
@@ -86,6 +92,7 @@ pub(crate) fn decode(reply: Result<Reply, Refused>) -> Outcome {
         ) => CacheAnswer::Sum {
             sum: counter.value,
             repeated: counter.repeated,
+            expires_in_ms: counter.expires_in_ms,
         },
         Ok(Reply::CounterList(page)) => {
             let rows = page

@@ -67,7 +67,7 @@ impl Exceeded {
         match self {
             Self::Quota { limit: 0, .. }
             | Self::Quota {
-                bound: "cache_bytes",
+                bound: "cache_bytes" | "counters",
                 ..
             } => None,
             Self::Configured { wait_ms } | Self::Quota { wait_ms, .. } => Some(*wait_ms),
@@ -136,11 +136,11 @@ impl Quotas {
         });
     }
 
-    /// Stores the measured cache sizes of each namespace.
-    pub(crate) fn measured(&self, held: &BTreeMap<(TenantId, String), u64>) {
+    /// Stores the measured cache bytes and counters of each namespace.
+    pub(crate) fn measured(&self, held: &BTreeMap<(TenantId, String), (u64, u64)>) {
         for (tenant, used) in self.lock().iter() {
             let of_tenant = held.iter().filter(|((owner, _), _)| owner == tenant);
-            used.measured(of_tenant.map(|((_, namespace), bytes)| (namespace.clone(), *bytes)));
+            used.measured(of_tenant.map(|((_, namespace), sizes)| (namespace.clone(), *sizes)));
         }
     }
 
@@ -180,6 +180,8 @@ pub(crate) struct ListedScope {
     pub(crate) subscriptions: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) cache_bytes: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) counters: Option<u64>,
     /// The scope's quotas.
     pub(crate) limits: felix_meta::QuotaLimits,
 }

@@ -19,6 +19,8 @@ pub(super) struct Scope {
     /// The caches' size at the last measurement, plus the bytes written since. This estimate is never below the real
     /// size.
     pub(super) cache_bytes: u64,
+    /// The number of counters at the last measurement, plus those created since.
+    pub(super) counters: u64,
 }
 
 impl Scope {
@@ -29,6 +31,7 @@ impl Scope {
             subscriptions: 0,
             connections: 0,
             cache_bytes: 0,
+            counters: 0,
         }
     }
 
@@ -125,12 +128,17 @@ impl Scope {
         )
     }
 
+    pub(super) fn room_for_counters(&self, of: &QuotaScope, more: u64) -> Result<(), Exceeded> {
+        room(of, "counters", self.limits.counters, self.counters, more)
+    }
+
     pub(super) fn listing(&self, name: Option<&str>) -> ListedScope {
         ListedScope {
             name: name.map(str::to_owned),
             connections: None,
             subscriptions: self.subscriptions,
             cache_bytes: None,
+            counters: None,
             limits: self.limits,
         }
     }

@@ -23,6 +23,8 @@ pub(crate) struct TenantUse {
     rated: AtomicBool,
     /// Whether any scope has a `cache_bytes` quota.
     caches_bounded: AtomicBool,
+    /// Whether any scope has a `counters` quota.
+    counters_bounded: AtomicBool,
     refused: AtomicU64,
     inner: Mutex<Inner>,
 }
@@ -73,6 +75,7 @@ impl TenantUse {
             started,
             rated: AtomicBool::new(configured.is_some()),
             caches_bounded: AtomicBool::new(false),
+            counters_bounded: AtomicBool::new(false),
             refused: AtomicU64::new(0),
             inner: Mutex::new(Inner {
                 configured,
@@ -118,6 +121,8 @@ impl TenantUse {
         let bounded = inner
             .scopes()
             .any(|scope| scope.limits().cache_bytes.is_some());
+        let counted = inner.scopes().any(|it| it.limits().counters.is_some());
+        self.counters_bounded.store(counted, Ordering::Relaxed);
         self.rated.store(rated, Ordering::Relaxed);
         self.caches_bounded.store(bounded, Ordering::Relaxed);
     }
@@ -222,6 +227,24 @@ impl TenantUse {
         Ok(())
     }
 
+    /// Whether any scope has a `counters` quota.
+    pub(crate) fn limits_counters(&self) -> bool {
+        self.counters_bounded.load(Ordering::Relaxed)
+    }
+
+    /// Counts new counters against the `counters` quotas.
+    pub(crate) fn create_counters(&self, namespace: &str, count: u64) -> Result<(), Exceeded> {
+        let now = self.now();
+        self.judge(|inner| {
+            inner.all.room_for_counters(&QuotaScope::Tenant, count)?;
+            let scope = inner.namespace(namespace, now);
+            scope.room_for_counters(&scope_of_namespace(namespace), count)?;
+            scope.counters += count;
+            inner.all.counters += count;
+            Ok(())
+        })
+    }
+
     /// Counts a subscription or a watch against the quotas.
     pub(crate) fn open_reader(self: &Arc<Self>, by: User<'_>) -> Result<OpenReader, Exceeded> {
         let now = self.now();
@@ -260,17 +283,19 @@ impl TenantUse {
         })
     }
 
-    /// Stores the measured cache sizes of the tenant's namespaces.
-    pub(super) fn measured(&self, held: impl Iterator<Item = (String, u64)>) {
+    /// Stores the measured cache bytes and counters of the tenant's namespaces.
+    pub(super) fn measured(&self, held: impl Iterator<Item = (String, (u64, u64))>) {
         let now = self.now();
         let mut inner = self.lock();
-        inner.all.cache_bytes = 0;
+        (inner.all.cache_bytes, inner.all.counters) = (0, 0);
         for scope in inner.namespaces.values_mut() {
-            scope.cache_bytes = 0;
+            (scope.cache_bytes, scope.counters) = (0, 0);
         }
-        for (namespace, bytes) in held {
+        for (namespace, (bytes, counters)) in held {
             inner.all.cache_bytes = inner.all.cache_bytes.saturating_add(bytes);
-            inner.namespace(&namespace, now).cache_bytes = bytes;
+            inner.all.counters += counters;
+            let scope = inner.namespace(&namespace, now);
+            (scope.cache_bytes, scope.counters) = (bytes, counters);
         }
     }
 
@@ -279,9 +304,11 @@ impl TenantUse {
         let mut all = inner.all.listing(None);
         all.connections = Some(inner.all.connections);
         all.cache_bytes = Some(inner.all.cache_bytes);
+        all.counters = Some(inner.all.counters);
         let namespaces = inner.namespaces.iter().map(|(name, scope)| {
             let mut listed = scope.listing(Some(name));
             listed.cache_bytes = Some(scope.cache_bytes);
+            listed.counters = Some(scope.counters);
             listed
         });
         let principals = inner.principals.iter().map(|(id, scope)| {

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use felix_auth::Principal;
 use felix_engine::cache::{CacheAnswer, CacheOp, Condition, Tell, TransactionWrite};
 use felix_engine::keyed::Change;
-use felix_engine::transactions::{Participant, ParticipantKind};
+use felix_engine::transactions::{Participant, ParticipantKind, Rejection, RejectionKind};
 use felix_model::transaction::Control;
 use felix_model::{CacheId, Incarnation, Offset};
 use felix_wire::error::{Code, Failure};
@@ -26,6 +26,7 @@ use crate::logs::cache::{CacheSpec, Kind};
 use crate::logs::transactions::Writes;
 use crate::operations::cache::{self, shard_of_key};
 use crate::operations::client::Client;
+use crate::operations::counters;
 use crate::operations::permissions::check_cache;
 use crate::operations::quotas::Cost;
 use crate::operations::shared::Shared;
@@ -41,6 +42,9 @@ pub(crate) async fn admit(
         let (namespace, name) = (sent.namespace.as_str(), sent.cache.as_str());
         let (id, write) = (client.cache_id(tenant, namespace, name)?, decode(&sent)?);
         allow(&client.principal, &id, &plain_op(&write))?;
+        if let Change::Add { ttl_ms, .. } = write.change {
+            counters::check_ttl(&client.shared, ttl_ms)?;
+        }
         let spec = client.cache(&id).await?.spec();
         if let Kind::Memory { .. } = spec.kind {
             let message = format!("cache {id} is in memory; a transaction needs a durable cache");
@@ -72,7 +76,10 @@ fn decode(sent: &CacheWrite) -> Result<TransactionWrite, Failure> {
             ttl_ms: sent.ttl_ms,
         },
         CacheWrite::DELETE => Change::Delete,
-        CacheWrite::ADD => Change::Add(sent.delta),
+        CacheWrite::ADD => Change::Add {
+            delta: sent.delta,
+            ttl_ms: sent.ttl_ms,
+        },
         CacheWrite::CHECK => Change::Check,
         kind => return Err(invalid(format!("unknown kind {kind} of cache write"))),
     };
@@ -103,10 +110,11 @@ fn plain_op(write: &TransactionWrite) -> CacheOp {
             condition: None,
         },
         Change::Delete => delete(key),
-        Change::Add(delta) => CacheOp::Add {
+        Change::Add { delta, ttl_ms } => CacheOp::Add {
             key,
             delta,
             id: None,
+            ttl_ms,
         },
         Change::Check => CacheOp::Get { key },
     }
@@ -149,6 +157,9 @@ pub(super) async fn control(
     let writes = writes.collect::<Result<Vec<_>, _>>()?;
     let shard = handle.index(ask.shard)?;
     let admission = shared.caches.admit(&handle, shard).await?;
+    if let Err(rejection) = charge_counters(shared, &handle.spec().id, &admission.actor, &writes) {
+        return Ok(Some(rejected(rejection)));
+    }
     let outcome = submit(&admission.actor, control, writes);
     drop(admission);
     let CacheAnswer::Transaction(Some(mut rejection)) = outcome.await? else {
@@ -156,6 +167,28 @@ pub(super) async fn control(
     };
     rejection.message = format!("cache `{name}`: {}", rejection.message);
     Ok(Some(rejected(rejection)))
+}
+
+/// Charges the counters that a `Begin`'s writes would create to the `counters` quotas.
+fn charge_counters(
+    shared: &Shared,
+    id: &CacheId,
+    actor: &CacheActor,
+    writes: &[TransactionWrite],
+) -> Result<(), Rejection> {
+    let creates = |it: &&TransactionWrite| {
+        matches!(it.change, Change::Add { .. }) && !actor.has_counter(&it.key)
+    };
+    let created = writes.iter().filter(creates).count() as u64;
+    if created == 0 {
+        return Ok(());
+    }
+    let used = shared.quotas.of(&id.tenant, &shared.names.catalogue());
+    let charged = used.create_counters(id.namespace.as_str(), created);
+    charged.map_err(|exceeded| Rejection {
+        kind: RejectionKind::WriteRefused,
+        message: shared.exceeded(exceeded).message,
+    })
 }
 
 /// Passes a `Begin` or a marker to an open shard at once. The future only waits for the answer.

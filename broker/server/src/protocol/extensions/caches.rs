@@ -22,6 +22,7 @@ use crate::logs::cache::values::Done;
 use crate::operations::cache;
 use crate::operations::cache::{Of, shard_of};
 use crate::operations::client::Client;
+use crate::operations::counters;
 use crate::operations::permissions::check_cache;
 
 /// The most bytes of values in one page of a list or a multi-key get. This is well below the frame limit.
@@ -66,13 +67,14 @@ pub(crate) async fn turn(client: &Arc<Client>, Turn { names, requests }: Turn) {
     let mut batch = Vec::with_capacity(requests.len());
     for (ask, caller) in requests {
         let allowed = id.as_ref().map_err(Failure::clone);
-        let (id, call) = match allowed.and_then(|id| Ok((id, allow(client, id, decode(ask)?)?))) {
-            Ok(allowed) => allowed,
-            Err(failure) => {
-                caller.fail(failure);
-                continue;
-            }
-        };
+        let (id, call) =
+            match allowed.and_then(|id| Ok((id, allow(client, id, decode(client, ask)?)?))) {
+                Ok(allowed) => allowed,
+                Err(failure) => {
+                    caller.fail(failure);
+                    continue;
+                }
+            };
         let handle = match &found {
             Some(found) => found,
             None => found.insert(client.cache(id).await),
@@ -126,7 +128,7 @@ fn allow(client: &Client, id: &CacheId, call: Call) -> Result<Call, Failure> {
     clippy::wildcard_enum_match_arm,
     reason = "dispatch sends only this family's calls here"
 )]
-fn decode(ask: Ask) -> Result<Call, Failure> {
+fn decode(client: &Client, ask: Ask) -> Result<Call, Failure> {
     Ok(match ask {
         Ask::CacheGet(get) => {
             let key = text_bytes(&get.key);
@@ -172,10 +174,12 @@ fn decode(ask: Ask) -> Result<Call, Failure> {
             Call::List(op, Kind::List, list.shard)
         }
         Ask::CounterAdd(add) => {
+            counters::check_ttl(&client.shared, add.ttl_ms)?;
             let op = CacheOp::Add {
                 key: text_bytes(&add.key),
                 delta: add.delta,
                 id: add.once,
+                ttl_ms: add.ttl_ms,
             };
             Call::One(op, Kind::Add)
         }
@@ -248,17 +252,27 @@ fn reply(asked: &Kind, answer: CacheAnswer) -> Result<Reply, Refused> {
                 more,
             })
         }
-        (Kind::Add, CacheAnswer::Sum { sum, repeated }) => Reply::CounterAdd(CounterValue {
+        (
+            Kind::Add,
+            CacheAnswer::Sum {
+                sum,
+                repeated,
+                expires_in_ms,
+            },
+        ) => Reply::CounterAdd(CounterValue {
             value: sum,
             repeated,
+            expires_in_ms,
         }),
         (Kind::Sum, CacheAnswer::Sum { sum, .. }) => Reply::CounterGet(CounterValue {
             value: sum,
             repeated: false,
+            expires_in_ms: None,
         }),
         (Kind::DeleteCounter, CacheAnswer::Sum { sum, .. }) => Reply::CounterDelete(CounterValue {
             value: sum,
             repeated: false,
+            expires_in_ms: None,
         }),
         (Kind::ListCounters, CacheAnswer::Counters { rows, more }) => {
             let listed = rows.into_iter().map(|(key, value)| CounterListing {

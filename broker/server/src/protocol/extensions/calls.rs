@@ -372,6 +372,7 @@ mod tests {
         let (first, second) = (Caller::new(&answers, 1), Caller::new(&answers, 2));
         let reply = Reply::CounterGet(CounterValue {
             value: Some(3),
+            expires_in_ms: None,
             repeated: false,
         });
         second.answer(Ok(reply.clone()));

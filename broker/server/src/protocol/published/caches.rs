@@ -156,6 +156,7 @@ pub(super) async fn counter_add(state: &StreamState, ask: CounterAdd) -> Answere
         key: bytes(ask.key),
         delta: ask.delta,
         id: None,
+        ttl_ms: None,
     };
     let names = (&*ask.tenant_id, &*ask.namespace, &*ask.cache);
     sum(&one(state, names, op).await?, ask.request_id)

@@ -13,6 +13,8 @@ layout! {
         delta: i64,
         /// An idempotency key of 1 to 128 bytes. A repeated add with the same key is not applied again.
         once: Option<Bytes> = 0x0001,
+        /// The time to live in milliseconds, for a counter that has no expiry yet. It must not be 0.
+        ttl_ms: Option<u64> = 0x0002,
     }
 }
 
@@ -31,6 +33,8 @@ layout! {
         value: Option<i64> = 0x0001,
         /// The add is a duplicate, and the value is the result of the original add.
         repeated: bool = 0x0002,
+        /// The time until the counter expires, in milliseconds. Sent only in reply to an add with `ttl_ms`.
+        expires_in_ms: Option<u64> = 0x0004,
     }
 }
 

@@ -20,6 +20,7 @@ const FIELDS: &[Field] = &[
     Field::shown("cache_bytes", size),
     Field::shown("stream_retention_bytes", size),
     Field::plain("topic_retention_seconds"),
+    Field::plain("counters"),
 ];
 /// The value that removes a limit.
 const NONE: &str = "none";
@@ -91,6 +92,7 @@ fn given(set: &QuotaSet) -> Result<Map<String, Value>, Failure> {
         ),
         ("subscriptions", &set.subscriptions),
         ("connections", &set.connections),
+        ("counters", &set.counters),
     ];
     let mut limits = Map::new();
     for (name, text) in sizes {
@@ -186,6 +188,7 @@ mod tests {
             subscriptions: None,
             connections: None,
             cache_bytes: None,
+            counters: None,
             stream_retention_bytes: None,
             topic_retention: None,
         }

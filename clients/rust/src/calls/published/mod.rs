@@ -62,7 +62,7 @@ async fn translate(brokers: &Arc<Brokers>, call: &Call, how: How) -> Asked {
         Ask::CacheGet(ask) => asking.cache_get(ask.key.to_string()).await,
         Ask::CachePut(ask) => asking.cache_put(ask).await,
         Ask::CacheDelete(ask) => asking.cache_delete(ask).await,
-        Ask::CounterAdd(ask) if ask.once.is_none() => {
+        Ask::CounterAdd(ask) if ask.once.is_none() && ask.ttl_ms.is_none() => {
             let value = asking.counter_add(ask.key.to_string(), ask.delta).await?;
             Ok(Reply::CounterAdd(value))
         }
@@ -300,7 +300,11 @@ impl<'a> Asking<'a> {
         let answer = self.send(add, Features::COUNTERS, "counters").await?;
         let value = answer!(answer, CounterValue, self.request_id)?.value;
         let repeated = false;
-        Ok(CounterValue { value, repeated })
+        Ok(CounterValue {
+            value,
+            repeated,
+            expires_in_ms: None,
+        })
     }
 
     async fn counter_get(&self, key: String) -> Asked {
@@ -309,7 +313,11 @@ impl<'a> Asking<'a> {
         let answer = self.send(get, Features::COUNTERS, "counters").await?;
         let value = answer!(answer, CounterValue, self.request_id)?.value;
         let repeated = false;
-        Ok(Reply::CounterGet(CounterValue { value, repeated }))
+        Ok(Reply::CounterGet(CounterValue {
+            value,
+            repeated,
+            expires_in_ms: None,
+        }))
     }
 
     async fn state_get(&self, ask: &StateGet) -> Asked {
