@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// The settings of a consumer group. Its limits are divided evenly among the stream's shards.
+/// The settings of a consumer group. Its limits apply to all of the stream's shards together.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct GroupSettings {
@@ -28,7 +28,7 @@ pub struct Rate {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum BadGroupSettings {
-    /// A limit is lower than the shard count, so some shard could never run a job.
+    /// A limit is lower than the shard count, so busy shards could keep another from ever running a job.
     #[error(
         "{limit} is {jobs}, but must be at least {shards}: one job for each shard of the stream"
     )]

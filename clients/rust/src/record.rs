@@ -36,7 +36,7 @@ impl Record {
     }
 
     /// Sets the key. Records with the same key go to the same shard, in order. An empty key counts as a key. Records
-    /// without a key go to shard 0.
+    /// without a key go to shard 0, unless the stream spreads them.
     #[must_use]
     pub fn key(mut self, key: impl Into<Bytes>) -> Self {
         self.key = Some(key.into());

@@ -6,7 +6,7 @@ use felix_model::{CacheName, Namespace, NodeId, RevokedKind, StreamName, TenantI
 
 use crate::catalogue::{Catalogue, TenantEntry};
 use crate::check::{self, Invalid};
-use crate::cluster::{ClusterCommand, ClusterConflict, DISK_RECOVERY};
+use crate::cluster::{ClusterCommand, ClusterConflict, DISK_RECOVERY, TRANSACTIONS};
 use crate::command::Command;
 use crate::event::Event;
 use crate::limits::{BATCH_ITEMS_MAX, KEYS_PER_TENANT_MAX, RULES_PER_TENANT_MAX, SHARDS_MAX};
@@ -369,6 +369,7 @@ impl Catalogue {
         }
         for stream in &new_streams {
             self.check_history(stream)?;
+            self.check_spread(stream.spread_keyless)?;
         }
         let (streams, caches) = (new_streams, new_caches);
         Ok(Decision::Change(Event::ResourcesCreated {
@@ -376,6 +377,14 @@ impl Catalogue {
             caches,
             assigned: Vec::new(),
         }))
+    }
+
+    /// Refuses `spread_keyless` while the cluster may have brokers that do not know it.
+    fn check_spread(&self, is_used: bool) -> Result<(), Refused> {
+        if is_used && self.cluster().awaits_finalize(TRANSACTIONS) {
+            return Err(ClusterConflict::NotFinalized(TRANSACTIONS).into());
+        }
+        Ok(())
     }
 
     fn update_stream(
@@ -405,6 +414,8 @@ impl Catalogue {
         set(&mut now.local_retention, patch.local_retention);
         now.may_have_history |= now.history;
         self.check_history(&now)?;
+        set(&mut now.spread_keyless, patch.spread_keyless);
+        self.check_spread(now.spread_keyless)?;
         if let Some(covers) = patch.retention_covers_commits {
             let cluster = self.cluster();
             if cluster.brokers().next().is_some()

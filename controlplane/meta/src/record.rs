@@ -180,6 +180,9 @@ pub struct StreamRecord {
     #[serde(default, skip_serializing_if = "is_default")]
     #[schema(value_type = Option<String>)]
     pub routing: Routing,
+    /// Whether records without a key use every shard. Otherwise they go to shard 0, and keep their order.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub spread_keyless: bool,
     /// When records are flushed to disk.
     #[serde(default)]
     pub sync: SyncMode,
@@ -256,6 +259,9 @@ pub struct StreamSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
     pub routing: Option<Routing>,
+    /// Whether records without a key use every shard; default `false`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub spread_keyless: Option<bool>,
     /// When records are flushed to disk; default `periodic`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sync: Option<SyncMode>,
@@ -297,6 +303,7 @@ impl StreamSpec {
             durable: true,
             region: None,
             routing: None,
+            spread_keyless: None,
             sync: None,
             overflow: None,
             cleanup: None,
@@ -316,6 +323,9 @@ pub struct StreamPatch {
     /// Copies of each shard.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replication_factor: Option<u32>,
+    /// Whether records without a key use every shard.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub spread_keyless: Option<bool>,
     /// Replaces both retention limits.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retention: Option<Retention>,

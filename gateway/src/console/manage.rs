@@ -36,6 +36,7 @@ pub(super) struct StreamSettings {
     consistency: Option<Consistency>,
     sync: Option<SyncMode>,
     cleanup: Option<Cleanup>,
+    spread_keyless: Option<bool>,
     retention_age: Option<String>,
     retention_size: Option<String>,
     max_record_size: Option<String>,
@@ -69,6 +70,7 @@ pub(super) async fn create_stream(
         sync: settings.sync,
         cleanup: settings.cleanup,
         retention: settings.retention(Retention::default())?,
+        spread_keyless: settings.spread_keyless,
         max_record_bytes: settings.max_record_bytes()?,
         ..StreamSpec::new(name(&new.name)?)
     };
@@ -92,6 +94,7 @@ pub(super) async fn change_stream(
         sync: settings.sync,
         cleanup: settings.cleanup,
         retention: Some(settings.retention(before)?).filter(|after| *after != before),
+        spread_keyless: settings.spread_keyless,
         max_record_bytes: settings.max_record_bytes()?,
         ..StreamPatch::default()
     };

@@ -61,8 +61,17 @@ pub(super) async fn publish(
     }
     let client = caller.client(&namespace).await?;
     let width = client.stream_shards(&stream).await?;
-    let published = client.publish(&stream, record).await?;
-    let shard = key.map_or(0, |key| width.routing.shard(Some(&key), width.shards).0);
+    let shard = width.choose_shard(key.as_deref());
+    let published = match key {
+        Some(_) => client.publish(&stream, record).await?,
+        None => {
+            client
+                .publisher(&stream)?
+                .shard(shard)
+                .publish(record)
+                .await?
+        }
+    };
     Ok(Json(Published {
         shard,
         offset: published.offset,

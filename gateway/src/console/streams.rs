@@ -60,6 +60,7 @@ struct Settings {
     consistency: Consistency,
     replication_factor: u32,
     routing: String,
+    spread_keyless: bool,
     cleanup: Cleanup,
     region: Option<String>,
     retention_age: Option<String>,
@@ -299,6 +300,7 @@ impl Settings {
             consistency: record.consistency,
             replication_factor: record.replication_factor,
             routing: record.routing.to_string(),
+            spread_keyless: record.spread_keyless,
             cleanup: record.cleanup,
             region: record.region,
         }

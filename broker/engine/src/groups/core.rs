@@ -10,6 +10,7 @@ use super::io::{Effect, FeedId, LogKind, Moment, ReadId, Want};
 use super::limits;
 use super::log::GroupLogWriter;
 use super::request::{Answer, Holder, Outcome, Poll, SettleRefused, Ticket};
+use super::sharing::Outbox;
 use crate::options::CommitWhen;
 
 /// Identifies a group in memory. Ids are never reused, so a late event for a deleted group cannot reach another group.
@@ -39,6 +40,7 @@ pub(super) enum Timer {
     Wait(GroupId, Ticket),
     Rest(GroupId, u64),
     Rate(GroupId),
+    Share(GroupId),
 }
 
 /// Which records a poll takes.
@@ -160,6 +162,9 @@ pub(super) struct Core {
     early_reads: Vec<(u64, ReadId, Vec<Want>)>,
     settling: BTreeMap<SettlingId, Settling>,
     pub(super) feeds: BTreeMap<FeedId, GroupId>,
+    /// Whether the shards of a group may pass permits to each other.
+    pub(super) is_sharing: bool,
+    pub(super) outbox: Outbox,
     names: u64,
     pub(super) effects: Vec<Effect>,
 }
@@ -187,6 +192,8 @@ impl Core {
             early_reads: Vec::new(),
             settling: BTreeMap::new(),
             feeds: BTreeMap::new(),
+            is_sharing: false,
+            outbox: Outbox::new(),
             names: 0,
             effects: Vec::new(),
         }

@@ -22,6 +22,7 @@ use super::key_order::KeyOrder;
 use super::log::{Change, Fields, NewDeadLetter, Writer, kind};
 use super::ranges::{Ranges, Run};
 use super::settings::ShardSettings;
+use super::sharing::Share;
 
 /// The durable part of a group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -46,6 +47,8 @@ pub(super) struct Fold {
     pub(super) order: KeyOrder,
     /// How many jobs started at each recent time. Tracked only while the group has a rate limit.
     pub(super) starts: BTreeMap<u64, u64>,
+    /// The stored permits by shard. Shard 0 has those of all other shards, and each other shard only its own.
+    pub(super) shares: BTreeMap<u32, Share>,
 }
 
 /// One record that was handed out and is not finished.
@@ -131,6 +134,9 @@ impl Fold {
                 self.pass(*next);
             }
             Change::Settings(settings) => self.settings = Some(*settings),
+            Change::Share(share) => {
+                self.shares.insert(share.shard, *share);
+            }
             Change::Started { at, count } => {
                 let rate = self.settings.and_then(|settings| settings.group.rate);
                 // Keep the counts for two periods of the rate limit, because `at` is rounded up and can be ahead of the
@@ -313,6 +319,12 @@ impl Fold {
         }
         out.number_pairs(self.order.iter());
         out.number_pairs(self.starts.iter().map(|(at, count)| (*at, *count)));
+        if !self.shares.is_empty() {
+            out.number(self.shares.len() as u64);
+            for share in self.shares.values() {
+                share.encode(&mut out);
+            }
+        }
         out
     }
 
@@ -373,6 +385,10 @@ impl Fold {
             fold.order.insert(offset, key);
         }
         fold.starts.extend(fields.number_pairs()?);
+        if !fields.is_empty() {
+            let shares = fields.pairs(Share::decode)?.into_iter();
+            fold.shares.extend(shares.map(|share| (share.shard, share)));
+        }
         Some(fold)
     }
 

@@ -14,6 +14,7 @@ use super::log::Change;
 use super::ranges::Run;
 use super::request::{Answer, Description, GroupName, Holder, Settle, SettleRefused, Ticket};
 use super::reservations::ParkedClaim;
+use super::sharing::Sharing;
 
 /// A placeholder for a claim's worker after a restart, when its name is no longer known. Any worker may settle these
 /// claims.
@@ -56,6 +57,7 @@ pub(super) struct Group {
     pub(super) reclaimed: BTreeMap<Arc<[u8]>, u64>,
     /// The time of the last request.
     pub(super) used: TimeMs,
+    pub(super) sharing: Sharing,
 }
 
 impl Group {
@@ -78,6 +80,7 @@ impl Group {
             feed: None,
             reclaimed: BTreeMap::new(),
             used: core.now(),
+            sharing: Sharing::default(),
         }
     }
 

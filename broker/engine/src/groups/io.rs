@@ -8,6 +8,7 @@ use felix_model::{Offset, Record, TimeMs};
 
 use super::request::{Answer, GroupRequest, ScheduleId, Ticket};
 use super::reservations::Acks;
+use super::sharing::ShareMessage;
 use crate::batch::Batch;
 use crate::refused::{AppendRefused, WriteFailure};
 
@@ -154,6 +155,8 @@ pub enum Input {
         /// The result of the append.
         outcome: Result<(), AppendRefused>,
     },
+    /// A message from another shard about a group's limits.
+    Share(ShareMessage),
     /// The time given by [`Groups::next_timeout`](super::Groups::next_timeout) has passed.
     Timeout,
     /// Write the whole state to the group log, so that compaction can drop older records.

@@ -128,6 +128,18 @@ pub const BLOCKED_MAX: usize = 10_000;
 /// renewals.
 pub const RESTORED_CLAIM_MS: u64 = 15_000;
 
+/// The pause between a shard's reports to shard 0 about a group with limits, in milliseconds.
+pub const SHARE_MS: u64 = 250;
+
+/// The pause between reports once a group has had no poll for that long, in milliseconds.
+pub const SHARE_IDLE_MS: u64 = 2_000;
+
+/// How long a shard asks for more of a group's limits after they held a poll back, in milliseconds.
+pub const SHARE_SHORT_MS: u64 = 2_000;
+
+/// Shard 0 forgets what another shard asked for after this many milliseconds without a report.
+pub const SHARE_SILENT_MS: u64 = 5_000;
+
 /// The longest cron expression, in bytes. All recurring schedules of a shard must fit into one frame and into one
 /// checkpoint.
 pub const CRON_BYTES_MAX: usize = 256;

@@ -27,6 +27,7 @@
 //! 21 advanced     due ms                the next run of a recurring schedule
 //! 22 retained     start, covers commits, count, (offset, append ms)*, keys from, count, (key, digest, offset, ms)*
 //! 23 control      at ms, a transaction's `Begin` or marker as a control batch, count, (group, runs)*
+//! 31 share        shard, version, running jobs, starts      a shard's permits under the group's limits
 //! 32 checkpoint   everything before it is superseded by the states that follow in the same batch
 //! 33 group        the state of a group
 //! 34 schedule     the state of a schedule
@@ -52,6 +53,7 @@ use self::fields::VERSION;
 pub(super) use self::fields::{Fields, Writer};
 use super::ranges::Run;
 use super::reservations::ControlRecord;
+use super::sharing::Share;
 use super::{Cron, Retained, ShardSettings};
 use crate::transactions::Gate;
 
@@ -80,6 +82,7 @@ pub(super) enum Change {
     },
     Policy(Option<RetryPolicy>),
     Settings(ShardSettings),
+    Share(Share),
     Queued {
         next: u64,
         runs: Vec<Run>,
@@ -237,6 +240,7 @@ pub(super) mod kind {
     pub(in super::super) const ADVANCED: u8 = 21;
     pub(in super::super) const RETAINED: u8 = 22;
     pub(in super::super) const CONTROL: u8 = 23;
+    pub(in super::super) const SHARE: u8 = 31;
     pub(in super::super) const CHECKPOINT: u8 = 32;
     pub(in super::super) const GROUP: u8 = 33;
     pub(in super::super) const SCHEDULE: u8 = 34;
@@ -287,6 +291,10 @@ impl Change {
                 out.kind(kind::SETTINGS);
                 settings.encode(out);
             }
+            Self::Share(share) => {
+                out.kind(kind::SHARE);
+                share.encode(out);
+            }
             Self::Queued { next, runs, keys } => {
                 out.kind(kind::QUEUED);
                 out.number(*next);
@@ -335,6 +343,7 @@ impl Change {
             },
             kind::POLICY => Self::Policy(fields.policy()?),
             kind::SETTINGS => Self::Settings(ShardSettings::decode(fields)?),
+            kind::SHARE => Self::Share(Share::decode(fields)?),
             kind::QUEUED => Self::Queued {
                 next: fields.number()?,
                 runs: fields.runs()?,
@@ -421,7 +430,7 @@ impl Entry {
         }
         let key = || record.key.clone().ok_or_else(malformed);
         match kind {
-            kind::DELIVERED..=kind::STARTED => {
+            kind::DELIVERED..=kind::STARTED | kind::SHARE => {
                 let change = Change::decode(kind, &mut fields).ok_or_else(malformed)?;
                 Ok(Self::Group(key()?, change))
             }
@@ -485,6 +494,7 @@ mod tests {
                 keys: vec![(3, u64::MAX)],
             },
             Change::Settings(ShardSettings::default()),
+            Change::Share(Share::default()),
             Change::Started { at: 7, count: 2 },
             Change::Discarded(runs),
             Change::Moved { to: 12 },

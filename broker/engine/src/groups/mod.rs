@@ -11,7 +11,7 @@
 //!
 //! `fold.rs` holds the durable state, and `log.rs` defines its format. The other main modules handle polls
 //! (`serve.rs`), acks (`settle.rs`), retries (`retry.rs`), ordering by key (`select.rs`), a group's limits
-//! (`settings.rs`), transactions (`reservations.rs`) and scheduled records (`schedule.rs`).
+//! (`settings.rs`, `sharing.rs`), transactions (`reservations.rs`) and scheduled records (`schedule.rs`).
 //!
 //! The guarantees:
 //!
@@ -33,6 +33,7 @@ mod key_order;
 pub mod limits;
 mod log;
 mod page;
+mod permits;
 mod ranges;
 mod replay;
 mod request;
@@ -44,6 +45,7 @@ mod select;
 mod serve;
 mod settings;
 mod settle;
+mod sharing;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -54,6 +56,7 @@ pub use crate::deprecated::groups::*;
 pub use cron::{BadRecurrence, Cron};
 pub use io::{Effect, FeedEnd, FeedId, Found, Input, LogKind, Moment, ReadId, Want};
 pub use log::GroupLogRefused;
+pub use permits::Permits;
 pub use replay::{Keeping, Replay};
 pub use request::{
     Answer, BadGroupName, DeadLetterView, Delivery, Description, GroupName, GroupRefused,
@@ -65,6 +68,7 @@ pub use retained::{RETAINED_KEYS_MAX, Retained};
 pub use schedule::{InDoubt, SCHEDULE_HEADER, schedule_of};
 pub use serve::carried_bytes;
 pub use settings::ShardSettings;
+pub use sharing::ShareMessage;
 
 use self::core::{Core, GroupId, Reading, Timer};
 use self::group::Group;
@@ -295,6 +299,7 @@ impl Groups {
             Input::Appended { id, outcome } => {
                 self.schedules.appended(&mut self.core, id, outcome);
             }
+            Input::Share(message) => self.handle_share(&message),
             Input::Timeout => self.timeout(),
             Input::Checkpoint => self.write_checkpoint(),
             Input::Close => {
@@ -321,6 +326,7 @@ impl Groups {
             | Input::LaneFlushed { .. }
             | Input::LaneFailed { .. }
             | Input::Appended { .. }
+            | Input::Share(_)
             | Input::Timeout
             | Input::Checkpoint => {}
         }
@@ -460,6 +466,11 @@ impl Groups {
                 Timer::Rate(group) => {
                     if let Some(group) = self.groups.get_mut(&group) {
                         group.serve(&mut self.core);
+                    }
+                }
+                Timer::Share(group) => {
+                    if let Some(group) = self.groups.get_mut(&group) {
+                        group.share_timer_fired(&mut self.core);
                     }
                 }
                 Timer::Rest(group, offset) => {

@@ -78,6 +78,7 @@ impl Group {
             if most == 0 {
                 core.crowded |= core.claims >= limits::CLAIMS_MAX;
                 if self.allowance(core) == 0 {
+                    self.sharing.short_until = core.now().plus(limits::SHARE_SHORT_MS);
                     self.wait_for_rate(core);
                     self.dismiss(core);
                 }

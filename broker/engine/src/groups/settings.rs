@@ -8,6 +8,7 @@ use super::Groups;
 use super::core::{Core, Timer};
 use super::group::Group;
 use super::log::{Change, Fields, Writer};
+use super::permits::Permits;
 use super::request::{Answer, GroupName, GroupRefused, Ticket};
 
 /// Job starts are counted in this many time buckets per period of the rate limit. That bounds the memory, and lowers
@@ -26,10 +27,9 @@ pub struct ShardSettings {
 }
 
 impl ShardSettings {
-    /// This shard's part of a limit for the whole group. The parts of all shards add up to `limit`.
-    fn part(&self, limit: u32) -> usize {
-        let shards = self.shards.max(1);
-        (limit / shards) as usize + usize::from(self.shard < limit % shards)
+    /// The limits of the whole group.
+    pub(super) fn limits(&self) -> Permits {
+        Permits::of(self.group)
     }
 
     pub(super) fn encode(&self, out: &mut Writer) {
@@ -68,7 +68,12 @@ impl Groups {
             return self.refuse(ticket, GroupRefused::BadSettings(bad));
         }
         self.with_group(ticket, name, |group, core| {
+            let terms = |it: ShardSettings| (it.group.max_running, it.group.rate, it.shards);
+            let before = group.fold.settings.map(terms);
             group.configure(core, &Change::Settings(settings));
+            if before != Some(terms(settings)) {
+                group.limits_changed(core, settings);
+            }
             core.answer(ticket, Answer::Settings(Some(settings.group)));
             group.serve(core);
         });
@@ -103,14 +108,26 @@ impl Group {
     /// How many jobs the limits allow to start now.
     pub(super) fn allowance(&self, core: &Core) -> usize {
         let settings = self.fold.settings.unwrap_or_default();
-        let left = |limit: Option<u32>, used| {
-            limit.map_or(usize::MAX, |limit| {
-                settings.part(limit).saturating_sub(used)
-            })
-        };
-        let started: u64 = self.recent_starts(core).map(|(_, count)| count).sum();
-        let rate = settings.group.rate.map(|rate| rate.jobs);
-        left(settings.group.max_running, self.claimed).min(left(rate, started as usize))
+        let GroupSettings {
+            max_running, rate, ..
+        } = settings.group;
+        if max_running.is_none() && rate.is_none() {
+            return usize::MAX;
+        }
+        let free = self.held(settings).minus(self.permits_in_use(core));
+        let running = max_running.map_or(u32::MAX, |_| free.running);
+        running.min(rate.map_or(u32::MAX, |_| free.starts)) as usize
+    }
+
+    /// The running jobs and the recent starts, each only if the group has a limit on them.
+    pub(super) fn permits_in_use(&self, core: &Core) -> Permits {
+        let settings = self.settings();
+        let small = |count: u64| u32::try_from(count).unwrap_or(u32::MAX);
+        let started = || small(self.recent_starts(core).map(|(_, count)| count).sum());
+        Permits {
+            running: (settings.max_running).map_or(0, |_| small(self.claimed as u64)),
+            starts: settings.rate.map_or(0, |_| started()),
+        }
     }
 
     /// Writes the number of started jobs to the group log, so that the rate limit also holds across a restart.

@@ -24,6 +24,7 @@ pub(crate) fn internal_spec(id: StreamId) -> StreamSpec {
         incarnation: Incarnation(1),
         shards: KAFKA_GROUP_SHARDS,
         routing: Routing::Modulo,
+        spread_keyless: false,
         max_record_bytes: u32::try_from(RECORD_BYTES_MAX).unwrap_or(u32::MAX),
         timestamps: felix_meta::Timestamps::default(),
         retention_covers_commits: false,

@@ -21,6 +21,8 @@ pub(crate) struct Handle<S: Spec> {
     gone: AtomicBool,
     is_in_memory: bool,
     slots: Slots<S>,
+    /// Counts the calls of `next_shard`.
+    turns: AtomicU32,
 }
 
 /// A list that can grow while its items are borrowed.
@@ -88,6 +90,7 @@ impl<S: Spec> Handle<S> {
     pub(super) fn new(spec: S) -> Arc<Self> {
         Arc::new(Self {
             gone: AtomicBool::new(false),
+            turns: AtomicU32::new(0),
             is_in_memory: spec.sync().is_none(),
             slots: Slots::new(spec.shards() as usize),
             spec: RwLock::new(Arc::new(spec)),
@@ -110,6 +113,11 @@ impl<S: Spec> Handle<S> {
 
     pub(super) fn set_gone(&self) {
         self.gone.store(true, Ordering::Release);
+    }
+
+    /// Returns each of `shards` shards in turn.
+    pub(crate) fn next_shard(&self, shards: u32) -> ShardIndex {
+        ShardIndex(self.turns.fetch_add(1, Ordering::Relaxed) % shards.max(1))
     }
 
     /// Checks a shard number that a client sent.

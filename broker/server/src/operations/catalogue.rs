@@ -120,6 +120,7 @@ pub(crate) fn spec(record: &StreamRecord, catalogue: &Catalogue, config: &Config
         incarnation: record.incarnation,
         shards: record.shards,
         routing: record.routing,
+        spread_keyless: record.spread_keyless,
         max_record_bytes: record
             .max_record_bytes
             .min(crate::limits::STREAM_RECORD_BYTES_MAX),

@@ -8,6 +8,7 @@ pub(crate) mod counters;
 pub(crate) mod fair_queue;
 pub(crate) mod forward;
 pub(crate) mod group;
+pub(crate) mod group_limits;
 pub(crate) mod members;
 pub(crate) mod permissions;
 mod polls;

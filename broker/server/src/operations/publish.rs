@@ -118,7 +118,7 @@ pub(crate) fn failed(client: &Client, failure: Failure) -> Outcome {
 fn admit(
     client: &Client,
     (handle, spec): (&StreamHandle, &StreamSpec),
-    publish: &Publish,
+    publish: &mut Publish,
     width: Option<&PublishWidth>,
 ) -> Result<(ShardIndex, Size), Failure> {
     let key = publish.key.as_deref();
@@ -127,6 +127,17 @@ fn admit(
     }
     let shard = match publish.shard {
         Some(shard) => handle.index(shard)?,
+        // A sequence number or an expected offset belongs to one shard, so such a publish is not spread.
+        None if spec.spread_keyless
+            && key.is_none()
+            && publish.producer.is_none()
+            && publish.expected.is_none() =>
+        {
+            let shard = handle.next_shard(spec.shards);
+            // Name the shard, or the leader would choose again if the publish is forwarded.
+            publish.shard = Some(shard.0);
+            shard
+        }
         None => spec.routing.shard(key, spec.shards),
     };
     let size = measure(&publish.content, spec)?;

@@ -41,6 +41,7 @@ use crate::logs::transactions::Transactions;
 use crate::metrics::Metrics;
 use crate::operations::catalogue::Names;
 use crate::operations::fair_queue::FairQueue;
+use crate::operations::group_limits;
 use crate::operations::quotas::Quotas;
 use crate::operations::shared::Shared;
 use crate::operations::subscriptions::Subscriptions;
@@ -451,6 +452,8 @@ impl Running {
                 hanging::check(&shared).await;
             }
         });
+        let shared = Arc::clone(&self.shared);
+        self.until_stopped(async move { group_limits::start(&shared).await });
         for timers in [&self.shared.shards.timers, &self.shared.caches.timers].map(Arc::clone) {
             self.until_stopped(async move { timers.run().await });
         }

@@ -18,7 +18,8 @@ use crate::operations::shared::Shared;
 use crate::operations::transactions::participant;
 
 /// Runs each call on its own task, and answers in any order. The number of tasks is bounded,
-/// because a coordinator has only one call in flight for each participant of a transaction.
+/// because a coordinator has only one call in flight for each participant of a transaction, and a group's
+/// shards send only a few messages a second.
 pub(super) async fn serve(
     shared: &Arc<Shared>,
     socket: Socket,
@@ -57,9 +58,12 @@ async fn answer(shared: &Arc<Shared>, frame: ExtensionFrame) -> Bytes {
         let answer = participant::serve(shared, &call)
             .await
             .map_err(Failure::from)?;
-        let reply = match matches!(call.ask, Ask::TransactionKnown(_)) {
-            true => Reply::TransactionKnown(answer),
-            false => Reply::ParticipantControl(answer),
+        let reply = if matches!(call.ask, Ask::TransactionKnown(_)) {
+            Reply::TransactionKnown(answer)
+        } else if matches!(call.ask, Ask::GroupShare(_)) {
+            Reply::GroupShare(answer)
+        } else {
+            Reply::ParticipantControl(answer)
         };
         let mut frame = BytesMut::new();
         let encoded = reply.encode_into(correlation, &mut frame);

@@ -83,6 +83,9 @@ pub struct StreamShardsView {
     /// does not know.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub routing: Option<String>,
+    /// Whether records without a key use every shard. Absent if they all go to shard 0.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub spread_keyless: bool,
 }
 
 /// The routing name for jump consistent hashing.

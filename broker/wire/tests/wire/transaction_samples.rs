@@ -4,7 +4,7 @@ use felix_wire::extension::raw::{
     FetchShard, FetchStream, FetchedShard, KafkaCommits, OffsetAsk, OffsetFound, OffsetOf,
     OffsetsOf, RawAppended, RawOffsetsFound,
 };
-use felix_wire::extension::requests::{Ask, Claim, List, Reply};
+use felix_wire::extension::requests::{Ask, Claim, GroupShare, List, Reply};
 use felix_wire::extension::transactions::{
     Aborted, CacheWrite, ClaimsOf, KafkaFetch, KafkaFetched, KafkaListOffsets, ParticipantAnswer,
     ParticipantControl, ParticipantListing, ProducerListing, ShardAbort, ShardProducers,
@@ -173,6 +173,18 @@ pub(crate) fn asks(p: &Parts) -> Vec<Ask> {
             number: stamp(p),
         }
         .into(),
+        GroupShare {
+            incarnation: p.wide,
+            group: p.text(),
+            from_shard: shard,
+            to_shard: shard,
+            version: p.wide,
+            bound_running: p.narrow,
+            bound_starts: p.narrow,
+            running: p.narrow,
+            starts: p.narrow,
+        }
+        .into(),
     ]
 }
 
@@ -274,6 +286,7 @@ pub(crate) fn replies(p: &Parts) -> Vec<Reply> {
             entry: p.maybe(p.entry()),
         }),
         Reply::ParticipantControl(of_participant.clone()),
-        Reply::TransactionKnown(of_participant),
+        Reply::TransactionKnown(of_participant.clone()),
+        Reply::GroupShare(of_participant),
     ]
 }

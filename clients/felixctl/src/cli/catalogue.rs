@@ -94,6 +94,9 @@ pub struct StreamCreate {
     /// How keys are mapped to shards; murmur2 matches Kafka's clients [default: modulo]
     #[arg(long, value_parser = ["modulo", "jump_hash", "murmur2"], value_name = "HOW")]
     pub routing: Option<String>,
+    /// Spread records without a key over all shards; otherwise they stay in order on shard 0 [default: false]
+    #[arg(long, num_args = 0..=1, default_missing_value = "true", value_name = "BOOL")]
+    pub spread_keyless: Option<bool>,
     /// Region the stream lives in
     #[arg(long, value_name = "REGION")]
     pub region: Option<String>,
@@ -115,6 +118,9 @@ pub struct StreamSet {
     /// state
     #[arg(long)]
     pub retention_covers_commits: bool,
+    /// Spread records without a key over all shards; otherwise they stay in order on shard 0
+    #[arg(long, num_args = 0..=1, default_missing_value = "true", value_name = "BOOL")]
+    pub spread_keyless: Option<bool>,
     /// Copies of each shard; new copies are built while the stream stays in use
     #[arg(long = "replication", value_name = "N")]
     pub replication_factor: Option<u32>,

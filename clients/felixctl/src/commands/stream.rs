@@ -45,6 +45,7 @@ const INFO_FIELDS: &[Field] = &[
     Field::shown("retention_age_seconds", show_seconds),
     Field::shown("retention_bytes", show_bytes),
     Field::plain("routing"),
+    Field::plain("spread_keyless"),
     Field::shown("retention_exempt", show_exempt),
     Field::plain("cleanup"),
     Field::plain("timestamps"),
@@ -146,6 +147,12 @@ impl Streams<'_> {
             .await?;
         let (name, outcome) = (&create.stream, created.outcome());
         self.app.output.say(&format!("stream {name} {outcome}"))?;
+        let is_spread = stream.get("spread_keyless") == Some(&Value::Bool(true));
+        if create.shards > 1 && create.spread_keyless.is_none() && !is_spread {
+            self.app.output.note(&format!(
+                "records without a key all go to shard 0; to use every shard, run `felixctl stream set {name} --spread-keyless`"
+            ));
+        }
         self.show(stream, self.app.output.is_brief())
     }
 
@@ -177,6 +184,7 @@ fn create_body(create: &StreamCreate) -> Value {
         put(body, "timestamps", create.timestamps.clone());
         put(body, "max_record_bytes", create.max_record_size);
         put(body, "routing", create.routing.clone());
+        put(body, "spread_keyless", create.spread_keyless);
         put(body, "region", create.region.clone());
     }
     body
@@ -217,6 +225,7 @@ fn set_body(set: &StreamSet, found: &Value) -> Result<Value, Failure> {
     put(&mut body, "timestamps", set.timestamps.clone());
     put(&mut body, "max_record_bytes", set.max_record_size);
     put(&mut body, "durable", set.durable);
+    put(&mut body, "spread_keyless", set.spread_keyless);
     let covers = set.retention_covers_commits.then_some(true);
     put(&mut body, "retention_covers_commits", covers);
     if body.is_empty() {
@@ -267,6 +276,7 @@ fn flatten(stream: &mut Value) {
         Value::Null,
     );
     object.entry("routing").or_insert_with(|| "modulo".into());
+    object.entry("spread_keyless").or_insert(Value::Bool(false));
     let means = acknowledged_means(object);
     object.insert("acknowledged_means".into(), means.into());
 }
@@ -391,6 +401,7 @@ mod tests {
             retention_age: Some("1h".into()),
             retention_size: None,
             retention_covers_commits: false,
+            spread_keyless: None,
             replication_factor: None,
             consistency: None,
             delivery: None,

@@ -20,6 +20,29 @@ pub struct Width {
     pub shards: u32,
     /// The function that maps a key to its shard.
     pub routing: Routing,
+    /// Whether records without a key use every shard. Otherwise they go to shard 0.
+    pub spread_keyless: bool,
+}
+
+impl Width {
+    pub(super) fn keyed(shards: u32, routing: Routing) -> Self {
+        Self {
+            shards,
+            routing,
+            spread_keyless: false,
+        }
+    }
+
+    /// Chooses the shard for a record with this key. Without a key, that is a random shard if the stream spreads such
+    /// records.
+    #[must_use]
+    pub fn choose_shard(self, key: Option<&[u8]>) -> u32 {
+        if self.spread_keyless && key.is_none() {
+            // Any shard is correct, so a failure to draw a number does no harm.
+            return getrandom::u32().unwrap_or(0) % self.shards.max(1);
+        }
+        self.routing.shard(key, self.shards).0
+    }
 }
 
 pub(crate) async fn ask_width(brokers: &Arc<Brokers>, names: &Names) -> Result<Width, CallFailed> {
@@ -45,7 +68,11 @@ pub(crate) async fn ask_width(brokers: &Arc<Brokers>, names: &Names) -> Result<W
     let routing = routing.map_err(|_| CallFailed::Unsupported {
         feature: "this stream's key routing method",
     })?;
-    Ok(Width { shards, routing })
+    Ok(Width {
+        shards,
+        routing,
+        spread_keyless: view.spread_keyless,
+    })
 }
 
 pub(crate) async fn ask_owners(

@@ -146,7 +146,9 @@ impl Routes {
         let route = self.route(kind, names, slot);
         let leaders = self.leaders(&route, kind, names).await;
         let paths = route.paths_of(leaders.width).await;
-        let Width { shards, routing } = paths.width;
+        let Width {
+            shards, routing, ..
+        } = paths.width;
         let shard = match shard {
             ShardChoice::Index(index) => index,
             ShardChoice::Key(key) => routing.shard(key, shards).0,
@@ -280,7 +282,7 @@ impl Route {
     /// Creates a route. Until the first leader lookup ends, all requests go to the default (entry) broker.
     fn new() -> Arc<Self> {
         let (shards, routing) = (1, Routing::Modulo);
-        let (width, by_shard) = (Width { shards, routing }, Vec::new());
+        let (width, by_shard) = (Width::keyed(shards, routing), Vec::new());
         Arc::new(Self {
             table: tokio::sync::Mutex::new(Table {
                 leaders: Arc::new(Leaders { width, by_shard }),
@@ -346,7 +348,7 @@ async fn look_up(brokers: Arc<Brokers>, kind: ObjectKind, names: Names) -> Optio
     };
     let by_shard = owners.into_iter().map(|owner| owner.addr?.parse().ok());
     Some(Leaders {
-        width: Width { shards, routing },
+        width: Width::keyed(shards, routing),
         by_shard: by_shard.collect(),
     })
 }

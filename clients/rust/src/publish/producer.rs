@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use felix_wire::message::ProducerInit;
@@ -46,6 +47,9 @@ struct Shared {
     /// The stream's shard count and routing, and when they were fetched.
     width: Mutex<Option<(Instant, Width)>>,
     lanes: Mutex<BTreeMap<u32, Arc<Shard>>>,
+    /// How many shards take records without a key. It is looked up once, so that such records never wait for a lookup.
+    keyless_shards: u32,
+    keyless_batches: AtomicU64,
 }
 
 /// One shard's unacknowledged batches, its publish stream and its retry state.
@@ -90,6 +94,12 @@ impl Client {
         // Retrying this request is safe: if an answer is lost, that producer id is simply never used.
         let (ask, needs) = (ProducerInit { request_id }, Features::IDEMPOTENT_PRODUCER);
         let answer = self.query(ask, needs, "producer_init").await?;
+        let keyless_shards = match ask_width(&self.inner.brokers, &target).await {
+            Ok(width) if width.spread_keyless => width.shards,
+            Ok(_) | Err(CallFailed::Unsupported { .. }) => 1,
+            Err(failed) if failed.code() == Code::NotFound.name() => 1,
+            Err(failed) => return Err(failed.into()),
+        };
         let shared = Arc::new(Shared {
             inner: Arc::clone(&self.inner),
             target,
@@ -97,6 +107,8 @@ impl Client {
             slot: self.inner.next_slot(),
             width: Mutex::default(),
             lanes: Mutex::default(),
+            keyless_shards,
+            keyless_batches: AtomicU64::new(0),
         });
         let shard = None;
         Ok(IdempotentProducer { shared, shard })
@@ -164,9 +176,11 @@ impl IdempotentProducer {
         )?;
         let shard = match prepared.shard() {
             ShardChoice::Index(shard) => shard,
-            ShardChoice::Key(None) => 0,
+            ShardChoice::Key(None) => shared.next_keyless_shard(),
             ShardChoice::Key(key) => {
-                let Width { shards, routing } = shared.width().await?;
+                let Width {
+                    shards, routing, ..
+                } = shared.width().await?;
                 routing.shard(key, shards).0
             }
         };
@@ -185,6 +199,13 @@ impl fmt::Debug for IdempotentProducer {
 }
 
 impl Shared {
+    /// Returns each shard in turn. The first follows from the random id, so that short-lived producers spread too.
+    fn next_keyless_shard(&self) -> u32 {
+        let turn = self.keyless_batches.fetch_add(1, Ordering::Relaxed);
+        let shard = self.id.wrapping_add(turn) % u64::from(self.keyless_shards);
+        u32::try_from(shard).unwrap_or(0)
+    }
+
     fn shard(&self, shard: u32) -> Arc<Shard> {
         let mut lanes = self.lanes.lock();
         let new = || {

@@ -105,10 +105,9 @@ async fn route(
         record,
     } in records
     {
-        let shard = match (shard, &record.key) {
-            (Some(shard), _) => shard,
-            (None, None) => 0,
-            (None, Some(key)) => {
+        let shard = match shard {
+            Some(shard) => shard,
+            None => {
                 // Use one shard count for the whole transaction. Otherwise, if the stream gained shards meanwhile,
                 // records with the same key could go to different shards.
                 let width = match widths.get(&stream) {
@@ -118,7 +117,7 @@ async fn route(
                 widths.insert(stream.clone(), width);
                 // If the stream does not exist, use an impossible shard number. The coordinator then refuses it, with
                 // an error that suggests similar stream names.
-                width.map_or(u32::MAX, |it| it.routing.shard(Some(key), it.shards).0)
+                width.map_or(u32::MAX, |it| it.choose_shard(record.key.as_deref()))
             }
         };
         shards.entry((stream, shard)).or_default().push(record);

@@ -408,6 +408,7 @@ async fn without_the_extension_a_consumer_polls_every_shard() {
                             shards: 2,
                             request_id,
                             routing: None,
+                            spread_keyless: false,
                         })
                         .await;
                 }

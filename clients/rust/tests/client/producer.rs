@@ -20,6 +20,17 @@ async fn producer(client: &Client, conn: &FakeConn) -> IdempotentProducer {
                 producer_id: 77,
             })
             .await;
+        drop(stream);
+        let (Message::StreamShards(ask), mut stream) = conn.asked().await else {
+            panic!()
+        };
+        let view = StreamShardsView {
+            shards: 4,
+            request_id: ask.request_id,
+            routing: None,
+            spread_keyless: false,
+        };
+        stream.say(view).await;
     };
     let (producer, ()) = tokio::join!(client.idempotent_producer("orders"), answer);
     producer.unwrap()
@@ -193,6 +204,7 @@ async fn each_shard_has_sequences_of_its_own() {
                 shards: 4,
                 request_id,
                 routing: None,
+                spread_keyless: false,
             })
             .await;
         let mut seen = Vec::new();

@@ -31,6 +31,7 @@ async fn stream_shards_returns_the_shard_count_and_routing() {
                 shards: 4,
                 request_id: ask.request_id,
                 routing,
+                spread_keyless: false,
             })
             .await;
     };
@@ -54,6 +55,7 @@ async fn a_shard_count_of_zero_means_not_found() {
                 shards: 0,
                 request_id,
                 routing: None,
+                spread_keyless: false,
             })
             .await;
     };

@@ -354,6 +354,7 @@ async fn all_shards_are_merged_and_resumed_by_position() {
                 shards: 2,
                 request_id,
                 routing: None,
+                spread_keyless: false,
             })
             .await;
         let mut streams = Vec::new();

@@ -70,6 +70,7 @@ impl Creation<'_> {
             durable: spec.durable,
             region: spec.region.clone(),
             routing: spec.routing.unwrap_or_default(),
+            spread_keyless: spec.spread_keyless.unwrap_or_default(),
             sync: spec.sync.unwrap_or_default(),
             overflow: spec.overflow.unwrap_or_default(),
             cleanup: spec.cleanup.unwrap_or_default(),
@@ -121,6 +122,7 @@ fn matches_request(held: &StreamRecord, wanted: &StreamRecord, spec: &StreamSpec
     let mut wanted = wanted.clone();
     wanted.incarnation = held.incarnation;
     wanted.routing = spec.routing.unwrap_or(held.routing);
+    wanted.spread_keyless = spec.spread_keyless.unwrap_or(held.spread_keyless);
     wanted.sync = spec.sync.unwrap_or(held.sync);
     wanted.overflow = spec.overflow.unwrap_or(held.overflow);
     wanted.cleanup = spec.cleanup.unwrap_or(held.cleanup);

@@ -13,6 +13,8 @@ use crate::template::{TemplateEntry, TemplateRecord};
 impl Catalogue {
     pub(super) fn set_template(&self, template: &TemplateRecord) -> Result<Decision, Refused> {
         check::template(template)?;
+        let mut streams = template.streams.iter();
+        self.check_spread(streams.any(|it| it.spread_keyless.is_some()))?;
         let space =
             self.find_namespace(template.tenant_id.as_ref(), template.namespace.as_ref())?;
         if let Some(held) = space.templates.get(&template.template) {

@@ -31,6 +31,8 @@ pub(crate) struct StreamSpec {
     pub(crate) incarnation: Incarnation,
     pub(crate) shards: u32,
     pub(crate) routing: Routing,
+    /// Whether records without a key use every shard.
+    pub(crate) spread_keyless: bool,
     pub(crate) max_record_bytes: u32,
     /// Whether records from Kafka clients get the producer's time or the broker's.
     pub(crate) timestamps: felix_meta::Timestamps,

@@ -21,6 +21,7 @@ use crate::logs::log::{LogSpec, RecoveryError, Store};
 use crate::logs::open_failed::OpenFailed;
 use crate::logs::spec::{OnDisk, Spec};
 use crate::logs::standby::{Followed, Standby};
+use crate::logs::work_queue::post::SharePost;
 use crate::metrics::Metrics;
 
 impl Spec for StreamSpec {
@@ -149,6 +150,7 @@ pub(crate) struct SideFiles {
 #[derive(Debug, Default)]
 pub(crate) struct Background {
     pub(super) drops: drops::Drops,
+    pub(crate) share_post: SharePost,
     /// Streams whose compaction failed, and when.
     pub(super) not_compacted: Mutex<HashMap<(StreamId, u32), Instant>>,
 }

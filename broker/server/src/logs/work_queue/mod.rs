@@ -3,4 +3,5 @@
 mod compact;
 mod find;
 pub(crate) mod open;
+pub(crate) mod post;
 pub(crate) mod shard;

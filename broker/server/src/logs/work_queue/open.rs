@@ -186,6 +186,7 @@ impl Streams {
     ) -> Result<Arc<QueueActor>, RecoveryError> {
         let (store, spec) = (self.store()?, self.group_log_spec(&handle.spec(), shard)?);
         let state_options = state_snapshot::options(&handle.spec());
+        let post = (self.common.share_post.clone(), handle.spec());
         let (streams, handle) = (Arc::downgrade(self), Arc::downgrade(handle));
         let data = actor.log().ok_or(OpenFailed::Interrupted)?;
         let opened = store.open(&spec, data.role(), move || {
@@ -224,7 +225,7 @@ impl Streams {
         // rewind but keep the stream's new records, and the groups would skip them.
         let needs_flush =
             cut.is_some() || (replicated.is_none() && core.group_log_end() > opened.end);
-        let machine = WorkQueue::new(core, group_log.clone(), actor);
+        let machine = WorkQueue::new(core, group_log.clone(), actor, post);
         let groups = QueueActor::start(machine, Some(group_log.clone()), &self.timers);
         actor.lock().groups = Some(Arc::clone(&groups));
         actor.lock().owes_groups = false;

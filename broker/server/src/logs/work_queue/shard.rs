@@ -7,7 +7,7 @@ use std::sync::{Arc, Weak};
 
 use felix_engine::groups::{
     Acks, Answer, Description, Effect, FeedEnd, FeedId, GroupRequest, Groups, Input, Keeping,
-    Moment, Retained, Ticket, Totals,
+    Moment, Retained, ShareMessage, Ticket, Totals,
 };
 use felix_engine::transactions::Begun;
 use felix_engine::{Draft, ReaderEnd, SubscribeRefused};
@@ -15,10 +15,12 @@ use felix_model::Offset;
 use felix_model::transaction::Control;
 
 use super::find::find;
+use super::post::SharePost;
 use crate::clock::{now, steady};
 use crate::logs::driver::{self, Driver, Io, StateMachine};
 use crate::logs::log::{Log, WriteReport};
 use crate::logs::mailbox::ReaderEvent;
+use crate::logs::stream::StreamSpec;
 use crate::logs::stream::shard::{self as stream, StreamActor};
 use crate::logs::timers::Due;
 
@@ -41,6 +43,9 @@ pub(crate) struct WorkQueue {
     effects: Vec<Effect>,
     waiting: HashMap<Ticket, Reply>,
     due: Due,
+    post: SharePost,
+    /// The stream that messages to other shards name.
+    spec: Arc<StreamSpec>,
 }
 
 impl StateMachine for WorkQueue {
@@ -89,6 +94,7 @@ impl StateMachine for WorkQueue {
             self.perform(effect, &stream, io);
         }
         self.effects = effects;
+        self.post.collect(&mut self.core, &self.spec);
         let earliest = is_full.then(|| moment.wall.plus(FULL_RECHECK_MS));
         let schedule = self.core.next_schedule();
         self.due = Due {
@@ -128,7 +134,12 @@ fn next_ticket() -> Ticket {
 }
 
 impl WorkQueue {
-    pub(super) fn new(core: Groups, group_log: Log, stream: &Arc<StreamActor>) -> Self {
+    pub(super) fn new(
+        core: Groups,
+        group_log: Log,
+        stream: &Arc<StreamActor>,
+        (post, spec): (SharePost, Arc<StreamSpec>),
+    ) -> Self {
         Self {
             core,
             group_log,
@@ -138,6 +149,8 @@ impl WorkQueue {
             effects: Vec::new(),
             waiting: HashMap::new(),
             due: Due::default(),
+            post,
+            spec,
         }
     }
 
@@ -222,6 +235,16 @@ impl QueueActor {
     /// The transactions that have begun here and have no marker yet.
     pub(crate) fn open_transactions(&self) -> Vec<Begun> {
         self.lock().core.open_transactions().copied().collect()
+    }
+
+    /// Passes in another shard's message about a group's limits.
+    pub(crate) fn share(self: &Arc<Self>, message: ShareMessage) {
+        self.request((Input::Share(message), None));
+    }
+
+    /// Runs a turn, so that idle groups notice that the [`SharePost`] has opened.
+    pub(crate) fn notice_post(self: &Arc<Self>) {
+        self.request((Input::Timeout, None));
     }
 
     /// Withdraws a request whose client has left.

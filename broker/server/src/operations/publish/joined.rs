@@ -54,7 +54,7 @@ impl<R: Respond> Gathered<R> {
         &mut self,
         client: &Arc<Client>,
         (name, width): (StreamName<'_>, Option<&PublishWidth>),
-        (publish, options): (Publish, Options),
+        (mut publish, options): (Publish, Options),
         reply: R,
     ) {
         let handle = match stream(client, name).await {
@@ -62,7 +62,7 @@ impl<R: Respond> Gathered<R> {
             Err(failure) => return reply.respond(failed(client, failure)),
         };
         let spec = handle.spec();
-        let (shard, size) = match admit(client, (&handle, &spec), &publish, width) {
+        let (shard, size) = match admit(client, (&handle, &spec), &mut publish, width) {
             Ok(admitted) => admitted,
             Err(failure) => return reply.respond(failed(client, failure)),
         };

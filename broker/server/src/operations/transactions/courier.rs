@@ -78,7 +78,7 @@ fn delivery(answer: &ParticipantAnswer) -> Delivery {
     clippy::wildcard_enum_match_arm,
     reason = "brokers make only these calls"
 )]
-pub(super) async fn call(shared: &Arc<Shared>, call: Call) -> Result<ParticipantAnswer, Failure> {
+pub(crate) async fn call(shared: &Arc<Shared>, call: Call) -> Result<ParticipantAnswer, Failure> {
     let (broker, owner) = match participant::serve(shared, &call).await {
         Ok(answer) => return Ok(answer),
         Err(NotDone::Failed(failure)) => return Err(failure),
@@ -100,7 +100,9 @@ pub(super) async fn call(shared: &Arc<Shared>, call: Call) -> Result<Participant
         .map_err(|_| unreachable())?
         .map_err(|it| it.failure)?
     {
-        Reply::ParticipantControl(answer) | Reply::TransactionKnown(answer) => Ok(answer),
+        Reply::ParticipantControl(answer)
+        | Reply::TransactionKnown(answer)
+        | Reply::GroupShare(answer) => Ok(answer),
         _ => Err(unreadable()),
     }
 }

@@ -3,7 +3,7 @@
 pub(crate) mod caches;
 pub(crate) mod claims;
 pub(crate) mod costs;
-mod courier;
+pub(super) mod courier;
 pub(crate) mod hanging;
 pub(crate) mod participant;
 

@@ -25,6 +25,7 @@ use crate::logs::open_failed::OpenFailed;
 use crate::logs::stream::StreamHandle;
 use crate::logs::stream::marker::Marker;
 use crate::logs::stream::shard::Reply;
+use crate::operations::group_limits;
 use crate::operations::shared::Shared;
 
 /// Why this broker did not carry out a call. The caller tries again.
@@ -68,6 +69,7 @@ pub(crate) async fn serve(shared: &Arc<Shared>, call: &Call) -> Result<Participa
     match &call.ask {
         Ask::ParticipantControl(ask) => control(shared, &call.names, ask).await,
         Ask::TransactionKnown(ask) => known(shared, ask).await,
+        Ask::GroupShare(ask) => group_limits::receive(shared, &call.names, ask).await,
         _ => Err(invalid("this call is not allowed between brokers").into()),
     }
 }

@@ -225,6 +225,7 @@ impl Family {
             | Ask::ShardProducers(_)
             | Ask::ShardAbort(_)
             | Ask::ParticipantControl(_)
+            | Ask::GroupShare(_)
             | Ask::TransactionKnown(_) => Self::Transactions,
             Ask::KafkaJoin(_)
             | Ask::KafkaSync(_)

@@ -507,7 +507,10 @@ fn schedule(spec: &StreamSpec, add: &ScheduleAdd) -> Result<Question, Failure> {
         None => random_id()?,
     };
     let shard = add.shard.unwrap_or_else(|| {
-        let ShardIndex(shard) = spec.routing.shard(add.key.as_deref(), spec.shards);
+        // Spread by id, so that a repeated request reaches the shard that knows the id.
+        let by_id = spec.spread_keyless.then(|| id.as_str().as_bytes());
+        let key = add.key.as_deref().or(by_id);
+        let ShardIndex(shard) = spec.routing.shard(key, spec.shards);
         shard
     });
     let ask = GroupRequest::Schedule {

@@ -78,6 +78,7 @@ pub(crate) async fn answer(state: &mut StreamState, message: Message) {
                         shards: 0,
                         request_id: ask.request_id,
                         routing: None,
+                        spread_keyless: false,
                     }
                     .into(),
                 )),
@@ -278,6 +279,7 @@ fn stream_shards(spec: &crate::logs::stream::StreamSpec, request_id: u64) -> Mes
         shards: spec.shards,
         request_id,
         routing,
+        spread_keyless: spec.spread_keyless,
     }
     .into()
 }

@@ -51,7 +51,8 @@ pub use self::schedule::{
 pub use self::state::{StateEntry, StateGet, StateGot, StateList, StateListed, Versioned};
 pub use self::worker::{
     GroupClaim, GroupConfigured, GroupFail, GroupFailed, GroupPolicy, GroupPolicyGet,
-    GroupPolicySet, GroupRelease, GroupSettingsGet, GroupSettingsSet, GroupWait, GroupWaited,
+    GroupPolicySet, GroupRelease, GroupSettingsGet, GroupSettingsSet, GroupShare, GroupWait,
+    GroupWaited,
 };
 use super::raw::{
     ConsumerDescribe, ConsumerDescribed, ConsumerHeartbeat, ConsumerHeld, KafkaCommit,
@@ -344,6 +345,8 @@ calls! {
     0x0371 ParticipantControl => ParticipantAnswer,
     /// Asks a coordinator whether it will still end a transaction.
     0x0372 TransactionKnown => ParticipantAnswer,
+    /// Moves a part of a group's limits between its shards.
+    0x037f GroupShare => ParticipantAnswer,
 }
 
 impl Ask {

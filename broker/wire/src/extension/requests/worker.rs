@@ -23,6 +23,30 @@ layout! {
 }
 
 layout! {
+    /// A shard's report to shard 0 about a group's limits, or the grant that answers it. Only brokers may send it.
+    GroupShare {
+        /// The stream's incarnation.
+        incarnation: u64,
+        /// The group.
+        group: Text,
+        /// The shard that sends the message.
+        from_shard: u32,
+        /// The shard that receives it.
+        to_shard: u32,
+        /// The version of the reporting shard's share.
+        version: u64,
+        /// The most running jobs that the reporting shard can have.
+        bound_running: u32,
+        /// The most starts in one period that the reporting shard can have.
+        bound_starts: u32,
+        /// The running jobs that are wanted or granted.
+        running: u32,
+        /// The starts in one period that are wanted or granted.
+        starts: u32,
+    }
+}
+
+layout! {
     /// A record is available, or the wait is over.
     GroupWaited {}
 }

@@ -1,6 +1,7 @@
 //! Groups records into batches and sends them as plain, idempotent or scheduled publishes.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::task::Poll;
 use std::time::{Duration, SystemTime};
 
@@ -59,8 +60,18 @@ impl Router {
         match (record.shard, self.width) {
             (Some(shard), _) if self.keep_shards => shard,
             (Some(shard), Some(width)) if record.key.is_none() && shard < width.shards => shard,
+            (_, Some(width)) if self.spreads(record) => {
+                // Start at a different shard in each process, so that short runs spread too.
+                static TURNS: AtomicU32 = AtomicU32::new(0);
+                let turn = TURNS.fetch_add(1, Ordering::Relaxed);
+                turn.wrapping_add(std::process::id()) % width.shards
+            }
             _ => self.by_key(record),
         }
+    }
+
+    fn spreads(self, record: &Record) -> bool {
+        record.key.is_none() && self.width.is_some_and(|width| width.spread_keyless)
     }
 
     fn by_key(self, record: &Record) -> u32 {
@@ -113,7 +124,7 @@ impl Sender {
                 }
             }
             newest.insert(shard, batches.len());
-            let explicit = shard != router.by_key(&line.record);
+            let explicit = shard != router.by_key(&line.record) || router.spreads(&line.record);
             batches.push(Batch {
                 shard,
                 explicit,

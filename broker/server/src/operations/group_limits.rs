@@ -1,0 +1,116 @@
+//! Carries the messages with which a group's shards divide its limits, on this broker or to another.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use felix_engine::groups::{Permits, ShareMessage};
+use felix_meta::TRANSACTIONS;
+use felix_model::{Incarnation, StreamId};
+use felix_wire::error::{Code, Failure};
+use felix_wire::extension::requests::{Call, GroupShare};
+use felix_wire::extension::transactions::ParticipantAnswer;
+use felix_wire::publish::Names;
+use tokio::time::{sleep, timeout};
+
+use super::group;
+use super::shared::Shared;
+use super::transactions::courier;
+use super::transactions::participant::{NotDone, done};
+use crate::logs::stream::StreamSpec;
+
+/// How often to check whether the cluster is finalized.
+const FINALIZE_POLL: Duration = Duration::from_secs(1);
+
+/// A message is given up after this time. The next report replaces it.
+const SEND_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Waits until the cluster is finalized, and then lets the groups of every shard send their messages.
+pub(crate) async fn start(shared: &Arc<Shared>) {
+    while !is_finalized(shared) {
+        sleep(FINALIZE_POLL).await;
+    }
+    let (weak, runtime) = (Arc::downgrade(shared), shared.shards.runtime.clone());
+    shared.shards.common.share_post.open(move |spec, message| {
+        let Some(shared) = weak.upgrade() else { return };
+        runtime.spawn(async move {
+            if let Ok(Err(failure)) = timeout(SEND_TIMEOUT, send(&shared, &spec, message)).await {
+                tracing::debug!(stream = %spec.id, %failure, "a shard cannot reach another to divide a group's limits");
+            }
+        });
+    });
+    for (_, _, actor) in shared.shards.open_shards() {
+        if let Some(groups) = actor.groups() {
+            groups.notice_post();
+        }
+    }
+}
+
+/// A broker that has just started may hold a catalogue from before its cluster was formed, so it needs the feature to
+/// be listed.
+fn is_finalized(shared: &Shared) -> bool {
+    let catalogue = shared.names.catalogue();
+    shared.shards.cluster().is_none()
+        || (catalogue.cluster().enabled_features()).contains(TRANSACTIONS)
+}
+
+async fn send(
+    shared: &Arc<Shared>,
+    spec: &StreamSpec,
+    message: ShareMessage,
+) -> Result<(), Failure> {
+    let id = &spec.id;
+    let names = Names::new(
+        id.tenant.as_str(),
+        id.namespace.as_str(),
+        id.stream.as_str(),
+    );
+    let names = names.map_err(|error| Failure::new(Code::Internal, error.to_string()))?;
+    let ask = GroupShare {
+        incarnation: spec.incarnation.0,
+        group: message.group.as_str().into(),
+        from_shard: message.from,
+        to_shard: message.to,
+        version: message.version,
+        bound_running: message.bound.running,
+        bound_starts: message.bound.starts,
+        running: message.permits.running,
+        starts: message.permits.starts,
+    };
+    let ask = ask.into();
+    courier::call(shared, Call { names, ask }).await.map(drop)
+}
+
+/// Passes a message to its shard, if this broker leads it. A message for a deleted stream is dropped.
+pub(super) async fn receive(
+    shared: &Shared,
+    names: &Names,
+    ask: &GroupShare,
+) -> Result<ParticipantAnswer, NotDone> {
+    let Ok(id) = StreamId::new(names.tenant(), names.namespace(), names.stream()) else {
+        return Ok(done());
+    };
+    let handle = shared.find(&id).await;
+    let Some(handle) = handle.filter(|it| it.spec().incarnation == Incarnation(ask.incarnation))
+    else {
+        return Ok(done());
+    };
+    let message = ShareMessage {
+        group: group::name(&ask.group)?,
+        from: ask.from_shard,
+        to: ask.to_shard,
+        version: ask.version,
+        bound: Permits {
+            running: ask.bound_running,
+            starts: ask.bound_starts,
+        },
+        permits: Permits {
+            running: ask.running,
+            starts: ask.starts,
+        },
+    };
+    let shard = handle.index(ask.to_shard)?;
+    if let Some(groups) = shared.shards.open(&handle, shard).await?.groups() {
+        groups.share(message);
+    }
+    Ok(done())
+}
