@@ -251,7 +251,7 @@ fn names_records_and_manifests_read_back() {
     );
     assert_eq!(ObjectName::parse(&name.to_string()), Some(name));
     assert_eq!(ObjectName::parse(&format!("0{name}")), None);
-    let batch = round.record.encode(TimeMs(1)).unwrap();
+    let batch = round.record.encode(TimeMs(1)).unwrap().freeze();
     assert_eq!(RemoteRecord::parse(&batch), Some(round.record));
     let mut bytes = round.manifest.encode();
     assert_eq!(Manifest::decode(&bytes).as_ref(), Ok(&*round.manifest));

@@ -4,7 +4,7 @@
 //! version u16 (0) | the manifest's name | start u64 | end u64 | bytes u64                        (big-endian)
 //! ```
 
-use bytes::{Buf, BufMut, Bytes};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 use felix_model::batch::{BuildRefused, control_batch};
 use felix_model::{Offset, Records, TimeMs};
 
@@ -32,7 +32,7 @@ impl RemoteRecord {
     ///
     /// # Errors
     /// The batch builder refused the record.
-    pub fn encode(&self, now: TimeMs) -> Result<Bytes, BuildRefused> {
+    pub fn encode(&self, now: TimeMs) -> Result<BytesMut, BuildRefused> {
         control_batch(REMOTE_RECORD.into(), now.0.cast_signed(), &self.value())
     }
 
