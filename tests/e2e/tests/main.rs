@@ -49,6 +49,7 @@ mod revocation;
 mod schedules;
 mod shared_connections;
 mod slow_reader;
+mod spreading;
 mod stalled_transactions;
 mod strangers;
 mod tcp;

@@ -11,5 +11,6 @@ mod bounds;
 mod random;
 mod retained;
 mod scripts;
+mod sharing;
 mod transactions;
 mod world;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use felix_wire::error::Code;
 use felix_wire::message::ProducerInit;
 use felix_wire::negotiate::Features;
 use felix_wire::publish::{Names, Producer};

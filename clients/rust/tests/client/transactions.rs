@@ -157,8 +157,8 @@ async fn a_second_commit_reuses_the_id_and_continues_its_sequence() {
     let work = async |client: Client| {
         for _ in 0..2 {
             let txn = client.transactions().begin();
-            txn.publish("orders", "a").unwrap();
-            txn.publish("orders", "b").unwrap();
+            txn.publish_to("orders", 0, "a").unwrap();
+            txn.publish_to("orders", 0, "b").unwrap();
             txn.commit().await.unwrap();
         }
     };
@@ -346,7 +346,7 @@ async fn a_commit_that_is_never_answered_ends_as_outcome_unknown() {
 async fn a_refused_append_aborts_and_the_next_commit_starts_a_new_epoch_at_sequence_0() {
     let work = async |client: Client| {
         let transactions = client.transactions();
-        let publish = || transactions.run(async |txn| txn.publish("orders", "a"));
+        let publish = || transactions.run(async |txn| txn.publish_to("orders", 0, "a"));
         assert_eq!(publish().await.unwrap_err().code(), "limit_exceeded");
         publish().await.unwrap();
     };
