@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use felix_client::{Client, Group, GroupRecord, PollOptions};
+use felix_client::{Claim, Client, Group, GroupRecord, PollOptions};
 use felix_e2e::Home;
 use felix_e2e::cluster::{Cluster, Outcome, until};
 
@@ -117,7 +117,13 @@ async fn one_busy_shard_uses_the_whole_limit_and_a_failover_adds_nothing_to_it()
     }
 
     let (group, jobs) = &groups[0];
-    let claims: Vec<_> = jobs.iter().map(GroupRecord::claim).collect();
+    let claims: Vec<_> = jobs
+        .iter()
+        .map(|job| Claim {
+            offset: job.offset,
+            attempts: job.attempts,
+        })
+        .collect();
     until(async || Ok(group.ack(1, &claims, None).await?)).await?;
     let mut started = 0;
     until(async || {

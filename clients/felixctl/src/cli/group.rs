@@ -165,7 +165,7 @@ Examples:
   felixctl group settings orders billing
   felixctl group settings orders billing --shared true --max-running 20 --rate 100/1m
 
-Values that are not given stay as they are. Limits are divided evenly among the stream's shards.
+Values that are not given stay as they are. Limits apply to all of the stream's shards together.
 Changing a setting creates the group, shared and at the oldest record.")]
 pub struct GroupSettingsArgs {
     /// The stream

@@ -32,6 +32,7 @@ const SETTINGS: Record<Kind, readonly Setting[]> = {
     { name: "retention_size", label: "Keep per shard", hint: "Such as 10GiB. Empty uses the broker's default." },
     { name: "cleanup", label: "Old records", hint: "Compaction keeps the newest record of each key.", choices: [["delete", "delete by retention"], ["compact", "compact"], ["compact_delete", "compact, and delete by retention"]] },
     { name: "sync", label: "Flush to disk", hint: "A power cut loses what is not flushed.", choices: [["periodic", "four times a second"], ["on_commit", "before each acknowledgement"], ["none", "when the system decides"]] },
+    { name: "spread_keyless", label: "Records without a key", hint: "A work queue on several shards should spread them.", choices: [["false", "keep in order on shard 0"], ["true", "spread over all shards"]] },
     { name: "max_record_size", label: "Largest record", hint: "The default is 1MiB." },
     ...REPLICATION,
   ],
@@ -55,7 +56,7 @@ function settingsForm(kind: Kind, current: Settings) {
   return {
     fields: inputs.map(({ node }) => node),
     changed,
-    body: () => Object.fromEntries(changed().map(({ name, value }) => [name, name === "replication" ? Number(value) : value])),
+    body: () => Object.fromEntries(changed().map(({ name, value }) => [name, name === "replication" ? Number(value) : name === "spread_keyless" ? value === "true" : value])),
     options: () => changed().map(({ name, value }) => option(`--${name.replaceAll("_", "-")}`, name === "consistency" ? value.toLowerCase() : value)),
   };
 }
