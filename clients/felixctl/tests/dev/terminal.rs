@@ -25,7 +25,8 @@ fn progress_and_waiting_hints_appear_only_on_a_terminal() {
 fn a_terminal_gets_short_tables_and_a_pipe_gets_every_column() {
     let node = Node::cluster();
     let created = on_terminal(&node, "stream create clicks --shards 2");
-    assert_eq!(created.lines().count(), 2, "{created}");
+    assert_eq!(created.lines().count(), 3, "{created}");
+    assert!(created.contains("clicks --spread-keyless"), "{created}");
     for (line, heading, left_out, piped_heading) in [
         ("stream ls", "COPIES", "ROUTING", "REPLICATION FACTOR"),
         ("broker ls", "DISK FREE", "DISK TOTAL", "DISK FREE BYTES"),
