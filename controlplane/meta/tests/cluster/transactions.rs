@@ -43,6 +43,25 @@ fn the_catalogue_does_not_name_transactions_while_a_broker_is_old() {
 }
 
 #[test]
+fn a_stream_cannot_spread_records_without_a_key_before_finalize() {
+    let mut world = old_cluster(3);
+    let create = Command::CreateResources {
+        tenant_id: "t".parse().unwrap(),
+        namespace: "ns".parse().unwrap(),
+        streams: vec![StreamSpec {
+            spread_keyless: Some(true),
+            ..StreamSpec::new("jobs".parse().unwrap())
+        }],
+        caches: vec![],
+    };
+    let refused = world.run(&create).unwrap_err().to_string();
+    assert!(refused.contains("cluster finalize"), "{refused}");
+    (1..=3).for_each(|n| world.register(broker(n)).unwrap());
+    finalize(&mut world);
+    world.run(&create).unwrap();
+}
+
+#[test]
 fn finalize_spreads_transactions_over_the_brokers_that_outlived_the_founder() {
     let mut world = old_cluster(4);
     world.set_mode(1, BrokerMode::Removed).unwrap();
