@@ -144,7 +144,7 @@ impl Default for Config {
             metrics_listen: SocketAddr::from(([127, 0, 0, 1], 8080)),
             data_dir: None,
             history_key_file: None,
-            history_cache_bytes: 256 * 1024 * 1024,
+            history_cache_bytes: felix_store::CACHE_BYTES_DEFAULT,
             node_id: "node-1".into(),
             peer_listen: None,
             peer_advertise: None,
@@ -290,6 +290,11 @@ impl Config {
         if self.subscriber_queue_max_bytes == 0 || self.subscriber_egress_max_bytes == 0 {
             return Err(ConfigRefused::Conflict(
                 "subscriber_queue_max_bytes and subscriber_egress_max_bytes must be at least 1",
+            ));
+        }
+        if self.history_cache_bytes < felix_store::CACHE_BYTES_MIN {
+            return Err(ConfigRefused::Conflict(
+                "history_cache_bytes must be at least 8MiB",
             ));
         }
         if let Some(peer_listen) = self.peer_listen {

@@ -5,6 +5,7 @@
 //! order in which their [`RawStream::send_append`] calls returned. They may be answered in any order.
 
 mod coordinators;
+mod history;
 mod leaders;
 mod listings;
 

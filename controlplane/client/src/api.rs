@@ -1,8 +1,8 @@
 //! The routes of the API, one method each.
 
 use felix_meta::http::{
-    CatalogueChanges, CatalogueSnapshot, ExchangeSpec, Page, ResourcesAnswer, ResourcesSpec,
-    SigningKeys, TokenAnswer,
+    CatalogueChanges, CatalogueSnapshot, ExchangeSpec, HistoryReport, Page, ResourcesAnswer,
+    ResourcesSpec, SigningKeys, TokenAnswer,
 };
 use felix_meta::{
     CachePatch, CacheRecord, CacheSpec, Grouping, NamespaceRecord, NamespaceSpec, Policy, Revision,
@@ -88,6 +88,16 @@ impl Api {
     /// [`CallFailed`] if it is not ready or cannot be reached.
     pub async fn ready(&self) -> Result<(), CallFailed> {
         self.caller.send_only(routes::ready()).await
+    }
+
+    /// Sends a broker's report about the history store.
+    pub async fn report_history(
+        &self,
+        node: &str,
+        report: &HistoryReport,
+    ) -> Result<(), CallFailed> {
+        let route = routes::report_history(node, report);
+        self.caller.send_only(route).await
     }
 
     /// All tenants.

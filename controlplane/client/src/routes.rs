@@ -6,10 +6,11 @@
 use felix_meta::health::{BrokerReport, LaggingCopies};
 use felix_meta::http::{
     AuditPage, CatalogueSnapshot, ClusterAddresses, DelegateAnswer, DelegateSpec, DevTokenSpec,
-    ExchangeSpec, Heartbeat, HeartbeatAnswer, InitializeAnswer, InitializeSpec, Issuers, Page,
-    QuotaItem, RefreshSpec, Registered, ResourcesAnswer, ResourcesSpec, RevocationSpec,
-    RevokeTokenSpec, ServiceAccountItem, ServiceAccountPatch, ServiceAccountSpec, ServiceKeyAnswer,
-    ServiceKeySpec, SessionItem, ShardRequests, ShardsAnswer, SigningKeys, TokenAnswer,
+    ExchangeSpec, Heartbeat, HeartbeatAnswer, HistoryOverview, HistoryReport, HistoryStoreSpec,
+    InitializeAnswer, InitializeSpec, Issuers, Page, QuotaItem, RefreshSpec, Registered,
+    ResourcesAnswer, ResourcesSpec, RevocationSpec, RevokeTokenSpec, ServiceAccountItem,
+    ServiceAccountPatch, ServiceAccountSpec, ServiceKeyAnswer, ServiceKeySpec, SessionItem,
+    ShardRequests, ShardsAnswer, SigningKeys, TokenAnswer,
 };
 use felix_meta::{
     CacheRecord, Grouping, IssuerRecord, NamespaceRecord, PlacementStatus, Policy, Registration,
@@ -53,6 +54,9 @@ table! {
     add_member(): POST "/v1/controlplane/members" with spec: Value => Value;
     remove_member(member): DELETE "/v1/controlplane/members/{member}" => ();
     finalize(dry_run): POST "/v1/fleet/finalize?dry_run={dry_run}" => Value;
+    history(): GET "/v1/history" => HistoryOverview;
+    set_history(): PUT "/v1/history" with spec: HistoryStoreSpec => HistoryOverview;
+    forget_history_key(key): DELETE "/v1/history/keys/{key}" => ();
 
     brokers(): GET "/v1/nodes" => Page<Value>;
     broker(node): GET "/v1/nodes/{node}" => Value;
@@ -64,6 +68,7 @@ table! {
     node_credential(node): POST "/v1/nodes/{node}/credential" => TokenAnswer;
     heartbeat(node): POST "/v1/nodes/{node}/heartbeat" with beat: Heartbeat => HeartbeatAnswer;
     report_shards(node): POST "/v1/nodes/{node}/report" with report: BrokerReport => ();
+    report_history(node): POST "/v1/nodes/{node}/history" with report: HistoryReport => ();
     can_stop(node): GET "/v1/nodes/{node}/can-stop" => Value;
     change_shards(node): POST "/v1/nodes/{node}/shards" with requests: ShardRequests => ShardsAnswer;
 

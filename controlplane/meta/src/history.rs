@@ -41,8 +41,17 @@ pub struct HistoryStore {
 pub enum HistoryCommand {
     /// Name the store. Another store can be named only while no stream may have objects in the current one.
     Set(HistoryStore),
-    /// Name the store whatever the current one holds, because its objects were copied or its `owner` was adopted.
+    /// Name the store whatever the current one holds, because a restore has copied the objects.
     Replace(HistoryStore),
+    /// Name a store that already holds this cluster's history. The keys in use stay.
+    Adopt {
+        /// The store's URL.
+        url: String,
+        /// The id in its `owner` object.
+        owner: String,
+    },
+    /// Forget a key's name.
+    ForgetKey(String),
     /// Record a key's name before the first object is encrypted with it.
     UseKey(String),
     /// Forget a deleted stream, whose prefix is empty.
@@ -63,9 +72,14 @@ impl HistoryStore {
     /// [`Invalid`] if the URL is empty or too long, or has a part that could hold a secret.
     pub fn check_url(url: &str) -> Result<(), Invalid> {
         check::text("url", url, TEXT_BYTES_MAX)?;
+        if !url.contains("://") && !url.starts_with('/') {
+            return Err(Invalid::Contradiction(
+                "the store must be a URL such as s3://bucket/prefix, or the absolute path of a directory",
+            ));
+        }
         let rest = url.split_once("://").map_or("", |(_, rest)| rest);
         let authority = rest.split('/').next().unwrap_or_default();
-        if rest.contains('?') || authority.contains(':') && authority.contains('@') {
+        if rest.contains('?') || (authority.contains(':') && authority.contains('@')) {
             return Err(Invalid::Contradiction(
                 "the store's URL must have no password and no query; give the brokers their credentials in the environment",
             ));
@@ -126,6 +140,19 @@ impl Catalogue {
                 }
             }
             HistoryCommand::Replace(store) => store.clone(),
+            HistoryCommand::Adopt { url, owner } => {
+                self.check_history_finalized()?;
+                HistoryStore {
+                    url: url.clone(),
+                    owner: owner.clone(),
+                    keys: held.map(|held| held.keys.clone()).unwrap_or_default(),
+                }
+            }
+            HistoryCommand::ForgetKey(name) => {
+                let mut store = held.ok_or(Conflict::History(NO_STORE))?.clone();
+                store.keys.remove(name);
+                store
+            }
             HistoryCommand::UseKey(name) => {
                 let mut store = held.ok_or(Conflict::History(NO_STORE))?.clone();
                 if store.keys.insert(name.clone()) {
@@ -170,7 +197,11 @@ impl Catalogue {
             self.check_history_finalized()?;
         }
         if stream.history && self.history_store().is_none() {
-            return Err(Conflict::History(NO_STORE).into());
+            return Err(Invalid::Contradiction(NO_STORE).into());
+        }
+        if stream.history && stream.tenant_id.as_str() == "owner" {
+            let why = "a tenant named `owner` cannot have history, because the store has an object of that name";
+            return Err(Invalid::Contradiction(why).into());
         }
         Ok(())
     }

@@ -1,6 +1,7 @@
 //! Request and response bodies of the API that are never stored.
 
 mod cluster;
+mod history;
 mod tokens;
 
 use std::sync::Arc;
@@ -15,6 +16,7 @@ use crate::identity::{IssuerRecord, QuotaLimits, RevokedKind, kind_schema};
 use crate::record::{CacheRecord, CacheSpec, Grouping, Policy, StreamRecord, StreamSpec};
 
 pub use cluster::{DiskSpace, Heartbeat, HeartbeatAnswer, Registered, ShardRequests, ShardsAnswer};
+pub use history::{HistoryOverview, HistoryReport, HistoryStoreSpec};
 pub use tokens::{
     DelegateAnswer, DelegateSpec, ExchangeSpec, GRANT_TYPE_EXCHANGE, Hidden, Issuers, RefreshSpec,
     RevokeTokenSpec, ServiceAccountItem, ServiceAccountPatch, ServiceAccountSpec, ServiceKeyAnswer,

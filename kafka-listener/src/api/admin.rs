@@ -51,6 +51,11 @@ pub(super) struct Settings {
     /// The retention in bytes. `Some(None)` means no limit.
     pub(super) max_size: Option<Option<u64>>,
     pub(super) max_record_bytes: Option<u32>,
+    pub(super) history: Option<bool>,
+    /// The local retention in seconds. `Some(None)` means the default.
+    pub(super) local_max_age: Option<Option<u64>>,
+    /// The local retention in bytes. `Some(None)` means no limit.
+    pub(super) local_max_size: Option<Option<u64>>,
     /// The text that the client gave for each setting. A value of `None` resets the setting to its default.
     pub(super) written: BTreeMap<String, Option<String>>,
 }
@@ -67,6 +72,31 @@ impl Settings {
             max_age_seconds: max_age.unwrap_or(before.max_age_seconds),
             max_size_bytes: self.max_size.unwrap_or(before.max_size_bytes),
         }
+    }
+
+    /// The new local retention, if these changes differ from `before`. A cluster that awaits `cluster finalize` has no
+    /// history, and cannot store it.
+    fn local_retention(&self, ctx: &Ctx, before: Retention) -> Option<Retention> {
+        let after = Retention {
+            max_age_seconds: self.local_max_age.unwrap_or(before.max_age_seconds),
+            max_size_bytes: self.local_max_size.unwrap_or(before.max_size_bytes),
+        };
+        (after != before && ctx.has_transactions()).then_some(after)
+    }
+
+    /// Refuses `remote.storage.enable` without a store, or for a topic that is compacted. `before` is the topic's
+    /// cleanup policy. The control plane checks the same, but is not asked when a client only validates.
+    pub(super) fn check_history(&self, ctx: &Ctx, before: Cleanup) -> Result<(), Refused> {
+        let why = if self.history != Some(true) {
+            return Ok(());
+        } else if self.cleanup.unwrap_or(before) != Cleanup::Delete {
+            "remote.storage.enable is not supported for compacted topics"
+        } else if ctx.shared.names.catalogue().history_store().is_none() {
+            "remote.storage.enable needs a store; an operator names one with `felixctl history set URL`"
+        } else {
+            return Ok(());
+        };
+        Err(Refused::new(INVALID_CONFIG, why))
     }
 }
 
@@ -105,6 +135,8 @@ pub(super) async fn create(
     spec.cleanup = topic.settings.cleanup;
     spec.timestamps = topic.settings.timestamps;
     spec.max_record_bytes = topic.settings.max_record_bytes;
+    spec.history = topic.settings.history.filter(|is_on| *is_on);
+    spec.local_retention = topic.settings.local_retention(ctx, Retention::default());
     let made = control(ctx)?
         .create_stream(ctx.who.tenant(), &place.namespace, &spec)
         .await
@@ -157,6 +189,8 @@ pub(super) async fn change(
         cleanup: settings.cleanup,
         timestamps: settings.timestamps,
         max_record_bytes: settings.max_record_bytes,
+        history: settings.history.filter(|is_on| *is_on != stream.history),
+        local_retention: settings.local_retention(ctx, stream.local_retention),
         ..StreamPatch::default()
     };
     update(ctx, stream, &patch).await

@@ -245,6 +245,7 @@ async fn apply(
     validate_only: bool,
 ) -> Result<(), Refused> {
     let topic = changed(ctx, kind, name)?;
+    changes.check_history(ctx, topic.stream.cleanup)?;
     if validate_only || *changes == Settings::default() {
         return Ok(());
     }

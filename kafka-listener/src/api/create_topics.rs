@@ -63,6 +63,8 @@ async fn make(ctx: &Ctx, topic: &CreatableTopic, validate_only: bool) -> Result<
         return Err(Refused::new(TOPIC_ALREADY_EXISTS, "the topic exists"));
     }
     let new = wanted(ctx, topic)?;
+    new.settings
+        .check_history(ctx, felix_meta::Cleanup::Delete)?;
     if validate_only {
         return Ok(());
     }

@@ -43,7 +43,7 @@ pub(super) struct Setting {
 
 /// Settings that are stored and reported but have no effect. Each has the default value that best describes how Felix
 /// behaves.
-const WITHOUT_EFFECT: [(&str, &str, Type); 28] = [
+const WITHOUT_EFFECT: [(&str, &str, Type); 25] = [
     ("compression.type", "producer", Type::Text),
     ("unclean.leader.election.enable", "false", Type::Boolean),
     ("compression.gzip.level", "-1", Type::Int),
@@ -56,8 +56,6 @@ const WITHOUT_EFFECT: [(&str, &str, Type); 28] = [
     ("follower.replication.throttled.replicas", "", Type::List),
     ("index.interval.bytes", "4096", Type::Int),
     ("leader.replication.throttled.replicas", "", Type::List),
-    ("local.retention.bytes", "-2", Type::Long),
-    ("local.retention.ms", "-2", Type::Long),
     ("max.compaction.lag.ms", "9223372036854775807", Type::Long),
     (
         "message.timestamp.after.max.ms",
@@ -75,7 +73,6 @@ const WITHOUT_EFFECT: [(&str, &str, Type); 28] = [
     ("preallocate", "false", Type::Boolean),
     ("remote.log.copy.disable", "false", Type::Boolean),
     ("remote.log.delete.on.disable", "false", Type::Boolean),
-    ("remote.storage.enable", "false", Type::Boolean),
     ("segment.bytes", "1073741824", Type::Int),
     ("segment.index.bytes", "10485760", Type::Int),
     ("segment.jitter.ms", "0", Type::Long),
@@ -89,13 +86,19 @@ const RETIRED: [&str; 3] = [
     "message.timestamp.difference.max.ms",
 ];
 
-const WITH_EFFECT: [(&str, Type); 5] = [
+const WITH_EFFECT: [(&str, Type); 8] = [
     ("cleanup.policy", Type::List),
     ("max.message.bytes", Type::Int),
     ("message.timestamp.type", Type::Text),
     ("retention.bytes", Type::Long),
     ("retention.ms", Type::Long),
+    ("remote.storage.enable", Type::Boolean),
+    ("local.retention.bytes", Type::Long),
+    ("local.retention.ms", Type::Long),
 ];
+
+/// The local retention that stands for `local.retention.ms=-1`: a thousand years.
+const UNLIMITED_SECONDS: u64 = 1000 * 365 * 24 * 60 * 60;
 
 const COMPRESSION_TYPES: [&str; 6] = ["producer", "uncompressed", "gzip", "snappy", "lz4", "zstd"];
 
@@ -120,6 +123,9 @@ pub(super) fn of_topic(stream: &StreamRecord, default: Retention) -> Vec<Setting
         max_age: Some(stream.retention.max_age_seconds),
         max_size: Some(stream.retention.max_size_bytes),
         max_record_bytes: Some(stream.max_record_bytes),
+        history: Some(stream.history),
+        local_max_age: Some(stream.local_retention.max_age_seconds),
+        local_max_size: Some(stream.local_retention.max_size_bytes),
         ..Settings::default()
     };
     let unset = Settings {
@@ -154,9 +160,11 @@ pub(super) fn of_topic(stream: &StreamRecord, default: Retention) -> Vec<Setting
 }
 
 /// The values of [`WITH_EFFECT`], in its order.
-fn texts(settings: &Settings) -> [String; 5] {
+fn texts(settings: &Settings) -> [String; 8] {
     let bound =
         |bound: Option<u64>| bound.map_or(-1, |bound| i64::try_from(bound).unwrap_or(i64::MAX));
+    let local = |limit: Option<u64>| limit.map_or(-2, |limit| bound(Some(limit))).to_string();
+    let local_age = settings.local_max_age.flatten();
     let cleanup = match settings.cleanup.unwrap_or_default() {
         Cleanup::Delete => "delete",
         Cleanup::Compact => "compact",
@@ -181,6 +189,9 @@ fn texts(settings: &Settings) -> [String; 5] {
                 .map(|age| age.saturating_mul(1000)),
         )
         .to_string(),
+        settings.history.unwrap_or_default().to_string(),
+        local(settings.local_max_size.flatten()),
+        local(local_age.map(|age| age.saturating_mul(1000))),
     ]
 }
 
@@ -219,6 +230,9 @@ pub(super) fn defaults() -> Settings {
         max_age: Some(None),
         max_size: Some(None),
         max_record_bytes: Some(BATCH_BYTES_MAX as u32),
+        history: Some(false),
+        local_max_age: Some(None),
+        local_max_size: Some(None),
     }
 }
 
@@ -289,6 +303,24 @@ fn parse(settings: &mut Settings, name: &str, value: Option<&str>) -> Result<(),
         "retention.bytes" => {
             let size = bound(value).ok_or_else(|| bad("a number of bytes, or -1"))?;
             settings.max_size = Some(size.map(|bytes| bytes.max(1)));
+        }
+        "remote.storage.enable" => {
+            let is_on = value
+                .unwrap_or("false")
+                .to_ascii_lowercase()
+                .parse::<bool>();
+            settings.history = Some(is_on.map_err(|_| bad("true or false"))?);
+        }
+        "local.retention.ms" => {
+            let age = bound(value.filter(|text| *text != "-2"));
+            let age = age.ok_or_else(|| bad("a number of milliseconds, -1 or -2"))?;
+            let unlimited = (value == Some("-1")).then_some(UNLIMITED_SECONDS);
+            settings.local_max_age = Some(age.map(|ms| ms.div_ceil(1000).max(1)).or(unlimited));
+        }
+        "local.retention.bytes" => {
+            let size = bound(value.filter(|text| *text != "-2"));
+            let size = size.ok_or_else(|| bad("a number of bytes, -1 or -2"))?;
+            settings.local_max_size = Some(size.map(|bytes| bytes.max(1)));
         }
         "max.message.bytes" => {
             let bytes = match value {
@@ -367,6 +399,8 @@ mod tests {
         for (name, value) in [
             ("cleanup.policy", "compact,shred"),
             ("retention.ms", "soon"),
+            ("local.retention.ms", "-3"),
+            ("remote.storage.enable", "yes"),
             ("compression.type", "rar"),
             ("segment.ms", "1.5"),
             ("message.timestamp.type", "Whenever"),

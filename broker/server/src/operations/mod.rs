@@ -9,6 +9,7 @@ pub(crate) mod fair_queue;
 pub(crate) mod forward;
 pub(crate) mod group;
 pub(crate) mod group_limits;
+pub(crate) mod history;
 pub(crate) mod members;
 pub(crate) mod permissions;
 mod polls;

@@ -5,6 +5,7 @@ mod backup;
 mod backup_ends;
 mod file_limit;
 mod follow;
+mod history_store;
 mod isolation;
 mod join;
 mod linger;
@@ -23,6 +24,7 @@ use std::time::Duration;
 use felix_controlplane_client::Held;
 use felix_journal::{DataDir, Journal, JournalOptions, RealDisk, data_dir};
 use felix_model::{ClusterId, NodeId};
+use felix_store::Keys;
 use quinn::{Endpoint, VarInt};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
@@ -127,6 +129,10 @@ fn start_boxed(
 async fn launch(config: Config, embedding: Embedding) -> Result<Running, StartRefused> {
     config.check()?;
     let configs = server_configs(&config, embedding.identity)?;
+    let history_keys = config.history_key_file.as_deref().map(Keys::load);
+    let history_keys = history_keys
+        .transpose()
+        .map_err(StartRefused::HistoryKeys)?;
     let metrics = Arc::new(Metrics::new());
     let (api, follower, credential) = follow::follow(&config, embedding.token, &metrics).await?;
     config.warn_of_unneeded();
@@ -194,7 +200,7 @@ async fn launch(config: Config, embedding: Embedding) -> Result<Running, StartRe
         metrics,
         names,
     });
-    let member = join::join(&shared, api, node).await?;
+    let member = join::join(&shared, api.clone(), node).await?;
     let dialer = shared.shards.cluster().map(tunnel::dialer);
     if let Some(dialer) = &dialer {
         (shared.peers).get_or_init(|| Box::new(ClientTunnels::new(dialer, None)));
@@ -211,6 +217,15 @@ async fn launch(config: Config, embedding: Embedding) -> Result<Running, StartRe
         shared,
         data_dir,
     };
+    let shared = Arc::clone(&running.shared);
+    running.until_stopped(async move {
+        Box::pin(history_store::run(
+            &shared,
+            &api,
+            &history_keys.unwrap_or_default(),
+        ))
+        .await;
+    });
     running.accept_clients(configs, tcp, files);
     running.spawn(admin);
     if let Some(member) = member {

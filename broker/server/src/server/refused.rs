@@ -17,6 +17,9 @@ pub enum StartRefused {
     /// The TLS certificate or key cannot be used.
     #[error(transparent)]
     Tls(#[from] TlsRefused),
+    /// The keys that encrypt history cannot be read.
+    #[error("history_key_file: {0}")]
+    HistoryKeys(felix_store::StoreError),
     /// The data directory cannot be opened.
     #[error(transparent)]
     DataDir(#[from] DataDirRefused),

@@ -9,6 +9,8 @@ mod extension;
 #[cfg(test)]
 mod fuzz_replay;
 #[cfg(test)]
+mod history_samples;
+#[cfg(test)]
 mod hostile;
 #[cfg(test)]
 mod messages;

@@ -76,6 +76,7 @@ pub(crate) fn shards_of(p: &Parts) -> ShardsOf {
 /// One of every call, in the order of their numbers.
 pub(crate) fn asks(p: &Parts) -> Vec<Ask> {
     let mut asks = log_asks(p);
+    asks.extend(crate::history_samples::asks(p));
     asks.extend(team_asks(p));
     asks.extend(offset_asks(p));
     asks.extend(directory_asks(p));
@@ -277,6 +278,7 @@ fn consumer_asks(p: &Parts) -> Vec<Ask> {
 /// One of every reply, in the order of the numbers of their calls.
 pub(crate) fn replies(p: &Parts) -> Vec<Reply> {
     let mut replies = log_replies(p);
+    replies.extend(crate::history_samples::replies(p));
     replies.extend(team_replies(p));
     replies.extend(offset_replies(p));
     replies.extend(directory_replies(p));

@@ -78,8 +78,8 @@ pub(super) async fn people(
         Err(refused) => return Err(refused.into()),
     }
     super::roles::give(controlplane, &tenant, issuer).await?;
-    // Let each broker register itself. A standalone broker does not register, so it needs no `node.manage` right.
-    for index in (0..brokers).filter(|_| brokers > 1) {
+    // Let each broker register itself, and report on the history store.
+    for index in 0..brokers {
         let policy = Policy {
             subject: BROKER.to_owned(),
             object: format!("node:{}", broker_name(index)),

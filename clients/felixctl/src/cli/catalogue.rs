@@ -81,6 +81,15 @@ pub struct StreamCreate {
     /// How many bytes a shard may keep
     #[arg(long, value_parser = crate::parse::size, value_name = "SIZE")]
     pub retention_size: Option<u64>,
+    /// Keep old records in the object store (see `felixctl history`)
+    #[arg(long)]
+    pub history: bool,
+    /// How long uploaded records stay on disk [default: 6h]
+    #[arg(long, requires = "history", value_parser = crate::parse::retention_age, value_name = "TIME")]
+    pub local_retention: Option<Duration>,
+    /// How many bytes of uploaded records a shard keeps on disk
+    #[arg(long, requires = "history", value_parser = crate::parse::size, value_name = "SIZE")]
+    pub local_retention_size: Option<u64>,
     /// Delete old records by retention, or keep the latest record of each key
     /// [default: delete]
     #[arg(long, value_parser = ["delete", "compact", "compact_delete"], value_name = "HOW")]
@@ -114,6 +123,15 @@ pub struct StreamSet {
     /// How many bytes a shard may keep; "default" removes the limit
     #[arg(long, value_name = "SIZE|default")]
     pub retention_size: Option<String>,
+    /// Keep old records in the object store; --history=false stops uploads, and what is there stays readable
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
+    pub history: Option<bool>,
+    /// How long uploaded records stay on disk; "default" is 6h
+    #[arg(long, value_name = "TIME|default")]
+    pub local_retention: Option<String>,
+    /// How many bytes of uploaded records a shard keeps on disk; "default" removes the limit
+    #[arg(long, value_name = "SIZE|default")]
+    pub local_retention_size: Option<String>,
     /// Apply retention to a stream that an older release exempted because it has commits; removes old events but keeps
     /// state
     #[arg(long)]

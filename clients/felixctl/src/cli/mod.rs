@@ -8,6 +8,7 @@ mod console;
 mod data;
 mod group;
 mod help;
+mod history;
 mod host;
 mod identity;
 mod operate;
@@ -43,6 +44,7 @@ pub use operate::{
 };
 
 pub use help::with_short_help;
+pub use history::HistoryCommand;
 pub use host::{ClusterCommand, HostDir, NewHost, Passed};
 pub use readings::{
     CacheKeys, CachePut, CacheWatch, Commit, CounterCommand, KeyRange, ScheduleCommand,
@@ -261,6 +263,9 @@ pub enum Command {
     /// List, show, create, change and remove streams
     #[command(subcommand)]
     Stream(StreamCommand),
+    /// Name, inspect and repair the object store that keeps old records
+    #[command(subcommand)]
+    History(HistoryCommand),
     /// List, show, create and remove tenants
     #[command(subcommand)]
     Tenant(TenantCommand),

@@ -26,6 +26,9 @@ pub struct Dev {
     /// time]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=7))]
     pub nodes: Option<u16>,
+    /// Keep the history of streams in this directory
+    #[arg(long, value_name = "DIR")]
+    pub history: Option<PathBuf>,
     /// Publish a few records a second and show them arriving
     #[arg(long)]
     pub demo: bool,

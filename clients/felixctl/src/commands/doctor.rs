@@ -1,5 +1,6 @@
 //! `doctor`: checks an installation from this machine, and says what to do about each problem.
 
+mod history;
 mod retention;
 mod shards;
 
@@ -106,9 +107,10 @@ async fn check_all(app: &App, settings: &Settings) -> Vec<Finding> {
         api.call(routes::ready()).await.map(|_| api)
     };
     let advice = "check the context and `systemctl status felix`; most members must be running";
-    if let Some(api) = findings.expect("control plane", ready.await, advice) {
+    let api = findings.expect("control plane", ready.await, advice);
+    if let Some(api) = &api {
         findings.add(Status::Ok, "control plane", "it accepts writes", "");
-        let checked = check_cluster(app, settings, &api, &mut findings).await;
+        let checked = check_cluster(app, settings, api, &mut findings).await;
         findings.expect(
             "cluster",
             checked,
@@ -117,8 +119,11 @@ async fn check_all(app: &App, settings: &Settings) -> Vec<Finding> {
     }
     let advice = "check that the broker runs and that its port is open for UDP or TCP";
     let connected = super::connect::connect(app, settings).await;
-    if findings.expect("clients", connected, advice).is_some() {
+    if let Some(client) = findings.expect("clients", connected, advice) {
         findings.add(Status::Ok, "clients", "a broker accepts this context", "");
+        if let Some(api) = &api {
+            Box::pin(history::check(api, &client, &mut findings)).await;
+        }
     }
     findings.0
 }

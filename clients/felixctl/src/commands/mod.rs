@@ -17,6 +17,7 @@ mod credentials_file;
 mod doctor;
 mod group;
 mod held;
+mod history;
 mod identity;
 mod keys;
 mod launch;
@@ -47,6 +48,7 @@ mod whoami;
 pub(crate) use collection::Collection;
 pub(crate) use connect::builder as client_builder;
 pub(crate) use credential::is_repeatable;
+pub(crate) use history::name_store;
 pub(crate) use reading::seen;
 
 use std::path::PathBuf;
@@ -109,6 +111,7 @@ impl App {
             Command::Sub(command) => sub::follow(self, &command).await,
             Command::Read(command) => sub::read(self, &command).await,
             Command::Stream(command) => stream::run(self, command).await,
+            Command::History(command) => Box::pin(history::run(self, command)).await,
             Command::Tenant(command) => tenant::run(self, command).await,
             Command::Namespace(command) => namespace::run(self, command).await,
             Command::Cache(command) => cache::run(self, command).await,

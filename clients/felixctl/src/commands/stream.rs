@@ -44,6 +44,11 @@ const INFO_FIELDS: &[Field] = &[
     Field::plain("overflow"),
     Field::shown("retention_age_seconds", show_seconds),
     Field::shown("retention_bytes", show_bytes),
+    Field::plain("history"),
+    Field::shown("local_retention_seconds", show_seconds),
+    Field::shown("local_retention_bytes", show_bytes),
+    Field::shown("remote_bytes", show_bytes),
+    Field::shown("waiting_bytes", show_bytes),
     Field::plain("routing"),
     Field::plain("spread_keyless"),
     Field::shown("retention_exempt", show_exempt),
@@ -186,32 +191,66 @@ fn create_body(create: &StreamCreate) -> Value {
         put(body, "routing", create.routing.clone());
         put(body, "spread_keyless", create.spread_keyless);
         put(body, "region", create.region.clone());
+        put(body, "history", create.history.then_some(true));
+        let age = create.local_retention.map(|age| age.as_secs());
+        if age.or(create.local_retention_size).is_some() {
+            let local =
+                json!({ "max_age_seconds": age, "max_size_bytes": create.local_retention_size });
+            body.insert("local_retention".into(), local);
+        }
     }
     body
 }
 
-/// Builds the body for `stream set`. The server replaces both retention limits together, so the body also includes the
-/// limit that is not being changed.
+/// Builds a pair of limits from the age and size flags, each with its name. The server replaces both limits together,
+/// so a limit that is not being changed is taken from `old`.
+fn limits(
+    old: Option<&Value>,
+    (age_flag, age): (&'static str, Option<&str>),
+    (size_flag, bytes): (&'static str, Option<&str>),
+) -> Result<Option<Value>, Failure> {
+    if age.or(bytes).is_none() {
+        return Ok(None);
+    }
+    let old = |name: &str| {
+        old.and_then(|old| old.get(name))
+            .cloned()
+            .unwrap_or_default()
+    };
+    let age = match age {
+        None => old("max_age_seconds"),
+        Some("default") => Value::Null,
+        Some(text) => retention_age(text).map_err(bad(age_flag))?.as_secs().into(),
+    };
+    let bytes = match bytes {
+        None => old("max_size_bytes"),
+        Some("default") => Value::Null,
+        Some(text) => size(text).map_err(bad(size_flag))?.into(),
+    };
+    Ok(Some(
+        json!({ "max_age_seconds": age, "max_size_bytes": bytes }),
+    ))
+}
+
+/// Builds the body for `stream set`.
 fn set_body(set: &StreamSet, found: &Value) -> Result<Value, Failure> {
     let mut body = Map::new();
-    if set.retention_age.is_some() || set.retention_size.is_some() {
-        let old = |name: &str| found.pointer(name).cloned().unwrap_or(Value::Null);
-        let age = match set.retention_age.as_deref() {
-            None => old("/retention/max_age_seconds"),
-            Some("default") => Value::Null,
-            Some(text) => retention_age(text)
-                .map_err(bad("--retention-age"))?
-                .as_secs()
-                .into(),
-        };
-        let bytes = match set.retention_size.as_deref() {
-            None => old("/retention/max_size_bytes"),
-            Some("default") => Value::Null,
-            Some(text) => size(text).map_err(bad("--retention-size"))?.into(),
-        };
-        let retention = json!({ "max_age_seconds": age, "max_size_bytes": bytes });
-        body.insert("retention".into(), retention);
-    }
+    let retention = limits(
+        found.get("retention"),
+        ("--retention-age", set.retention_age.as_deref()),
+        ("--retention-size", set.retention_size.as_deref()),
+    )?;
+    put(&mut body, "retention", retention);
+    let local = limits(
+        found.get("local_retention"),
+        ("--local-retention", set.local_retention.as_deref()),
+        (
+            "--local-retention-size",
+            set.local_retention_size.as_deref(),
+        ),
+    )?;
+    put(&mut body, "local_retention", local);
+    put(&mut body, "history", set.history);
     put(
         &mut body,
         "consistency",
@@ -266,6 +305,22 @@ fn flatten(stream: &mut Value) {
     let bound = |name: &str| retention.get(name).cloned().unwrap_or(Value::Null);
     object.insert("retention_age_seconds".into(), bound("max_age_seconds"));
     object.insert("retention_bytes".into(), bound("max_size_bytes"));
+    let local = object.remove("local_retention").unwrap_or_default();
+    if object
+        .entry("history")
+        .or_insert(Value::Bool(false))
+        .as_bool()
+        == Some(true)
+    {
+        let seconds = local.get("max_age_seconds").and_then(Value::as_u64);
+        let seconds = seconds.unwrap_or(felix_meta::LOCAL_RETENTION_SECONDS_DEFAULT);
+        object.insert("local_retention_seconds".into(), seconds.into());
+        put(
+            object,
+            "local_retention_bytes",
+            local.get("max_size_bytes").cloned(),
+        );
+    }
     // Hide the setting that does not apply to this kind of stream.
     let durable = object
         .get("durable")
@@ -400,6 +455,9 @@ mod tests {
             stream: "orders".into(),
             retention_age: Some("1h".into()),
             retention_size: None,
+            history: None,
+            local_retention: None,
+            local_retention_size: None,
             retention_covers_commits: false,
             spread_keyless: None,
             replication_factor: None,

@@ -8,7 +8,7 @@ use serde_json::{Map, Value};
 
 use super::connect::connect;
 use super::held::{Held, note_markers};
-use super::{App, tail};
+use super::{App, history, tail};
 use crate::output::Shape;
 use crate::parse::show_time;
 
@@ -53,6 +53,9 @@ pub(super) async fn add_contents(app: &App, streams: &mut [Value]) {
         let settings = app.settings()?;
         let client = connect(app, &settings).await?;
         for stream in streams.iter_mut().filter_map(Value::as_object_mut) {
+            if stream.get("may_have_history") == Some(&Value::Bool(true)) {
+                measure_history(app, &client, settings.namespace(), stream).await;
+            }
             if measure(&client, settings.namespace(), stream)
                 .await
                 .is_some()
@@ -112,6 +115,29 @@ async fn measure(client: &Client, namespace: &str, stream: &mut Map<String, Valu
     stream.insert("records".into(), Value::from(records));
     stream.insert("records_means".into(), RECORDS_MEANS.into());
     stream.insert("newest".into(), newest.map(show_time).into());
+    Some(())
+}
+
+/// Adds the bytes that a stream has in the history store, and those that wait for upload. Warns of any problem.
+async fn measure_history(
+    app: &App,
+    client: &Client,
+    namespace: &str,
+    stream: &mut Map<String, Value>,
+) -> Option<()> {
+    let name = stream.get("stream")?.as_str()?.to_owned();
+    let count = u32::try_from(stream.get("shards")?.as_u64()?).ok()?;
+    let raw = client.raw().stream(namespace, &name).ok()?;
+    let shards = history::shards(&raw, count).await.ok()?;
+    let remote: u64 = shards.iter().map(|it| it.remote_bytes).sum();
+    let waiting: u64 = shards.iter().map(|it| it.waiting_bytes).sum();
+    stream.insert("remote_bytes".into(), remote.into());
+    stream.insert("waiting_bytes".into(), waiting.into());
+    if let Some(problem) = shards.iter().find_map(history::problem) {
+        let see = format!("see `felixctl history status {name}`");
+        app.output
+            .warn(&format!("the history of {name}: {problem}; {see}"));
+    }
     Some(())
 }
 

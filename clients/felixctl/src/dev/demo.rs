@@ -1,14 +1,13 @@
 //! `--demo`: publishes a few records per second and prints them as they arrive.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
-use felix_client::{Client, Record};
+use felix_client::Record;
 use felix_controlplane_client::Held;
 use tokio::task::JoinHandle;
 
 use super::Ready;
-use super::seed::{NAMESPACE, STREAM, TENANT};
+use super::seed::STREAM;
 use crate::commands::{App, seen};
 use crate::exit::Failure;
 use crate::output::write_for_people;
@@ -25,19 +24,7 @@ pub(super) async fn start(
     ready: &Ready,
     token: Held,
 ) -> Result<JoinHandle<()>, Failure> {
-    let client = Client::builder()
-        .brokers(ready.brokers.iter().cloned())
-        .tenant(TENANT)
-        .namespace(NAMESPACE)
-        .token_provider(move || {
-            let token = token.token().to_string();
-            async move { Ok::<_, Infallible>(token) }
-        })
-        .ca_file(&ready.ca_file)
-        .server_name(&ready.server_name)
-        .connect()
-        .await
-        .map_err(|error| Failure::failed(format!("the demo cannot connect: {error}")))?;
+    let client = super::connect(ready, token).await?;
     let output = app.output;
     let mut subscription = client.subscribe(STREAM).records().await?;
     let publisher = client.publisher(STREAM)?;

@@ -5,8 +5,12 @@ mod demo;
 mod install;
 mod ready;
 
+use std::convert::Infallible;
+use std::path::Path;
 use std::time::Instant;
 
+use felix_client::Client;
+use felix_controlplane_client::Held;
 pub use felix_dev::{
     BOOTSTRAP_SECRET_FILE, BOOTSTRAP_URL_FILE, CLIENT_ID, CertificateFailed, Files, Home, NoRoom,
     Node, Ports, Provider, ProviderFailed, Ready, ReadyNode, certificates,
@@ -17,9 +21,12 @@ pub use install::run as install;
 pub use ready::{CONTEXT, ContextState};
 
 use self::announce::Announced;
+use crate::api::Api;
 use crate::cli;
-use crate::commands::App;
+use crate::commands::{App, name_store};
 use crate::exit::{Exit, Failure};
+use crate::secret::Secret;
+use crate::trust::Tls;
 
 /// Starts a node, prints its addresses, and serves until Ctrl-C or SIGTERM. It then stops cleanly, unless a second
 /// Ctrl-C interrupts it.
@@ -39,6 +46,12 @@ pub async fn run(app: &App, args: &cli::Dev) -> Result<(), Failure> {
     };
     let stop = stop_signal();
     let (node, ready) = Box::pin(Node::start_with(home, &ports, args.nodes)).await?;
+    if let Some(directory) = &args.history
+        && let Err(failure) = Box::pin(keep_history(app, &ready, node.tokens().0, directory)).await
+    {
+        node.stop().await?;
+        return Err(failure);
+    }
     let context = save_context(app, args, &ready);
     // Write the ready file last, so that a script that waits for it can rely on everything else.
     if let Some(file) = &args.ready_file {
@@ -75,6 +88,42 @@ pub async fn run(app: &App, args: &cli::Dev) -> Result<(), Failure> {
     }
 }
 
+/// Connects to the node's brokers as the developer.
+async fn connect(ready: &Ready, token: Held) -> Result<Client, Failure> {
+    let builder = Client::builder()
+        .brokers(ready.brokers.iter().cloned())
+        .tenant(seed::TENANT)
+        .namespace(seed::NAMESPACE)
+        .token_provider(move || {
+            let token = token.token().to_string();
+            async move { Ok::<_, Infallible>(token) }
+        })
+        .ca_file(&ready.ca_file)
+        .server_name(&ready.server_name);
+    Ok(builder.connect().await?)
+}
+
+/// Names a directory as the store for history.
+async fn keep_history(
+    app: &App,
+    ready: &Ready,
+    token: Held,
+    directory: &Path,
+) -> Result<(), Failure> {
+    let directory = std::path::absolute(directory)?;
+    let api = Api::new(
+        &ready.controlplane_url,
+        Some(Secret::from(ready.controlplane_token.clone())),
+        &Tls::default(),
+        app.timeout(),
+        "the control plane",
+    )?;
+    let client = connect(ready, token).await?;
+    let named = name_store(&api, &client, &directory.to_string_lossy()).await;
+    client.close().await;
+    named
+}
+
 fn save_context(app: &App, args: &cli::Dev, ready: &Ready) -> ContextState {
     if args.no_context {
         return ContextState::Skipped;
@@ -90,7 +139,7 @@ fn save_context(app: &App, args: &cli::Dev, ready: &Ready) -> ContextState {
 }
 
 /// `felixctl dev-broker PLAN`: one broker of a development cluster.
-pub(crate) async fn run_broker(app: &App, plan: &std::path::Path) -> Result<(), Failure> {
+pub(crate) async fn run_broker(app: &App, plan: &Path) -> Result<(), Failure> {
     Ok(felix_dev::run_broker(plan, &|line| app.output.text(line)).await?)
 }
 

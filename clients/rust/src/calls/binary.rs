@@ -163,6 +163,9 @@ impl Request for BinaryCall<'_> {
                 | Ask::TransactionList(_)
                 | Ask::TransactionDescribe(_)
                 | Ask::ShardProducers(_)
+                | Ask::HistoryDescribe(_)
+                | Ask::HistoryVerify(_)
+                | Ask::HistoryCheck(_)
         )
     }
 

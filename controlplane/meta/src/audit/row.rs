@@ -128,6 +128,8 @@ fn target(event: &Event) -> String {
             resource, shard, ..
         } => format!("{resource}/{shard}"),
         Event::BrokerDown { node_id, .. } => node_id.to_string(),
+        Event::HistoryStoreSet { store } => store.url.clone(),
+        Event::HistoryEmptied { stream, .. } => stream.to_string(),
         other => target_of_identity(other),
     }
 }

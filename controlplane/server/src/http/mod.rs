@@ -16,6 +16,7 @@ mod error;
 mod feeds;
 mod fleet;
 mod health;
+mod history;
 mod hosts;
 mod issuers;
 mod keys;

@@ -32,6 +32,7 @@ const HANDLERS: &[fn() -> UtoipaMethodRouter<App>] = handlers! {
         namespaces_changes, streams_snapshot, streams_changes, caches_snapshot, caches_changes;
     fleet: features, finalize, finalize_one;
     health: report, can_stop, lagging;
+    history: get, set, forget_key, report;
     hosts: authorize;
     issuers: list, set, remove;
     keys: replace, jwks, list, stage, activate, retire;

@@ -29,7 +29,7 @@ pub(crate) async fn info(State(app): State<App>) -> Json<Value> {
     Json(json!({
         "region_id": app.config.region_id,
         "api_version": "v1",
-        "features": { "durable_storage": true, "tiered_storage": false, "bridges": false },
+        "features": { "durable_storage": true, "tiered_storage": app.authority.catalogue().history_store().is_some(), "bridges": false },
         "default_replication_factor": app.authority.catalogue().cluster().replication_factor_default(),
     }))
 }

@@ -213,6 +213,12 @@ impl Family {
             | Ask::RawDeleteRecords(_)
             | Ask::RawProducerId(_)
             | Ask::RawDescribe(_)
+            | Ask::HistoryDescribe(_)
+            | Ask::HistoryVerify(_)
+            | Ask::HistorySkip(_)
+            | Ask::HistoryResume(_)
+            | Ask::HistoryCheck(_)
+            | Ask::HistoryClaim(_)
             | Ask::TransactionAppend(_)
             | Ask::KafkaFetch(_)
             | Ask::KafkaListOffsets(_) => Self::Raw,

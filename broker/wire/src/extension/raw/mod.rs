@@ -10,6 +10,7 @@ mod classic_group;
 mod consumer;
 mod error;
 mod fetch;
+mod history;
 mod log;
 mod offsets;
 
@@ -27,6 +28,11 @@ pub use self::error::RawError;
 pub(super) use self::fetch::lengthen;
 pub use self::fetch::{
     FetchHead, FetchShard, FetchStream, FetchedShard, Pieces, RawFetch, RawFetched,
+};
+pub use self::history::{
+    HistoryCheck, HistoryChecked, HistoryClaim, HistoryClaimed, HistoryDescribe, HistoryDescribed,
+    HistoryResume, HistorySkip, HistorySkipped, HistoryVerified, HistoryVerify, ShardHistory,
+    SkippedOffsets,
 };
 pub use self::log::{
     DescribedShard, DescribedStream, EpochAsk, EpochEnd, OffsetAsk, OffsetFound, RawDeleteRecords,

@@ -55,10 +55,12 @@ pub use self::worker::{
     GroupWaited,
 };
 use super::raw::{
-    ConsumerDescribe, ConsumerDescribed, ConsumerHeartbeat, ConsumerHeld, KafkaCommit,
-    KafkaCommits, KafkaCommitted, KafkaDelete, KafkaDeleted, KafkaDescribe, KafkaDescribed,
-    KafkaForget, KafkaForgotten, KafkaHeartbeat, KafkaHeartbeaten, KafkaJoin, KafkaJoined,
-    KafkaLeave, KafkaLeft, KafkaList, KafkaListed, KafkaOffsets, KafkaSync, KafkaSynced, RawAppend,
+    ConsumerDescribe, ConsumerDescribed, ConsumerHeartbeat, ConsumerHeld, HistoryCheck,
+    HistoryChecked, HistoryClaim, HistoryClaimed, HistoryDescribe, HistoryDescribed, HistoryResume,
+    HistorySkip, HistorySkipped, HistoryVerified, HistoryVerify, KafkaCommit, KafkaCommits,
+    KafkaCommitted, KafkaDelete, KafkaDeleted, KafkaDescribe, KafkaDescribed, KafkaForget,
+    KafkaForgotten, KafkaHeartbeat, KafkaHeartbeaten, KafkaJoin, KafkaJoined, KafkaLeave,
+    KafkaLeft, KafkaList, KafkaListed, KafkaOffsets, KafkaSync, KafkaSynced, RawAppend,
     RawAppended, RawDeleteRecords, RawDescribe, RawDescribed, RawEpochEnd, RawEpochEnded, RawFetch,
     RawFetched, RawOffsets, RawOffsetsFound, RawProducerGiven, RawProducerId, RawRecordsDeleted,
 };
@@ -290,6 +292,18 @@ calls! {
     0x0306 RawProducerId => RawProducerGiven,
     /// Describes streams and shards.
     0x0307 RawDescribe => RawDescribed,
+    /// Asks which records of a shard are in the history store.
+    0x0311 HistoryDescribe => HistoryDescribed,
+    /// Checks a shard's objects in the history store.
+    0x0312 HistoryVerify => HistoryVerified,
+    /// Gives up the records of damaged objects.
+    0x0313 HistorySkip => HistorySkipped,
+    /// Resumes deletion from the history store.
+    0x0314 HistoryResume => HistoryDescribed,
+    /// Asks a broker about the history store.
+    0x0315 HistoryCheck => HistoryChecked,
+    /// Writes or reads the owner of a history store.
+    0x0316 HistoryClaim => HistoryClaimed,
     /// Joins a Kafka group.
     0x0341 KafkaJoin => KafkaJoined,
     /// Asks for a member's assignment.

@@ -6,6 +6,7 @@
 mod append;
 mod describe;
 mod fetch;
+mod history;
 mod lookup;
 pub(super) mod shards;
 mod trim;
@@ -59,6 +60,12 @@ pub(crate) async fn turn(state: &StreamState, Turn { names, requests }: Turn) {
             }
             Ask::RawEpochEnd(ask) => lookup::epoch_end(state, &names, &ask, caller).await,
             Ask::RawDeleteRecords(ask) => trim::delete_records(state, &names, ask, caller).await,
+            Ask::HistoryDescribe(_)
+            | Ask::HistoryVerify(_)
+            | Ask::HistorySkip(_)
+            | Ask::HistoryResume(_)
+            | Ask::HistoryCheck(_)
+            | Ask::HistoryClaim(_) => history::call(state, &names, ask, caller),
             _ => caller.fail(Failure::new(
                 Code::Internal,
                 "the call does not belong to the `raw` extension",

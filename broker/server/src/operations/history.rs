@@ -1,0 +1,88 @@
+//! Claims the history store, and checks its owner, keys and prefixes against the catalogue.
+
+use std::collections::BTreeSet;
+
+use felix_meta::{Catalogue, HistoryStore};
+use felix_store::{ErrorKind, Store, StoreError};
+use felix_wire::error::{Code, Failure};
+
+use crate::logs::object_store::stream_prefix;
+
+/// A stream's prefix has three segments: the tenant, the namespace and the stream.
+const PREFIX_SEGMENTS: usize = 3;
+
+/// Writes a new `owner` into an empty store, and returns its id.
+pub(crate) async fn claim(catalogue: &Catalogue, url: &str) -> Result<String, Failure> {
+    let allowed = catalogue.check_history_store(url);
+    allowed.map_err(|refused| Failure::new(Code::InvalidRequest, refused.to_string()))?;
+    let claiming = async {
+        let owner = felix_store::random_id()?;
+        Store::create(url)?.claim(&owner).await?;
+        Ok(owner)
+    };
+    claiming.await.map_err(|error| refusal(&error))
+}
+
+/// Reads a store's `owner`.
+pub(crate) async fn owner(url: &str) -> Result<String, Failure> {
+    let invalid = |message: String| Failure::new(Code::InvalidRequest, message);
+    HistoryStore::check_url(url).map_err(|error| invalid(error.to_string()))?;
+    let found = async { Store::open(url)?.owner().await }.await;
+    found.map_err(|error| refusal(&error))?.ok_or_else(|| {
+        invalid(format!(
+            "{url} has no `owner`, so it holds no history; check the URL and the mount"
+        ))
+    })
+}
+
+fn refusal(error: &StoreError) -> Failure {
+    let mut message = error.to_string();
+    if matches!(error.kind(), ErrorKind::OtherOwner) {
+        message += ". If this cluster wrote it, run `felixctl history resume --store URL`";
+    }
+    Failure::new(Code::InvalidRequest, message).with_reason(error.code())
+}
+
+/// Checks that the store is the one that the catalogue names, and that this broker has every key in use.
+pub(crate) async fn check(store: &Store, named: &HistoryStore) -> Result<(), String> {
+    let held = store.keys().ids();
+    if let Some(key) = named.keys.iter().find(|key| !held.contains(key)) {
+        return Err(format!(
+            "this broker lacks the history key {key}; add it to `history_key_file` and restart the broker"
+        ));
+    }
+    let checked = store.check_owner(&named.owner).await;
+    checked.map_err(|error| error.to_string())
+}
+
+/// Lists up to `limit` prefixes that hold objects and belong to no stream of the catalogue.
+pub(crate) async fn unknown_prefixes(
+    store: &Store,
+    catalogue: &Catalogue,
+    limit: usize,
+) -> Result<Vec<String>, StoreError> {
+    let live = catalogue.streams().map(|it| (it.id(), it.incarnation));
+    let streams = live.chain(catalogue.deleted_with_history().cloned());
+    let known: BTreeSet<String> = streams
+        .map(|(id, incarnation)| stream_prefix(&id, incarnation) + "/")
+        .collect();
+    let (mut unknown, mut parents) = (Vec::new(), vec![String::new()]);
+    while unknown.len() < limit
+        && let Some(parent) = parents.pop()
+    {
+        for name in store.folders(parent.trim_end_matches('/')).await? {
+            let prefix = format!("{parent}{name}/");
+            let next = known.range(prefix.clone()..).next();
+            if next.is_some_and(|next| next.starts_with(&prefix)) {
+                if prefix.matches('/').count() < PREFIX_SEGMENTS {
+                    parents.push(prefix);
+                }
+            } else if unknown.len() < limit
+                && !store.child(prefix.trim_end_matches('/')).is_empty().await?
+            {
+                unknown.push(prefix);
+            }
+        }
+    }
+    Ok(unknown)
+}

@@ -1,0 +1,202 @@
+//! Answers operators' calls about history in the object store.
+
+use std::sync::Arc;
+
+use felix_auth::{Action, Resource};
+use felix_model::{Offset, ShardIndex};
+use felix_wire::error::{Code, Failure};
+use felix_wire::extension::raw::{
+    HistoryCheck, HistoryChecked, HistoryClaim, HistoryClaimed, HistoryDescribed, HistorySkipped,
+    HistoryVerified, HistoryVerify, ShardHistory, SkippedOffsets,
+};
+use felix_wire::extension::requests::{Ask, Item, List, Reply, Text};
+use felix_wire::publish::Names;
+
+use super::shards::{Shard, answer};
+use crate::logs::registry::Served;
+use crate::logs::stream::StreamSpec;
+use crate::operations::client::Client;
+use crate::operations::history;
+use crate::operations::permissions::{check_stream, may};
+use crate::operations::shared::Shared;
+use crate::protocol::extensions::calls::Caller;
+use crate::protocol::stream::StreamState;
+
+/// The most items in each list of a reply.
+const LISTED_MAX: usize = 100;
+
+/// Answers a call on a task of its own, because the store may be slow.
+pub(super) fn call(state: &StreamState, names: &Names, ask: Ask, caller: Caller) {
+    let (client, names) = (Arc::clone(&state.client), names.clone());
+    state.conn.tasks.spawn(async move {
+        answer(caller, Box::pin(reply(&client, &names, ask)).await);
+    });
+}
+
+#[expect(
+    clippy::wildcard_enum_match_arm,
+    reason = "only the calls about history come here"
+)]
+async fn reply(client: &Client, names: &Names, ask: Ask) -> Result<Reply, Failure> {
+    client.check_tenant(names.tenant())?;
+    let shared = &client.shared;
+    let described = |served| HistoryDescribed {
+        shard: describe(&served),
+    };
+    let managed = |shard| open(client, names, shard, Action::StreamManage);
+    match ask {
+        Ask::HistoryDescribe(ask) => {
+            let served = open(client, names, ask.shard, Action::StreamSubscribe).await?;
+            Ok(Reply::HistoryDescribe(described(served)))
+        }
+        Ask::HistoryVerify(ask) => verify(&managed(ask.shard).await?, &ask).await,
+        Ask::HistorySkip(ask) => skip(client, &managed(ask.shard).await?).await,
+        Ask::HistoryResume(ask) => {
+            let served = managed(ask.shard).await?;
+            shared.shards.resume_history(&served).await?;
+            let (stream, principal) = (served.0.spec().id.to_string(), &client.principal.subject);
+            tracing::warn!(%stream, shard = ask.shard, %principal, "an operator resumed deletion from the history store");
+            Ok(Reply::HistoryResume(described(served)))
+        }
+        Ask::HistoryCheck(ask) => check(client, &ask).await.map(Reply::HistoryCheck),
+        Ask::HistoryClaim(ask) => claim(client, &ask).await.map(Reply::HistoryClaim),
+        _ => Err(Failure::new(
+            Code::Internal,
+            "the call is not about history",
+        )),
+    }
+}
+
+/// Opens a shard, if the client may do `action` on its stream or manage that stream.
+async fn open(
+    client: &Client,
+    names: &Names,
+    shard: u32,
+    action: Action,
+) -> Result<Served<StreamSpec>, Failure> {
+    let id = client.stream_id(names.tenant(), names.namespace(), names.stream())?;
+    if !may(&client.principal, Action::StreamManage, &id) {
+        check_stream(&client.principal, action, &id)?;
+    }
+    let shard = Shard {
+        handle: client.shared.stream(&id, &client.principal).await?,
+        index: ShardIndex(shard),
+    };
+    let actor = shard.actor(&client.shared).await?;
+    Ok((shard.handle, shard.index, actor))
+}
+
+fn check_cluster(client: &Client, action: Action) -> Result<(), Failure> {
+    if client.principal.allows(action, &Resource::Cluster) {
+        return Ok(());
+    }
+    let message = format!("the token does not allow {action} on cluster:*");
+    Err(Failure::new(Code::Forbidden, message))
+}
+
+fn describe((handle, shard, actor): &Served<StreamSpec>) -> ShardHistory {
+    let status = actor.history_status();
+    let damaged = status.damaged.into_iter().take(LISTED_MAX);
+    ShardHistory {
+        stream: handle.spec().id.to_string().into(),
+        shard: shard.0,
+        start: status.start.0,
+        local_start: status.local_start.max(status.start).0,
+        uploaded_end: status.uploaded_end.0,
+        end: status.end.0,
+        local_bytes: status.local_bytes,
+        remote_bytes: status.remote_bytes,
+        waiting_bytes: status.waiting_bytes,
+        error: status.last_error.map(Text::from),
+        damaged: list(damaged.map(Text::from)).unwrap_or_default(),
+        paused: status.is_paused.into(),
+    }
+}
+
+async fn verify((_, _, actor): &Served<StreamSpec>, ask: &HistoryVerify) -> Result<Reply, Failure> {
+    let (pieces, faults, next) = actor.verify_history(Offset(ask.from)).await?;
+    Ok(Reply::HistoryVerify(HistoryVerified {
+        pieces,
+        faults: list(faults.into_iter().map(Text::from))?,
+        next: next.map(|next| next.0),
+    }))
+}
+
+async fn skip(client: &Client, served: &Served<StreamSpec>) -> Result<Reply, Failure> {
+    let offsets = client.shared.shards.skip_history(served).await?;
+    let (stream, principal) = (served.0.spec().id.to_string(), &client.principal.subject);
+    tracing::warn!(%stream, shard = %served.1, ?offsets, %principal, "an operator skipped damaged history");
+    let skipped = list(offsets.iter().map(|it| SkippedOffsets {
+        start: it.start.0,
+        end: it.end.0,
+    }))?;
+    Ok(Reply::HistorySkip(HistorySkipped { skipped }))
+}
+
+async fn check(client: &Client, ask: &HistoryCheck) -> Result<HistoryChecked, Failure> {
+    check_cluster(client, Action::NodeView)?;
+    let shared = Arc::clone(&client.shared);
+    let Some(local) = shared.shards.store.clone() else {
+        let message = "this broker has no data directory, so it keeps no history";
+        return Err(Failure::new(Code::InvalidRequest, message));
+    };
+    shared.names.lookups.refresh().await;
+    let catalogue = shared.names.catalogue();
+    let looking = async {
+        let open = local.remote.writer()?;
+        if let Some(named) = catalogue.history_store() {
+            history::check(&open.store, named).await?;
+        }
+        let limit = if ask.prefixes { LISTED_MAX } else { 0 };
+        let unknown = history::unknown_prefixes(&open.store, &catalogue, limit).await;
+        unknown.map_err(|error| error.to_string())
+    };
+    let (unknown, fault) = match looking.await {
+        Ok(unknown) => (unknown, None),
+        Err(fault) => (Vec::new(), Some(Text::from(fault))),
+    };
+    let shards = tokio::task::spawn_blocking(move || led_shards(&shared)).await;
+    let shards = shards.map_err(|error| Failure::new(Code::Internal, error.to_string()))?;
+    let troubled = shards
+        .iter()
+        .filter(|it| it.error.is_some() || !it.damaged.is_empty() || it.paused != 0);
+    Ok(HistoryChecked {
+        broker: client.shared.config.node_id.as_str().into(),
+        shards: shards.len() as u64,
+        remote_bytes: shards.iter().map(|it| it.remote_bytes).sum(),
+        waiting_bytes: shards.iter().map(|it| it.waiting_bytes).sum(),
+        free_bytes: local.journal.space().available,
+        troubled: list(troubled.take(LISTED_MAX).cloned())?,
+        unknown: list(unknown.into_iter().map(Text::from))?,
+        fault,
+        seconds_left: local.remote.seconds_left(),
+    })
+}
+
+/// The open shards with history, those with a damaged object first. Blocking.
+fn led_shards(shared: &Shared) -> Vec<ShardHistory> {
+    let mut open = shared.shards.open_shards();
+    open.retain(|(handle, _, actor)| {
+        handle.spec().may_have_history || actor.history_record().is_some()
+    });
+    let mut shards: Vec<_> = open.iter().map(describe).collect();
+    shards.sort_by_key(|it| (it.damaged.is_empty(), it.stream.clone(), it.shard));
+    shards
+}
+
+async fn claim(client: &Client, ask: &HistoryClaim) -> Result<HistoryClaimed, Failure> {
+    check_cluster(client, Action::NodeManage)?;
+    let (names, url) = (&client.shared.names, ask.url.as_str());
+    let owner = if ask.adopt {
+        history::owner(url).await?
+    } else {
+        names.lookups.refresh().await;
+        history::claim(&names.catalogue(), url).await?
+    };
+    let owner = owner.into();
+    Ok(HistoryClaimed { owner })
+}
+
+fn list<T: Item>(items: impl IntoIterator<Item = T>) -> Result<List<T>, Failure> {
+    List::build(items).map_err(|error| Failure::new(Code::LimitExceeded, error.to_string()))
+}

@@ -1,0 +1,155 @@
+//! Calls that let operators name, inspect and repair the object store that keeps streams' history.
+
+use crate::extension::requests::field::{List, Text, item, layout};
+
+layout! {
+    /// Asks which records of a shard are on disk, and which are in the store. The call's `names` identify the stream.
+    HistoryDescribe {
+        /// The shard.
+        shard: u32,
+    }
+}
+
+item! {
+    /// Where a shard's records are.
+    ShardHistory {
+        /// The stream, as `tenant/namespace/stream`.
+        stream: Text,
+        /// The shard.
+        shard: u32,
+        /// The first offset that readers can get.
+        start: u64,
+        /// The first offset that the leader reads from its disk.
+        local_start: u64,
+        /// The offset below which records are in the store.
+        uploaded_end: u64,
+        /// The next offset.
+        end: u64,
+        /// The bytes on the leader's disk.
+        local_bytes: u64,
+        /// The bytes in the store.
+        remote_bytes: u64,
+        /// The bytes that are not uploaded yet.
+        waiting_bytes: u64,
+        /// Why uploads fail.
+        error: Option<Text>,
+        /// The objects that were found missing or damaged. Readers stop there.
+        damaged: List<Text>,
+        /// 1 if the shard deletes nothing from the store until `HistoryResume`; otherwise 0.
+        paused: u16,
+    }
+}
+
+layout! {
+    /// The state of one shard.
+    HistoryDescribed {
+        /// The shard's state after the call.
+        shard: ShardHistory,
+    }
+}
+
+layout! {
+    /// Downloads and checks the next few objects of a shard. The call's `names` identify the stream.
+    HistoryVerify {
+        /// The shard.
+        shard: u32,
+        /// The offset at which to begin.
+        from: u64,
+    }
+}
+
+layout! {
+    /// The result of checking some objects.
+    HistoryVerified {
+        /// How many pieces were checked.
+        pieces: u64,
+        /// One line for each object that is missing or damaged.
+        faults: List<Text>,
+        /// The `from` of the next call, unless the shard has no more objects.
+        next: Option<u64> = 0x0001,
+    }
+}
+
+layout! {
+    /// Gives up the records of a shard's damaged objects. The call's `names` identify the stream.
+    HistorySkip {
+        /// The shard.
+        shard: u32,
+    }
+}
+
+item! {
+    /// Offsets whose records were given up.
+    SkippedOffsets {
+        /// The first offset.
+        start: u64,
+        /// The offset after the last.
+        end: u64,
+    }
+}
+
+layout! {
+    /// The records that were given up.
+    HistorySkipped {
+        /// Empty if every object can be read again.
+        skipped: List<SkippedOffsets>,
+    }
+}
+
+layout! {
+    /// Lets a shard delete from the store again. The call's `names` identify the stream.
+    HistoryResume {
+        /// The shard.
+        shard: u32,
+    }
+}
+
+layout! {
+    /// Asks a broker about the store, and about the shards with history that it leads.
+    HistoryCheck {
+        /// Also looks for prefixes that belong to no stream.
+        prefixes: bool = 0x0001,
+    }
+}
+
+layout! {
+    /// One broker's view of the store.
+    HistoryChecked {
+        /// The broker's name.
+        broker: Text,
+        /// How many shards with history it leads.
+        shards: u64,
+        /// The bytes that those shards have in the store.
+        remote_bytes: u64,
+        /// The bytes that those shards have not uploaded yet.
+        waiting_bytes: u64,
+        /// The free bytes on its disk.
+        free_bytes: u64,
+        /// Up to 100 shards that fail to upload, have a damaged object or have paused deletion.
+        troubled: List<ShardHistory>,
+        /// Up to 100 prefixes that belong to no stream.
+        unknown: List<Text>,
+        /// Why the broker changes nothing in the store.
+        fault: Option<Text> = 0x0001,
+        /// When its disk will be full, if its free space is falling.
+        seconds_left: Option<u64> = 0x0002,
+    }
+}
+
+layout! {
+    /// Writes a new `owner` into an empty store. The control plane must then be given the URL and the owner.
+    HistoryClaim {
+        /// The store.
+        url: Text,
+        /// Writes nothing, and returns the `owner` that the store already has.
+        adopt: bool = 0x0001,
+    }
+}
+
+layout! {
+    /// The owner of a store.
+    HistoryClaimed {
+        /// The id in the `owner` object.
+        owner: Text,
+    }
+}

@@ -1,0 +1,94 @@
+//! Checks the object store for history through every broker.
+
+use felix_client::Client;
+use felix_client::raw::{HistoryChecked, ShardHistory};
+
+use super::{Findings, Status};
+use crate::api::Api;
+use crate::commands::history::{check_brokers, overview, problem, show_time_left};
+use crate::exit::Exit;
+use crate::output::counted;
+use crate::parse::show_size;
+
+const CHECK: &str = "history";
+
+/// A shard may hold back one piece of this size while uploads keep up.
+const PIECE_BYTES: u64 = 16 * 1024 * 1024;
+
+const REPAIR_STORE: &str =
+    "repair the store or the broker's access to it; publishes are refused once the disk is full";
+
+/// Adds no finding if no store is named.
+pub(super) async fn check(api: &Api, client: &Client, findings: &mut Findings) {
+    let overview = match overview(api).await {
+        Ok(overview) => overview,
+        // An older control plane has no history. A missing permission is already reported for the cluster.
+        Err(failure) if matches!(failure.exit, Exit::NotFound | Exit::Refused) => return,
+        Err(failure) => return findings.add(Status::Problem, CHECK, failure.message, "try again"),
+    };
+    let Some(store) = overview.store else { return };
+    let advice = "use a context that reaches every broker and has node.view on the cluster";
+    let Some(brokers) = findings.expect(CHECK, check_brokers(client, true).await, advice) else {
+        return;
+    };
+    let before = findings.0.len();
+    for broker in &brokers {
+        check_broker(broker, findings);
+    }
+    if findings.0.len() == before {
+        let sum = |bytes: fn(&HistoryChecked) -> u64| show_size(brokers.iter().map(bytes).sum());
+        let (remote, waiting) = (sum(|it| it.remote_bytes), sum(|it| it.waiting_bytes));
+        let mut detail = format!("{} holds {remote}; {waiting} waits for upload", store.url);
+        if overview.deleted_streams > 0 {
+            let deleted = counted(overview.deleted_streams, "deleted stream");
+            detail += &format!("; {deleted} still to remove");
+        }
+        findings.add(Status::Ok, CHECK, detail, "");
+    }
+}
+
+fn check_broker(broker: &HistoryChecked, findings: &mut Findings) {
+    let name = &broker.broker;
+    let mut backlog = format!("{} waits for upload", show_size(broker.waiting_bytes));
+    if let Some(seconds) = broker.seconds_left {
+        backlog += &format!(", and its disk is full in {}", show_time_left(seconds));
+    }
+    let failing = broker.troubled.iter().find_map(|shard| shard.error);
+    if let Some(fault) = broker.fault.as_ref().or(failing.as_ref()) {
+        let detail = format!("{name} cannot upload: {fault}; {backlog}");
+        findings.add(Status::Problem, CHECK, detail, REPAIR_STORE);
+    } else if broker.waiting_bytes > (broker.free_bytes / 4).max(broker.shards * PIECE_BYTES) {
+        let detail = format!("{name} uploads too slowly: {backlog}");
+        let advice = "check the bandwidth to the store, or add brokers";
+        findings.add(Status::Warning, CHECK, detail, advice);
+    }
+    for shard in broker.troubled.iter() {
+        check_shard(&shard, findings);
+    }
+    for prefix in broker.unknown.iter() {
+        let detail = format!("{prefix} in the store belongs to no stream");
+        let advice = "Felix leaves it alone; delete it unless it holds records that a restored control plane has forgotten";
+        findings.add(Status::Warning, CHECK, detail, advice);
+    }
+}
+
+fn check_shard(shard: &ShardHistory, findings: &mut Findings) {
+    let mut parts = shard.stream.as_str().splitn(3, '/');
+    let [tenant, namespace, name] = [(); 3].map(|()| parts.next().unwrap_or_default());
+    let stream = format!("{name} --tenant {tenant} --namespace {namespace}");
+    let (subject, index) = (&shard.stream, shard.shard);
+    if let Some(problem) = problem(shard).filter(|_| !shard.damaged.is_empty()) {
+        let detail = format!("readers of shard {index} of {subject} stop, because {problem}");
+        let advice = format!(
+            "put the object back from a backup, or give up its records with `felixctl history skip {stream} --shard {index}`"
+        );
+        findings.add(Status::Problem, CHECK, detail, &advice);
+    }
+    if shard.paused != 0 {
+        let detail = format!(
+            "shard {index} of {subject} deletes nothing from the store, which may hold the only copy of lost records"
+        );
+        let advice = format!("copy what you need, then run `felixctl history resume {stream}`");
+        findings.add(Status::Warning, CHECK, detail, &advice);
+    }
+}

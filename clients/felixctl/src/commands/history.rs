@@ -1,0 +1,370 @@
+//! `history set | status | verify | skip | resume | forget-key`.
+
+use std::time::Duration;
+
+use felix_client::Client;
+use felix_client::raw::{
+    HistoryCheck, HistoryChecked, HistoryClaim, HistoryVerify, RawStream, ShardHistory, Text,
+};
+use felix_controlplane_client::routes;
+use felix_meta::HistoryStore;
+use felix_meta::http::{HistoryOverview, HistoryStoreSpec};
+use serde_json::{Value, json};
+
+use super::connect::connect;
+use super::reading::existing;
+use super::stream::show_bytes;
+use super::{App, Collection};
+use crate::api::Api;
+use crate::cli::HistoryCommand;
+use crate::confirm::{self, Asking};
+use crate::exit::{Exit, Failure};
+use crate::output::{Field, Report, counted};
+use crate::parse::show_duration;
+use crate::settings::Settings;
+
+pub(super) async fn run(app: &App, command: HistoryCommand) -> Result<(), Failure> {
+    let settings = app.settings()?;
+    let client = connect(app, &settings).await?;
+    let history = History {
+        app,
+        settings: &settings,
+        client: &client,
+    };
+    let done = match command {
+        HistoryCommand::Set { url } => history.set(&url).await,
+        HistoryCommand::Status { stream: None } => history.show_brokers().await,
+        HistoryCommand::Status {
+            stream: Some(stream),
+        } => history.show_shards(&stream).await,
+        HistoryCommand::Verify { stream } => history.verify(stream).await,
+        HistoryCommand::Skip { stream, shard, yes } => {
+            history.skip(&stream, shard, yes.into()).await
+        }
+        HistoryCommand::Resume {
+            store: Some(url),
+            yes,
+            ..
+        } => history.adopt(&url, yes.into()).await,
+        HistoryCommand::Resume { stream, yes, .. } => {
+            let stream = stream.unwrap_or_default();
+            history.resume(&stream, yes.into()).await
+        }
+        HistoryCommand::ForgetKey { key } => history.forget_key(&key).await,
+    };
+    client.close().await;
+    done
+}
+
+/// Has a broker claim an empty store, and names it in the catalogue. Does nothing if the store is named already.
+pub(crate) async fn name_store(api: &Api, client: &Client, url: &str) -> Result<(), Failure> {
+    let url = checked(url)?;
+    let named = overview(api).await?.store;
+    if named.is_some_and(|named| named.url == url) {
+        return Ok(());
+    }
+    claim(api, client, url, false).await
+}
+
+fn checked(url: &str) -> Result<&str, Failure> {
+    let url = url.trim_end_matches('/');
+    HistoryStore::check_url(url).map_err(|error| Failure::usage(error.to_string()))?;
+    Ok(url)
+}
+
+async fn claim(api: &Api, client: &Client, url: &str, adopt: bool) -> Result<(), Failure> {
+    let ask = HistoryClaim {
+        url: url.into(),
+        adopt,
+    };
+    let spec = HistoryStoreSpec {
+        url: url.to_owned(),
+        owner: client.raw().claim_history(ask).await?.owner.to_string(),
+        adopt,
+    };
+    api.call(routes::set_history(&spec)).await.map(drop)
+}
+
+pub(super) async fn overview(api: &Api) -> Result<HistoryOverview, Failure> {
+    let unreadable = |error| format!("cannot read the control plane's answer: {error}");
+    api.read(routes::history(), unreadable).await
+}
+
+/// Asks every live broker about the store. With `prefixes`, also looks for prefixes that belong to no stream.
+pub(super) async fn check_brokers(
+    client: &Client,
+    mut prefixes: bool,
+) -> Result<Vec<HistoryChecked>, Failure> {
+    let mut checked: Vec<HistoryChecked> = Vec::new();
+    for broker in client.raw().at_each_broker().await? {
+        let answer = broker.check_history(HistoryCheck { prefixes }).await?;
+        // One listing of the store is enough.
+        prefixes &= answer.fault.is_some();
+        // A call to a broker that cannot be reached goes to another one.
+        if checked.iter().any(|it| it.broker == answer.broker) {
+            let message = "a broker cannot be reached; `felixctl broker ls` shows which are down";
+            return Err(Failure::new(Exit::Unavailable, message));
+        }
+        checked.push(answer);
+    }
+    checked.sort_by(|one, other| one.broker.cmp(&other.broker));
+    Ok(checked)
+}
+
+/// Asks the leaders of a stream's first `count` shards where their records are.
+pub(super) async fn shards(raw: &RawStream, count: u32) -> Result<Vec<ShardHistory>, Failure> {
+    let mut shards = Vec::new();
+    for shard in 0..count {
+        shards.push(raw.history(shard).await?);
+    }
+    Ok(shards)
+}
+
+/// Describes a shard's worst problem.
+pub(super) fn problem(shard: &ShardHistory) -> Option<String> {
+    match (shard.damaged.iter().next(), &shard.error) {
+        (Some(object), _) => Some(format!("{object} is missing or damaged")),
+        (None, Some(error)) => Some(format!("uploads fail: {error}")),
+        (None, None) => (shard.paused != 0).then(|| "deletion is paused".to_owned()),
+    }
+}
+
+/// Formats the time until a disk is full, in whole minutes once it is long.
+pub(super) fn show_time_left(seconds: u64) -> String {
+    let rounded = match seconds {
+        0..600 => seconds,
+        600..36_000 => seconds / 60 * 60,
+        _ => seconds / 3600 * 3600,
+    };
+    show_duration(Duration::from_secs(rounded))
+}
+
+struct History<'a> {
+    app: &'a App,
+    settings: &'a Settings,
+    client: &'a Client,
+}
+
+impl History<'_> {
+    async fn api(&self) -> Result<Api, Failure> {
+        self.app.controlplane(self.settings).await
+    }
+
+    async fn set(&self, url: &str) -> Result<(), Failure> {
+        name_store(&self.api().await?, self.client, url).await?;
+        Ok(self.app.output.say(&format!(
+            "history is kept in {url}; turn it on with `felixctl stream set STREAM --history`"
+        ))?)
+    }
+
+    async fn adopt(&self, url: &str, asking: Asking) -> Result<(), Failure> {
+        let url = checked(url)?;
+        let what = format!("objects in {url} that another cluster may need, if one uses it");
+        confirm::destroy(&what, url, asking)?;
+        claim(&self.api().await?, self.client, url, true).await?;
+        Ok(self.app.output.say(&format!("history is kept in {url}"))?)
+    }
+
+    async fn forget_key(&self, key: &str) -> Result<(), Failure> {
+        let api = self.api().await?;
+        api.call(routes::forget_history_key(key)).await?;
+        let text = format!("brokers no longer need the key {key}");
+        Ok(self.app.output.say(&text)?)
+    }
+
+    async fn show_brokers(&self) -> Result<(), Failure> {
+        const FIELDS: &[Field] = &[
+            Field::plain("broker"),
+            Field::plain("shards"),
+            Field::shown("remote_bytes", show_bytes),
+            Field::shown("waiting_bytes", show_bytes),
+            Field::shown("seconds_left", |it| {
+                it.as_u64().map_or_else(|| "-".into(), show_time_left)
+            }),
+            Field::plain("problem"),
+            Field::plain("store").wide(),
+            Field::plain("keys").wide(),
+            Field::plain("deleted_streams").wide(),
+        ];
+        let overview = overview(&self.api().await?).await?;
+        let Some(store) = overview.store else {
+            return Err(
+                Failure::new(Exit::NotFound, "no store is named for history")
+                    .with_hint("`felixctl history set URL` names one"),
+            );
+        };
+        let keys = Vec::from_iter(store.keys);
+        self.app.output.say(&match keys.as_slice() {
+            [] => format!("{}, not encrypted", store.url),
+            keys => format!("{}, encrypted with {}", store.url, keys.join(", ")),
+        })?;
+        let brokers = check_brokers(self.client, false).await?;
+        let rows = brokers.iter().map(|it| {
+            let of_shard = it.troubled.iter().find_map(|shard| {
+                let problem = problem(&shard)?;
+                Some(format!("{}/{}: {problem}", shard.stream, shard.shard))
+            });
+            json!({
+                "broker": it.broker.as_str(),
+                "shards": it.shards,
+                "remote_bytes": it.remote_bytes,
+                "waiting_bytes": it.waiting_bytes,
+                "seconds_left": it.seconds_left,
+                "problem": it.fault.as_ref().map(Text::to_string).or(of_shard),
+                "store": store.url,
+                "keys": keys,
+                "deleted_streams": overview.deleted_streams,
+            })
+        });
+        let report = Report::list("felixctl.history.status/1", FIELDS, rows);
+        Ok(self.app.output.report(&report)?)
+    }
+
+    async fn open(&self, stream: &str) -> Result<(RawStream, Vec<ShardHistory>), Failure> {
+        let attempt = || async {
+            let raw = self.client.raw();
+            let raw = raw.stream(self.settings.namespace(), stream)?;
+            let width = self.client.stream_shards(stream).await?;
+            // A stream that does not exist has no shards. Asking for the first one gets the broker's refusal.
+            let shards = shards(&raw, width.shards.max(1)).await?;
+            Ok((raw, shards))
+        };
+        existing(self.app, self.settings, stream, attempt).await
+    }
+
+    async fn show_shards(&self, stream: &str) -> Result<(), Failure> {
+        const FIELDS: &[Field] = &[
+            Field::plain("shard"),
+            Field::plain("start"),
+            Field::plain("local_start"),
+            Field::plain("uploaded_end"),
+            Field::plain("end"),
+            Field::shown("local_bytes", show_bytes),
+            Field::shown("remote_bytes", show_bytes),
+            Field::shown("waiting_bytes", show_bytes),
+            Field::plain("problem"),
+            Field::plain("damaged").wide(),
+            Field::plain("deletion_paused").wide(),
+        ];
+        let (_, shards) = self.open(stream).await?;
+        let rows = shards.iter().map(|it| {
+            json!({
+                "shard": it.shard,
+                "start": it.start,
+                "local_start": it.local_start,
+                "uploaded_end": it.uploaded_end,
+                "end": it.end,
+                "local_bytes": it.local_bytes,
+                "remote_bytes": it.remote_bytes,
+                "waiting_bytes": it.waiting_bytes,
+                "problem": problem(it),
+                "damaged": Vec::from_iter(it.damaged.iter().map(|object| object.to_string())),
+                "deletion_paused": it.paused != 0,
+            })
+        });
+        let report = Report::list("felixctl.history.status.stream/1", FIELDS, rows);
+        Ok(self.app.output.report(&report)?)
+    }
+
+    async fn streams_with_history(&self) -> Result<Vec<String>, Failure> {
+        let all = Collection::open(self.app, self.settings, "stream").await?;
+        let mut streams = all.list().await?;
+        streams.retain(|it| it.get("may_have_history") == Some(&Value::Bool(true)));
+        let names = streams.iter().filter_map(|it| it.get("stream")?.as_str());
+        Ok(names.map(str::to_owned).collect())
+    }
+
+    async fn verify(&self, stream: Option<String>) -> Result<(), Failure> {
+        const FIELDS: &[Field] = &[
+            Field::plain("stream"),
+            Field::plain("shard"),
+            Field::plain("pieces"),
+            Field::plain("faults"),
+        ];
+        let streams = match stream {
+            Some(stream) => vec![stream],
+            None => self.streams_with_history().await?,
+        };
+        let (mut rows, mut faulty) = (Vec::new(), 0);
+        for stream in streams {
+            let (raw, shards) = self.open(&stream).await?;
+            for shard in shards {
+                let (pieces, faults) = self.verify_shard(&raw, &shard).await?;
+                faulty += faults.len() as u64;
+                let shard = shard.shard;
+                rows.push(
+                    json!({"stream": stream, "shard": shard, "pieces": pieces, "faults": faults}),
+                );
+            }
+        }
+        let report = Report::list("felixctl.history.verify/1", FIELDS, rows);
+        self.app.output.report(&report)?;
+        if faulty == 0 {
+            return Ok(());
+        }
+        let message = format!("found {}", counted(faulty, "missing or damaged object"));
+        Err(Failure::failed(message)
+            .with_code("history_damaged")
+            .with_hint("put them back from a backup, or see `felixctl history skip --help`"))
+    }
+
+    async fn verify_shard(
+        &self,
+        raw: &RawStream,
+        of: &ShardHistory,
+    ) -> Result<(u64, Vec<String>), Failure> {
+        let (mut next, mut pieces, mut faults) = (Some(0), 0, Vec::new());
+        while let Some(from) = next {
+            let (stream, shard, end) = (&of.stream, of.shard, of.uploaded_end);
+            if from > 0 {
+                let progress = format!("{stream}/{shard}: checked to offset {from} of {end}");
+                self.app.output.note(&progress);
+            }
+            let page = raw.verify_history(HistoryVerify { shard, from }).await?;
+            pieces += page.pieces;
+            faults.extend(page.faults.iter().map(|fault| fault.to_string()));
+            next = page.next;
+        }
+        Ok((pieces, faults))
+    }
+
+    async fn skip(&self, stream: &str, shard: u32, asking: Asking) -> Result<(), Failure> {
+        const FIELDS: &[Field] = &[Field::plain("skipped_from"), Field::plain("continues_at")];
+        let raw = self.client.raw();
+        let raw = raw.stream(self.settings.namespace(), stream)?;
+        let damaged = raw.history(shard).await?.damaged;
+        if damaged.is_empty() {
+            let message = format!("shard {shard} of {stream} reports no damaged object");
+            return Err(Failure::new(Exit::NotFound, message)
+                .with_hint(format!("`felixctl history verify {stream}` looks for one")));
+        }
+        let objects = Vec::from_iter(damaged.iter().map(|object| object.to_string()));
+        let what = format!("the records that need {}", objects.join(", "));
+        confirm::destroy(&what, stream, asking)?;
+        let skipped = raw.skip_history(shard).await?.skipped;
+        if skipped.is_empty() {
+            let text = "nothing was skipped, because the objects can be read again";
+            self.app.output.note(text);
+        }
+        let rows =
+            (skipped.iter()).map(|it| json!({"skipped_from": it.start, "continues_at": it.end}));
+        let report = Report::list("felixctl.history.skip/1", FIELDS, rows);
+        Ok(self.app.output.report(&report)?)
+    }
+
+    async fn resume(&self, stream: &str, asking: Asking) -> Result<(), Failure> {
+        let (raw, mut shards) = self.open(stream).await?;
+        shards.retain(|it| it.paused != 0);
+        if !shards.is_empty() {
+            let what =
+                format!("objects of stream {stream} that may be the only copy of lost records");
+            confirm::destroy(&what, stream, asking)?;
+        }
+        for shard in &shards {
+            raw.resume_history(shard.shard).await?;
+        }
+        let count = counted(shards.len() as u64, "shard");
+        let text = format!("resumed deletion on {count} of {stream}");
+        Ok(self.app.output.say(&text)?)
+    }
+}

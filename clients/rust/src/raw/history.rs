@@ -1,0 +1,69 @@
+//! Makes an operator's calls about history in the object store.
+
+use std::time::Duration;
+
+use super::{
+    Asks, HistoryCheck, HistoryChecked, HistoryClaim, HistoryClaimed, HistoryDescribe,
+    HistoryResume, HistorySkip, HistorySkipped, HistoryVerified, HistoryVerify, Raw, RawStream,
+    ShardHistory,
+};
+use crate::calls::Repeat;
+use crate::error::CallFailed;
+
+/// Added to the request timeout of calls that wait for the store.
+const STORE_PATIENCE: Duration = Duration::from_secs(30);
+
+/// Added to the request timeout of a call that downloads several pieces.
+const VERIFY_PATIENCE: Duration = Duration::from_secs(600);
+
+impl Raw {
+    /// Asks one broker about the store. Needs `node.view` on the cluster.
+    pub async fn check_history(&self, ask: HistoryCheck) -> Result<HistoryChecked, CallFailed> {
+        self.ask(ask, Repeat::Unapplied, STORE_PATIENCE).await
+    }
+
+    /// Has one broker write or read a store's `owner`. Needs `node.manage` on the cluster.
+    pub async fn claim_history(&self, ask: HistoryClaim) -> Result<HistoryClaimed, CallFailed> {
+        self.ask(ask, Repeat::Unapplied, STORE_PATIENCE).await
+    }
+}
+
+impl RawStream {
+    /// Asks a shard's leader which records are on its disk, and which are in the store.
+    pub async fn history(&self, shard: u32) -> Result<ShardHistory, CallFailed> {
+        let ask = HistoryDescribe { shard };
+        let how = (Repeat::Always, Duration::ZERO);
+        Ok(self.ask_about_history(shard, ask, how).await?.shard)
+    }
+
+    /// Checks the next few objects of a shard. Needs `stream.manage`.
+    pub async fn verify_history(&self, ask: HistoryVerify) -> Result<HistoryVerified, CallFailed> {
+        let how = (Repeat::Unapplied, VERIFY_PATIENCE);
+        self.ask_about_history(ask.shard, ask, how).await
+    }
+
+    /// Gives up the records of a shard's damaged objects. Needs `stream.manage`.
+    pub async fn skip_history(&self, shard: u32) -> Result<HistorySkipped, CallFailed> {
+        let (ask, how) = (HistorySkip { shard }, (Repeat::Unapplied, VERIFY_PATIENCE));
+        self.ask_about_history(shard, ask, how).await
+    }
+
+    /// Lets a shard delete from the store again. Needs `stream.manage`.
+    pub async fn resume_history(&self, shard: u32) -> Result<ShardHistory, CallFailed> {
+        let ask = HistoryResume { shard };
+        let how = (Repeat::Unapplied, STORE_PATIENCE);
+        Ok(self.ask_about_history(shard, ask, how).await?.shard)
+    }
+
+    async fn ask_about_history<A: Asks>(
+        &self,
+        shard: u32,
+        ask: A,
+        (repeat, patience): (Repeat, Duration),
+    ) -> Result<A::Reply, CallFailed> {
+        let Self { raw, names, .. } = self;
+        let (at, how) = (raw.broker.clone(), raw.how(repeat, patience));
+        let inner = &raw.client.inner;
+        inner.ask_leader(at, names, shard, ask, how).await
+    }
+}
