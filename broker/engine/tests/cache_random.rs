@@ -36,7 +36,8 @@ mod tests {
     #[derive(Clone, Debug, Default, PartialEq)]
     struct Model {
         entries: BTreeMap<Bytes, Held>,
-        sums: BTreeMap<Bytes, i64>,
+        /// Each counter's sum and expiry.
+        sums: BTreeMap<Bytes, (i64, Option<u64>)>,
         once: BTreeMap<Bytes, (Bytes, i64, i64)>,
     }
 
@@ -45,6 +46,11 @@ mod tests {
             self.entries
                 .get(key)
                 .filter(|(_, _, expires)| expires.is_none_or(|at| at > now))
+        }
+
+        fn counter(&self, now: u64, key: &Bytes) -> Option<(i64, Option<u64>)> {
+            let held = self.sums.get(key).copied();
+            held.filter(|(_, expires)| expires.is_none_or(|at| at > now))
         }
 
         /// Applies an op at `offset`. Returns the expected answer and the number of records written.
@@ -84,22 +90,30 @@ mod tests {
                     }
                     (Expected::Deleted(live.map(|held| held.0)), records)
                 }
-                CacheOp::Add { key, delta, id, .. } => {
+                CacheOp::Add {
+                    key,
+                    delta,
+                    id,
+                    ttl_ms,
+                } => {
                     if let Some((of, was, sum)) = id.as_ref().and_then(|id| self.once.get(id)) {
                         if of == key && was == delta {
                             return (Expected::Sum(Some(*sum)), 0);
                         }
                         return (Expected::Reused, 0);
                     }
-                    let before = self.sums.get(key).copied().unwrap_or(0);
+                    let live = self.counter(now, key);
+                    let (before, expires) = live.unwrap_or_default();
                     let Some(sum) = before.checked_add(*delta) else {
                         return (Expected::Overflow, 0);
                     };
-                    self.sums.insert(key.clone(), sum);
+                    let expires = expires.or_else(|| ttl_ms.map(|ttl| now + ttl));
+                    let held = self.sums.insert(key.clone(), (sum, expires));
                     if let Some(id) = id {
                         self.once.insert(id.clone(), (key.clone(), *delta, sum));
                     }
-                    (Expected::Sum(Some(sum)), 1)
+                    // An expired counter is deleted first.
+                    (Expected::Sum(Some(sum)), 1 + u64::from(held != live))
                 }
                 CacheOp::Get { key } => {
                     let live = self.live(now, key);
@@ -108,10 +122,13 @@ mod tests {
                         0,
                     )
                 }
-                CacheOp::Sum { key } => (Expected::Sum(self.sums.get(key).copied()), 0),
+                CacheOp::Sum { key } => (Expected::Sum(self.counter(now, key).map(|it| it.0)), 0),
                 CacheOp::DeleteCounter { key } => {
-                    let sum = self.sums.remove(key);
-                    (Expected::Sum(sum), u64::from(sum.is_some()))
+                    let sum = self.counter(now, key).map(|it| it.0);
+                    (
+                        Expected::Sum(sum),
+                        u64::from(self.sums.remove(key).is_some()),
+                    )
                 }
                 CacheOp::List { .. } | CacheOp::ListCounters { .. } => (Expected::Any, 0),
             }
@@ -218,7 +235,7 @@ mod tests {
                     tell: Tell::Removed,
                 },
                 _ => CacheOp::Add {
-                    ttl_ms: None,
+                    ttl_ms: (self.dice.roll(3) == 0).then(|| 1 + self.dice.roll(50)),
                     key,
                     delta: match self.dice.roll(20) {
                         0 => i64::MAX,
@@ -324,9 +341,13 @@ mod tests {
                 let now = self.now;
                 let batch = Arc::clone(&self.journal[&before]);
                 for record in records(&batch) {
-                    let gone = tail.entries.remove(&record.key.unwrap()).unwrap();
+                    let form = Keyed::read(&record).unwrap();
+                    let expires = match form.is_counter() {
+                        true => tail.sums.remove(form.key()).unwrap().1,
+                        false => tail.entries.remove(form.key()).unwrap().2,
+                    };
                     assert!(
-                        gone.2.unwrap() <= now,
+                        expires.unwrap() <= now,
                         "only expired entries may be deleted"
                     );
                 }
@@ -393,10 +414,15 @@ mod tests {
                 .map(|(key, (_, version, expires))| (key.clone(), (*version, *expires)))
                 .collect();
             assert_eq!(entries, expected);
-            let sums: BTreeMap<Bytes, i64> = self
+            let sums: BTreeMap<Bytes, _> = self
                 .cache
                 .counters(None)
-                .map(|(key, sum)| (Bytes::copy_from_slice(key), sum.sum))
+                .map(|(key, sum)| {
+                    (
+                        Bytes::copy_from_slice(key),
+                        (sum.sum, sum.expires.map(|at| at.0)),
+                    )
+                })
                 .collect();
             assert_eq!(sums, self.committed.sums);
         }
@@ -455,9 +481,10 @@ mod tests {
             if self.in_flight.is_empty() {
                 let compacted = open(self.cache.shard().end(), fold);
                 assert!(compacted.walk(b"", None).eq(self.cache.walk(b"", None)));
-                let sums = |cache: &CacheShard| -> Vec<(Key, i64)> {
+                let sums = |cache: &CacheShard| -> Vec<(Key, i64, Option<TimeMs>)> {
                     let sums = cache.counters(None);
-                    sums.map(|(key, sum)| (Key::clone(key), sum.sum)).collect()
+                    sums.map(|(key, sum)| (Key::clone(key), sum.sum, sum.expires))
+                        .collect()
                 };
                 assert_eq!(sums(&compacted), sums(&self.cache));
                 let ids = |cache: &CacheShard| -> Vec<(Key, i64)> {

@@ -12,16 +12,22 @@
 //! "#"  the native sequence, u64 big-endian; the producer's id is in the batch header, whose base sequence
 //!      holds the low 31 bits of it
 //! ```
+//!
+//! An idempotent publish of whole records has the user's headers too. Each of its records begins with the header "##",
+//! and the user's follow. On the first record, "##" holds the native sequence. On the others it is null.
 
 mod decode;
 mod digest;
 mod encode;
 mod payloads;
+mod whole;
 
 pub use decode::{Run, Runs, Times, digest_from_records, internal_headers, payloads_from_records};
 pub use digest::payload_digest;
 pub use encode::records_from_payloads;
 pub use payloads::{Payloads, PayloadsIter, PayloadsRefused};
+pub(crate) use whole::split_whole;
+pub use whole::{digest_whole_records, sequence_records};
 
 use crate::ProducerId;
 

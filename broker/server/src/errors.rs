@@ -5,7 +5,9 @@ use std::cmp::Ordering;
 use felix_engine::cache::CacheRefused;
 use felix_engine::{AppendRefused, CloseReason};
 use felix_model::Generation;
+use felix_wire::ack::Owner;
 use felix_wire::error::{Code, Failure, Retry};
+use felix_wire::extension::Refused;
 use felix_wire::extension::raw::RawError;
 use felix_wire::message::RefusedReason;
 
@@ -26,6 +28,27 @@ impl From<Failure> for NotPublished {
 }
 
 impl NotPublished {
+    /// Converts this to an extension's refusal, which keeps the expected sequence, the shard's end or its leader.
+    pub(crate) fn into_refused(self) -> Refused {
+        let number = match &self {
+            Self::Refused(RefusedReason::NotLeader { node_id, addr }, _) => {
+                let owner = Owner {
+                    node_id: node_id.clone(),
+                    addr: addr.clone(),
+                    generation: 0,
+                };
+                return Failure::not_leader(owner).into();
+            }
+            Self::Refused(RefusedReason::SequenceGap { expected }, _) => Some(*expected),
+            Self::Refused(RefusedReason::OffsetMismatch { tail }, _) => Some(*tail),
+            Self::Refused(..) | Self::Failed(_) => None,
+        };
+        Refused {
+            number,
+            ..self.into_failure().into()
+        }
+    }
+
     /// Converts to a coded failure, for replies that cannot carry a refusal reason.
     pub(crate) fn into_failure(self) -> Failure {
         match self {

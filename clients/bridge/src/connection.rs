@@ -94,8 +94,13 @@ pub(crate) async fn call(client: Client, name: &str, mut args: Args) -> Outcome 
         }
         "publish_if" => {
             let (expected, records) = (args.required("offset")?, records(&mut args)?);
-            let published = client.publish_if(&stream, expected, records);
-            Box::pin(published).await?.offset.into()
+            let published = match args.optional("shard")? {
+                Some(shard) => {
+                    Box::pin(client.publish_if_on_shard(&stream, shard, expected, records)).await
+                }
+                None => Box::pin(client.publish_if(&stream, expected, records)).await,
+            };
+            published?.offset.into()
         }
         _ => return Err(Failure::unknown_call(name)),
     })

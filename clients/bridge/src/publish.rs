@@ -11,7 +11,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::TaskTracker;
 
-use crate::args::Args;
+use crate::args::{Args, FromValue};
 use crate::failure::{Failure, Outcome};
 use crate::results::Reply;
 use crate::value::Value;
@@ -60,19 +60,38 @@ impl Target {
 }
 
 /// Builds a call's records from `payloads`, or else from `payload`. If `tombstone` is set, it builds one tombstone.
+/// An item's own key replaces the call's, and its own headers follow the call's.
 pub(crate) fn records(args: &mut Args) -> Outcome<Vec<Record>> {
     let envelope = args.envelope()?;
     if args.or_default("tombstone")? {
         return Ok(vec![envelope(Record::tombstone())]);
     }
-    Ok(match args.optional::<Vec<Bytes>>("payloads")? {
-        Some(payloads) => payloads
-            .into_iter()
-            .map(Record::new)
-            .map(envelope)
-            .collect(),
-        None => vec![envelope(Record::new(args.bytes("payload")?))],
-    })
+    let Some(items) = args.optional::<Vec<Item>>("payloads")? else {
+        return Ok(vec![envelope(Record::new(args.bytes("payload")?))]);
+    };
+    let record = |item| match item {
+        Item::Payload(payload) => Ok(envelope(Record::new(payload))),
+        Item::Fields(mut own) => {
+            let record = envelope(Record::new(own.bytes("payload")?));
+            Ok(own.envelope()?(record))
+        }
+    };
+    items.into_iter().map(record).collect()
+}
+
+/// An item of `payloads`: a payload, or the fields `payload`, `key` and `headers`.
+enum Item {
+    Payload(Bytes),
+    Fields(Args),
+}
+
+impl FromValue for Item {
+    fn from_value(value: Value, name: &str) -> Outcome<Self> {
+        if matches!(value, Value::Map(_)) {
+            return Args::from_value(value, name).map(Self::Fields);
+        }
+        Bytes::from_value(value, name).map(Self::Payload)
+    }
 }
 
 #[derive(Debug)]

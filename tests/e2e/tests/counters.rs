@@ -1,8 +1,10 @@
-//! Counters on three brokers: listed and deleted through any of them, and after a failover.
+//! Counters on three brokers: their expiry, quota, listing and deletion, across a failover.
+
+use std::time::Duration;
 
 use felix_client::{Counter, ListOptions};
 use felix_e2e::Home;
-use felix_e2e::cluster::{Cluster, Outcome};
+use felix_e2e::cluster::{Cluster, Outcome, until};
 
 #[tokio::test]
 async fn every_broker_lists_and_deletes_counters_and_deletions_outlive_a_broker() -> Outcome {
@@ -32,6 +34,85 @@ async fn every_broker_lists_and_deletes_counters_and_deletions_outlive_a_broker(
     let counter = cluster.client(1).await?.counter("c")?;
     assert!(counter.add_once("k10", 10, "k10").await?.repeated);
     assert_eq!(list(&counter).await?, sums);
+    Ok(())
+}
+
+const HOUR: Duration = Duration::from_secs(3_600);
+
+#[tokio::test]
+async fn counters_keep_their_expiry_across_a_failover() -> Outcome {
+    let mut cluster = Cluster::start(Home::new(env!("CARGO_BIN_EXE_felix-e2e"))?).await?;
+    cluster.run("cache create c --shards 6").await?;
+    let client = cluster.client(0).await?;
+    let (counter, brief) = (client.counter("c")?, Duration::from_secs(2));
+    let keys: Vec<_> = (10..22).map(|it| format!("long{it}")).collect();
+    let txn = client.transactions().begin();
+    for key in &keys {
+        counter.add_once_with_ttl(key, 1, key.clone(), HOUR).await?;
+        let short = format!("short-{key}");
+        counter
+            .add_once_with_ttl(&short, 5, short.clone(), brief)
+            .await?;
+        txn.add_with_ttl("c", &format!("txn-{key}"), 1, brief)?;
+    }
+    txn.commit().await?;
+
+    cluster
+        .brokers
+        .first_mut()
+        .ok_or("no broker")?
+        .kill()
+        .await?;
+
+    let counter = cluster.client(1).await?.counter("c")?;
+    let kept: Vec<_> = keys.iter().map(|key| (key.clone(), 1)).collect();
+    until(async || match list(&counter).await? {
+        left if left == kept => Ok(()),
+        left => Err(format!("{left:?} are left").into()),
+    })
+    .await?;
+    for key in &keys {
+        let added = counter.add_with_ttl(key, 1, 2 * HOUR).await?;
+        assert_eq!(added.value, 2);
+        assert!(
+            added.expires_in.is_some_and(|left| left <= HOUR),
+            "{added:?}"
+        );
+        let short = format!("short-{key}");
+        let again = counter.add_once_with_ttl(&short, 5, short.clone(), brief);
+        assert!(again.await?.repeated);
+        assert_eq!(counter.add(&short, 1).await?, 1);
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn the_quota_refuses_only_new_counters_until_one_is_gone() -> Outcome {
+    let cluster = Cluster::start(Home::new(env!("CARGO_BIN_EXE_felix-e2e"))?).await?;
+    cluster.run("quota set --counters 2").await?;
+    // A broker that knows the cache knows the quota too.
+    cluster.run("cache create c").await?;
+    let client = cluster.client(0).await?;
+    let counter = client.counter("c")?;
+    counter.add_once("a", 1, "a").await?;
+    counter.add_once("b", 1, "b").await?;
+
+    let txn = client.transactions().begin();
+    txn.add("c", "refused", 1)?;
+    let failed = txn.commit().await.err().ok_or("it committed")?;
+    assert!(
+        failed.to_string().contains("counters is limited to 2"),
+        "{failed}"
+    );
+    assert_eq!(counter.add("a", 1).await?, 2);
+    client.cache("c")?.put("entry", "value").await?;
+
+    // The client retries the refused add until `b` has expired and been deleted.
+    counter
+        .add_with_ttl("b", 1, Duration::from_millis(500))
+        .await?;
+    counter.add("new", 1).await?;
+    assert_eq!(list(&counter).await?, [("a".into(), 2), ("new".into(), 1)]);
     Ok(())
 }
 

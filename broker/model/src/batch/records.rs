@@ -9,6 +9,7 @@ use super::unpack::unpack;
 use super::varint::Cursor;
 use super::{BatchHeader, BatchRefused, Compression, HEADER_BYTES};
 use crate::Offset;
+use crate::native::split_whole;
 
 /// A record. Key, value and headers share memory with the batch or its decompressed copy.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -21,7 +22,7 @@ pub struct Record {
     pub key: Option<Bytes>,
     /// The payload; `None` is a tombstone.
     pub value: Option<Bytes>,
-    /// The user's headers. Always empty in a batch marked [`super::ATTR_INTERNAL`].
+    /// The user's headers. In a batch marked [`super::ATTR_INTERNAL`], only an idempotent publish has them here.
     pub headers: Headers,
     /// The broker's internal headers. Empty unless the batch is marked internal, so a user's header can never pass for
     /// an internal one.
@@ -177,10 +178,13 @@ impl Iterator for Records {
             encoded: shared(record.headers),
             count: record.header_count,
         };
-        let (headers, internal) = if self.header.is_internal() {
-            (Headers::default(), ours)
-        } else {
+        let (headers, internal) = if !self.header.is_internal() {
             (ours, Headers::default())
+        } else if let Some((_, users)) = split_whole(record.headers) {
+            let (encoded, count) = (shared(users), record.header_count.saturating_sub(1));
+            (Headers { encoded, count }, Headers::default())
+        } else {
+            (Headers::default(), ours)
         };
         Some(Ok(Record {
             offset: self.header.base().plus(u64::from(record.offset_delta)),

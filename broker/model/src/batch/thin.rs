@@ -15,7 +15,7 @@ use super::records::Body;
 use super::varint::{Cursor, VARINT_BYTES_MAX, put_varint, varint_len};
 use super::{BatchHeader, Compression, HEADER_BYTES, ThinRefused, TimestampType};
 use crate::limits::BATCH_BYTES_MAX;
-use crate::native::HEADER_PUBLISHER;
+use crate::native::{HEADER_PUBLISHER, split_whole};
 
 /// Rewrites the batch at the front of `batch` without the records whose entry in `stay` is false. Records beyond the
 /// end of `stay` are kept, and the codec stays the same. Returns `None` if no record remains. Does not check the
@@ -38,7 +38,7 @@ pub fn thin(batch: &Bytes, stay: &[bool]) -> Result<Option<BytesMut>, ThinRefuse
         let before = rest.rest();
         let record = walk.next(&mut rest)?;
         let stays = stay.next().copied().unwrap_or(true);
-        if std::mem::take(&mut is_first) && !stays {
+        if std::mem::take(&mut is_first) && !stays && split_whole(record.headers).is_none() {
             publisher = publisher_of(&record);
         }
         if stays {

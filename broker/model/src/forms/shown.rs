@@ -8,10 +8,11 @@ use crate::batch::{
     ATTR_INTERNAL, BatchHeader, BatchRefused, Body, HEADER_BYTES, RecordRef, nullable_len, patch,
     put_header, put_nullable, seal,
 };
+use crate::native::split_whole;
 use crate::{Generation, Offset};
 
-/// Returns the same records at the same offsets, without internal headers. A scheduled record keeps its user
-/// headers. A batch that is not marked internal is returned unchanged.
+/// Returns the same records at the same offsets, without internal headers. Scheduled and idempotent records
+/// keep their user headers. A batch that is not marked internal is returned unchanged.
 ///
 /// # Errors
 /// When the batch cannot be read to its end.
@@ -77,6 +78,9 @@ fn put(out: &mut BytesMut, header: &BatchHeader, record: &RecordRef<'_>) {
 
 /// The number of user headers, and their encoded bytes.
 fn users_headers<'a>(record: &RecordRef<'a>) -> (u32, &'a [u8]) {
+    if let Some((_, users)) = split_whole(record.headers) {
+        return (record.header_count.saturating_sub(1), users);
+    }
     let mut fields = Cursor::new(record.headers);
     let first = (fields.nullable(), fields.nullable());
     match (first, record.header_count.checked_sub(1)) {

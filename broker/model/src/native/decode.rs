@@ -5,7 +5,9 @@ use bytes::Bytes;
 use super::digest::Digest;
 use super::encode::low_31_bits;
 use super::payloads::ListWriter;
-use super::{HEADER_PUBLISHER, HEADER_SEQUENCE, InternalHeaders, NativeProducer, Payloads};
+use super::{
+    HEADER_PUBLISHER, HEADER_SEQUENCE, InternalHeaders, NativeProducer, Payloads, split_whole,
+};
 use crate::Offset;
 use crate::batch::varint::Cursor;
 use crate::batch::{
@@ -232,6 +234,12 @@ pub fn internal_headers(batch: &[u8]) -> Result<InternalHeaders<'_>, BatchRefuse
         need,
     })?;
     let first = Walk::new(&header).next(&mut Cursor::new(records))?;
+    if let Some((sequence, _)) = split_whole(first.headers) {
+        found.sequence = sequence
+            .map(|it| read_sequence(&header, Some(it)))
+            .transpose()?;
+        return Ok(found);
+    }
     let mut fields = Cursor::new(first.headers);
     for _ in 0..first.header_count {
         let key = fields.nullable().map_err(|why| why.at(0))?;

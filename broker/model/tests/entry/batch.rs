@@ -47,6 +47,7 @@ fn read(data: &[u8]) {
     let records = read_records(&bytes);
     let runs = read_runs(&bytes);
     let _ = internal_headers(data);
+    let _ = felix_model::native::digest_whole_records(&bytes);
     assert!(Control::parse(&bytes).is_none() || parsed.is_ok());
     let digest = digest_from_records(&bytes);
     if let Ok(header) = &deep {

@@ -206,7 +206,9 @@ impl Body {
             Self::Joined(publishes, _) => (draft_joined(&publishes)?, None, None, false),
             Self::Native(publish, _) => {
                 let (key, content) = (publish.key.as_deref(), &publish.content);
-                let producer = publish.producer.map(|it| produced(it, key, content));
+                let producer = publish
+                    .producer
+                    .map(|it| produced(shared, it, key, content));
                 let producer = producer.transpose()?;
                 let draft = draft(content, key, &spec, publish.producer)?;
                 (

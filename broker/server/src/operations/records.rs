@@ -2,12 +2,14 @@
 
 use bytes::{Bytes, BytesMut};
 use felix_engine::{Draft, Produced};
-use felix_model::batch::{BatchBuilder, BatchOptions};
-use felix_model::native::{NativeProducer, payload_digest};
+use felix_meta::TRANSACTIONS;
+use felix_model::batch::{BatchBuilder, BatchHeader, BatchOptions, Compression, Records};
+use felix_model::native::{NativeProducer, digest_whole_records, payload_digest, sequence_records};
 use felix_model::{InternalHeaders, Payloads, ProducerId};
 use felix_wire::error::{Code, Failure};
 use felix_wire::publish::Producer;
 
+use super::shared::Shared;
 use crate::clock::now;
 use crate::logs::stream::producers::digest_with_key;
 use crate::logs::stream::{Kind, StreamSpec};
@@ -94,10 +96,7 @@ pub(crate) fn measure(content: &Content, spec: &StreamSpec) -> Result<Size, Fail
 /// that was published and exported can be imported again.
 pub(crate) fn record_sizes(batch: &Bytes) -> impl Iterator<Item = usize> {
     let length = |bytes: Option<Bytes>| bytes.map_or(0, |bytes| bytes.len());
-    let records = felix_model::Records::new(batch)
-        .into_iter()
-        .flatten()
-        .flatten();
+    let records = Records::new(batch).into_iter().flatten().flatten();
     records.map(move |record| {
         // Even an empty header takes two bytes.
         let headers: usize = record
@@ -110,25 +109,43 @@ pub(crate) fn record_sizes(batch: &Bytes) -> impl Iterator<Item = usize> {
 }
 
 pub(crate) fn produced(
+    shared: &Shared,
     producer: Producer,
     key: Option<&[u8]>,
     content: &Content,
 ) -> Result<Produced, Failure> {
     let digest = match content {
         Content::Payloads(payloads) => digest_with_key(payload_digest(payloads.iter()), key),
-        Content::Records(_) => {
-            return Err(Failure::new(
-                Code::FeatureNotEnabled,
-                "idempotent publishing takes payloads, not record batches",
-            )
-            .with_reason("idempotent_records"));
-        }
+        Content::Records(batch) => digest_records(shared, batch)?,
     };
     Ok(Produced {
         producer: ProducerId(producer.id),
         sequence: producer.sequence,
         digest,
     })
+}
+
+/// Checks that an idempotent publish may carry this record batch, and returns the batch's digest.
+fn digest_records(shared: &Shared, batch: &Bytes) -> Result<u64, Failure> {
+    if shared
+        .names
+        .catalogue()
+        .cluster()
+        .awaits_finalize(TRANSACTIONS)
+    {
+        let message = "idempotent records cannot have headers or keys of their own yet; upgrade every broker, then run `felixctl cluster finalize`";
+        return Err(
+            Failure::new(Code::FeatureNotEnabled, message).with_reason("idempotent_records")
+        );
+    }
+    // The records are stored uncompressed, but quotas count the bytes that were sent.
+    let codec = BatchHeader::parse(batch).and_then(|header| header.compression());
+    if !matches!(codec, Ok(Compression::None)) {
+        return Err(invalid(
+            &"an idempotent record batch must not be compressed",
+        ));
+    }
+    digest_whole_records(batch).map_err(|error| invalid(&error))
 }
 
 pub(crate) fn draft(
@@ -162,6 +179,13 @@ pub(crate) fn draft(
             Ok(draft.with_native(payloads.clone()))
         }
         (Content::Records(batch), _) => {
+            if let Some(Producer { id, sequence }) = producer {
+                let (producer, records) = (ProducerId(id), Records::new(batch));
+                let records = records.map_err(|error| invalid(&error))?;
+                let log = sequence_records(records, NativeProducer { producer, sequence });
+                let log = log.map_err(|error| invalid(&error))?;
+                return Draft::from_log(log).map_err(|error| invalid(&error));
+            }
             let mut log = BytesMut::from(batch.as_ref());
             // Clear the transactional bit. A batch that was copied from another log may have it
             // set, but must not join a transaction here.

@@ -5,7 +5,7 @@ use felix_engine::AppendRefused;
 use felix_model::Offset;
 use felix_wire::ack::{Ack, AckForm, Owner};
 use felix_wire::error::Failure;
-use felix_wire::extension::{Published, Refused};
+use felix_wire::extension::Published;
 use felix_wire::message::{Message, PublishRefused, RefusedReason};
 use felix_wire::negotiate::{Features, Peer};
 
@@ -109,7 +109,7 @@ fn encode(
             frame.freeze()
         }
         (Reply::Extension { correlation }, Err(refused)) => {
-            Refused::from(refused.into_failure()).encode(correlation)
+            refused.into_refused().encode(correlation)
         }
     }
 }

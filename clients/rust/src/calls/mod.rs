@@ -13,5 +13,5 @@ pub(crate) use self::message::{Answered, MessageCall, answer, next_request_id, o
 pub use self::metadata::Width;
 pub(crate) use self::metadata::{ask_owners, ask_width};
 pub(crate) use self::published::UNKNOWN_VERSION;
-pub(crate) use self::retry::{How, Repeat, millis_u32};
+pub(crate) use self::retry::{Attempt, How, Repeat, Request, millis_u32, send};
 pub(crate) use self::routes::{Lease, Routes, ShardChoice};

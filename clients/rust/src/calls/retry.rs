@@ -47,14 +47,14 @@ impl How {
 }
 
 /// The outcome of one attempt.
-pub(super) enum Attempt<T> {
+pub(crate) enum Attempt<T> {
     Answered(T),
     /// Another broker leads the shard. Nothing was applied.
     Redirected(Option<Address>, Refused),
 }
 
 /// A request that [`send`] can repeat.
-pub(super) trait Request {
+pub(crate) trait Request {
     type Answer;
 
     /// Makes one attempt, at the broker `at` if one is given.
@@ -79,7 +79,7 @@ pub(super) trait Request {
 
 /// Sends a request and retries it. Stops when it is answered, when a retry would be unsafe or useless, or at the
 /// deadline.
-pub(super) async fn send<R: Request>(
+pub(crate) async fn send<R: Request>(
     config: &Config,
     request: &mut R,
     at: Option<Address>,

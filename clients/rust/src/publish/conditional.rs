@@ -1,17 +1,29 @@
 //! Publishes only if the shard ends at an expected offset.
 
+use std::sync::Arc;
+
+use felix_wire::error::{Code, Failure};
 use felix_wire::message::{Message, PublishIf, RefusedReason};
 use felix_wire::negotiate::Features;
+use felix_wire::publish::Names;
+use tokio::sync::oneshot;
+use tokio::time::{Instant, timeout_at};
 
-use super::Published;
-use super::prepared::{Prepared, Purpose};
-use crate::calls::{MessageCall, Repeat, next_request_id, owned, unexpected};
+use super::answer::{Lost, NotPublished, Waiting};
+use super::prepared::{Prepared, Purpose, Stamp, common_shard, has_several_keys};
+use super::{Ack, Published};
+use crate::address::Address;
+use crate::brokers::Brokers;
+use crate::calls::{
+    self, Attempt, How, MessageCall, Repeat, Request, ask_width, next_request_id, owned, unexpected,
+};
 use crate::client::Client;
 use crate::error::{CallFailed, PublishFailed};
 use crate::record::Record;
 
 impl Client {
-    /// Appends records with the same key as one batch, but only if the shard's next offset is `expected`.
+    /// Appends records as one batch, but only if the shard's next offset is `expected`. Each record may have its own key
+    /// and headers, but all keys must belong to one shard.
     ///
     /// # Errors
     /// [`PublishFailed::OffsetMismatch`] if the offset differs. The error holds the actual next offset, and nothing was
@@ -46,7 +58,7 @@ impl Client {
     async fn publish_if_to<I>(
         &self,
         stream: &str,
-        shard: Option<u32>,
+        mut shard: Option<u32>,
         expected: u64,
         records: I,
     ) -> Result<Published, PublishFailed>
@@ -56,7 +68,21 @@ impl Client {
         let target = self.target(stream)?;
         let records: Vec<Record> = records.into_iter().map(Into::into).collect();
         let granted = self.inner.brokers.granted(0).await?;
+        if shard.is_none() && has_several_keys(&records) {
+            let width = ask_width(&self.inner.brokers, &target).await?;
+            shard = Some(common_shard(&records, width)?);
+        }
         let prepared = Prepared::new(records, shard, Purpose::Checked, &target, granted)?;
+        if prepared.is_rich() {
+            let (brokers, how) = (&self.inner.brokers, How::new(Repeat::Unapplied));
+            let mut request = RecordsIf {
+                brokers,
+                target,
+                prepared,
+                expected,
+            };
+            return Box::pin(calls::send(&brokers.config, &mut request, None, how)).await?;
+        }
         let (tenant_id, namespace, stream) = owned(&target);
         let request_id = next_request_id();
         let ask = PublishIf {
@@ -74,6 +100,80 @@ impl Client {
         let call = call.needs(Features::PUBLISH_CONDITIONAL, "publish_if");
         read_publish_if(call.answer().await?, request_id, expected)
     }
+}
+
+/// A conditional publish of a record batch. It travels on a publish stream, and follows redirects to the leader.
+struct RecordsIf<'a> {
+    brokers: &'a Arc<Brokers>,
+    target: Names,
+    prepared: Prepared,
+    expected: u64,
+}
+
+impl Request for RecordsIf<'_> {
+    type Answer = Result<Published, PublishFailed>;
+
+    async fn attempt(
+        &self,
+        at: Option<Address>,
+        how: How,
+        deadline: Instant,
+    ) -> Result<Attempt<Self::Answer>, CallFailed> {
+        let link = self.brokers.reach(at, how.slot, deadline).await?;
+        let (told, outcome) = oneshot::channel();
+        let sent = timeout_at(deadline, async {
+            let pipe = self.brokers.pipe_to(&link).await?;
+            let reserved = pipe.reserve(self.prepared.bytes).await.ok()?;
+            let sent = pipe.submit(reserved, Waiting::Caller(told), |id, outbox| {
+                let stamp = Stamp {
+                    request: Some((id, Ack::Batch)),
+                    producer: None,
+                };
+                self.prepared
+                    .encode_rich(&self.target, stamp, Some(self.expected), outbox);
+            });
+            sent.ok()
+        });
+        sent.await
+            .ok()
+            .flatten()
+            .ok_or_else(|| CallFailed::NotSent {
+                why: "the broker did not accept the publish".to_owned(),
+            })?;
+        let outcome = timeout_at(deadline, outcome)
+            .await
+            .ok()
+            .and_then(Result::ok);
+        let outcome = outcome
+            .unwrap_or_else(|| Err(NotPublished::Lost(Lost::because(true, "no answer in time"))));
+        Ok(Attempt::Answered(match outcome {
+            Ok(offset) => Ok(Published { offset }),
+            Err(NotPublished::OutOfPlace(RefusedReason::OffsetMismatch { tail }, _)) => {
+                Err(PublishFailed::OffsetMismatch {
+                    next: tail,
+                    expected: self.expected,
+                })
+            }
+            Err(NotPublished::OutOfPlace(RefusedReason::NotLeader { addr, .. }, message)) => {
+                let leader = addr.and_then(|addr| addr.parse().ok());
+                let refused = Failure::new(Code::NotLeader, message).into();
+                return Ok(Attempt::Redirected(leader, refused));
+            }
+            Err(why) => {
+                let failed = PublishFailed::from(why);
+                if let PublishFailed::Call(failed) = failed {
+                    return Err(failed);
+                }
+                Err(failed)
+            }
+        }))
+    }
+
+    fn is_read(&self) -> bool {
+        false
+    }
+
+    fn shorten_wait(&mut self, _: u32) {}
 }
 
 fn read_publish_if(

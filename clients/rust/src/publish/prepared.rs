@@ -13,7 +13,7 @@ use felix_wire::publish::{Names, Producer, PublishTooLong};
 use super::Ack;
 use super::outbox::Outbox;
 use super::rich;
-use crate::calls::{ShardChoice, owned};
+use crate::calls::{ShardChoice, Width, owned};
 use crate::error::{CallFailed, PublishFailed};
 use crate::record::Record;
 use crate::session::Granted;
@@ -45,7 +45,7 @@ enum Form {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Purpose {
     Plain,
-    /// An idempotent or conditional publish. Brokers accept only plain payloads for these, not record batches.
+    /// An idempotent or conditional publish. It is a record batch only if it must be, because older brokers refuse that.
     Checked,
 }
 
@@ -93,9 +93,9 @@ impl Prepared {
         let bytes = records.iter().map(|record| record.payload.len()).sum();
         let same_key = records.iter().all(|record| record.key == key);
         let rich = records.iter().any(Record::is_rich) || !same_key;
-        let may_be_rich = granted.records() && purpose == Purpose::Plain;
-        let form = if rich || (shard.is_some() && may_be_rich) {
-            if !may_be_rich {
+        let prefers_rich = shard.is_some() && granted.records() && purpose == Purpose::Plain;
+        let form = if rich || prefers_rich {
+            if !granted.records() {
                 return Err(CallFailed::Unsupported { feature: "records" }.into());
             }
             Form::Rich(rich::batch(&records)?)
@@ -160,6 +160,31 @@ impl Prepared {
         self.shard.map_or(by_key, ShardChoice::Index)
     }
 
+    pub(crate) fn is_rich(&self) -> bool {
+        matches!(self.form, Form::Rich(_))
+    }
+
+    /// Appends the frame of a record batch that is stored only at offset `expected`, if that is given.
+    pub(crate) fn encode_rich(
+        &self,
+        target: &Names,
+        stamp: Stamp,
+        expected: Option<u64>,
+        outbox: &mut Outbox,
+    ) {
+        let head = RecordsHead {
+            expected_offset: expected,
+            ..self.rich_head(target, stamp)
+        };
+        // The size was checked when the batch was prepared.
+        if let Form::Rich(batch) = &self.form
+            && let Ok(head) = head.encode(stamp.id(), batch)
+        {
+            outbox.put(&head);
+            outbox.put_shared(batch);
+        }
+    }
+
     /// The payloads as a list, for requests in JSON.
     pub(crate) fn payloads(&self) -> Result<Payloads, PublishFailed> {
         let built = match &self.form {
@@ -182,13 +207,7 @@ impl Prepared {
             }
             Form::Many(payloads) => self.encode_binary(target, stamp, payloads, outbox),
             Form::Json(payloads) => outbox.put_shared(&self.json(target, stamp, payloads)),
-            Form::Rich(batch) => {
-                // The size was checked when the batch was prepared.
-                if let Ok(head) = self.rich_head(target, stamp).encode(stamp.id(), batch) {
-                    outbox.put(&head);
-                    outbox.put_shared(batch);
-                }
-            }
+            Form::Rich(_) => self.encode_rich(target, stamp, None, outbox),
         }
     }
 
@@ -309,6 +328,24 @@ impl Prepared {
             stream: target.stream(),
         }
     }
+}
+
+/// Whether the records of a batch have more than one key.
+pub(super) fn has_several_keys(records: &[Record]) -> bool {
+    let mut keys = records.iter().map(|record| &record.key);
+    keys.next()
+        .is_some_and(|first| keys.any(|key| key != first))
+}
+
+/// The shard that all keys of a batch belong to.
+pub(super) fn common_shard(records: &[Record], width: Width) -> Result<u32, PublishFailed> {
+    let shard_of = |record: &Record| width.routing.shard(record.key.as_deref(), width.shards).0;
+    let first = records.first().map_or(0, shard_of);
+    if records.iter().all(|record| shard_of(record) == first) {
+        return Ok(first);
+    }
+    let why = "its keys belong to different shards; split it, or name a shard".to_owned();
+    Err(PublishFailed::Malformed { what: "batch", why })
 }
 
 impl Stamp {

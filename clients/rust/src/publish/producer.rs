@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep};
 use super::answer::{Lost, NotPublished, Outcome, Waiting};
 use super::lane::{Accepted, Lane, Step};
 use super::pipe::{Pipe, Reserved};
-use super::prepared::{Prepared, Purpose, Stamp};
+use super::prepared::{Prepared, Purpose, Stamp, common_shard, has_several_keys};
 use super::publisher::Receipt;
 use super::{Ack, Published};
 use crate::backoff::{self, Backoff};
@@ -139,7 +139,8 @@ impl IdempotentProducer {
         self.send(record).await?.await
     }
 
-    /// Publishes records with the same key as one batch.
+    /// Publishes records as one batch. Each may have its own key and headers, but all keys must belong to one shard,
+    /// unless [`shard`](Self::shard) is set.
     pub async fn publish_batch<I>(&self, records: I) -> Result<Published, PublishFailed>
     where
         I: IntoIterator<Item: Into<Record>>,
@@ -168,13 +169,11 @@ impl IdempotentProducer {
     async fn send_records(&self, records: Vec<Record>) -> Result<Receipt, PublishFailed> {
         let shared = &self.shared;
         let granted = shared.inner.brokers.pipe(shared.slot).await?.granted();
-        let prepared = Prepared::new(
-            records,
-            self.shard,
-            Purpose::Checked,
-            &shared.target,
-            granted,
-        )?;
+        let mut named = self.shard;
+        if named.is_none() && has_several_keys(&records) {
+            named = Some(common_shard(&records, shared.width().await?)?);
+        }
+        let prepared = Prepared::new(records, named, Purpose::Checked, &shared.target, granted)?;
         let shard = match prepared.shard() {
             ShardChoice::Index(shard) => shard,
             ShardChoice::Key(None) => shared.next_keyless_shard(),

@@ -122,7 +122,15 @@ pub(crate) fn decode(answer: Result<Incoming, Failure>) -> Result<Option<Offset>
         frame @ Incoming::Extension(_) => match extension_answer(frame) {
             Ok(Answer::Published(published)) => published.offset,
             Ok(_) => return Err(unreadable().into()),
-            Err(refused) => return Err(refused.failure.into()),
+            Err(refused) => {
+                let reason = match (refused.failure.reason(), refused.number) {
+                    (Some("sequence_gap"), Some(expected)) => {
+                        RefusedReason::SequenceGap { expected }
+                    }
+                    _ => return Err(refused.failure.into()),
+                };
+                return Err(NotPublished::Refused(reason, refused.failure.message));
+            }
         },
     };
     Ok(offset.map(Offset))
