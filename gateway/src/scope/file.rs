@@ -343,11 +343,17 @@ fn cache(at: &str, part: &ResourcePart, most: usize) -> Result<Cache, ScopeRefus
 
 fn counter(at: &str, part: &ResourcePart) -> Result<Counter, ScopeRefused> {
     absent(at, "stamp_sender", part.stamp_sender, "counters")?;
-    absent(at, "ttl_s", part.ttl_s, "counters")?;
+    require(part.ttl_s != Some(0), format!("{at}.ttl_s"), || {
+        "must be at least 1".to_owned()
+    })?;
     absent(at, "max_payload_bytes", part.max_payload_bytes, "counters")?;
-    actions(at, part, ["add"])?;
+    let [add, list, delete] = actions(at, part, ["add", "list", "delete"])?;
     Ok(Counter {
         resource: resource(at, part)?,
+        add,
+        list,
+        delete,
+        ttl_ms: part.ttl_s.map(|ttl| ttl.saturating_mul(1_000)),
     })
 }
 

@@ -78,6 +78,11 @@ pub(crate) struct Cache {
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Counter {
     pub(crate) resource: Resource,
+    pub(crate) add: bool,
+    pub(crate) list: bool,
+    pub(crate) delete: bool,
+    /// The TTL of every add, in milliseconds.
+    pub(crate) ttl_ms: Option<u64>,
 }
 
 /// The limits on sessions and users.

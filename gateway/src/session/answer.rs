@@ -48,6 +48,18 @@ pub(crate) enum Answer {
     Counter {
         id: u64,
         value: i64,
+        /// The time until the counter expires. Sent only if the add had a TTL.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        expires_in_ms: Option<u64>,
+    },
+    CounterDeleted {
+        id: u64,
+        value: Option<i64>,
+    },
+    Counters {
+        id: u64,
+        counters: Vec<CounterRow>,
+        next: Option<String>,
     },
     CacheValue {
         id: u64,
@@ -107,6 +119,13 @@ pub(crate) struct CacheEntry {
     pub(crate) key: String,
     pub(crate) payload: Base64,
     pub(crate) expires_in_ms: Option<u64>,
+}
+
+/// One counter in the reply to a `counter_list`.
+#[derive(Clone, Debug, Serialize)]
+pub(crate) struct CounterRow {
+    pub(crate) key: String,
+    pub(crate) value: i64,
 }
 
 /// One record in the reply to a `read`.

@@ -43,6 +43,13 @@ pub(crate) struct Subscribe {
 /// A read-only request. Answers may arrive in any order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Ask {
+    CounterList {
+        counter: usize,
+        prefix: String,
+        after: Option<String>,
+        limit: u32,
+        id: u64,
+    },
     CacheGet {
         cache: usize,
         key: String,
@@ -88,6 +95,8 @@ pub(crate) struct Rights {
     pub(crate) write: Vec<bool>,
     pub(crate) watch: Vec<bool>,
     pub(crate) add: Vec<bool>,
+    pub(crate) list: Vec<bool>,
+    pub(crate) delete: Vec<bool>,
 }
 
 impl Effect {

@@ -39,10 +39,12 @@ pub(crate) enum Feature {
     Positions = 1 << 15,
     /// Writes to different resources do not wait for each other. An extension specific to this gateway.
     IndependentWrites = 1 << 16,
+    /// Counters that expire, and listing and deleting counters. An extension specific to this gateway.
+    Counters = 1 << 17,
 }
 
 /// Maps each feature's wire name to the feature.
-pub(crate) const NAMES: [(&str, Feature); 17] = [
+pub(crate) const NAMES: [(&str, Feature); 18] = [
     ("rate_limited", Feature::RateLimited),
     ("binary", Feature::Binary),
     ("resume", Feature::Resume),
@@ -60,6 +62,7 @@ pub(crate) const NAMES: [(&str, Feature); 17] = [
     ("idempotent_publish", Feature::IdempotentPublish),
     ("positions", Feature::Positions),
     ("independent_writes", Feature::IndependentWrites),
+    ("counters", Feature::Counters),
 ];
 
 /// The features a session has.

@@ -20,6 +20,27 @@ pub(super) struct CounterAddText {
     pub(super) counter: String,
     pub(super) key: String,
     pub(super) delta: i64,
+    #[serde(default)]
+    pub(super) ttl_ms: Option<u64>,
+    pub(super) id: u64,
+}
+
+#[derive(Deserialize)]
+pub(super) struct CounterDeleteText {
+    pub(super) counter: String,
+    pub(super) key: String,
+    pub(super) id: u64,
+}
+
+#[derive(Deserialize)]
+pub(super) struct CounterListText {
+    pub(super) counter: String,
+    #[serde(default)]
+    pub(super) prefix: String,
+    #[serde(default)]
+    pub(super) after: Option<String>,
+    #[serde(default)]
+    pub(super) limit: u32,
     pub(super) id: u64,
 }
 

@@ -10,8 +10,8 @@ use serde_json::{Map, Value};
 use super::fault::{Code, Fault, quoted};
 use super::fields::{
     CacheDeleteIfText, CacheDeleteText, CacheGetText, CachePutIfText, CachePutText, CacheWatchText,
-    CounterAddText, OffsetForTimeText, PublishText, ReadText, RefreshText, StateGetText,
-    ThrottleText,
+    CounterAddText, CounterDeleteText, CounterListText, OffsetForTimeText, PublishText, ReadText,
+    RefreshText, StateGetText, ThrottleText,
 };
 
 /// A browser's first message.
@@ -40,6 +40,20 @@ pub(crate) enum Message {
         counter: String,
         key: String,
         delta: i64,
+        /// Needs the `counters` feature, as the next two messages do.
+        ttl_ms: Option<u64>,
+        id: u64,
+    },
+    CounterDelete {
+        counter: String,
+        key: String,
+        id: u64,
+    },
+    CounterList {
+        counter: String,
+        prefix: String,
+        after: Option<String>,
+        limit: u32,
         id: u64,
     },
     CacheGet {
@@ -296,12 +310,34 @@ impl Message {
                     counter,
                     key,
                     delta,
+                    ttl_ms,
                     id,
                 } = fields(kind, text)?;
                 Ok(Self::CounterAdd {
                     counter,
                     key,
                     delta,
+                    ttl_ms,
+                    id,
+                })
+            }
+            "counter_delete" => {
+                let CounterDeleteText { counter, key, id } = fields(kind, text)?;
+                Ok(Self::CounterDelete { counter, key, id })
+            }
+            "counter_list" => {
+                let CounterListText {
+                    counter,
+                    prefix,
+                    after,
+                    limit,
+                    id,
+                } = fields(kind, text)?;
+                Ok(Self::CounterList {
+                    counter,
+                    prefix,
+                    after,
+                    limit,
                     id,
                 })
             }

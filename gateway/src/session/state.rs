@@ -153,11 +153,13 @@ impl Session {
             }
             Message::Publish(_)
             | Message::CounterAdd { .. }
+            | Message::CounterDelete { .. }
             | Message::CachePut { .. }
             | Message::CacheDelete { .. }
             | Message::CachePutIf { .. }
             | Message::CacheDeleteIf { .. } => self.queue_write(message, now, people),
             Message::CacheGet { .. }
+            | Message::CounterList { .. }
             | Message::StateGet { .. }
             | Message::Read { .. }
             | Message::OffsetForTime { .. } => self.start_read(message),
@@ -175,10 +177,11 @@ impl Session {
                 counter,
                 key,
                 delta,
+                ttl_ms,
                 id,
             } => {
-                let named = self.counter(&counter);
-                let counter = named.map_err(|fault| tell(fault.id(Some(id))))?;
+                let counter = self.counter(&counter, "add", &self.rights.add, id)?;
+                let ttl_ms = self.counter_ttl(counter, ttl_ms, id)?;
                 plain_key(&key).map_err(|fault| tell(fault.id(Some(id))))?;
                 let fault = Fault::new(Code::CounterFailed, "").id(Some(id));
                 self.charge((Kind::Counter, counter), 0, fault, now, people)?;
@@ -186,8 +189,18 @@ impl Session {
                     counter,
                     key,
                     delta,
+                    ttl_ms,
                     id,
                 });
+                Ok(None)
+            }
+            Message::CounterDelete { counter, key, id } => {
+                self.needs(Feature::Counters, "counter_delete", Some(id))?;
+                let counter = self.counter(&counter, "delete", &self.rights.delete, id)?;
+                plain_key(&key).map_err(|fault| tell(fault.id(Some(id))))?;
+                let fault = Fault::new(Code::CounterFailed, "").id(Some(id));
+                self.charge((Kind::Counter, counter), 0, fault, now, people)?;
+                self.writes.push(Write::DeleteCounter { counter, key, id });
                 Ok(None)
             }
             Message::CachePut {
@@ -275,6 +288,26 @@ impl Session {
                 let cache = cache.and_then(|cache| plain_key(&key).map(|()| cache));
                 let cache = cache.map_err(|fault| tell(fault.cache(&alias).id(Some(id))))?;
                 self.ask(Ask::CacheGet { cache, key, id })
+            }
+            Message::CounterList {
+                counter,
+                prefix,
+                after,
+                limit,
+                id,
+            } => {
+                self.needs(Feature::Counters, "counter_list", Some(id))?;
+                let counter = self.counter(&counter, "list", &self.rights.list, id)?;
+                self.read(
+                    Ask::CounterList {
+                        counter,
+                        prefix,
+                        after,
+                        limit,
+                        id,
+                    },
+                    id,
+                )
             }
             Message::StateGet {
                 stream,
@@ -474,12 +507,39 @@ impl Session {
         allowed(place, list(&self.rights), ("cache", alias, action))
     }
 
-    fn counter(&self, alias: &str) -> Result<usize, Fault> {
-        allowed(
+    fn counter(
+        &self,
+        alias: &str,
+        action: &str,
+        rights: &[bool],
+        id: u64,
+    ) -> Result<usize, Effect> {
+        let place = allowed(
             self.scope.counter(alias),
-            &self.rights.add,
-            ("counter", alias, "add"),
-        )
+            rights,
+            ("counter", alias, action),
+        );
+        place.map_err(|fault| tell(fault.id(Some(id))))
+    }
+
+    /// The TTL of an add. A page may not replace the one in the scope file.
+    fn counter_ttl(
+        &self,
+        place: usize,
+        asked: Option<u64>,
+        id: u64,
+    ) -> Result<Option<u64>, Effect> {
+        let fixed = self.scope.counters.get(place).and_then(|it| it.ttl_ms);
+        let Some(asked) = asked else {
+            return Ok(fixed);
+        };
+        self.needs(Feature::Counters, "`ttl_ms`", Some(id))?;
+        let problem = match (fixed, asked) {
+            (Some(_), _) => "the scope file sets this counter's TTL; leave out `ttl_ms`",
+            (None, 0) => "`ttl_ms` must be at least 1",
+            (None, _) => return Ok(Some(asked)),
+        };
+        Err(tell(Fault::bad_request(problem).id(Some(id))))
     }
 
     /// Counts a write against every limit that applies. If a limit refuses the write, returns `fault` with its

@@ -44,6 +44,8 @@ impl Talk {
             write: vec![true],
             watch: vec![true],
             add: vec![true],
+            list: vec![false],
+            delete: vec![false],
         };
         let people = People::new(&scope.limits);
         let features = Features::agree(&features, true).0;

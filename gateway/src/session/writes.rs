@@ -36,6 +36,12 @@ pub(crate) enum Write {
         counter: usize,
         key: String,
         delta: i64,
+        ttl_ms: Option<u64>,
+        id: u64,
+    },
+    DeleteCounter {
+        counter: usize,
+        key: String,
         id: u64,
     },
     Put {
@@ -66,7 +72,9 @@ impl Write {
     const fn resource(&self) -> (Kind, usize) {
         match *self {
             Self::Publish { stream, .. } => (Kind::Stream, stream),
-            Self::Add { counter, .. } => (Kind::Counter, counter),
+            Self::Add { counter, .. } | Self::DeleteCounter { counter, .. } => {
+                (Kind::Counter, counter)
+            }
             Self::Put { cache, .. }
             | Self::Delete { cache, .. }
             | Self::PutIf { cache, .. }
@@ -145,6 +153,7 @@ impl Queue {
             // A publish that may be retried runs alone, because a retry could reorder it with other writes.
             Write::Publish { once: Some(_), .. }
             | Write::Add { .. }
+            | Write::DeleteCounter { .. }
             | Write::Put { .. }
             | Write::Delete { .. }
             | Write::PutIf { .. }

@@ -247,6 +247,8 @@ pub(super) struct ScopePermissions {
     write: Vec<Option<Permission>>,
     watch: Vec<Option<Permission>>,
     add: Vec<Option<Permission>>,
+    list: Vec<Option<Permission>>,
+    delete: Vec<Option<Permission>>,
     required: Vec<Permission>,
     optional: Vec<Permission>,
 }
@@ -263,6 +265,8 @@ impl ScopePermissions {
             write: Vec::new(),
             watch: Vec::new(),
             add: Vec::new(),
+            list: Vec::new(),
+            delete: Vec::new(),
             required: Vec::new(),
             optional: Vec::new(),
         };
@@ -284,8 +288,14 @@ impl ScopePermissions {
             asks.watch.push(watch);
         }
         for counter in &scope.counters {
-            let add = asks.want(true, ("cache.write", "cache"), &counter.resource, at, value)?;
+            let mut ask =
+                |on, action| asks.want(on, (action, "cache"), &counter.resource, at, value);
+            let add = ask(counter.add, "cache.write")?;
+            let list = ask(counter.list, "cache.read")?;
+            let delete = ask(counter.delete, "cache.write")?;
             asks.add.push(add);
+            asks.list.push(list);
+            asks.delete.push(delete);
         }
         Ok(asks)
     }
@@ -336,6 +346,8 @@ impl ScopePermissions {
             write: has(&self.write),
             watch: has(&self.watch),
             add: has(&self.add),
+            list: has(&self.list),
+            delete: has(&self.delete),
         }
     }
 }
@@ -391,7 +403,12 @@ fn missing<'a>(scope: &'a Scope, rights: &Rights) -> Vec<&'a str> {
         .counters
         .iter()
         .enumerate()
-        .filter_map(|(place, one)| lacks(true, &rights.add, place).then_some(&one.resource));
+        .filter_map(|(place, one)| {
+            let lacks = lacks(one.add, &rights.add, place)
+                || lacks(one.list, &rights.list, place)
+                || lacks(one.delete, &rights.delete, place);
+            lacks.then_some(&one.resource)
+        });
     let all = streams.chain(caches).chain(counters);
     all.map(|one| one.alias.as_str()).collect()
 }

@@ -107,8 +107,29 @@ impl Calls {
                 counter,
                 key,
                 delta,
+                ttl_ms,
                 id,
-            } => self.add(counter, key, delta, id),
+            } => self.count(counter, id, move |counter| async move {
+                let (value, left) = match ttl_ms.map(Duration::from_millis) {
+                    Some(ttl) => {
+                        let added = counter.add_with_ttl(&key, delta, ttl).await?;
+                        (added.value, added.expires_in)
+                    }
+                    None => (counter.add(&key, delta).await?, None),
+                };
+                let expires_in_ms = left.and_then(|left| u64::try_from(left.as_millis()).ok());
+                Ok(Answer::Counter {
+                    id,
+                    value,
+                    expires_in_ms,
+                })
+            }),
+            Write::DeleteCounter { counter, key, id } => {
+                self.count(counter, id, move |counter| async move {
+                    let value = counter.delete(&key).await?;
+                    Ok(Answer::CounterDeleted { id, value })
+                })
+            }
             Write::Put {
                 cache,
                 key,
@@ -229,14 +250,17 @@ impl Calls {
         clippy::async_yields_async,
         reason = "the outer future starts the write, and the inner one awaits its reply"
     )]
-    fn add(&self, place: usize, key: String, delta: i64, id: u64) -> Beginning {
-        let counter = match self.counter(place) {
-            Ok(counter) => counter,
+    fn count<F>(&self, place: usize, id: u64, work: impl FnOnce(Counter) -> F) -> Beginning
+    where
+        F: Future<Output = Result<Answer, CacheFailed>> + Send + 'static,
+    {
+        let work = match self.counter(place) {
+            Ok(counter) => work(counter),
             Err(failed) => return refuse(fault(Code::CounterFailed, &failed).id(Some(id))),
         };
         Box::pin(async move {
-            let text = match counter.add(&key, delta).await {
-                Ok(value) => Answer::Counter { id, value }.to_text(),
+            let text = match work.await {
+                Ok(answer) => answer.to_text(),
                 Err(failed) => fault(Code::CounterFailed, &failed).id(Some(id)).to_text(),
             };
             ready(Some(text))
@@ -352,7 +376,7 @@ impl Calls {
         cache.map_or_else(String::new, |one| one.resource.name_in(&self.value))
     }
 
-    fn counter(&self, place: usize) -> Result<Counter, CallFailed> {
+    pub(super) fn counter(&self, place: usize) -> Result<Counter, CallFailed> {
         let counter = self.scope.counters.get(place);
         let name = counter.map_or_else(String::new, |one| one.resource.name_in(&self.value));
         self.client.counter(&name)

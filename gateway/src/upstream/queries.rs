@@ -3,11 +3,11 @@
 use std::pin::Pin;
 use std::time::{Duration, UNIX_EPOCH};
 
-use felix_client::PageLimits;
+use felix_client::{ListOptions, PageLimits};
 
 use super::calls::{Calls, fault, read_fault};
 use crate::session::Ask;
-use crate::session::answer::{Answer, Base64, RecordRead};
+use crate::session::answer::{Answer, Base64, CounterRow, RecordRead};
 use crate::session::fault::{Code, Fault};
 
 /// Resolves to a pair: whether the query counted against the limit on pending reads, and the query's reply.
@@ -18,6 +18,21 @@ impl Calls {
     pub(crate) fn ask(&self, ask: Ask) -> PendingQuery {
         match ask {
             Ask::CacheGet { cache, key, id } => self.cache_get(cache, key, id),
+            Ask::CounterList {
+                counter,
+                prefix,
+                after,
+                limit,
+                id,
+            } => {
+                let options = ListOptions {
+                    prefix,
+                    after,
+                    limit,
+                    values: true,
+                };
+                self.counter_list(counter, options, id)
+            }
             Ask::StateGet {
                 stream,
                 key,
@@ -57,6 +72,22 @@ impl Calls {
                 })
             }
         }
+    }
+
+    fn counter_list(&self, place: usize, options: ListOptions, id: u64) -> PendingQuery {
+        let counter = self.counter(place);
+        Box::pin(async move {
+            let text = match async { counter?.list(options).await }.await {
+                Ok(page) => {
+                    let rows = page.counters.into_iter();
+                    let counters = rows.map(|(key, value)| CounterRow { key, value }).collect();
+                    let next = page.next;
+                    Answer::Counters { id, counters, next }.to_text()
+                }
+                Err(failed) => fault(Code::ReadFailed, &failed).id(Some(id)).to_text(),
+            };
+            (true, text)
+        })
     }
 
     fn cache_get(&self, place: usize, key: String, id: u64) -> PendingQuery {
