@@ -5,8 +5,8 @@
 use std::time::{Duration, SystemTime};
 
 use felix_client::{
-    CacheFailed, Claim, Client, Condition, ListOptions, PollOptions, Receipt, Record, Retry,
-    Subscription,
+    CacheFailed, Claim, Client, Condition, ListOptions, PollOptions, PublishFailed, Receipt,
+    Record, Retry, Subscription,
 };
 use felix_e2e::Home;
 use felix_e2e::cluster::{Cluster, Outcome, PATIENCE, until};
@@ -36,6 +36,69 @@ async fn a_producer_and_a_subscriber_go_on_through_the_kill_of_the_leader() -> O
     cluster.brokers[leader].restart()?;
     cluster.in_sync("s").await?;
     assert_eq!(cluster.home.payloads("s").await?, sent);
+    Ok(())
+}
+
+#[tokio::test]
+async fn idempotent_records_keep_their_keys_and_headers_through_the_kill_of_the_leader() -> Outcome
+{
+    let (mut cluster, leader, client) = start().await?;
+    let producer = client.idempotent_producer("s").await?;
+    // A user's header may have the name of an internal one.
+    let record = |it: u64| {
+        Record::new("v")
+            .key(it.to_string())
+            .header("#", it.to_string())
+    };
+    let mut receipts = Vec::new();
+    for batch in 0..500 {
+        receipts.push(
+            producer
+                .send_batch([2 * batch, 2 * batch + 1].map(record))
+                .await?,
+        );
+        if batch == 250 {
+            cluster.brokers[leader].kill().await?;
+        }
+    }
+    let mut events = client.subscribe("s").from_earliest().await?;
+    for (batch, receipt) in (0_u64..).zip(receipts) {
+        let first = receipt.await?.offset.ok_or("no offset")?;
+        for index in 0..2 {
+            let event = timeout(PATIENCE, events.next()).await??.ok_or("ended")?;
+            let number = bytes::Bytes::from((2 * batch + index).to_string());
+            assert_eq!(event.offset, Some(first + index));
+            assert_eq!(event.key, Some(number.clone()));
+            assert!(event.headers.iter().eq([("#".into(), Some(number))]));
+        }
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn conditional_records_with_headers_reach_the_leader_through_any_broker() -> Outcome {
+    let (mut cluster, leader, client) = start().await?;
+    let records = || ["a", "b"].map(|key| Record::new("v").key(key).header("h", key));
+    let append = async |client: &Client| -> Outcome {
+        let refused = client.publish_if("s", 1 << 40, records()).await;
+        let Err(PublishFailed::OffsetMismatch { next, .. }) = refused else {
+            return Err(format!("{refused:?}").into());
+        };
+        let published = client.publish_if("s", next, records()).await?;
+        assert_eq!(published.offset, Some(next));
+        Ok(())
+    };
+    for broker in 0..3 {
+        append(&cluster.client(broker).await?).await?;
+    }
+    cluster.brokers[leader].kill().await?;
+    until(async || append(&client).await).await?;
+    let mut events = client.subscribe("s").from_earliest().await?;
+    for key in ["a", "b"].repeat(4) {
+        let event = timeout(PATIENCE, events.next()).await??.ok_or("ended")?;
+        assert_eq!(event.key, Some(key.into()));
+        assert_eq!(event.headers.last(b"h"), Some(Some(key.into())));
+    }
     Ok(())
 }
 
