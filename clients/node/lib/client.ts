@@ -4,7 +4,7 @@ import { Handle, seconds } from "./calls.js";
 import { Group } from "./group.js";
 import { Cache, Counter, Schedule } from "./keyed.js";
 import { type SubscribeOptions, Subscription } from "./readers.js";
-import { type CallOptions, type Integer, type Payload, pairs, type RecordOptions } from "./records.js";
+import { type BatchRecord, type CallOptions, type Integer, itemsOf, type Payload, pairs, type RecordOptions } from "./records.js";
 import { begin, Transaction, type TransactionOptions, type TransactOptions, transact } from "./transaction.js";
 
 /** A token, or a function that is called for the first token and again before each expires. */
@@ -39,6 +39,8 @@ export interface PublishOptions extends RecordOptions {
 export interface BatchOptions extends RecordOptions {
   /** Throws `ConflictError` unless the first record gets this offset. */
   readonly atOffset?: Integer | undefined;
+  /** Records with different keys need a shard. With `atOffset`, it is enough that their keys belong to one shard. */
+  readonly shard?: number | undefined;
 }
 
 export interface CommitOptions extends CallOptions {
@@ -119,9 +121,13 @@ export class FelixClient implements AsyncDisposable {
   }
 
   /** Publishes all records or none, and resolves with the first offset. */
-  publishBatch(stream: string, payloads: readonly Payload[], options: BatchOptions = {}): Promise<bigint | null> {
-    const { key, headers, atOffset, signal } = options;
-    const args = { stream, payloads, key, headers: pairs(headers), offset: atOffset };
+  publishBatch(
+    stream: string,
+    payloads: readonly (Payload | BatchRecord)[],
+    options: BatchOptions = {},
+  ): Promise<bigint | null> {
+    const { key, headers, atOffset, shard, signal } = options;
+    const args = { stream, payloads: itemsOf(payloads), key, headers: pairs(headers), offset: atOffset, shard };
     return this.#handle.call(atOffset === undefined ? "publish" : "publish_if", args, signal);
   }
 
@@ -202,7 +208,7 @@ export class FelixClient implements AsyncDisposable {
   }
 }
 
-/** Publishes to one stream exactly once. Its records cannot have headers, so those are refused. */
+/** Publishes to one stream exactly once. */
 export class Producer {
   readonly #handle: Handle;
 
@@ -215,7 +221,9 @@ export class Producer {
     return this.#handle.call("publish", { payload, key, headers: pairs(headers) }, signal);
   }
 
-  publishBatch(payloads: readonly Payload[], { key, headers, signal }: RecordOptions = {}): Promise<bigint | null> {
-    return this.#handle.call("publish", { payloads, key, headers: pairs(headers) }, signal);
+  /** Publishes all records or none. Their keys must belong to one shard. */
+  publishBatch(payloads: readonly (Payload | BatchRecord)[], options: RecordOptions = {}): Promise<bigint | null> {
+    const { key, headers, signal } = options;
+    return this.#handle.call("publish", { payloads: itemsOf(payloads), key, headers: pairs(headers) }, signal);
   }
 }

@@ -19,7 +19,7 @@ export {
 export * from "./group.js";
 export * from "./keyed.js";
 export * from "./readers.js";
-export type { CallOptions, From, Integer, Payload, RecordOptions } from "./records.js";
+export type { BatchRecord, CallOptions, From, Integer, Payload, RecordOptions } from "./records.js";
 export { Event, Job } from "./records.js";
 export type { TransactionOptions, TransactOptions } from "./transaction.js";
 export { Transaction } from "./transaction.js";

@@ -104,6 +104,19 @@ async function applied(write: Promise<bigint | null>): Promise<Applied> {
 export interface AddOptions extends CallOptions {
   /** Within ten minutes, adds with the same `once` count only once. */
   readonly once?: Payload | undefined;
+  /** A counter that has no expiry yet expires after this time. Later adds do not extend it. */
+  readonly ttlMs?: number | undefined;
+}
+
+export interface Added {
+  readonly value: bigint;
+  /** The time until the counter expires. */
+  readonly expiresInMs: number;
+}
+
+export interface CounterEntry {
+  readonly key: string;
+  readonly value: bigint;
 }
 
 /** The counters of a cache. */
@@ -119,7 +132,31 @@ export class Counter {
 
   /** Resolves with the new sum. */
   add(key: string, delta: Integer = 1, options?: AddOptions): Promise<bigint> {
+    const ttlMs = options?.ttlMs;
+    if (ttlMs !== undefined) return this.addTimed(key, delta, { ...options, ttlMs }).then((added) => added.value);
     return this.#handle.call("counter.add", { cache: this.#cache, key, delta, once: options?.once }, options?.signal);
+  }
+
+  /** Like `add`, but also resolves with the time until the counter expires. */
+  addTimed(key: string, delta: Integer, options: AddOptions & { readonly ttlMs: number }): Promise<Added> {
+    const args = { cache: this.#cache, key, delta, once: options.once, ttl: seconds(options.ttlMs) };
+    return this.#handle.call("counter.add_timed", args, options.signal);
+  }
+
+  /** Resolves with the sum that the counter had. The next add starts at 0. */
+  delete(key: string, options?: CallOptions): Promise<bigint | null> {
+    return this.#handle.call("counter.delete", { cache: this.#cache, key }, options?.signal);
+  }
+
+  /** The counters whose keys have the prefix, in key order. They are fetched a page at a time. */
+  async *list(prefix = "", options?: CallOptions): AsyncGenerator<CounterEntry, void, undefined> {
+    let after: string | null = null;
+    do {
+      const args: Args = { cache: this.#cache, prefix, after };
+      const page: [[string, bigint][], string | null] = await this.#handle.call("counter.list", args, options?.signal);
+      for (const [key, value] of page[0]) yield { key, value };
+      after = page[1];
+    } while (after !== null);
   }
 
   get(key: string, options?: CallOptions): Promise<bigint | null> {

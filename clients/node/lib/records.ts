@@ -20,6 +20,20 @@ export interface RecordOptions extends CallOptions {
   readonly headers?: Readonly<Record<string, Payload | null>> | undefined;
 }
 
+/** A record of a batch. Its key replaces the batch's key, and its headers follow the batch's headers. */
+export interface BatchRecord extends Omit<RecordOptions, "signal"> {
+  readonly payload: Payload;
+}
+
+/** @internal Whatever is not a list is passed on, to be rejected. */
+export function itemsOf(payloads: readonly (Payload | BatchRecord)[]): unknown {
+  if (!Array.isArray(payloads)) return payloads;
+  return payloads.map((item: Payload | BatchRecord) => {
+    if (typeof item !== "object" || item === null || !("payload" in item)) return item;
+    return { payload: item.payload, key: item.key, headers: pairs(item.headers) };
+  });
+}
+
 /** @internal */
 export function startOf(from: From | undefined): unknown {
   if (from instanceof Date) return { time: from.getTime() / 1000 };

@@ -76,9 +76,9 @@ export class Transaction {
     this.#write("check", { cache, key, version });
   }
 
-  /** Adds to a counter. */
-  add(cache: string, key: string, delta: Integer = 1): void {
-    this.#write("add", { cache, key, delta });
+  /** Adds to a counter. If it has no expiry yet, it expires `ttlMs` after the commit. */
+  add(cache: string, key: string, delta: Integer = 1, options?: { readonly ttlMs?: number | undefined }): void {
+    this.#write("add", { cache, key, delta, ttl: seconds(options?.ttlMs) });
   }
 
   /** Applies all writes. If it throws anything but `OutcomeUnknownError`, none was applied. */

@@ -46,12 +46,14 @@ from ._groups import AsyncGroup, Group
 from ._keyed import AsyncCache, AsyncCounter, AsyncSchedule, Cache, Counter, Schedule
 from ._readers import AsyncSubscription, AsyncWatch, Subscription, Watch
 from ._records import (
+    Added,
     CacheChange,
     DeadLetter,
     Entry,
     Event,
     GroupRecord,
     Notice,
+    Record,
     Scheduled,
     ShardProgress,
     StateValue,
@@ -77,5 +79,5 @@ __all__ = [
     "OverloadedError", "Producer", "Receipt", "Schedule", "Scheduled", "ShardLost", "ShardMoved", "ShardProgress",
     "ShardRecord", "ShardRecovered", "ShardUnavailableError", "ShardedSubscriptionHandle", "StateValue",
     "StreamDeleted", "Subscription", "SubscriptionHandle", "Waiting", "Watch", "Worker", "__version__", "connect",
-    "connect_async", "AsyncTransaction", "Transaction",
+    "connect_async", "AsyncTransaction", "Transaction", "Added", "Record",
 ]  # fmt: skip

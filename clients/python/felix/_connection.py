@@ -12,7 +12,7 @@ from ._dial import dial, dial_async
 from ._groups import AsyncGroup, Group
 from ._keyed import AsyncCache, AsyncCounter, AsyncSchedule, Cache, Counter, Schedule
 from ._readers import AsyncSubscription, Events, Subscription
-from ._records import Source, StateValue, pairs, start_of
+from ._records import Record, Source, StateValue, pairs, start_of
 from ._transaction import AsyncTransaction, Transaction, begin, transact, transact_async
 from ._window import Window
 
@@ -63,10 +63,14 @@ def _checked(brokers: object, options: Mapping[str, Any]) -> dict[str, Any]:
     return {"brokers": brokers, **options}
 
 
-def _batch(payloads: Sequence[Data]) -> list[Data]:
+def _item(it: Data | Record) -> object:
+    return {"payload": it.payload, "key": it.key, "headers": pairs(it.headers)} if isinstance(it, Record) else it
+
+
+def _batch(payloads: Sequence[Data | Record]) -> list[object]:
     if isinstance(payloads, (str, bytes, bytearray)):
         raise TypeError("payloads must be a list of payloads")
-    return list(payloads)
+    return [_item(it) for it in payloads]
 
 
 class _Connection(Generic[S]):
@@ -93,14 +97,18 @@ class _Connection(Generic[S]):
     def publish_batch(
         self,
         stream: str,
-        payloads: Sequence[Data],
+        payloads: Sequence[Data | Record],
         *,
         key: Data | None = None,
         headers: Headers | None = None,
         at_offset: int | None = None,
+        shard: int | None = None,
     ) -> int | None:
-        """Publishes all records or none. Returns the first offset, which must be `at_offset` if that is given."""
-        args = {"stream": stream, "payloads": _batch(payloads), "key": key, "headers": pairs(headers)}
+        """Publishes all records or none. Returns the first offset, which must be `at_offset` if that is given.
+
+        Records with different keys need `shard`. With `at_offset`, it is enough that their keys belong to one shard.
+        """
+        args = {"stream": stream, "payloads": _batch(payloads), "key": key, "headers": pairs(headers), "shard": shard}
         return self._handle.call("publish" if at_offset is None else "publish_if", {**args, "offset": at_offset})
 
     @operation
@@ -278,25 +286,28 @@ class _Producer:
         self._handle = handle
 
     @operation
-    def publish(self, payload: Data, *, key: Data | None = None) -> int | None:
-        return self._handle.call("publish", {"payload": payload, "key": key})
+    def publish(self, payload: Data, *, key: Data | None = None, headers: Headers | None = None) -> int | None:
+        return self._handle.call("publish", {"payload": payload, "key": key, "headers": pairs(headers)})
 
     @operation
-    def publish_batch(self, payloads: Sequence[Data], *, key: Data | None = None) -> int | None:
-        return self._handle.call("publish", {"payloads": _batch(payloads), "key": key})
+    def publish_batch(
+        self, payloads: Sequence[Data | Record], *, key: Data | None = None, headers: Headers | None = None
+    ) -> int | None:
+        """Publishes all records or none. Their keys must belong to one shard."""
+        return self._handle.call("publish", {"payloads": _batch(payloads), "key": key, "headers": pairs(headers)})
 
 
 class Producer(_Producer, Blocking):
-    """Publishes to one stream exactly once. Its records cannot have headers."""
+    """Publishes to one stream exactly once."""
 
     def __init__(self, handle: Handle, window: Window) -> None:
         super().__init__(handle)
         self._window = window
 
-    def send(self, payload: Data, *, key: Data | None = None) -> Receipt[int | None]:
+    def send(self, payload: Data, *, key: Data | None = None, headers: Headers | None = None) -> Receipt[int | None]:
         """As `Connection.send`."""
-        return self._window.send(self._handle, {"payload": payload, "key": key})
+        return self._window.send(self._handle, {"payload": payload, "key": key, "headers": pairs(headers)})
 
 
 class AsyncProducer(_Producer, Async):
-    """Publishes to one stream exactly once. Its records cannot have headers."""
+    """Publishes to one stream exactly once."""

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Generic, Literal, TypeVar
 
 from ._calls import Async, Blocking, Handle, nothing, operation
 from ._readers import AsyncWatch, Changes, Watch
-from ._records import Entry, Scheduled, Waiting, pairs
+from ._records import Added, Entry, Scheduled, Waiting, pairs
 
 if TYPE_CHECKING:
     from ._readers import OnNotice
@@ -83,13 +83,36 @@ class AsyncCache(_Cache[AsyncWatch], Async):
 
 class _Counter(_Named):
     @operation
-    def add(self, key: str, delta: int = 1, *, once: Data | None = None) -> int:
-        """Returns the new sum. Within ten minutes, adds with the same `once` count only once."""
-        return self._handle.call("counter.add", {"cache": self.name, "key": key, "delta": delta, "once": once})
+    def add(self, key: str, delta: int = 1, *, once: Data | None = None, ttl: float | None = None) -> int:
+        """Returns the new sum. Within ten minutes, adds with the same `once` count only once.
+
+        A counter that has no expiry yet expires after `ttl` seconds. Later adds do not extend that.
+        """
+        args = {"cache": self.name, "key": key, "delta": delta, "once": once, "ttl": ttl}
+        if ttl is None:
+            return self._handle.call("counter.add", args)
+        return self._handle.call("counter.add_timed", args, lambda it: it["value"])
+
+    @operation
+    def add_timed(self, key: str, delta: int = 1, *, ttl: float, once: Data | None = None) -> Added:
+        """Like `add`, but also returns the time until the counter expires."""
+        args = {"cache": self.name, "key": key, "delta": delta, "once": once, "ttl": ttl}
+        return self._handle.call("counter.add_timed", args, lambda it: Added(it["value"], it["expires_in_ms"] / 1000))
 
     @operation
     def get(self, key: str) -> int | None:
         return self._handle.call("counter.get", {"cache": self.name, "key": key})
+
+    @operation
+    def delete(self, key: str) -> int | None:
+        """Returns the sum that the counter had. The next add starts at 0."""
+        return self._handle.call("counter.delete", {"cache": self.name, "key": key})
+
+    @operation
+    def page(self, prefix: str = "", *, after: str | None = None, limit: int = 0) -> tuple[dict[str, int], str | None]:
+        """Returns some sums in key order, and the `after` of the next page if there is one."""
+        args = {"cache": self.name, "prefix": prefix, "after": after, "limit": limit}
+        return self._handle.call("counter.list", args, lambda page: (dict(page[0]), page[1]))
 
 
 class Counter(_Counter, Blocking):

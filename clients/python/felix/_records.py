@@ -20,6 +20,15 @@ def pairs(mapping: Mapping[Any, Any] | None) -> list[tuple[Any, Any]] | None:
     return list(mapping.items()) if mapping else None
 
 
+@dataclass(frozen=True)
+class Record:
+    """A record of a batch. Its key replaces the batch's key, and its headers follow the batch's headers."""
+
+    payload: Data
+    key: Data | None = None
+    headers: Headers | None = None
+
+
 def start_of(start: Start | None) -> object:
     return {"time": start.timestamp()} if isinstance(start, datetime) else start
 
@@ -145,6 +154,15 @@ class Entry:
     value: bytes
     version: int
     expires_at_ms: int | None
+
+
+@dataclass(frozen=True)
+class Added:
+    """The result of an add with a TTL."""
+
+    value: int
+    expires_in: float
+    """The seconds until the counter expires."""
 
 
 @dataclass(frozen=True)

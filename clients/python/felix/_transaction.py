@@ -75,9 +75,9 @@ class _Transaction:
         """The commit raises `ConflictError` unless the key has this version, or for None holds nothing."""
         self._write("check", cache=cache, key=key, version=version)
 
-    def add(self, cache: str, key: str, delta: int = 1) -> None:
-        """Adds to a counter."""
-        self._write("add", cache=cache, key=key, delta=delta)
+    def add(self, cache: str, key: str, delta: int = 1, *, ttl: float | None = None) -> None:
+        """Adds to a counter. If it has no expiry yet, it expires `ttl` seconds after the commit."""
+        self._write("add", cache=cache, key=key, delta=delta, ttl=ttl)
 
     @operation
     def commit(self) -> None:
