@@ -8,6 +8,7 @@
 
 mod certificates;
 mod health;
+mod history;
 mod moves;
 mod recent;
 mod restore;

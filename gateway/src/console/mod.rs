@@ -15,6 +15,7 @@ mod entries;
 mod files;
 mod group_offsets;
 mod groups;
+mod history;
 mod kafka;
 mod limits;
 mod live;

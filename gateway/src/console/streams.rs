@@ -11,6 +11,7 @@ use felix_process::{show_duration, show_size};
 use serde::{Deserialize, Serialize};
 
 use super::caller::Caller;
+use super::history;
 use super::limits::ITEMS;
 use super::refusal::Refusal;
 use super::shown::Listing;
@@ -35,6 +36,8 @@ pub(super) struct Stream {
     incarnation: u64,
     pub(super) durable: bool,
     compacted: bool,
+    /// Whether it has or had history in the object store.
+    has_history: bool,
     pub(super) shards: Vec<Shard>,
     may_publish: bool,
     pub(super) may_subscribe: bool,
@@ -50,6 +53,7 @@ pub(super) struct Full {
     #[serde(flatten)]
     stream: Stream,
     settings: Option<Settings>,
+    history: Option<Vec<history::Shard>>,
     acknowledged_means: String,
 }
 
@@ -65,6 +69,8 @@ struct Settings {
     region: Option<String>,
     retention_age: Option<String>,
     retention_size: Option<String>,
+    /// How long uploaded records stay on disk, while history is on.
+    local_retention: Option<String>,
     max_record_size: String,
 }
 
@@ -196,9 +202,14 @@ pub(super) async fn one(
     let client = caller.client(&namespace).await?;
     let stream = look(&client, &namespace, &name).await?;
     let record = record(&caller, &namespace, &name).await?;
+    let history = match stream.has_history {
+        true => Box::pin(history::of(&client, &namespace, &stream)).await,
+        false => None,
+    };
     Ok(Json(Full {
         acknowledged_means: acknowledged_means(&stream, record.as_ref()),
         settings: record.map(Settings::of),
+        history,
         stream,
     }))
 }
@@ -262,6 +273,7 @@ impl Stream {
             incarnation: found.incarnation,
             durable: found.is(DescribedStream::DURABLE),
             compacted: found.is(DescribedStream::COMPACTED),
+            has_history: found.is(DescribedStream::HISTORY),
             shards: (0..).zip(found.shards.iter()).map(Shard::of).collect(),
             may_publish: found.is(DescribedStream::MAY_PUBLISH),
             may_subscribe: found.is(DescribedStream::MAY_SUBSCRIBE),
@@ -292,7 +304,11 @@ impl Shard {
 impl Settings {
     fn of(record: StreamRecord) -> Self {
         let age = record.retention.max_age_seconds.map(Duration::from_secs);
+        let local = record.local_retention.max_age_seconds;
+        let local =
+            Duration::from_secs(local.unwrap_or(felix_meta::LOCAL_RETENTION_SECONDS_DEFAULT));
         Self {
+            local_retention: record.history.then(|| show_duration(local)),
             retention_age: age.map(show_duration),
             retention_size: record.retention.max_size_bytes.map(show_size),
             max_record_size: show_size(record.max_record_bytes.into()),

@@ -217,6 +217,8 @@ impl DescribedStream {
     pub const CAN_GROW: u32 = 0x0080;
     /// Retention also applies to the shards that hold atomic commits. Set only together with [`Self::HAS_COMMITS`].
     pub const RETENTION_COVERS_COMMITS: u32 = 0x0100;
+    /// The stream has or had history in the object store.
+    pub const HISTORY: u32 = 0x0200;
 
     /// Whether all of `bits` are set.
     pub const fn is(&self, bits: u32) -> bool {

@@ -166,6 +166,9 @@ fn of_spec(principal: &felix_auth::Principal, spec: &StreamSpec) -> DescribedStr
             flags |= bit;
         }
     }
+    if spec.may_have_history {
+        flags |= DescribedStream::HISTORY;
+    }
     let bound = |bound: Option<u64>| bound.map_or(-1, |bound| i64::try_from(bound).unwrap_or(-1));
     let (mut retention_ms, mut retention_bytes) = (-1, -1);
     if let Kind::Durable {
