@@ -40,6 +40,35 @@ test("bad arguments reject with the usual errors and write nothing", async () =>
   assert.deepEqual([await client.publish(stream, new Uint8Array(300_000).buffer)], offsetsOf(stream));
 });
 
+test("counters expire, and are listed and deleted", async () => {
+  const cache = create("cache");
+  const counter = client.counter(cache);
+  assert.equal(await counter.add("a", 2, { ttlMs: 60_000, once: "first" }), 2n);
+  await client.transact((txn) => txn.add(cache, "b", 1, { ttlMs: 60_000 }));
+  for (const [key, sum] of [["a", 3n], ["b", 2n]]) {
+    const { value, expiresInMs } = await counter.addTimed(key, 1, { ttlMs: 600_000, once: key });
+    assert.ok(value === sum && expiresInMs > 0 && expiresInMs <= 60_000);
+  }
+  assert.deepEqual([await counter.delete("b"), await counter.delete("b")], [2n, null]);
+  const listed = [];
+  for await (const row of counter.list()) listed.push(row);
+  assert.deepEqual(listed, [{ key: "a", value: 3n }]);
+});
+
+test("each record of an idempotent or conditional batch has its own key and headers", async () => {
+  const stream = dev("resting_stream");
+  const batch = [{ payload: "1", key: "a", headers: { own: "x" } }, "2"];
+  const shared = { key: "b", headers: { all: "y" } };
+  const first = await (await client.producer(stream)).publishBatch(batch, shared);
+  await assert.rejects(client.publishBatch(stream, batch, { ...shared, atOffset: first }), felix.ConflictError);
+  await client.publishBatch(stream, batch, { ...shared, atOffset: first + 2n });
+  const seen = [];
+  for await (const { key, headers } of client.subscribe(stream, { from: "earliest" })) {
+    if (seen.push(`${Buffer.from(key)} ${Object.keys(headers)}`) === 4) break;
+  }
+  assert.deepEqual(seen, ["a all,own", "b all", "a all,own", "b all"]);
+});
+
 test("closing finishes publishes and ends readers, and later calls fail", async () => {
   const [stream, own] = [create("stream"), await felix.connect()];
   const events = own.subscribe(create("stream"));

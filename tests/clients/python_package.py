@@ -47,6 +47,39 @@ def test_bad_arguments_raise_the_usual_errors_and_write_nothing(dev):
         assert [client.publish(stream, it) for it in (bytearray(b"a"), memoryview(b"b"), "")] == dev.offsets(stream)
 
 
+def test_counters_expire_and_are_listed_and_deleted(dev):
+    cache = dev.cache()
+    with felix.connect() as client:
+        counter = client.counter(cache)
+        assert counter.add("a", 2, ttl=60, once="first") == 2
+        added = counter.add_timed("a", ttl=600, once="second")
+        assert added.value == 3 and 0 < added.expires_in <= 60, added
+        counter.add("b", once="third")
+        client.transact(lambda txn: txn.add(cache, "brief", ttl=0.05))
+        eventually(lambda: counter.get("brief") is None)
+        assert (counter.page(limit=1), counter.page(after="a")) == (({"a": 3}, "a"), ({"b": 1}, None))
+        assert (counter.delete("a"), counter.delete("a")) == (3, None)
+        with raises(felix.FelixError, "at least 1 ms"):
+            counter.add("a", ttl=0)
+
+
+def test_each_record_of_an_idempotent_or_conditional_batch_has_its_own_key_and_headers(dev):
+    stream, batch = dev.resting_stream(), [felix.Record("1", "a", {"own": "x"}), "2"]
+    with felix.connect() as client:
+        shared = {"key": "b", "headers": {"all": "y"}}
+        first = client.producer(stream).publish_batch(batch, **shared)
+        with raises(felix.ConflictError):
+            client.publish_batch(stream, batch, at_offset=first, **shared)
+        client.publish_batch(stream, batch, at_offset=first + 2, **shared)
+        events = client.subscribe(stream, start="earliest")
+        for expected in [(b"a", {"all": b"y", "own": b"x"}), (b"b", {"all": b"y"})] * 2:
+            event = next(events)
+            assert (event.key, event.headers) == expected
+        spread = [felix.Record("x", str(key)) for key in range(20)]
+        with raises(Exception, "different shards"):
+            client.producer(dev.stream("--shards", "4")).publish_batch(spread)
+
+
 def test_closing_finishes_publishes_and_ends_readers_and_later_calls_fail(dev):
     stream = dev.stream()
     with felix.connect() as client:

@@ -91,7 +91,8 @@ PAGES: dict[str, list[Step]] = {
     "guides/caches.md": [
         DEV,
         Run("cache create settings", prints=("dark", "light")),
-        Run("counter add", prints=("6\n",)),
+        Run("counter add settings hits", prints=("6\n",)),
+        Run("rate-ann", prints=("allowed\nallowed\nrefused\n",)),
         Run("--durable false"),
     ],
     "guides/cluster.md": [CLUSTER, Run("--replication 3")],

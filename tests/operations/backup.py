@@ -123,6 +123,7 @@ def fill(host):
         "cache create config --shards 2",
         "cache put config theme dark",
         "counter add config visits 41",
+        "counter add config window --ttl 1h",
         "commit orders order-7 paid --put status=paid",
         "group create jobs workers --at earliest",
     ):
@@ -138,6 +139,8 @@ def check(host, acknowledged):
     assert set(acknowledged) <= set(restored) and len(set(restored)) == len(restored)
     assert host.run("felixctl cache get config theme").strip() == "dark"
     assert host.run("felixctl counter add config visits 1").strip() == "42"
+    window = json.loads(host.run("felixctl counter add config window --ttl 9h --json"))
+    assert window["value"] == 2 and window["expires_in_ms"] <= 3_600_000, window
     assert host.run("felixctl state get orders order-7 status").strip() == "paid"
     polled = host.run("felixctl group poll jobs workers --max 9 --wait 60s --ack --json")
     assert [json.loads(line)["value"] for line in polled.splitlines()] == ["c", "d"], polled

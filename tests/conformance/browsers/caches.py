@@ -21,6 +21,39 @@ def a_counter_answers_its_sum(world: World) -> None:
 
 
 @check
+def a_counter_keeps_the_expiry_of_its_first_add(world: World) -> None:
+    with world.join(world.board(), features=("counters",)) as browser:
+        for value, ttl_ms in ((1, 60_000), (2, 600_000)):
+            browser.say("counter_add", counter="seq", key="n", delta=1, ttl_ms=ttl_ms, id=1)
+            assert 0 < browser.expect("counter", id=1, value=value)["expires_in_ms"] <= 60_000
+        browser.say("counter_add", counter="hits", key="m", delta=1, id=2)
+        assert browser.expect("counter", id=2, value=1)["expires_in_ms"] == 60_000
+        for counter, ttl_ms in (("hits", 1), ("seq", 0)):
+            browser.say("counter_add", counter=counter, key="m", delta=1, ttl_ms=ttl_ms, id=3)
+            browser.error("bad_request", id=3)
+    with world.join(world.board()) as browser:
+        browser.say("counter_add", counter="seq", key="n", delta=1, ttl_ms=1_000, id=4)
+        browser.error("unsupported", id=4)
+
+
+@check
+def counters_are_listed_and_deleted_only_where_the_scope_allows_it(world: World) -> None:
+    with world.join(world.board(), features=("counters",)) as browser:
+        for key in "abc":
+            browser.say("counter_add", counter="votes", key=key, delta=2, id=1)
+            browser.expect("counter", id=1)
+        for kind in ("counter_list", "counter_delete"):
+            browser.say(kind, counter="seq", key="a", id=2)
+            browser.error("bad_request", id=2)
+        for value in (2, None):
+            browser.say("counter_delete", counter="votes", key="b", id=3)
+            assert browser.hear() == {"type": "counter_deleted", "id": 3, "value": value}
+        for after, key, following in ((None, "a", "a"), ("a", "c", None)):
+            browser.say("counter_list", counter="votes", after=after, limit=1, id=4)
+            browser.expect("counters", id=4, counters=[{"key": key, "value": 2}], next=following)
+
+
+@check
 def a_cache_holds_what_is_put_until_it_is_deleted(world: World) -> None:
     with world.join(world.board()) as browser:
         browser.say("cache_get", cache="presence", key="me", id=1)

@@ -79,6 +79,17 @@ alias = "seq"
 name = "board-{{scope}}-seq"
 actions = ["add"]
 
+[[scope.counters]]
+alias = "votes"
+name = "board-{{scope}}-seq"
+actions = ["add", "list", "delete"]
+
+[[scope.counters]]
+alias = "hits"
+name = "board-{{scope}}-seq"
+actions = ["add"]
+ttl_s = 60
+
 [limits]
 max_payload_bytes = 4096
 sessions_per_ip = {per_ip}
