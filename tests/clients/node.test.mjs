@@ -56,7 +56,7 @@ test("counters expire, and are listed and deleted", async () => {
 });
 
 test("each record of an idempotent or conditional batch has its own key and headers", async () => {
-  const stream = dev("resting_stream");
+  const stream = create("stream", "--shards", "1", "--replication", "1");
   const batch = [{ payload: "1", key: "a", headers: { own: "x" } }, "2"];
   const shared = { key: "b", headers: { all: "y" } };
   const first = await (await client.producer(stream)).publishBatch(batch, shared);

@@ -64,7 +64,7 @@ def test_counters_expire_and_are_listed_and_deleted(dev):
 
 
 def test_each_record_of_an_idempotent_or_conditional_batch_has_its_own_key_and_headers(dev):
-    stream, batch = dev.resting_stream(), [felix.Record("1", "a", {"own": "x"}), "2"]
+    stream, batch = dev.stream("--shards", "1", "--replication", "1"), [felix.Record("1", "a", {"own": "x"}), "2"]
     with felix.connect() as client:
         shared = {"key": "b", "headers": {"all": "y"}}
         first = client.producer(stream).publish_batch(batch, **shared)
