@@ -211,7 +211,7 @@ export class FelixClient extends Emitter {
         return cache;
     }
     counter(alias) {
-        return new Counter(alias, this.#requests);
+        return new Counter(alias, this.#requests, (feature) => this.#connection.has(feature));
     }
     /** Enters the members of an expiring cache that this scope may read, write and watch. */
     presence(alias, options) {

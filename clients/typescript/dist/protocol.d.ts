@@ -78,6 +78,19 @@ export type Answer = {
     readonly type: "counter";
     readonly id: number;
     readonly value: number;
+    readonly expiresInMs: number | null;
+} | {
+    readonly type: "counter_deleted";
+    readonly id: number;
+    readonly value: number | null;
+} | {
+    readonly type: "counters";
+    readonly id: number;
+    readonly counters: readonly {
+        readonly key: string;
+        readonly value: number;
+    }[];
+    readonly next: string | null;
 } | {
     readonly type: "cache_value";
     readonly id: number;

@@ -6,6 +6,7 @@ export const PROTOCOL = 1;
 /** Features asked for when the application names none. A gateway grants the ones it has. */
 export const FEATURES = [
     "rate_limited", "binary", "resume", "refresh", "drain", "cache_versions", "state", "read", "time", "past_end", "principal", "positions",
+    "counters",
 ];
 /** Close codes of the gateway. */
 export const CLOSE = { goingAway: 1001, policy: 1008, tooLarge: 1009, signedOut: 4001, deadPeer: 4002 };
@@ -137,7 +138,14 @@ function answer(type, from) {
         case "offset":
             return { type, id: from.count("id"), offset: from.countOrNull("offset") };
         case "counter":
-            return { type, id: from.count("id"), value: from.int("value") };
+            return { type, id: from.count("id"), value: from.int("value"), expiresInMs: from.countOrNull("expires_in_ms") };
+        case "counter_deleted":
+            return { type, id: from.count("id"), value: from.intOrNull("value") };
+        case "counters":
+            return {
+                type, id: from.count("id"), next: from.stringOrNull("next"),
+                counters: from.readers("counters").map((one) => ({ key: one.string("key"), value: one.int("value") })),
+            };
         case "cache_value":
             return { type, id: from.count("id"), payload: from.bytesOrNull("payload"), version: from.countOrNull("version") };
         case "cache_put_result":

@@ -274,7 +274,7 @@ export class FelixClient extends Emitter<ClientEvents> implements AsyncDisposabl
   }
 
   counter(alias: string): Counter {
-    return new Counter(alias, this.#requests);
+    return new Counter(alias, this.#requests, (feature) => this.#connection.has(feature));
   }
 
   /** Enters the members of an expiring cache that this scope may read, write and watch. */

@@ -14,6 +14,7 @@ export type { StateChange } from "./connection.js";
 export { Cache } from "./cache.js";
 export type { Applied, CacheChange, Versioned } from "./cache.js";
 export { Counter } from "./counter.js";
+export type { Added, AddOptions } from "./counter.js";
 export { Presence } from "./presence.js";
 export type { Member, PresenceEvents, PresenceOptions } from "./presence.js";
 export { Subscription } from "./subscription.js";

@@ -8,6 +8,7 @@ export const PROTOCOL = 1;
 /** Features asked for when the application names none. A gateway grants the ones it has. */
 export const FEATURES: readonly string[] = [
   "rate_limited", "binary", "resume", "refresh", "drain", "cache_versions", "state", "read", "time", "past_end", "principal", "positions",
+  "counters",
 ];
 
 /** Close codes of the gateway. */
@@ -78,7 +79,9 @@ export interface Change {
 /** Answers that carry the id of their request. */
 export type Answer =
   | { readonly type: "ack"; readonly id: number; readonly offset: number | null }
-  | { readonly type: "counter"; readonly id: number; readonly value: number }
+  | { readonly type: "counter"; readonly id: number; readonly value: number; readonly expiresInMs: number | null }
+  | { readonly type: "counter_deleted"; readonly id: number; readonly value: number | null }
+  | { readonly type: "counters"; readonly id: number; readonly counters: readonly { readonly key: string; readonly value: number }[]; readonly next: string | null }
   | { readonly type: "cache_value"; readonly id: number; readonly payload: Uint8Array | null; readonly version: number | null }
   | { readonly type: "cache_put_result" | "cache_delete_result"; readonly id: number; readonly applied: boolean; readonly version: number | null }
   | { readonly type: "state_value"; readonly id: number; readonly payload: Uint8Array | null; readonly version: number | null; readonly asOf: number | null }
@@ -232,7 +235,14 @@ function answer(type: string, from: Reader): Answer | null {
     case "offset":
       return { type, id: from.count("id"), offset: from.countOrNull("offset") };
     case "counter":
-      return { type, id: from.count("id"), value: from.int("value") };
+      return { type, id: from.count("id"), value: from.int("value"), expiresInMs: from.countOrNull("expires_in_ms") };
+    case "counter_deleted":
+      return { type, id: from.count("id"), value: from.intOrNull("value") };
+    case "counters":
+      return {
+        type, id: from.count("id"), next: from.stringOrNull("next"),
+        counters: from.readers("counters").map((one) => ({ key: one.string("key"), value: one.int("value") })),
+      };
     case "cache_value":
       return { type, id: from.count("id"), payload: from.bytesOrNull("payload"), version: from.countOrNull("version") };
     case "cache_put_result":

@@ -421,6 +421,20 @@ test("conditional writes apply once, and say which version was in the way", asyn
   assert.equal(await cache.get("k"), null);
 });
 
+test("a counter expires when its first add said, and can be listed and deleted", async () => {
+  const on = world({ counters: [{ alias: "seq", actions: ["add", "list", "delete"] }] });
+  const counter = (await connected(on)).client.counter("seq");
+  assert.equal(await counter.add("n", 3, { ttlMs: 1_000 }), 3);
+  await on.clock.advance(400);
+  assert.deepEqual(await counter.addTimed("n", 1, { ttlMs: 1_000 }), { value: 4, expiresInMs: 600 });
+  await counter.add("m");
+  await on.clock.advance(600);
+  const listed = [];
+  for await (const row of counter.list()) listed.push(row);
+  assert.deepEqual(listed, [{ key: "m", value: 1 }]);
+  assert.deepEqual([await counter.delete("m"), await counter.delete("m")], [1, null]);
+});
+
 test("counters answer with the sum, reads with a page, times with an offset", async () => {
   const on = world();
   const { client } = await connected(on);

@@ -13,6 +13,9 @@ export interface CacheSpec {
 }
 export interface CounterSpec {
     readonly alias: string;
+    /** Only `add` by default. */
+    readonly actions?: readonly ("add" | "list" | "delete")[];
+    readonly ttlS?: number;
 }
 export interface LogRecord {
     readonly offset: number | null;
@@ -70,10 +73,20 @@ export declare class FakeCache {
     delete(key: string): void;
     expiresInMs(stored: Stored): number | null;
 }
+/** The sums of one counter alias. */
+export declare class FakeCounter extends Map<string, number> {
+    #private;
+    readonly spec: CounterSpec;
+    private readonly clock;
+    constructor(spec: CounterSpec, clock: StoreClock);
+    /** Makes a key expire unless it has an expiry already. Returns the milliseconds left. */
+    expire(key: string, ttlMs: number): number;
+    delete(key: string): boolean;
+}
 /** Everything that one scope value has. */
 export declare class FakeRoom {
     readonly streams: Map<string, FakeStream>;
     readonly caches: Map<string, FakeCache>;
-    readonly counters: Map<string, Map<string, number>>;
+    readonly counters: Map<string, FakeCounter>;
     constructor(streams: readonly StreamSpec[], caches: readonly CacheSpec[], counters: readonly CounterSpec[], clock: StoreClock);
 }

@@ -99,6 +99,28 @@ export class FakeCache {
         return stored.expiresAt === null ? null : Math.max(0, Math.ceil(stored.expiresAt - this.clock.now()));
     }
 }
+/** The sums of one counter alias. */
+export class FakeCounter extends Map {
+    spec;
+    clock;
+    #expiries = new Map();
+    constructor(spec, clock) {
+        super();
+        this.spec = spec;
+        this.clock = clock;
+    }
+    /** Makes a key expire unless it has an expiry already. Returns the milliseconds left. */
+    expire(key, ttlMs) {
+        const expiry = this.#expiries.get(key) ?? { at: this.clock.now() + ttlMs, cancel: this.clock.after(ttlMs, () => this.delete(key)) };
+        this.#expiries.set(key, expiry);
+        return Math.max(0, Math.ceil(expiry.at - this.clock.now()));
+    }
+    delete(key) {
+        this.#expiries.get(key)?.cancel();
+        this.#expiries.delete(key);
+        return super.delete(key);
+    }
+}
 /** Everything that one scope value has. */
 export class FakeRoom {
     streams = new Map();
@@ -110,6 +132,6 @@ export class FakeRoom {
         for (const spec of caches)
             this.caches.set(spec.alias, new FakeCache(spec, clock));
         for (const spec of counters)
-            this.counters.set(spec.alias, new Map());
+            this.counters.set(spec.alias, new FakeCounter(spec, clock));
     }
 }

@@ -158,7 +158,9 @@ export class Session {
       case "publish":
         return this.#publish(message, room);
       case "counter_add":
-        return this.#count(message, room);
+      case "counter_list":
+      case "counter_delete":
+        return this.#count(message["type"], message, room);
       case "cache_get":
       case "cache_put":
       case "cache_delete":
@@ -266,15 +268,29 @@ export class Session {
     throw new Refused(otherwise, "too many writes");
   }
 
-  #count(message: Fields, room: FakeRoom): void {
+  #count(type: "counter_add" | "counter_list" | "counter_delete", message: Fields, room: FakeRoom): void {
     const counter = room.counters.get(String(message["counter"])) ?? bad("no such counter");
-    const delta = message["delta"];
+    const { id, delta, ttl_ms: asked } = message;
+    if ((type !== "counter_add" || asked !== undefined) && !this.has("counters")) throw new Refused("unsupported", "not granted");
+    if (!(counter.spec.actions ?? ["add"]).some((action) => type === `counter_${action}`)) bad("the action is not allowed");
+    if (type === "counter_list") {
+      const keys = [...counter.keys()].filter((key) => key.startsWith(String(message["prefix"] ?? "")) && key > String(message["after"] ?? ""));
+      return this.say({ type: "counters", id, counters: keys.sort().map((key) => ({ key, value: counter.get(key) })), next: null });
+    }
     const key = this.#key(message);
+    const held = counter.get(key);
+    if (type === "counter_delete") {
+      this.#admit(0, "counter_failed");
+      counter.delete(key);
+      return this.say({ type: "counter_deleted", id, value: held ?? null });
+    }
     if (!Number.isSafeInteger(delta)) bad("`delta` is not a whole number");
+    if (asked !== undefined && counter.spec.ttlS !== undefined) bad("the scope sets this counter's TTL");
     this.#admit(0, "counter_failed");
-    const value = (counter.get(key) ?? 0) + (delta as number);
+    const value = (held ?? 0) + (delta as number);
+    const ttlMs = counter.spec.ttlS === undefined ? asked : counter.spec.ttlS * 1000;
     counter.set(key, value);
-    this.say({ type: "counter", id: message["id"], value });
+    this.say({ type: "counter", id, value, ...(typeof ttlMs === "number" ? { expires_in_ms: counter.expire(key, ttlMs) } : {}) });
   }
 
   #key(message: Fields): string {

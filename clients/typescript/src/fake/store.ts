@@ -16,6 +16,9 @@ export interface CacheSpec {
 
 export interface CounterSpec {
   readonly alias: string;
+  /** Only `add` by default. */
+  readonly actions?: readonly ("add" | "list" | "delete")[];
+  readonly ttlS?: number;
 }
 
 export interface LogRecord {
@@ -140,15 +143,40 @@ export class FakeCache {
   }
 }
 
+/** The sums of one counter alias. */
+export class FakeCounter extends Map<string, number> {
+  readonly #expiries = new Map<string, { at: number; cancel: () => void }>();
+
+  constructor(
+    readonly spec: CounterSpec,
+    private readonly clock: StoreClock,
+  ) {
+    super();
+  }
+
+  /** Makes a key expire unless it has an expiry already. Returns the milliseconds left. */
+  expire(key: string, ttlMs: number): number {
+    const expiry = this.#expiries.get(key) ?? { at: this.clock.now() + ttlMs, cancel: this.clock.after(ttlMs, () => this.delete(key)) };
+    this.#expiries.set(key, expiry);
+    return Math.max(0, Math.ceil(expiry.at - this.clock.now()));
+  }
+
+  override delete(key: string): boolean {
+    this.#expiries.get(key)?.cancel();
+    this.#expiries.delete(key);
+    return super.delete(key);
+  }
+}
+
 /** Everything that one scope value has. */
 export class FakeRoom {
   readonly streams = new Map<string, FakeStream>();
   readonly caches = new Map<string, FakeCache>();
-  readonly counters = new Map<string, Map<string, number>>();
+  readonly counters = new Map<string, FakeCounter>();
 
   constructor(streams: readonly StreamSpec[], caches: readonly CacheSpec[], counters: readonly CounterSpec[], clock: StoreClock) {
     for (const spec of streams) this.streams.set(spec.alias, new FakeStream(spec, clock));
     for (const spec of caches) this.caches.set(spec.alias, new FakeCache(spec, clock));
-    for (const spec of counters) this.counters.set(spec.alias, new Map());
+    for (const spec of counters) this.counters.set(spec.alias, new FakeCounter(spec, clock));
   }
 }
