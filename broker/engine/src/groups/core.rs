@@ -95,11 +95,10 @@ pub(super) enum Reading {
     /// Scheduled records, for a listing.
     Schedules {
         ticket: Ticket,
-        schedules: Vec<(super::request::ScheduleView, Want)>,
-        more: bool,
+        listing: super::schedule::Listing,
     },
-    /// A scheduled record that is due.
-    Schedule(super::request::ScheduleId),
+    /// Scheduled records that are due, or their shelves.
+    Schedule(super::schedule::ScheduleRead),
 }
 
 /// A record to turn into a dead letter, and the worker's request that waits for the result.

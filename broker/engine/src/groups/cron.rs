@@ -1,5 +1,7 @@
 //! Finds the runs of a cron expression in a time zone.
 //!
+//! The dialect is that of the Open Cron Pattern Specification (OCPS), without its year field.
+//!
 //! A run at a fixed time of day happens exactly once on the day that the clocks change. If its hour is skipped, it runs
 //! at the end of that hour. If its hour is repeated, it runs in the first of the two. The time zone rules are compiled
 //! in, so this module reads no files.
@@ -66,10 +68,65 @@ impl Cron {
 
     /// The first run after `time`, if there is any.
     pub fn after(&self, time: TimeMs) -> Option<TimeMs> {
+        if !self.matches_a_date() {
+            return None;
+        }
         self.pattern
             .find_next_occurrence(&self.local(time)?, false)
             .ok()?
             .unix()
+    }
+
+    /// Whether any date matches. Without this check, the search for a run on 30 February would try 3,000 years.
+    fn matches_a_date(&self) -> bool {
+        let pattern = &self.pattern.pattern;
+        // A month's matches depend only on its length and on the weekday of its first day, so try every such calendar.
+        let matches_in = |year: i32, month: u32, first: u32| {
+            (1..=31).any(|day| {
+                let weekday = Weekday::from_days_from_sunday((first + day - 1) % 7);
+                (pattern.day_match(year, month, day, weekday)).unwrap_or(false)
+            })
+        };
+        (1..=12)
+            .filter(|month| pattern.month_match(*month).unwrap_or(false))
+            .any(|month| {
+                (0..7).any(|first| matches_in(2023, month, first) || matches_in(2024, month, first))
+            })
+    }
+
+    /// Describes how other common dialects would read the expression differently, and how to get their meaning.
+    pub fn other_meanings(&self) -> Vec<&'static str> {
+        let fields: Vec<&str> = self.recurrence.cron.split_whitespace().collect();
+        let [.., day, _, weekday] = fields[..] else {
+            return Vec::new();
+        };
+        let mut meanings = Vec::new();
+        // The numbers after `/` and `#` are steps and counts.
+        let mut weekdays = weekday
+            .split(',')
+            .flat_map(|it| it.split(['/', '#']).next());
+        if day == "?" && weekdays.any(|it| it.contains(|c: char| c.is_ascii_digit())) {
+            meanings.push(
+                "Quartz counts weekdays from Sunday = 1, but here Sunday is 0 and Saturday is 6; \
+                 write names such as FRI, which mean the same in both",
+            );
+        }
+        let pattern = &self.pattern.pattern;
+        if pattern.is_dom_wildcard() || pattern.is_dow_wildcard() || pattern.matches_dom_and_dow() {
+            return meanings;
+        }
+        if fields.len() > 5 {
+            meanings.push(
+                "Spring runs this only when both the day and the weekday match, but here either is enough; \
+                 to require both, put + before the weekday",
+            );
+        } else if day.starts_with('*') || weekday.starts_with('*') {
+            meanings.push(
+                "Vixie cron (crontab) runs this only when both the day and the weekday match, but here either \
+                 is enough; to require both, put + before the weekday",
+            );
+        }
+        meanings
     }
 
     /// Returns the time of the next run, given that the run at time `run` is due and may have been missed. The result

@@ -87,6 +87,14 @@ impl Groups {
             }
             GroupRequest::Delete { group } => self.delete(ticket, &group),
             GroupRequest::List { after, limit } => self.list(ticket, after.as_ref(), limit),
+            GroupRequest::Schedule { .. }
+            | GroupRequest::Recur { .. }
+            | GroupRequest::Cancel { .. }
+            | GroupRequest::Schedules { .. }
+                if !self.schedules.is_loaded() =>
+            {
+                self.schedules.defer(&mut self.core, ticket, ask);
+            }
             GroupRequest::Schedule { id, due, batch } => {
                 self.schedules.add(&mut self.core, ticket, id, due, batch);
             }

@@ -97,24 +97,45 @@ pub const LISTED_BYTES_MAX: usize = 12 << 20;
 /// The size limit of one read for redeliveries.
 pub const READ_BYTES: usize = 4 << 20;
 
-/// Longest time ahead that a record can be scheduled, in milliseconds: thirty days.
+/// How far ahead a record can be scheduled without shelves, in milliseconds: thirty days.
 pub const SCHEDULE_MS_MAX: u64 = 30 * 24 * 3_600_000;
 
-/// The most scheduled records in one shard.
+/// The most scheduled records in one shard without shelves.
 pub const SCHEDULES_MAX: usize = 10_000;
 
-/// The most bytes of scheduled records in one shard.
+/// The most bytes of scheduled records in one shard without shelves. With shelves, the disk is the limit.
 pub const SCHEDULE_BYTES_MAX: u64 = 64 << 20;
+
+/// How far ahead a record can be scheduled with shelves, in milliseconds: ten years.
+pub const SHELVED_MS_MAX: u64 = 3_653 * 24 * 3_600_000;
+
+/// The most scheduled records in one shard with shelves. Each takes about 32 bytes of memory.
+pub const SHELVED_MAX: usize = 12_000_000;
+
+/// The number of jobs on a new shelf. It fills a hash table of 8,192 slots exactly.
+pub const SHELF_JOBS: usize = 7_168;
+
+/// The most recurring schedules in one shard. They are never shelved.
+pub const RECURRING_MAX: usize = 10_000;
+
+/// A checkpoint is written after this many bytes of the group log, which bounds the time that recovery takes.
+pub const CHECKPOINT_BYTES: usize = 16 << 20;
 
 /// How long a schedule's id is remembered after its record was appended, in milliseconds. Within that time, a repeated
 /// request with the same id has no effect.
 pub const FIRED_MS: u64 = 3_600_000;
 
-/// The most schedule ids that are remembered after their records were appended.
+/// The most schedule ids that are remembered after their records were appended, apart from those on shelves.
 pub const FIRED_MAX: usize = 10_000;
 
+/// How many ids of appended records the shelves remember.
+pub const SHELVED_FIRED_MAX: usize = 1_000_000;
+
 /// The most scheduled records that are being appended at a time.
-pub const FIRING_MAX: usize = 64;
+pub const FIRING_MAX: usize = 512;
+
+/// No further scheduled record is appended while this many bytes of them are in flight.
+pub const FIRING_BYTES_MAX: u64 = 4 << 20;
 
 /// The pause before a refused append of a scheduled record is retried, in milliseconds.
 pub const FIRE_AGAIN_MS: u64 = 1_000;

@@ -27,12 +27,15 @@
 //! 21 advanced     due ms                the next run of a recurring schedule
 //! 22 retained     start, covers commits, count, (offset, append ms)*, keys from, count, (key, digest, offset, ms)*
 //! 23 control      at ms, a transaction's `Begin` or marker as a control batch, count, (group, runs)*
+//! 24 shelf        0 waiting or 1 fired, count, (offset of a shelf that it replaces)*, jobs     (see `schedule/shelf.rs`)
+//! 25 unshelved    shelf's offset, position, due ms, offset of the record 16, size       (key: the schedule's id)
 //! 31 share        shard, version, running jobs, starts      a shard's permits under the group's limits
 //! 32 checkpoint   everything before it is superseded by the states that follow in the same batch
 //! 33 group        the state of a group
 //! 34 schedule     the state of a schedule
 //! 35 retention    like 22, but replaces the earlier retention state
 //! 36 gate         the open transactions and the fences; a record 23 for each open transaction follows
+//! 37 shelf state  0 waiting or 1 fired, offset, jobs, size, count, (index, 64 bits that mark the jobs that left)*
 //!
 //! runs = count, (gap since the end of the run before, length)*
 //! ```
@@ -54,7 +57,7 @@ pub(super) use self::fields::{Fields, Writer};
 use super::ranges::Run;
 use super::reservations::ControlRecord;
 use super::sharing::Share;
-use super::{Cron, Retained, ShardSettings};
+use super::{Cron, Found, Retained, ScheduleId, ShardSettings};
 use crate::transactions::Gate;
 
 /// A stored change to one group.
@@ -116,6 +119,13 @@ pub(super) enum Planned {
     Advanced {
         due: TimeMs,
     },
+    Unshelved {
+        shelf: u64,
+        position: u64,
+        due: TimeMs,
+        record: u64,
+        bytes: u64,
+    },
     Firing {
         data_end: u64,
     },
@@ -133,6 +143,8 @@ pub(super) enum Entry {
     Checkpoint,
     GroupState(Bytes, Fields),
     ScheduleState(Bytes, Fields),
+    Shelf(Fields),
+    ShelfState(Fields),
     Retained(Retained),
     RetentionState(Retained),
     Control(ControlRecord),
@@ -198,17 +210,30 @@ pub(super) fn only(batch: &Bytes) -> Option<Record> {
     Records::new(batch).ok()?.next()?.ok()
 }
 
-/// Extracts the stream record that is embedded in a group log record, if there is one. Dead letters and schedules embed
-/// records.
+/// The id and the stream record of a schedule, given the result of reading its group log record.
+pub(super) fn scheduled(found: Found) -> Option<(ScheduleId, Record)> {
+    let Found::Record(record) = found else {
+        return None;
+    };
+    let entry = Entry::read(record.offset, &record).ok()?;
+    let Entry::Schedule(id, Planned::Scheduled { batch, .. }) = entry else {
+        return None;
+    };
+    ScheduleId::new(&id).ok().zip(only(&batch))
+}
+
+/// The part of a group log record that answers a read: the stream record in a dead letter, or the whole record of a
+/// schedule or a shelf.
 pub(super) fn kept(at: Offset, group_log: &Record) -> Option<Record> {
     match Entry::read(at, group_log).ok()? {
         Entry::Group(_, Change::DeadLetter(letter)) => only(&letter.batch),
-        Entry::Schedule(_, Planned::Scheduled { batch, .. }) => only(&batch),
+        Entry::Schedule(_, Planned::Scheduled { .. }) | Entry::Shelf(_) => Some(group_log.clone()),
         Entry::Group(..)
         | Entry::Schedule(..)
         | Entry::Checkpoint
         | Entry::GroupState(..)
         | Entry::ScheduleState(..)
+        | Entry::ShelfState(_)
         | Entry::Retained(_)
         | Entry::RetentionState(_)
         | Entry::Control(_)
@@ -240,12 +265,15 @@ pub(super) mod kind {
     pub(in super::super) const ADVANCED: u8 = 21;
     pub(in super::super) const RETAINED: u8 = 22;
     pub(in super::super) const CONTROL: u8 = 23;
+    pub(in super::super) const SHELF: u8 = 24;
+    pub(in super::super) const UNSHELVED: u8 = 25;
     pub(in super::super) const SHARE: u8 = 31;
     pub(in super::super) const CHECKPOINT: u8 = 32;
     pub(in super::super) const GROUP: u8 = 33;
     pub(in super::super) const SCHEDULE: u8 = 34;
     pub(in super::super) const RETENTION: u8 = 35;
     pub(in super::super) const GATE: u8 = 36;
+    pub(in super::super) const SHELF_STATE: u8 = 37;
 }
 
 impl Change {
@@ -380,6 +408,18 @@ impl Planned {
                 out.kind(kind::ADVANCED);
                 out.number(due.0);
             }
+            Self::Unshelved {
+                shelf,
+                position,
+                due,
+                record,
+                bytes,
+            } => {
+                out.kind(kind::UNSHELVED);
+                for number in [*shelf, *position, due.0, *record, *bytes] {
+                    out.number(number);
+                }
+            }
             Self::Firing { data_end } => {
                 out.kind(kind::FIRING);
                 out.number(*data_end);
@@ -404,6 +444,13 @@ impl Planned {
             },
             kind::ADVANCED => Self::Advanced {
                 due: TimeMs(fields.number()?),
+            },
+            kind::UNSHELVED => Self::Unshelved {
+                shelf: fields.number()?,
+                position: fields.number()?,
+                due: TimeMs(fields.number()?),
+                record: fields.number()?,
+                bytes: fields.small()?.into(),
             },
             kind::FIRING => Self::Firing {
                 data_end: fields.number()?,
@@ -434,13 +481,15 @@ impl Entry {
                 let change = Change::decode(kind, &mut fields).ok_or_else(malformed)?;
                 Ok(Self::Group(key()?, change))
             }
-            kind::SCHEDULED..=kind::ADVANCED => {
+            kind::SCHEDULED..=kind::ADVANCED | kind::UNSHELVED => {
                 let planned = Planned::decode(kind, &mut fields).ok_or_else(malformed)?;
                 Ok(Self::Schedule(key()?, planned))
             }
             kind::CHECKPOINT => Ok(Self::Checkpoint),
             kind::GROUP => Ok(Self::GroupState(key()?, fields)),
             kind::SCHEDULE => Ok(Self::ScheduleState(key()?, fields)),
+            kind::SHELF => Ok(Self::Shelf(fields)),
+            kind::SHELF_STATE => Ok(Self::ShelfState(fields)),
             kind::RETAINED => Retained::decode(fields)
                 .map(Self::Retained)
                 .ok_or_else(malformed),
@@ -514,6 +563,13 @@ mod tests {
                 batch: Bytes::from_static(b"b"),
             },
             Planned::Advanced { due: TimeMs(9) },
+            Planned::Unshelved {
+                shelf: 1,
+                position: 2,
+                due: TimeMs(3),
+                record: 4,
+                bytes: 5,
+            },
             Planned::Firing { data_end: 5 },
             Planned::Fired { at: TimeMs(6) },
             Planned::Cancelled,

@@ -162,7 +162,17 @@ impl Groups {
     pub fn finish(&mut self, effects: &mut Vec<Effect>) {
         if self.stopped.is_none() {
             self.core.group_log.finish(effects);
+            if self.core.group_log.bytes_since_checkpoint >= limits::CHECKPOINT_BYTES {
+                self.write_checkpoint();
+                effects.append(&mut self.core.effects);
+            }
         }
+    }
+
+    /// Raises the limits on schedules, and moves them out of memory in shelves of `size` jobs (normally
+    /// [`limits::SHELF_JOBS`]). Call it only if no older release will read the group log.
+    pub fn allow_shelves(&mut self, size: usize) {
+        self.schedules.allow_shelves(size);
     }
 
     /// When to pass in the next [`Input::Timeout`], by the monotonic clock ([`Moment::now`]).
@@ -370,6 +380,10 @@ impl Groups {
         // Queued writes may still reach the group log, but they can no longer be confirmed.
         self.core.refuse_held(refused);
         let refused = refused.untouched();
+        for (ticket, _) in self.schedules.take_deferred() {
+            let answer = Answer::Refused(refused);
+            self.core.effects.push(Effect::Answer { ticket, answer });
+        }
         for (ticket, _) in std::mem::take(&mut self.core.polls) {
             // On close, a waiting poll gets an empty answer. The client's next poll finds the shard's new leader.
             let answer = if refused == GroupRefused::Closed {
@@ -423,20 +437,16 @@ impl Groups {
                 let more = more || is_cut;
                 self.core.answer(ticket, Answer::Letters { letters, more });
             }
-            Some(Reading::Schedules {
-                ticket,
-                schedules,
-                more,
-            }) => {
-                let (schedules, is_cut) =
-                    page::fill(schedules, found, |it, record| it.record = Some(record));
-                let more = more || is_cut;
-                self.core
-                    .answer(ticket, Answer::Schedules { schedules, more });
+            Some(Reading::Schedules { ticket, listing }) => {
+                self.core.answer(ticket, listing.answer(found));
             }
-            Some(Reading::Schedule(id)) => {
-                let found = found.into_iter().next().map(|(_, found)| found);
-                self.schedules.was_read(&mut self.core, &id, found);
+            Some(Reading::Schedule(read)) => {
+                self.schedules.was_read(&mut self.core, read, found);
+                if self.schedules.is_loaded() {
+                    for (ticket, ask) in self.schedules.take_deferred() {
+                        self.ask(ticket, ask);
+                    }
+                }
             }
             None => {}
         }

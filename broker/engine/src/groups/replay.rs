@@ -12,10 +12,10 @@ use super::io::Moment;
 use super::log::{self, Change, Entry, GroupLogRefused, Writer, kind};
 use super::request::{GroupName, ScheduleId};
 use super::reservations::Reservations;
-use super::schedule::{InDoubt, Schedules};
+use super::schedule::{InDoubt, Schedules, ShelvedRecords};
 use super::{GroupOptions, Groups, Retained};
 
-/// Reads a group log from its beginning to its end.
+/// Reads a group log to its end, from its beginning or from a [checkpoint](Self::is_checkpoint).
 #[derive(Debug)]
 pub struct Replay {
     options: GroupOptions,
@@ -24,6 +24,7 @@ pub struct Replay {
     retained: Retained,
     reservations: Reservations,
     checkpoint: u64,
+    bytes_since_checkpoint: usize,
     stream_committed: Offset,
     cut: Option<Offset>,
 }
@@ -38,6 +39,7 @@ impl Replay {
             retained: Retained::default(),
             reservations: Reservations::default(),
             checkpoint: 0,
+            bytes_since_checkpoint: 0,
             stream_committed: Offset::ZERO,
             cut: None,
         }
@@ -55,6 +57,14 @@ impl Replay {
         self.stream_committed = committed;
     }
 
+    /// Whether a batch is a checkpoint. A replay that begins there needs no earlier batch.
+    pub fn is_checkpoint(batch: &Bytes) -> bool {
+        BatchHeader::parse(batch).is_ok_and(|header| !header.is_control())
+            && log::only(batch).is_some_and(|first| {
+                first.value.as_deref() == Some(&*Writer::of(kind::CHECKPOINT).0)
+            })
+    }
+
     /// Applies the next batch. Compaction may have removed single records or whole batches.
     ///
     /// # Errors
@@ -64,8 +74,13 @@ impl Replay {
         if BatchHeader::parse(batch)?.is_control() {
             return Ok(());
         }
+        let checkpoint = self.checkpoint;
         for record in Records::new(batch)? {
             self.record(&record?)?;
+        }
+        self.bytes_since_checkpoint += batch.len();
+        if self.checkpoint != checkpoint {
+            self.bytes_since_checkpoint = 0;
         }
         Ok(())
     }
@@ -102,6 +117,13 @@ impl Replay {
                 let id = ScheduleId::new(&id).map_err(|_| malformed())?;
                 self.schedules.decode(id, fields).ok_or_else(malformed)?;
             }
+            Entry::Shelf(fields) => {
+                let replayed = self.schedules.replay_shelf(at.0, fields);
+                replayed.ok_or_else(malformed)?;
+            }
+            Entry::ShelfState(fields) => {
+                self.schedules.decode_shelf(fields).ok_or_else(malformed)?;
+            }
             Entry::Retained(change) => self.retained.merge(change),
             Entry::RetentionState(retained) => self.retained = retained,
             Entry::Control(record) => self.reservations.replay(record, &mut self.folds),
@@ -136,6 +158,7 @@ impl Replay {
         let committed = self.stream_committed.max(moment.tail);
         let end = self.cut.map_or(committed, |cut| cut.min(committed)).0;
         let core = &mut groups.core;
+        core.group_log.bytes_since_checkpoint = self.bytes_since_checkpoint;
         if groups.retained.cut(committed) {
             let state = groups.retained.encode(kind::RETENTION);
             core.group_log
@@ -186,18 +209,19 @@ pub struct Keeping {
     /// The offset of the newest checkpoint. Every record at or above it is needed.
     pub from: Offset,
     refs: BTreeSet<u64>,
+    shelved: ShelvedRecords,
 }
 
 impl Keeping {
     /// Whether the record at this offset of the group log is needed.
     pub fn keeps(&self, at: Offset) -> bool {
-        at >= self.from || self.refs.contains(&at.0)
+        at >= self.from || self.refs.contains(&at.0) || self.shelved.contains(at.0)
     }
 
     /// The lowest offset that is needed.
     pub fn oldest(&self) -> Offset {
-        let oldest = self.refs.first().copied().map_or(self.from, Offset);
-        oldest.min(self.from)
+        let older = [self.refs.first().copied(), self.shelved.oldest()];
+        Offset(older.into_iter().flatten().fold(self.from.0, u64::min))
     }
 }
 
@@ -210,9 +234,12 @@ impl Groups {
             group.fold.group_log_refs(&mut refs);
         }
         self.schedules.group_log_refs(&mut refs);
+        // Until the shelves are loaded, any record may be that of a shelved job.
+        let is_known = self.schedules.is_loaded();
         Keeping {
-            from: Offset(self.checkpoint),
+            from: Offset(if is_known { self.checkpoint } else { 0 }),
             refs,
+            shelved: self.schedules.shelved_records(),
         }
     }
 
@@ -264,7 +291,7 @@ impl Groups {
         }
     }
 
-    /// Extracts the stream record that is embedded in the group log record of a dead letter or a schedule.
+    /// Turns a record of the group log into the answer to a [read](super::Effect::Read) of that record.
     pub fn kept(at: Offset, group_log: &Record) -> Option<Record> {
         log::kept(at, group_log)
     }

@@ -8,23 +8,32 @@
 //!
 //! After a crash between `firing` and `fired`, recovery searches the stream from the offset in the `firing` mark, and
 //! appends the record only if it is not there.
+//!
+//! Only a few thousand schedules are held in memory. The others are on shelves (`shelving.rs`).
 
+mod list;
 mod recurring;
+mod shelf;
+mod shelving;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use felix_model::batch::BuildRefused;
 use felix_model::{BatchBuilder, BatchOptions, Offset, Record, TimeMs};
 
+pub(super) use self::list::Listing;
 use self::recurring::{RUN_HEADER, Recurring};
+pub(super) use self::shelf::ShelvedRecords;
+use self::shelf::{Job, Rank};
+use self::shelving::Shelved;
 use super::core::{Core, Reading};
 use super::cron::Cron;
 use super::io::{Effect, Found, LogKind, Want};
 use super::limits;
-use super::log::{Fields, Planned, Writer, kind};
-use super::request::{Answer, GroupRefused, ScheduleId, ScheduleView, Ticket};
+use super::log::{self, Fields, Planned, Writer, kind};
+use super::request::{Answer, GroupRefused, ScheduleId, Ticket};
 use crate::options::CommitWhen;
 use crate::refused::AppendRefused;
 
@@ -37,24 +46,61 @@ pub(super) struct Schedules {
     /// Whether appends are paused because the stream is full.
     pub(super) is_paused: bool,
     by_id: BTreeMap<ScheduleId, Schedule>,
-    /// Pending schedules, in the order in which they will be appended.
+    /// The pending schedules of `by_id`, in the order in which they will be appended: by due time, then by `group_log`.
     due: BTreeSet<(TimeMs, u64, ScheduleId)>,
-    /// Schedules whose records are being appended.
-    firing: BTreeSet<ScheduleId>,
+    firing: Firing,
+    /// The size of the records of `by_id`.
     bytes: u64,
+    /// The number of recurring schedules.
+    recurring: usize,
     /// The ids of the schedules whose records were appended recently. Their age is measured by the monotonic clock, so
     /// that a jump of the wall clock cannot make a repeated request look new.
     fired: BTreeMap<ScheduleId, TimeMs>,
     fired_order: BTreeSet<(TimeMs, ScheduleId)>,
-    order: u64,
+    shelved: Shelved,
+}
+
+/// The schedules whose records are being appended.
+#[derive(Clone, Debug, Default)]
+struct Firing {
+    /// The size of each record.
+    sizes: BTreeMap<ScheduleId, u64>,
+    bytes: u64,
+    /// Those that were not passed to the stream yet, earliest first.
+    unsent: VecDeque<ScheduleId>,
+}
+
+impl Firing {
+    fn insert(&mut self, id: ScheduleId, bytes: u64) {
+        self.bytes += bytes;
+        self.bytes -= self.sizes.insert(id, bytes).unwrap_or(0);
+    }
+
+    fn remove(&mut self, id: &ScheduleId) {
+        self.bytes -= self.sizes.remove(id).unwrap_or(0);
+    }
+
+    fn is_full(&self) -> bool {
+        self.sizes.len() >= limits::FIRING_MAX || self.bytes >= limits::FIRING_BYTES_MAX
+    }
+}
+
+/// The purpose of a read of the group log.
+#[derive(Debug)]
+pub(super) enum ScheduleRead {
+    /// The records of schedules that are firing.
+    Firing(Vec<ScheduleId>),
+    /// The records of shelved jobs that are due.
+    Shelved(Vec<Job>),
+    /// The shelves that recovery left on disk.
+    Shelves,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Schedule {
     due: TimeMs,
-    order: u64,
     bytes: u64,
-    /// The offset of its record in the group log.
+    /// The offset of its record in the group log. It orders the schedules that are due at the same time.
     group_log: u64,
     /// The end of the stream's log when the append of the scheduled record began.
     data_end: Option<u64>,
@@ -67,8 +113,9 @@ struct Schedule {
 struct Progress {
     /// The scheduled record may be appended only once the group log is durable up to this offset.
     needs: u64,
+    /// The scheduled record, if it was read when it left its shelf.
+    record: Option<Box<Record>>,
     batch: Option<BytesMut>,
-    sent: bool,
 }
 
 /// A schedule that was being appended when the broker stopped.
@@ -82,23 +129,38 @@ pub struct InDoubt {
 
 impl Schedules {
     pub(super) fn len(&self) -> usize {
-        self.by_id.len()
+        self.by_id.len() + self.shelved.waiting.len()
     }
 
     pub(super) fn bytes(&self) -> u64 {
-        self.bytes
+        self.bytes + self.shelved.bytes()
     }
 
     pub(super) fn is_firing(&self) -> bool {
-        !self.firing.is_empty()
+        !self.firing.unsent.is_empty()
     }
 
-    /// The next due time, or `None` while too many appends are in flight.
+    /// When [`Self::fire`] has work next. `None` if it has none, or must wait for a read or an append.
     pub(super) fn next_due(&self) -> Option<TimeMs> {
-        if self.firing.len() >= limits::FIRING_MAX {
+        let shelved = &self.shelved;
+        if !self.is_loaded() {
+            return (!shelved.is_reading).then_some(shelved.retry_at);
+        }
+        if self.firing.is_full() {
             return None;
         }
-        self.due.first().map(|(due, ..)| *due)
+        let next = match self.if_first(shelved.waiting.first(&shelved.unreadable)) {
+            Some((due, _)) => (!shelved.is_reading).then_some(due),
+            None => self.due.first().map(|(due, ..)| *due),
+        };
+        let retry = (!shelved.unreadable.is_empty()).then_some(shelved.retry_at);
+        next.into_iter().chain(retry).min()
+    }
+
+    /// Returns the rank of a shelved job if it comes before every pending schedule in memory.
+    fn if_first(&self, shelved: Option<Rank>) -> Option<Rank> {
+        let held = self.due.first().map(|(due, at, _)| (*due, *at));
+        shelved.filter(|shelved| held.is_none_or(|held| *shelved < held))
     }
 
     pub(super) fn add(
@@ -111,25 +173,16 @@ impl Schedules {
     ) {
         let now = core.wall();
         self.forget_fired(core.now());
-        if let Some(schedule) = self.by_id.get(&id) {
-            let due = schedule.due;
-            return core.answer(
-                ticket,
-                Answer::Scheduled {
-                    due,
-                    created: false,
-                },
-            );
-        }
-        if let Some(&fired) = self.fired.get(&id) {
-            let due = TimeMs(now.0.saturating_sub(core.now().since(fired)));
-            return core.answer(
-                ticket,
-                Answer::Scheduled {
-                    due,
-                    created: false,
-                },
-            );
+        let held = self.by_id.get(&id).map(|schedule| schedule.due);
+        let waiting = held.or_else(|| Some(self.shelved.find(&id)?.job.due()));
+        let known = waiting.or_else(|| {
+            let fired = self.fired.get(&id).copied();
+            let fired = fired.or_else(|| self.shelved.fired_at(&id, core.now()))?;
+            Some(TimeMs(now.0.saturating_sub(core.now().since(fired))))
+        });
+        if let Some(due) = known {
+            let created = false;
+            return core.answer(ticket, Answer::Scheduled { due, created });
         }
         if let Err(refused) = self.admit(&id, now, due, batch.len() as u64) {
             return core.answer(ticket, Answer::Refused(refused));
@@ -144,7 +197,10 @@ impl Schedules {
             },
         );
         core.answer(ticket, Answer::Scheduled { due, created: true });
-        self.fire(core);
+        if due <= now {
+            self.fire(core);
+        }
+        self.shelve_waiting(core);
     }
 
     fn admit(
@@ -155,7 +211,10 @@ impl Schedules {
         bytes: u64,
     ) -> Result<(), GroupRefused> {
         let ahead_ms = due.since(now);
-        let limit_ms = limits::SCHEDULE_MS_MAX;
+        let limit_ms = match self.shelved.size {
+            Some(_) => limits::SHELVED_MS_MAX,
+            None => limits::SCHEDULE_MS_MAX,
+        };
         if ahead_ms > limit_ms {
             return Err(GroupRefused::TooFarAhead { ahead_ms, limit_ms });
         }
@@ -166,17 +225,23 @@ impl Schedules {
     /// would be replaced.
     fn check_room(&self, id: &ScheduleId, bytes: u64) -> Result<(), GroupRefused> {
         let replaced = self.by_id.get(id).map(|schedule| schedule.bytes);
-        let count = self.by_id.len() - usize::from(replaced.is_some());
-        if count >= limits::SCHEDULES_MAX
-            || self.bytes - replaced.unwrap_or(0) + bytes > limits::SCHEDULE_BYTES_MAX
-        {
-            let bytes = self.bytes;
+        let count = self.len() - usize::from(replaced.is_some());
+        let is_full = match self.shelved.size {
+            Some(_) => count >= limits::SHELVED_MAX,
+            None => {
+                count >= limits::SCHEDULES_MAX
+                    || self.bytes - replaced.unwrap_or(0) + bytes > limits::SCHEDULE_BYTES_MAX
+            }
+        };
+        if is_full {
+            let bytes = self.bytes();
             return Err(GroupRefused::TooManySchedules { count, bytes });
         }
         Ok(())
     }
 
     pub(super) fn cancel(&mut self, core: &mut Core, ticket: Ticket, id: &ScheduleId) {
+        self.unshelve(core, id);
         let answer = match self.by_id.get(id) {
             None => Answer::Cancelled { existed: false },
             Some(schedule) if schedule.data_end.is_some() => {
@@ -193,67 +258,27 @@ impl Schedules {
         core.answer(ticket, answer);
     }
 
-    pub(super) fn list(
-        &self,
-        core: &mut Core,
-        ticket: Ticket,
-        after: Option<(TimeMs, u64)>,
-        limit: u32,
-        records: bool,
-    ) {
-        let limit = limit.clamp(1, limits::PAGE_MAX) as usize;
-        // A recurring schedule stays listed during a run.
-        let mut listed: Vec<_> = self
-            .by_id
-            .iter()
-            .filter(|(_, it)| it.data_end.is_none() || it.recurring.is_some())
-            .map(|(id, it)| (it.due, it.order, id.clone()))
-            .collect();
-        listed.sort_unstable();
-        let mut left = listed
-            .iter()
-            .filter(|(due, order, _)| after.is_none_or(|after| (*due, *order) > after));
-        let page: Vec<(ScheduleView, Want)> = left
-            .by_ref()
-            .filter_map(|(due, order, id)| {
-                let schedule = self.by_id.get(id)?;
-                let view = ScheduleView {
-                    id: id.clone(),
-                    due: *due,
-                    order: *order,
-                    bytes: schedule.bytes,
-                    record: None,
-                };
-                let want = Want {
-                    place: LogKind::Group,
-                    at: Offset(schedule.group_log),
-                };
-                Some((view, want))
-            })
-            .take(limit)
-            .collect();
-        let more = left.next().is_some();
-        if !records || page.is_empty() {
-            let schedules = page.into_iter().map(|(view, _)| view).collect();
-            return core.answer(ticket, Answer::Schedules { schedules, more });
-        }
-        let wants = page.iter().map(|(_, want)| *want).collect();
-        let reading = Reading::Schedules {
-            ticket,
-            schedules: page,
-            more,
-        };
-        core.read(reading, wants);
-    }
-
     /// Starts to append the schedules that are due, earliest first.
     pub(super) fn fire(&mut self, core: &mut Core) {
-        while !self.is_paused
-            && self.firing.len() < limits::FIRING_MAX
-            && let Some((due, ..)) = self.due.first()
-            && *due <= core.wall()
-            && let Some((_, _, id)) = self.due.pop_first()
-        {
+        if !self.is_loaded() {
+            if core.wall() >= self.shelved.retry_at {
+                self.load(core);
+            }
+            return;
+        }
+        self.shelved.expire(core);
+        let shelved = self.shelved.waiting.first(&self.shelved.unreadable);
+        let mut unread = Vec::new();
+        while !self.is_paused && !self.firing.is_full() {
+            if let Some((due, _)) = self.if_first(shelved) {
+                if due <= core.wall() {
+                    self.fetch(core);
+                }
+                break;
+            }
+            let Some(id) = self.pop_due(core.wall()) else {
+                break;
+            };
             if !self.catch_up(core, &id) {
                 continue;
             }
@@ -261,34 +286,73 @@ impl Schedules {
             // run's record may lie beyond `tail`. Recovery must not mistake that record for this run's.
             let data_end = core.moment.tail.max(core.stream_committed).0;
             self.commit(core, id.clone(), &Planned::Firing { data_end });
-            let needs = core.group_log.end();
-            if let Some(schedule) = self.by_id.get_mut(&id) {
-                schedule.progress.needs = needs;
-                let want = Want {
-                    place: LogKind::Group,
-                    at: Offset(schedule.group_log),
-                };
-                core.read(Reading::Schedule(id), vec![want]);
+            let Some(schedule) = self.by_id.get_mut(&id) else {
+                continue;
+            };
+            schedule.progress.needs = core.group_log.end();
+            self.firing.unsent.push_back(id.clone());
+            match schedule.progress.record.take() {
+                Some(record) => self.prepare(core, &id, Some(&*record)),
+                None => unread.push(id),
+            }
+        }
+        self.read_firing(core, unread);
+    }
+
+    fn pop_due(&mut self, now: TimeMs) -> Option<ScheduleId> {
+        self.due.first().filter(|(due, ..)| *due <= now)?;
+        self.due.pop_first().map(|(_, _, id)| id)
+    }
+
+    fn read_firing(&self, core: &mut Core, ids: Vec<ScheduleId>) {
+        let schedules = ids.iter().filter_map(|id| self.by_id.get(id));
+        let wants: Vec<Want> = schedules.map(|it| want(it.group_log)).collect();
+        if !wants.is_empty() {
+            core.read(Reading::Schedule(ScheduleRead::Firing(ids)), wants);
+        }
+    }
+
+    /// Handles the result of a read.
+    pub(super) fn was_read(
+        &mut self,
+        core: &mut Core,
+        read: ScheduleRead,
+        found: Vec<(Want, Found)>,
+    ) {
+        let found = found.into_iter().map(|(want, found)| (want.at.0, found));
+        let mut found: BTreeMap<u64, Found> = found.collect();
+        match read {
+            ScheduleRead::Shelves => self.loaded(core, found),
+            ScheduleRead::Shelved(jobs) => self.fetched(core, jobs, found),
+            ScheduleRead::Firing(ids) => {
+                // A read stops at its size limit, so some records may need another.
+                let mut unread = Vec::new();
+                for id in ids {
+                    let at = self.by_id.get(&id).map(|schedule| schedule.group_log);
+                    match at.and_then(|at| found.remove(&at)) {
+                        Some(found) => {
+                            let record = log::scheduled(found).map(|(_, record)| record);
+                            self.prepare(core, &id, record.as_ref());
+                        }
+                        None => unread.push(id),
+                    }
+                }
+                self.read_firing(core, unread);
+                self.send(core);
             }
         }
     }
 
-    /// Handles the result of reading a due schedule's record.
-    pub(super) fn was_read(&mut self, core: &mut Core, id: &ScheduleId, found: Option<Found>) {
+    /// Builds the batch of a schedule that is firing. `record` is `None` if it could not be read.
+    fn prepare(&mut self, core: &Core, id: &ScheduleId, record: Option<&Record>) {
         let Some(schedule) = self.by_id.get_mut(id) else {
             return;
         };
-        let batch = match found {
-            Some(Found::Record(record)) => {
-                dated(&record, id, core.wall(), schedule.recurring.as_ref()).ok()
-            }
-            Some(Found::Nothing | Found::Unreadable) | None => None,
-        };
-        match batch {
+        let recurring = schedule.recurring.as_ref();
+        match record.and_then(|record| dated(record, id, core.wall(), recurring).ok()) {
             Some(batch) => schedule.progress.batch = Some(batch),
-            None => return self.again(core, id),
+            None => self.again(core, id),
         }
-        self.send(core);
     }
 
     /// Appends the records that are ready, earliest first. A record that is not ready blocks all later records.
@@ -297,29 +361,12 @@ impl Schedules {
             CommitWhen::Flushed => core.flushed,
             CommitWhen::Written => core.committed(),
         };
-        let mut order: Vec<(TimeMs, u64, ScheduleId)> = self
-            .firing
-            .iter()
-            .filter_map(|id| {
-                let schedule = self.by_id.get(id)?;
-                Some((schedule.due, schedule.order, id.clone()))
-            })
-            .collect();
-        order.sort_unstable();
-        for (_, _, id) in order {
-            let Some(schedule) = self.by_id.get_mut(&id) else {
-                continue;
-            };
-            if schedule.progress.sent {
-                continue;
-            }
-            if schedule.progress.needs > durable {
-                return;
-            }
-            let Some(batch) = schedule.progress.batch.take() else {
-                return;
-            };
-            schedule.progress.sent = true;
+        while let Some(id) = self.firing.unsent.front()
+            && let Some(schedule) = self.by_id.get_mut(id)
+            && schedule.progress.needs <= durable
+            && let Some(batch) = schedule.progress.batch.take()
+            && let Some(id) = self.firing.unsent.pop_front()
+        {
             core.effects.push(Effect::Append { id, batch });
         }
     }
@@ -339,6 +386,7 @@ impl Schedules {
                 } else {
                     let at = core.now();
                     self.commit(core, id, &Planned::Fired { at });
+                    self.shelve_fired(core);
                 }
                 self.fire(core);
             }
@@ -350,6 +398,7 @@ impl Schedules {
 
     /// Tries an append again a little later.
     fn again(&mut self, core: &Core, id: &ScheduleId) {
+        self.firing.unsent.retain(|unsent| unsent != id);
         self.wait_until(id, core.wall().plus(limits::FIRE_AGAIN_MS));
     }
 
@@ -369,10 +418,12 @@ impl Schedules {
         };
         schedule.progress = Progress::default();
         schedule.data_end = None;
-        self.due.remove(&(schedule.due, schedule.order, id.clone()));
+        self.due
+            .remove(&(schedule.due, schedule.group_log, id.clone()));
         schedule.due = due;
         self.firing.remove(id);
-        self.due.insert((schedule.due, schedule.order, id.clone()));
+        self.due
+            .insert((schedule.due, schedule.group_log, id.clone()));
     }
 
     /// Applies a change that is, or will be, at offset `group_log` of the group log.
@@ -387,14 +438,30 @@ impl Schedules {
                 self.wait_until(&id, *due);
             }
             Planned::Scheduled { due, batch, cron } => {
-                self.order += 1;
                 let schedule = Schedule {
                     due: *due,
-                    order: self.order,
                     bytes: batch.len() as u64,
                     group_log,
                     data_end: None,
                     recurring: cron.clone().map(|cron| Recurring { cron, run: *due }),
+                    progress: Progress::default(),
+                };
+                self.insert(id, schedule);
+            }
+            Planned::Unshelved {
+                shelf,
+                position,
+                due,
+                record,
+                bytes,
+            } => {
+                self.shelved.waiting.remove(*shelf, *position, *bytes);
+                let schedule = Schedule {
+                    due: *due,
+                    bytes: *bytes,
+                    group_log: *record,
+                    data_end: None,
+                    recurring: None,
                     progress: Progress::default(),
                 };
                 self.insert(id, schedule);
@@ -405,8 +472,9 @@ impl Schedules {
                     // already have appended the record.
                     let first = schedule.data_end.get_or_insert(*data_end);
                     *first = (*first).min(*data_end);
-                    self.due.remove(&(schedule.due, schedule.order, id.clone()));
-                    self.firing.insert(id);
+                    self.due
+                        .remove(&(schedule.due, schedule.group_log, id.clone()));
+                    self.firing.insert(id, schedule.bytes);
                 }
             }
             Planned::Fired { at } => {
@@ -422,10 +490,12 @@ impl Schedules {
     fn insert(&mut self, id: ScheduleId, schedule: Schedule) {
         self.remove(&id);
         self.bytes += schedule.bytes;
+        self.recurring += usize::from(schedule.recurring.is_some());
         if schedule.data_end.is_some() {
-            self.firing.insert(id.clone());
+            self.firing.insert(id.clone(), schedule.bytes);
         } else {
-            self.due.insert((schedule.due, schedule.order, id.clone()));
+            self.due
+                .insert((schedule.due, schedule.group_log, id.clone()));
         }
         self.by_id.insert(id, schedule);
     }
@@ -433,8 +503,10 @@ impl Schedules {
     fn remove(&mut self, id: &ScheduleId) {
         if let Some(schedule) = self.by_id.remove(id) {
             self.bytes -= schedule.bytes;
+            self.recurring -= usize::from(schedule.recurring.is_some());
             self.firing.remove(id);
-            self.due.remove(&(schedule.due, schedule.order, id.clone()));
+            self.due
+                .remove(&(schedule.due, schedule.group_log, id.clone()));
         }
     }
 
@@ -467,18 +539,20 @@ impl Schedules {
             schedule.data_end = None;
             schedule.progress = Progress::default();
             self.firing.remove(id);
-            self.due.insert((schedule.due, schedule.order, id.clone()));
+            self.due
+                .insert((schedule.due, schedule.group_log, id.clone()));
         }
     }
 
     pub(super) fn group_log_refs(&self, refs: &mut BTreeSet<u64>) {
         refs.extend(self.by_id.values().map(|schedule| schedule.group_log));
+        refs.extend(self.shelved.offsets());
     }
 
     /// The state of each schedule as one group log record.
     pub(super) fn encode(&self, states: &mut Vec<(Bytes, Writer)>) {
         let mut ordered: Vec<(&ScheduleId, &Schedule)> = self.by_id.iter().collect();
-        ordered.sort_unstable_by_key(|(_, schedule)| schedule.order);
+        ordered.sort_unstable_by_key(|(_, schedule)| schedule.group_log);
         for (id, schedule) in ordered {
             let mut out = Writer::of(kind::SCHEDULE);
             out.number(schedule.due.0);
@@ -496,6 +570,7 @@ impl Schedules {
             out.number(at.0);
             states.push((Bytes::copy_from_slice(id.as_bytes()), out));
         }
+        self.shelved.encode(states);
     }
 
     /// Returns `None` if the record is malformed.
@@ -506,10 +581,8 @@ impl Schedules {
             self.fired.insert(id, at);
             return Some(());
         }
-        self.order += 1;
         let schedule = Schedule {
             due: at,
-            order: self.order,
             bytes: fields.number()?,
             group_log: fields.number()?,
             data_end: fields.number()?.checked_sub(1),
@@ -526,6 +599,25 @@ impl Schedules {
         self.insert(id, schedule);
         Some(())
     }
+}
+
+fn want(group_log: u64) -> Want {
+    Want {
+        place: LogKind::Group,
+        at: Offset(group_log),
+    }
+}
+
+/// How many of the first records, which have these sizes, one read is sure to return. A read returns at least one.
+fn count_in_one_read(sizes: impl Iterator<Item = u64>) -> usize {
+    // A record's id and its other fields take less than this.
+    const OVERHEAD: u64 = 1024;
+    let mut total = 0;
+    let fitting = sizes.enumerate().take_while(|(index, bytes)| {
+        total += bytes + OVERHEAD;
+        *index == 0 || total <= limits::READ_BYTES as u64
+    });
+    fitting.count()
 }
 
 /// Builds the batch to append: the record with the current time, and the schedule's id as its first header.

@@ -22,6 +22,8 @@ pub(in crate::groups) struct GroupLogWriter {
     next: u64,
     /// Whether the batch in the builder gets the transactional bit, so that every replica flushes it.
     must_flush: bool,
+    /// The size of the batches after the newest checkpoint, which recovery would have to replay.
+    pub(in crate::groups) bytes_since_checkpoint: usize,
 }
 
 impl GroupLogWriter {
@@ -32,6 +34,7 @@ impl GroupLogWriter {
             base: end.0,
             next: end.0,
             must_flush: false,
+            bytes_since_checkpoint: 0,
         }
     }
 
@@ -94,6 +97,8 @@ impl GroupLogWriter {
         effects: &mut Vec<Effect>,
     ) -> Result<u64, BuildRefused> {
         self.finish(effects);
+        // Reset this even if the checkpoint fails, so that it is not attempted in every turn.
+        self.bytes_since_checkpoint = 0;
         let mut builder = BatchBuilder::new(options());
         let time = millis(now);
         builder.push(time, None, Some(&Writer::of(kind::CHECKPOINT).0), &[])?;
@@ -105,6 +110,7 @@ impl GroupLogWriter {
         self.builder = Some(builder);
         self.must_flush = must_flush;
         self.finish(effects);
+        self.bytes_since_checkpoint = 0;
         Ok(at)
     }
 
@@ -149,6 +155,7 @@ impl GroupLogWriter {
                     set_transactional(&mut batch, true);
                 }
                 patch(&mut batch, Offset(base), self.generation);
+                self.bytes_since_checkpoint += batch.len();
                 effects.push(Effect::Write {
                     batch: batch.freeze(),
                     end: Offset(self.next),

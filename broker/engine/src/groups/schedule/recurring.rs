@@ -11,7 +11,7 @@ use felix_model::TimeMs;
 use super::Schedules;
 use crate::groups::core::Core;
 use crate::groups::log::Planned;
-use crate::groups::{Answer, Cron, GroupRefused, ScheduleId};
+use crate::groups::{Answer, Cron, GroupRefused, ScheduleId, limits};
 
 /// The header that tells a job the time of its run, in Unix milliseconds.
 pub(super) const RUN_HEADER: &[u8] = b"felix-scheduled-at";
@@ -31,9 +31,14 @@ impl Schedules {
         cron: Arc<Cron>,
         batch: Bytes,
     ) -> Result<Answer, GroupRefused> {
-        if self.firing.contains(&id) {
+        if self.firing.sizes.contains_key(&id) {
             return Err(GroupRefused::RunInProgress);
         }
+        if self.recurring >= limits::RECURRING_MAX && self.recurring(&id).is_none() {
+            let (count, bytes) = (self.len(), self.bytes());
+            return Err(GroupRefused::TooManySchedules { count, bytes });
+        }
+        self.unshelve(core, &id);
         self.check_room(&id, batch.len() as u64)?;
         let due = match self.recurring(&id) {
             Some(old) if old.cron.has_same_runs(&cron) => old.run,

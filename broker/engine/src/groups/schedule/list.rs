@@ -1,0 +1,115 @@
+//! Lists the scheduled records page by page, in the order in which they will be appended.
+
+use std::collections::BTreeMap;
+
+use felix_model::{Offset, TimeMs};
+
+use super::shelf::Rank;
+use super::{Schedules, count_in_one_read, want};
+use crate::groups::core::{Core, Reading};
+use crate::groups::{
+    Answer, Found, GroupRefused, ScheduleId, ScheduleView, Ticket, Want, limits, log, page,
+};
+
+/// A page whose records are being read.
+#[derive(Debug)]
+pub(in crate::groups) struct Listing {
+    items: Vec<Listed>,
+    /// Whether the client asked for the records.
+    records: bool,
+    more: bool,
+}
+
+#[derive(Debug)]
+struct Listed {
+    /// `None` for a shelved job, whose id is on disk.
+    id: Option<ScheduleId>,
+    rank: Rank,
+    bytes: u64,
+}
+
+impl Schedules {
+    pub(in crate::groups) fn list(
+        &self,
+        core: &mut Core,
+        ticket: Ticket,
+        after: Option<(TimeMs, u64)>,
+        limit: u32,
+        records: bool,
+    ) {
+        let limit = limit.clamp(1, limits::PAGE_MAX) as usize;
+        // A recurring schedule stays listed during a run.
+        let held = (self.by_id.iter())
+            .filter(|(_, it)| it.data_end.is_none() || it.recurring.is_some())
+            .map(|(id, it)| Listed {
+                id: Some(id.clone()),
+                rank: (it.due, it.group_log),
+                bytes: it.bytes,
+            })
+            .filter(|it| after.is_none_or(|after| it.rank > after));
+        let shelved = self.shelved.waiting.sorted(after).map(|job| Listed {
+            id: None,
+            rank: job.rank(),
+            bytes: job.bytes(),
+        });
+        let mut items: Vec<Listed> = held.chain(shelved.take(limit + 1)).collect();
+        items.sort_unstable_by_key(|it| it.rank);
+        let needs_read = |it: &Listed| records || it.id.is_none();
+        let read_bytes = |it: &Listed| if needs_read(it) { it.bytes } else { 0 };
+        let count = count_in_one_read(items.iter().take(limit).map(read_bytes));
+        let more = items.len() > count;
+        items.truncate(count);
+        let wants: Vec<Want> = (items.iter().filter(|it| needs_read(it)))
+            .map(|it| want(it.rank.1))
+            .collect();
+        let listing = Listing {
+            items,
+            records,
+            more,
+        };
+        if wants.is_empty() {
+            core.answer(ticket, listing.answer(Vec::new()));
+        } else {
+            core.read(Reading::Schedules { ticket, listing }, wants);
+        }
+    }
+}
+
+impl Listing {
+    /// Builds the page from the records that were read for it.
+    pub(in crate::groups) fn answer(self, found: Vec<(Want, Found)>) -> Answer {
+        let mut found: BTreeMap<Want, Found> = found.into_iter().collect();
+        let (mut views, mut records, mut missing) = (Vec::new(), Vec::new(), None);
+        for item in self.items {
+            let (due, order) = item.rank;
+            let read = found.remove(&want(order));
+            let is_gone = read == Some(Found::Nothing);
+            let (stored_id, record) = read.and_then(log::scheduled).unzip();
+            let Some(id) = item.id.or(stored_id) else {
+                missing = Some(Offset(order));
+                if is_gone {
+                    // The job was appended or cancelled during the read.
+                    continue;
+                }
+                views.clear();
+                break;
+            };
+            let view = ScheduleView {
+                id,
+                due,
+                order,
+                bytes: item.bytes,
+                record: None,
+            };
+            let record = record.filter(|_| self.records);
+            views.push((view, want(order)));
+            records.push((want(order), record.map_or(Found::Nothing, Found::Record)));
+        }
+        if let Some(offset) = missing.filter(|_| views.is_empty()) {
+            return Answer::Refused(GroupRefused::Unreadable { offset });
+        }
+        let (schedules, is_cut) = page::fill(views, records, |it, record| it.record = Some(record));
+        let more = self.more || is_cut;
+        Answer::Schedules { schedules, more }
+    }
+}
