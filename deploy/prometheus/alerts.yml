@@ -40,6 +40,36 @@ groups:
         annotations:
           summary: "the disk of {{ $labels.instance }} is full within four hours at this rate"
           action: "Grow the disk, add a broker, or shorten the retention of the largest streams."
+      - alert: FelixHistoryNotUploaded
+        expr: felix_history_store_ready == 0 or felix_history_shards_failing > 0
+        for: 5m
+        labels: { severity: warn }
+        annotations:
+          summary: "{{ $labels.instance }} cannot upload to the history store"
+          action: "Run `felixctl doctor`, which gives the reason, the backlog and the time until the disk is full."
+      - alert: FelixHistoryBacklogFillsDisk
+        expr: >-
+          (felix_history_waiting_bytes > 1e8 and deriv(felix_history_waiting_bytes[15m]) > 0)
+          and predict_linear(felix_storage_free_bytes[15m], 3600) < 0
+          and felix_history_waiting_bytes > felix_storage_free_bytes / 4
+        for: 5m
+        labels: { severity: page }
+        annotations:
+          summary: "{{ $value | humanize1024 }}B wait for upload, and the disk of {{ $labels.instance }} is full within an hour"
+          action: "Repair the history store, or grow the disk. Publishes are refused once it is full."
+      - alert: FelixHistoryDamaged
+        expr: felix_history_shards_damaged > 0
+        labels: { severity: page }
+        annotations:
+          summary: "readers of {{ $value }} shards stop at a missing or damaged object"
+          action: "Find it with `felixctl doctor`. Put it back, or give up its records with `felixctl history skip`."
+      - alert: FelixHistoryDeletionPaused
+        expr: felix_history_shards_paused > 0
+        for: 1h
+        labels: { severity: warn }
+        annotations:
+          summary: "{{ $value }} shards delete nothing from the history store after a loss or a repair"
+          action: "Find them with `felixctl doctor`, copy what you need, and run `felixctl history resume STREAM`."
       - alert: FelixLedgerTakesNoWrites
         expr: max(felix_controlplane_ledger_ready) == 0
         for: 30s

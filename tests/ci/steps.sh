@@ -45,6 +45,7 @@ step kafka-protocol     quick clients  10 'programs python' "$python" tests/kafk
 step kafka-one-broker   full  clients  10 'programs python' env FELIX_TEST_NODES=1 "$python" tests/kafka/robot.py "$bin"
 step kafka-restarts     quick clients  10 'programs python' "$python" tests/kafka/restarts.py "$bin"
 step kafka-topics       quick clients  10 'programs python' "$python" tests/kafka/topics.py "$bin"
+step kafka-history      quick clients  10 'programs python' "$python" tests/kafka/history.py "$bin"
 step kafka-txn-rules    quick clients  10 'programs python' "$python" tests/kafka/transaction_rules.py "$bin"
 step kafka-recovery     full  clients  10 'programs kafka' "$kafka_python" tests/kafka/recovery.py "$bin"
 step kafka-migration    full  clients  15 'programs kafka' "$kafka_python" tests/kafka/migration.py "$bin"

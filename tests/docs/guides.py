@@ -131,6 +131,11 @@ PAGES: dict[str, list[Step]] = {
         Run("schedule ls", prints=("remind me",)),
         Run("schedule add"),
     ],
+    "guides/history.md": [
+        Run("felixctl dev", {" &": " --ready-file node.json & await test -e node.json"}, prints=("LOCAL",)),
+        # The node's directory stands for the bucket.
+        Run("history set", {"s3://acme-felix/history": '"$PWD/history"'}),
+    ],
     "guides/identity.md": [
         DEV,
         Save('"issuer"', "issuer.json"),

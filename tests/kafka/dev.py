@@ -57,6 +57,8 @@ class Node(node.Node):
 class Dev(contextlib.ExitStack):
     """`nodes` has every broker. Clients start at `node`, which coordinates no group of a new cluster."""
 
+    variables: dict[str, str] = {}
+
     def __init__(self, directory: pathlib.Path, count: int = NODES) -> None:
         super().__init__()
         self.directory, self.data, self.count = directory, directory / "node", count
@@ -75,7 +77,7 @@ class Dev(contextlib.ExitStack):
         ready.unlink(missing_ok=True)
         options = ["--data-dir", str(self.data), "--ready-file", str(ready), "--port-base", str(self.port_base)]
         command = ["felixctl", "dev", "--nodes", str(self.count), *options]
-        self.process = self.enter_context(running(self.directory, command, {}))
+        self.process = self.enter_context(running(self.directory, command, self.variables))
         fields = wait_for(self.process, lambda: json.loads(ready.read_text()))
         known = {key: fields[key] for key in Node.__dataclass_fields__ if key in fields}
         whole = Node(secret_file=self.data / "bootstrap.secret", copies=min(self.count, 3), **known)
@@ -95,7 +97,7 @@ class Dev(contextlib.ExitStack):
     def start_broker(self, broker: Node) -> None:
         directory = self.directory / broker.name
         directory.mkdir(exist_ok=True)
-        process = self.enter_context(running(directory, ["felixctl", *self.commands[broker.name][1:]], {}))
+        process = self.enter_context(running(directory, ["felixctl", *self.commands[broker.name][1:]], self.variables))
         host, port = broker.kafka_bootstrap.split(":")
         wait_for(process, lambda: socket.create_connection((host, port)).close())
         broker.pid = process.pid

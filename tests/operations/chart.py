@@ -14,6 +14,7 @@ EVERYTHING = {
     "external": {"domain": "felix.example", "sourceRanges": ["10.0.0.0/8"], "annotations": {"a": "b"}},
     "console": {"enabled": True, "issuer": "https://a.example", "clientId": "c", "publicUrl": "https://b.example"},
     "backup": {"enabled": True, "url": "s3://backups/felix/", "envSecretName": "s3"},
+    "history": {"envSecretName": "history-store", "keySecretName": "history-keys"},
     "serviceMonitor": {"enabled": True, "labels": {"release": "prometheus"}},
 }
 
@@ -37,7 +38,7 @@ class Chart(unittest.TestCase):
 
     def test_extras_are_off_by_default(self):
         plain, full = self.render({}), self.render(EVERYTHING)
-        for extra in ("CronJob", "ServiceMonitor", "ClusterRole", "LoadBalancer", "GATEWAY_", "8080"):
+        for extra in ("CronJob", "ServiceMonitor", "ClusterRole", "LoadBalancer", "GATEWAY_", "8080", "history-store", "FELIX_HISTORY_KEY_FILE"):
             self.assertNotIn(extra, plain)
             self.assertIn(extra, full)
         self.assertEqual(full.count("type: LoadBalancer"), 4)

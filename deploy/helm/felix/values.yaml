@@ -45,6 +45,13 @@ console:
   # A Secret with the key client-secret, if the provider wants one.
   secretName: ""
 
+# For the object store that `felixctl history set` names.
+history:
+  # A Secret with variables such as AWS_ACCESS_KEY_ID.
+  envSecretName: ""
+  # A Secret with the key `keys`, whose lines encrypt the history.
+  keySecretName: ""
+
 backup:
   enabled: false
   schedule: "0 3 * * *"

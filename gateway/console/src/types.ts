@@ -48,6 +48,8 @@ export interface Stream {
   incarnation: number;
   durable: boolean;
   compacted: boolean;
+  /** Whether it has or had history in the object store. */
+  has_history: boolean;
   shards: Shard[];
   may_publish: boolean;
   may_subscribe: boolean;
@@ -57,11 +59,25 @@ export interface Stream {
   retention_bytes: number | null;
 }
 
+/** Where the records of one shard are. */
+export interface ShardHistory {
+  shard: number;
+  local_start: number;
+  uploaded_end: number;
+  local_bytes: number;
+  remote_bytes: number;
+  waiting_bytes: number;
+  error: string | null;
+  damaged: string[];
+  deletion_paused: boolean;
+}
+
 export type Settings = Record<string, string | number | boolean | null>;
 
 export interface StreamFull extends Stream {
   /** What the control plane keeps; null for who does not manage the stream. */
   settings: Settings | null;
+  history: ShardHistory[] | null;
   acknowledged_means: string;
 }
 

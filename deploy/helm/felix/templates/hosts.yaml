@@ -1,5 +1,6 @@
 {{- /* `helm upgrade --reuse-values` leaves newer values unset, so each is off when it is missing. */}}
 {{- $console := .Values.console | default dict }}
+{{- $history := .Values.history | default dict }}
 {{- $domain := (.Values.external).domain | default (printf "%s.%s.svc.%s" .Release.Name .Release.Namespace .Values.clusterDomain) }}
 {{- $env := dict "FELIX_HOST_ADDRESS" (printf "$(POD_NAME).%s" $domain) }}
 {{- if or .Values.metrics (.Values.serviceMonitor).enabled }}
@@ -13,6 +14,9 @@
 {{- if $console.secretName }}
 {{- $_ := set $env "GATEWAY_OIDC_CLIENT_SECRET_FILE" "/run/felix/console/client-secret" }}
 {{- end }}
+{{- end }}
+{{- if $history.keySecretName }}
+{{- $_ := set $env "FELIX_HISTORY_KEY_FILE" "/run/felix/history/keys" }}
 {{- end }}
 {{- range $name, $value := .Values.env }}
 {{- $_ := set $env $name $value }}
@@ -86,6 +90,9 @@ spec:
             {{- if (.Values.backup).enabled }}
             - --backup-key
             {{- end }}
+          {{- with $history.envSecretName }}
+          envFrom: [{ secretRef: { name: {{ . | quote }} } }]
+          {{- end }}
           env:
             - name: POD_NAME
               valueFrom: { fieldRef: { fieldPath: metadata.name } }
@@ -117,11 +124,17 @@ spec:
           volumeMounts:
             - { name: data, mountPath: /var/lib/felix }
             - { name: tmp, mountPath: /tmp }
+            {{- if $history.keySecretName }}
+            - { name: history, mountPath: /run/felix/history, readOnly: true }
+            {{- end }}
             {{- if and $console.enabled $console.secretName }}
             - { name: console, mountPath: /run/felix/console, readOnly: true }
             {{- end }}
       volumes:
         - { name: tmp, emptyDir: {} }
+        {{- with $history.keySecretName }}
+        - { name: history, secret: { secretName: {{ . | quote }}, defaultMode: 0440 } }
+        {{- end }}
         {{- if and $console.enabled $console.secretName }}
         - { name: console, secret: { secretName: {{ $console.secretName | quote }}, defaultMode: 0440 } }
         {{- end }}

@@ -15,18 +15,22 @@ export async function settings({ root, space, stream, signal }) {
     const picture = h("div", {});
     const sizes = h("div", {});
     const shards = h("div", {});
+    const history = h("div", { class: "hidden" });
     const copies = h("div", { class: "hidden" });
     void watchCard(copies, "Leaders and copies", signal, async () => {
         const { items } = await get(["ns", space, "streams", stream.stream, "copies"], {}, signal);
         return items.length > 0 && copyTable(items);
     });
-    root.append(acknowledgement(stream), h("div", { class: "grid wide-first" }, card("Records per second", picture), card("Bytes by shard", sizes)), shards, copies, card("Settings", known(stream)), stream.settings === null ? "" : manage("stream", stream.stream, stream.settings, { space, signal }), commandLine(() => felixctl(space, "stream", "info", stream.stream)));
+    root.append(acknowledgement(stream), h("div", { class: "grid wide-first" }, card("Records per second", picture), card("Bytes by shard", sizes)), shards, history, copies, card("Settings", known(stream)), stream.settings === null ? "" : manage("stream", stream.stream, stream.settings, { space, signal }), commandLine(() => felixctl(space, "stream", "info", stream.stream)));
     await poll(signal, 2000, root, async () => {
         const now = await get(["ns", space, "streams", stream.stream], {}, signal);
         rates.take(space, [now], Date.now());
         fill(picture, chart(rates.of(space, stream.stream), `records a second of ${stream.stream}`, "records/s"));
         fill(sizes, bars(now.shards.map((shard) => ({ name: `shard ${shard.shard}`, value: shard.bytes, text: ifServed([shard], bytes(shard.bytes)) })), "bytes by shard"));
         fill(shards, shardTable(space, stream.stream, now.shards));
+        history.classList.toggle("hidden", !now.history?.length);
+        if (now.history)
+            fill(history, card("History", historyTable(now.history)));
     });
 }
 function shardTable(space, stream, rows) {
@@ -40,6 +44,24 @@ function shardTable(space, stream, rows) {
         { name: "Rate", kind: "num", cell: (shard) => ifServed([shard], rate(rates.ofShard(space, stream, shard.shard).last)) },
     ], rows, (shard) => link([space, "streams", stream], { shard: shard.shard }));
 }
+function historyTable(rows) {
+    return table([
+        { name: "Shard", cell: (shard) => shard.shard },
+        { name: "On disk from", kind: "num", cell: (shard) => count(shard.local_start) },
+        { name: "Uploaded to", kind: "num", cell: (shard) => count(shard.uploaded_end) },
+        { name: "On disk", kind: "num", cell: (shard) => bytes(shard.local_bytes) },
+        { name: "In the store", kind: "num", cell: (shard) => bytes(shard.remote_bytes) },
+        { name: "Waiting", kind: "num", cell: (shard) => bytes(shard.waiting_bytes) },
+        { name: "State", kind: "wide", cell: historyState },
+    ], rows);
+}
+function historyState({ damaged, error, deletion_paused }) {
+    if (damaged.length > 0)
+        return [badge("damaged", "bad"), ` ${damaged.join(", ")}`];
+    if (error !== null)
+        return [badge("uploads fail", "bad"), ` ${error}`];
+    return deletion_paused ? badge("deletion paused", "warn") : badge("ok", "good");
+}
 function known(stream) {
     const rows = [
         ["storage", stream.durable ? "disk" : "memory"],
@@ -49,5 +71,8 @@ function known(stream) {
     ];
     if (stream.settings === null)
         return h("div", {}, facts(rows), h("p", { class: "muted" }, "You need permission to manage this stream to see its other settings."));
+    const local = stream.settings["local_retention"];
+    if (stream.has_history)
+        rows.push(["history", local ? `uploaded records stay on disk for ${local}` : "turned off"]);
     return facts([...rows, ["key routing", String(stream.settings["routing"])], ["region", String(stream.settings["region"] ?? "–")]]);
 }

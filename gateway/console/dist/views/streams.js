@@ -72,6 +72,8 @@ export function kinds(stream) {
         all.push(badge("in memory", "warn"));
     if (stream.compacted)
         all.push(badge("compacted"));
+    if (stream.has_history)
+        all.push(badge("history"));
     if (!stream.may_subscribe)
         all.push(badge("no read access"));
     return all;

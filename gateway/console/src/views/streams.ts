@@ -93,6 +93,7 @@ export function kinds(stream: Stream): HTMLElement[] {
   const all: HTMLElement[] = [];
   if (!stream.durable) all.push(badge("in memory", "warn"));
   if (stream.compacted) all.push(badge("compacted"));
+  if (stream.has_history) all.push(badge("history"));
   if (!stream.may_subscribe) all.push(badge("no read access"));
   return all;
 }
