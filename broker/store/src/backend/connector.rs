@@ -1,0 +1,119 @@
+//! Makes `object_store` use our HTTP client. Its own client would add a second cryptography library to the build.
+
+use std::error::Error;
+use std::time::Duration;
+
+use http_body_util::BodyExt as _;
+use object_store::client::{
+    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse,
+    HttpResponseBody, HttpService,
+};
+use object_store::{ClientConfigKey as Key, ClientOptions};
+
+type Failure = Box<dyn Error + Send + Sync>;
+
+/// Replaces the default of 30 s, in which a slow link cannot upload a piece. `Store` gives up on its own.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// A request that cannot be sent with these settings.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot use the store's endpoint; check it, and set AWS_ALLOW_HTTP=true if it is http://")]
+pub(super) struct Misconfigured;
+
+#[derive(Debug)]
+pub(super) struct Connector;
+
+impl HttpConnector for Connector {
+    fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
+        let store = "HTTP";
+        let client =
+            client(options).map_err(|source| object_store::Error::Generic { store, source })?;
+        Ok(HttpClient::new(Service(client)))
+    }
+}
+
+/// Applies the settings that `object_store` documents for its own client, except those of HTTP/2 and DNS.
+fn client(options: &ClientOptions) -> Result<reqwest::Client, Failure> {
+    let text = |key: Key| options.get_config_value(&key);
+    let flag = |key: Key| match text(key).unwrap_or_default().to_ascii_lowercase().as_str() {
+        "1" | "true" | "on" | "yes" | "y" => Ok(true),
+        "0" | "false" | "off" | "no" | "n" => Ok(false),
+        other => Err(format!(
+            "{} must be true or false, not {other:?}",
+            key.as_ref()
+        )),
+    };
+    let duration = |key: Key| {
+        let parsed = text(key)
+            .map(|it| humantime::parse_duration(&it))
+            .transpose();
+        parsed.map_err(|error| format!("{} must be a duration such as 30s: {error}", key.as_ref()))
+    };
+    if flag(Key::Http2Only)? {
+        return Err("http2_only is not supported; unset it".into());
+    }
+    // A program that has already chosen a provider keeps it.
+    let _ = rustls::crypto::ring::default_provider().install_default();
+    let agent = text(Key::UserAgent).unwrap_or_else(|| "felix".into());
+    let mut builder = reqwest::Client::builder()
+        .user_agent(agent)
+        .http1_only()
+        .https_only(!flag(Key::AllowHttp)?)
+        .tls_danger_accept_invalid_certs(flag(Key::AllowInvalidCertificates)?)
+        .timeout(REQUEST_TIMEOUT);
+    if text(Key::Timeout) != ClientOptions::default().get_config_value(&Key::Timeout)
+        && let Some(timeout) = duration(Key::Timeout)?
+    {
+        builder = builder.timeout(timeout);
+    }
+    if let Some(timeout) = duration(Key::ConnectTimeout)? {
+        builder = builder.connect_timeout(timeout);
+    }
+    if let Some(timeout) = duration(Key::ReadTimeout)? {
+        builder = builder.read_timeout(timeout);
+    }
+    if let Some(timeout) = duration(Key::PoolIdleTimeout)? {
+        builder = builder.pool_idle_timeout(timeout);
+    }
+    if let Some(connections) = text(Key::PoolMaxIdlePerHost) {
+        builder = builder.pool_max_idle_per_host(connections.parse()?);
+    }
+    let mut certificates = Vec::new();
+    if let Some(url) = text(Key::ProxyUrl) {
+        let excluded = text(Key::ProxyExcludes).and_then(|it| reqwest::NoProxy::from_string(&it));
+        let proxy = reqwest::Proxy::all(url).map_err(reqwest::Error::without_url)?;
+        builder = builder.proxy(proxy.no_proxy(excluded));
+        if let Some(pem) = text(Key::ProxyCaCertificate) {
+            certificates = reqwest::Certificate::from_pem_bundle(pem.as_bytes())?;
+        }
+    }
+    builder = if flag(Key::NoSystemCertificates)? {
+        builder.tls_certs_only(certificates)
+    } else {
+        builder.tls_certs_merge(certificates)
+    };
+    Ok(builder.build()?)
+}
+
+#[derive(Debug)]
+struct Service(reqwest::Client);
+
+#[async_trait::async_trait]
+impl HttpService for Service {
+    async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        let request = request
+            .map(reqwest::Body::wrap)
+            .try_into()
+            .map_err(classify)?;
+        let response =
+            http::Response::<reqwest::Body>::from(self.0.execute(request).await.map_err(classify)?);
+        Ok(response.map(|body| HttpResponseBody::new(body.map_err(classify))))
+    }
+}
+
+fn classify(error: reqwest::Error) -> HttpError {
+    if error.is_builder() {
+        return HttpError::new(HttpErrorKind::Unknown, Misconfigured);
+    }
+    HttpError::new(HttpErrorKind::Interrupted, error.without_url())
+}

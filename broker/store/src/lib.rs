@@ -1,0 +1,34 @@
+//! The object store that history and backups share: locations, retries, encryption, the format of pieces, and the cache
+//! through which a broker reads them.
+//!
+//! This crate does not decide what is uploaded or deleted, or which manifest counts. `felix_engine::remote` does that.
+//!
+//! Begin with [`Store`]. [`PieceBuilder`] makes the objects that hold records, and [`Reader`] reads them.
+
+// The tests share their fuzzing function with a crate that knows this one by its name.
+#[cfg(test)]
+extern crate self as felix_store;
+
+mod backend;
+mod cache;
+mod download;
+mod envelope;
+mod error;
+mod keys;
+mod piece;
+mod prefetch;
+mod reader;
+mod retry;
+mod store;
+#[cfg(test)]
+mod tests;
+
+pub use backend::Listed;
+pub use download::Download;
+pub use envelope::key_of;
+pub use error::{ErrorKind, StoreError};
+pub use keys::{Keys, random_id};
+pub use piece::{BuiltPiece, PIECE_BYTES, PieceBuilder, PieceRef, RemoteBatch, verify_piece};
+pub use prefetch::PIECES_AHEAD;
+pub use reader::{CACHE_BYTES_DEFAULT, CACHE_BYTES_MIN, Reader, ReaderStats, RemotePage};
+pub use store::{BACKUP_PATIENCE, OBJECT_BYTES_MAX, OWNER, Store, StoreStats};

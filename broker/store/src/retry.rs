@@ -1,0 +1,81 @@
+//! Repeats a request that fails or hangs.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use tokio::time::{Instant, sleep_until};
+
+use crate::error::{ErrorKind, Result, StoreError};
+
+const FIRST_PAUSE: Duration = Duration::from_millis(50);
+const LONGEST_PAUSE: Duration = Duration::from_secs(5);
+
+/// How long one call waits.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Limits {
+    /// A request without an answer is sent again after this time, which doubles with each request that still runs.
+    pub(crate) resend: Duration,
+    /// No request starts after this time.
+    pub(crate) patience: Duration,
+    /// The requests that still run then get this much longer.
+    pub(crate) grace: Duration,
+}
+
+/// Runs attempts until one ends with anything but [`ErrorKind::Unavailable`]. A slow attempt goes on beside the next
+/// one, so each must be safe to repeat.
+pub(crate) async fn persist<T, F: Future<Output = Result<T>>>(
+    limits: Limits,
+    failures: &AtomicU64,
+    mut attempt: impl FnMut() -> F,
+) -> Result<T> {
+    let began = Instant::now();
+    let last_start = began + limits.patience;
+    let mut running = FuturesUnordered::new();
+    running.push(attempt());
+    let mut next_start = began + limits.resend;
+    let mut pause = FIRST_PAUSE;
+    let mut last_error = None;
+    loop {
+        let may_start = next_start < last_start;
+        let wake = match (may_start, running.is_empty()) {
+            (true, _) => next_start,
+            (false, false) => last_start + limits.grace,
+            (false, true) => break,
+        };
+        tokio::select! {
+            biased;
+            Some(result) = running.next() => match result {
+                Err(error) if error.kind() == ErrorKind::Unavailable => {
+                    failures.fetch_add(1, Ordering::Relaxed);
+                    if pause == LONGEST_PAUSE {
+                        tracing::warn!(%error, "a request to the store keeps failing");
+                    }
+                    last_error = Some(error);
+                    if running.is_empty() {
+                        next_start = Instant::now() + jittered(pause);
+                        pause = LONGEST_PAUSE.min(pause * 2);
+                    }
+                }
+                done => return done,
+            },
+            () = sleep_until(wake) => {
+                if !may_start {
+                    failures.fetch_add(1, Ordering::Relaxed);
+                    break;
+                }
+                next_start = Instant::now() + limits.resend * (1u32 << running.len().min(6));
+                running.push(attempt());
+            }
+        }
+    }
+    let seconds = began.elapsed().as_secs();
+    Err(last_error.unwrap_or_else(|| StoreError::unavailable(format!("no answer in {seconds} s"))))
+}
+
+/// Between half of `pause` and all of it, so that throttled callers do not return together.
+fn jittered(pause: Duration) -> Duration {
+    let fraction = f64::from(getrandom::u32().unwrap_or(0)) / f64::from(u32::MAX);
+    pause.mul_f64(0.5 + fraction / 2.0)
+}
