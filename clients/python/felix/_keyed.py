@@ -91,7 +91,7 @@ class _Counter(_Named):
         args = {"cache": self.name, "key": key, "delta": delta, "once": once, "ttl": ttl}
         if ttl is None:
             return self._handle.call("counter.add", args)
-        return self._handle.call("counter.add_timed", args, lambda it: it["value"])
+        return self._handle.call("counter.add_timed", args, lambda it: int(it["value"]))
 
     @operation
     def add_timed(self, key: str, delta: int = 1, *, ttl: float, once: Data | None = None) -> Added:

@@ -22,7 +22,7 @@ export class Counter {
         if (ttlMs !== undefined && !(Number.isSafeInteger(ttlMs) && ttlMs > 0))
             throw new UsageError("ttlMs must be a whole number above 0");
         const { value, expiresInMs } = await this.#ask("counter_add", key, { key, delta, ttl_ms: ttlMs }, (it) => expect(it, "counter"), signal);
-        return { value, expiresInMs };
+        return { value, expiresInMs: expiresInMs ?? null };
     }
     /** Resolves with the sum that the counter had. The next add starts at 0. */
     async delete(key, options = {}) {

@@ -78,7 +78,7 @@ export type Answer = {
     readonly type: "counter";
     readonly id: number;
     readonly value: number;
-    readonly expiresInMs: number | null;
+    readonly expiresInMs?: number | null;
 } | {
     readonly type: "counter_deleted";
     readonly id: number;

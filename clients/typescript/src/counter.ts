@@ -34,7 +34,7 @@ export class Counter {
     if (!Number.isSafeInteger(delta)) throw new UsageError(`${delta} is not a whole number under 2^53`);
     if (ttlMs !== undefined && !(Number.isSafeInteger(ttlMs) && ttlMs > 0)) throw new UsageError("ttlMs must be a whole number above 0");
     const { value, expiresInMs } = await this.#ask("counter_add", key, { key, delta, ttl_ms: ttlMs }, (it) => expect(it, "counter"), signal);
-    return { value, expiresInMs };
+    return { value, expiresInMs: expiresInMs ?? null };
   }
 
   /** Resolves with the sum that the counter had. The next add starts at 0. */

@@ -79,7 +79,7 @@ export interface Change {
 /** Answers that carry the id of their request. */
 export type Answer =
   | { readonly type: "ack"; readonly id: number; readonly offset: number | null }
-  | { readonly type: "counter"; readonly id: number; readonly value: number; readonly expiresInMs: number | null }
+  | { readonly type: "counter"; readonly id: number; readonly value: number; readonly expiresInMs?: number | null }
   | { readonly type: "counter_deleted"; readonly id: number; readonly value: number | null }
   | { readonly type: "counters"; readonly id: number; readonly counters: readonly { readonly key: string; readonly value: number }[]; readonly next: string | null }
   | { readonly type: "cache_value"; readonly id: number; readonly payload: Uint8Array | null; readonly version: number | null }
