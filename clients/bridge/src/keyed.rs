@@ -1,7 +1,9 @@
 //! Serves the calls on caches, counters, commits and schedules.
 
 use bytes::Bytes;
-use felix_client::{Client, Commit, Condition, Entry, ListOptions, Recurrence, Waiting};
+use felix_client::{
+    Client, Commit, Condition, Delayed, Entry, ListOptions, Recurrence, ScheduledRecord, Waiting,
+};
 
 use crate::args::Args;
 use crate::failure::{Failure, Outcome};
@@ -118,6 +120,18 @@ pub(crate) async fn schedule(client: Client, name: &str, mut args: Args) -> Outc
                 None => schedule.add(due, record).await?,
             }
         }
+        "add_many" => {
+            let jobs = args.required::<Vec<Args>>("jobs")?.into_iter().map(delayed);
+            let jobs = jobs.collect::<Outcome<Vec<_>>>()?;
+            let added = schedule.add_many(jobs).await?;
+            return Ok(Value::list(added.into_iter().map(scheduled)));
+        }
+        "page" => {
+            let after: Option<String> = args.optional("after")?;
+            let page = (schedule.page(after.as_deref(), args.required("limit")?)).await?;
+            let records = Value::list(page.records.into_iter().map(waiting));
+            return Ok(row![records, page.next]);
+        }
         "add_recurring" => {
             let (id, recurrence) = (args.text("id")?, recurrence(&mut args)?);
             schedule
@@ -131,7 +145,16 @@ pub(crate) async fn schedule(client: Client, name: &str, mut args: Args) -> Outc
         }
         _ => return Err(Failure::unknown_call(name)),
     };
-    Ok(fields! { id: added.id, shard: added.shard, due_ms: Value::int(added.due_ms) })
+    Ok(scheduled(added))
+}
+
+fn delayed(mut args: Args) -> Outcome<Delayed> {
+    let delayed = Delayed::new(args.required("at")?, args.record()?);
+    args.apply(delayed, "id", |it, id: String| it.id(id))
+}
+
+fn scheduled(added: ScheduledRecord) -> Value {
+    fields! { id: added.id, shard: added.shard, due_ms: Value::int(added.due_ms) }
 }
 
 fn recurrence(args: &mut Args) -> Outcome<Recurrence> {

@@ -75,9 +75,9 @@ pub use self::groups::{
 };
 pub use self::in_process::{Near, NearCall, Opening};
 pub use self::keyed::{
-    Added, Cache, CachePage, Change, Commit, Committed, Condition, Counter, CounterPage, Entry,
-    KeyEntry, ListOptions, Schedule, ScheduledRecord, State, StateEntry, StateRead, Waiting, Watch,
-    WatchFrom, WatchSignal, WatchStart, Watched,
+    Added, Cache, CachePage, Change, Commit, Committed, Condition, Counter, CounterPage, Delayed,
+    Entry, KeyEntry, ListOptions, Schedule, SchedulePage, ScheduledRecord, State, StateEntry,
+    StateRead, Waiting, Watch, WatchFrom, WatchSignal, WatchStart, Watched,
 };
 pub use self::publish::{Ack, IdempotentProducer, Published, Publisher, Receipt};
 pub use self::queries::{Page, PageLimits, Subscriptions};

@@ -77,6 +77,12 @@ impl Cron {
             .unix()
     }
 
+    /// Formats a time in the schedule's zone, with its weekday: `Fri 2027-01-01 12:00:00 CET`.
+    pub fn show(&self, time: TimeMs) -> Option<String> {
+        let LocalTime(local) = self.local(time)?;
+        Some(local.strftime("%a %Y-%m-%d %H:%M:%S %Z").to_string())
+    }
+
     /// Whether any date matches. Without this check, the search for a run on 30 February would try 3,000 years.
     fn matches_a_date(&self) -> bool {
         let pattern = &self.pattern.pattern;

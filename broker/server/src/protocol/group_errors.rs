@@ -1,6 +1,6 @@
 //! Maps the refusals of consumer groups to error codes.
 
-use felix_engine::groups::{GroupRefused, SettleRefused};
+use felix_engine::groups::{GroupRefused, SettleRefused, limits};
 use felix_wire::error::{Code, Failure, Retry};
 
 /// The error for a refused group request.
@@ -9,7 +9,14 @@ pub(crate) fn refused(why: GroupRefused) -> Failure {
     let invalid = |message| Failure::new(Code::InvalidRequest, message);
     match why {
         GroupRefused::OutOfRange { .. } => invalid(message).with_reason("out_of_range"),
-        GroupRefused::TooFarAhead { .. } => invalid(message).with_reason("too_far_ahead"),
+        GroupRefused::TooFarAhead { limit_ms, .. } => {
+            let advice = if limit_ms < limits::SHELVED_MS_MAX {
+                "; to raise it to ten years, upgrade every broker, then run `felixctl cluster finalize`"
+            } else {
+                ""
+            };
+            invalid(message + advice).with_reason("too_far_ahead")
+        }
         GroupRefused::BadPolicy(_) => invalid(message).with_reason("bad_retry_policy"),
         GroupRefused::BadSettings(_) => invalid(message).with_reason("bad_group_settings"),
         GroupRefused::NeverRuns => invalid(message).with_reason("bad_recurrence"),
@@ -24,8 +31,13 @@ pub(crate) fn refused(why: GroupRefused) -> Failure {
         GroupRefused::TooManyGroups { .. } => {
             Failure::new(Code::LimitExceeded, message).with_reason("groups")
         }
-        GroupRefused::TooManySchedules { .. } => {
-            Failure::new(Code::LimitExceeded, message).with_reason("schedules")
+        GroupRefused::TooManySchedules { count, .. } => {
+            let advice = if count < limits::SHELVED_MAX {
+                "; at most 10,000 may recur, and until `felixctl cluster finalize` the limit for all is 10,000 and 64 MiB"
+            } else {
+                "; cancel some, or use a stream with more shards"
+            };
+            Failure::new(Code::LimitExceeded, message + advice).with_reason("schedules")
         }
         GroupRefused::TooManyPolls { .. } => Failure::new(Code::Overloaded, message)
             .with_reason("polls")

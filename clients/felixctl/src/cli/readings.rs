@@ -204,7 +204,7 @@ pub enum ScheduleCommand {
         id: String,
         /// The value of each record
         value: String,
-        /// Minute, hour, day, month and weekday, or a name such as @daily
+        /// Minute, hour, day, month and weekday (0 is Sunday), or a name such as @daily; the dialect is OCPS
         #[arg(long, value_name = "EXPRESSION")]
         cron: String,
         /// The IANA time zone of the cron expression
@@ -231,6 +231,9 @@ pub enum ScheduleCommand {
         /// Show at most this many
         #[arg(long, value_name = "N", default_value_t = 1000)]
         limit: usize,
+        /// Continue a list that stopped at its limit and printed this cursor
+        #[arg(long, value_name = "CURSOR")]
+        after: Option<String>,
     },
     /// Cancel a scheduled record or a recurring schedule
     Cancel {

@@ -3,6 +3,8 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use felix_client::{Record, Recurrence, ScheduledRecord, Waiting};
+use felix_engine::groups::{Cron, limits};
+use felix_model::TimeMs;
 use serde_json::{Value, json};
 
 use super::App;
@@ -14,7 +16,10 @@ use crate::output::{Field, Listing, Report, json_text};
 use crate::parse::{show_duration, show_time};
 
 /// How far ahead a broker accepts a scheduled record.
-const AHEAD_MAX: Duration = Duration::from_secs(30 * 24 * 3_600);
+const AHEAD_MAX: Duration = Duration::from_millis(limits::SHELVED_MS_MAX);
+
+/// How many runs `schedule add` prints.
+const RUNS_SHOWN: usize = 3;
 
 const SCHEDULED_FIELDS: &[Field] = &[
     Field::plain("id"),
@@ -37,7 +42,7 @@ pub(super) fn due(app: &App, args: &Pub) -> Result<Option<SystemTime>, Failure> 
     match due.duration_since(now) {
         Ok(ahead) if ahead > AHEAD_MAX => {
             let message = format!(
-                "{flag} is {} ahead; the limit is 30 days",
+                "{flag} is {} ahead; the limit is ten years",
                 show_duration(ahead)
             );
             return Err(Failure::new(Exit::Refused, message).with_code("limit_exceeded"));
@@ -96,11 +101,14 @@ pub(super) async fn run(app: &App, command: &ScheduleCommand) -> Result<(), Fail
                     record = record.key(key.clone());
                 }
                 let added = schedule.add_recurring(id, &recurrence, record).await;
-                Ok(Done::Added(added?))
+                Ok(Done::Added(added?, recurrence))
             }
-            ScheduleCommand::Ls { limit, .. } => {
-                let waiting = schedule.list(limit.saturating_add(1)).await;
-                Ok(Done::Listed(waiting?, *limit))
+            ScheduleCommand::Ls { limit, after, .. } => {
+                let page = schedule.page(after.as_deref(), *limit).await?;
+                // The rest of the list may be empty.
+                let has_more = page.next.is_some()
+                    && !(schedule.page(page.next.as_deref(), 1).await?.records).is_empty();
+                Ok(Done::Listed(page.records, page.next.filter(|_| has_more)))
             }
             ScheduleCommand::Cancel { id, .. } => Ok(Done::Cancelled(schedule.cancel(id).await?)),
         }
@@ -108,12 +116,8 @@ pub(super) async fn run(app: &App, command: &ScheduleCommand) -> Result<(), Fail
     let done = existing(app, &settings, stream, attempt).await;
     client.close().await;
     match (done?, command) {
-        (Done::Added(added), _) => Ok(app.output.report(&Report::one(
-            "felixctl.schedule.add/1",
-            SCHEDULED_FIELDS,
-            &row(&added),
-        ))?),
-        (Done::Listed(waiting, limit), _) => list(app, &waiting, limit),
+        (Done::Added(added, recurrence), _) => report_added(app, &added, recurrence),
+        (Done::Listed(waiting, next), _) => list(app, &waiting, next.as_deref()),
         (Done::Cancelled(true), ScheduleCommand::Cancel { id, .. }) => {
             const FIELDS: &[Field] = &[Field::plain("id"), Field::plain("cancelled")];
             if app.output.is_json() {
@@ -133,13 +137,55 @@ pub(super) async fn run(app: &App, command: &ScheduleCommand) -> Result<(), Fail
 
 /// The result of a schedule command.
 enum Done {
-    Added(ScheduledRecord),
-    /// The records and the limit. If there are more records than the limit, the list is truncated.
-    Listed(Vec<Waiting>, usize),
+    Added(ScheduledRecord, Recurrence),
+    /// The records, and the cursor if there are more.
+    Listed(Vec<Waiting>, Option<String>),
     Cancelled(bool),
 }
 
-fn list(app: &App, waiting: &[Waiting], limit: usize) -> Result<(), Failure> {
+/// Prints a new recurring schedule with its next runs, and warns if another dialect would run it at other times.
+fn report_added(app: &App, added: &ScheduledRecord, recurrence: Recurrence) -> Result<(), Failure> {
+    const SCHEMA: &str = "felixctl.schedule.add/1";
+    const JSON_FIELDS: &[Field] = &[
+        Field::plain("id"),
+        Field::plain("shard"),
+        Field::plain("due"),
+        Field::plain("due_ms"),
+        Field::plain("next_runs"),
+    ];
+    let mut row = row(added);
+    let cron = match Cron::new(recurrence) {
+        Ok(cron) => cron,
+        Err(error) => {
+            app.output.warn(&format!(
+                "the schedule was added, but this felixctl cannot show its runs: {error}"
+            ));
+            let report = Report::one(SCHEMA, SCHEDULED_FIELDS, &row);
+            return Ok(app.output.report(&report)?);
+        }
+    };
+    for meaning in cron.other_meanings() {
+        app.output.warn(meaning);
+    }
+    let runs = std::iter::successors(Some(TimeMs(added.due_ms)), |run| cron.after(*run));
+    let runs = runs.take(RUNS_SHOWN);
+    if app.output.is_json() {
+        if let Some(row) = row.as_object_mut() {
+            let times = runs.map(|run| time(run.0)).collect();
+            row.insert("next_runs".to_owned(), times);
+        }
+        return Ok(app.output.report(&Report::one(SCHEMA, JSON_FIELDS, &row))?);
+    }
+    app.output
+        .report(&Report::one(SCHEMA, SCHEDULED_FIELDS, &row))?;
+    app.output.say("next runs:")?;
+    for run in runs.filter_map(|run| cron.show(run)) {
+        app.output.say(&format!("  {run}"))?;
+    }
+    Ok(())
+}
+
+fn list(app: &App, waiting: &[Waiting], next: Option<&str>) -> Result<(), Failure> {
     const FIELDS: &[Field] = &[
         Field::plain("id"),
         Field::plain("due"),
@@ -153,7 +199,7 @@ fn list(app: &App, waiting: &[Waiting], limit: usize) -> Result<(), Failure> {
         Field::plain("time_zone"),
         Field::plain("missed"),
     ];
-    let rows = waiting.iter().take(limit).map(|record| {
+    let rows = waiting.iter().map(|record| {
         let recurrence = record.recurrence.as_ref();
         let (key, key_encoding) = json_text(record.key.as_deref());
         let (value, value_encoding) = json_text(record.value.as_deref());
@@ -173,8 +219,11 @@ fn list(app: &App, waiting: &[Waiting], limit: usize) -> Result<(), Failure> {
     });
     let report = Report::list("felixctl.schedule.ls/1", FIELDS, rows);
     app.output.report(&report)?;
-    if waiting.len() > limit {
-        app.output.warn_of_more(limit as u64);
+    if let Some(next) = next {
+        app.output.warn(&format!(
+            "{} shown; use --limit for more, or continue with --after {next}",
+            indicatif::HumanCount(waiting.len() as u64)
+        ));
     }
     Ok(())
 }

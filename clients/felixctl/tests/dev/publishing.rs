@@ -196,8 +196,8 @@ fn surprising_input_gets_a_warning_or_an_error() {
     node.feed("pub orders", "a\0\n\0").says(0, &["UTF-16"]);
     node.sh("pub orders x --at 2020-01-01")
         .says(0, &["in the past"]);
-    node.sh("pub orders x --in 150d")
-        .says(4, &["--in", "30 days"]);
+    node.sh("pub orders x --in 4000d")
+        .says(4, &["--in", "ten years"]);
     node.sh("cache put config k v --ttl 0")
         .says(0, &["expires the key at once"]);
     node.sh("stream create s --retention-size 1.000")
@@ -224,11 +224,30 @@ fn a_list_says_when_there_is_more() {
 }
 
 #[test]
-fn every_scheduled_record_has_its_id_printed_even_when_the_schedule_fills_up() {
+fn scheduled_records_are_listed_in_pages_with_the_ids_that_were_printed() {
     let node = Node::ephemeral();
-    let ran = node.feed("pub orders --in 1h -o name", numbers(1..=10_001));
-    ran.says(4, &["scheduled 10000 records", "lines 1-10000 are stored"]);
-    assert!(node.sh("schedule ls orders --limit 20000 -o name").ok() == ran.stdout);
+    let ids = node.feed("pub orders --in 3000d -o name", numbers(1..=10_001));
+    let first = node.sh("schedule ls orders --limit 8000 -o name");
+    let cursor = first.stderr.split_whitespace().last().expect("a cursor");
+    let rest = node.sh(&format!(
+        "schedule ls orders --limit 8000 -o name --after {cursor}"
+    ));
+    assert_eq!(rest.stderr, "");
+    assert_eq!(ids.stdout.lines().count(), 10_001);
+    assert!(format!("{}{}", first.stdout, rest.stdout) == ids.stdout);
+}
+
+#[test]
+fn a_cron_expression_from_quartz_shows_its_runs_and_a_warning() {
+    let node = Node::ephemeral();
+    let add = |cron| ["schedule", "add", "orders", "noon", "x", "--cron", cron];
+    let ran = node.run(&add("0 0 12 ? * 6"));
+    let shown = String::from_utf8_lossy(&ran.stdout);
+    assert_eq!(shown.matches("  Sat ").count(), 3, "{shown}");
+    assert!(String::from_utf8_lossy(&ran.stderr).contains("Quartz"));
+    let added = node.json(&add("0 0 12 ? * FRI"));
+    assert_eq!(added["next_runs"][0], added["due"]);
+    assert!(added["next_runs"][2].is_string());
 }
 
 #[test]

@@ -11,7 +11,7 @@ pub use self::commit::{Commit, Committed, State, StateEntry, StateRead};
 pub(crate) use self::counter::ttl_ms;
 pub use self::counter::{Added, Counter, CounterPage};
 pub(crate) use self::schedule::headers;
-pub use self::schedule::{Schedule, ScheduledRecord, Waiting};
+pub use self::schedule::{Delayed, Schedule, SchedulePage, ScheduledRecord, Waiting};
 pub use self::watch::{Change, Watch, WatchFrom, WatchSignal, WatchStart, Watched};
 use crate::error::CallFailed;
 

@@ -1,6 +1,8 @@
 //! Records that are appended at a given time.
 
 use std::collections::HashMap;
+use std::future::poll_fn;
+use std::task::Poll;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
@@ -18,11 +20,54 @@ use crate::error::CallFailed;
 use crate::groups::is_unsupported;
 use crate::record::Record;
 
+/// How many records [`Schedule::add_many`] keeps in flight.
+const ADDS_IN_FLIGHT: usize = 1_024;
+
+/// Stands for the shard of a new record, which the broker chooses. The next record goes first to the broker that the
+/// last redirect named.
+const ANY_SHARD: u32 = u32::MAX;
+
 /// The scheduled records of a stream. Needs a broker with the `requests` extension. Made by [`Client::schedule`].
 #[derive(Clone, Debug)]
 pub struct Schedule {
     client: Client,
     names: Names,
+}
+
+/// A record for [`Schedule::add_many`].
+#[derive(Clone, Debug)]
+pub struct Delayed {
+    id: Option<String>,
+    due: SystemTime,
+    record: Record,
+}
+
+impl Delayed {
+    /// A record to append at `due`, under a random name.
+    pub fn new(due: SystemTime, record: impl Into<Record>) -> Self {
+        Self {
+            id: None,
+            due,
+            record: record.into(),
+        }
+    }
+
+    /// Names the record, as [`Schedule::add_named`] does.
+    #[must_use]
+    pub fn id(mut self, id: impl Into<String>) -> Self {
+        self.id = Some(id.into());
+        self
+    }
+}
+
+/// One page of scheduled records.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct SchedulePage {
+    /// The records, shard by shard. Within each shard, the soonest come first.
+    pub records: Vec<Waiting>,
+    /// The `after` of the next page, which may be empty. `None` on the last page.
+    pub next: Option<String>,
 }
 
 /// A record that was scheduled.
@@ -79,9 +124,7 @@ impl Schedule {
         due: SystemTime,
         record: impl Into<Record>,
     ) -> Result<ScheduledRecord, CallFailed> {
-        let draw = || getrandom::u64().map_err(unsendable);
-        let id = format!("{:016x}{:016x}", draw()?, draw()?);
-        self.add_named(&id, due, record).await
+        self.add_named(&random_id()?, due, record).await
     }
 
     /// Schedules a record under this name. If the name is already scheduled, changes nothing and returns the existing
@@ -101,7 +144,50 @@ impl Schedule {
             id: Some(id.into()),
             shard: None,
         };
-        Ok(self.ask(ask, Repeat::Always).await?.into())
+        let (inner, how) = (&self.client.inner, How::new(Repeat::Always));
+        let added = inner.ask_leader(None, &self.names, ANY_SHARD, ask, how);
+        Ok(added.await?.into())
+    }
+
+    /// Schedules many records without waiting for each answer, and returns the answers in the same order.
+    ///
+    /// # Errors
+    /// The first failure. Other records may have been scheduled, so [name them](Delayed::id) if you want to repeat
+    /// the call safely.
+    pub async fn add_many(
+        &self,
+        records: impl IntoIterator<Item = Delayed>,
+    ) -> Result<Vec<ScheduledRecord>, CallFailed> {
+        let (mut records, mut added) = (records.into_iter(), Vec::new());
+        loop {
+            let mut round = Vec::new();
+            for delayed in records.by_ref().take(ADDS_IN_FLIGHT) {
+                round.push((Box::pin(self.add_delayed(delayed)), None));
+            }
+            if round.is_empty() {
+                return Ok(added);
+            }
+            poll_fn(|cx| {
+                let mut all = Poll::Ready(());
+                for (add, answer) in round.iter_mut().filter(|it| it.1.is_none()) {
+                    match add.as_mut().poll(cx) {
+                        Poll::Ready(ready) => *answer = Some(ready),
+                        Poll::Pending => all = Poll::Pending,
+                    }
+                }
+                all
+            })
+            .await;
+            for (_, answer) in round {
+                added.extend(answer.transpose()?);
+            }
+        }
+    }
+
+    async fn add_delayed(&self, delayed: Delayed) -> Result<ScheduledRecord, CallFailed> {
+        let Delayed { id, due, record } = delayed;
+        let id = id.map_or_else(random_id, Ok)?;
+        self.add_named(&id, due, record).await
     }
 
     /// Appends a record at every run of `recurrence`, until it is [cancelled](Self::cancel). The header
@@ -151,8 +237,14 @@ impl Schedule {
 
     /// Lists up to `most` scheduled records. Within each shard, the soonest come first.
     pub async fn list(&self, most: usize) -> Result<Vec<Waiting>, CallFailed> {
+        Ok(self.page(None, most).await?.records)
+    }
+
+    /// Lists up to `most` scheduled records. `after` is the previous page's [`SchedulePage::next`], which stays valid
+    /// through a failover.
+    pub async fn page(&self, after: Option<&str>, most: usize) -> Result<SchedulePage, CallFailed> {
         let mut records = Vec::new();
-        let mut cursor = None;
+        let mut cursor = after.map(parse_cursor).transpose()?;
         while records.len() < most {
             let left = most - records.len();
             let ask = ScheduleList {
@@ -179,7 +271,9 @@ impl Schedule {
         for records in records.chunk_by_mut(|one, next| one.shard == next.shard) {
             self.add_recurrences(records).await?;
         }
-        Ok(records)
+        let hex = |cursor: Bytes| cursor.iter().map(|byte| format!("{byte:02x}")).collect();
+        let next = cursor.map(hex);
+        Ok(SchedulePage { records, next })
     }
 
     /// Fills in the `recurrence` field of `records`, which must all belong to the same shard.
@@ -218,6 +312,18 @@ impl From<Scheduled> for ScheduledRecord {
             repeated: scheduled.repeated,
         }
     }
+}
+
+fn random_id() -> Result<String, CallFailed> {
+    let mut bytes = [0; 16];
+    getrandom::fill(&mut bytes).map_err(unsendable)?;
+    Ok(format!("{:032x}", u128::from_be_bytes(bytes)))
+}
+
+fn parse_cursor(hex: &str) -> Result<Bytes, CallFailed> {
+    let byte = |at: usize| u8::from_str_radix(hex.get(at..at + 2)?, 16).ok();
+    let bytes: Option<Bytes> = (0..hex.len()).step_by(2).map(byte).collect();
+    bytes.ok_or_else(|| unsendable("invalid cursor; use the one returned with the previous page"))
 }
 
 /// Checks that a record can be scheduled, and returns its headers.

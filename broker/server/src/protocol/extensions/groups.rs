@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use bytes::{Buf as _, Bytes};
 use felix_engine::groups::{
-    Answer, Cron, GroupName, GroupRequest, Holder, Item, Poll, ScheduleId, SeekTo, Settle,
-    ShardSettings, Verb, Which,
+    Answer, Cron, GroupName, GroupRefused, GroupRequest, Holder, Item, Poll, ScheduleId, SeekTo,
+    Settle, ShardSettings, Verb, Which,
 };
 use felix_model::{BatchBuilder, BatchOptions, Offset, ShardIndex, TimeMs};
 use felix_wire::error::{Code, Failure, Retry};
@@ -26,6 +26,7 @@ use crate::operations::client::Client;
 use crate::operations::group::{self, holder, name};
 use crate::operations::permissions::check_group;
 use crate::operations::records::{Content, measure};
+use crate::protocol::group_errors::refused;
 use crate::protocol::stream::StreamState;
 
 /// The largest record that fits in a frame together with the reply's other fields.
@@ -530,6 +531,10 @@ fn recurring(spec: &StreamSpec, add: RecurringAdd) -> Result<Question, Failure> 
     let cron = Cron::new(add.recurrence).map_err(|bad| {
         Failure::new(Code::InvalidRequest, bad.to_string()).with_reason("bad_recurrence")
     })?;
+    // Search for a run here, so that a search without result does not hold up the shard.
+    if cron.after(now()).is_none() {
+        return Err(refused(GroupRefused::NeverRuns));
+    }
     let ShardIndex(shard) = spec.routing.shard(add.key.as_deref(), spec.shards);
     let ask = GroupRequest::Recur {
         id: schedule_id(&add.id)?,
