@@ -113,6 +113,16 @@ impl<M: StateMachine> Io<M> {
         }
     }
 
+    /// Runs `work` as a task.
+    pub(super) fn spawn<F: Future<Output = ()> + Send + 'static>(
+        &self,
+        work: impl FnOnce(Arc<Driver<M>>) -> F,
+    ) {
+        if let Some(driver) = self.driver.upgrade() {
+            self.runtime.spawn(work(driver));
+        }
+    }
+
     /// Calls `then` once a majority has confirmed that this broker still leads. This makes the preceding reads
     /// linearizable.
     pub(super) fn confirm(

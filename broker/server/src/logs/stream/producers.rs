@@ -29,6 +29,9 @@ pub(super) fn rebuild(
             archive(&list);
             producers.transactions.archive_aborts(list.block());
         }
+        if batch.kind == BatchKind::Control {
+            producers.observe_control(&batch);
+        }
         if observe_kafka(bytes, &batch, producers)? || batch.kind == BatchKind::Control {
             return Ok(());
         }

@@ -1,8 +1,14 @@
 //! Reads single records of a stream or of its group log.
 
+use std::sync::Arc;
+
 use felix_engine::groups::{Found, Groups, LogKind, Want, carried_bytes};
 use felix_journal::{LogReader, ReadRefused};
 use felix_model::{Offset, Record, Records};
+
+use crate::logs::readers::PageAsk;
+use crate::logs::stream::read::ReadFailed;
+use crate::logs::stream::shard::StreamActor;
 
 /// The size of each page that is read from a log.
 const PAGE_BYTES: usize = 256 * 1024;
@@ -20,6 +26,79 @@ struct Page {
     bytes: usize,
     /// The index in the results of the first record that was found in this page.
     first: usize,
+}
+
+impl Page {
+    /// Decodes a page that begins at the wanted record. `first` is the number of results so far.
+    fn decode(page: &felix_journal::Page, want: Want, first: usize) -> Self {
+        let mut records = Vec::new();
+        for batch in &page.batches {
+            if let Ok(read) = Records::new(batch) {
+                records.extend(read.map_while(Result::ok));
+            }
+        }
+        // The read buffer is at least `PAGE_BYTES` large, even if the batches fill little of it.
+        let held = page.batches.iter().map(bytes::Bytes::len);
+        Self {
+            place: want.place,
+            records,
+            end: page.next.max(want.at.plus(1)),
+            bytes: held.sum::<usize>().max(PAGE_BYTES),
+            first,
+        }
+    }
+
+    fn record(&self, at: Offset) -> Option<&Record> {
+        let place = self.records.binary_search_by_key(&at, |it| it.offset);
+        self.records.get(place.ok()?)
+    }
+}
+
+/// Whether a result of [`find`] is a record that was not on disk, and may be in the history store.
+pub(super) fn is_absent((want, found): &(Want, Found)) -> bool {
+    want.place == LogKind::Data && matches!(found, Found::Nothing)
+}
+
+/// Looks in the history store for the records that [`find`] did not find on disk, and waits while the store is down.
+/// Leaves out the results after the first `max_bytes` of records.
+pub(super) async fn find_in_store(
+    stream: &Arc<StreamActor>,
+    on_disk: Vec<(Want, Found)>,
+    max_bytes: usize,
+) -> Vec<(Want, Found)> {
+    let (mut results, mut bytes) = (Vec::with_capacity(on_disk.len()), 0);
+    let mut page: Option<Page> = None;
+    for mut result in on_disk {
+        if bytes >= max_bytes && !results.is_empty() {
+            break;
+        }
+        let want = result.0;
+        if is_absent(&result) && stream.history_record().is_some_and(|it| want.at < it.end) {
+            if page.as_ref().is_none_or(|page| want.at >= page.end) {
+                let ask = PageAsk {
+                    from: want.at,
+                    max_bytes: PAGE_BYTES as u32,
+                    until: stream.marks().stable,
+                };
+                let read = || stream.read(ask, move |page, _| Page::decode(&page, want, 0));
+                page = match stream.patiently(read, || true).await {
+                    Ok(page) => Some(page),
+                    Err(ReadFailed::BelowStart { .. }) => None,
+                    Err(_) => {
+                        result.1 = Found::Unreadable;
+                        None
+                    }
+                };
+            }
+            // A copy keeps no block of the read cache in memory.
+            if let Some(record) = page.as_ref().and_then(|page| page.record(want.at)) {
+                result.1 = Found::Record(record.detached());
+            }
+        }
+        bytes += record(&result.1).map_or(0, carried_bytes);
+        results.push(result);
+    }
+    results
 }
 
 /// Reads records one by one, in the order of their offsets, until `max_bytes` of them were read.
@@ -47,8 +126,8 @@ pub(super) fn find(
                 LogKind::Data => data,
                 LogKind::Group => group_log,
             };
-            match read_page(log, want, found.len()) {
-                Ok(read) => page = Some(read),
+            match log.read(want.at, PAGE_BYTES, log.end()) {
+                Ok(read) => page = Some(Page::decode(&read, want, found.len())),
                 Err(ReadRefused::BelowStart { .. } | ReadRefused::PastEnd { .. }) => {
                     found.push((want, Found::Nothing));
                     continue;
@@ -60,11 +139,7 @@ pub(super) fn find(
                 }
             }
         }
-        let records = page.as_ref().map_or(&[][..], |page| &page.records);
-        let record = records
-            .binary_search_by_key(&want.at, |record| record.offset)
-            .ok()
-            .and_then(|place| records.get(place));
+        let record = page.as_ref().and_then(|page| page.record(want.at));
         let record = match want.place {
             LogKind::Data => record.cloned(),
             LogKind::Group => record.and_then(|record| Groups::kept(want.at, record)),
@@ -101,30 +176,9 @@ fn record(found: &Found) -> Option<&Record> {
     }
 }
 
-/// Reads a page that begins at the wanted record. `first` is the number of results so far.
-fn read_page(log: &LogReader, want: Want, first: usize) -> Result<Page, ReadRefused> {
-    let page = log.read(want.at, PAGE_BYTES, log.end())?;
-    let mut records = Vec::new();
-    for batch in &page.batches {
-        if let Ok(read) = Records::new(batch) {
-            records.extend(read.map_while(Result::ok));
-        }
-    }
-    // The read buffer is at least `PAGE_BYTES` large, even if the batches fill little of it.
-    let held = page.batches.iter().map(bytes::Bytes::len);
-    Ok(Page {
-        place: want.place,
-        records,
-        end: page.next.max(want.at.plus(1)),
-        bytes: held.sum::<usize>().max(PAGE_BYTES),
-        first,
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use std::path::Path;
-    use std::sync::Arc;
 
     use felix_journal::{Log, LogOptions, SimDisk};
     use felix_model::{BatchBuilder, BatchOptions, Generation, patch};

@@ -281,7 +281,7 @@ fn replay_groups(
             // The group log was last written while the shard was unreplicated, so its generations do not match those of
             // the stream's log.
             replay.cut(end);
-        } else if let Some(kept) = kept_by_takeover(data, generation, end)? {
+        } else if let Some(kept) = kept_by_takeover(data, generation, data.start()..end)? {
             replay.cut(kept);
         }
     }

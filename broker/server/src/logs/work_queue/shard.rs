@@ -14,7 +14,7 @@ use felix_engine::{Draft, ReaderEnd, SubscribeRefused};
 use felix_model::Offset;
 use felix_model::transaction::Control;
 
-use super::find::find;
+use super::find::{find, find_in_store, is_absent};
 use super::post::SharePost;
 use crate::clock::{now, steady};
 use crate::logs::driver::{self, Driver, Io, StateMachine};
@@ -178,9 +178,16 @@ impl WorkQueue {
             } => {
                 let Some(log) = stream.log() else { return };
                 let (data, group_log) = (log.reader(), self.group_log.reader());
+                let stream = Arc::clone(stream);
                 io.spawn_blocking(move |driver| {
                     let found = find(&data, &group_log, wants, max_bytes);
-                    driver.request((Input::Read { read, found }, None));
+                    if !found.iter().any(is_absent) {
+                        return driver.request((Input::Read { read, found }, None));
+                    }
+                    tokio::spawn(async move {
+                        let found = find_in_store(&stream, found, max_bytes).await;
+                        driver.request((Input::Read { read, found }, None));
+                    });
                 });
             }
             Effect::Append { id, batch } => match Draft::from_log(batch) {
