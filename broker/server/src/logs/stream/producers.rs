@@ -6,7 +6,9 @@ use felix_engine::transactions::AbortList;
 use felix_engine::{BatchKind, KafkaObserved, KafkaProduced, Observed, Produced, ProducerTable};
 use felix_journal::LogReader;
 use felix_model::forms::Commit;
-use felix_model::native::{digest_from_records, internal_headers, payload_digest};
+use felix_model::native::{
+    digest_from_records, digest_whole_records, internal_headers, payload_digest,
+};
 use felix_model::{BatchHeader, Offset, Records};
 
 use crate::logs::log::{RecoveryError, replay_all};
@@ -88,12 +90,12 @@ fn produced(log: &bytes::Bytes) -> Result<Option<Produced>, felix_model::BatchRe
     let Some(sent) = internal_headers(log)?.sequence else {
         return Ok(None);
     };
-    // All records of an idempotent batch have the same key.
-    let key = Records::new(log)?
-        .next()
-        .transpose()?
-        .and_then(|record| record.key);
-    let digest = digest_with_key(digest_from_records(log)?, key.as_deref());
+    // A batch of payloads shows its sequence as an internal header, and all its records have the same key.
+    let first = Records::new(log)?.next().transpose()?;
+    let digest = match first.filter(|first| !first.internal.is_empty()) {
+        Some(first) => digest_with_key(digest_from_records(log)?, first.key.as_deref()),
+        None => digest_whole_records(log)?,
+    };
     Ok(Some(Produced {
         producer: sent.producer,
         sequence: sent.sequence,
