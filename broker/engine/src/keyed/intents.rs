@@ -310,3 +310,22 @@ impl Intents {
         Some(intents)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_add_keeps_its_ttl_in_the_log() {
+        let add = |ttl_ms| {
+            (
+                Key::from(b"c".as_slice()),
+                Change::Add { delta: -3, ttl_ms },
+            )
+        };
+        let intent = Intent::new(vec![add(Some(7)), add(None)]);
+        let encoded = intent.encode();
+        assert_eq!(Intent::decode(&encoded).unwrap().writes, intent.writes);
+        assert!(Intent::decode(&encoded[..15]).is_none());
+    }
+}
