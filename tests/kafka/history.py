@@ -128,7 +128,7 @@ def only_a_deleted_streams_objects_are_removed_and_only_under_the_right_owner(cl
     assert cluster.finding("dev/default/forgotten@1/")["status"] == "warning"
     ours = owner.read_text()
     owner.write_text("0" * 32)
-    assert cluster.finding("cannot upload")["status"] == "problem"
+    assert cluster.finding("cannot use the store")["status"] == "problem"
     owner.write_text(ours)
     cluster.felixctl("stream", "rm", log.topic, "--yes")
     until(lambda: not cluster.objects(log, "*"))

@@ -17,7 +17,7 @@ pub(super) struct Shard {
     local_bytes: u64,
     remote_bytes: u64,
     waiting_bytes: u64,
-    /// Why uploads fail.
+    /// Why the last call to the store failed.
     error: Option<String>,
     /// The objects that are missing or damaged.
     damaged: Vec<String>,

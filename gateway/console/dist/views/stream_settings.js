@@ -59,7 +59,7 @@ function historyState({ damaged, error, deletion_paused }) {
     if (damaged.length > 0)
         return [badge("damaged", "bad"), ` ${damaged.join(", ")}`];
     if (error !== null)
-        return [badge("uploads fail", "bad"), ` ${error}`];
+        return [badge("store fails", "bad"), ` ${error}`];
     return deletion_paused ? badge("deletion paused", "warn") : badge("ok", "good");
 }
 function known(stream) {

@@ -81,7 +81,7 @@ function historyTable(rows: ShardHistory[]): HTMLElement {
 
 function historyState({ damaged, error, deletion_paused }: ShardHistory): Child {
   if (damaged.length > 0) return [badge("damaged", "bad"), ` ${damaged.join(", ")}`];
-  if (error !== null) return [badge("uploads fail", "bad"), ` ${error}`];
+  if (error !== null) return [badge("store fails", "bad"), ` ${error}`];
   return deletion_paused ? badge("deletion paused", "warn") : badge("ok", "good");
 }
 

@@ -31,7 +31,7 @@ item! {
         remote_bytes: u64,
         /// The bytes that are not uploaded yet.
         waiting_bytes: u64,
-        /// Why uploads fail.
+        /// Why the last call to the store failed.
         error: Option<Text>,
         /// The objects that were found missing or damaged. Readers stop there.
         damaged: List<Text>,
@@ -125,7 +125,7 @@ layout! {
         waiting_bytes: u64,
         /// The free bytes on its disk.
         free_bytes: u64,
-        /// Up to 100 shards that fail to upload, have a damaged object or have paused deletion.
+        /// Up to 100 shards whose calls to the store fail, have a damaged object or have paused deletion.
         troubled: List<ShardHistory>,
         /// Up to 100 prefixes that belong to no stream.
         unknown: List<Text>,

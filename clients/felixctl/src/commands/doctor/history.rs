@@ -55,7 +55,7 @@ fn check_broker(broker: &HistoryChecked, findings: &mut Findings) {
     }
     let failing = broker.troubled.iter().find_map(|shard| shard.error);
     if let Some(fault) = broker.fault.as_ref().or(failing.as_ref()) {
-        let detail = format!("{name} cannot upload: {fault}; {backlog}");
+        let detail = format!("{name} cannot use the store: {fault}; {backlog}");
         findings.add(Status::Problem, CHECK, detail, REPAIR_STORE);
     } else if broker.waiting_bytes > (broker.free_bytes / 4).max(broker.shards * PIECE_BYTES) {
         let detail = format!("{name} uploads too slowly: {backlog}");
