@@ -4,6 +4,7 @@
 //! magic "FXP1" | generation u32 | end u64 | batches, by producer | crc32c u32                    (big-endian)
 //! batch: producer u64 | base u64 | end u64 | 0 u8 | sequence u64 | digest u64                    (native)
 //!        producer u64 | base u64 | end u64 | 1 u8 | epoch i16 | first i32 | last i32             (Kafka)
+//!        0 u64 | base u64 | end u64 | 2 u8 | the value of the newest history record              (last, if any)
 //! ```
 //!
 //! Once a log has had a transaction, the magic is "FXP3" and the table of transactions comes before the batches.
@@ -15,6 +16,7 @@ use felix_model::{Generation, Offset, ProducerId};
 use crate::input::Produced;
 use crate::kafka_producers::{KafkaObserved, KafkaProduced};
 use crate::producers::{Observed, ProducerTable};
+use crate::remote::RemoteRecord;
 use crate::shard::Shard;
 use crate::transactions::{Aborts, TransactionTable};
 
@@ -31,6 +33,7 @@ pub struct ProducerSnapshot {
     native: Vec<Observed>,
     kafka: Vec<KafkaObserved>,
     transactions: Option<TransactionTable>,
+    remote: Option<(Offset, RemoteRecord)>,
 }
 
 impl ProducerSnapshot {
@@ -44,6 +47,7 @@ impl ProducerSnapshot {
         let transactions = &table.transactions;
         Self {
             transactions: (!transactions.is_unused()).then(|| transactions.as_committed()),
+            remote: table.remote,
             generation,
             end,
             native: table.iter().filter(|batch| batch.end <= end).collect(),
@@ -69,6 +73,7 @@ impl ProducerSnapshot {
     /// Adds the producers to an empty table.
     pub fn restore(&self, table: &mut ProducerTable) {
         table.transactions = self.transactions.clone().unwrap_or_default();
+        table.remote = self.remote;
         self.native.iter().for_each(|batch| table.observe(*batch));
         self.kafka
             .iter()
@@ -117,6 +122,11 @@ impl ProducerSnapshot {
             to.put_i32(produced.first);
             to.put_i32(produced.last);
         }
+        if let Some((base, record)) = &self.remote {
+            to.put_slice([0, base.0, base.0 + 1].map(u64::to_be_bytes).as_flattened());
+            to.put_u8(2);
+            to.put_slice(&record.value());
+        }
         to.put_u32(checksum(&to));
         to
     }
@@ -133,6 +143,7 @@ impl ProducerSnapshot {
             end: Offset(from.try_get_u64().ok()?),
             native: Vec::new(),
             kafka: Vec::new(),
+            remote: None,
             transactions: match body.starts_with(MAGIC) {
                 true => None,
                 false => Some(TransactionTable::read(&mut from)?),
@@ -167,6 +178,10 @@ impl ProducerSnapshot {
                         base,
                         end,
                     });
+                }
+                (2, _) if base < end => {
+                    snapshot.remote = Some((base, RemoteRecord::from_value(from)?));
+                    break;
                 }
                 _ => return None,
             }

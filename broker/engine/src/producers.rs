@@ -8,9 +8,11 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use felix_model::{Offset, ProducerId};
 
+use crate::batch::Batch;
 use crate::input::Produced;
 use crate::kafka_producers::{KafkaObserved, KafkaProduced, KafkaProducers};
 use crate::refused::AppendRefused;
+use crate::remote::RemoteRecord;
 use crate::transactions::{TransactionTable, Writer};
 
 /// How many committed batches are remembered for each producer. This is more than any existing Felix client has in
@@ -40,6 +42,9 @@ pub struct ProducerTable {
     kafka: KafkaProducers,
     /// The log's transactions. They are never evicted.
     pub transactions: TransactionTable,
+    /// The newest committed record of the log's history, and its offset. It is kept here because the table's snapshots
+    /// spare a new leader a scan of the log.
+    pub remote: Option<(Offset, RemoteRecord)>,
 }
 
 #[derive(Clone, Debug)]
@@ -77,6 +82,7 @@ impl ProducerTable {
             by_age: BTreeSet::new(),
             kafka: KafkaProducers::new(cap),
             transactions: TransactionTable::default(),
+            remote: None,
         }
     }
 
@@ -85,9 +91,18 @@ impl ProducerTable {
         self.producers.len() + self.kafka.len()
     }
 
-    /// Whether the table has no producers and no trace of a transaction.
+    /// Whether the table has no producers, and no trace of a transaction or of history.
     pub fn is_empty(&self) -> bool {
-        self.len() == 0 && self.transactions.is_unused()
+        self.len() == 0 && self.transactions.is_unused() && self.remote.is_none()
+    }
+
+    /// Records a committed control batch. Call it in offset order.
+    #[inline(never)]
+    pub fn observe_control(&mut self, batch: &Batch) {
+        let own = batch.log().filter(|_| !batch.is_transactional);
+        if let Some(record) = own.and_then(RemoteRecord::parse) {
+            self.remote = Some((batch.base, record));
+        }
     }
 
     /// The remembered batches of native producers, by producer and then by sequence. To rebuild the table, replay these

@@ -41,7 +41,7 @@ pub struct Shard {
     end: Offset,
     /// Records below this offset may be read and acknowledged.
     committed: Offset,
-    /// The offsets of the leader-change records at the end of the recovered log.
+    /// The offsets of the last run of leader-change and history records.
     start_records: Range<Offset>,
     /// The batches that are admitted but not yet committed, in order. They cover exactly `committed..end`.
     in_flight: VecDeque<Arc<Batch>>,
@@ -104,11 +104,20 @@ impl Shard {
         self
     }
 
-    /// Declares that the recovered log holds only leader-change records from `first` on. The next conditional append
-    /// may give any of their offsets as its expected offset, so that a change of leader does not make the append fail.
+    /// Declares that the recovered log holds only leader-change and history records from `first` on. The next
+    /// conditional append may expect any of their offsets, so that a change of leader or an upload does not fail it.
     #[must_use]
     pub fn with_start_records(mut self, first: Offset) -> Self {
         self.start_records = first..self.end;
+        self
+    }
+
+    /// Takes the readers' ends from the history record, if the last records before them may have left the disk.
+    #[must_use]
+    pub fn with_uploaded_ends(mut self) -> Self {
+        if let Some((_, record)) = &self.producers.remote {
+            self.producers.transactions.recall_ends(record);
+        }
         self
     }
 
@@ -215,7 +224,7 @@ impl Shard {
     }
 
     /// Why the shard is closing or closed, if it is.
-    pub(crate) fn close_reason(&self) -> Option<CloseReason> {
+    pub fn close_reason(&self) -> Option<CloseReason> {
         match self.status {
             Status::Open | Status::Poisoned => None,
             Status::Closing(reason) | Status::Closed(reason) => Some(reason),

@@ -209,6 +209,25 @@ pub fn is_transactional(batch: &[u8]) -> bool {
     bits.is_some_and(|bits| i16::from(*bits) & ATTR_TRANSACTIONAL != 0)
 }
 
+/// The type of the control record that names a log's manifest in the history store.
+pub const REMOTE_RECORD: u8 = 102;
+
+/// Whether a replica holds a batch only once it is flushed, whatever its stream's `sync` says. A transaction's batches
+/// are never sent again, and a [`REMOTE_RECORD`] allows older data to be deleted.
+#[inline]
+pub fn needs_flush(batch: &Bytes) -> bool {
+    const LOW_ATTRIBUTES: usize = 22;
+    let bits = batch.get(LOW_ATTRIBUTES).map_or(0, |bits| i16::from(*bits));
+    bits & (ATTR_TRANSACTIONAL | ATTR_CONTROL) != 0
+        && (bits & ATTR_TRANSACTIONAL != 0 || is_remote_record(batch))
+}
+
+#[cold]
+fn is_remote_record(batch: &Bytes) -> bool {
+    let first = Records::new(batch).ok().and_then(|mut it| it.next()?.ok());
+    first.is_some_and(|record| record.key.as_deref() == Some(&[0, 0, 0, REMOTE_RECORD][..]))
+}
+
 /// Sets or clears the transactional bit of a whole batch, and recomputes its checksum if the bit changes.
 pub fn set_transactional(batch: &mut [u8], is_transactional: bool) {
     if let Ok(mut header) = BatchHeader::parse(batch)

@@ -116,6 +116,28 @@ felix_process::metrics! {
         "Bytes of segments that compaction replaced.";
     compaction_out = "counter" "felix_compaction_bytes_out_total"
         "Bytes of segments that compaction wrote.";
+    history_store_ready = "gauge" "felix_history_store_ready"
+        "0 while a history store is named and this broker cannot upload to it, or else 1.";
+    history_remote_bytes = "gauge" "felix_history_remote_bytes"
+        "Bytes in the history store, for the shards that this broker leads.";
+    history_waiting_bytes = "gauge" "felix_history_waiting_bytes"
+        "Bytes that wait for an upload to the history store, in the shards that this broker leads.";
+    history_failing = "gauge" "felix_history_shards_failing"
+        "Shards whose last upload, deletion or read in the history store failed.";
+    history_damaged = "gauge" "felix_history_shards_damaged"
+        "Shards with an object that is missing from the history store or damaged. Their readers stop there.";
+    history_paused = "gauge" "felix_history_shards_paused"
+        "Shards that delete nothing from the history store after a loss, until an operator resumes them.";
+    history_uploaded_bytes = "counter" "felix_history_uploaded_bytes_total"
+        "Bytes of pieces that the history store has confirmed.";
+    history_rounds = "counter" "felix_history_rounds_total"
+        "Rounds of uploads that were committed.";
+    history_round_failures = "counter" "felix_history_round_failures_total"
+        "Rounds of uploads that were abandoned. Their records stay on disk.";
+    history_read_failures = "counter" "felix_history_read_failures_total"
+        "Reads from the history store that failed.";
+    history_deleted_objects = "counter" "felix_history_deleted_objects_total"
+        "Objects that were deleted from the history store.";
     free_bytes = "gauge" "felix_storage_free_bytes"
         "Free bytes on the filesystem of the data directory.";
     catalogue_revision = "gauge" "felix_broker_catalogue_revision"

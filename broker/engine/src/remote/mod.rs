@@ -17,5 +17,5 @@ pub use manifest::{
 };
 pub use name::{ObjectKind, ObjectName, Round};
 pub use planner::{LogView, PIECE_BYTES, Planner, RoundLimits};
-pub use record::{REMOTE_RECORD, RemoteRecord};
+pub use record::{DeletionPause, REMOTE_RECORD, RemoteRecord};
 pub use upload::{Finished, NewPiece, Upload};

@@ -2,17 +2,18 @@
 //!
 //! ```text
 //! version u16 (0) | the manifest's name | start u64 | end u64 | bytes u64                        (big-endian)
+//! | visible end u64 | listed end u64 | paused u8 | loss generation u32 | noted losses u32
 //! ```
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use felix_model::batch::{BuildRefused, control_batch};
-use felix_model::{Offset, Records, TimeMs};
+use felix_model::{Generation, Offset, Records, TimeMs};
 
 use super::codec::{put_name, read_name, read_offset};
 use super::name::{ObjectKind, ObjectName};
 
 /// The control record's type, far above those that Kafka uses.
-pub const REMOTE_RECORD: u8 = 102;
+pub const REMOTE_RECORD: u8 = felix_model::transaction::REMOTE_RECORD;
 
 /// Ends a round of uploads. The newest committed one decides which manifest counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,6 +26,37 @@ pub struct RemoteRecord {
     pub end: Offset,
     /// The size of the listed pieces, for reports. It may include expired pieces of a section.
     pub bytes: u64,
+    /// The end of the last record that native readers get. That record may leave the disk.
+    pub visible_end: Offset,
+    /// The end of the last record or marker, which Kafka clients look up.
+    pub listed_end: Offset,
+    /// Whether objects may be deleted.
+    pub pause: DeletionPause,
+}
+
+/// Stops a log's deletions from the store after a loss, because the store may hold the only copy of the lost records.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct DeletionPause {
+    /// Whether deletion waits for an operator.
+    pub is_paused: bool,
+    /// The generation of the last accepted loss that is accounted for, or zero.
+    pub loss_generation: Generation,
+    /// A checksum of the losses that a leader had noted and that are accounted for, or zero.
+    pub noted: u32,
+}
+
+impl DeletionPause {
+    /// Accounts for the losses that a leader knows of. A new one pauses deletion. Zero stands for none.
+    #[must_use]
+    pub fn after(mut self, loss_generation: Generation, noted: u32) -> Self {
+        if loss_generation != Generation::ZERO && loss_generation != self.loss_generation {
+            (self.is_paused, self.loss_generation) = (true, loss_generation);
+        }
+        if noted != 0 && noted != self.noted {
+            (self.is_paused, self.noted) = (true, noted);
+        }
+        self
+    }
 }
 
 impl RemoteRecord {
@@ -56,6 +88,11 @@ impl RemoteRecord {
         value.put_u64(self.start.0);
         value.put_u64(self.end.0);
         value.put_u64(self.bytes);
+        value.put_u64(self.visible_end.0);
+        value.put_u64(self.listed_end.0);
+        value.put_u8(self.pause.is_paused.into());
+        value.put_u32(self.pause.loss_generation.0);
+        value.put_u32(self.pause.noted);
         value
     }
 
@@ -68,6 +105,13 @@ impl RemoteRecord {
             start: read_offset(from)?,
             end: read_offset(from)?,
             bytes: from.try_get_u64().ok()?,
+            visible_end: read_offset(from)?,
+            listed_end: read_offset(from)?,
+            pause: DeletionPause {
+                is_paused: from.try_get_u8().ok()? != 0,
+                loss_generation: Generation(from.try_get_u32().ok()?),
+                noted: from.try_get_u32().ok()?,
+            },
         })
     }
 }

@@ -8,7 +8,7 @@ use felix_model::{Offset, TimeMs};
 
 use super::manifest::{GenerationStart, Manifest, Section, Sections, Span, total_bytes};
 use super::name::{ObjectKind, ObjectName, Round};
-use super::record::RemoteRecord;
+use super::record::{DeletionPause, RemoteRecord};
 
 /// A round in progress.
 #[derive(Debug)]
@@ -44,7 +44,7 @@ pub struct Finished {
     pub sections: Sections,
     /// The new manifest.
     pub manifest: Arc<Manifest>,
-    /// The record, which has the manifest's name.
+    /// The record, which has the manifest's name. The caller fills in the readers' ends and the pause.
     pub record: RemoteRecord,
     /// The objects that may be deleted once the record is committed. Pieces of sections that were not downloaded are
     /// left for the next listing.
@@ -112,6 +112,9 @@ impl Upload {
             start: self.manifest.start,
             end: self.manifest.end,
             bytes: bytes.unwrap_or_else(|_| total_bytes(self.manifest.spans())),
+            visible_end: Offset::ZERO,
+            listed_end: Offset::ZERO,
+            pause: DeletionPause::default(),
         };
         Finished {
             sections: std::iter::from_fn(|| self.cut_section(&mut random)).collect(),

@@ -7,13 +7,14 @@ use felix_model::{Offset, TimeMs};
 
 use super::commit::{Answer, AnswerSlot, Outcome};
 use super::{Shard, Status};
-use crate::batch::{Draft, Part};
+use crate::batch::{Batch, BatchKind, Draft, Part};
 use crate::effect::Effect;
 use crate::input::{Append, CloseReason, Produced};
 use crate::kafka_producers::KafkaObserved;
 use crate::options::{Overflow, Storage};
 use crate::producers::{Observed, Verdict};
 use crate::refused::AppendRefused;
+use crate::remote::RemoteRecord;
 use crate::transactions::Ruling;
 
 /// Appends that wait for slow readers, in order. Each already has its slot in the queue of answers.
@@ -181,8 +182,8 @@ impl Shard {
         Verdict::Append
     }
 
-    /// Whether `offset` is the end of the log, ignoring any leader-change records there.
-    fn is_end(&self, offset: Offset) -> bool {
+    /// Whether `offset` is the end of the log, ignoring any leader-change and history records there.
+    pub fn is_end(&self, offset: Offset) -> bool {
         offset == self.end
             || (self.start_records.end == self.end && self.start_records.contains(&offset))
     }
@@ -209,6 +210,8 @@ impl Shard {
         self.end = batch.end;
         if batch.is_transactional {
             self.producers.transactions.admit(&batch);
+        } else if batch.kind == BatchKind::Control {
+            self.admit_control(&batch);
         }
         self.stats.appended_batches += 1;
         self.stats.appended_records += u64::from(batch.count);
@@ -242,6 +245,16 @@ impl Shard {
             effects.push(Effect::Write { batch, end });
         } else {
             self.commit(batch.end, effects);
+        }
+    }
+
+    #[cold]
+    fn admit_control(&mut self, batch: &Batch) {
+        if batch.log().and_then(RemoteRecord::parse).is_some() {
+            if self.start_records.end != batch.base {
+                self.start_records.start = batch.base;
+            }
+            self.start_records.end = batch.end;
         }
     }
 

@@ -211,6 +211,8 @@ impl Shard {
             self.producers.transactions.commit(&batch);
             if batch.kind == BatchKind::Data {
                 self.stats.committed_records += u64::from(batch.count);
+            } else {
+                self.producers.observe_control(&batch);
             }
             self.window.push(batch);
             self.make_room();
@@ -247,6 +249,8 @@ impl Shard {
             self.end = batch.base;
             self.in_flight_bytes -= batch.bytes_len;
         }
+        self.start_records =
+            self.start_records.start.min(self.end)..self.start_records.end.min(self.end);
         self.producers.roll_back(self.end);
         let in_flight = self.in_flight.iter().map(|batch| &**batch);
         self.producers.transactions.roll_back(in_flight);

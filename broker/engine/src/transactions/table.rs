@@ -7,6 +7,7 @@ use super::aborts::{AbortBlock, AbortList, Aborts};
 use super::gate::Gate;
 use super::visibility::Visibility;
 use crate::batch::{Batch, BatchKind};
+use crate::remote::RemoteRecord;
 
 /// The transactions of one log. It can be rebuilt by observing the log's batches in order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -48,6 +49,13 @@ impl TransactionTable {
         if self.is_unused() {
             self.visibility.set_visible_end(visible_end);
         }
+    }
+
+    pub(crate) fn recall_ends(&mut self, record: &RemoteRecord) {
+        if self.visibility.visible_end() <= record.end {
+            self.visibility.set_visible_end(record.visible_end);
+        }
+        self.visibility.raise_listed_end(record.listed_end);
     }
 
     /// Forgets the aborted transactions that ended below `offset`. Their records must already be unreachable for every

@@ -96,6 +96,13 @@ impl Visibility {
         self.visible = end;
     }
 
+    /// Accounts for a record or marker below every undecided record, which the replay may not have seen.
+    pub(super) fn raise_listed_end(&mut self, end: Offset) {
+        for ends in self.ends_before.values_mut().chain([&mut self.ends]) {
+            ends.listed = ends.listed.max(end);
+        }
+    }
+
     /// Applies a batch that belongs to no transaction.
     #[inline]
     pub(super) fn plain(&mut self, end: Offset, has_records: bool) {

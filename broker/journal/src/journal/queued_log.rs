@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use felix_model::transaction::is_transactional;
+use felix_model::transaction::needs_flush;
 use felix_model::{BatchHeader, Offset};
 use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard};
 
@@ -166,12 +166,8 @@ impl QueuedLog {
         drop(space);
         let end = writer.log.end();
         writer.last_write = Instant::now();
-        if self.sync != SyncMode::OnCommit
-            && end > before
-            && group.iter().any(|it| is_transactional(it))
-        {
-            // A producer never resends a transaction's records or markers once they are acknowledged. Sync before
-            // reporting them as written, so that a power cut cannot lose them.
+        if self.sync != SyncMode::OnCommit && end > before && group.iter().any(needs_flush) {
+            // Sync before reporting these batches as written, so that a power cut cannot lose them.
             let result = writer.log.sync_records();
             writer.report_flush(&result);
         }

@@ -116,6 +116,12 @@ impl Room {
         self.full.load(Relaxed)
     }
 
+    /// Whether the disk is filling up, so that records with a copy elsewhere should leave it.
+    #[must_use]
+    pub fn is_low(&self) -> bool {
+        self.is_full() || self.low.load(Relaxed) || self.free() < 2 * self.reserve()
+    }
+
     /// Whether another `bytes` of records can be written with a safe margin left before record writes start to fail.
     /// The result can still be `true` shortly after [`Room::is_full`] has become `true`.
     #[must_use]

@@ -8,6 +8,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use felix_engine::remote::RemoteRecord;
 use felix_engine::replica::StartRecord;
 use felix_engine::transactions::KafkaEnds;
 use felix_engine::{Batch, CommitWhen, Input, Page, Shard, ShardOptions};
@@ -101,11 +102,12 @@ impl Opened {
         visible_end(&self.log.reader(), self.start..self.end)
     }
 
-    /// The log's end, not counting any leader-change records at its tail. A record that skips lost
+    /// The log's end, not counting any leader-change and history records at its tail. A record that skips lost
     /// offsets does count. Blocking.
     pub(crate) fn end_before_takeovers(&self) -> Offset {
         end_without(&self.log.reader(), self.start..self.end, |header, batch| {
-            header.offsets() == 1 && StartRecord::parse(batch).is_some()
+            header.offsets() == 1
+                && (StartRecord::parse(batch).is_some() || RemoteRecord::parse(batch).is_some())
         })
     }
 
@@ -555,7 +557,7 @@ fn end_without(
 }
 
 /// Converts a journal page into the engine's page.
-fn page_of(page: felix_journal::Page) -> Page {
+pub(crate) fn page_of(page: felix_journal::Page) -> Page {
     let next = page.next;
     match batches(page.batches) {
         Some(batches) if page.is_sparse => Page::Sparse { batches, next },

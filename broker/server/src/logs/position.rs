@@ -44,7 +44,11 @@ pub(crate) async fn check(
     let Some(log) = log.filter(|_| known != current) else {
         return Ok(None);
     };
-    let search = move || changed_below(&log.reader(), Generation(known.generation), offset);
+    let search = move || {
+        let log = log.reader();
+        let start = marks.start.min(log.start());
+        changed_below(&log, Generation(known.generation), start..offset)
+    };
     let failed = |why: String| Failure::new(Code::Storage, why).with_retry(Retry::Retry);
     let cut = tokio::task::spawn_blocking(search)
         .await
@@ -56,33 +60,33 @@ pub(crate) async fn check(
     }
 }
 
-/// The first offset below `offset` whose record may have changed since `generation`. Blocking.
+/// The first offset, from the log's start up to a reader's `offset`, whose record may have changed since `generation`.
+/// Blocking.
 fn changed_below(
     log: &LogReader,
     generation: Generation,
-    offset: Offset,
+    Range { start, end: offset }: Range<Offset>,
 ) -> Result<Option<Offset>, ReadRefused> {
     let cut = cut_below(log, generation, offset)?;
     let from = cut.unwrap_or(offset).max(log.start());
     let end = log.generation_end(generation, from..log.end())?;
-    let kept = kept_by_takeover(log, generation, end)?;
+    let kept = kept_by_takeover(log, generation, start..end)?;
     Ok(kept.filter(|kept| *kept < offset).or(cut))
 }
 
-/// Returns the offset below which the log is certainly unchanged since `generation`. `end` is the
-/// offset at which that generation ends. Returns `None` unless a take-over ended the generation.
-/// Blocking.
+/// Returns the offset below which the log is certainly unchanged since `generation`. The range runs from the
+/// log's start to the end of that generation. Returns `None` unless a take-over ended the generation. Blocking.
 pub(crate) fn kept_by_takeover(
     log: &LogReader,
     generation: Generation,
-    end: Offset,
+    Range { start, end }: Range<Offset>,
 ) -> Result<Option<Offset>, ReadRefused> {
     let page = log.read(end, 1, log.end())?;
     Ok(match page.batches.first().and_then(StartRecord::parse) {
         Some(record) if record.continues(generation) => Some(end),
         // The new leader's log does not continue the log of `generation`. The reader may have seen uncommitted writes
         // of a deposed leader, and it is unknown where those begin.
-        Some(_) => Some(log.start()),
+        Some(_) => Some(start),
         None => None,
     })
 }
@@ -155,7 +159,8 @@ pub(super) mod tests {
             (&[], 2, 4, None),
         ] {
             let log = log_of(&[(1, Some(&[0]), 5), (3, Some(continued), 5)]);
-            let changed = changed_below(&log.reader(), Generation(generation), Offset(offset));
+            let read = Offset::ZERO..Offset(offset);
+            let changed = changed_below(&log.reader(), Generation(generation), read);
             assert_eq!(
                 changed.unwrap(),
                 expected.map(Offset),

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use felix_engine::{
-    AppendRefused, Appended, CloseReason, Effect, Input, Page, ReaderId, Shard, Start, Ticket,
+    AppendRefused, Appended, CloseReason, Effect, Input, ReaderId, Shard, Start, Ticket,
 };
-use felix_model::{Generation, Incarnation};
+use felix_model::{Generation, Incarnation, Offset};
 use felix_wire::message::LogId;
 use slab::Slab;
 use tokio::sync::oneshot;
@@ -20,9 +20,14 @@ pub(crate) trait Readable: StateMachine {
     fn readers(&mut self) -> &mut Readers;
     /// Passes an input to the shard, then passes the resulting effects to [`Readers::perform`].
     fn handle_log(&mut self, input: Input, io: &mut Io<Self>);
-    /// Returns the page that `read` gets from the log, without the records that readers must not see. Blocking.
-    fn page(_driver: &Driver<Self>, _log: &Log, read: impl Fn() -> Page) -> Page {
-        read()
+    /// Reads a page in the background, without the records that readers must not see, and passes it to the shard.
+    fn read_page(io: &Io<Self>, reader: ReaderId, ask: PageAsk) {
+        if let Some(log) = io.log.clone() {
+            io.spawn_blocking(move |driver| {
+                let (from, page) = (ask.from, log.page(ask.from, ask.max_bytes, ask.until));
+                driver.report(Input::PageRead { reader, from, page });
+            });
+        }
     }
     /// Returns the group log if the shard's groups are open. When this returns, all earlier requests have queued their
     /// writes to that log.
@@ -33,6 +38,14 @@ pub(crate) trait Readable: StateMachine {
     fn stop_groups(_driver: &Driver<Self>) -> Option<Log> {
         None
     }
+}
+
+/// The batches to read: from the one that holds `from`, up to `until`. The first may exceed `max_bytes`.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct PageAsk {
+    pub(crate) from: Offset,
+    pub(crate) max_bytes: u32,
+    pub(crate) until: Offset,
 }
 
 /// The destination of a reader's events.
@@ -97,11 +110,12 @@ impl Readers {
                 max_bytes,
                 until,
             } => {
-                let log = io.log.clone()?;
-                io.spawn_blocking(move |driver| {
-                    let page = M::page(&driver, &log, || log.page(from, max_bytes, until));
-                    driver.report(Input::PageRead { reader, from, page });
-                });
+                let ask = PageAsk {
+                    from,
+                    max_bytes,
+                    until,
+                };
+                M::read_page(io, reader, ask);
             }
             Effect::ReaderEnded { reader, why } => {
                 self.tell(reader, ReaderEvent::Ended(why), io);

@@ -75,6 +75,11 @@ impl SpaceGate {
         self.room.is_full() || self.ask(any) == Some(true)
     }
 
+    /// Whether this disk is filling up, or any copy of the shard is on a full disk.
+    pub(crate) fn is_low(&self) -> bool {
+        self.room.is_low() || self.is_any_full()
+    }
+
     /// The free bytes of this broker's disk.
     pub(crate) fn free(&self) -> u64 {
         self.room.free()

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use felix_auth::{Action, Principal};
-use felix_engine::AppendRefused;
+use felix_engine::{AppendRefused, Appended};
 use felix_meta::Cleanup;
 use felix_model::{Offset, ShardIndex, StreamId};
 use felix_wire::error::{Code, Failure, Retry};
@@ -130,7 +130,7 @@ impl Trim {
                 .into());
         }
         let marks = self.marks();
-        if marks.end != expected {
+        if !self.actor.ends_at(expected) {
             return Err(not_appended(AppendRefused::OffsetMismatch {
                 tail: marks.end,
             }));
@@ -138,16 +138,17 @@ impl Trim {
         if before <= marks.start {
             return Ok((None, marks.start));
         }
-        self.append_record(before, Some(expected), payload).await?;
-        Ok((Some(expected), self.raise_start(before, headers).await?))
+        let offset = self.append_record(before, Some(expected), payload).await?;
+        Ok((Some(offset), self.raise_start(before, headers).await?))
     }
 
+    /// Appends a trim record, and returns its offset.
     async fn append_record(
         &self,
         before: Offset,
         expected: Option<Offset>,
         headers: &[u8],
-    ) -> Result<(), NotPublished> {
+    ) -> Result<Offset, NotPublished> {
         let record = log_start::trim_record(before, headers)
             .map_err(|error| Failure::new(Code::Internal, error.to_string()))?;
         let (done, outcome) = oneshot::channel();
@@ -160,11 +161,14 @@ impl Trim {
                 let _ = done.send(outcome);
             })),
         );
-        outcome
+        let appended = outcome
             .await
             .unwrap_or(Err(AppendRefused::OutcomeUnknown))
             .map_err(|refused| self.actor.leadership().not_appended(refused))?;
-        Ok(())
+        Ok(match appended {
+            Appended::Committed { base, .. } | Appended::Duplicate { base, .. } => base,
+            Appended::Accepted => expected.unwrap_or(before),
+        })
     }
 }
 
@@ -175,13 +179,18 @@ pub(crate) async fn headers(
     shard: ShardIndex,
     start: Offset,
 ) -> Option<Bytes> {
-    let spec = shared.find(id).await?.spec();
+    let handle = shared.find(id).await?;
+    let spec = handle.spec();
     let directory = shared.shards.log_spec(&spec, shard).ok()?.directory;
     let disk = Arc::clone(&shared.shards.store.as_ref()?.disk);
     let reading = tokio::task::spawn_blocking(move || {
         log_start::trim_headers(disk.as_ref(), &directory, start)
     });
-    reading.await.ok()?
+    match reading.await.ok()? {
+        // This replica may have been made after the trim's record left the disk.
+        None => Box::pin(handle.open_actor(shard)?.uploaded_trim_headers(start)).await,
+        found => found,
+    }
 }
 
 fn invalid(reason: &str, message: &str) -> Failure {

@@ -63,6 +63,9 @@ const STANDBY_INTERVAL: Duration = Duration::from_secs(2);
 /// How often retention is applied.
 const RETENTION_INTERVAL: Duration = Duration::from_secs(10);
 
+/// How often shards with history are checked for records to upload or release, and objects to delete.
+const HISTORY_INTERVAL: Duration = Duration::from_secs(1);
+
 /// How often compacted streams are checked.
 const COMPACTION_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -439,6 +442,7 @@ impl Running {
         });
         self.every(COMPACTION_INTERVAL, |shared| shared.shards.compact());
         self.every(RETENTION_INTERVAL, |shared| shared.shards.sift());
+        self.every(HISTORY_INTERVAL, |shared| shared.shards.tend_history());
         self.every(RETENTION_INTERVAL, |shared| {
             shared.coordinators.sweep(&shared.names.catalogue())
         });

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use felix_engine::transactions::{AbortBlock, AbortList, AbortReplay, Aborts};
-use felix_engine::{Batch, BatchKind, Page};
+use felix_engine::{Batch, BatchKind};
 use felix_journal::{Disk, DiskError, LogReader, durable};
 use felix_model::transaction::placeholder;
 use felix_model::{BatchHeader, Offset};
@@ -18,9 +18,6 @@ use super::shard::StreamActor;
 use crate::logs::log::{Log, RecoveryError, replay_all};
 
 const EXTENSION: &str = ".aborted";
-
-/// The most attempts at a read. A read is repeated if compaction or retention changes the log while it runs.
-const ATTEMPTS: usize = 3;
 
 /// Why the broker cannot tell whether a batch is aborted. Readers must not be shown the batch.
 #[derive(Debug, thiserror::Error)]
@@ -118,6 +115,8 @@ pub(crate) struct AbortLookup<'a> {
     /// Compaction had removed all aborted records below this offset by the time the batches were read.
     cleaned_to: Offset,
     loaded: BTreeMap<AbortBlock, Arc<AbortList>>,
+    /// For batches from the history store: the first offsets of the aborted ones, in order.
+    listed: Option<Vec<Offset>>,
 }
 
 impl<'a> AbortLookup<'a> {
@@ -127,6 +126,15 @@ impl<'a> AbortLookup<'a> {
             actor,
             cleaned_to: Offset::ZERO,
             loaded: BTreeMap::new(),
+            listed: None,
+        }
+    }
+
+    /// A lookup for batches that come from the history store, which lists the aborted ones.
+    pub(super) fn for_store(actor: &'a StreamActor, aborted: Vec<Offset>) -> Self {
+        Self {
+            listed: Some(aborted),
+            ..Self::for_memory(actor)
         }
     }
 
@@ -144,6 +152,9 @@ impl<'a> AbortLookup<'a> {
             return Ok(false);
         }
         let base = batch.base();
+        if let Some(listed) = &self.listed {
+            return Ok(listed.binary_search(&base).is_ok());
+        }
         // Check everything again after loading a file, because the shard may have changed during the load.
         loop {
             let missing = self.actor.with_aborts(|aborts, oldest| {
@@ -170,10 +181,9 @@ impl<'a> AbortLookup<'a> {
         let missing = || RecoveryError::from("the shard has no log");
         let (files, log) = files.zip(log).ok_or_else(missing)?;
         let list = files.load(block, &log.reader())?;
-        // Read the start offset from the log too, because a closed shard stops updating its own copy.
-        let oldest = log.reader().start();
-        if batch.next_offset() <= oldest {
-            return Err(OutcomeUnknown::BelowStart { oldest });
+        // The batch may have left the disk, and a rebuilt list would then miss it. It may still be in the history store.
+        if batch.next_offset() <= log.reader().start() {
+            return Err(OutcomeUnknown::Overtaken);
         }
         self.loaded.retain(|it, _| it.offsets().end > batch.base());
         self.loaded.insert(block, list);
@@ -182,7 +192,7 @@ impl<'a> AbortLookup<'a> {
 
     /// Replaces each aborted batch with a control batch that has the same offsets. Truncates the page at the first
     /// control batch that follows a data batch, because a delivery ends there.
-    fn hide(&mut self, batches: &mut Vec<Arc<Batch>>) -> Result<(), OutcomeUnknown> {
+    pub(super) fn hide(&mut self, batches: &mut Vec<Arc<Batch>>) -> Result<(), OutcomeUnknown> {
         let (mut used, mut has_records) = (0, false);
         for batch in batches.iter_mut() {
             if let Some(bytes) = batch.log().filter(|_| batch.is_transactional) {
@@ -200,28 +210,5 @@ impl<'a> AbortLookup<'a> {
         }
         batches.truncate(used);
         Ok(())
-    }
-}
-
-/// Reads a page and hides its aborted records. The shard alone cannot do this, because it keeps only recent aborts in
-/// memory. Blocking.
-pub(super) fn committed_page(actor: &StreamActor, log: &Log, read: impl Fn() -> Page) -> Page {
-    let mut attempts = 0;
-    loop {
-        let mut lookup = AbortLookup::for_log(actor, log);
-        let mut page = read();
-        let (Page::Batches(batches) | Page::Sparse { batches, .. }) = &mut page else {
-            return page;
-        };
-        attempts += 1;
-        match lookup.hide(batches) {
-            Ok(()) => return page,
-            Err(OutcomeUnknown::BelowStart { oldest }) => return Page::BelowStart { oldest },
-            Err(OutcomeUnknown::Overtaken) if attempts < ATTEMPTS => {}
-            Err(error) => {
-                tracing::error!(%error, "failed to read the log for a reader");
-                return Page::Unreadable;
-            }
-        }
     }
 }

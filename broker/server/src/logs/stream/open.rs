@@ -6,6 +6,7 @@ use felix_engine::{Overflow, ProducerTable, Shard, ShardOptions};
 use felix_model::ShardIndex;
 
 use super::aborts::AbortFiles;
+use super::history::Remote;
 use super::log_start::recover_start;
 use super::marker::Marker;
 use super::shard::{Stream, StreamActor};
@@ -36,13 +37,15 @@ impl Streams {
         let (log, end) = (&opened.log, opened.end);
         let mut options = opened.shard_options();
         // Followers write their marker files late, so in a cluster a log may have producers even without the marker.
-        let producers = if self.cluster().is_some() || Marker::Producers.is_at(store, &directory) {
+        let is_replayed = self.cluster().is_some() || spec.may_have_history;
+        let producers = if is_replayed || Marker::Producers.is_at(store, &directory) {
             handle.recover_producers(store, shard, &log.reader(), &options)?
         } else {
             ProducerTable::new(options.limits.producers_max)
         };
         let kept = recover_start(store.disk.as_ref(), &directory, end)?;
-        options.start = opened.start.max(kept);
+        let first = producers.remote.map_or(opened.start, |(_, it)| it.start);
+        options.start = first.max(kept);
         let mut state = None;
         if Marker::Commits.is_at(store, &directory) {
             let standby = &handle.state(shard).ok_or("no such shard")?.standby;
@@ -62,9 +65,12 @@ impl Streams {
         let is_plain = core.transactions().is_unused();
         let core = core
             .with_visible_end(if is_plain { opened.visible_end() } else { end })
+            .with_uploaded_ends()
             .with_start_records(opened.end_before_takeovers());
         let mut stream = Stream::new(core, state);
         stream.abort_files = Some(Arc::new(AbortFiles::new(&store.disk, &directory)));
+        let remote = |store| Arc::new(Remote::new(store, &self.metrics, &spec, shard));
+        stream.remote = self.store.as_ref().map(remote);
         let actor = StreamActor::start(stream, Some(log.clone()), &self.timers);
         self.open_group_log_if_there(handle, &spec, (shard, end), &actor)?;
         if let Err(error) = self.record_for_newcomers(&spec, shard, &actor) {

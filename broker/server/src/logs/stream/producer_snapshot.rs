@@ -162,6 +162,8 @@ fn recover(
     if rebuild(log, *saved..options.end, &mut producers, archive)? {
         Marker::Commits.set(store, directory)?;
     }
+    // A history record leaves the disk only after all its pieces have expired, or after a newer record.
+    producers.remote.take_if(|(at, _)| *at < log.start());
     // Tell the table how far compaction got, because the replay did not see the aborted records that were removed.
     producers.transactions.forget_compacted(log.cleaned_to());
     if has_removed_begin(log, &producers)? {

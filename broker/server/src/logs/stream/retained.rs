@@ -155,6 +155,29 @@ impl Streams {
         Ok(())
     }
 
+    /// Records the idempotency keys of the commits below `offset`, so that those commits can leave the disk. Blocking.
+    pub(super) fn record_keys(
+        self: &Arc<Self>,
+        (handle, shard, actor): &Served<StreamSpec>,
+        offset: Offset,
+    ) -> Result<(), RecoveryError> {
+        let recorded = |it: &Retained| it.keys.last().map(|(_, known)| known.offset.plus(1));
+        let mut change = Retained {
+            start: offset,
+            ..Retained::default()
+        };
+        actor.carry_keys(actor.retained(recorded).unwrap_or_default(), &mut change);
+        // The log's start stays where it is.
+        change.start = Offset::ZERO;
+        if change.keys.is_empty() {
+            return Ok(actor
+                .group_log()
+                .map_or(Ok(()), |log| log.flush().map(drop))?);
+        }
+        let groups = self.runtime.block_on(self.open_groups(handle, *shard))?;
+        Recording::begin(&groups, change).wait()
+    }
+
     /// Builds the next retention record, if one is needed. One is needed if the start offset has risen, or if a record
     /// was appended before `due_below` and its append time is not recorded yet. Blocking.
     fn change(

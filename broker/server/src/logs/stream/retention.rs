@@ -95,6 +95,12 @@ impl Streams {
             .collect()
     }
 
+    /// The retention limits that apply to a shard.
+    pub(super) fn limits_of(&self, spec: &StreamSpec, actor: &StreamActor) -> RetentionPolicy {
+        let limits = spec.retention().filter(|_| !self.is_exempt(spec, actor));
+        limits.unwrap_or_default()
+    }
+
     /// The start offset that a shard's retention limits call for. Blocking.
     fn first_retained(
         &self,
@@ -110,7 +116,13 @@ impl Streams {
             }
             policy = RetentionPolicy::default();
         }
-        let by_log = log_of(actor)?.first_retained(policy, now, marks.stable)?;
+        let log = log_of(actor)?;
+        let by_log = log.first_retained(policy, now, marks.stable)?;
+        // The journal answers with its own start if nothing on disk has expired. Older records may be in the store.
+        let by_log = match by_log > log.reader().start() {
+            true => by_log,
+            false => actor.first_retained_in_store(policy, now),
+        };
         // This broker may have copied records long after they were appended, so also use the append times that earlier
         // leaders recorded.
         let by_record = policy.max_age_ms.map_or(Offset::ZERO, |age| {
@@ -189,12 +201,12 @@ fn await_record(actor: &StreamActor, begun: Begun) -> Result<(), RecoveryError> 
     }
 }
 
-/// Frees the disk space below a shard's start. Does nothing if the entity state may need commits in that range. In that
-/// case `sift` compacts the range.
-fn free(actor: &StreamActor) -> Result<(), RecoveryError> {
-    let (marks, log) = (actor.marks(), log_of(actor)?);
+/// Frees the disk space of the records that are removed or may leave the disk. Does nothing if the entity state may
+/// need commits in that range. In that case `sift` compacts the range.
+pub(super) fn free(actor: &StreamActor) -> Result<(), RecoveryError> {
+    let log = log_of(actor)?;
     // A replay needs the `Begin` of every open transaction, even after a trim.
-    let start = marks.start.min(marks.stable);
+    let start = actor.unneeded_on_disk().min(actor.marks().stable);
     if log.reader().start() >= start || actor.has_state() {
         return Ok(());
     }
@@ -207,6 +219,6 @@ fn free(actor: &StreamActor) -> Result<(), RecoveryError> {
     Ok(log.forget_before(start)?)
 }
 
-fn log_of(actor: &StreamActor) -> Result<Log, RecoveryError> {
+pub(super) fn log_of(actor: &StreamActor) -> Result<Log, RecoveryError> {
     Ok(actor.log().ok_or("the shard has no log")?)
 }

@@ -9,7 +9,7 @@ use std::sync::{Arc, Weak};
 use felix_engine::groups::{FeedId, limits::PULL_BYTES};
 use felix_engine::state::{CommitRefused, Committed, StateAnswer, StateView};
 use felix_engine::{
-    AckWhen, Append, AppendRefused, Appended, Batch, Draft, Effect, Input, Page, Produced,
+    AckWhen, Append, AppendRefused, Appended, Batch, Draft, Effect, Input, Produced,
     ProducerSnapshot, ReaderId, ReaderView, Shard, Start, Ticket,
 };
 use felix_journal::compact::Emptied;
@@ -18,12 +18,13 @@ use slab::Slab;
 use tokio::sync::Notify;
 
 pub(crate) use self::commits::{KeptState, Saved, read_commit};
-use super::aborts::{AbortFiles, committed_page};
+use super::aborts::AbortFiles;
+use super::history::Remote;
 use crate::clock::now;
 use crate::logs::driver::{self, Driver, Io, Link, StateMachine};
 use crate::logs::log::{Log, Marks};
 use crate::logs::mailbox::ReaderEvent;
-use crate::logs::readers::{Readable, Reader, Readers};
+use crate::logs::readers::{PageAsk, Readable, Reader, Readers};
 use crate::logs::timers::Due;
 use crate::logs::work_queue::shard::QueueActor;
 
@@ -107,6 +108,8 @@ pub(crate) struct Stream {
     pub(super) emptied: Option<Emptied>,
     /// The files that hold older aborted transactions. `None` for an in-memory shard.
     pub(super) abort_files: Option<Arc<AbortFiles>>,
+    /// The shard's part of the history store. `None` for an in-memory shard.
+    pub(super) remote: Option<Arc<Remote>>,
 }
 
 impl StateMachine for Stream {
@@ -200,8 +203,8 @@ impl Readable for Stream {
         self.perform_effects(io);
     }
 
-    fn page(driver: &StreamActor, log: &Log, read: impl Fn() -> Page) -> Page {
-        committed_page(driver, log, read)
+    fn read_page(io: &Io<Self>, reader: ReaderId, ask: PageAsk) {
+        io.spawn(move |actor| actor.serve_page(reader, ask));
     }
 
     fn group_log(driver: &StreamActor) -> Option<Log> {
@@ -238,6 +241,7 @@ impl Stream {
             has_warned_of_commits: false,
             emptied: None,
             abort_files: None,
+            remote: None,
             core,
         }
     }
@@ -342,6 +346,16 @@ impl StreamActor {
     /// The offset after the last record that readers can see.
     pub(crate) fn visible_end(&self) -> Offset {
         self.lock().core.visible_end()
+    }
+
+    /// Whether a conditional append that expects `offset` would find the log's end there.
+    pub(crate) fn ends_at(&self, offset: Offset) -> bool {
+        self.lock().core.is_end(offset)
+    }
+
+    /// Whether the shard is closing or closed.
+    pub(crate) fn is_closed(&self) -> bool {
+        self.lock().core.close_reason().is_some()
     }
 
     /// The shard's groups, if they are open.

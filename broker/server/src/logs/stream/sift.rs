@@ -40,7 +40,7 @@ impl Streams {
             return Ok(());
         };
         let (reader, marks) = (log.reader(), actor.marks());
-        let start = marks.start.min(marks.stable);
+        let start = actor.unneeded_on_disk().min(marks.stable);
         let sifted = reader.bytes_below(*files.sifted_to.lock());
         let unsifted = reader.bytes_below(start).saturating_sub(sifted);
         if log.is_held() || !is_worth_freeing(unsifted, reader.bytes()) {
@@ -91,7 +91,7 @@ impl Streams {
     }
 }
 
-/// Keeps all records at or above a shard's start, and the earlier commits that its entity state needs.
+/// Keeps all records that readers need on disk, and the earlier commits that its entity state needs.
 pub(super) struct NeededByState<'a> {
     actor: &'a StreamActor,
     pub(super) start: Offset,
@@ -102,7 +102,7 @@ impl<'a> NeededByState<'a> {
     pub(super) fn of(actor: &'a StreamActor) -> Self {
         Self {
             actor,
-            start: actor.marks().start,
+            start: actor.unneeded_on_disk(),
             sieve: Sieve::default(),
         }
     }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use felix_auth::Action;
-use felix_journal::ReadRefused;
+use felix_journal::TimeScope;
 use felix_model::native::Times;
 use felix_model::{Offset, StreamId, payloads_from_records};
 use felix_wire::error::{Code, Failure, Retry};
@@ -13,10 +13,10 @@ use felix_wire::message::{
 };
 
 use super::subscribe::open_shard;
-use crate::errors::unreadable_at;
 use crate::limits::{READ_BYTES_MAX, READ_RECORDS_MAX};
-use crate::logs::log::Log;
+use crate::logs::readers::PageAsk;
 use crate::logs::stream::aborts::{AbortLookup, OutcomeUnknown};
+use crate::logs::stream::read::ReadFailed;
 use crate::logs::stream::shard::StreamActor;
 use crate::operations::permissions::check_stream;
 use crate::protocol::events::{NotDeliverable, micros};
@@ -30,16 +30,13 @@ pub(crate) async fn offset_for_time(
     let id = state
         .client
         .stream_id(&ask.tenant_id, &ask.namespace, &ask.stream)?;
-    let (actor, log) = durable_shard(state, &id, ask.shard).await?;
-    let marks = actor.marks();
+    let actor = durable_shard(state, &id, ask.shard).await?;
     // Records have millisecond timestamps, so round the time up.
     let time_ms = i64::try_from(ask.at_micros.div_ceil(1000)).unwrap_or(i64::MAX);
-    let found = blocking(move || log.reader().offset_for_time(time_ms, marks.stable)).await?;
-    // The log may still hold records below the start.
-    let offset = found.map_err(unreadable)?.and_then(|point| {
-        let offset = point.offset.max(marks.start);
-        (offset < actor.visible_end()).then_some(offset.0)
-    });
+    let finding = actor.find_time(TimeScope::Records, time_ms, actor.marks().stable);
+    let found = Box::pin(finding).await.map_err(ReadFailed::into_failure)?;
+    let offset =
+        found.and_then(|point| (point.offset < actor.visible_end()).then_some(point.offset.0));
     Ok(OffsetValue {
         offset,
         request_id: ask.request_id,
@@ -64,7 +61,7 @@ async fn read_page(
     id: &StreamId,
     ask: &StreamRead,
 ) -> Result<Message, Failure> {
-    let (actor, log) = durable_shard(state, id, ask.shard).await?;
+    let actor = durable_shard(state, id, ask.shard).await?;
     let marks = actor.marks();
     let cursor = |reason, available: Offset| {
         Message::from(SubscribeCursorError {
@@ -91,24 +88,27 @@ async fn read_page(
         records: Vec::new(),
         next: from,
         until,
-        stable: marks.stable,
         records_max: bound(u64::from(ask.max_records), READ_RECORDS_MAX),
         bytes_left: bound(ask.max_bytes, READ_BYTES_MAX),
     };
     if from < until {
-        let read = blocking(move || page.fill(&actor, &log).map(|()| page)).await?;
-        page = match read {
-            Ok(page) => page,
-            Err(
-                PageFailed::Read(ReadRefused::BelowStart { oldest })
-                | PageFailed::Outcome(OutcomeUnknown::BelowStart { oldest }),
-            ) => {
+        let wanted = PageAsk {
+            from,
+            max_bytes: u32::try_from(page.bytes_left).unwrap_or(u32::MAX),
+            // Unlike `until`, the stable mark never lies inside a batch.
+            until: marks.stable,
+        };
+        let reading = actor.read(wanted, move |read, lookup| {
+            page.fill(read, lookup).map(|()| page)
+        });
+        page = match reading.await {
+            Ok(Ok(page)) => page,
+            Err(ReadFailed::BelowStart { oldest })
+            | Ok(Err(PageFailed::Outcome(OutcomeUnknown::BelowStart { oldest }))) => {
                 return Ok(cursor(CursorReason::TooOld, oldest));
             }
-            Err(PageFailed::Read(ReadRefused::Damaged(damage))) => {
-                return Err(unreadable_at(damage.offset));
-            }
-            Err(error) => return Err(unreadable(error)),
+            Ok(Err(error)) => return Err(unreadable(error)),
+            Err(failed) => return Err(failed.into_failure()),
         };
     }
     let Page { records, next, .. } = page;
@@ -133,8 +133,6 @@ struct Page {
     next: Offset,
     /// The exclusive end of the requested range. It may lie inside a batch.
     until: Offset,
-    /// The stable mark. It never lies inside a batch.
-    stable: Offset,
     records_max: usize,
     bytes_left: usize,
 }
@@ -142,17 +140,17 @@ struct Page {
 #[derive(Debug, thiserror::Error)]
 enum PageFailed {
     #[error(transparent)]
-    Read(#[from] ReadRefused),
-    #[error(transparent)]
     Batch(#[from] NotDeliverable),
     #[error(transparent)]
     Outcome(#[from] OutcomeUnknown),
 }
 
 impl Page {
-    fn fill(&mut self, actor: &StreamActor, log: &Log) -> Result<(), PageFailed> {
-        let mut lookup = AbortLookup::for_log(actor, log);
-        let page = log.reader().read(self.next, self.bytes_left, self.stable)?;
+    fn fill(
+        &mut self,
+        page: felix_journal::Page,
+        mut lookup: AbortLookup<'_>,
+    ) -> Result<(), PageFailed> {
         for batch in page.batches {
             let runs = payloads_from_records(&batch, self.next).map_err(NotDeliverable::from)?;
             let end = runs.header().next_offset();
@@ -197,25 +195,17 @@ async fn durable_shard(
     state: &StreamState,
     id: &StreamId,
     shard: u32,
-) -> Result<(Arc<StreamActor>, Log), Failure> {
+) -> Result<Arc<StreamActor>, Failure> {
     check_stream(&state.client.principal, Action::StreamSubscribe, id)?;
     let (_, actor) = open_shard(state, id, shard).await?;
-    let log = actor.log().ok_or_else(|| {
+    actor.log().ok_or_else(|| {
         Failure::new(
             Code::InvalidRequest,
             "the stream is in memory and has no log to read",
         )
         .with_reason("not_durable")
     })?;
-    Ok((actor, log))
-}
-
-async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> T + Send + 'static,
-) -> Result<T, Failure> {
-    tokio::task::spawn_blocking(work).await.map_err(|_| {
-        Failure::new(Code::Internal, "the read was interrupted").with_retry(Retry::Retry)
-    })
+    Ok(actor)
 }
 
 fn unreadable(error: impl std::fmt::Display) -> Failure {

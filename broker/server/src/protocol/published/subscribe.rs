@@ -16,7 +16,6 @@ use felix_wire::negotiate::Ending;
 
 use super::egress::{Egress, NotStarted, Reader, Stop, open_event_stream};
 use crate::errors::closed;
-use crate::logs::position;
 use crate::logs::spec::Spec;
 use crate::logs::stream::shard::{Stream, StreamActor};
 use crate::logs::stream::{Kind, StreamSpec};
@@ -80,7 +79,7 @@ async fn begin(
     let log = positions.then(|| actor.log_id(spec.incarnation));
     let mut reset = None;
     if let (Some(log), Some(known), Start::Offset(offset)) = (log, ask.log, start) {
-        reset = position::check((actor.log(), actor.marks()), log, (known, offset)).await?;
+        reset = actor.check_position(log, (known, offset)).await?;
         start = match reset {
             // Ask for the earliest record instead of an offset, because retention may move the start before the reader
             // attaches.

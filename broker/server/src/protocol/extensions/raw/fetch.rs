@@ -1,7 +1,9 @@
 //! Fetches whole batches from many shards. Batches in memory are returned at once, and the log is read on a blocking
-//! thread. A fetch that finds too few bytes waits for more.
+//! thread. Reads from the history store run in the background, and a fetch takes those that are ready. A fetch that
+//! finds too few bytes waits for more.
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -16,16 +18,19 @@ use felix_wire::extension::raw::{
 use felix_wire::extension::requests::List;
 use felix_wire::extension::transactions::Aborted;
 use felix_wire::publish::Names;
-use tokio::time::Instant;
+use tokio::sync::Notify;
+use tokio::time::{Instant, timeout_at};
 
-use super::lookup::{blocking, end_of};
+use super::lookup::end_of;
 use super::shards::Shard;
 use super::view::View;
 use super::watch::Watch;
 use crate::errors::check_generation;
 use crate::limits::{FETCH_BYTES_MAX, FETCH_SHARDS_MAX, FETCH_WAIT_MAX, FETCHED_UNREAD_BYTES};
-use crate::logs::log::Marks;
+use crate::logs::log::{Marks, page_of};
+use crate::logs::readers::PageAsk;
 use crate::logs::stream::aborts::AbortLookup;
+use crate::logs::stream::read::ReadFailed;
 use crate::logs::stream::shard::StreamActor;
 use crate::operations::shared::Shared;
 use crate::protocol::events::log;
@@ -34,6 +39,22 @@ use crate::protocol::stream::StreamState;
 
 /// The largest batch that fits a frame together with the other fields of a fetch reply.
 const BATCH_BYTES_MAX: usize = felix_wire::limits::PAYLOAD_BYTES_MAX - 2 * 1024 * 1024;
+
+/// The most shards that one fetch reads from the history store. The others get their turn in later fetches.
+const STORE_READS_MAX: usize = 64;
+
+/// How long a fetch waits for its reads from the history store, even if it could answer. Otherwise a short wait, or a
+/// busy shard in the same fetch, would leave out batches that are already cached.
+const STORE_GRACE: Duration = Duration::from_millis(20);
+
+/// A fetch's reads from the history store. They outlive the fetch, so that the next one finds their batches cached.
+#[derive(Debug, Default)]
+struct StoreReads {
+    /// The result of each read, by the index of its target.
+    results: BTreeMap<usize, Arc<OnceLock<Result<ShardBatches, RawError>>>>,
+    /// Notified when a read ends.
+    waker: Arc<Notify>,
+}
 
 /// One requested shard, or the error from looking it up.
 #[derive(Debug)]
@@ -64,7 +85,7 @@ struct Collected {
 }
 
 /// The result from one shard.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct ShardBatches {
     marks: Marks,
     batches: Vec<Bytes>,
@@ -148,17 +169,20 @@ async fn prepare(
 
 /// Answers a fetch that has to wait for the log, for a shard to be opened, or for a commit.
 async fn wait_and_answer(fetch: Fetch, caller: Caller, deadline: Instant) {
-    let mut watch = None;
+    let (mut watch, mut reads) = (None, StoreReads::default());
     loop {
         let has_room = caller.unsent() < FETCHED_UNREAD_BYTES;
-        let found = fetch.read_all(has_room).await;
+        if has_room {
+            fetch.start_store_reads(&mut reads).await;
+        }
+        let found = fetch.read_all(has_room, &reads).await;
         let over = Instant::now() >= deadline;
         if found.has_error || found.bytes >= fetch.min_bytes || over {
             return answer(caller, found, fetch.view);
         }
         match &watch {
             // Read again at once, to catch commits between the first read and the start of the watch.
-            None => watch = Some(Watch::new(found.actors.iter())),
+            None => watch = Some(Watch::new(found.actors.iter(), Arc::clone(&reads.waker))),
             Some(watch) => {
                 watch.woken(deadline).await;
             }
@@ -186,10 +210,38 @@ impl Fetch {
         Some(collected)
     }
 
+    /// Starts a read for each open shard whose batches are in the history store, and waits briefly for the new reads.
+    async fn start_store_reads(&self, reads: &mut StoreReads) {
+        let (before, view) = (reads.results.len(), self.view);
+        for (index, Target { ask, shard }) in self.targets.iter().enumerate() {
+            if reads.results.len() < STORE_READS_MAX
+                && !reads.results.contains_key(&index)
+                && let Ok(shard) = shard
+                && let Some(actor) = shard.handle.open_actor(shard.index)
+                && actor.is_in_store(Offset(ask.offset))
+            {
+                let result = Arc::clone(reads.results.entry(index).or_default());
+                let (from, waker) = (Offset(ask.offset), Arc::clone(&reads.waker));
+                let budget = self.budget(&Collected::default(), ask);
+                tokio::spawn(async move {
+                    let found = read(&actor, from, budget, view).await;
+                    result.get_or_init(|| found);
+                    waker.notify_one();
+                });
+            }
+        }
+        if reads.results.len() > before {
+            let until = Instant::now() + STORE_GRACE;
+            while reads.results.values().any(|result| result.get().is_none())
+                && timeout_at(until, reads.waker.notified()).await.is_ok()
+            {}
+        }
+    }
+
     /// Collects batches from all shards, opening them and reading their logs as needed.
-    async fn read_all(&self, has_room: bool) -> Collected {
+    async fn read_all(&self, has_room: bool, reads: &StoreReads) -> Collected {
         let mut collected = Collected::default();
-        for Target { ask, shard } in &self.targets {
+        for (index, Target { ask, shard }) in self.targets.iter().enumerate() {
             let shard = match shard {
                 Ok(shard) => shard,
                 Err(error) => {
@@ -211,9 +263,11 @@ impl Fetch {
             };
             match divergence(&actor, ask).await {
                 Ok(None) => {
+                    let from = Offset(ask.offset);
                     let result = match read_memory(&actor, ask, budget, self.view) {
                         Some(result) => result,
-                        None => read(&actor, ask, budget, self.view).await,
+                        None if actor.is_in_store(from) => reads.ready(index, &actor, budget),
+                        None => read(&actor, from, budget, self.view).await,
                     };
                     collected.take(result, ask, self.view);
                 }
@@ -232,6 +286,27 @@ impl Fetch {
             // The first shard with data returns at least one batch, whatever its size.
             one_at_least: collected.bytes == 0,
         }
+    }
+}
+
+impl StoreReads {
+    /// The result of a target's read if it has ended and fits the budget, or else no batches.
+    fn ready(
+        &self,
+        index: usize,
+        actor: &StreamActor,
+        budget: Budget,
+    ) -> Result<ShardBatches, RawError> {
+        let result = self.results.get(&index).and_then(|result| result.get());
+        let found = result.cloned().transpose()?.filter(|found| {
+            budget.one_at_least
+                || found.batches.iter().map(Bytes::len).sum::<usize>() <= budget.bytes
+        });
+        Ok(found.unwrap_or_else(|| ShardBatches {
+            marks: actor.marks(),
+            batches: Vec::new(),
+            aborted: Vec::new(),
+        }))
     }
 }
 
@@ -342,14 +417,14 @@ async fn divergence(
     actor: &Arc<StreamActor>,
     ask: &FetchShard,
 ) -> Result<Option<EpochEnd>, RawError> {
-    let (Some(of), Some(log)) = (ask.last_generation, actor.log()) else {
+    let (Some(of), Some(_)) = (ask.last_generation, actor.log()) else {
         return Ok(None);
     };
     if !is_from_earlier_generation(ask, actor) {
         return Ok(None);
     }
-    let (marks, reader) = (actor.marks(), log.reader());
-    let end = blocking(move || end_of(&reader, of, marks.start, marks.committed)).await?;
+    let marks = actor.marks();
+    let end = end_of(actor, of).await?;
     let is_before = |number: i64, other: u64| u64::try_from(number).is_ok_and(|it| it < other);
     let diverges = is_before(end.generation, of) || is_before(end.end, ask.offset);
     // Divergence at or below the log's start cannot be detected, because those records are gone.
@@ -424,27 +499,31 @@ fn raw(batch: &Batch) -> Result<Bytes, RawError> {
 /// Reads a shard's log.
 async fn read(
     actor: &Arc<StreamActor>,
-    ask: &FetchShard,
+    from: Offset,
     budget: Budget,
     view: View,
 ) -> Result<ShardBatches, RawError> {
-    let Some(log) = actor.log() else {
+    if actor.log().is_none() {
         // An in-memory stream has no log, so records that have left memory are gone.
         return Err(RawError::OffsetOutOfRange);
+    }
+    let ask = PageAsk {
+        from,
+        max_bytes: budget.bytes as u32,
+        until: view.until(&actor.marks()),
     };
-    let actor = Arc::clone(actor);
-    let (from, max_bytes) = (Offset(ask.offset), budget.bytes as u32);
-    let reading = tokio::task::spawn_blocking(move || {
-        let lookup = AbortLookup::for_log(&actor, &log);
-        match log.page(from, max_bytes, view.until(&actor.marks())) {
-            Page::Batches(batches) | Page::Sparse { batches, .. } => {
-                found(lookup, (actor.marks(), view), &batches, budget)
-            }
-            Page::BelowStart { .. } => Err(RawError::OffsetOutOfRange),
-            Page::Unreadable => Err(RawError::StorageError),
+    let shard = Arc::clone(actor);
+    let reading = actor.read(ask, move |page, lookup| match page_of(page) {
+        Page::Batches(batches) | Page::Sparse { batches, .. } => {
+            found(lookup, (shard.marks(), view), &batches, budget)
         }
+        Page::BelowStart { .. } | Page::Unreadable => Err(RawError::StorageError),
     });
-    reading.await.unwrap_or(Err(RawError::StorageError))
+    match reading.await {
+        Ok(found) => found,
+        Err(ReadFailed::BelowStart { .. }) => Err(RawError::OffsetOutOfRange),
+        Err(_) => Err(RawError::StorageError),
+    }
 }
 
 fn answer(caller: Caller, found: Collected, view: View) {

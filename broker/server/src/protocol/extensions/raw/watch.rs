@@ -16,8 +16,10 @@ pub(super) struct Watch {
 }
 
 impl Watch {
-    pub(super) fn new<'a>(actors: impl Iterator<Item = &'a Arc<StreamActor>>) -> Self {
-        let waker = Arc::new(Notify::new());
+    pub(super) fn new<'a>(
+        actors: impl Iterator<Item = &'a Arc<StreamActor>>,
+        waker: Arc<Notify>,
+    ) -> Self {
         Self {
             _shards: actors.map(|actor| actor.watch(&waker)).collect(),
             waker,

@@ -1,0 +1,321 @@
+//! Lists, verifies and skips a shard's objects, and resumes its deletions, for operators and backups.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Instant;
+
+use felix_engine::remote::{
+    DeletionPause, MANIFEST_BYTES_MAX, Manifest, ObjectKind, Place, Planner, RemoteRecord,
+    RoundLimits, Span,
+};
+use felix_model::Offset;
+use felix_store::PieceRef;
+use felix_wire::error::{Code, Failure, Retry};
+
+use super::objects::Miss;
+use super::worker::{Job, Worker};
+use super::{Damage, Remote};
+use crate::logs::log::{RecoveryError, replay_all};
+use crate::logs::registry::Served;
+use crate::logs::stream::read::{ReadFailed, blocking};
+use crate::logs::stream::shard::StreamActor;
+use crate::logs::stream::{StreamSpec, Streams};
+
+/// The most pieces that one call verifies, so that the call ends long before a client gives up on it.
+const VERIFIED_AT_ONCE: usize = 16;
+
+/// The objects that one history record depends on, by their names below the store's location.
+#[derive(Debug)]
+pub(crate) struct HistoryObjects {
+    pub(crate) manifest: String,
+    pub(crate) sections: Vec<String>,
+    pub(crate) pieces: Vec<PieceRef>,
+}
+
+impl Remote {
+    /// Downloads an object and checks it, without the read cache.
+    async fn verify(&self, object: Damage) -> Result<(), Miss> {
+        let Some(name) = object.object else {
+            return Ok(());
+        };
+        let (open, path) = (self.store.remote.reader()?, self.path(name));
+        let checked = if name.kind == ObjectKind::Piece {
+            let piece = PieceRef {
+                name: path,
+                bytes: object.bytes,
+                offsets: object.offsets.clone(),
+            };
+            open.store.verify_piece(&piece).await.map(drop)
+        } else {
+            let reading = open.store.get_sealed(&path, MANIFEST_BYTES_MAX as u64);
+            reading.await.map(drop)
+        };
+        checked.map_err(|error| self.miss(&error, object))?;
+        self.note_intact(name);
+        Ok(())
+    }
+
+    /// Checks a damaged object again. A manifest or section that is still in memory is written again.
+    async fn mend(&self, record: RemoteRecord, damage: &Damage) -> Result<(), Miss> {
+        let Some(name) = damage.object else {
+            return Err(Miss::gap(damage.offsets.clone()));
+        };
+        let bytes = match name.kind {
+            ObjectKind::Piece => return self.verify(damage.clone()).await,
+            ObjectKind::Manifest => self.manifest(record).await?.encode(),
+            ObjectKind::Section => {
+                let manifest = self.manifest(record).await?;
+                self.section(&manifest, name).await?.encode()
+            }
+        };
+        let (open, path) = (self.store.remote.writer()?, self.path(name));
+        let written = open.store.put_sealed(&path, &bytes).await;
+        written.map_err(|error| error.to_string())?;
+        self.note_intact(name);
+        Ok(())
+    }
+}
+
+impl StreamActor {
+    /// The objects that the newest history record below `end` depends on. `None` if there is no such record.
+    pub(crate) async fn history_objects(
+        &self,
+        end: Offset,
+    ) -> Result<Option<HistoryObjects>, Failure> {
+        let newest = self.newest_history_record();
+        let (Some((at, mut record)), Some(remote), Some(log)) = (newest, self.remote(), self.log())
+        else {
+            return Ok(None);
+        };
+        if at >= end {
+            let scan = move || {
+                let (log, mut last) = (log.reader(), None);
+                let scanned = replay_all(&log, log.start()..end, |batch| {
+                    last = RemoteRecord::parse(batch).or(last);
+                    Ok(())
+                });
+                scanned.map(|()| last)
+            };
+            let scanned = blocking(scan).await.map_err(ReadFailed::into_failure)?;
+            let Some(earlier) = scanned.map_err(failed)? else {
+                return Ok(None);
+            };
+            record = earlier;
+        }
+        let manifest = Box::pin(remote.manifest(record)).await.map_err(missed)?;
+        let listing = remote.ask(&manifest, |known| {
+            let pieces = manifest.pieces_from(manifest.start, known);
+            pieces.map(|span| span.map(|it| remote.piece(it))).collect()
+        });
+        let pieces: Vec<PieceRef> = Box::pin(listing).await.map_err(missed)?;
+        let sections = manifest.sections.iter().filter(|span| manifest.needs(span));
+        Ok(Some(HistoryObjects {
+            manifest: remote.path(record.manifest),
+            sections: sections.map(|span| remote.path(span.name)).collect(),
+            pieces,
+        }))
+    }
+
+    /// Downloads and checks the first few objects from `from` on, which is zero in the first call. Returns the number of
+    /// intact pieces, the damaged objects, and where to go on.
+    pub(crate) async fn verify_history(
+        &self,
+        from: Offset,
+    ) -> Result<(u64, Vec<String>, Option<Offset>), Failure> {
+        let Some(remote) = self.remote().filter(|_| self.history_record().is_some()) else {
+            return Ok((0, Vec::new(), None));
+        };
+        let verified = Box::pin(self.verify_objects(from)).await;
+        let (intact, next) = verified.map_err(ReadFailed::into_failure)?;
+        let (start, record) = (self.marks().start, self.history_record());
+        let mut damage = record.map_or_else(Vec::new, |record| remote.damage(start, &record));
+        damage.retain(|it| it.offsets.end > from && next.is_none_or(|next| it.offsets.end <= next));
+        let damaged = damage.iter().map(|it| remote.describe(it));
+        Ok((intact, damaged.collect(), next))
+    }
+
+    async fn verify_objects(&self, mut from: Offset) -> Result<(u64, Option<Offset>), ReadFailed> {
+        if from == Offset::ZERO {
+            let checking = self.in_store(|remote, record| async move {
+                remote.verify(Damage::of_manifest(&record)).await
+            });
+            pass_over_loss(checking.await)?;
+        }
+        let mut intact = 0;
+        // Each step asks the newest manifest, because rounds go on meanwhile.
+        for _ in 0..VERIFIED_AT_ONCE {
+            from = from.max(self.marks().start);
+            let manifest = pass_over_loss(self.uploaded_manifest().await)?.unwrap_or_default();
+            let Some(listed) = next_span(&manifest, from) else {
+                return Ok((intact, None));
+            };
+            let checking = self.in_store(move |remote, record| verify_next(remote, record, from));
+            match checking.await {
+                Ok(Some(end)) => (intact, from) = (intact + 1, end),
+                Ok(None) => return Ok((intact, None)),
+                Err(ReadFailed::Lost { offset }) => {
+                    from = self.end_of_damage(offset).unwrap_or(listed.offsets.end);
+                }
+                Err(ReadFailed::Unavailable(_)) if self.marks().start > from => {}
+                Err(failed) => return Err(failed),
+            }
+            // The pieces were found through a cached section, so check its object too.
+            if listed.name.kind == ObjectKind::Section && from >= listed.offsets.end {
+                let checking = self.in_store(|remote, _| {
+                    let section = Damage::of(&listed);
+                    async move { remote.verify(section).await }
+                });
+                pass_over_loss(checking.await)?;
+            }
+        }
+        Ok((intact, Some(from)))
+    }
+
+    /// The end of the damaged piece, section or gap that holds `offset`.
+    fn end_of_damage(&self, offset: Offset) -> Option<Offset> {
+        let remote = self.remote()?;
+        let state = remote.state.lock();
+        let holding = state
+            .damage
+            .iter()
+            .filter(|it| it.offsets.contains(&offset));
+        holding.map(|it| it.offsets.end).min()
+    }
+}
+
+/// The first section or piece that ends above `from`.
+fn next_span(manifest: &Manifest, from: Offset) -> Option<Span> {
+    let is_next = |span: &&Span| span.offsets.end > from && manifest.needs(span);
+    manifest.spans().find(is_next).cloned()
+}
+
+/// Checks the first piece that ends above `from`, and returns its end.
+async fn verify_next(
+    remote: Arc<Remote>,
+    record: RemoteRecord,
+    from: Offset,
+) -> Result<Option<Offset>, Miss> {
+    let manifest = remote.manifest(record).await?;
+    let next = remote.ask(&manifest, |known| manifest.locate(from, known));
+    match next.await? {
+        Place::Piece(span, _) => {
+            remote.verify(Damage::of(&span)).await?;
+            Ok(Some(span.offsets.end))
+        }
+        Place::Lost(offsets) => Err(Miss::gap(offsets)),
+        Place::Local(_) => Ok(None),
+        Place::Expired => Err(Miss::expired()),
+    }
+}
+
+/// Lets a check go on after a loss, which [`StreamActor::in_store`] has noted.
+fn pass_over_loss<T>(result: Result<T, ReadFailed>) -> Result<Option<T>, ReadFailed> {
+    match result {
+        Err(ReadFailed::Lost { .. }) => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+impl Streams {
+    /// Gives up the objects that were found missing or damaged and still are, so that readers pass over them. Returns
+    /// their offsets.
+    pub(crate) async fn skip_history(
+        self: &Arc<Self>,
+        served: &Served<StreamSpec>,
+    ) -> Result<Vec<Range<Offset>>, Failure> {
+        let Some(job) = self.job(served).await? else {
+            return Ok(Vec::new());
+        };
+        // Work in a separate task, so that a client that disconnects cannot cancel a round halfway.
+        let skipping = tokio::spawn(Box::pin(async move {
+            let mut worker = job.remote.worker.lock().await;
+            let skipped = job.skip(&mut worker).await;
+            // The next turn plans from the log's record, whether or not the skip is in it.
+            worker.planner = None;
+            skipped
+        }));
+        skipping.await.map_err(failed)?.map_err(failed)
+    }
+
+    /// Lets a shard delete from the store again after a loss.
+    pub(crate) async fn resume_history(
+        self: &Arc<Self>,
+        served: &Served<StreamSpec>,
+    ) -> Result<(), Failure> {
+        let Some(job) = self.job(served).await? else {
+            return Ok(());
+        };
+        let resuming = tokio::spawn(async move {
+            let mut worker = job.remote.worker.lock().await;
+            let pause = DeletionPause {
+                is_paused: false,
+                ..job.pause()
+            };
+            worker.list_at = Some(Instant::now());
+            match job.actor().history_record().filter(|it| it.pause != pause) {
+                Some(record) => job.append(record, pause).await,
+                None => Ok(()),
+            }
+        });
+        resuming.await.map_err(failed)?.map_err(failed)
+    }
+
+    async fn job(self: &Arc<Self>, served: &Served<StreamSpec>) -> Result<Option<Job>, Failure> {
+        let store = self.store.clone();
+        let losses = blocking(move || store.map(|store| store.list_losses())).await;
+        let losses = losses.map_err(ReadFailed::into_failure)?;
+        Ok(Job::new(self, served, &losses.unwrap_or_default()))
+    }
+}
+
+impl Job {
+    async fn skip(&self, worker: &mut Worker) -> Result<Vec<Range<Offset>>, RecoveryError> {
+        let (actor, remote) = (self.actor(), &self.remote);
+        let Some(record) = actor.history_record() else {
+            return Ok(Vec::new());
+        };
+        let (mut lost, mut pause) = (Vec::new(), self.pause());
+        let (mut manifest, start) = (None, actor.marks().start);
+        for damage in remote.damage(start, &record) {
+            match remote.mend(record, &damage).await {
+                Ok(()) => continue,
+                Err(Miss { why, damage: None }) => return Err(why.into()),
+                Err(_) => {}
+            }
+            let kind = damage.object.map(|name| name.kind);
+            if kind == Some(ObjectKind::Manifest) {
+                manifest = Some(Arc::new(Manifest::instead_of(&record)));
+            }
+            // The pieces of a lost manifest or section may be intact, and an operator may want to recover them.
+            pause.is_paused |= matches!(kind, Some(ObjectKind::Manifest | ObjectKind::Section));
+            lost.push(damage.offsets);
+        }
+        if lost.is_empty() {
+            return Ok(lost);
+        }
+        let manifest = match manifest {
+            Some(empty) => empty,
+            None => actor.uploaded_manifest().await?,
+        };
+        let committed = Some((record, manifest));
+        let mut planner = Planner::new(actor.generation(), committed, RoundLimits::default());
+        for offsets in &lost {
+            planner.skip(offsets.clone());
+        }
+        worker.planner = Some(planner);
+        Box::pin(self.round(worker, pause)).await?;
+        tracing::warn!(shard = remote.prefix, offsets = ?lost, "an operator gave up records that the history store lacks");
+        Ok(lost)
+    }
+}
+
+fn failed(error: impl std::fmt::Display) -> Failure {
+    Failure::new(Code::Storage, error.to_string()).with_retry(Retry::Retry)
+}
+
+fn missed(Miss { why, damage }: Miss) -> Failure {
+    match damage {
+        Some(_) => failed(why).with_reason("history_damaged"),
+        None => failed(why),
+    }
+}

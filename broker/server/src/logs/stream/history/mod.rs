@@ -1,0 +1,305 @@
+//! Keeps a stream shard's old records in the history store. [`felix_engine::remote`] decides what to upload and delete.
+//!
+//! The shard's **start** is the first offset that readers can get. Its **local start** is the first offset from which
+//! the disk has every record. Outside this module, only reads and retention see the local start.
+
+mod admin;
+mod objects;
+mod upload;
+mod worker;
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use felix_engine::remote::{Manifest, NeedsSection, ObjectName, RemoteRecord, Sections};
+use felix_journal::RetentionPolicy;
+use felix_model::{Incarnation, Offset, ShardIndex, StreamId, TimeMs};
+use parking_lot::Mutex;
+
+pub(super) use self::objects::Stored;
+pub(super) use self::upload::Uploads;
+use self::worker::Worker;
+use super::StreamSpec;
+use super::shard::StreamActor;
+use crate::clock::now;
+use crate::logs::log::Store;
+use crate::logs::object_store::stream_prefix;
+use crate::logs::readers::Readable;
+use crate::metrics::Metrics;
+
+/// How long a failed read is reported, unless a later read succeeds.
+const READ_ERROR_SHOWN: Duration = Duration::from_secs(60);
+
+/// One open shard's part of the history store.
+pub(crate) struct Remote {
+    store: Arc<Store>,
+    metrics: Arc<Metrics>,
+    tenant: String,
+    prefix: String,
+    state: Mutex<State>,
+    /// Locked by the one task that uploads and deletes.
+    worker: Arc<tokio::sync::Mutex<Worker>>,
+}
+
+#[derive(Default)]
+struct State {
+    /// Whether the stream's history is turned on.
+    is_on: bool,
+    /// The newest manifest that was written or downloaded, and those of its sections that were needed.
+    manifest: Option<(ObjectName, Arc<Manifest>)>,
+    sections: Sections,
+    /// Local retention has released the records below this offset.
+    released: Offset,
+    /// The first offset that waits for an upload, and when it was appended.
+    waiting_since: Option<(Offset, TimeMs)>,
+    work_error: Option<String>,
+    read_error: Option<(String, Instant)>,
+    damage: Vec<Damage>,
+}
+
+/// Offsets that should be in the store, and cannot be read from it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Damage {
+    /// The missing or damaged object. `None` if the offsets left the disk without an upload.
+    object: Option<ObjectName>,
+    offsets: Range<Offset>,
+    /// The size that the manifest lists.
+    bytes: u64,
+}
+
+/// The records that are ready for an upload.
+#[derive(Clone, Copy, Default)]
+struct Waiting {
+    /// Their end. The broker's own control records at the end of the log are left out, or an idle log would upload for
+    /// ever.
+    end: Offset,
+    bytes: u64,
+    since: Option<TimeMs>,
+}
+
+/// A stream's retention limits, as they apply to its pieces.
+#[derive(Clone, Copy)]
+struct Cutoff {
+    start: Offset,
+    appended_before: Option<TimeMs>,
+    bytes_kept: Option<u64>,
+}
+
+impl Cutoff {
+    fn first_retained(
+        &self,
+        manifest: &Manifest,
+        known: &Sections,
+    ) -> Result<Offset, NeedsSection> {
+        manifest.retained_start(self.start, self.appended_before, self.bytes_kept, known)
+    }
+}
+
+/// Where a shard's records are, for operators.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct HistoryStatus {
+    pub(crate) start: Offset,
+    pub(crate) local_start: Offset,
+    pub(crate) uploaded_end: Offset,
+    pub(crate) end: Offset,
+    pub(crate) local_bytes: u64,
+    pub(crate) remote_bytes: u64,
+    pub(crate) waiting_bytes: u64,
+    pub(crate) last_error: Option<String>,
+    /// The objects that were found missing or damaged.
+    pub(crate) damaged: Vec<String>,
+    /// Whether deletion from the store waits for an operator.
+    pub(crate) is_paused: bool,
+}
+
+/// The prefix of a shard's objects.
+pub(crate) fn shard_prefix(id: &StreamId, incarnation: Incarnation, shard: ShardIndex) -> String {
+    format!("{}/{}", stream_prefix(id, incarnation), shard.0)
+}
+
+impl Remote {
+    pub(super) fn new(
+        store: &Arc<Store>,
+        metrics: &Arc<Metrics>,
+        spec: &StreamSpec,
+        shard: ShardIndex,
+    ) -> Self {
+        Self {
+            store: Arc::clone(store),
+            metrics: Arc::clone(metrics),
+            tenant: spec.id.tenant.to_string(),
+            prefix: shard_prefix(&spec.id, spec.incarnation, shard),
+            state: Mutex::new(State {
+                is_on: spec.local_retention.is_some(),
+                ..State::default()
+            }),
+            worker: Arc::default(),
+        }
+    }
+
+    /// An object's name below the store's location.
+    fn path(&self, name: ObjectName) -> String {
+        format!("{}/{name}", self.prefix)
+    }
+
+    fn describe(&self, damage: &Damage) -> String {
+        let Range { start, end } = damage.offsets;
+        damage.object.map_or_else(
+            || format!("{} (offsets {start} up to {end})", self.prefix),
+            |name| self.path(name),
+        )
+    }
+
+    /// The damage that readers of the log can still run into.
+    fn damage(&self, start: Offset, record: &RemoteRecord) -> Vec<Damage> {
+        let mut state = self.state.lock();
+        let State {
+            damage, manifest, ..
+        } = &mut *state;
+        let current = manifest.as_ref().filter(|it| it.0 == record.manifest);
+        damage
+            .retain(|it| it.offsets.end > start && it.is_listed(record, current.map(|it| &*it.1)));
+        damage.clone()
+    }
+}
+
+impl StreamActor {
+    fn remote(&self) -> Option<Arc<Remote>> {
+        self.lock().remote.clone()
+    }
+
+    /// The newest committed history record, and its offset.
+    fn newest_history_record(&self) -> Option<(Offset, RemoteRecord)> {
+        self.lock().shard().producers().remote
+    }
+
+    /// The newest committed history record.
+    pub(crate) fn history_record(&self) -> Option<RemoteRecord> {
+        self.newest_history_record().map(|(_, record)| record)
+    }
+
+    /// The local start of a shard with history, or else zero. It may be below the start.
+    pub(super) fn local_start(&self) -> Offset {
+        let history = self.history_record().zip(self.log());
+        history.map_or(Offset::ZERO, |(record, log)| {
+            let log = log.reader();
+            log.start().max(log.cleaned_to().min(record.end))
+        })
+    }
+
+    /// The greater of the two starts.
+    pub(crate) fn first_on_disk(&self) -> Offset {
+        self.local_start().max(self.marks().start)
+    }
+
+    /// Whether a read at `offset` goes to the history store.
+    pub(crate) fn is_in_store(&self, offset: Offset) -> bool {
+        offset < self.local_start()
+    }
+
+    /// The offset below which the disk need not keep records, because they are removed or in the store.
+    pub(super) fn unneeded_on_disk(&self) -> Offset {
+        let start = self.marks().start;
+        let Some(((at, record), remote)) = self.newest_history_record().zip(self.remote()) else {
+            return start;
+        };
+        let unneeded = start.max(remote.state.lock().released);
+        // Keep the history record until a round has dropped its pieces, or a new leader would not know of them.
+        match record.bytes > 0 && self.log().is_some_and(|log| !log.space.is_low()) {
+            true => unneeded.min(at),
+            false => unneeded,
+        }
+    }
+
+    /// The start that retention calls for among the uploaded records. It never waits for the store. Blocking.
+    pub(super) fn first_retained_in_store(&self, limits: RetentionPolicy, now: TimeMs) -> Offset {
+        let (Some(cutoff), Some(remote)) = (self.cutoff(limits, now), self.remote()) else {
+            return Offset::ZERO;
+        };
+        let state = remote.state.lock();
+        let manifest = state.manifest.as_ref();
+        let first = manifest.and_then(|(_, it)| cutoff.first_retained(it, &state.sections).ok());
+        first.unwrap_or_default()
+    }
+
+    /// `None` if no piece can expire. Blocking.
+    fn cutoff(&self, limits: RetentionPolicy, now: TimeMs) -> Option<Cutoff> {
+        let record = self.history_record();
+        let record = record.filter(|_| limits != RetentionPolicy::default())?;
+        let log = self.log()?.reader();
+        let not_uploaded = || log.bytes().saturating_sub(log.bytes_below(record.end));
+        Some(Cutoff {
+            start: self.marks().start,
+            appended_before: (limits.max_age_ms).map(|age| TimeMs(now.0.saturating_sub(age))),
+            bytes_kept: (limits.max_bytes).map(|max| max.saturating_sub(not_uploaded())),
+        })
+    }
+
+    /// Blocking.
+    fn waiting(&self, remote: &Remote) -> Waiting {
+        let (uploaded, marks) = (self.history_record().map(|it| it.end), self.marks());
+        let from = uploaded.unwrap_or_default().max(marks.start);
+        let end = marks.stable.min(marks.stable_kafka.listed);
+        let (is_on, known) = {
+            let state = remote.state.lock();
+            (state.is_on, state.waiting_since)
+        };
+        let Some(log) = self.log().filter(|_| is_on && from < end) else {
+            return Waiting::default();
+        };
+        let log = log.reader();
+        let since = known
+            .filter(|(at, _)| *at == from)
+            .map_or_else(|| self.appended_by(from.plus(1)), |(_, since)| since);
+        remote.state.lock().waiting_since = Some((from, since));
+        Waiting {
+            end,
+            bytes: log.bytes_below(end).saturating_sub(log.bytes_below(from)),
+            since: Some(since),
+        }
+    }
+
+    /// A time by which every record below `end` had been appended. Blocking.
+    fn appended_by(&self, end: Offset) -> TimeMs {
+        let (now, last) = (now(), Offset(end.0.saturating_sub(1)));
+        let first_after = |times: &[(Offset, TimeMs)]| {
+            let later = times.iter().find(|(next, _)| *next >= end);
+            later.map(|(_, time)| *time)
+        };
+        let own = self.log().map(|log| log.reader().append_times(last, now));
+        let own = own.and_then(|times| first_after(&times.ok()?));
+        // This broker may have copied the records long after an earlier leader appended them.
+        let recorded = self.retained(|retained| first_after(&retained.times));
+        own.into_iter().chain(recorded).fold(now, TimeMs::min)
+    }
+
+    /// Describes the shard's history without calling the store. Blocking.
+    pub(crate) fn history_status(&self) -> HistoryStatus {
+        let (marks, record) = (self.marks(), self.history_record());
+        let mut status = HistoryStatus {
+            start: marks.start,
+            local_start: self.first_on_disk(),
+            end: marks.visible,
+            local_bytes: self.log().map_or(0, |log| log.reader().bytes()),
+            ..HistoryStatus::default()
+        };
+        let Some(remote) = self.remote() else {
+            return status;
+        };
+        status.waiting_bytes = self.waiting(&remote).bytes;
+        if let Some(record) = record {
+            let damage = remote.damage(marks.start, &record);
+            status.damaged = damage.iter().map(|it| remote.describe(it)).collect();
+            (status.uploaded_end, status.remote_bytes) = (record.end, record.bytes);
+            status.is_paused = record.pause.is_paused;
+        }
+        let state = remote.state.lock();
+        let read_error = state.read_error.as_ref();
+        let read_error = read_error.filter(|(_, at)| at.elapsed() < READ_ERROR_SHOWN);
+        status.last_error = (state.work_error.as_ref())
+            .or_else(|| read_error.map(|(error, _)| error))
+            .cloned();
+        status
+    }
+}

@@ -1,0 +1,368 @@
+//! Reads a shard's objects, and tells an object that is gone from a store that is down.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Instant;
+
+use bytes::Bytes;
+use felix_engine::remote::{
+    Manifest, NeedsSection, ObjectKind, ObjectName, Place, RemoteRecord, Section, Sections, Span,
+};
+use felix_journal::{Page, TimePoint, TimeScope};
+use felix_model::{BatchHeader, Generation, Offset};
+use felix_store::{ErrorKind, PIECES_AHEAD, PieceRef, StoreError};
+
+use super::{Damage, Remote};
+use crate::logs::object_store::OpenStore;
+use crate::logs::stream::read::ReadFailed;
+use crate::logs::stream::shard::StreamActor;
+
+/// The store's answer to a read.
+pub(in crate::logs::stream) enum Stored {
+    /// A page, and the first offsets of its aborted batches.
+    Page(Page, Vec<Offset>),
+    /// The next records are on disk, from this offset.
+    OnDisk(Offset),
+}
+
+/// Why the store did not answer a question.
+pub(in crate::logs::stream) struct Miss {
+    pub(super) why: String,
+    /// Set if asking again will not help, unless a newer manifest has dropped the object.
+    pub(super) damage: Option<Damage>,
+}
+
+impl Miss {
+    pub(super) fn gap(offsets: Range<Offset>) -> Self {
+        Self {
+            why: "these offsets left the disk without an upload".to_owned(),
+            damage: Some(Damage {
+                object: None,
+                offsets,
+                bytes: 0,
+            }),
+        }
+    }
+
+    pub(super) fn expired() -> Self {
+        "the records expired during the read".to_owned().into()
+    }
+}
+
+impl From<String> for Miss {
+    fn from(why: String) -> Self {
+        Self { why, damage: None }
+    }
+}
+
+impl Damage {
+    pub(super) fn of(span: &Span) -> Self {
+        Self {
+            object: Some(span.name),
+            offsets: span.offsets.clone(),
+            bytes: span.bytes,
+        }
+    }
+
+    pub(super) fn of_manifest(record: &RemoteRecord) -> Self {
+        Self {
+            object: Some(record.manifest),
+            offsets: record.start..record.end,
+            bytes: 0,
+        }
+    }
+
+    /// Whether the log still depends on the object. `manifest` is the one that `record` names, if it is loaded.
+    pub(super) fn is_listed(&self, record: &RemoteRecord, manifest: Option<&Manifest>) -> bool {
+        let Range { start, end } = self.offsets;
+        match (self.object, manifest) {
+            (Some(name), _) if name.kind == ObjectKind::Manifest => name == record.manifest,
+            (object, Some(manifest)) => {
+                let covers = |it: &Range<Offset>| it.start <= start && end <= it.end;
+                let replaces = |it: &Span| it.offsets.start == start && Some(it.name) != object;
+                !manifest.skipped.iter().any(covers) && !manifest.pieces.iter().any(replaces)
+            }
+            (_, None) => true,
+        }
+    }
+}
+
+impl Remote {
+    /// Classifies an error from reading `object`.
+    pub(super) fn miss(&self, error: &StoreError, object: Damage) -> Miss {
+        // Every object is missing from an unmounted directory, which the check of the store's owner detects.
+        let is_gone = matches!(error.kind(), ErrorKind::Missing | ErrorKind::Damaged)
+            && self.store.remote.writer().is_ok();
+        Miss {
+            why: error.to_string(),
+            damage: is_gone.then_some(object),
+        }
+    }
+
+    pub(super) fn note_damage(&self, damage: Damage, why: &str) {
+        let object = self.describe(&damage);
+        let known = &mut self.state.lock().damage;
+        if !known.contains(&damage) {
+            tracing::error!(
+                object,
+                why,
+                "records are missing from the history store, and readers stop there; restore the object, or give it up with `felixctl history skip`"
+            );
+            known.push(damage);
+        }
+    }
+
+    /// Notes that an object was read.
+    pub(super) fn note_intact(&self, name: ObjectName) {
+        let mut state = self.state.lock();
+        state.damage.retain(|it| it.object != Some(name));
+        state.read_error = None;
+    }
+
+    pub(super) fn piece(&self, span: &Span) -> PieceRef {
+        PieceRef {
+            name: self.path(span.name),
+            bytes: span.bytes,
+            offsets: span.offsets.clone(),
+        }
+    }
+
+    fn open(&self) -> Result<Arc<OpenStore>, Miss> {
+        Ok(self.store.remote.reader()?)
+    }
+
+    /// Keeps a manifest in memory, unless a newer one is there.
+    pub(super) fn keep_manifest(&self, name: ObjectName, manifest: &Arc<Manifest>) {
+        let mut state = self.state.lock();
+        if (state.manifest.as_ref()).is_none_or(|(known, _)| known.round <= name.round) {
+            state.manifest = Some((name, Arc::clone(manifest)));
+            let is_listed = |name: &ObjectName| manifest.sections.iter().any(|it| it.name == *name);
+            state.sections.retain(|name, _| is_listed(name));
+        }
+    }
+
+    pub(super) async fn manifest(&self, record: RemoteRecord) -> Result<Arc<Manifest>, Miss> {
+        let known = self.state.lock().manifest.clone();
+        if let Some((_, manifest)) = known.filter(|(name, _)| *name == record.manifest) {
+            return Ok(manifest);
+        }
+        let (open, path) = (self.open()?, self.path(record.manifest));
+        let decode: fn(&[u8]) -> Option<Manifest> = |bytes| Manifest::decode(bytes).ok();
+        let loaded = open.reader.decoded(&self.tenant, &path, decode).await;
+        let manifest = loaded.map_err(|error| self.miss(&error, Damage::of_manifest(&record)))?;
+        self.note_intact(record.manifest);
+        self.keep_manifest(record.manifest, &manifest);
+        Ok(manifest)
+    }
+
+    pub(super) async fn section(
+        &self,
+        manifest: &Manifest,
+        name: ObjectName,
+    ) -> Result<Arc<Section>, Miss> {
+        let known = self.state.lock().sections.get(&name).cloned();
+        if let Some(section) = known {
+            return Ok(section);
+        }
+        let (open, path) = (self.open()?, self.path(name));
+        let listed = manifest.sections.iter().find(|span| span.name == name);
+        let span = listed.ok_or_else(|| format!("the manifest does not list {path}"))?;
+        let decode: fn(&[u8]) -> Option<Section> = |bytes| Section::decode(bytes).ok();
+        let loaded = open.reader.decoded(&self.tenant, &path, decode).await;
+        let section = loaded.map_err(|error| self.miss(&error, Damage::of(span)))?;
+        self.note_intact(name);
+        let kept = Arc::clone(&section);
+        self.state.lock().sections.insert(name, kept);
+        Ok(section)
+    }
+
+    /// Answers a question about a manifest, and downloads the sections that it needs.
+    pub(super) async fn ask<T>(
+        &self,
+        manifest: &Manifest,
+        question: impl Fn(&Sections) -> Result<T, NeedsSection>,
+    ) -> Result<T, Miss> {
+        loop {
+            let name = match question(&self.state.lock().sections) {
+                Ok(answer) => return Ok(answer),
+                Err(NeedsSection(name)) => name,
+            };
+            self.section(manifest, name).await?;
+        }
+    }
+
+    /// Reads a page at `from`. The disk began at `on_disk` before `record` was looked up.
+    async fn read(
+        self: Arc<Self>,
+        record: RemoteRecord,
+        (from, max_bytes): (Offset, usize),
+        on_disk: Offset,
+    ) -> Result<Stored, Miss> {
+        let manifest = self.manifest(record).await?;
+        let place = self.ask(&manifest, |known| manifest.locate(from, known));
+        let (span, from) = match place.await? {
+            Place::Piece(span, from) => (span, from),
+            Place::Local(offset) if offset < on_disk => {
+                return Err(Miss::gap(manifest.end..on_disk));
+            }
+            Place::Local(offset) => return Ok(Stored::OnDisk(offset)),
+            Place::Lost(offsets) => return Err(Miss::gap(offsets)),
+            Place::Expired => return Err(Miss::expired()),
+        };
+        let mut pieces = vec![self.piece(&span)];
+        {
+            let state = self.state.lock();
+            let later = manifest.pieces_from(span.offsets.end, &state.sections);
+            let ahead = later.map_while(Result::ok).take(PIECES_AHEAD);
+            pieces.extend(ahead.map(|span| self.piece(span)));
+        }
+        let open = self.open()?;
+        let read = open.reader.read(&self.tenant, &pieces, from, max_bytes);
+        let page = (read.await).map_err(|error| self.miss(&error, Damage::of(&span)))?;
+        self.note_intact(span.name);
+        let aborted = page.batches.iter().filter(|batch| batch.is_aborted);
+        let bases = aborted.filter_map(|batch| Some(BatchHeader::parse(&batch.bytes).ok()?.base()));
+        let aborted = bases.collect();
+        let page = Page {
+            batches: page.batches.into_iter().map(|batch| batch.bytes).collect(),
+            start: record.start,
+            // The log may have been compacted before it had history, and an operator may have skipped offsets.
+            is_sparse: true,
+            next: page.next,
+        };
+        Ok(Stored::Page(page, aborted))
+    }
+
+    /// Finds the first record in `offsets` whose timestamp is at least `time`.
+    pub(in crate::logs::stream) async fn find_time(
+        self: Arc<Self>,
+        record: RemoteRecord,
+        scope: TimeScope,
+        time: i64,
+        mut offsets: Range<Offset>,
+    ) -> Result<Option<TimePoint>, Miss> {
+        let manifest = self.manifest(record).await?;
+        loop {
+            let from = offsets.start;
+            let next = self.ask(&manifest, |known| {
+                let is_late = move |span: &Span| span.largest_time >= Some(time);
+                let first = manifest.pieces_where(from, known, is_late).next();
+                first.transpose().map(|span| span.cloned())
+            });
+            let Some(span) = next.await?.filter(|span| span.offsets.start < offsets.end) else {
+                return Ok(None);
+            };
+            let (open, piece) = (self.open()?, self.piece(&span));
+            let finding =
+                (open.reader).offset_for_time(&self.tenant, &piece, scope, time, offsets.clone());
+            match (finding.await).map_err(|error| self.miss(&error, Damage::of(&span)))? {
+                None => offsets.start = span.offsets.end,
+                found => return Ok(found),
+            }
+        }
+    }
+
+    /// The larger of `time` and the largest timestamp in `offsets`.
+    pub(in crate::logs::stream) async fn max_time(
+        self: Arc<Self>,
+        record: RemoteRecord,
+        scope: TimeScope,
+        mut time: i64,
+        offsets: Range<Offset>,
+    ) -> Result<i64, Miss> {
+        let (manifest, from, floor) = (self.manifest(record).await?, offsets.start, time);
+        let listing = self.ask(&manifest, |known| {
+            let is_later = move |span: &Span| span.largest_time > Some(floor);
+            let later = manifest.pieces_where(from, known, is_later);
+            later.map(|span| span.cloned()).collect()
+        });
+        let mut later: Vec<Span> = listing.await?;
+        later.retain(|span| span.offsets.start < offsets.end);
+        later.sort_by_key(|span| span.largest_time);
+        while let Some(span) = later.pop().filter(|span| span.largest_time > Some(time)) {
+            let (open, piece) = (self.open()?, self.piece(&span));
+            let finding = (open.reader).max_time(&self.tenant, &piece, scope, offsets.clone());
+            let found = (finding.await).map_err(|error| self.miss(&error, Damage::of(&span)))?;
+            time = time.max(found);
+        }
+        Ok(time)
+    }
+}
+
+impl StreamActor {
+    /// Asks the store a question about the newest manifest. An object counts as lost only if this broker still leads,
+    /// and no newer manifest or start has dropped the object.
+    pub(in crate::logs::stream) async fn in_store<T, F: Future<Output = Result<T, Miss>>>(
+        &self,
+        question: impl Fn(Arc<Remote>, RemoteRecord) -> F,
+    ) -> Result<T, ReadFailed> {
+        loop {
+            let history = self.remote().zip(self.history_record());
+            let (remote, record) = history.ok_or_else(ReadFailed::overtaken)?;
+            let Miss { why, damage } = match question(Arc::clone(&remote), record).await {
+                Ok(answer) => return Ok(answer),
+                Err(miss) => miss,
+            };
+            let Some(damage) = damage else {
+                remote.metrics.history_read_failures.increment(1);
+                remote.state.lock().read_error = Some((why.clone(), Instant::now()));
+                return Err(ReadFailed::Unavailable(why));
+            };
+            let leadership = self.leadership();
+            let is_leading = leadership.confirm().await.is_ok() && !self.is_closed();
+            let start = self.marks().start;
+            if !is_leading || damage.offsets.end <= start {
+                return Err(ReadFailed::overtaken());
+            }
+            if self.history_record().map(|it| it.manifest) == Some(record.manifest) {
+                let offset = damage.offsets.start.max(start);
+                remote.metrics.history_read_failures.increment(1);
+                remote.note_damage(damage, &why);
+                return Err(ReadFailed::Lost { offset });
+            }
+        }
+    }
+
+    /// Reads a page that the disk does not have.
+    pub(in crate::logs::stream) async fn read_store(
+        &self,
+        from: Offset,
+        max_bytes: usize,
+    ) -> Result<Stored, ReadFailed> {
+        // Retention raises the start before it frees the disk, so look at the disk first.
+        let on_disk = self.log().map_or(Offset::ZERO, |log| log.reader().start());
+        let oldest = self.marks().start;
+        if from < oldest {
+            return Err(ReadFailed::BelowStart { oldest });
+        }
+        self.in_store(|remote, record| remote.read(record, (from, max_bytes), on_disk))
+            .await
+    }
+
+    /// The manifest that counts.
+    pub(in crate::logs::stream) async fn uploaded_manifest(
+        &self,
+    ) -> Result<Arc<Manifest>, ReadFailed> {
+        self.in_store(|remote, record| async move { remote.manifest(record).await })
+            .await
+    }
+
+    /// The generation of an uploaded offset, if the manifest is in memory.
+    pub(in crate::logs::stream) fn uploaded_generation(
+        &self,
+        offset: Offset,
+    ) -> Option<Generation> {
+        let remote = self.remote()?;
+        let (_, manifest) = remote.state.lock().manifest.clone()?;
+        let start = manifest.generations.iter().rfind(|it| it.offset <= offset);
+        start.map(|start| start.generation)
+    }
+
+    /// The headers of the trim that moved the start to `start`, if the manifest has them.
+    pub(crate) async fn uploaded_trim_headers(self: Arc<Self>, start: Offset) -> Option<Bytes> {
+        self.history_record().filter(|it| it.start == start)?;
+        let manifest = self.uploaded_manifest().await.ok()?;
+        let headers = manifest.trim_headers.clone();
+        (manifest.start == start && !headers.is_empty()).then_some(headers)
+    }
+}

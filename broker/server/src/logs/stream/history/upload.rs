@@ -1,0 +1,194 @@
+//! Writes the objects of one round to the store.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use felix_engine::remote::{Finished, GenerationStart, NewPiece, ObjectName, PIECE_BYTES, Upload};
+use felix_engine::replica::StartRecord;
+use felix_model::{BatchHeader, Generation, Offset};
+use felix_store::{Keys, PieceBuilder};
+use tokio::sync::Semaphore;
+use tokio_util::sync::CancellationToken;
+
+use super::worker::Job;
+use crate::logs::log::RecoveryError;
+use crate::logs::object_store::OpenStore;
+use crate::logs::stream::aborts::AbortLookup;
+use crate::logs::stream::read::blocking;
+
+/// The most pieces that one broker builds and sends at a time, which bounds their memory.
+const PIECES_AT_ONCE: usize = 8;
+
+/// A round ends after this many bytes, so that a backlog leaves the disk in steps.
+const ROUND_BYTES: u64 = 64 * PIECE_BYTES;
+const ROUND_BYTES_ON_LOW_DISK: u64 = 4 * PIECE_BYTES;
+
+/// Bytes read from the log at a time.
+const PAGE_BYTES: usize = 1 << 20;
+
+/// Limits the pieces that all shards of a broker upload at a time.
+#[derive(Debug)]
+pub(crate) struct Uploads(Arc<Semaphore>);
+
+impl Default for Uploads {
+    fn default() -> Self {
+        Self(Arc::new(Semaphore::new(PIECES_AT_ONCE)))
+    }
+}
+
+/// A piece that is ready to be sent.
+struct Built {
+    bytes: Bytes,
+    piece: NewPiece,
+    generations: Vec<GenerationStart>,
+}
+
+impl Job {
+    /// Uploads a round's pieces, sections and manifest. `generation` is the last one that the manifest has.
+    pub(super) async fn upload(
+        &self,
+        open: &Arc<OpenStore>,
+        mut upload: Upload,
+        generation: Option<Generation>,
+    ) -> Result<Finished, RecoveryError> {
+        let first = upload.remaining().start;
+        let sent = self.upload_pieces(open, &mut upload, generation).await;
+        // Keep what the store has confirmed. The next round starts with the rest.
+        if upload.remaining().start == first {
+            sent?;
+        }
+        let (sections, mut counter) = (self.remote.state.lock().sections.clone(), random()?);
+        let finished = upload.finish(&sections, || {
+            counter = counter.wrapping_add(1);
+            counter.to_be_bytes()
+        });
+        let mut objects = Vec::new();
+        for (name, section) in &finished.sections {
+            objects.push((*name, section.encode()));
+        }
+        objects.push((finished.record.manifest, finished.manifest.encode()));
+        for (name, bytes) in objects {
+            self.check_open()?;
+            let path = self.remote.path(name);
+            open.store.put_sealed(&path, &bytes).await?;
+        }
+        Ok(finished)
+    }
+
+    /// Builds pieces one after the other, and sends several at a time.
+    async fn upload_pieces(
+        &self,
+        open: &Arc<OpenStore>,
+        upload: &mut Upload,
+        mut generation: Option<Generation>,
+    ) -> Result<(), RecoveryError> {
+        let (mut offsets, failed) = (upload.remaining(), CancellationToken::new());
+        let mut bytes_left = match self.log.space.is_low() {
+            true => ROUND_BYTES_ON_LOW_DISK,
+            false => ROUND_BYTES,
+        };
+        let (mut puts, mut result) = (Vec::new(), Ok(()));
+        while !offsets.is_empty() && bytes_left > 0 {
+            let turns = Arc::clone(&self.streams.common.uploads.0);
+            let turn = turns.acquire_owned().await?;
+            if failed.is_cancelled() {
+                break;
+            }
+            let name = upload.piece_name(random()?.to_be_bytes());
+            let (job, keys, rest) = (self.clone(), open.store.keys().clone(), offsets.clone());
+            let built = match blocking(move || job.build((&keys, name), rest, generation)).await? {
+                Ok(Some(built)) => built,
+                Ok(None) => break,
+                Err(error) => {
+                    result = Err(error);
+                    break;
+                }
+            };
+            offsets.start = built.piece.end;
+            bytes_left = bytes_left.saturating_sub(built.piece.bytes);
+            generation = generation.max(built.generations.last().map(|it| it.generation));
+            let (open, failed, path) = (Arc::clone(open), failed.clone(), self.remote.path(name));
+            puts.push(tokio::spawn(async move {
+                let put = open.store.put(&path, built.bytes).await;
+                if put.is_err() {
+                    failed.cancel();
+                }
+                drop(turn);
+                put.map(|()| (built.piece, built.generations))
+            }));
+        }
+        for put in puts {
+            let (piece, generations) = put.await??;
+            let added = upload.add_piece(piece);
+            added.map_err(|piece| format!("{} does not continue the history", piece.name))?;
+            for start in generations {
+                upload.add_generation(start);
+            }
+            let uploaded = &self.remote.metrics.history_uploaded_bytes;
+            uploaded.increment(piece.bytes);
+        }
+        result
+    }
+
+    /// Builds a piece from the first batches in `offsets`. Returns `None` if there are none. Blocking.
+    fn build(
+        &self,
+        (keys, name): (&Keys, ObjectName),
+        mut offsets: Range<Offset>,
+        mut generation: Option<Generation>,
+    ) -> Result<Option<Built>, RecoveryError> {
+        self.check_open()?;
+        let mut builder = PieceBuilder::new(keys, &self.remote.path(name))?;
+        let mut lookup = AbortLookup::for_log(self.actor(), &self.log);
+        let (log, mut generations) = (self.log.reader(), Vec::new());
+        'pages: while !offsets.is_empty() {
+            let page = log.read(offsets.start, PAGE_BYTES, offsets.end)?;
+            for batch in &page.batches {
+                if !builder.has_room(batch.len()) {
+                    break 'pages;
+                }
+                let header = BatchHeader::parse(batch)?;
+                builder.push(batch, lookup.is_aborted(&header)?)?;
+                if let Some(next) = header.generation().filter(|it| Some(*it) > generation) {
+                    generation = Some(next);
+                    // A single copy has no start records. An empty list continues every generation.
+                    let record = StartRecord::parse(batch).map(|it| it.generations);
+                    generations.push(GenerationStart {
+                        generation: next,
+                        offset: header.base(),
+                        record: StartRecord {
+                            generations: record.unwrap_or_default(),
+                        },
+                    });
+                }
+            }
+            if page.next <= offsets.start {
+                return Err(format!("the log cannot be read past offset {}", page.next).into());
+            }
+            offsets.start = page.next;
+        }
+        if builder.is_empty() {
+            return Ok(None);
+        }
+        let built = builder.finish()?;
+        let piece = NewPiece {
+            name,
+            end: built.offsets.end,
+            bytes: built.bytes.len() as u64,
+            largest_time: (built.max_time >= 0).then_some(built.max_time),
+            last_append: self.actor().appended_by(built.offsets.end),
+        };
+        Ok(Some(Built {
+            bytes: built.bytes,
+            piece,
+            generations,
+        }))
+    }
+}
+
+fn random() -> Result<u128, RecoveryError> {
+    let mut bytes = [0; 16];
+    getrandom::fill(&mut bytes).map_err(|error| error.to_string())?;
+    Ok(u128::from_be_bytes(bytes))
+}

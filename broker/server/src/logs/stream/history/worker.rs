@@ -1,0 +1,466 @@
+//! Runs the history of each shard that this broker leads: rounds, local retention and deletion from the store.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use felix_engine::remote::{
+    DeletionPause, Garbage, LogView, Manifest, ObjectName, Planner, RemoteRecord, RoundLimits,
+};
+use felix_engine::{AppendRefused, Draft};
+use felix_model::batch::checksum;
+use felix_model::{Offset, TimeMs};
+use tokio::sync::{OwnedMutexGuard, oneshot};
+use tokio::task::JoinSet;
+
+use super::{HistoryStatus, Remote};
+use crate::clock::now;
+use crate::logs::log::{Log, RecoveryError};
+use crate::logs::registry::Served;
+use crate::logs::spec::Spec;
+use crate::logs::stream::marker::Marker;
+use crate::logs::stream::read::blocking;
+use crate::logs::stream::retention::free;
+use crate::logs::stream::shard::{Reply, StreamActor};
+use crate::logs::stream::{StreamSpec, Streams, log_start};
+use crate::metrics::as_gauge;
+
+/// How often a shard's prefix is listed for orphans, and the pause after a listing that failed.
+const LIST_EVERY: Duration = Duration::from_secs(24 * 3600);
+const LIST_RETRY: Duration = Duration::from_secs(60);
+
+/// The most objects that a shard deletes between two rounds.
+const DELETES_AT_ONCE: usize = 64;
+
+/// The pause before a history record is offered again to a shard with too many bytes in flight.
+const BUSY_RETRY: Duration = Duration::from_millis(5);
+
+/// What one leader's work on a shard keeps between its turns.
+#[derive(Default)]
+pub(super) struct Worker {
+    pub(super) planner: Option<Planner>,
+    /// The objects that a committed manifest does not need, by their full names.
+    garbage: BTreeSet<String>,
+    /// When to list the shard's prefix. `None` until the first turn has passed.
+    pub(super) list_at: Option<Instant>,
+    /// Whether the last round committed and left no orphans. An earlier leader may have left some.
+    is_tidy: bool,
+}
+
+/// One turn of work on a shard.
+#[derive(Clone)]
+pub(super) struct Job {
+    pub(super) streams: Arc<Streams>,
+    served: Served<StreamSpec>,
+    pub(super) remote: Arc<Remote>,
+    pub(super) log: Log,
+    /// A checksum of this broker's noted losses in the shard, or zero.
+    noted: u32,
+}
+
+impl Streams {
+    /// Starts a turn for each shard with history that is not in one, and updates the gauges. Blocking.
+    pub(crate) fn tend_history(self: &Arc<Self>) {
+        let shards = self.open_shards_of(|spec| spec.may_have_history);
+        // Look for losses after finding the shards, so that a loss is known before its shard deletes anything.
+        let store = self.store.as_ref().filter(|_| !shards.is_empty());
+        let losses = store.map(|store| store.list_losses()).unwrap_or_default();
+        let mut statuses = Vec::new();
+        for served in shards {
+            if let Some(job) = Job::new(self, &served, &losses) {
+                statuses.push(served.2.history_status());
+                if let Ok(worker) = Arc::clone(&job.remote.worker).try_lock_owned() {
+                    self.runtime.spawn(Box::pin(job.run(worker)));
+                }
+            }
+        }
+        let sum = |of: fn(&HistoryStatus) -> u64| as_gauge(statuses.iter().map(of).sum());
+        let metrics = &self.metrics;
+        (metrics.history_remote_bytes).set(sum(|it| it.remote_bytes));
+        (metrics.history_waiting_bytes).set(sum(|it| it.waiting_bytes));
+        (metrics.history_failing).set(sum(|it| it.last_error.is_some().into()));
+        (metrics.history_damaged).set(sum(|it| (!it.damaged.is_empty()).into()));
+        (metrics.history_paused).set(sum(|it| it.is_paused.into()));
+    }
+}
+
+impl Job {
+    /// `losses` are the lines of this broker's `losses.txt`. Returns `None` for an in-memory shard.
+    pub(super) fn new(
+        streams: &Arc<Streams>,
+        served: &Served<StreamSpec>,
+        losses: &[String],
+    ) -> Option<Self> {
+        let (handle, shard, actor) = served;
+        let (spec, remote) = (handle.spec(), actor.remote()?);
+        remote.state.lock().is_on = spec.local_retention.is_some();
+        Some(Self {
+            streams: Arc::clone(streams),
+            served: served.clone(),
+            remote,
+            log: actor.log()?,
+            noted: digest_of_losses(losses, &spec.key(*shard).to_string()),
+        })
+    }
+
+    pub(super) fn actor(&self) -> &Arc<StreamActor> {
+        &self.served.2
+    }
+
+    pub(super) fn check_open(&self) -> Result<(), RecoveryError> {
+        match self.actor().is_closed() {
+            true => Err("the shard has closed".into()),
+            false => Ok(()),
+        }
+    }
+
+    async fn run(self, mut worker: OwnedMutexGuard<Worker>) {
+        let is_on = self.remote.state.lock().is_on;
+        if !is_on && self.actor().history_record().is_none() {
+            return self.show(None);
+        }
+        loop {
+            let job = self.clone();
+            let released = blocking(move || job.release_disk()).await;
+            let released = released.unwrap_or_else(|error| Err(error.into()));
+            let uploaded = self.record_pause_and_upload(&mut worker).await;
+            let is_done = !matches!(uploaded, Ok(true));
+            let deleted = self.delete(&mut worker).await;
+            if self.actor().is_closed() {
+                return;
+            }
+            match released.and(deleted).and(uploaded) {
+                Err(error) => self.show(Some(error.to_string())),
+                // The planner may be pausing after a failed round, whose error then stays.
+                Ok(false) if !worker.is_tidy && self.is_waiting() => {}
+                Ok(_) => self.show(None),
+            }
+            if is_done {
+                return;
+            }
+        }
+    }
+
+    fn is_waiting(&self) -> bool {
+        let (marks, record) = (self.actor().marks(), self.actor().history_record());
+        let uploaded = record.map_or(marks.start, |it| it.end.max(marks.start));
+        self.remote.state.lock().is_on && marks.visible > uploaded
+    }
+
+    fn show(&self, error: Option<String>) {
+        let shown = &mut self.remote.state.lock().work_error;
+        let shard = &self.remote.prefix;
+        match (&*shown, &error) {
+            (None, Some(error)) => {
+                tracing::warn!(
+                    shard,
+                    error,
+                    "a shard cannot update its history; its records stay on disk, and it tries again"
+                );
+            }
+            (Some(_), None) => tracing::info!(shard, "a shard updates its history again"),
+            (None, None) | (Some(_), Some(_)) => {}
+        }
+        *shown = error;
+    }
+
+    /// The pause of deletion that the log's record and the known losses call for.
+    pub(super) fn pause(&self) -> DeletionPause {
+        let (handle, shard, actor) = &self.served;
+        let accepted = self.streams.cluster().and_then(|cluster| {
+            let catalogue = cluster.catalogue.current();
+            let key = handle.spec().key(*shard);
+            key.assignment(&catalogue)?.loss_generation
+        });
+        let recorded = actor.history_record().map(|record| record.pause);
+        (recorded.unwrap_or_default()).after(accepted.unwrap_or_default(), self.noted)
+    }
+
+    async fn record_pause_and_upload(&self, worker: &mut Worker) -> Result<bool, RecoveryError> {
+        let pause = self.pause();
+        if let Some(record) = self.actor().history_record().filter(|it| it.pause != pause) {
+            tracing::warn!(
+                shard = self.remote.prefix,
+                "a shard has lost records, so it deletes nothing from the history store until `felixctl history resume`"
+            );
+            self.append(record, pause).await?;
+        }
+        Box::pin(self.round(worker, pause)).await
+    }
+
+    /// Runs a round if one is due, and returns whether one was.
+    pub(super) async fn round(
+        &self,
+        worker: &mut Worker,
+        pause: DeletionPause,
+    ) -> Result<bool, RecoveryError> {
+        let (actor, remote) = (self.actor(), &self.remote);
+        let open = remote.store.remote.writer()?;
+        if worker.planner.is_none() {
+            let committed = match actor.history_record() {
+                Some(record) => Some((record, self.first_manifest(record).await?)),
+                None => None,
+            };
+            let limits = RoundLimits::default();
+            worker.planner = Some(Planner::new(actor.generation(), committed, limits));
+        }
+        let planner = worker.planner.as_mut().ok_or("no planner")?;
+        self.load_expiring_sections().await;
+        let job = self.clone();
+        let view = blocking(move || job.view()).await?;
+        let begun = planner.begin(&view, &remote.state.lock().sections);
+        let Some(mut upload) = begun else {
+            return Ok(false);
+        };
+        let previous = Arc::clone(planner.manifest());
+        let committing = async {
+            // The marker makes recovery look for history records, even if the catalogue has forgotten the setting.
+            let (handle, shard, _) = &self.served;
+            let marked = self.streams.mark(handle, *shard, Marker::Producers).await;
+            if let Some(failure) = marked.err().filter(|_| !self.log.space.is_any_full()) {
+                return Err(RecoveryError::from(failure.message));
+            }
+            let (job, start) = (self.clone(), view.start);
+            let headers = blocking(move || job.trim_headers(start)).await?;
+            if headers.is_some() || start > previous.start {
+                upload.set_trim_headers(headers.unwrap_or_default());
+            }
+            let generation = previous.generations.last().map(|it| it.generation);
+            let finished = self.upload(&open, upload, generation).await?;
+            self.append(finished.record, pause).await?;
+            Ok::<_, RecoveryError>(finished)
+        };
+        // If the record's outcome is unknown, the shard is closing or takes no more appends. This planner then commits
+        // nothing more, so it cannot forget that record.
+        let finished = match committing.await {
+            Ok(finished) => finished,
+            Err(error) => {
+                planner.abandon(now());
+                worker.is_tidy = false;
+                remote.metrics.history_round_failures.increment(1);
+                return Err(error);
+            }
+        };
+        planner.commit(&finished);
+        remote.keep_manifest(finished.record.manifest, &finished.manifest);
+        remote.metrics.history_rounds.increment(1);
+        let dropped = finished.dropped.iter().map(|name| remote.path(*name));
+        worker.garbage.extend(dropped);
+        if !std::mem::replace(&mut worker.is_tidy, true) {
+            worker.list_at = Some(Instant::now());
+        }
+        Ok(true)
+    }
+
+    /// The manifest on which this leader's first round builds.
+    async fn first_manifest(&self, record: RemoteRecord) -> Result<Arc<Manifest>, RecoveryError> {
+        // No reader needs a manifest whose pieces have all expired, so its loss must not stop the uploads.
+        if record.end <= self.actor().marks().start
+            && let Err(miss) = self.remote.manifest(record).await
+            && miss.damage.is_some()
+        {
+            return Ok(Arc::new(Manifest::instead_of(&record)));
+        }
+        Ok(self.actor().uploaded_manifest().await?)
+    }
+
+    /// Downloads the sections that the retention pass needs, because that pass never waits for the store.
+    async fn load_expiring_sections(&self) {
+        let manifest = self.remote.state.lock().manifest.clone();
+        if manifest.is_none_or(|(_, it)| it.sections.is_empty()) {
+            return;
+        }
+        let limits = self.streams.limits_of(&self.served.0.spec(), self.actor());
+        let actor = Arc::clone(self.actor());
+        let Ok(Some(cutoff)) = blocking(move || actor.cutoff(limits, now())).await else {
+            return;
+        };
+        let loading = self.actor().in_store(|remote, record| async move {
+            let manifest = remote.manifest(record).await?;
+            let asking = remote.ask(&manifest, |known| cutoff.first_retained(&manifest, known));
+            asking.await
+        });
+        // `in_store` reports a failure, which must not stop the uploads.
+        drop(loading.await);
+    }
+
+    /// Blocking.
+    fn view(&self) -> LogView {
+        let (actor, log) = (self.actor(), self.log.reader());
+        // Retention raises the start before it frees the disk, so look at the disk first.
+        let mut local_start = log.start();
+        if actor.has_commits() || log.cleaned_to() > local_start {
+            // Compaction may thin out uploaded records at any time, so no piece is built from them again.
+            local_start = local_start.max(actor.history_record().map_or(Offset::ZERO, |it| it.end));
+        }
+        let (waiting, space) = (actor.waiting(&self.remote), &self.log.space);
+        let local = self.served.0.spec().local_retention;
+        // A disk can stay low for months, and should not cause a tiny piece every second.
+        let is_worthwhile = waiting.bytes >= RoundLimits::default().small_piece_bytes;
+        LogView {
+            now: now(),
+            start: actor.marks().start,
+            local_start,
+            stable_end: waiting.end,
+            waiting_bytes: waiting.bytes,
+            waiting_since: waiting.since,
+            local_retention_ms: local.and_then(|it| it.max_age_ms).unwrap_or(u64::MAX),
+            is_disk_low: space.is_any_full() || (is_worthwhile && space.is_low()),
+        }
+    }
+
+    /// Blocking.
+    fn trim_headers(&self, start: Offset) -> Option<bytes::Bytes> {
+        let ((handle, shard, _), store) = (&self.served, &self.remote.store);
+        let directory = handle.spec().directory(&store.root, *shard);
+        log_start::trim_headers(store.disk.as_ref(), &directory, start)
+    }
+
+    /// Appends a history record, and waits until it is committed.
+    pub(super) async fn append(
+        &self,
+        record: RemoteRecord,
+        pause: DeletionPause,
+    ) -> Result<(), RecoveryError> {
+        let actor = self.actor();
+        let record = RemoteRecord {
+            visible_end: actor.visible_end(),
+            listed_end: actor.marks().stable_kafka.listed,
+            pause,
+            ..record
+        };
+        loop {
+            // The record has no time, so that it never raises the largest time in a segment's index.
+            let batch = Draft::from_log(record.encode(TimeMs::ZERO)?)?;
+            let (done, outcome) = oneshot::channel();
+            let reply = Reply::Committed(Box::new(move |outcome, _| {
+                // The receiver is gone only during shutdown.
+                let _ = done.send(outcome);
+            }));
+            actor.append(batch, None, None, reply);
+            match outcome.await? {
+                Ok(_) => return Ok(()),
+                Err(AppendRefused::Busy { .. }) => tokio::time::sleep(BUSY_RETRY).await,
+                Err(refused) => return Err(refused.into()),
+            }
+        }
+    }
+
+    /// Applies local retention. It never passes the uploaded end of the committed record. Blocking.
+    fn release_disk(&self) -> Result<(), RecoveryError> {
+        let (actor, released) = (self.actor(), self.remote.state.lock().released);
+        let record = actor.history_record().filter(|it| it.end > released);
+        let Some((record, limits)) = record.zip(self.served.0.spec().local_retention) else {
+            return Ok(());
+        };
+        let (mut end, now) = (record.end, now());
+        if !self.log.space.is_low() {
+            let by_log = self.log.first_retained(limits, now, actor.marks().stable)?;
+            let by_record = limits.max_age_ms.map_or(Offset::ZERO, |age| {
+                actor.retained(|it| it.appended_before(TimeMs(now.0.saturating_sub(age))))
+            });
+            end = end.min(by_log.max(by_record));
+        }
+        if end <= released || self.log.is_held() {
+            return Ok(());
+        }
+        if actor.has_commits() {
+            self.streams.record_keys(&self.served, end)?;
+        }
+        self.remote.state.lock().released = end;
+        free(actor)
+    }
+
+    /// Deletes some of the objects that a committed manifest does not need.
+    async fn delete(&self, worker: &mut Worker) -> Result<(), RecoveryError> {
+        if self.pause().is_paused {
+            // The listing that follows the pause finds them again.
+            worker.garbage.clear();
+            return Ok(());
+        }
+        let now = Instant::now();
+        let list_at = *worker.list_at.get_or_insert(now + LIST_EVERY);
+        if list_at <= now && self.actor().history_record().is_some() {
+            worker.list_at = Some(now + LIST_RETRY);
+            worker.garbage.extend(Box::pin(self.find_orphans()).await?);
+            worker.list_at = Some(now + LIST_EVERY);
+        }
+        // A backup notes the log's end after it takes its hold. It never needs what was garbage before that.
+        if worker.garbage.is_empty() || self.remote.store.holds.is_held() {
+            return Ok(());
+        }
+        let (open, mut deletes) = (self.remote.store.remote.writer()?, JoinSet::new());
+        for name in worker.garbage.iter().take(DELETES_AT_ONCE) {
+            let (open, name) = (Arc::clone(&open), name.clone());
+            deletes.spawn(async move {
+                let deleted = open.store.delete(&name).await;
+                deleted.map(|()| name)
+            });
+        }
+        while let Some(deleted) = deletes.join_next().await {
+            worker.garbage.remove(&deleted??);
+            self.remote.metrics.history_deleted_objects.increment(1);
+        }
+        Ok(())
+    }
+
+    /// Lists the shard's prefix. Fails unless the manifest and all its sections can be read.
+    async fn find_orphans(&self) -> Result<Vec<String>, RecoveryError> {
+        let loading = self.actor().in_store(|remote, record| async move {
+            let manifest = remote.manifest(record).await?;
+            let name = record.manifest;
+            let asking = remote.ask(&manifest, |known| Garbage::new(name, &manifest, known));
+            asking.await
+        });
+        let garbage = loading.await?;
+        let open = self.remote.store.remote.writer()?;
+        let listed = open.store.list(&self.remote.prefix).await?;
+        let prefix = format!("{}/", self.remote.prefix);
+        let orphans = listed.into_iter().filter(|it| {
+            // The name of an unfinished write is the object's name, `#` and a suffix.
+            let name = it
+                .name
+                .strip_prefix(&prefix)
+                .and_then(|it| it.split('#').next());
+            name.and_then(ObjectName::parse)
+                .is_some_and(|name| garbage.contains(&name))
+        });
+        Ok(orphans.map(|it| it.name).collect())
+    }
+}
+
+/// A checksum of the lines that name a shard, or zero if none does.
+fn digest_of_losses(losses: &[String], shard: &str) -> u32 {
+    let names_shard = |line: &&String| {
+        let mut rests = line.split(shard).skip(1);
+        rests.any(|rest| rest.is_empty() || rest.starts_with([' ', ',']))
+    };
+    let lines: String = losses.iter().filter(names_shard).cloned().collect();
+    match lines.is_empty() {
+        true => 0,
+        false => checksum(lines.as_bytes()).max(1),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_loss_in_the_shard_itself_pauses_its_deletions() {
+        let shard = "shard 1 of stream t/n/orders";
+        let digest = |line: &str| digest_of_losses(&[line.to_owned()], shard);
+        assert_eq!(
+            digest("shard 1 of stream t/n/orders2 lost the offsets 1 to 2"),
+            0
+        );
+        assert_ne!(
+            digest("shard 1 of stream t/n/orders lost the offsets 1 to 2"),
+            0
+        );
+        assert_ne!(
+            digest("their newest records: shard 1 of stream t/n/orders"),
+            0
+        );
+    }
+}
