@@ -110,6 +110,7 @@ step long-faults-tcp    long  first    60 'programs cluster identity chromium' e
   "$cache/cluster-venv/bin/python" tests/cluster/faults.py "$bin" --faults 20
 step long-tcp-fuzz      long  first    30 programs env PROPTEST_CASES=200000 cargo test --workspace --test streams damaged_frames
 step long-queue         long  first    30 programs "$bin/felix-e2e" queue
+step long-delayed       long  first    60 programs "$bin/felix-e2e" delayed
 step long-cluster-faults long first   240 'programs cluster identity chromium' "$cache/cluster-venv/bin/python" tests/cluster/faults.py "$bin" --faults 300
 step long-bank          long  first   240 'programs cluster' "$cache/cluster-venv/bin/python" tests/cluster/bank.py "$bin" --faults 300
 step long-system        long  first   480 'programs cluster kafka' "$cache/cluster-venv/bin/python" -m pytest tests/system -m long -s

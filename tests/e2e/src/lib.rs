@@ -13,6 +13,7 @@
 pub mod broker;
 pub mod browsers;
 pub mod cluster;
+pub mod delayed;
 mod history;
 pub mod idle;
 pub mod kills;

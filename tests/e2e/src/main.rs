@@ -9,7 +9,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use clap::Parser;
-use felix_e2e::{Home, browsers, idle, kills, queue, readings, stopped_reader};
+use felix_e2e::{Home, browsers, delayed, idle, kills, queue, readings, stopped_reader};
 use felixctl::surroundings::Surroundings;
 use indicatif::ProgressBar;
 
@@ -30,6 +30,8 @@ enum Command {
     },
     /// Runs jobs on workers that are killed and stopped, through an outage of their target
     Queue(queue::Plan),
+    /// Kills the leader of a shard with many delayed jobs, and checks that each is appended once and none early
+    Delayed(delayed::Plan),
     /// Measures what a subscriber that stops reading does to the others, and whether it catches up
     StoppedReader {
         /// Length of each of the two phases
@@ -96,6 +98,7 @@ async fn main() -> ExitCode {
         } => campaign(count, seed).await,
         Command::Kills { count, seed, .. } => readings_campaign(count, seed).await,
         Command::Queue(plan) => work_queue(&plan).await,
+        Command::Delayed(plan) => delayed_jobs(plan).await,
         Command::Broker => felix_e2e::broker::serve().await,
         Command::Failover { count } => failover(count).await,
         Command::Revocation => revocation().await,
@@ -180,6 +183,14 @@ async fn work_queue(plan: &queue::Plan) -> Result<(), String> {
     if !totals.is_correct() {
         return Err("jobs were lost, repeated or dead-lettered".into());
     }
+    println!("1 passed, 0 failed");
+    Ok(())
+}
+
+async fn delayed_jobs(plan: delayed::Plan) -> Result<(), String> {
+    delayed::run(home()?, plan)
+        .await
+        .map_err(|error| error.to_string())?;
     println!("1 passed, 0 failed");
     Ok(())
 }

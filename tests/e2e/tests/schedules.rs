@@ -4,8 +4,9 @@
 
 use std::time::{Duration, SystemTime};
 
-use felix_client::{Claim, GroupRecord, PollOptions};
-use felix_e2e::{Home, Node, eventually};
+use felix_client::{Claim, Delayed, GroupRecord, PollOptions, Recurrence};
+use felix_e2e::cluster::{Cluster, Outcome};
+use felix_e2e::{Home, Node, delayed, eventually};
 
 const STREAM: &str = "orders";
 
@@ -72,6 +73,53 @@ async fn scheduled_records_appear_once_in_the_order_of_their_times_through_kills
     let metric = node.metric("felix_scheduled_records").await.unwrap();
     assert!(metric.abs() < f64::EPSILON, "{metric}");
     node.stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn jobs_that_fall_due_together_are_appended_once_through_kills_of_the_leader() -> Outcome {
+    let plan = delayed::Plan {
+        jobs: 9_000,
+        kills: 1,
+        due_in: 6,
+    };
+    delayed::run(home(), plan).await
+}
+
+#[tokio::test]
+async fn a_new_leader_lists_cancels_and_recognises_jobs_that_are_years_ahead() -> Outcome {
+    let mut cluster = Cluster::start(home()).await?;
+    let leader = cluster.in_sync(STREAM).await?;
+    let schedule = cluster.client((leader + 1) % 3).await?.schedule(STREAM)?;
+    let due = SystemTime::now() + Duration::from_secs(3_600 * 24 * 3_650);
+    // The jobs take over 16 MiB, so the new leader starts from a checkpoint.
+    let job = |number: u64| {
+        Delayed::new(due + Duration::from_secs(number), vec![7_u8; 1_700]).id(number.to_string())
+    };
+    schedule.add_many((0..10_500).map(job)).await?;
+    let noon = Recurrence::new("0 0 12 ? * 6");
+    let noon = schedule.add_recurring("noon", &noon, "x").await?;
+    let first = schedule.page(None, 3).await?;
+
+    cluster
+        .brokers
+        .get_mut(leader)
+        .ok_or("no leader")?
+        .kill()
+        .await?;
+
+    assert!(schedule.cancel("3").await?);
+    assert!(schedule.add_named("4", due, "again").await?.repeated);
+    let second = schedule.page(first.next.as_deref(), 3).await?;
+    let listed = first.records.iter().chain(&second.records);
+    let ids: Vec<&str> = listed.map(|it| it.id.as_str()).collect();
+    assert_eq!(ids, ["noon", "0", "1", "2", "4", "5"]);
+    let all = schedule.list(usize::MAX).await?;
+    assert_eq!(all.len(), 10_500);
+    assert_eq!(all.first().map(|it| it.due_ms), Some(noon.due_ms));
+    let never = Recurrence::new("0 0 30 2 *");
+    let refused = schedule.add_recurring("never", &never, "x").await;
+    assert!(refused.unwrap_err().to_string().contains("matches no date"));
+    Ok(())
 }
 
 #[tokio::test]

@@ -45,7 +45,9 @@ fn caught_by(twin: Twin) -> (Kind, Check) {
         | Twin::ForgetMembers
         | Twin::EarlyHandover => (Kind::Teams, Check::Team),
         Twin::ForgetProducers | Twin::IgnoreSequence => (Kind::Producers, Check::Idempotent),
-        Twin::FireAgain | Twin::AssumeFired => (Kind::Schedules, Check::Schedule),
+        Twin::FireAgain | Twin::AssumeFired | Twin::ForgetUnshelved => {
+            (Kind::Schedules, Check::Schedule)
+        }
         Twin::WatchFromNow | Twin::WatchFromLastSeen => (Kind::Watches, Check::Watch),
         Twin::KeepMemory | Twin::DropSilently => (Kind::Memory, Check::Memory),
     }
@@ -71,7 +73,7 @@ fn words(twin: Twin) -> &'static [&'static str] {
         Twin::ForgetMembers | Twin::EarlyHandover => &["has not given it back"],
         Twin::ForgetProducers => &["has forgotten"],
         Twin::IgnoreSequence => &["and the log has"],
-        Twin::FireAgain => &["fired 2 times"],
+        Twin::FireAgain | Twin::ForgetUnshelved => &["fired 2 times"],
         Twin::AssumeFired => &["fired 0 times"],
         Twin::WatchFromNow | Twin::WatchFromLastSeen => &["the watcher saw"],
         Twin::KeepMemory => &["on a leader that began with"],

@@ -12,5 +12,6 @@ mod random;
 mod retained;
 mod scripts;
 mod sharing;
+mod shelves;
 mod transactions;
 mod world;

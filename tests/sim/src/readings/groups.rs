@@ -675,7 +675,7 @@ impl Workers {
 }
 
 /// Tells compaction which records of the group log to keep.
-struct Needed(Keeping);
+pub(super) struct Needed(pub(super) Keeping);
 
 impl Keep for Needed {
     fn keep(&mut self, _: &BatchHeader, records: &[Record], stay: &mut Vec<bool>) {

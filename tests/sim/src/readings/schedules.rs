@@ -4,15 +4,15 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use felix_engine::groups::{
-    Answer, Cron, Effect, GroupOptions, GroupRequest, Groups, Input, Moment, ReadId, Replay,
-    ScheduleId, Ticket, Want, limits, schedule_of,
+    Answer, Cron, Effect, GroupOptions, GroupRequest, Groups, Input, Keeping, Moment, ReadId,
+    Replay, ScheduleId, Ticket, Want, limits, schedule_of,
 };
 use felix_engine::{self as engine, AckWhen, Append, CommitWhen, Draft, ProducerTable, Shard};
 use felix_journal::LogReader;
-use felix_model::{MissedRuns, Record, Recurrence, TimeMs};
+use felix_model::{MissedRuns, Offset, Record, Records, Recurrence, TimeMs};
 
 use super::Twin;
-use super::groups::{found, group_log_input};
+use super::groups::{Needed, found, group_log_input};
 use super::life::Reading;
 use super::machine::{Machine, Opened, batch_of, number_of, records, store};
 use crate::check::Check;
@@ -25,6 +25,9 @@ const HOUR_MS: i64 = 3_600_000;
 const RECURRING: u64 = 0;
 const CRON: &str = "*/20 * * * *";
 const PERIOD_MS: usize = 1_200_000;
+
+/// The first bytes of the group log record that takes a job off its shelf.
+const UNSHELVED: [u8; 2] = [1, 25];
 
 #[derive(Default)]
 pub(super) struct Schedules {
@@ -47,6 +50,9 @@ struct Serving {
     group_log: LogReader,
     reads: VecDeque<(ReadId, Vec<Want>)>,
     appends: BTreeMap<engine::Ticket, ScheduleId>,
+    flushed: Offset,
+    /// What the next compaction keeps, and how far the group log must be flushed before it.
+    keeping: Option<(Keeping, Offset)>,
 }
 
 struct Schedule {
@@ -85,8 +91,13 @@ impl Reading for Schedules {
             options.fire = CommitWhen::Written;
         }
         let mut replay = Replay::new(options);
-        let mut batches = group_log.batches.iter().filter_map(|batch| batch.log());
-        batches
+        let all = || group_log.batches.iter().filter_map(|batch| batch.log());
+        let checkpoints = all().enumerate().filter(|it| Replay::is_checkpoint(it.1));
+        let newest = checkpoints.map(|(index, _)| index).max().unwrap_or(0);
+        let forgets = machine.plan.is(Twin::ForgetUnshelved);
+        all()
+            .skip(newest)
+            .filter(|batch| !(forgets && unshelves(batch)))
             .try_for_each(|batch| replay.batch(batch))
             .map_err(|refused| refused.to_string())?;
         let mut doubts = replay.in_doubt();
@@ -102,8 +113,15 @@ impl Reading for Schedules {
         let appended: Vec<_> = doubts.into_iter().map(|doubt| doubt.id).collect();
         let shard = data.shard(machine, ProducerTable::new(1));
         let moment = moment(machine, self.ahead_ms, &shard);
+        let mut groups = replay.finish(moment, group_log.end, &appended);
+        // Tiny shelves are filled, merged and emptied often. One run in four has none, like an unfinalized cluster.
+        if let size @ 1.. = machine.plan.seed % 4 {
+            groups.allow_shelves(size as usize);
+        }
         self.serving = Some(Serving {
-            groups: replay.finish(moment, group_log.end, &appended),
+            groups,
+            flushed: group_log.end,
+            keeping: None,
             shard,
             data: data.log,
             group_log: group_log.log,
@@ -126,7 +144,7 @@ impl Reading for Schedules {
             _ if ending => {}
             25..=35 => self.add(machine),
             36 | 37 => self.cancel(machine),
-            38 if machine.random.percent(20) => self.tell(machine, Input::Checkpoint),
+            38 if machine.random.percent(40) => self.checkpoint_or_compact(machine),
             38 => {}
             _ => {
                 let jump_ms = machine.random.pick([-HOUR_MS, -500, 500, HOUR_MS, HOUR_MS]);
@@ -140,6 +158,9 @@ impl Reading for Schedules {
         if lane == 0 {
             self.tell_shard(machine, report.into());
         } else {
+            if let (Report::Flushed(end), Some(serving)) = (&report, &mut self.serving) {
+                serving.flushed = *end;
+            }
             self.tell(machine, group_log_input(report));
         }
     }
@@ -213,6 +234,25 @@ impl Schedules {
         let state = State::Unanswered;
         self.schedules.insert(number, Schedule { due, state });
         self.send(machine, number, due);
+    }
+
+    /// The group log gets a checkpoint, and later is compacted up to it.
+    fn checkpoint_or_compact(&mut self, machine: &mut Machine) {
+        let Some(serving) = &mut self.serving else {
+            return;
+        };
+        let flushed = serving.flushed;
+        if let Some((keeping, _)) = serving.keeping.take_if(|(_, until)| *until <= flushed)
+            && let Some(group_log) = self.pools.get_mut(1)
+        {
+            machine.tally.trimmed += group_log.compact(keeping.from, true, &mut Needed(keeping));
+            return;
+        }
+        self.tell(machine, Input::Checkpoint);
+        if let Some(serving) = &mut self.serving {
+            let groups = &serving.groups;
+            serving.keeping = Some((groups.keeping(), groups.group_log_end()));
+        }
     }
 
     fn resend(&mut self, machine: &mut Machine) {
@@ -350,6 +390,11 @@ impl Schedules {
             }
         }
     }
+}
+
+fn unshelves(batch: &bytes::Bytes) -> bool {
+    let mut records = Records::new(batch).into_iter().flatten().flatten();
+    records.any(|record| record.value.is_some_and(|it| it.starts_with(&UNSHELVED)))
 }
 
 fn moment(machine: &Machine, ahead_ms: u64, shard: &Shard) -> Moment {

@@ -47,6 +47,8 @@ pub enum Twin {
     FireAgain,
     /// A new leader appends no scheduled record that was in doubt.
     AssumeFired,
+    /// A new leader forgets that a scheduled record has left its shelf.
+    ForgetUnshelved,
     /// A watch resumes at the end of the log.
     WatchFromNow,
     /// A watch resumes one offset too early.
@@ -59,7 +61,7 @@ pub enum Twin {
 
 impl Twin {
     /// All of them.
-    pub const ALL: [Self; 26] = [
+    pub const ALL: [Self; 27] = [
         Self::StaleRead,
         Self::ForgetLast,
         Self::IgnoreCondition,
@@ -82,6 +84,7 @@ impl Twin {
         Self::IgnoreSequence,
         Self::FireAgain,
         Self::AssumeFired,
+        Self::ForgetUnshelved,
         Self::WatchFromNow,
         Self::WatchFromLastSeen,
         Self::KeepMemory,
