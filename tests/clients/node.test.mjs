@@ -40,6 +40,16 @@ test("bad arguments reject with the usual errors and write nothing", async () =>
   assert.deepEqual([await client.publish(stream, new Uint8Array(300_000).buffer)], offsetsOf(stream));
 });
 
+test("jobs are scheduled in bulk, listed in pages and cancelled", async () => {
+  const schedule = client.schedule(create("stream", "--shards", "1"));
+  const job = (_, n) => ({ at: new Date(Date.UTC(new Date().getUTCFullYear() + 5) + n), payload: "x", id: `${n}` });
+  const added = await schedule.addMany(Array.from({ length: 1002 }, job));
+  assert.ok(await schedule.cancel("0"));
+  const listed = [];
+  for await (const { id, shard, dueMs } of schedule.list()) listed.push({ id, shard, dueMs });
+  assert.deepEqual(listed, added.slice(1));
+});
+
 test("counters expire, and are listed and deleted", async () => {
   const cache = create("cache");
   const counter = client.counter(cache);

@@ -70,6 +70,18 @@ def test_a_retry_holds_back_its_own_key_only(dev):
     assert log == ["b1", "a1", "a2"]
 
 
+def test_jobs_are_scheduled_in_bulk_listed_in_pages_and_cancelled(dev):
+    with felix.connect() as client:
+        schedule = client.schedule(dev.stream())
+        added = schedule.add_many(felix.Delayed(10**8, "x", id=str(n), key=str(n)) for n in range(20))
+        assert [it.id for it in added] == [str(n) for n in range(20)]
+        assert schedule.cancel("0")
+        first, after = schedule.page(limit=12)
+        rest, end = schedule.page(after=after)
+    assert (len(first), end) == (12, None)
+    assert sorted(int(it.id) for it in first + rest) == list(range(1, 20))
+
+
 def test_a_group_that_was_polled_first_is_not_shared(dev):
     stream = dev.stream("--shards", 1)
     with felix.connect() as client:

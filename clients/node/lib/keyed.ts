@@ -171,6 +171,13 @@ export interface Scheduled {
   readonly dueMs: number;
 }
 
+/** A record for `Schedule.addMany`. */
+export interface Delayed extends Omit<RecordOptions, "signal"> {
+  readonly at: Date;
+  readonly payload: Payload;
+  readonly id?: string | undefined;
+}
+
 export interface Waiting extends Scheduled {
   readonly key: Uint8Array | null;
   readonly payload: Uint8Array;
@@ -201,6 +208,14 @@ export class Schedule {
     return this.#call("add", { at: seconds(at), id: options.id, payload }, options);
   }
 
+  /** Like `add` for each record, but far faster. If it fails, some may be scheduled, so give them ids. */
+  addMany(records: Iterable<Delayed>, options: CallOptions = {}): Promise<Scheduled[]> {
+    const jobs = Array.from(records, ({ at, id, payload, key, headers }) => {
+      return { at: seconds(at), id, payload, key, headers: pairs(headers) };
+    });
+    return this.#call("add_many", { jobs }, options);
+  }
+
   /** Publishes a record at each run of `cron`. It replaces the schedule `id`, so call it at every start. */
   addRecurring(id: string, cron: string, payload: Payload, options: RecurringOptions = {}): Promise<Scheduled> {
     return this.#call("add_recurring", { id, cron, payload, time_zone: options.timeZone, missed: options.missed }, options);
@@ -213,6 +228,16 @@ export class Schedule {
 
   waiting(limit = 1000, options: CallOptions = {}): Promise<Waiting[]> {
     return this.#call("list", { limit }, options);
+  }
+
+  /** Every waiting record, shard by shard and soonest first. They are fetched a page at a time. */
+  async *list(options: CallOptions = {}): AsyncGenerator<Waiting, void, undefined> {
+    let after: string | null = null;
+    do {
+      const page: [Waiting[], string | null] = await this.#call("page", { after, limit: 1000 }, options);
+      yield* page[0];
+      after = page[1];
+    } while (after !== null);
   }
 
   #call<T>(name: string, args: Args, { key, headers, signal }: RecordOptions): Promise<T> {

@@ -49,6 +49,7 @@ from ._records import (
     Added,
     CacheChange,
     DeadLetter,
+    Delayed,
     Entry,
     Event,
     GroupRecord,
@@ -79,5 +80,5 @@ __all__ = [
     "OverloadedError", "Producer", "Receipt", "Schedule", "Scheduled", "ShardLost", "ShardMoved", "ShardProgress",
     "ShardRecord", "ShardRecovered", "ShardUnavailableError", "ShardedSubscriptionHandle", "StateValue",
     "StreamDeleted", "Subscription", "SubscriptionHandle", "Waiting", "Watch", "Worker", "__version__", "connect",
-    "connect_async", "AsyncTransaction", "Transaction", "Added", "Record",
+    "connect_async", "AsyncTransaction", "Transaction", "Added", "Delayed", "Record",
 ]  # fmt: skip

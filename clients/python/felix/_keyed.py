@@ -8,9 +8,11 @@ from typing import TYPE_CHECKING, Generic, Literal, TypeVar
 
 from ._calls import Async, Blocking, Handle, nothing, operation
 from ._readers import AsyncWatch, Changes, Watch
-from ._records import Added, Entry, Scheduled, Waiting, pairs
+from ._records import Added, Delayed, Entry, Scheduled, Waiting, pairs
 
 if TYPE_CHECKING:
+    from collections.abc import Iterable
+
     from ._readers import OnNotice
     from ._records import Data, Headers
 
@@ -123,6 +125,10 @@ class AsyncCounter(_Counter, Async):
     """The counters of a cache."""
 
 
+def _timestamp(when: datetime | float) -> float:
+    return when.timestamp() if isinstance(when, datetime) else time.time() + when
+
+
 class _Schedule(_Named):
     @operation
     def add(
@@ -135,9 +141,19 @@ class _Schedule(_Named):
         headers: Headers | None = None,
     ) -> Scheduled:
         """Publishes a record at a time, or after some seconds. If `id` already waits, nothing changes."""
-        at = when.timestamp() if isinstance(when, datetime) else time.time() + when
+        at = _timestamp(when)
         args = {"stream": self.name, "at": at, "id": id, "payload": payload, "key": key, "headers": pairs(headers)}
         return self._handle.call("schedule.add", args, lambda it: Scheduled(**it))
+
+    @operation
+    def add_many(self, records: Iterable[Delayed]) -> list[Scheduled]:
+        """Like `add` for each record, but far faster. If it fails, some may be scheduled, so give them ids."""
+        jobs = [
+            {"at": _timestamp(it.when), "id": it.id, "payload": it.payload, "key": it.key, "headers": pairs(it.headers)}
+            for it in records
+        ]
+        args = {"stream": self.name, "jobs": jobs}
+        return self._handle.call("schedule.add_many", args, lambda added: [Scheduled(**it) for it in added])
 
     @operation
     def add_recurring(
@@ -165,6 +181,12 @@ class _Schedule(_Named):
     def waiting(self, limit: int = 1000) -> list[Waiting]:
         args = {"stream": self.name, "limit": limit}
         return self._handle.call("schedule.list", args, lambda found: [Waiting(**it) for it in found])
+
+    @operation
+    def page(self, *, after: str | None = None, limit: int = 1000) -> tuple[list[Waiting], str | None]:
+        """Returns some waiting records, and the `after` of the next page if there may be one."""
+        args = {"stream": self.name, "after": after, "limit": limit}
+        return self._handle.call("schedule.page", args, lambda page: ([Waiting(**it) for it in page[0]], page[1]))
 
 
 class Schedule(_Schedule, Blocking):

@@ -175,6 +175,17 @@ class StateValue:
 
 
 @dataclass(frozen=True)
+class Delayed:
+    """A record for `Schedule.add_many`. `when` is a time, or some seconds from now."""
+
+    when: datetime | float
+    payload: Data
+    id: str | None = None
+    key: Data | None = None
+    headers: Headers | None = None
+
+
+@dataclass(frozen=True)
 class Scheduled:
     id: str
     shard: int
