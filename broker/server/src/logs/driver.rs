@@ -203,6 +203,19 @@ impl<M: StateMachine> Driver<M> {
         self.input(Input::Request(request));
     }
 
+    /// Leaves a request for a task, so that the requests that arrive until that task runs are handled as one batch.
+    /// Later inputs do not overtake it.
+    pub(super) fn request_soon(self: &Arc<Self>, request: M::Request) {
+        let mut inbox = self.inbox.lock();
+        inbox.push(Input::Request(request));
+        // If the inbox held an input already, a thread or a task is about to handle it.
+        if inbox.len() == 1 {
+            drop(inbox);
+            let driver = Arc::clone(self);
+            self.runtime.spawn(async move { driver.catch_up() });
+        }
+    }
+
     fn input(self: &Arc<Self>, input: Input<M::Request>) {
         if !self.state.is_locked() {
             return self.with(|machine, io| machine.handle(input, io));

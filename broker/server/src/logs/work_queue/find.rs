@@ -13,6 +13,9 @@ use crate::logs::stream::shard::StreamActor;
 /// The size of each page that is read from a log.
 const PAGE_BYTES: usize = 256 * 1024;
 
+/// A record of the group log is read alone if the next wanted record is further away than this many offsets.
+const NEAR_OFFSETS: u64 = 64;
+
 /// Found records are copied out of their page if they take up less than `1 / COPY_BELOW` of the page.
 const COPY_BELOW: usize = 4;
 
@@ -111,7 +114,8 @@ pub(super) fn find(
     let mut bytes = 0;
     let mut found = Vec::with_capacity(wants.len());
     let mut page: Option<Page> = None;
-    for want in wants {
+    let mut wants = wants.into_iter().peekable();
+    while let Some(want) = wants.next() {
         if bytes >= max_bytes && !found.is_empty() {
             break;
         }
@@ -126,6 +130,15 @@ pub(super) fn find(
                 LogKind::Data => data,
                 LogKind::Group => group_log,
             };
+            let is_alone = want.place == LogKind::Group
+                && (wants.peek()).is_none_or(|next| next.at > want.at.plus(NEAR_OFFSETS));
+            if is_alone {
+                // Jobs that are due together may be scattered all over the log, and a page for each would be slow.
+                let result = find_alone(group_log, want.at);
+                bytes += record(&result).map_or(0, carried_bytes);
+                found.push((want, result));
+                continue;
+            }
             match log.read(want.at, PAGE_BYTES, log.end()) {
                 Ok(read) => page = Some(Page::decode(&read, want, found.len())),
                 Err(ReadRefused::BelowStart { .. } | ReadRefused::PastEnd { .. }) => {
@@ -151,6 +164,18 @@ pub(super) fn find(
         detach_small_records(&page, &mut found);
     }
     found
+}
+
+fn find_alone(group_log: &LogReader, at: Offset) -> Found {
+    match group_log.record(at) {
+        Ok(record) => (record.and_then(|record| Groups::kept(at, &record)))
+            .map_or(Found::Nothing, |record| Found::Record(record.detached())),
+        Err(ReadRefused::BelowStart { .. } | ReadRefused::PastEnd { .. }) => Found::Nothing,
+        Err(error) => {
+            tracing::error!(%error, offset = at.0, "a group's record cannot be read");
+            Found::Unreadable
+        }
+    }
 }
 
 /// Copies the found records out of their page if they are a small part of it. Otherwise they would keep the whole page

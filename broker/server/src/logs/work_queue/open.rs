@@ -24,6 +24,9 @@ use crate::logs::stream::{StreamHandle, StreamSpec, Streams, state_snapshot};
 /// The segment size of a group log. It is small because compaction handles only closed segments.
 const SEGMENT_BYTES: u64 = 4 * 1024 * 1024;
 
+/// The most offsets that the search for a checkpoint reads at a time.
+const SEARCH_OFFSETS_MAX: u64 = 8_192;
+
 /// The pause before a failed group log is opened again.
 const REOPEN_AFTER: Duration = Duration::from_secs(1);
 
@@ -225,7 +228,7 @@ impl Streams {
         // rewind but keep the stream's new records, and the groups would skip them.
         let needs_flush =
             cut.is_some() || (replicated.is_none() && core.group_log_end() > opened.end);
-        let machine = WorkQueue::new(core, group_log.clone(), actor, post);
+        let machine = WorkQueue::new(core, group_log.clone(), actor, self.cluster(), post);
         let groups = QueueActor::start(machine, Some(group_log.clone()), &self.timers);
         actor.lock().groups = Some(Arc::clone(&groups));
         actor.lock().owes_groups = false;
@@ -270,6 +273,7 @@ fn replay_groups(
     replicated: Option<&LogReader>,
 ) -> Result<Replay, RecoveryError> {
     let (mut replay, mut last) = (Replay::new(options), None);
+    let range = newest_checkpoint(group_log, &range)?..range.end;
     log::replay(group_log, range, |batch| {
         let header = BatchHeader::parse(batch)?;
         last = header.generation().zip(Some(header.next_offset()));
@@ -286,6 +290,29 @@ fn replay_groups(
         }
     }
     Ok(replay)
+}
+
+/// Finds the offset of a group log's newest checkpoint, or the log's start if it has none. The search goes backwards,
+/// because millions of scheduled records may lie before the checkpoint.
+fn newest_checkpoint(log: &LogReader, range: &Range<Offset>) -> Result<Offset, RecoveryError> {
+    let (mut end, mut step) = (range.end, 16);
+    while end > range.start {
+        let from = Offset(end.0.saturating_sub(step)).max(range.start);
+        let (mut searched_from, mut newest) = (from, None);
+        log::replay_all(log, from..end, |batch| {
+            let base = BatchHeader::parse(batch)?.base();
+            searched_from = searched_from.min(base);
+            if Replay::is_checkpoint(batch) {
+                newest = Some(base);
+            }
+            Ok(())
+        })?;
+        if let Some(checkpoint) = newest {
+            return Ok(checkpoint.max(range.start));
+        }
+        (end, step) = (searched_from, (step * 2).min(SEARCH_OFFSETS_MAX));
+    }
+    Ok(range.start)
 }
 
 /// Whether a log was unreplicated up to `offset`, and is replicated from there.

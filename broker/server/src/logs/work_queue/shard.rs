@@ -7,16 +7,18 @@ use std::sync::{Arc, Weak};
 
 use felix_engine::groups::{
     Acks, Answer, Description, Effect, FeedEnd, FeedId, GroupRequest, Groups, Input, Keeping,
-    Moment, Retained, ShareMessage, Ticket, Totals,
+    Moment, Retained, ShareMessage, Ticket, Totals, limits,
 };
 use felix_engine::transactions::Begun;
 use felix_engine::{Draft, ReaderEnd, SubscribeRefused};
+use felix_meta::TRANSACTIONS;
 use felix_model::Offset;
 use felix_model::transaction::Control;
 
 use super::find::{find, find_in_store, is_absent};
 use super::post::SharePost;
 use crate::clock::{now, steady};
+use crate::logs::cluster::Cluster;
 use crate::logs::driver::{self, Driver, Io, StateMachine};
 use crate::logs::log::{Log, WriteReport};
 use crate::logs::mailbox::ReaderEvent;
@@ -43,6 +45,8 @@ pub(crate) struct WorkQueue {
     effects: Vec<Effect>,
     waiting: HashMap<Ticket, Reply>,
     due: Due,
+    /// The broker's cluster, until it is finalized. Its older brokers could not read shelves of schedules.
+    unfinalized: Option<Weak<Cluster>>,
     post: SharePost,
     /// The stream that messages to other shards name.
     spec: Arc<StreamSpec>,
@@ -82,6 +86,10 @@ impl StateMachine for WorkQueue {
         }
         let ((moment, committed), space) = (moment(&stream), &self.group_log.space);
         self.core.set_stream_committed(committed);
+        self.unfinalized.take_if(|cluster| is_finalized(cluster));
+        if self.unfinalized.is_none() {
+            self.core.allow_shelves(limits::SHELF_JOBS);
+        }
         let is_full = !space.has_room(0);
         self.core.pause_schedules(is_full);
         self.core.pause_dead_letters(space.is_nearly_exhausted());
@@ -128,6 +136,14 @@ pub(super) fn moment(stream: &StreamActor) -> (Moment, Offset) {
     (moment, marks.committed)
 }
 
+fn is_finalized(cluster: &Weak<Cluster>) -> bool {
+    cluster.upgrade().is_some_and(|cluster| {
+        let catalogue = cluster.catalogue.current();
+        let features = catalogue.cluster().enabled_features();
+        features.contains(TRANSACTIONS)
+    })
+}
+
 fn next_ticket() -> Ticket {
     static TICKETS: AtomicU64 = AtomicU64::new(0);
     Ticket(TICKETS.fetch_add(1, Ordering::Relaxed))
@@ -138,6 +154,7 @@ impl WorkQueue {
         core: Groups,
         group_log: Log,
         stream: &Arc<StreamActor>,
+        cluster: Option<&Arc<Cluster>>,
         (post, spec): (SharePost, Arc<StreamSpec>),
     ) -> Self {
         Self {
@@ -149,6 +166,7 @@ impl WorkQueue {
             effects: Vec::new(),
             waiting: HashMap::new(),
             due: Due::default(),
+            unfinalized: cluster.map(Arc::downgrade),
             post,
             spec,
         }
@@ -225,7 +243,12 @@ impl QueueActor {
     /// Carries out a request. `reply` may be called before this returns.
     pub(crate) fn ask(self: &Arc<Self>, ask: GroupRequest, reply: Reply) -> Ticket {
         let ticket = next_ticket();
-        self.request((Input::Ask { ticket, ask }, Some(reply)));
+        if matches!(ask, GroupRequest::Schedule { .. }) {
+            // Clients send these by the thousand, and a batch of the group log for each would be slow.
+            self.request_soon((Input::Ask { ticket, ask }, Some(reply)));
+        } else {
+            self.request((Input::Ask { ticket, ask }, Some(reply)));
+        }
         ticket
     }
 
