@@ -84,6 +84,26 @@ actions! {
     BackupCreate = "backup.create",
     /// Run, list and abort the transactions of a transactional id. Taking an id fences its previous user.
     TransactionUse = "transaction.use",
+    /// Kafka's `All`: every action whose name begins with `kafka.`.
+    KafkaAll = "kafka.all",
+    /// Kafka's `Read`: read a stream, without any of its groups; or join a Kafka group and commit its offsets.
+    KafkaRead = "kafka.read",
+    /// Kafka's `Write`: append to a stream, or use a transactional id.
+    KafkaWrite = "kafka.write",
+    /// Kafka's `Create`: create a stream. On a tenant, create any stream.
+    KafkaCreate = "kafka.create",
+    /// Kafka's `Delete`: trim or delete a stream; or delete a Kafka group or its offsets.
+    KafkaDelete = "kafka.delete",
+    /// Kafka's `Alter`: add shards to a stream.
+    KafkaAlter = "kafka.alter",
+    /// Kafka's `Describe`: see a stream or a Kafka group, with its offsets.
+    KafkaDescribe = "kafka.describe",
+    /// Kafka's `DescribeConfigs`: read a stream's topic settings.
+    KafkaDescribeConfigs = "kafka.describe_configs",
+    /// Kafka's `AlterConfigs`: change a stream's topic settings.
+    KafkaAlterConfigs = "kafka.alter_configs",
+    /// Kafka's `IdempotentWrite`. It adds nothing, because every producer may be idempotent.
+    KafkaIdempotentWrite = "kafka.idempotent_write",
 }
 
 impl Action {
@@ -117,8 +137,63 @@ impl Action {
             | Self::SessionManage
             | Self::QuotaManage
             | Self::BackupCreate
-            | Self::TransactionUse => &[],
+            | Self::TransactionUse
+            | Self::KafkaAll
+            | Self::KafkaRead
+            | Self::KafkaWrite
+            | Self::KafkaCreate
+            | Self::KafkaDelete
+            | Self::KafkaAlter
+            | Self::KafkaDescribe
+            | Self::KafkaDescribeConfigs
+            | Self::KafkaAlterConfigs
+            | Self::KafkaIdempotentWrite => &[],
         }
+    }
+
+    /// The Kafka operations that allow this action over the same object.
+    ///
+    /// Unlike those of [`Self::implied_by`], they cannot be narrowed to this action. `stream.subscribe` would bring the
+    /// stream's groups with it, which `kafka.read` does not allow.
+    #[must_use]
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "no Kafka operation allows the other actions"
+    )]
+    pub const fn implied_by_kafka(self) -> &'static [Self] {
+        match self {
+            Self::StreamSubscribe => &[Self::KafkaRead, Self::KafkaAll],
+            Self::StreamPublish | Self::TransactionUse => &[Self::KafkaWrite, Self::KafkaAll],
+            Self::StreamTrim => &[Self::KafkaDelete, Self::KafkaAll],
+            Self::KafkaDescribe => &[
+                Self::KafkaRead,
+                Self::KafkaWrite,
+                Self::KafkaDelete,
+                Self::KafkaAlter,
+                Self::KafkaAll,
+            ],
+            Self::KafkaDescribeConfigs => &[Self::KafkaAlterConfigs, Self::KafkaAll],
+            Self::KafkaRead
+            | Self::KafkaWrite
+            | Self::KafkaCreate
+            | Self::KafkaDelete
+            | Self::KafkaAlter
+            | Self::KafkaAlterConfigs
+            | Self::KafkaIdempotentWrite => &[Self::KafkaAll],
+            _ => &[],
+        }
+    }
+
+    /// Every other action that allows this one over the same object.
+    pub fn wider(self) -> impl Iterator<Item = Self> {
+        let wider = self.implied_by().iter().chain(self.implied_by_kafka());
+        wider.copied()
+    }
+
+    /// Whether this is an operation of a Kafka ACL.
+    #[must_use]
+    pub fn is_kafka(self) -> bool {
+        self.name().starts_with("kafka.")
     }
 
     /// Whether a single key of a cache is a meaningful object for this action.

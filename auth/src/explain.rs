@@ -162,7 +162,7 @@ fn judge(permissions: &Permissions, action: Action, resource: &Resource<'_>) -> 
     let grants = permissions.grants();
     let gives = |grant: &&Permission| {
         (grant.action == action && grant.object.covers(resource))
-            || (action.implied_by().contains(&grant.action)
+            || (action.wider().any(|wider| wider == grant.action)
                 && !matches!(grant.object, Object::Group { .. })
                 && grant.object.covers(resource))
     };
@@ -207,7 +207,8 @@ fn near(permissions: &Permissions, action: Action, resource: &Resource<'_>) -> V
         .grants()
         .iter()
         .filter_map(|grant| {
-            let for_action = grant.action == action || action.implied_by().contains(&grant.action);
+            let for_action =
+                grant.action == action || action.wider().any(|wider| wider == grant.action);
             let lacks = if grant.object.covers(resource) {
                 // A grant that matches both the action and the resource is not a near miss. It failed only because a
                 // group grant restricts it.
@@ -237,7 +238,8 @@ fn place_of_resource<'a>(resource: &Resource<'a>) -> Option<&'a str> {
         Resource::Cluster
         | Resource::Node(_)
         | Resource::Tenant(_)
-        | Resource::Transaction { .. } => None,
+        | Resource::Transaction { .. }
+        | Resource::KafkaGroup { .. } => None,
         Resource::Namespace { namespace, .. }
         | Resource::Stream { namespace, .. }
         | Resource::Group { namespace, .. }
@@ -249,7 +251,11 @@ fn place_of_resource<'a>(resource: &Resource<'a>) -> Option<&'a str> {
 
 fn place_of(object: &Object) -> Option<NamePattern> {
     match object {
-        Object::Cluster | Object::Node(_) | Object::Tenant(_) | Object::Transaction { .. } => None,
+        Object::Cluster
+        | Object::Node(_)
+        | Object::Tenant(_)
+        | Object::Transaction { .. }
+        | Object::KafkaGroup { .. } => None,
         Object::Namespace { namespace, .. }
         | Object::Stream { namespace, .. }
         | Object::Cache { namespace, .. }

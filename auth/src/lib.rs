@@ -25,6 +25,7 @@ mod principal;
 mod resource;
 mod revoked;
 mod roles;
+pub mod scram;
 mod secret;
 mod token;
 mod verify;

@@ -131,8 +131,8 @@ impl Permissions {
             }
         }
         own.is_some_and(|rules| rules.cover(texts, resource))
-            || action.implied_by().iter().any(|wider| {
-                self.rules(*wider)
+            || action.wider().any(|wider| {
+                self.rules(wider)
                     .is_some_and(|rules| rules.cover(texts, resource))
             })
     }
@@ -167,6 +167,7 @@ struct Rules {
     keys: Table<Table<Names>>,
     groups: Groups,
     transactions: Names,
+    kafka_groups: Names,
 }
 
 impl Rules {
@@ -176,6 +177,7 @@ impl Rules {
             Resource::Node(node) => self.nodes.cover(texts, node),
             Resource::Tenant(_) => self.tenant,
             Resource::Transaction { id, .. } => self.transactions.cover(texts, id),
+            Resource::KafkaGroup { group, .. } => self.kafka_groups.cover(texts, group),
             Resource::Namespace { namespace, .. } => self.namespaces.cover(texts, namespace),
             Resource::Stream {
                 namespace, stream, ..

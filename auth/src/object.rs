@@ -6,11 +6,11 @@
 //! stream:{t}/{ns}/{s|*|prefix*}     stream:{t}/*/*
 //! cache:{t}/{ns}/{c|*}              cache:{t}/*/*                  cache:{t}/{ns}/{c}/{key|prefix*}
 //! group:{t}/{ns}/{s|*}/{g|*}        group:{t}/*/*/*                (after a `*` only `*`)
-//! transaction:{t}/{id|*|prefix*}
+//! transaction:{t}/{id|*|prefix*}    kafka-group:{t}/{g|*|prefix*}
 //! ```
 //!
-//! A prefix is a plain string prefix: `user:1*` covers `user:10`. Keys and transactional ids may contain `/` and `:`,
-//! names may not.
+//! A prefix is a plain string prefix: `user:1*` covers `user:10`. Keys, transactional ids and Kafka groups may contain
+//! `/` and `:`, other names may not.
 
 use std::fmt;
 
@@ -154,6 +154,13 @@ pub enum Object {
         /// Which ids.
         id: NamePattern,
     },
+    /// Kafka groups of a tenant. They belong to no namespace or stream.
+    KafkaGroup {
+        /// Tenant, always literal.
+        tenant: Box<str>,
+        /// Which groups.
+        group: NamePattern,
+    },
 }
 
 impl Object {
@@ -168,7 +175,8 @@ impl Object {
             | Self::Cache { tenant, .. }
             | Self::CacheKey { tenant, .. }
             | Self::Group { tenant, .. }
-            | Self::Transaction { tenant, .. } => Some(tenant),
+            | Self::Transaction { tenant, .. }
+            | Self::KafkaGroup { tenant, .. } => Some(tenant),
         }
     }
 
@@ -263,6 +271,9 @@ impl Object {
             ) => space.covers(namespace) && of.covers(stream) && granted.covers(group),
             (Self::Transaction { id: granted, .. }, Resource::Transaction { id, .. }) => {
                 granted.covers(id)
+            }
+            (Self::KafkaGroup { group: granted, .. }, Resource::KafkaGroup { group, .. }) => {
+                granted.covers(group)
             }
             _ => false,
         }
@@ -411,6 +422,12 @@ impl Object {
                     id: a.intersect(b)?,
                 })
             }
+            (Self::KafkaGroup { tenant, group: a }, Self::KafkaGroup { group: b, .. }) => {
+                Some(Self::KafkaGroup {
+                    tenant: tenant.clone(),
+                    group: a.intersect(b)?,
+                })
+            }
             _ => None,
         }
     }
@@ -509,6 +526,7 @@ impl fmt::Display for Object {
                 write!(out, "group:{tenant}/{namespace}/{stream}/{group}")
             }
             Self::Transaction { tenant, id } => write!(out, "transaction:{tenant}/{id}"),
+            Self::KafkaGroup { tenant, group } => write!(out, "kafka-group:{tenant}/{group}"),
         }
     }
 }

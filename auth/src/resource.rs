@@ -77,6 +77,13 @@ pub enum Resource<'a> {
         /// The transactional id, which is any text.
         id: &'a str,
     },
+    /// One Kafka group, whichever streams it reads.
+    KafkaGroup {
+        /// Tenant that owns the group.
+        tenant: &'a str,
+        /// Name of the group, which is any text.
+        group: &'a str,
+    },
 }
 
 impl<'a> Resource<'a> {
@@ -92,7 +99,8 @@ impl<'a> Resource<'a> {
             | Self::Cache { tenant, .. }
             | Self::CacheKey { tenant, .. }
             | Self::CachePrefix { tenant, .. }
-            | Self::Transaction { tenant, .. } => Some(tenant),
+            | Self::Transaction { tenant, .. }
+            | Self::KafkaGroup { tenant, .. } => Some(tenant),
         }
     }
 }

@@ -1,5 +1,6 @@
 //! The crate's integration tests, linked as one program.
 
 mod forged;
+mod kafka;
 mod oidc;
 mod transactions;

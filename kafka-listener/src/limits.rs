@@ -97,6 +97,9 @@ pub(crate) const BATCH_BYTES_MAX: usize = 1_048_588;
 /// Largest batch of a stream that allows larger records. It must fit one frame of the native protocol.
 pub(crate) const BATCH_BYTES_CEILING: usize = 15 * 1024 * 1024;
 
+/// Most filters in one DeleteAcls request. Each is compared with every rule of the tenant.
+pub(crate) const ACL_FILTERS_MAX: usize = 1_000;
+
 /// Largest SASL message.
 pub(crate) const SASL_BYTES_MAX: usize = 32 * 1024;
 

@@ -48,6 +48,8 @@ pub(crate) struct Shared {
     pub(crate) metrics: Metrics,
     pub(crate) names: Names,
     pub(crate) lagging: Lagging,
+    /// A control plane client with the listener's own token.
+    pub(crate) control: felix_controlplane_client::Api,
     pub(crate) upstream: Upstream,
     pub(crate) logins: Logins,
     pub(crate) fetch_sessions: FetchSessions,
@@ -148,7 +150,7 @@ async fn launch(config: Config, embedding: Embedding) -> Result<Running, StartRe
     };
     let upstream = Upstream::read(&config, embedding.near)?;
     let metrics = Metrics::new();
-    let (follower, lagging, credential) =
+    let (follower, control, credential) =
         follow(&config, &upstream, embedding.token, &metrics).await?;
     let names = Names::new(follower);
     let (clients, address) = bind(config.listen).await?;
@@ -171,7 +173,8 @@ async fn launch(config: Config, embedding: Embedding) -> Result<Running, StartRe
         secure: tls.is_some(),
         serving: AtomicBool::new(true),
         names,
-        lagging,
+        lagging: Lagging::new(control.clone()),
+        control,
         upstream,
         logins,
         anonymous,
@@ -290,7 +293,7 @@ async fn follow(
     upstream: &Upstream,
     token: Option<Held>,
     metrics: &Metrics,
-) -> Result<(Follower, Lagging, Option<Credential>), StartRefused> {
+) -> Result<(Follower, felix_controlplane_client::Api, Option<Credential>), StartRefused> {
     let given = Given {
         token,
         token_file: config.node_token_file.clone(),
@@ -301,9 +304,8 @@ async fn follow(
         .try_control(source)
         .map_err(|error| StartRefused::Endpoint(error.to_string()))?;
     let tell = |event| metrics.credential(event);
-    let lagging = Lagging::new(api.clone());
-    let follower = Follower::start_with(api, credential.as_ref(), tell).await?;
-    Ok((follower, lagging, credential))
+    let follower = Follower::start_with(api.clone(), credential.as_ref(), tell).await?;
+    Ok((follower, api, credential))
 }
 
 async fn bind(address: SocketAddr) -> Result<(TcpListener, SocketAddr), StartRefused> {

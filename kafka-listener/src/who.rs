@@ -4,12 +4,12 @@ use std::collections::HashMap;
 use std::fmt;
 use std::sync::{Arc, Weak};
 
-use felix_auth::{Action, Audience, Principal, Resource, verify};
+use felix_auth::{Action, Audience, Permission, Principal, Resource, verify};
 use felix_client::raw::{Raw, RawStream};
 use felix_client::{CallFailed, ConnectFailed};
 use felix_controlplane_client::TenantAuth;
 use felix_controlplane_client::{Api as ControlPlane, TokenSource};
-use felix_meta::StreamRecord;
+use felix_meta::{Policy, SharedSet, StreamRecord};
 use felix_model::{TenantId, TimeMs};
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
@@ -23,6 +23,9 @@ use crate::upstream::Upstream;
 /// A topic, and the address of the broker that its calls go to.
 type StreamKey = (TopicId, Option<String>);
 
+/// A tenant's rules at one revision of the catalogue.
+pub(crate) type Rules = Arc<SharedSet<Policy>>;
+
 /// A login. Connections with the same token share one.
 pub(crate) struct Who {
     pub(crate) principal: Principal,
@@ -34,6 +37,8 @@ pub(crate) struct Who {
     raw: OnceCell<Raw>,
     /// The tenant's keys and revocations at the time the token was last verified.
     judged: Mutex<Option<TenantAuth>>,
+    /// For a SCRAM login: the tenant's rules when they were last found to add nothing to its token.
+    rules: Option<Mutex<Rules>>,
     /// Cached stream handles.
     streams: Mutex<HashMap<StreamKey, Arc<RawStream>>>,
 }
@@ -73,6 +78,7 @@ impl Who {
             control,
             raw: OnceCell::new(),
             judged: Mutex::default(),
+            rules: None,
             streams: Mutex::default(),
         }
     }
@@ -143,9 +149,66 @@ impl Who {
             Action::StreamSubscribe,
             Action::StreamPublish,
             Action::StreamManage,
+            Action::KafkaDescribe,
         ]
         .into_iter()
         .any(|action| self.may(action, stream))
+    }
+
+    /// Whether the principal may read the settings of a stream that it may see. Any native right allows that, but Kafka's
+    /// Read and Write do not.
+    pub(crate) fn may_see_settings(&self, stream: &StreamRecord) -> bool {
+        let resource = Resource::Stream {
+            tenant: stream.tenant_id.as_str(),
+            namespace: stream.namespace.as_str(),
+            stream: stream.stream.as_str(),
+        };
+        let mut grants = self.principal.permissions.grants().iter();
+        grants.any(|grant| !grant.action.is_kafka() && grant.object.covers(&resource))
+            || self
+                .principal
+                .allows(Action::KafkaDescribeConfigs, &resource)
+    }
+
+    /// Whether a SCRAM user has gained a rule that its token lacks. Kafka applies a new ACL to open connections, so
+    /// such a client must log in again. The check runs only after the tenant's rules change.
+    pub(crate) fn has_new_rules(&self, names: &Names) -> bool {
+        let Some(checked) = &self.rules else {
+            return false;
+        };
+        let catalogue = names.catalogue();
+        let Some(tenant) = catalogue.tenant(self.tenant().as_str()) else {
+            return false;
+        };
+        let mut checked = checked.lock();
+        if Arc::ptr_eq(&checked, &tenant.policies) {
+            return false;
+        }
+        let own = tenant
+            .policies
+            .iter()
+            .filter(|rule| rule.subject == *self.principal.subject);
+        let mut own =
+            own.filter_map(|rule| format!("{}:{}", rule.action, rule.object).parse().ok());
+        let is_new = own.any(|rule: Permission| {
+            // Tokens for brokers never carry the right to delegate.
+            rule.action != Action::TokenDelegate
+                && rule.object.tenant() == Some(self.tenant().as_str())
+                && !self.principal.permissions.grants().contains(&rule)
+        });
+        if !is_new {
+            *checked = Arc::clone(&tenant.policies);
+        }
+        is_new
+    }
+
+    /// Whether over half of the token's lifetime is left.
+    fn is_fresh(&self, now: TimeMs) -> bool {
+        let (from, to) = (
+            self.principal.issued_at_ms.0,
+            self.principal.expires_at_ms.0,
+        );
+        now.0 < from + to.saturating_sub(from) / 2
     }
 
     /// Whether the login has expired.
@@ -205,13 +268,41 @@ impl Logins {
             .lock()
             .get(&digest)
             .and_then(Weak::upgrade)?;
-        let (from, to) = (who.principal.issued_at_ms.0, who.principal.expires_at_ms.0);
-        (now.0 < from + to.saturating_sub(from) / 2).then_some(who)
+        who.is_fresh(now).then_some(who)
     }
 
     /// Caches the login that a credential was exchanged for.
     pub(crate) fn remember_credential(&self, tenant: &TenantId, secret: &str, who: &Arc<Who>) {
-        let digest = digest_of([tenant.as_str(), secret, ""]);
+        self.remember(digest_of([tenant.as_str(), secret, ""]), who);
+    }
+
+    /// Returns the login for a user whose SCRAM proof the control plane has accepted. Each proof yields new tokens. The
+    /// user's earlier login is used instead while it is valid and as good, so that they share their broker connections.
+    pub(crate) fn of_scram(
+        &self,
+        (principal, tokens): (Principal, Tokens),
+        rules: Rules,
+        (names, upstream): (&Names, &Upstream),
+        now: TimeMs,
+    ) -> Arc<Who> {
+        let digest = digest_of([principal.tenant.as_str(), &principal.subject, "scram"]);
+        let earlier = self.credentials.lock().get(&digest).and_then(Weak::upgrade);
+        let earlier = earlier.filter(|who| {
+            who.is_fresh(now)
+                && who.principal.permissions.grants() == principal.permissions.grants()
+                && who.is_valid(names, now)
+        });
+        earlier.unwrap_or_else(|| {
+            let who = Arc::new(Who {
+                rules: Some(Mutex::new(rules)),
+                ..Who::new(principal, tokens, upstream)
+            });
+            self.remember(digest, &who);
+            who
+        })
+    }
+
+    fn remember(&self, digest: [u8; 32], who: &Arc<Who>) {
         let mut known = self.credentials.lock();
         if known.len() >= LOGINS_SHARED_MAX {
             known.retain(|_, who| who.strong_count() > 0);

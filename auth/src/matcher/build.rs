@@ -29,6 +29,9 @@ pub(super) fn rules(grants: &[Grant<'_>], texts: &mut TextsDraft) -> Rules {
             Some(Shape::Transaction { .. }) => {
                 rules.transactions = set(shapes.filter_map(transaction), texts);
             }
+            Some(Shape::KafkaGroup { .. }) => {
+                rules.kafka_groups = set(shapes.filter_map(kafka_group), texts);
+            }
         }
     }
     rules
@@ -99,6 +102,13 @@ const fn transaction(shape: Shape<'_>) -> Option<Name<'_>> {
         return None;
     };
     Some(id)
+}
+
+const fn kafka_group(shape: Shape<'_>) -> Option<Name<'_>> {
+    let Shape::KafkaGroup { group, .. } = shape else {
+        return None;
+    };
+    Some(group)
 }
 
 /// Builds a set from sorted names: `Any` first, then prefixes, then exact names.

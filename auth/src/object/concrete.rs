@@ -77,6 +77,10 @@ impl Object {
                 tenant,
                 id: one(id)?,
             },
+            Self::KafkaGroup { tenant, group } => Resource::KafkaGroup {
+                tenant,
+                group: one(group)?,
+            },
         })
     }
 }

@@ -80,6 +80,7 @@ impl<'a> Shape<'a> {
             "cache" => parse_cache(rest),
             "group" => parse_group(rest),
             "transaction" => parse_transaction(rest),
+            "kafka-group" => parse_kafka_group(rest),
             _ => Err(BadObject::UnknownKind),
         }
     }
@@ -163,6 +164,14 @@ fn parse_transaction(rest: &str) -> Result<Shape<'_>, BadObject> {
     Ok(Shape::Transaction {
         tenant: literal(tenant)?,
         id: Name::parse(id, Prefixes::Allowed)?,
+    })
+}
+
+fn parse_kafka_group(rest: &str) -> Result<Shape<'_>, BadObject> {
+    let (tenant, group) = cut(rest, b'/').ok_or_else(|| count::<2>(rest))?;
+    Ok(Shape::KafkaGroup {
+        tenant: literal(tenant)?,
+        group: Name::parse(group, Prefixes::Allowed)?,
     })
 }
 

@@ -46,6 +46,10 @@ pub(crate) enum Shape<'a> {
         tenant: &'a str,
         id: Name<'a>,
     },
+    KafkaGroup {
+        tenant: &'a str,
+        group: Name<'a>,
+    },
 }
 
 impl Shape<'_> {
@@ -59,7 +63,8 @@ impl Shape<'_> {
             | Self::Cache { tenant, .. }
             | Self::CacheKey { tenant, .. }
             | Self::Group { tenant, .. }
-            | Self::Transaction { tenant, .. } => Some(tenant),
+            | Self::Transaction { tenant, .. }
+            | Self::KafkaGroup { tenant, .. } => Some(tenant),
         }
     }
 }
@@ -93,6 +98,10 @@ impl From<Shape<'_>> for Object {
             Shape::Transaction { tenant, id } => Self::Transaction {
                 tenant: tenant.into(),
                 id: id.into(),
+            },
+            Shape::KafkaGroup { tenant, group } => Self::KafkaGroup {
+                tenant: tenant.into(),
+                group: group.into(),
             },
             Shape::Namespace { tenant, namespace } => Self::Namespace {
                 tenant: tenant.into(),
@@ -151,6 +160,10 @@ impl<'a> From<&'a Object> for Shape<'a> {
             Object::Transaction { tenant, id } => Self::Transaction {
                 tenant,
                 id: id.into(),
+            },
+            Object::KafkaGroup { tenant, group } => Self::KafkaGroup {
+                tenant,
+                group: group.into(),
             },
             Object::Namespace { tenant, namespace } => Self::Namespace {
                 tenant,

@@ -179,7 +179,7 @@ impl Broker {
     fn handle(&mut self, input: ClassicInput) -> Option<GroupAnswer> {
         let mut effects = Vec::new();
         self.core
-            .classic(self.now, &group_id(), input, &|_| None, &mut effects);
+            .classic(self.now, &group_id(), input, &|_| None, 0, &mut effects);
         match effects.pop()? {
             GroupEffect::Answer { answer, .. } => Some(answer),
             GroupEffect::Write { .. } if self.is_full => {

@@ -71,6 +71,7 @@ impl Member {
             },
             epoch: self.epoch,
             rack: None,
+            pattern: None,
             rebalance_ms: joins.then_some(500),
             reads: joins.then(|| {
                 vec![TopicName {

@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use felix_engine::coordinator::{
     Assignor, Beat, Change, Consumer, ConsumerOptions, Coordinator, GroupEffect, GroupId,
-    GroupOptions, HeartbeatRefused, MemberAssignment, OffsetCommit, Partition, Position, Replay,
-    Topic, TopicName,
+    GroupOptions, HeartbeatRefused, MemberAssignment, OffsetCommit, Partition, Pattern, Position,
+    Replay, Topic, TopicName,
 };
 use felix_engine::membership::{ClassicInput, ClassicOptions, Who};
 use felix_engine::{Ticket, membership::ClassicJoin};
@@ -62,6 +62,7 @@ fn beat(member: &str, epoch: i64, held: Option<BTreeSet<Partition>>) -> Beat {
         },
         epoch,
         rack: None,
+        pattern: None,
         rebalance_ms: joins.then_some(500),
         reads: joins.then(|| vec![name("a"), name("b")]),
         assignor: None,
@@ -288,6 +289,7 @@ fn join(coordinator: &mut Coordinator, log: &mut Vec<Change>, now: u64, fresh: &
         &group_id(),
         ClassicInput::Join { ticket, join },
         &|_| None,
+        0,
         &mut effects,
     );
     let mut generation = 0;
@@ -490,4 +492,29 @@ fn an_instance_id_passes_on_with_its_partitions_only_after_its_member_left() {
     assert_eq!(group.epoch(), before, "the group must not rebalance");
     let fenced = group.beat(TimeMs(5), with("one", 1), &topic).unwrap_err();
     assert!(matches!(fenced, HeartbeatRefused::Membership(_)));
+}
+
+#[test]
+fn a_pattern_and_names_change_independently() {
+    let mut group = Consumer::new(CONSUMER, 0);
+    let mut epoch = 0;
+    let mut send = |names: Option<&[&str]>, pattern: Option<(&str, &[&str])>| {
+        let pattern = pattern.map(|(text, matches)| Pattern {
+            text: text.to_owned(),
+            matches: matches.iter().copied().map(name).collect(),
+        });
+        let beat = Beat {
+            reads: names.map(|names| names.iter().copied().map(name).collect()),
+            pattern: pattern.map(|pattern| (pattern, 1)),
+            ..beat("m", epoch, None)
+        };
+        epoch = group.beat(TimeMs(1), beat, &topic).unwrap().epoch;
+        let reads = group.members().flat_map(|member| member.reads);
+        reads.map(|name| name.stream).collect::<String>()
+    };
+    assert_eq!(send(None, Some((".", &["a"]))), "a");
+    assert_eq!(send(None, None), "a");
+    assert_eq!(send(Some(&["a"]), Some((".", &["a", "b"]))), "ab");
+    assert_eq!(send(None, Some((".", &["c"]))), "ac");
+    assert_eq!(send(None, Some(("", &[]))), "a");
 }

@@ -150,6 +150,34 @@ fn a_group_with_a_custom_assignor_or_other_members_stays_classic() {
     }
 }
 
+#[test]
+fn a_classic_heartbeat_looks_up_topics_only_after_a_change() {
+    let mut world = World::new();
+    world.start(Style::Eager);
+    world.start(Style::Consumer);
+    world.settle();
+    let generation = world.members[&1].generation;
+    let mut lookups = |version| {
+        let count = std::cell::Cell::new(0);
+        let counting = |topic: &str| {
+            count.set(count.get() + 1);
+            find(topic)
+        };
+        let input = ClassicInput::Beat {
+            ticket: Ticket(1),
+            who: who(1),
+            generation,
+        };
+        world
+            .core
+            .classic(NOW, &group(), input, &counting, version, &mut Vec::new());
+        count.get()
+    };
+    assert_ne!(lookups(1), 0);
+    assert_eq!(lookups(1), 0);
+    assert_ne!(lookups(2), 0);
+}
+
 impl World {
     fn new() -> Self {
         Self {
@@ -287,6 +315,7 @@ impl World {
             who: who(id),
             epoch,
             rack: None,
+            pattern: None,
             rebalance_ms: Some(500),
             reads: find("t").map(|(name, _)| vec![name]),
             assignor: None,
@@ -310,7 +339,8 @@ impl World {
 
     fn call(&mut self, input: ClassicInput) {
         let mut effects = Vec::new();
-        self.core.classic(NOW, &group(), input, &find, &mut effects);
+        self.core
+            .classic(NOW, &group(), input, &find, 0, &mut effects);
         self.perform(effects);
     }
 

@@ -90,6 +90,19 @@ impl Api {
         self.caller.send_only(routes::ready()).await
     }
 
+    /// Succeeds if this token may download `target` for a backup. The control plane audits the download.
+    pub async fn authorize_download(
+        &self,
+        target: &str,
+        from: std::net::IpAddr,
+    ) -> Result<(), CallFailed> {
+        let request =
+            serde_json::json!({ "operation": "download", "target": target, "from": from });
+        self.caller
+            .send_only(routes::authorize_host(&request))
+            .await
+    }
+
     /// Sends a broker's report about the history store.
     pub async fn report_history(
         &self,
@@ -377,6 +390,14 @@ impl Api {
         let mut route = routes::changes(&since).query("wait_ms", &wait_ms);
         route.request.timeout = POLL_TIMEOUT;
         self.caller.read(route).await
+    }
+
+    /// All items of a listing, including every change that was acknowledged before this call.
+    pub async fn newest<T: DeserializeOwned>(
+        &self,
+        route: Route<Page<T>>,
+    ) -> Result<Vec<T>, CallFailed> {
+        self.all(route.linearizable()).await
     }
 
     pub(crate) async fn all<T: DeserializeOwned>(

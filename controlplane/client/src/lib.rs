@@ -26,6 +26,7 @@ mod membership;
 mod renew;
 mod route;
 pub mod routes;
+mod scram;
 mod templates;
 mod token;
 mod trust;

@@ -8,7 +8,8 @@ use felix_meta::http::{
     AuditPage, CatalogueSnapshot, ClusterAddresses, DelegateAnswer, DelegateSpec, DevTokenSpec,
     ExchangeSpec, Heartbeat, HeartbeatAnswer, HistoryOverview, HistoryReport, HistoryStoreSpec,
     InitializeAnswer, InitializeSpec, Issuers, Page, QuotaItem, RefreshSpec, Registered,
-    ResourcesAnswer, ResourcesSpec, RevocationSpec, RevokeTokenSpec, ServiceAccountItem,
+    ResourcesAnswer, ResourcesSpec, RevocationSpec, RevokeTokenSpec, ScramChallenge,
+    ScramChallengeSpec, ScramLogin, ScramLoginSpec, ScramSpec, ServiceAccountItem,
     ServiceAccountPatch, ServiceAccountSpec, ServiceKeyAnswer, ServiceKeySpec, SessionItem,
     ShardRequests, ShardsAnswer, SigningKeys, TokenAnswer,
 };
@@ -44,12 +45,15 @@ table! {
     addresses(): GET "/v1/addresses" => ClusterAddresses;
     system_info(): GET "/v1/system/info" => Value;
     backup(to): POST "/v1/system/backup?to={to}" => Value;
+    authorize_host(): POST "/v1/hosts/authorize" with request: Value => Value;
     audit(after, limit): GET "/v1/audit?after={after}&limit={limit}" => AuditPage;
     catalogue(): GET "/v1/catalogue/snapshot" => CatalogueSnapshot;
     changes(since): GET "/v1/catalogue/changes?since={since}" => Value;
     tenants(): GET "/v1/tenants" => Page<TenantRecord>;
     create_tenant(): POST "/v1/tenants" with record: impl Serialize => TenantRecord;
     delete_tenant(tenant): DELETE "/v1/tenants/{tenant}" => ();
+    scram_challenge(): POST "/v1/scram/challenge" with spec: ScramChallengeSpec => ScramChallenge;
+    scram_login(): POST "/v1/scram/login" with spec: ScramLoginSpec => ScramLogin;
     members(): GET "/v1/controlplane/members" => Value;
     add_member(): POST "/v1/controlplane/members" with spec: Value => Value;
     remove_member(member): DELETE "/v1/controlplane/members/{member}" => ();
@@ -94,6 +98,8 @@ table! {
     host_change_certificates(): POST "/v1/certificates" with change: Value => Value;
     broker_logs(): GET "/shards" => Value;
     broker_backup(to): POST "/backup?to={to}" => Value;
+    broker_backup_with_history(to): POST "/backup?to={to}&history=true" => Value;
+    broker_backup_step(backup, step): POST "/backup/step?backup={backup}&step={step}" => Value;
 }
 
 /// The routes below `/v1/tenants/{tenant}`.
@@ -148,6 +154,8 @@ impl TenantRoutes {
         delete_account(&self, name): DELETE "/service-accounts/{name}" => ();
         add_account_key(&self, name): POST "/service-accounts/{name}/keys" with spec: ServiceKeySpec => ServiceKeyAnswer;
         remove_account_key(&self, name, key): DELETE "/service-accounts/{name}/keys/{key}" => ();
+        set_scram(&self, name, mechanism): PUT "/service-accounts/{name}/scram/{mechanism}" with spec: ScramSpec => ();
+        remove_scram(&self, name, mechanism): DELETE "/service-accounts/{name}/scram/{mechanism}" => ();
 
         quotas(&self): GET "/quotas" => Page<QuotaItem>;
         set_quota(&self): PUT "/quotas" with limits: impl Serialize => QuotaItem;

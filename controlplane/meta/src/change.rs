@@ -115,6 +115,8 @@ pub fn changes(before: &Catalogue, event: &Event) -> Vec<Change> {
         | Event::ServiceAccountDisabled { .. }
         | Event::ServiceKeyAdded { .. }
         | Event::ServiceKeyRemoved { .. }
+        | Event::ScramChanged { .. }
+        | Event::ScramLoggedIn { .. }
         | Event::SessionOpened { .. }
         | Event::SessionRefreshed { .. }
         | Event::SessionEnded { .. }
@@ -132,6 +134,7 @@ pub fn changes(before: &Catalogue, event: &Event) -> Vec<Change> {
         | Event::FeaturesEnabled { .. }
         | Event::LedgerRestored { .. }
         | Event::ClusterRestored
+        | Event::SharesAwaited { .. }
         | Event::CertificatesChanged { .. }
         | Event::HistoryStoreSet { .. }
         | Event::HistoryEmptied { .. }

@@ -166,6 +166,32 @@ pub enum Command {
         /// The current time.
         now_ms: TimeMs,
     },
+    /// Set or remove a SCRAM credential. Setting one also creates its service account if needed.
+    SetScram {
+        /// The tenant.
+        tenant_id: TenantId,
+        /// The account.
+        name: String,
+        /// The mechanism.
+        mechanism: String,
+        /// The new credential, or `None` to remove it.
+        credential: Option<crate::identity::ScramCredential>,
+        /// The current time.
+        now_ms: TimeMs,
+    },
+    /// Use up the nonce of a SCRAM login whose proof is correct.
+    UseScramNonce {
+        /// The tenant.
+        tenant_id: TenantId,
+        /// The account.
+        name: String,
+        /// The server's part of the nonce.
+        nonce: String,
+        /// When the nonce expires.
+        expires_at_ms: TimeMs,
+        /// The current time.
+        now_ms: TimeMs,
+    },
     /// Open a session. Its `created_at_ms` serves as the current time.
     OpenSession {
         /// The tenant.
@@ -277,6 +303,8 @@ impl Command {
             | Self::DeleteServiceAccount { now_ms, .. }
             | Self::DisableServiceAccount { now_ms, .. }
             | Self::RemoveServiceKey { now_ms, .. }
+            | Self::SetScram { now_ms, .. }
+            | Self::UseScramNonce { now_ms, .. }
             | Self::EndSession { now_ms, .. } => *now_ms = now.max(*now_ms),
             Self::Revoke {
                 not_before_ms,

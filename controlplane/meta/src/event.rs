@@ -286,6 +286,32 @@ pub enum Event {
         /// The revocations that this change causes.
         revocations: Vec<RevocationRecord>,
     },
+    /// A SCRAM credential was set or removed. Setting one also creates its service account if needed.
+    ScramChanged {
+        /// The tenant.
+        tenant_id: TenantId,
+        /// The account.
+        name: String,
+        /// The mechanism.
+        mechanism: String,
+        /// The new credential, or `None` if it was removed.
+        credential: Option<crate::identity::ScramCredential>,
+        /// The revocations that this change causes.
+        revocations: Vec<RevocationRecord>,
+    },
+    /// A service account logged in with SCRAM, which uses up a nonce.
+    ScramLoggedIn {
+        /// The tenant.
+        tenant_id: TenantId,
+        /// The account.
+        name: String,
+        /// The server's part of the nonce.
+        nonce: String,
+        /// When the nonce expires.
+        expires_at_ms: TimeMs,
+        /// The time of the login.
+        at_ms: TimeMs,
+    },
     /// A principal signed in.
     SessionOpened {
         /// The tenant.
@@ -442,6 +468,11 @@ pub enum Event {
     },
     /// The whole cluster was restored from a backup. The ledger's brokers and assignments no longer count.
     ClusterRestored,
+    /// The backup was restored in shares. No shard is assigned until each share's broker has registered.
+    SharesAwaited {
+        /// How the backup was divided.
+        shares: crate::Shares,
+    },
     /// The hosts' authority, names or reports changed.
     CertificatesChanged {
         /// The state after the change.
@@ -489,6 +520,7 @@ impl Event {
                 | Self::FeaturesEnabled { .. }
                 | Self::LedgerRestored { .. }
                 | Self::ClusterRestored
+                | Self::SharesAwaited { .. }
         );
         if of_broker || !self.assigned().is_empty() {
             ENTRY_VERSION
@@ -519,6 +551,7 @@ impl Event {
             | Self::FeaturesEnabled { .. }
             | Self::LedgerRestored { .. }
             | Self::ClusterRestored
+            | Self::SharesAwaited { .. }
             | Self::CertificatesChanged { .. }
             | Self::HistoryStoreSet { .. }
             | Self::HistoryEmptied { .. }
@@ -551,6 +584,8 @@ impl Event {
             | Self::ServiceAccountDisabled { tenant_id, .. }
             | Self::ServiceKeyAdded { tenant_id, .. }
             | Self::ServiceKeyRemoved { tenant_id, .. }
+            | Self::ScramChanged { tenant_id, .. }
+            | Self::ScramLoggedIn { tenant_id, .. }
             | Self::SessionOpened { tenant_id, .. }
             | Self::SessionRefreshed { tenant_id, .. }
             | Self::SessionEnded { tenant_id, .. }
@@ -566,10 +601,13 @@ impl Event {
     #[must_use]
     pub fn for_nodes(&self) -> Self {
         match self {
-            Self::SessionOpened { revocations, .. } => self.withheld(revocations),
+            Self::SessionOpened { revocations, .. } | Self::ScramChanged { revocations, .. } => {
+                self.withheld(revocations)
+            }
             Self::PrincipalRecorded { .. }
             | Self::ServiceAccountCreated { .. }
             | Self::ServiceKeyAdded { .. }
+            | Self::ScramLoggedIn { .. }
             | Self::SessionRefreshed { .. }
             | Self::SessionsExpired { .. }
             | Self::CertificatesChanged { .. }
@@ -612,6 +650,7 @@ impl Event {
             | Self::FeaturesEnabled { .. }
             | Self::LedgerRestored { .. }
             | Self::ClusterRestored
+            | Self::SharesAwaited { .. }
             | Self::ShardsAssigned { .. }
             | Self::HistoryStoreSet { .. }
             | Self::HistoryEmptied { .. }

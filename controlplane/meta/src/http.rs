@@ -2,6 +2,7 @@
 
 mod cluster;
 mod history;
+mod scram;
 mod tokens;
 
 use std::sync::Arc;
@@ -17,6 +18,9 @@ use crate::record::{CacheRecord, CacheSpec, Grouping, Policy, StreamRecord, Stre
 
 pub use cluster::{DiskSpace, Heartbeat, HeartbeatAnswer, Registered, ShardRequests, ShardsAnswer};
 pub use history::{HistoryOverview, HistoryReport, HistoryStoreSpec};
+pub use scram::{
+    ScramChallenge, ScramChallengeSpec, ScramItem, ScramLogin, ScramLoginSpec, ScramSpec,
+};
 pub use tokens::{
     DelegateAnswer, DelegateSpec, ExchangeSpec, GRANT_TYPE_EXCHANGE, Hidden, Issuers, RefreshSpec,
     RevokeTokenSpec, ServiceAccountItem, ServiceAccountPatch, ServiceAccountSpec, ServiceKeyAnswer,

@@ -85,6 +85,9 @@ pub const SERVICE_ACCOUNT_NAME_BYTES_MAX: usize = 128;
 /// Keys of one service account. Rotation needs two; programs that share an account may each have one.
 pub const KEYS_PER_SERVICE_ACCOUNT_MAX: usize = 8;
 
+/// How long a used SCRAM nonce is remembered after it has expired, in case another instance's clock is behind.
+pub const SCRAM_NONCE_SLACK_MS: u64 = 60_000;
+
 /// Sessions of all tenants together. Each takes about a kilobyte of memory. At this limit, a tenant cannot grow beyond
 /// [`SESSIONS_PER_TENANT_SURE`].
 pub const SESSIONS_MAX: usize = 1_000_000;

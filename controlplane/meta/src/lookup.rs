@@ -32,6 +32,10 @@ pub enum Kind {
     ServiceAccount,
     /// A key of a service account.
     ServiceKey,
+    /// A SCRAM credential of a service account.
+    ScramCredential,
+    /// An unused, unexpired nonce of a SCRAM login.
+    ScramNonce,
     /// A session.
     Session,
     /// A quota.
@@ -56,6 +60,8 @@ impl fmt::Display for Kind {
             Self::Issuer => "issuer",
             Self::ServiceAccount => "service account",
             Self::ServiceKey => "service key",
+            Self::ScramCredential => "SCRAM credential",
+            Self::ScramNonce => "SCRAM nonce",
             Self::Session => "session",
             Self::Broker => "broker",
             Self::Shard => "assigned shard",

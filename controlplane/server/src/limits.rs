@@ -189,6 +189,9 @@ pub const SIGN_IN_SECONDS: u64 = 12 * 3600;
 /// clients behind one address may reconnect with stale credentials at once.
 pub const AUTH_FAILURES_AT_ONCE: f64 = 200.0;
 
+/// How long a SCRAM challenge can be answered. A Kafka listener gives a whole login ten seconds.
+pub const SCRAM_NONCE_LIFE_MS: u64 = 30_000;
+
 /// Failures per second that a throttled source is allowed.
 pub const AUTH_FAILURES_PER_SECOND: f64 = 10.0;
 

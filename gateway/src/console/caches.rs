@@ -128,7 +128,8 @@ fn named(permissions: &Permissions, wanted: &str) -> BTreeMap<String, Option<Cac
         | Object::Namespace { .. }
         | Object::Stream { .. }
         | Object::Group { .. }
-        | Object::Transaction { .. } => None,
+        | Object::Transaction { .. }
+        | Object::KafkaGroup { .. } => None,
     };
     let grants = permissions.grants().iter();
     grants

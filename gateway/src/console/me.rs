@@ -149,7 +149,11 @@ fn named(object: &Object) -> Option<String> {
             NamePattern::Any | NamePattern::Prefix(_) => None,
         },
         Object::CacheKey { namespace, .. } => Some(namespace.to_string()),
-        Object::Cluster | Object::Node(_) | Object::Tenant(_) | Object::Transaction { .. } => None,
+        Object::Cluster
+        | Object::Node(_)
+        | Object::Tenant(_)
+        | Object::Transaction { .. }
+        | Object::KafkaGroup { .. } => None,
     }
 }
 

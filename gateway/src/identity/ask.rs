@@ -114,7 +114,8 @@ pub(crate) fn allows(rights: &Permissions, wanted: &Permission) -> bool {
         | Object::Cache { .. }
         | Object::CacheKey { .. }
         | Object::Group { .. }
-        | Object::Transaction { .. }) => rights.holds(wanted.action, object),
+        | Object::Transaction { .. }
+        | Object::KafkaGroup { .. }) => rights.holds(wanted.action, object),
     }
 }
 

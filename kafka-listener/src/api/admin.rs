@@ -12,9 +12,9 @@ use super::Ctx;
 use crate::limits::PARTITIONS_DEFAULT;
 use crate::topics::NewStream;
 use crate::wire::codes::{
-    CLUSTER_AUTHORIZATION_FAILED, INVALID_CONFIG, POLICY_VIOLATION, REQUEST_TIMED_OUT,
-    THROTTLING_QUOTA_EXCEEDED, TOPIC_ALREADY_EXISTS, TOPIC_AUTHORIZATION_FAILED,
-    UNKNOWN_TOPIC_OR_PARTITION,
+    CLUSTER_AUTHORIZATION_FAILED, INVALID_CONFIG, INVALID_REQUEST, POLICY_VIOLATION,
+    REQUEST_TIMED_OUT, RESOURCE_NOT_FOUND, THROTTLING_QUOTA_EXCEEDED, TOPIC_ALREADY_EXISTS,
+    TOPIC_AUTHORIZATION_FAILED, UNKNOWN_TOPIC_OR_PARTITION,
 };
 
 /// Why a change was refused.
@@ -218,9 +218,22 @@ pub(super) fn control(ctx: &Ctx) -> Result<&ControlPlane, Refused> {
         Refused::new(
             CLUSTER_AUTHORIZATION_FAILED,
             "this login's token is valid for brokers only; log in with a service account's key or an identity \
-             provider's token to change topics",
+             provider's token to manage topics, users and ACLs",
         )
     })
+}
+
+/// Like [`refusal`], for a call about users, ACLs or quotas.
+pub(super) fn cluster_refusal(failed: &CallFailed) -> Refused {
+    let mut refused = refusal(failed);
+    refused.code = match refused.code {
+        TOPIC_AUTHORIZATION_FAILED => CLUSTER_AUTHORIZATION_FAILED,
+        UNKNOWN_TOPIC_OR_PARTITION => RESOURCE_NOT_FOUND,
+        TOPIC_ALREADY_EXISTS => POLICY_VIOLATION,
+        INVALID_CONFIG => INVALID_REQUEST,
+        code => code,
+    };
+    refused
 }
 
 pub(super) fn refusal(failed: &CallFailed) -> Refused {

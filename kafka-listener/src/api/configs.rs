@@ -20,7 +20,7 @@ use super::settings::{self, Setting, Type};
 use super::{Ctx, Head, metadata, text};
 use crate::limits::BATCH_BYTES_MAX;
 use crate::topics::Topic;
-use crate::wire::codes::{INVALID_CONFIG, INVALID_REQUEST, name};
+use crate::wire::codes::{INVALID_CONFIG, INVALID_REQUEST, TOPIC_AUTHORIZATION_FAILED, name};
 
 /// Kafka's resource types.
 const TOPIC: i8 = 2;
@@ -72,6 +72,10 @@ fn list(ctx: &Ctx, asked: &DescribeConfigsResource) -> Result<Vec<Setting>, Refu
         TOPIC => {
             let topic = metadata::named(ctx, &ctx.topics(), wanted)
                 .map_err(|code| Refused::new(code, name(code)))?;
+            if !ctx.who.may_see_settings(&topic.stream) {
+                let message = "this needs an ACL that allows DescribeConfigs on the topic";
+                return Err(Refused::new(TOPIC_AUTHORIZATION_FAILED, message));
+            }
             Ok(settings::of_topic(
                 &topic.stream,
                 admin::retention_default(ctx, &topic.stream.namespace),

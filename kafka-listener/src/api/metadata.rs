@@ -24,19 +24,23 @@ use crate::wire::codes::{
     TOPIC_AUTHORIZATION_FAILED, UNKNOWN_TOPIC_ID, UNKNOWN_TOPIC_OR_PARTITION,
 };
 
-/// Kafka's topic operation codes, and the Felix action that each one needs.
-const OPERATIONS: [(u32, Action); 7] = [
+/// Kafka's topic operation codes, and the Felix actions that allow each one, except DescribeConfigs.
+const OPERATIONS: [(u32, Action); 10] = [
     (3, Action::StreamSubscribe),
     (4, Action::StreamPublish),
     (5, Action::StreamManage),
     (6, Action::StreamManage),
     (7, Action::StreamManage),
-    (10, Action::StreamSubscribe),
     (11, Action::StreamManage),
+    (5, Action::KafkaCreate),
+    (6, Action::KafkaDelete),
+    (7, Action::KafkaAlter),
+    (11, Action::KafkaAlterConfigs),
 ];
 
 /// The operation code that allows a client to see a topic.
 const DESCRIBE: u32 = 8;
+const DESCRIBE_CONFIGS: u32 = 10;
 
 pub(super) async fn answer(
     ctx: Arc<Ctx>,
@@ -172,6 +176,7 @@ pub(super) fn named(ctx: &Ctx, topics: &Topics, name: &str) -> Result<Arc<Topic>
         Action::StreamSubscribe,
         Action::StreamPublish,
         Action::StreamManage,
+        Action::KafkaDescribe,
     ]
     .into_iter()
     .any(|action| ctx.who.principal.allows(action, &there));
@@ -288,7 +293,11 @@ fn operations_of(ctx: &Ctx, topic: &Topic) -> i32 {
     let may = OPERATIONS
         .iter()
         .filter(|(_, action)| ctx.who.may(*action, &topic.stream));
-    may.fold(1 << DESCRIBE, |bits, (number, _)| bits | 1 << number)
+    let settings = i32::from(ctx.who.may_see_settings(&topic.stream));
+    may.fold(
+        1 << DESCRIBE | settings << DESCRIBE_CONFIGS,
+        |bits, (number, _)| bits | 1 << number,
+    )
 }
 
 fn not_found(head: &Head, asked: &MetadataRequestTopic, error: i16) -> MetadataResponseTopic {

@@ -20,8 +20,10 @@ mod once;
 mod partitions;
 mod produce;
 mod producer_id;
+mod quotas;
 mod readable;
 mod reassignments;
+mod scram;
 pub(crate) mod settings;
 mod shards;
 mod transactions;
@@ -174,7 +176,12 @@ pub(crate) fn begin(ctx: &Arc<Ctx>, call: Call) -> Result<Work<Answer>, Unreadab
         }
         Api::DeleteRecords => run(ctx, call, delete_records::answer),
         Api::DescribeLogDirs => run(ctx, call, log_dirs::answer),
-        Api::DescribeAcls => run(ctx, call, acls::answer),
+        Api::DescribeAcls => run(ctx, call, acls::describe),
+        Api::CreateAcls => run(ctx, call, acls::create),
+        Api::DeleteAcls => run(ctx, call, acls::delete),
+        Api::DescribeClientQuotas => run(ctx, call, quotas::answer),
+        Api::DescribeUserScramCredentials => run(ctx, call, scram::describe),
+        Api::AlterUserScramCredentials => run(ctx, call, scram::alter),
         Api::ListPartitionReassignments => run(ctx, call, reassignments::answer),
         Api::JoinGroup => run(ctx, call, groups::join_group),
         Api::SyncGroup => run(ctx, call, groups::sync_group),

@@ -43,7 +43,11 @@ async fn grow(
 ) -> Result<(), Refused> {
     let by_code = |code| Refused::new(code, name(code));
     let topic = metadata::named(ctx, &ctx.topics(), asked.name.as_str()).map_err(by_code)?;
-    if !ctx.who.may(Action::StreamManage, &topic.stream) {
+    let actions = [Action::StreamManage, Action::KafkaAlter];
+    if !actions
+        .into_iter()
+        .any(|action| ctx.who.may(action, &topic.stream))
+    {
         return Err(by_code(TOPIC_AUTHORIZATION_FAILED));
     }
     if asked

@@ -58,6 +58,15 @@ fn decodes(call: Call) -> Result<(), Unreadable> {
         Api::InitProducerId => decode::<of::InitProducerIdRequest>(&call).map(drop),
         Api::OffsetForLeaderEpoch => decode::<of::OffsetForLeaderEpochRequest>(&call).map(drop),
         Api::DescribeAcls => decode::<of::DescribeAclsRequest>(&call).map(drop),
+        Api::CreateAcls => decode::<of::CreateAclsRequest>(&call).map(drop),
+        Api::DeleteAcls => decode::<of::DeleteAclsRequest>(&call).map(drop),
+        Api::DescribeClientQuotas => decode::<of::DescribeClientQuotasRequest>(&call).map(drop),
+        Api::DescribeUserScramCredentials => {
+            decode::<of::DescribeUserScramCredentialsRequest>(&call).map(drop)
+        }
+        Api::AlterUserScramCredentials => {
+            decode::<of::AlterUserScramCredentialsRequest>(&call).map(drop)
+        }
         Api::DescribeConfigs => decode::<of::DescribeConfigsRequest>(&call).map(drop),
         Api::DescribeLogDirs => decode::<of::DescribeLogDirsRequest>(&call).map(drop),
         Api::SaslAuthenticate => decode::<of::SaslAuthenticateRequest>(&call).map(drop),

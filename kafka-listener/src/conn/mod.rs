@@ -55,6 +55,8 @@ enum Closed {
     Expired,
     #[error("the login was revoked")]
     Revoked,
+    #[error("the user has new rules, which apply from its next login")]
+    NewRules,
     #[error("timed out after {0:?}")]
     Late(Duration),
 }
@@ -349,6 +351,9 @@ impl Conn {
         if !ctx.who.is_valid(&self.shared.names, now()) {
             return Err(Closed::Revoked);
         }
+        if ctx.who.has_new_rules(&self.shared.names) {
+            return Err(Closed::NewRules);
+        }
         ctx.needs_rewind.store(self.needs_rewind, Ordering::Relaxed);
         api::begin(ctx, call).map(Begun::Later).map_err(malformed)
     }
@@ -369,7 +374,9 @@ impl Conn {
                 metrics.unserved.increment(1);
                 tracing::warn!(%peer, %why, "closed a connection");
             }
-            Closed::NotLoggedIn { .. } => tracing::info!(%peer, %why, "closed a connection"),
+            Closed::NotLoggedIn { .. } | Closed::NewRules => {
+                tracing::info!(%peer, %why, "closed a connection")
+            }
             Closed::Expired | Closed::Revoked => {
                 metrics.sessions_expired.increment(1);
                 tracing::info!(%peer, %why, "closed a connection");

@@ -2,12 +2,14 @@
 
 mod oauthbearer;
 mod plain;
+mod scram;
 mod verdict;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use felix_auth::scram::Mechanism as Scram;
 use kafka_protocol::messages::{
     SaslAuthenticateRequest, SaslAuthenticateResponse, SaslHandshakeRequest, SaslHandshakeResponse,
 };
@@ -28,11 +30,15 @@ pub(crate) enum Mechanism {
     Plain,
     /// A bearer token.
     OAuthBearer,
+    /// A user name and a proof of its password.
+    Scram(Scram),
 }
 
-const MECHANISMS: [(&str, Mechanism); 2] = [
+const MECHANISMS: [(&str, Mechanism); 4] = [
     ("PLAIN", Mechanism::Plain),
     ("OAUTHBEARER", Mechanism::OAuthBearer),
+    (Scram::Sha256.name(), Mechanism::Scram(Scram::Sha256)),
+    (Scram::Sha512.name(), Mechanism::Scram(Scram::Sha512)),
 ];
 
 /// The state of a SASL exchange.
@@ -43,6 +49,8 @@ pub(crate) enum Exchange {
     Idle,
     /// A mechanism is chosen, and the listener waits for the credential.
     Chosen(Mechanism),
+    /// The client's first SCRAM message, given here, was answered, and the listener waits for the proof.
+    Challenged(Scram, String),
     /// The token was refused for this reason, and the listener waits for the client's acknowledgement.
     Refused(String),
 }
@@ -150,6 +158,9 @@ impl Step {
     async fn judge(&self, shared: &Shared, exchange: Exchange, bytes: &Bytes) -> Answer {
         let mechanism = match exchange {
             Exchange::Chosen(mechanism) => mechanism,
+            Exchange::Challenged(mechanism, first) => {
+                return Box::pin(self.check_proof(shared, mechanism, first, bytes)).await;
+            }
             Exchange::Refused(why) => return self.refused(shared, &why).await,
             Exchange::Idle => {
                 let body = SaslAuthenticateResponse::default()
@@ -167,6 +178,9 @@ impl Step {
             match mechanism {
                 Mechanism::Plain => plain::read(bytes),
                 Mechanism::OAuthBearer => oauthbearer::read(bytes),
+                Mechanism::Scram(mechanism) => {
+                    return Box::pin(self.challenge(shared, mechanism, bytes)).await;
+                }
             }
         };
         let judged = match credential {
@@ -174,7 +188,7 @@ impl Step {
             Err(refused) => Err(refused),
         };
         match judged.and_then(|who| self.same_as_before(who)) {
-            Ok(who) => self.welcome(who),
+            Ok(who) => self.welcome(who, Bytes::new()),
             Err(refused) if mechanism == Mechanism::OAuthBearer => {
                 // OAUTHBEARER first sends an error challenge, which the client must acknowledge.
                 let body = SaslAuthenticateResponse::default()
@@ -207,12 +221,14 @@ impl Step {
         }
     }
 
-    fn welcome(&self, who: Arc<Who>) -> Answer {
+    fn welcome(&self, who: Arc<Who>, message: Bytes) -> Answer {
         let life = who.principal.expires_at_ms.0.saturating_sub(now().0);
         // Report a lifetime of at least 1 ms, because 0 means that the login never expires.
         let longest = LOGIN_LIFE_MAX.as_millis().try_into().unwrap_or(i64::MAX);
         let life = i64::try_from(life).unwrap_or(longest).clamp(1, longest);
-        let mut body = SaslAuthenticateResponse::default().with_error_message(None);
+        let mut body = SaslAuthenticateResponse::default()
+            .with_error_message(None)
+            .with_auth_bytes(message);
         if self.head.as_ref().is_some_and(|head| head.version >= 1) {
             body.session_lifetime_ms = life;
         }

@@ -66,7 +66,7 @@ fn issued_by_us(token: &str) -> bool {
     felix_auth::unverified_claims::<Claim>(token).is_some_and(|claim| claim.iss == ISSUER)
 }
 
-async fn principal(
+pub(super) async fn principal(
     shared: &Shared,
     tenant: &TenantId,
     token: &str,

@@ -76,6 +76,8 @@ apis! {
     EndTxn = 26, 0..=4, flexible 3;
     TxnOffsetCommit = 28, 0..=4, flexible 3;
     DescribeAcls = 29, 1..=3, flexible 2;
+    CreateAcls = 30, 1..=3, flexible 2;
+    DeleteAcls = 31, 1..=3, flexible 2;
     DescribeConfigs = 32, 1..=4, flexible 4;
     AlterConfigs = 33, 0..=2, flexible 2;
     DescribeLogDirs = 35, 1..=4, flexible 2;
@@ -85,6 +87,9 @@ apis! {
     IncrementalAlterConfigs = 44, 0..=1, flexible 1;
     ListPartitionReassignments = 46, 0..=0, flexible 0;
     OffsetDelete = 47, 0..=0, flexible 99;
+    DescribeClientQuotas = 48, 0..=1, flexible 1;
+    DescribeUserScramCredentials = 50, 0..=0, flexible 0;
+    AlterUserScramCredentials = 51, 0..=0, flexible 0;
     DescribeCluster = 60, 0..=2, flexible 0;
     DescribeProducers = 61, 0..=0, flexible 0;
     DescribeTransactions = 65, 0..=0, flexible 0;
@@ -113,6 +118,11 @@ impl Api {
             | Self::DescribeGroups
             | Self::ListGroups
             | Self::DescribeAcls
+            | Self::CreateAcls
+            | Self::DeleteAcls
+            | Self::DescribeClientQuotas
+            | Self::DescribeUserScramCredentials
+            | Self::AlterUserScramCredentials
             | Self::DescribeConfigs
             | Self::DescribeLogDirs
             | Self::DescribeProducers

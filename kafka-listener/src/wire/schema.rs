@@ -29,6 +29,10 @@ pub(super) const fn of(api: Api) -> &'static [Field] {
         Api::InitProducerId => INIT_PRODUCER_ID,
         Api::OffsetForLeaderEpoch => OFFSET_FOR_LEADER_EPOCH,
         Api::DescribeAcls => DESCRIBE_ACLS,
+        Api::CreateAcls | Api::DeleteAcls => CHANGE_ACLS,
+        Api::DescribeClientQuotas => DESCRIBE_CLIENT_QUOTAS,
+        Api::DescribeUserScramCredentials => DESCRIBE_SCRAM,
+        Api::AlterUserScramCredentials => ALTER_SCRAM,
         Api::DescribeConfigs => DESCRIBE_CONFIGS,
         Api::DescribeLogDirs => DESCRIBE_LOG_DIRS,
         Api::SaslAuthenticate => SASL_AUTHENTICATE,
@@ -301,6 +305,45 @@ const DESCRIBE_ACLS: &[Field] = &[
     field(ALL, Text),     // host_filter
     field(ALL, Fixed(1)), // operation
     field(ALL, Fixed(1)), // permission_type
+];
+
+/// An ACL to create has the same fields as a filter.
+const CHANGE_ACLS: &[Field] = &[field(ALL, List(DESCRIBE_ACLS))];
+
+const DESCRIBE_CLIENT_QUOTAS: &[Field] = &[
+    field(
+        ALL,
+        List(&[
+            field(ALL, Text),     // entity_type
+            field(ALL, Fixed(1)), // match_type
+            field(ALL, Text),     // match
+        ]),
+    ), // components
+    field(ALL, Fixed(1)), // strict
+];
+
+const DESCRIBE_SCRAM: &[Field] = &[
+    field(ALL, List(&[field(ALL, Text)])), // users
+];
+
+const ALTER_SCRAM: &[Field] = &[
+    field(
+        ALL,
+        List(&[
+            field(ALL, Text),     // name
+            field(ALL, Fixed(1)), // mechanism
+        ]),
+    ), // deletions
+    field(
+        ALL,
+        List(&[
+            field(ALL, Text),     // name
+            field(ALL, Fixed(1)), // mechanism
+            field(ALL, Fixed(4)), // iterations
+            field(ALL, Blob),     // salt
+            field(ALL, Blob),     // salted_password
+        ]),
+    ), // upsertions
 ];
 
 const DESCRIBE_CONFIGS: &[Field] = &[

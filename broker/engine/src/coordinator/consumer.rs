@@ -24,7 +24,7 @@ pub use self::member::MemberRecord;
 pub use self::native::{NativeAssignment, NativeCall, NativeRequest, NativeSession, Origin};
 pub use self::types::{
     Beat, ConsumerMemberView, ConsumerOptions, ConsumerState, HeartbeatRefused, MemberAssignment,
-    NotCommitted, Topic, TopicName,
+    NotCommitted, Pattern, Topic, TopicName,
 };
 use super::assign::{Assignor, Partition, Wish, share_out};
 use crate::membership::{MemberId, MembershipRefused, Who};
@@ -101,6 +101,15 @@ impl Consumer {
     /// The members, by id.
     pub fn members(&self) -> impl Iterator<Item = ConsumerMemberView> + '_ {
         self.members.iter().map(|(id, member)| member.view(id))
+    }
+
+    /// A member's pattern, and the version of the lookup that last resolved it.
+    pub fn pattern_of(&self, id: &MemberId) -> Option<(&str, Option<u64>)> {
+        let member = self.members.get(id)?;
+        Some((
+            member.kept.pattern.as_ref()?.text.as_str(),
+            member.looked_up,
+        ))
     }
 
     /// Whether any member subscribes to the stream with this number.
@@ -207,19 +216,12 @@ impl Consumer {
         beat: Beat,
         find: &dyn Fn(&TopicName) -> Option<Topic>,
     ) -> Result<bool, HeartbeatRefused> {
-        let Beat {
-            who,
-            reads,
-            rebalance_ms,
-            ..
-        } = &beat;
-        let (Some(reads), Some(rebalance_ms)) = (reads, *rebalance_ms) else {
-            return Err(HeartbeatRefused::Incomplete);
-        };
-        if !beat.is_complete_join() {
-            return Err(HeartbeatRefused::Incomplete);
-        }
-        let reads = found(reads, find);
+        let rebalance_ms = beat.rebalance_ms.filter(|_| beat.is_complete_join());
+        let rebalance_ms = rebalance_ms.ok_or(HeartbeatRefused::Incomplete)?;
+        let (who, (pattern, looked_up)) = (&beat.who, beat.pattern.unzip());
+        let mut subscribed = MemberRecord::default();
+        subscribed.subscribe(beat.reads, pattern, find);
+        let MemberRecord { reads, pattern, .. } = subscribed;
         let before = who
             .instance
             .as_ref()
@@ -269,6 +271,7 @@ impl Consumer {
                     rack: beat.rack,
                     rebalance_ms,
                     reads,
+                    pattern,
                     assignor: beat.assignor,
                     client: beat.client,
                     host: beat.host,
@@ -287,6 +290,7 @@ impl Consumer {
                 expires: now.plus(self.options.session_ms),
                 revoke_until: None,
                 origin: None,
+                looked_up,
             },
         );
         Ok(!same)
@@ -317,15 +321,12 @@ impl Consumer {
         if let Some(held) = beat.held {
             member.update_owned(&held);
         }
+        let (pattern, looked_up) = beat.pattern.unzip();
+        member.looked_up = looked_up.or(member.looked_up);
         let kept = &mut member.kept;
         kept.rebalance_ms = beat.rebalance_ms.unwrap_or(kept.rebalance_ms);
         kept.rack = beat.rack.or_else(|| kept.rack.take());
-        let reads = match &beat.reads {
-            Some(reads) => found(reads, find),
-            None => found(kept.reads.keys(), find),
-        };
-        let mut changed = kept.reads != reads;
-        kept.reads = reads;
+        let mut changed = kept.subscribe(beat.reads, pattern, find);
         if beat.assignor.is_some() {
             changed |= kept.assignor != beat.assignor;
             kept.assignor = beat.assignor;
@@ -403,7 +404,11 @@ impl Consumer {
         id: &MemberId,
         is_full: bool,
     ) -> Result<MemberAssignment, HeartbeatRefused> {
-        let taken = self.held_by_others(id);
+        // Only a member that lacks some of its target needs to know what the others own.
+        let taken = match self.kept(id) {
+            Some(kept) if !kept.target.is_subset(&kept.assigned) => self.held_by_others(id),
+            Some(_) | None => BTreeSet::new(),
+        };
         let target_epoch = self.target_epoch;
         let member = self
             .members
@@ -489,13 +494,4 @@ impl Consumer {
             held.map(move |partition| (id, *partition))
         })
     }
-}
-
-/// Resolves stream names with `find`.
-fn found<'a>(
-    names: impl IntoIterator<Item = &'a TopicName>,
-    find: &dyn Fn(&TopicName) -> Option<Topic>,
-) -> BTreeMap<TopicName, Option<Topic>> {
-    let names = names.into_iter();
-    names.map(|name| (name.clone(), find(name))).collect()
 }

@@ -196,12 +196,14 @@ impl Coordinator {
     }
 
     /// Handles a call of the classic protocol. A join creates the group. `find` is used only in a KIP-848 group.
+    /// `version` must change whenever `find` may give other results. Until then, heartbeats look up no topics.
     pub fn classic(
         &mut self,
         now: TimeMs,
         id: &GroupId,
         input: ClassicInput,
         find: FindTopic<'_>,
+        version: u64,
         effects: &mut Vec<GroupEffect>,
     ) {
         let ticket = ticket(&input);
@@ -234,7 +236,7 @@ impl Coordinator {
             Members::Classic(classic) => classic,
             Members::Consumer(consumer) => {
                 let told = Recipients::caller(&input);
-                let answer = consumer.classic(now, options.classic, input, find);
+                let answer = consumer.classic(now, options.classic, input, find, version);
                 effects.extend(ticket.map(|ticket| GroupEffect::Answer { ticket, answer }));
                 return self.after_call(now, id, &told, effects);
             }

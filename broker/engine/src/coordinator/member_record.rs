@@ -1,13 +1,14 @@
 //! Encodes the record of one member of a KIP-848 or native group.
 //!
 //! ```text
-//! flags u8 (1 instance, 2 rack, 4 assignor, 8 away, 16 range, 32 native, 64 classic), instance text, rack text,
-//! rebalance_ms u64, client text, host text, epoch u32, epoch_before u32,
+//! flags u8 (1 instance, 2 rack, 4 assignor, 8 away, 16 range, 32 native, 64 classic, 128 pattern), instance text,
+//! rack text, rebalance_ms u64, client text, host text, epoch u32, epoch_before u32,
 //! reads u32 times: namespace text, stream text, is_known u8, number u64 and width u32 if so,
 //! then the assigned, revoking and target partitions, each:
 //! streams u32 times: number u64, shards u32 times: shard u32
 //! then for a native member: session timeout ms u64, epoch of its join u32
 //! then for a member of the classic protocol: see `classic_record.rs`
+//! then for a member with a pattern: pattern text, matches u32 times: namespace text, stream text
 //! text: length u16, UTF-8
 //! ```
 //!
@@ -20,7 +21,7 @@ use bytes::{Buf, BufMut, BytesMut};
 use super::assign::{Assignor, Partition};
 use super::change::{BadChange, text};
 use super::classic_record;
-use super::consumer::{MemberRecord, NativeSession, Topic, TopicName};
+use super::consumer::{MemberRecord, NativeSession, Pattern, Topic, TopicName};
 
 const INSTANCE: u8 = 1;
 const RACK: u8 = 2;
@@ -29,6 +30,7 @@ const AWAY: u8 = 8;
 const RANGE: u8 = 16;
 const NATIVE: u8 = 32;
 const CLASSIC: u8 = 64;
+const PATTERN: u8 = 128;
 
 pub(super) const BAD: BadChange = BadChange { what: "a member" };
 
@@ -41,6 +43,7 @@ pub(super) fn write(to: &mut BytesMut, kept: &MemberRecord) {
             | flag(kept.is_away, AWAY)
             | flag(kept.native.is_some(), NATIVE)
             | flag(kept.classic.is_some(), CLASSIC)
+            | flag(kept.pattern.is_some(), PATTERN)
             | flag(kept.assignor == Some(Assignor::Range), RANGE),
     );
     let instance = kept.instance.as_ref().map(|it| it.as_str());
@@ -71,6 +74,14 @@ pub(super) fn write(to: &mut BytesMut, kept: &MemberRecord) {
     }
     if let Some(classic) = &kept.classic {
         classic_record::write_session(to, classic);
+    }
+    if let Some(pattern) = &kept.pattern {
+        put_text(to, &pattern.text);
+        put_count(to, pattern.matches.len());
+        for name in &pattern.matches {
+            put_text(to, &name.namespace);
+            put_text(to, &name.stream);
+        }
     }
 }
 
@@ -108,6 +119,21 @@ pub(super) fn read(from: &mut &[u8]) -> Result<MemberRecord, BadChange> {
         classic: has(CLASSIC)
             .then(|| classic_record::read_session(from).map(Box::new))
             .transpose()?,
+        pattern: has(PATTERN).then(|| pattern(from)).transpose()?,
+    })
+}
+
+fn pattern(from: &mut &[u8]) -> Result<Box<Pattern>, BadChange> {
+    let text = text(from)?;
+    let matches = (0..number(from)?).map(|_| topic_name(from));
+    let matches = matches.collect::<Result<_, _>>()?;
+    Ok(Box::new(Pattern { text, matches }))
+}
+
+fn topic_name(from: &mut &[u8]) -> Result<TopicName, BadChange> {
+    Ok(TopicName {
+        namespace: text(from)?,
+        stream: text(from)?,
     })
 }
 
@@ -146,10 +172,7 @@ fn reads(from: &mut &[u8]) -> Result<BTreeMap<TopicName, Option<Topic>>, BadChan
     // input.
     let mut reads = BTreeMap::new();
     for _ in 0..number(from)? {
-        let name = TopicName {
-            namespace: text(from)?,
-            stream: text(from)?,
-        };
+        let name = topic_name(from)?;
         let is_known = from.try_get_u8().map_err(|_| BAD)? != 0;
         let topic = is_known.then(|| {
             Ok(Topic {
@@ -214,6 +237,12 @@ mod tests {
             instance: texts.0.map(Into::into),
             rack: texts.1,
             rebalance_ms: numbers.0,
+            pattern: (numbers.2 % 2 == 0).then(|| {
+                Box::new(Pattern {
+                    text: "a.*".to_owned(),
+                    matches: reads.keys().cloned().collect(),
+                })
+            }),
             reads,
             assignor,
             client: texts.2,

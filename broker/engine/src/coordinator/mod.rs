@@ -24,7 +24,7 @@ pub use self::change::{BadChange, Change, GroupRecord};
 pub use self::consumer::{
     Beat, ClassicSession, Consumer, ConsumerMemberView, ConsumerOptions, ConsumerState,
     HeartbeatRefused, MemberAssignment, MemberRecord, NativeAssignment, NativeCall, NativeRequest,
-    NativeSession, NotCommitted, Origin, Topic, TopicName,
+    NativeSession, NotCommitted, Origin, Pattern, Topic, TopicName,
 };
 pub use self::consumer_protocol::FindTopic;
 pub use self::core::Coordinator;

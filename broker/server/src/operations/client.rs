@@ -11,7 +11,7 @@ use felix_wire::error::{Code, Failure};
 use felix_wire::publish::Names;
 use parking_lot::Mutex;
 
-use super::permissions::check_stream;
+use super::permissions::{check_stream, may};
 use super::polls::Polls;
 use super::quotas::{TenantUse, User};
 use super::shared::Shared;
@@ -152,6 +152,20 @@ impl Client {
         }
         fetched.insert(key, Arc::clone(&handle));
         Ok(handle)
+    }
+
+    /// Looks up the stream whose offsets a call asks for. The principal must be allowed to read or describe it.
+    pub(crate) async fn stream_to_describe(
+        &self,
+        names: &Names,
+    ) -> Result<Arc<StreamHandle>, Failure> {
+        self.check_tenant(names.tenant())?;
+        let id = self.stream_id(names.tenant(), names.namespace(), names.stream())?;
+        if may(&self.principal, Action::KafkaDescribe, &id) {
+            return self.shared.stream(&id, &self.principal).await;
+        }
+        self.stream_to_fetch(names.namespace(), names.stream())
+            .await
     }
 
     async fn stream(&self, id: &StreamId, action: Action) -> Result<Arc<StreamHandle>, Failure> {

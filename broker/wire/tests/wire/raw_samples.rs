@@ -8,8 +8,8 @@ use felix_wire::extension::raw::{
     KafkaForget, KafkaForgotten, KafkaGroup, KafkaHeartbeat, KafkaHeartbeaten, KafkaJoin,
     KafkaJoined, KafkaLeave, KafkaLeft, KafkaList, KafkaListed, KafkaListing, KafkaMember,
     KafkaOffsets, KafkaSync, KafkaSynced, Leaving, Left, Member, OffsetAsk, OffsetFound, OffsetOf,
-    OffsetsOf, Protocol, RawAppend, RawAppended, RawDeleteRecords, RawDescribe, RawDescribed,
-    RawEpochEnd, RawEpochEnded, RawFetch, RawFetched, RawOffsets, RawOffsetsFound,
+    OffsetsOf, PatternHeartbeat, Protocol, RawAppend, RawAppended, RawDeleteRecords, RawDescribe,
+    RawDescribed, RawEpochEnd, RawEpochEnded, RawFetch, RawFetched, RawOffsets, RawOffsetsFound,
     RawProducerGiven, RawProducerId, RawRecordsDeleted, ShardsOf, Share, StreamName,
 };
 use felix_wire::extension::requests::{Ask, List, Reply};
@@ -253,23 +253,28 @@ fn directory_asks(p: &Parts) -> Vec<Ask> {
 }
 
 fn consumer_asks(p: &Parts) -> Vec<Ask> {
+    let heartbeat = ConsumerHeartbeat {
+        group: p.text(),
+        member: p.text(),
+        epoch: p.signed,
+        instance: p.maybe(p.text()),
+        rack: p.maybe(p.text()),
+        rebalance_ms: p.maybe(p.narrow),
+        streams: p.maybe(p.list(name(p))),
+        assignor: p.maybe(p.text()),
+        held: p.maybe(p.list(topic(p))),
+        client: p.text(),
+        host: p.text(),
+    };
     vec![
-        ConsumerHeartbeat {
-            group: p.text(),
-            member: p.text(),
-            epoch: p.signed,
-            instance: p.maybe(p.text()),
-            rack: p.maybe(p.text()),
-            rebalance_ms: p.maybe(p.narrow),
-            streams: p.maybe(p.list(name(p))),
-            assignor: p.maybe(p.text()),
-            held: p.maybe(p.list(topic(p))),
-            client: p.text(),
-            host: p.text(),
-        }
-        .into(),
+        heartbeat.clone().into(),
         ConsumerDescribe {
             groups: p.list(p.text()),
+        }
+        .into(),
+        PatternHeartbeat {
+            pattern: p.text(),
+            heartbeat,
         }
         .into(),
     ]
@@ -477,16 +482,18 @@ fn consumer_replies(p: &Parts) -> Vec<Reply> {
             target: p.list(topic(p)),
         }),
     };
+    let held = ConsumerHeld {
+        error,
+        message: p.maybe(p.text()),
+        epoch: p.signed,
+        heartbeat_ms: p.narrow,
+        assigned: p.maybe(p.list(topic(p))),
+    };
     vec![
-        Reply::ConsumerHeartbeat(ConsumerHeld {
-            error,
-            message: p.maybe(p.text()),
-            epoch: p.signed,
-            heartbeat_ms: p.narrow,
-            assigned: p.maybe(p.list(topic(p))),
-        }),
+        Reply::ConsumerHeartbeat(held.clone()),
         Reply::ConsumerDescribe(ConsumerDescribed {
             groups: p.list(group),
         }),
+        Reply::PatternHeartbeat(held),
     ]
 }

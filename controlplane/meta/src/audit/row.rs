@@ -8,7 +8,13 @@ use crate::catalogue::{Catalogue, TenantEntry};
 use crate::event::Event;
 
 /// Fields that are removed from audit rows at any depth.
-const SECRETS: [&str; 1] = ["secret_sha256"];
+const SECRETS: [&str; 5] = [
+    "secret_sha256",
+    "salt",
+    "stored_key",
+    "server_key",
+    "used_nonces",
+];
 
 /// Event fields that are left out of the row, because an audit item has its own fields for them.
 const ELSEWHERE: [&str; 2] = ["type", "tenant_id"];
@@ -147,6 +153,8 @@ fn target_of_identity(event: &Event) -> String {
         Event::ServiceAccountDeleted { name, .. }
         | Event::ServiceAccountDisabled { name, .. }
         | Event::ServiceKeyAdded { name, .. }
+        | Event::ScramChanged { name, .. }
+        | Event::ScramLoggedIn { name, .. }
         | Event::ServiceKeyRemoved { name, .. } => name.clone(),
         Event::SessionOpened { session, .. } => session.principal_id.clone(),
         Event::SessionRefreshed { session_id, .. } | Event::SessionEnded { session_id, .. } => {

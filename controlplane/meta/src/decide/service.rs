@@ -11,7 +11,8 @@ use crate::check;
 use crate::command::Command;
 use crate::event::Event;
 use crate::identity::{
-    RevocationRecord, RevokedKind, ServiceAccountRecord, ServiceKey, service_principal,
+    RevocationRecord, RevokedKind, ScramCredential, ServiceAccountRecord, ServiceKey,
+    service_principal,
 };
 use crate::limits::{KEYS_PER_SERVICE_ACCOUNT_MAX, SERVICE_ACCOUNTS_PER_TENANT_MAX};
 use crate::lookup::{Kind, Missing};
@@ -68,6 +69,33 @@ impl Catalogue {
                 key_id,
                 now_ms,
             } => self.remove_service_key(tenant_id, name, key_id, *now_ms),
+            Command::SetScram {
+                tenant_id,
+                name,
+                mechanism,
+                credential,
+                now_ms,
+            } => self.set_scram(tenant_id, name, mechanism, credential.as_ref(), *now_ms),
+            Command::UseScramNonce {
+                tenant_id,
+                name,
+                nonce,
+                expires_at_ms,
+                now_ms,
+            } => {
+                let account = find_account(self.find_tenant(tenant_id.as_ref())?, name)?;
+                let used = &account.scram.used_nonces;
+                if expires_at_ms <= now_ms || used.contains(&(*expires_at_ms, nonce.clone())) {
+                    return Err(Missing::new(Kind::ScramNonce, nonce).into());
+                }
+                Ok(Decision::Change(Event::ScramLoggedIn {
+                    tenant_id: tenant_id.clone(),
+                    name: name.clone(),
+                    nonce: nonce.clone(),
+                    expires_at_ms: *expires_at_ms,
+                    at_ms: *now_ms,
+                }))
+            }
             other => self.decide_session(other),
         }
     }
@@ -92,12 +120,42 @@ impl Catalogue {
         )?;
         Ok(Decision::Change(Event::ServiceAccountCreated {
             tenant_id: tenant.clone(),
-            account: ServiceAccountRecord {
-                name: name.to_owned(),
-                display_name: display_name.to_owned(),
-                disabled: false,
-                keys: Vec::new(),
-            },
+            account: ServiceAccountRecord::new(name, display_name),
+        }))
+    }
+
+    fn set_scram(
+        &self,
+        tenant: &TenantId,
+        name: &str,
+        mechanism: &str,
+        credential: Option<&ScramCredential>,
+        now: TimeMs,
+    ) -> Result<Decision, Refused> {
+        check::account_name(name)?;
+        let entry = self.find_tenant(tenant.as_ref())?;
+        let account = entry.service_accounts.get(name);
+        let held = account.and_then(|account| account.scram.credentials.get(mechanism));
+        if held == credential {
+            let missing = || Missing::new(Kind::ScramCredential, name).into();
+            return held.map(|_| Decision::Unchanged).ok_or_else(missing);
+        }
+        if account.is_none() {
+            let accounts = entry.service_accounts.len();
+            check_limit(
+                "service accounts",
+                accounts,
+                SERVICE_ACCOUNTS_PER_TENANT_MAX,
+            )?;
+        }
+        let reason = "a password was changed or removed";
+        let revocations = held.map(|_| account_revocations(entry, tenant, name, reason, now));
+        Ok(Decision::Change(Event::ScramChanged {
+            tenant_id: tenant.clone(),
+            name: name.to_owned(),
+            mechanism: mechanism.to_owned(),
+            credential: credential.cloned(),
+            revocations: revocations.unwrap_or_default(),
         }))
     }
 

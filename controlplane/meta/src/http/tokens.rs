@@ -138,6 +138,9 @@ pub struct ServiceAccountItem {
     pub disabled: bool,
     /// Its keys, oldest first.
     pub keys: Vec<ServiceKeyItem>,
+    /// Its SCRAM credentials.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub scram: Vec<super::ScramItem>,
 }
 
 /// A key of a service account, without its secret.

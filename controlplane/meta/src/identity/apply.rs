@@ -137,6 +137,37 @@ impl TenantEntry {
                 }
                 self.add_revocations(revocations);
             }
+            Event::ScramChanged {
+                name,
+                mechanism,
+                credential,
+                revocations,
+                ..
+            } => {
+                if self.service_accounts.get(name).is_none() {
+                    self.service_accounts
+                        .insert(ServiceAccountRecord::new(name, name));
+                }
+                self.change_account(name, |account| {
+                    let credentials = &mut account.scram.credentials;
+                    match credential {
+                        Some(credential) => {
+                            credentials.insert(mechanism.clone(), credential.clone())
+                        }
+                        None => credentials.remove(mechanism),
+                    };
+                });
+                self.add_revocations(revocations);
+            }
+            Event::ScramLoggedIn {
+                name,
+                nonce,
+                expires_at_ms,
+                at_ms,
+                ..
+            } => self.change_account(name, |account| {
+                account.scram.use_nonce(nonce, *expires_at_ms, *at_ms);
+            }),
             Event::ServiceKeyAdded { name, key, .. } => {
                 self.change_account(name, |account| account.keys.push(key.clone()));
             }

@@ -7,6 +7,7 @@ mod apply;
 mod issuer;
 mod quota;
 mod revoked;
+mod scram;
 mod service;
 mod session;
 
@@ -15,5 +16,8 @@ pub use issuer::{ClaimMappings, IssuerRecord, PrincipalRecord};
 pub use quota::{QuotaLimits, QuotaScope, Quotas};
 pub(crate) use revoked::kind_schema;
 pub use revoked::{RevocationRecord, Revocations};
-pub use service::{ServiceAccountRecord, ServiceAccounts, ServiceKey, service_principal};
+pub use scram::{Scram, ScramCredential};
+pub use service::{
+    ServiceAccountRecord, ServiceAccounts, ServiceKey, is_account_name, service_principal,
+};
 pub use session::{SessionAsk, SessionRecord, Sessions};

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use felix_model::TimeMs;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use super::Scram;
 use crate::shelf::Shelf;
 
 /// The account of a program that signs in with a Felix key instead of a provider's token.
@@ -19,9 +20,23 @@ pub struct ServiceAccountRecord {
     pub disabled: bool,
     /// Its keys, oldest first.
     pub keys: Vec<ServiceKey>,
+    /// Its passwords for Kafka clients.
+    #[serde(default, skip_serializing_if = "crate::cluster::is_default")]
+    pub scram: Scram,
 }
 
 impl ServiceAccountRecord {
+    /// An account without credentials.
+    pub(crate) fn new(name: &str, display_name: &str) -> Self {
+        Self {
+            name: name.to_owned(),
+            display_name: display_name.to_owned(),
+            disabled: false,
+            keys: Vec::new(),
+            scram: Scram::default(),
+        }
+    }
+
     /// The principal id that rules and role assignments use for this account.
     #[must_use]
     pub fn principal_id(&self) -> String {
@@ -33,6 +48,12 @@ impl ServiceAccountRecord {
 #[must_use]
 pub fn service_principal(account: &str) -> String {
     format!("sa:{account}")
+}
+
+/// Whether a service account can have this name.
+#[must_use]
+pub fn is_account_name(name: &str) -> bool {
+    crate::check::account_name(name).is_ok()
 }
 
 /// A key of a service account. Only the hash of its secret is stored.
@@ -158,10 +179,8 @@ mod tests {
         };
         let mut accounts = ServiceAccounts::default();
         accounts.insert(ServiceAccountRecord {
-            name: "bot".into(),
-            display_name: String::new(),
-            disabled: false,
             keys: vec![key("k1")],
+            ..ServiceAccountRecord::new("bot", "")
         });
         accounts.change("bot", |account| account.keys.push(key("k2")));
         accounts.change("nobody", |account| account.keys.clear());

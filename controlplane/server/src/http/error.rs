@@ -99,6 +99,10 @@ impl Refusal {
         Self::new(StatusCode::SERVICE_UNAVAILABLE, "not_ready", message)
     }
 
+    pub(crate) fn conflict(message: impl Into<String>) -> Self {
+        Self::new(StatusCode::CONFLICT, "conflict", message)
+    }
+
     pub(crate) fn copy_failed(message: impl Into<String>) -> Self {
         Self::new(StatusCode::CONFLICT, "copy_failed", message)
     }

@@ -179,7 +179,7 @@ pub(super) fn permission(policy: &Policy) -> Result<Permission, Refusal> {
 
 /// Refuses a new rule that older members of the cluster could not read.
 pub(super) fn check_readable(app: &App, rule: &Permission) -> Result<(), Refusal> {
-    if rule.names_transactions() {
+    if rule.needs_finalize() {
         check_enabled(app, TRANSACTIONS)?;
     }
     Ok(())

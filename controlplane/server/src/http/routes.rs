@@ -52,7 +52,7 @@ const HANDLERS: &[fn() -> UtoipaMethodRouter<App>] = handlers! {
     system: info, live, ready, health, backup, regions, region;
     templates: list, get, set, remove, open_room;
     tenants: list, create, delete;
-    tokens: exchange, refresh, revoke, delegate;
+    tokens: exchange, refresh, revoke, delegate, set_scram, remove_scram, scram_challenge, scram_login;
 };
 
 pub(crate) fn router(app: App) -> Router {

@@ -9,8 +9,8 @@ use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use felix_auth::{Action, NoRandomness, Resource, Secret, ServiceCredential, random_id};
 use felix_meta::http::{
-    Hidden, Page, ServiceAccountItem, ServiceAccountPatch, ServiceAccountSpec, ServiceKeyAnswer,
-    ServiceKeyItem, ServiceKeySpec, ServiceKeys,
+    Hidden, Page, ScramItem, ServiceAccountItem, ServiceAccountPatch, ServiceAccountSpec,
+    ServiceKeyAnswer, ServiceKeyItem, ServiceKeySpec, ServiceKeys,
 };
 use felix_meta::{Command, ServiceAccountRecord, ServiceKey, installation};
 use felix_model::TenantId;
@@ -212,7 +212,11 @@ fn new_credential(tenant: &TenantId) -> Result<ServiceCredential, NoRandomness> 
     })
 }
 
-fn manager(app: &App, credentials: &Credentials, tenant: &str) -> Result<TenantId, Refusal> {
+pub(super) fn manager(
+    app: &App,
+    credentials: &Credentials,
+    tenant: &str,
+) -> Result<TenantId, Refusal> {
     let caller = app.caller_of(credentials, tenant)?;
     caller.must(Action::TenantManage, &Resource::Tenant(tenant))?;
     name("tenant_id", tenant)
@@ -246,11 +250,17 @@ fn item(account: &ServiceAccountRecord) -> ServiceAccountItem {
         created_at_ms: key.created_at_ms,
         expires_at_ms: key.expires_at_ms,
     });
+    let scram = account.scram.credentials.iter();
+    let scram = scram.map(|(mechanism, credential)| ScramItem {
+        mechanism: mechanism.clone(),
+        iterations: credential.iterations,
+    });
     ServiceAccountItem {
         name: account.name.clone(),
         principal_id: account.principal_id(),
         display_name: account.display_name.clone(),
         disabled: account.disabled,
         keys: keys.collect(),
+        scram: scram.collect(),
     }
 }

@@ -9,7 +9,9 @@ use axum::http::StatusCode;
 use axum::http::request::Parts;
 use felix_auth::{Action, NamePattern, Object, Resource};
 use felix_meta::http::Page;
-use felix_meta::{CacheRecord, CacheSpec, Command, Event, Missing, StreamRecord, StreamSpec};
+use felix_meta::{
+    CacheRecord, CacheSpec, Command, Event, Missing, StreamPatch, StreamRecord, StreamSpec,
+};
 use serde::{Deserialize, Serialize};
 
 use super::body::{Raw, name};
@@ -109,7 +111,10 @@ impl Call {
                 (spec.cache.to_string(), vec![], vec![spec])
             }
         };
-        caller.must(kind.action(), &self.resource(kind, &self.path.name))?;
+        let tenant = Resource::Tenant(&self.path.tenant_id);
+        if !(matches!(kind, Kind::Stream) && caller.may(Action::KafkaCreate, &tenant)) {
+            self.must_manage(&caller, kind, Some(Action::KafkaCreate))?;
+        }
         let command = self.app.with_default_sync(Command::CreateResources {
             tenant_id: name("tenant_id", &self.path.tenant_id)?,
             namespace: name("namespace", &self.path.namespace)?,
@@ -136,7 +141,10 @@ impl Call {
     }
 
     pub(super) async fn update(self, kind: Kind, body: &Raw) -> Result<Json<Record>, Refusal> {
-        let caller = self.authorise(kind)?;
+        let caller = self
+            .app
+            .caller_of(&self.credentials, &self.path.tenant_id)?;
+        self.must_manage(&caller, kind, body.read().ok().and_then(kafka_operation))?;
         let tenant = name("tenant_id", &self.path.tenant_id)?;
         let (namespace, own) = (name("namespace", &self.path.namespace)?, &self.path.name);
         let command = match kind {
@@ -158,7 +166,10 @@ impl Call {
     }
 
     pub(super) async fn delete(self, kind: Kind) -> Result<StatusCode, Refusal> {
-        let caller = self.authorise(kind)?;
+        let caller = self
+            .app
+            .caller_of(&self.credentials, &self.path.tenant_id)?;
+        self.must_manage(&caller, kind, Some(Action::KafkaDelete))?;
         let tenant = name("tenant_id", &self.path.tenant_id)?;
         let (namespace, own) = (name("namespace", &self.path.namespace)?, &self.path.name);
         let command = match kind {
@@ -171,12 +182,19 @@ impl Call {
         }
     }
 
-    fn authorise(&self, kind: Kind) -> Result<Caller, Refusal> {
-        let caller = self
-            .app
-            .caller_of(&self.credentials, &self.path.tenant_id)?;
-        caller.must(kind.action(), &self.resource(kind, &self.path.name))?;
-        Ok(caller)
+    /// Refuses a caller who does not manage the stream or cache. For a stream, the Kafka `operation` is enough.
+    fn must_manage(
+        &self,
+        caller: &Caller,
+        kind: Kind,
+        operation: Option<Action>,
+    ) -> Result<(), Refusal> {
+        let resource = self.resource(kind, &self.path.name);
+        let operation = operation.filter(|_| matches!(kind, Kind::Stream));
+        if operation.is_some_and(|operation| caller.may(operation, &resource)) {
+            return Ok(());
+        }
+        caller.must(kind.action(), &resource)
     }
 
     fn may_see(&self, kind: Kind, caller: &Caller, name: &str) -> bool {
@@ -290,6 +308,28 @@ impl Kind {
             Self::Cache => Action::CacheManage,
         }
     }
+}
+
+/// The Kafka operation that allows a whole patch, if there is one.
+fn kafka_operation(patch: StreamPatch) -> Option<Action> {
+    let growth = StreamPatch {
+        grow_shards_to: patch.grow_shards_to,
+        ..StreamPatch::default()
+    };
+    if patch.grow_shards_to.is_some() {
+        return (patch == growth).then_some(Action::KafkaAlter);
+    }
+    let other_settings = StreamPatch {
+        retention: None,
+        cleanup: None,
+        timestamps: None,
+        max_record_bytes: None,
+        history: None,
+        local_retention: None,
+        kafka_configs: std::collections::BTreeMap::new(),
+        ..patch
+    };
+    (other_settings == StreamPatch::default()).then_some(Action::KafkaAlterConfigs)
 }
 
 /// The record that an event created or updated.

@@ -7,7 +7,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use felix_client::raw::{
     ConsumerDescribe, ConsumerGroup, ConsumerHeartbeat, ConsumerHeld, ConsumerMember,
-    ConsumerTopic, List, StreamName,
+    ConsumerTopic, List, PatternHeartbeat, StreamName, Text,
 };
 use kafka_protocol::messages::consumer_group_describe_response::{
     Assignment as Shown, DescribedGroup, Member, TopicPartitions as ShownPartitions,
@@ -29,8 +29,9 @@ use crate::wire::codes::{
     NONE, TOPIC_AUTHORIZATION_FAILED, UNKNOWN_MEMBER_ID,
 };
 
-/// The error message for a subscription by regular expression.
-const NO_PATTERNS: &str = "only classic groups support topic patterns; subscribe by name";
+/// The error message for a subscription by pattern, while some brokers cannot store it.
+const NO_PATTERNS: &str =
+    "topic patterns are not enabled; upgrade every broker, then run `felixctl cluster finalize`";
 
 pub(in super::super) async fn heartbeat(
     ctx: Arc<Ctx>,
@@ -54,15 +55,43 @@ pub(in super::super) async fn heartbeat(
         Ok(ask) => ask,
         Err((error, message)) => return refused(error, Some(message)),
     };
-    let group = ask.group.clone();
-    match call(&ctx, &group, ask, Duration::ZERO).await {
+    let pattern = request.subscribed_topic_regex.as_ref().map(to_text);
+    match Box::pin(send(&ctx, ask, pattern)).await {
         // This member's session ended, and the group has since switched to the classic protocol.
         Ok(held) if held.error == GROUP_ID_NOT_FOUND && request.member_epoch != 0 => {
             refused(UNKNOWN_MEMBER_ID, None)
         }
         Ok(held) => answer(&ctx, &request, &held).await,
+        Err(INVALID_REGULAR_EXPRESSION) => refused(INVALID_REGULAR_EXPRESSION, Some(NO_PATTERNS)),
         Err(error) => refused(error, None),
     }
+}
+
+/// Sends a heartbeat, and the member's pattern if the request has one.
+async fn send(
+    ctx: &Ctx,
+    heartbeat: ConsumerHeartbeat,
+    pattern: Option<Text>,
+) -> Result<ConsumerHeld, i16> {
+    let group = heartbeat.group.clone();
+    if let Some(pattern) = pattern {
+        let is_empty = pattern.as_str().is_empty();
+        let heartbeat = heartbeat.clone();
+        match call(
+            ctx,
+            &group,
+            PatternHeartbeat { pattern, heartbeat },
+            Duration::ZERO,
+        )
+        .await
+        {
+            // The broker does not support patterns. Members that subscribe by name send an empty one.
+            Err(INVALID_REQUEST) if is_empty => {}
+            Err(INVALID_REQUEST) => return Err(INVALID_REGULAR_EXPRESSION),
+            held => return held,
+        }
+    }
+    call(ctx, &group, heartbeat, Duration::ZERO).await
 }
 
 /// Whether a member joins without an id. From version 1 on, the client generates its own id.
@@ -97,8 +126,8 @@ fn ask(
     request: &ConsumerGroupHeartbeatRequest,
 ) -> Result<ConsumerHeartbeat, Wrong> {
     let pattern = request.subscribed_topic_regex.as_ref();
-    if pattern.is_some_and(|pattern| !pattern.is_empty()) {
-        return Err((INVALID_REGULAR_EXPRESSION, NO_PATTERNS));
+    if pattern.is_some_and(|pattern| pattern.len() > usize::from(u16::MAX)) {
+        return Err((INVALID_REGULAR_EXPRESSION, "the pattern is too long"));
     }
     let too_long = |_| (INVALID_REQUEST, "the request is too long");
     let streams = request.subscribed_topic_names.as_ref().map(|names| {
@@ -293,7 +322,12 @@ fn shown_member(head: &Head, topics: &Topics, member: &ConsumerMember) -> Member
         let topic = topics.of_stream(stream.namespace.as_str(), stream.stream.as_str())?;
         Some(TopicName(text(&topic.name)))
     });
+    let pattern = member
+        .streams
+        .iter()
+        .find(|it| it.namespace.as_str().is_empty());
     let mut shown = Member::default()
+        .with_subscribed_topic_regex(pattern.map(|it| to_kafka(&it.stream)))
         .with_member_id(to_kafka(&member.member))
         .with_instance_id(member.instance.as_ref().map(to_kafka))
         .with_rack_id(member.rack.as_ref().map(to_kafka))

@@ -129,6 +129,7 @@ impl Consumer {
         options: ClassicOptions,
         input: ClassicInput,
         find: FindTopic<'_>,
+        version: u64,
     ) -> Answered {
         self.pass(now);
         match input {
@@ -139,7 +140,7 @@ impl Consumer {
             ClassicInput::Sync { sync, .. } => self.sync_classic(now, sync),
             ClassicInput::Beat {
                 who, generation, ..
-            } => self.beat_classic(now, &who, generation, find),
+            } => self.beat_classic(now, &who, generation, find, version),
             ClassicInput::Leave { members, .. } => {
                 let left = members.into_iter().map(|who| self.leave_classic(who));
                 Ok(ClassicAnswer::Left(left.collect()))
@@ -169,10 +170,12 @@ impl Consumer {
             .retain(|it| subscription.owned.contains(it));
         member.update_owned(&subscription.owned);
         member.expires = now.plus(join.session_ms);
+        member.looked_up = None;
         member.kept = MemberRecord {
             instance: join.who.instance,
             rebalance_ms: join.rebalance_ms,
             reads,
+            pattern: None,
             assignor: None,
             client: join.client.id,
             host: join.client.host,
@@ -269,13 +272,15 @@ impl Consumer {
         who: &Who,
         generation: u32,
         find: FindTopic<'_>,
+        version: u64,
     ) -> Answered {
         let session = self.renew_classic(now, who, generation)?;
         let id = &who.member;
         // Resolve the member's topics again, because one may have been created, deleted or given more partitions. In a
         // classic group the leader would notice that, but this group has no leader.
-        if let Some(reads) = Subscription::read(&session.protocols, find).map(|it| it.reads())
-            && let Some(member) = self.members.get_mut(id)
+        if let Some(member) = self.members.get_mut(id)
+            && member.looked_up.replace(version) != Some(version)
+            && let Some(reads) = Subscription::read(&session.protocols, find).map(|it| it.reads())
             && member.kept.reads != reads
         {
             member.kept.reads = reads;
@@ -283,18 +288,19 @@ impl Consumer {
             self.epoch += 1;
             self.share_out();
         }
-        let taken = self.held_by_others(id);
-        let member = self
-            .members
-            .get_mut(id)
-            .ok_or(MembershipRefused::UnknownMember)?;
-        let kept = &member.kept;
-        let rest_is_free = kept.assigned != kept.target && kept.target.is_disjoint(&taken);
-        if kept.epoch == self.epoch && kept.revoking.is_empty() && !rest_is_free {
+        let kept = self.kept(id).ok_or(MembershipRefused::UnknownMember)?;
+        // At the group's epoch a member owns nothing outside its target, so it is enough to compare the counts.
+        let rest_is_free = || {
+            kept.assigned.len() != kept.target.len()
+                && kept.target.is_disjoint(&self.held_by_others(id))
+        };
+        if kept.epoch == self.epoch && kept.revoking.is_empty() && !rest_is_free() {
             return Ok(ClassicAnswer::Alive);
         }
         let deadline = now.plus(kept.rebalance_ms.max(1));
-        member.revoke_until.get_or_insert(deadline);
+        if let Some(member) = self.members.get_mut(id) {
+            member.revoke_until.get_or_insert(deadline);
+        }
         Err(MembershipRefused::RebalanceInProgress)
     }
 

@@ -7,7 +7,7 @@ use felix_model::TimeMs;
 use super::super::assign::{Assignor, Partition, Wish};
 use super::classic::ClassicSession;
 use super::native::{NativeSession, Origin};
-use super::types::{ConsumerMemberView, HeartbeatRefused, Topic, TopicName};
+use super::types::{ConsumerMemberView, HeartbeatRefused, Pattern, Topic, TopicName};
 use crate::membership::{MemberId, Who};
 
 /// The stored state of a member.
@@ -22,6 +22,8 @@ pub struct MemberRecord {
     /// The member's subscribed streams, as resolved at its last heartbeat. `None` if the stream
     /// does not exist or the member may not read it.
     pub reads: BTreeMap<TopicName, Option<Topic>>,
+    /// The member's pattern, with those of `reads` that it does not subscribe to by name.
+    pub pattern: Option<Box<Pattern>>,
     /// The assignor that it asks for.
     pub assignor: Option<Assignor>,
     /// The client id.
@@ -47,6 +49,37 @@ pub struct MemberRecord {
     pub classic: Option<Box<ClassicSession>>,
 }
 
+impl MemberRecord {
+    /// Updates the subscription with a heartbeat's names and pattern, and resolves all its streams with `find`. Returns
+    /// whether the streams changed.
+    pub(super) fn subscribe(
+        &mut self,
+        names: Option<Vec<TopicName>>,
+        pattern: Option<Pattern>,
+        find: &dyn Fn(&TopicName) -> Option<Topic>,
+    ) -> bool {
+        let before = self.pattern.take();
+        let is_named =
+            |name: &&TopicName| before.as_ref().is_none_or(|it| !it.matches.contains(*name));
+        let mut names: BTreeSet<TopicName> = match names {
+            Some(names) => names.into_iter().collect(),
+            None => self.reads.keys().filter(is_named).cloned().collect(),
+        };
+        self.pattern = pattern
+            .map(Box::new)
+            .or(before)
+            .filter(|it| !it.text.is_empty());
+        if let Some(pattern) = &mut self.pattern {
+            pattern.matches.retain(|name| names.insert(name.clone()));
+        }
+        let found = names.into_iter().map(|name| {
+            let topic = find(&name);
+            (name, topic)
+        });
+        std::mem::replace(&mut self.reads, found.collect()) != self.reads
+    }
+}
+
 #[derive(Debug)]
 pub(super) struct Member {
     pub(super) kept: MemberRecord,
@@ -59,6 +92,9 @@ pub(super) struct Member {
     pub(super) revoke_until: Option<TimeMs>,
     /// The connection and login of a native member's last call. Unknown after a restart.
     pub(super) origin: Option<Origin>,
+    /// The version of the lookup that last resolved the member's pattern, or a classic member's topics. Unknown after a
+    /// restart.
+    pub(super) looked_up: Option<u64>,
 }
 
 impl Member {
@@ -72,6 +108,7 @@ impl Member {
             expires: TimeMs(0),
             revoke_until: None,
             origin: None,
+            looked_up: None,
         }
     }
 
@@ -181,6 +218,7 @@ impl Member {
             client: kept.client.clone(),
             host: kept.host.clone(),
             reads: kept.reads.keys().cloned().collect(),
+            pattern: kept.pattern.as_deref().cloned(),
             assigned: kept.assigned.clone(),
             target: kept.target.clone(),
         }

@@ -34,6 +34,15 @@ pub struct Topic {
     pub width: u32,
 }
 
+/// A topic pattern, with the streams that it matches. The caller of the coordinator evaluates patterns.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Pattern {
+    /// The regular expression.
+    pub text: String,
+    /// The streams that it matches. A member's record leaves out those that the member also subscribes to by name.
+    pub matches: BTreeSet<TopicName>,
+}
+
 /// A member's heartbeat, with the fields that changed since its last one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Beat {
@@ -47,6 +56,9 @@ pub struct Beat {
     pub rebalance_ms: Option<u64>,
     /// The streams that it subscribes to; `None` if unchanged.
     pub reads: Option<Vec<TopicName>>,
+    /// Its pattern, with the version of the lookup that found the matches; `None` if neither changed. An empty pattern
+    /// removes the member's. A heartbeat with `reads` must repeat the pattern.
+    pub pattern: Option<(Pattern, u64)>,
     /// The assignor that it asks for; `None` if it has no preference.
     pub assignor: Option<Assignor>,
     /// The partitions that it owns; `None` if unchanged.
@@ -60,7 +72,7 @@ pub struct Beat {
 impl Beat {
     /// Whether it has every field that a join needs, and owns no partitions.
     pub(in crate::coordinator) fn is_complete_join(&self) -> bool {
-        self.reads.is_some()
+        (self.reads.is_some() || self.pattern.is_some())
             && self.rebalance_ms.is_some()
             && self.held.as_ref().is_none_or(BTreeSet::is_empty)
             && !self.who.member.is_empty()
@@ -145,6 +157,8 @@ pub struct ConsumerMemberView {
     pub host: String,
     /// The streams that it subscribes to.
     pub reads: Vec<TopicName>,
+    /// Its pattern, with those of `reads` that it does not subscribe to by name.
+    pub pattern: Option<Pattern>,
     /// The partitions that it may own now.
     pub assigned: BTreeSet<Partition>,
     /// The partitions that the member should own once the rebalance is complete.

@@ -245,6 +245,7 @@ impl Family {
             | Ask::KafkaList(_)
             | Ask::KafkaDelete(_)
             | Ask::ConsumerHeartbeat(_)
+            | Ask::PatternHeartbeat(_)
             | Ask::ConsumerDescribe(_) => Self::KafkaGroups,
         }
     }

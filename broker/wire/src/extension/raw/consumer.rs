@@ -2,7 +2,10 @@
 //! shards that it owns, and receives its assignment.
 
 use super::StreamName;
-use crate::extension::requests::field::{List, Text, item, layout};
+use crate::cursor::{Cursor, Malformed};
+use crate::extension::requests::Body;
+use crate::extension::requests::field::{Field, List, Text, item, layout};
+use crate::publish::PublishTooLong;
 
 item! {
     /// Some of the shards of one stream. The stream is identified by its number.
@@ -30,8 +33,7 @@ layout! {
         rack: Option<Text> = 0x0002,
         /// How long the member may take to give up shards, in milliseconds.
         rebalance_ms: Option<u32> = 0x0004,
-        /// The member's full subscription; absent if unchanged. The sender must expand any topic pattern into stream
-        /// names.
+        /// The streams that the member subscribes to by name; absent if unchanged.
         streams: Option<List<StreamName>> = 0x0008,
         /// The preferred assignor, `uniform` or `range`; absent for no preference.
         assignor: Option<Text> = 0x0010,
@@ -41,6 +43,32 @@ layout! {
         client: Text,
         /// The member's host.
         host: Text,
+    }
+}
+
+/// Sends a member's heartbeat, and sets the pattern that it subscribes to. The member keeps the pattern until it sets
+/// another or joins again.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PatternHeartbeat {
+    /// A regular expression that must match a topic's whole name. An empty one removes the pattern.
+    pub pattern: Text,
+    /// The heartbeat.
+    pub heartbeat: ConsumerHeartbeat,
+}
+
+impl Body for PatternHeartbeat {
+    const FLAGS: u16 = ConsumerHeartbeat::FLAGS;
+
+    fn put(&self, into: &mut bytes::BytesMut) -> Result<u16, PublishTooLong> {
+        Field::put(&self.pattern, into, "pattern")?;
+        self.heartbeat.put(into)
+    }
+
+    fn read(flags: u16, cursor: &mut Cursor) -> Result<Self, Malformed> {
+        Ok(Self {
+            pattern: Field::read(cursor, "pattern")?,
+            heartbeat: ConsumerHeartbeat::read(flags, cursor)?,
+        })
     }
 }
 
@@ -83,7 +111,8 @@ item! {
         client: Text,
         /// Its host.
         host: Text,
-        /// The streams it reads.
+        /// The streams that it subscribes to by name. If it also has a pattern, a last entry has an empty namespace
+        /// and the pattern as its stream.
         streams: List<StreamName>,
         /// Its current assignment.
         assigned: List<ConsumerTopic>,

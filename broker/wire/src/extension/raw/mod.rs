@@ -22,7 +22,7 @@ pub use self::classic_group::{
 };
 pub use self::consumer::{
     ConsumerDescribe, ConsumerDescribed, ConsumerGroup, ConsumerHeartbeat, ConsumerHeld,
-    ConsumerMember, ConsumerTopic,
+    ConsumerMember, ConsumerTopic, PatternHeartbeat,
 };
 pub use self::error::RawError;
 pub(super) use self::fetch::lengthen;

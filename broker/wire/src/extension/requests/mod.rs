@@ -60,9 +60,10 @@ use super::raw::{
     HistorySkip, HistorySkipped, HistoryVerified, HistoryVerify, KafkaCommit, KafkaCommits,
     KafkaCommitted, KafkaDelete, KafkaDeleted, KafkaDescribe, KafkaDescribed, KafkaForget,
     KafkaForgotten, KafkaHeartbeat, KafkaHeartbeaten, KafkaJoin, KafkaJoined, KafkaLeave,
-    KafkaLeft, KafkaList, KafkaListed, KafkaOffsets, KafkaSync, KafkaSynced, RawAppend,
-    RawAppended, RawDeleteRecords, RawDescribe, RawDescribed, RawEpochEnd, RawEpochEnded, RawFetch,
-    RawFetched, RawOffsets, RawOffsetsFound, RawProducerGiven, RawProducerId, RawRecordsDeleted,
+    KafkaLeft, KafkaList, KafkaListed, KafkaOffsets, KafkaSync, KafkaSynced, PatternHeartbeat,
+    RawAppend, RawAppended, RawDeleteRecords, RawDescribe, RawDescribed, RawEpochEnd,
+    RawEpochEnded, RawFetch, RawFetched, RawOffsets, RawOffsetsFound, RawProducerGiven,
+    RawProducerId, RawRecordsDeleted,
 };
 use super::transactions::{
     KafkaFetch, KafkaFetched, KafkaListOffsets, ParticipantAnswer, ParticipantControl, ShardAbort,
@@ -328,6 +329,8 @@ calls! {
     0x0351 ConsumerHeartbeat => ConsumerHeld,
     /// Describes KIP-848 groups.
     0x0352 ConsumerDescribe => ConsumerDescribed,
+    /// Sends the heartbeat of a member of a KIP-848 group, with a new pattern.
+    0x0353 PatternHeartbeat => ConsumerHeld,
     /// Acquires a transactional id.
     0x0361 TransactionInit => TransactionAnswer,
     /// Opens a transaction, and adds shards to it.

@@ -25,6 +25,7 @@ const GROUP: &str = "group:T/NS/STREAM/GROUP";
 const CACHE: &str = "cache:T/NS/CACHE";
 const KEY: &str = "cache:T/NS/CACHE/KEY";
 const TRANSACTION: &str = "transaction:T/ID";
+const KAFKA_GROUP: &str = "kafka-group:T/GROUP";
 
 pub(super) fn list(app: &App) -> Result<(), Failure> {
     let roles = roles();
@@ -35,7 +36,7 @@ pub(super) fn list(app: &App) -> Result<(), Failure> {
             "action": action.name(),
             "objects": objects(*action),
             "meaning": action.meaning(),
-            "implied_by": action.implied_by().iter().map(|it| it.name()).collect::<Vec<_>>(),
+            "implied_by": action.wider().map(Action::name).collect::<Vec<_>>(),
             "roles": roles.map(|(role, _)| role).collect::<Vec<_>>(),
         })
     });
@@ -67,12 +68,21 @@ fn roles() -> Vec<(&'static str, Vec<Action>)> {
 fn objects(action: Action) -> &'static [&'static str] {
     match action.name().split('.').next().unwrap_or_default() {
         _ if action.takes_keys() => &[CACHE, KEY],
-        "stream" => &[STREAM],
         "cache" => &[CACHE],
         "group" => &[STREAM, GROUP],
         "ns" | "template" => &[NAMESPACE],
         "token" => &[TENANT],
         "transaction" => &[TRANSACTION],
+        "kafka" if action == Action::KafkaAll || action == Action::KafkaDescribe => {
+            &[STREAM, KAFKA_GROUP, TRANSACTION]
+        }
+        "kafka" if action == Action::KafkaRead || action == Action::KafkaDelete => {
+            &[STREAM, KAFKA_GROUP]
+        }
+        "kafka" if action == Action::KafkaWrite => &[STREAM, TRANSACTION],
+        "kafka" if action == Action::KafkaCreate => &[STREAM, TENANT],
+        "kafka" if action == Action::KafkaIdempotentWrite => &[TENANT],
+        "stream" | "kafka" => &[STREAM],
         "rbac" => &[TENANT, NAMESPACE, STREAM, CACHE],
         "tenant" | "audit" | "session" | "quota" => &[TENANT, CLUSTER],
         _ if action == Action::NodeManage => &[CLUSTER, NODE],

@@ -60,10 +60,10 @@ impl TokenScope {
         // Until transactions are enabled, the cluster may run older releases. Those cannot parse transaction grants,
         // either in a token or in a stored session.
         if let Err(refusal) = check_enabled(app, TRANSACTIONS) {
-            if self.names_transactions() {
+            if self.needs_finalize() {
                 return Err(refusal);
             }
-            expanded.retain(|grant| !grant.names_transactions());
+            expanded.retain(|grant| !grant.needs_finalize());
         }
         narrow(&expanded, &self.ask).map_err(|refused| match refused {
             NarrowRefused::NothingLeft => nothing_left(),
@@ -71,15 +71,17 @@ impl TokenScope {
         })
     }
 
-    fn names_transactions(&self) -> bool {
-        let is_id = |object: &Object| matches!(object, Object::Transaction { .. });
+    fn needs_finalize(&self) -> bool {
+        let is_new = |object: &Object| {
+            matches!(
+                object,
+                Object::Transaction { .. } | Object::KafkaGroup { .. }
+            )
+        };
         self.ask.requested.contains(&Action::TransactionUse)
-            || self.ask.resources.iter().any(is_id)
-            || self
-                .ask
-                .permissions
-                .iter()
-                .any(Permission::names_transactions)
+            || self.ask.requested.iter().any(|action| action.is_kafka())
+            || self.ask.resources.iter().any(is_new)
+            || self.ask.permissions.iter().any(Permission::needs_finalize)
     }
 }
 

@@ -8,6 +8,7 @@ mod mint;
 mod node;
 mod operator;
 mod refresh;
+mod scram;
 
 use std::future::Future;
 use std::sync::Arc;
@@ -29,6 +30,10 @@ pub(crate) use exchange::{__path_exchange, exchange};
 pub(crate) use local::{dev_session, dev_token, initialize};
 pub(crate) use node::node_credential;
 pub(crate) use refresh::{__path_refresh, __path_revoke, refresh, revoke};
+pub(crate) use scram::{
+    __path_remove_scram, __path_scram_challenge, __path_scram_login, __path_set_scram,
+    remove_scram, scram_challenge, scram_login, set_scram,
+};
 
 /// The refusal for every well-formed credential that is not accepted. It is always the same, to hide the reason.
 fn not_accepted() -> Refusal {

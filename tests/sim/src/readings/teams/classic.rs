@@ -133,7 +133,7 @@ impl Teams {
         serving.parked.insert(ticket, at);
         serving
             .core
-            .classic(machine.now, &classic(), input, &|_| None, &mut effects);
+            .classic(machine.now, &classic(), input, &|_| None, 0, &mut effects);
         self.follow(machine, effects, None);
     }
 

@@ -99,6 +99,7 @@ impl Teams {
             },
             epoch,
             rack: None,
+            pattern: None,
             rebalance_ms: None,
             reads: None,
             assignor: None,

@@ -15,6 +15,15 @@ use crate::protocol::extensions::raw::shards::failure;
 /// The longest name of a group, a member or an instance, as in Kafka's logs.
 pub(super) const NAME_BYTES_MAX: usize = 255;
 
+/// Something that a caller does with a group's positions in one stream.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum PositionUse {
+    Commit,
+    Describe,
+    Forget,
+    DeleteGroup,
+}
+
 /// The most successful group permission checks that one client stream caches.
 const ALLOWED_MAX: usize = 1_024;
 
@@ -33,7 +42,7 @@ pub(crate) fn allow(client: &Client, group: &Text, action: Action) -> Result<Gro
         ));
     }
     if !may(client, group, action) {
-        let action = action.name();
+        let action = actions(action).0.name();
         let message = format!("the token does not allow {action} of group {group} on any stream");
         return Err(failure(
             Code::Forbidden,
@@ -70,15 +79,66 @@ pub(super) fn no_coordinator(error: Failure) -> Failure {
     )
 }
 
-/// Whether the caller may act on a group. A Kafka group does not belong to one stream, so permission for this group
-/// name on any stream of the tenant is enough.
-pub(super) fn may(client: &Client, group: &str, action: Action) -> bool {
+/// The two actions that each allow a use of a group: the native one on a stream, and the Kafka operation on the group.
+/// A use is `GroupConsume`, `GroupManage` or `KafkaDescribe`.
+fn actions(using: Action) -> (Action, Action) {
+    if using == Action::GroupManage {
+        (using, Action::KafkaDelete)
+    } else if using == Action::KafkaDescribe {
+        (Action::GroupConsume, using)
+    } else {
+        (using, Action::KafkaRead)
+    }
+}
+
+/// Whether the caller may act on a group's positions in one stream: by a native permission, or by Kafka ACLs on both the
+/// group and the stream.
+pub(super) fn may_in(
+    client: &Client,
+    id: &GroupId,
+    (namespace, stream): (&str, &str),
+    using: PositionUse,
+) -> bool {
+    let (consume, read) = (Action::GroupConsume, Some(Action::StreamSubscribe));
+    let (native, operation, on_stream) = match using {
+        PositionUse::Commit => (consume, Action::KafkaRead, read),
+        PositionUse::Describe => (consume, Action::KafkaDescribe, Some(Action::KafkaDescribe)),
+        PositionUse::Forget => (consume, Action::KafkaDelete, read),
+        PositionUse::DeleteGroup => (Action::GroupManage, Action::KafkaDelete, None),
+    };
+    let (tenant, group, principal) = (id.tenant.as_str(), id.group.as_str(), &client.principal);
+    let of_stream = Resource::Group {
+        tenant,
+        namespace,
+        stream,
+        group,
+    };
+    let stream = Resource::Stream {
+        tenant,
+        namespace,
+        stream,
+    };
+    principal.allows(native, &of_stream)
+        || (principal.allows(operation, &Resource::KafkaGroup { tenant, group })
+            && on_stream.is_none_or(|action| principal.allows(action, &stream)))
+}
+
+/// Whether the caller may act on a group. A Kafka group does not belong to one stream, so a native permission for this
+/// group name on any stream of the tenant is enough.
+pub(super) fn may(client: &Client, group: &str, using: Action) -> bool {
+    let (action, operation) = actions(using);
+    let tenant = client.principal.tenant.as_str();
+    if client
+        .principal
+        .allows(operation, &Resource::KafkaGroup { tenant, group })
+    {
+        return true;
+    }
     let key = (action, group.to_owned());
     if client.allowed.lock().kafka_groups.contains(&key) {
         return true;
     }
     let catalogue = client.shared.names.catalogue();
-    let tenant = client.principal.tenant.as_str();
     let Some(entry) = catalogue.tenant(tenant) else {
         return false;
     };

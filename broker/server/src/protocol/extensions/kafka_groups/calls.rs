@@ -14,6 +14,7 @@ use felix_wire::extension::requests::{Ask, List, Reply as WireReply, Text};
 
 use super::access::{Group, NAME_BYTES_MAX, allow, no_coordinator};
 use super::answers::{Parked, held, not_held, refuse_join};
+use super::pattern::{READS_MAX, resolve};
 use super::topics::Topics;
 use super::{describe, offsets};
 use crate::logs::coordinator::{OPTIONS, shard_of};
@@ -23,10 +24,6 @@ use crate::operations::client::Client;
 use crate::operations::shared::Shared;
 use crate::operations::submit::{Request, Target, submit};
 use crate::protocol::extensions::calls::{Caller, Turn};
-
-/// The most streams that one member of a KIP-848 group may read. The whole list is written to the
-/// log whenever the member changes.
-const READS_MAX: usize = 1_000;
 
 /// The most assignment protocols that one join may offer. Clients offer only a handful, and the coordinator compares
 /// them in quadratic time.
@@ -67,13 +64,14 @@ pub(crate) async fn calls(client: &Arc<Client>, turn: Turn) {
 fn group_of(ask: &Ask) -> Option<(&Text, Action)> {
     let group = match ask {
         Ask::KafkaForget(ask) => return Some((&ask.group, Action::GroupManage)),
+        Ask::KafkaOffsets(ask) => return Some((&ask.group, Action::KafkaDescribe)),
+        Ask::PatternHeartbeat(ask) => &ask.heartbeat.group,
         Ask::KafkaJoin(ask) => &ask.group,
         Ask::KafkaSync(ask) => &ask.group,
         Ask::KafkaHeartbeat(ask) => &ask.group,
         Ask::KafkaLeave(ask) => &ask.group,
         Ask::KafkaCommit(ask) => &ask.group,
         Ask::TransactionOffsets(ask) => &ask.group,
-        Ask::KafkaOffsets(ask) => &ask.group,
         Ask::ConsumerHeartbeat(ask) => &ask.group,
         _ => return None,
     };
@@ -163,7 +161,26 @@ impl Request for Call {
             }
             Ask::KafkaOffsets(ask) => offsets::fetch(client, group, &ask, caller).await,
             Ask::KafkaForget(ask) => offsets::forget(client, group, &ask, caller).await,
-            Ask::ConsumerHeartbeat(ask) => heartbeat(client, group, &ask, caller),
+            Ask::ConsumerHeartbeat(ask) => heartbeat(client, group, &ask, None, caller),
+            Ask::PatternHeartbeat(ask) => {
+                // Older brokers cannot read the record of a member with a pattern.
+                if shared
+                    .names
+                    .catalogue()
+                    .cluster()
+                    .awaits_finalize(felix_meta::TRANSACTIONS)
+                {
+                    let message = "patterns are not enabled; run `felixctl cluster finalize`";
+                    return caller.fail(Failure::new(Code::FeatureNotEnabled, message));
+                }
+                heartbeat(
+                    client,
+                    group,
+                    &ask.heartbeat,
+                    Some(ask.pattern.as_str()),
+                    caller,
+                );
+            }
             _ => caller.fail(Failure::new(Code::Internal, "the call names no group")),
         }
     }
@@ -200,7 +217,14 @@ fn classic(
     };
     group_shard.park(
         |now, core, ticket, effects| {
-            core.classic(now, group_id, input(ticket), &find, effects);
+            core.classic(
+                now,
+                group_id,
+                input(ticket),
+                &find,
+                topics.version(),
+                effects,
+            );
         },
         move |answer| caller.answer(Ok(parked.answer(answer))),
     );
@@ -299,11 +323,15 @@ fn truncate(text: &Text) -> String {
 
 fn heartbeat(
     client: &Client,
-    (group_id, group_shard): Group,
+    group: Group,
     ask: &ConsumerHeartbeat,
+    pattern: Option<&str>,
     caller: Caller,
 ) {
-    let reply = |held| WireReply::ConsumerHeartbeat(held);
+    let reply: fn(_) -> WireReply = match pattern {
+        Some(_) => WireReply::PatternHeartbeat,
+        None => WireReply::ConsumerHeartbeat,
+    };
     if let Some(why) = over_limit(ask) {
         caller.answer(Ok(reply(not_held(RawError::InvalidRequest, &why))));
         return;
@@ -319,7 +347,13 @@ fn heartbeat(
             }
         },
     };
+    let topics = Topics::of(client);
+    let pattern = match resolve(&topics, &group, ask, pattern) {
+        Ok(pattern) => pattern,
+        Err(refused) => return caller.answer(Ok(reply(refused))),
+    };
     let beat = Beat {
+        pattern,
         who: who(&ask.member, ask.instance.as_ref()),
         epoch: ask.epoch,
         rack: ask.rack.as_ref().map(ToString::to_string),
@@ -343,7 +377,7 @@ fn heartbeat(
         client: truncate(&ask.client),
         host: truncate(&ask.host),
     };
-    let topics = Topics::of(client);
+    let (group_id, group_shard) = group;
     group_shard.decide(
         |now, core, effects| {
             // When a classic group is upgraded to KIP-848, look its topics up without a permission check. Otherwise

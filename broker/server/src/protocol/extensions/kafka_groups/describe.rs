@@ -3,8 +3,10 @@
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
-use felix_auth::{Action, Resource};
-use felix_engine::coordinator::{ConsumerState, GroupId, GroupState, GroupView, TopicName};
+use felix_auth::Action;
+use felix_engine::coordinator::{
+    ConsumerState, GroupId, GroupState, GroupView, Pattern, TopicName,
+};
 use felix_engine::membership::ClassicState;
 use felix_model::ShardIndex;
 use felix_model::routing::KAFKA_GROUP_SHARDS;
@@ -14,7 +16,7 @@ use felix_wire::extension::raw::{
 };
 use felix_wire::extension::requests::{List, Reply as WireReply, Text};
 
-use super::access::{coordinator, may};
+use super::access::{PositionUse, coordinator, may, may_in};
 use super::answers::{instance, list, text, topics};
 use crate::operations::client::Client;
 use crate::protocol::extensions::calls::Caller;
@@ -43,7 +45,7 @@ pub(super) async fn describe(client: &Client, groups: &List<Text>, caller: Calle
             described.push(no_group(group, RawError::InvalidRequest));
             continue;
         }
-        let found = coordinator(client, &group, Action::GroupConsume).await;
+        let found = coordinator(client, &group, Action::KafkaDescribe).await;
         described.push(match found {
             Ok((group_id, group_shard)) => {
                 group_shard.look(|core| classic(&group_id, core.view(&group_id).as_ref()))
@@ -103,21 +105,13 @@ pub(super) async fn describe_consumers(client: &Client, groups: &List<Text>, cal
             described.push(no_consumers(group, RawError::InvalidRequest));
             continue;
         }
-        let found = coordinator(client, &group, Action::GroupConsume).await;
+        let found = coordinator(client, &group, Action::KafkaDescribe).await;
         described.push(match found {
             Ok((group_id, group_shard)) => {
-                let principal = &client.principal;
                 // Hide the streams on which the caller has no permission for this group.
                 let may_see = |name: &TopicName| {
-                    principal.allows(
-                        Action::GroupConsume,
-                        &Resource::Group {
-                            tenant: &group_id.tenant,
-                            namespace: &name.namespace,
-                            stream: &name.stream,
-                            group: &group_id.group,
-                        },
-                    )
+                    let name = (name.namespace.as_str(), name.stream.as_str());
+                    may_in(client, &group_id, name, PositionUse::Describe)
                 };
                 group_shard
                     .look(|core| consumer(&group_id, core.view(&group_id).as_ref(), &may_see))
@@ -159,16 +153,7 @@ fn consumer(
         epoch: member.epoch,
         client: member.client.into(),
         host: member.host.into(),
-        streams: list(
-            member
-                .reads
-                .into_iter()
-                .filter(may_see)
-                .map(|name| StreamName {
-                    namespace: name.namespace.into(),
-                    stream: name.stream.into(),
-                }),
-        ),
+        streams: subscription(member.reads, member.pattern.as_ref(), may_see),
         assigned: topics(member.assigned),
         target: topics(member.target),
     });
@@ -181,6 +166,26 @@ fn consumer(
         assignor: text(consumer.assignor().name()),
         members: list(members),
     }
+}
+
+/// Lists the streams that a member subscribes to by name, and then its pattern, which has no namespace.
+fn subscription(
+    reads: Vec<TopicName>,
+    pattern: Option<&Pattern>,
+    may_see: &dyn Fn(&TopicName) -> bool,
+) -> List<StreamName> {
+    let is_named = |name: &TopicName| pattern.is_none_or(|it| !it.matches.contains(name));
+    let names = reads
+        .into_iter()
+        .filter(|name| is_named(name) && may_see(name));
+    let names = names.map(|name| StreamName {
+        namespace: name.namespace.into(),
+        stream: name.stream.into(),
+    });
+    list(names.chain(pattern.map(|pattern| StreamName {
+        namespace: Text::default(),
+        stream: text(&pattern.text),
+    })))
 }
 
 pub(super) async fn list_groups(client: &Client, ask: &KafkaList, caller: Caller) {
@@ -221,7 +226,7 @@ pub(super) async fn list_groups(client: &Client, ask: &KafkaList, caller: Caller
             }
         });
     }
-    found.retain(|group, _| may(client, group, Action::GroupConsume));
+    found.retain(|group, _| may(client, group, Action::KafkaDescribe));
     caller.answer(Ok(WireReply::KafkaList(KafkaListed {
         error: 0,
         groups: list(found.into_values()),

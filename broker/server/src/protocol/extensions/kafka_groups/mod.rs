@@ -5,6 +5,7 @@ mod answers;
 mod calls;
 mod describe;
 mod offsets;
+mod pattern;
 mod topics;
 
 pub(super) use self::access::allow;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
-use felix_auth::{Action, Resource};
+use felix_auth::Action;
 use felix_engine::AppendRefused;
 use felix_engine::coordinator::{
     Coordinator, GroupId, GroupView, METADATA_BYTES_MAX, NotCommitted, OffsetCommit, Partition,
@@ -19,7 +19,7 @@ use felix_wire::extension::raw::{
 use felix_wire::extension::requests::{List, Reply as WireReply, Text};
 use felix_wire::extension::transactions::{TransactionError, TransactionOffsets};
 
-use super::access::{Group, coordinator};
+use super::access::{Group, PositionUse, coordinator, may_in};
 use super::answers::{Reply, list, not_committed, refused, text};
 use crate::clock::now;
 use crate::logs::coordinator::{CoordinatorShard, NotHeld, number};
@@ -34,16 +34,16 @@ async fn numbered(
     group_id: &GroupId,
     namespace: &Text,
     stream: &Text,
+    using: PositionUse,
 ) -> Result<(u64, u32), RawError> {
     let id = StreamId::new(&group_id.tenant, namespace.as_str(), stream.as_str());
     let id = id.map_err(|_| RawError::UnknownTopicOrPartition)?;
-    let resource = Resource::Group {
-        tenant: &group_id.tenant,
-        namespace: namespace.as_str(),
-        stream: stream.as_str(),
-        group: &group_id.group,
-    };
-    if !client.principal.allows(Action::GroupConsume, &resource) {
+    if !may_in(
+        client,
+        group_id,
+        (namespace.as_str(), stream.as_str()),
+        using,
+    ) {
         return Err(RawError::TopicAuthorizationFailed);
     }
     let found = client.shared.find(&id).await;
@@ -59,7 +59,14 @@ async fn admit(client: &Client, group_id: &GroupId, ask: &KafkaCommit) -> (Offse
     let committed_at = now();
     let (mut errors, mut positions) = (Vec::new(), Vec::new());
     for stream in ask.streams.iter() {
-        let found = numbered(client, group_id, &stream.namespace, &stream.stream).await;
+        let found = numbered(
+            client,
+            group_id,
+            &stream.namespace,
+            &stream.stream,
+            PositionUse::Commit,
+        )
+        .await;
         for at in stream.shards.iter() {
             let metadata = at.metadata.as_ref().map_or("", Text::as_str);
             let checked = found.and_then(|(number, width)| {
@@ -194,7 +201,14 @@ pub(super) async fn fetch(
         Some(named) => {
             let mut streams = Vec::with_capacity(named.len());
             for of in named.iter() {
-                let found = numbered(client, &group_id, &of.namespace, &of.stream).await;
+                let found = numbered(
+                    client,
+                    &group_id,
+                    &of.namespace,
+                    &of.stream,
+                    PositionUse::Describe,
+                )
+                .await;
                 streams.push(group_shard.look(|core| {
                     committed(&of, found, core.positions(&group_id), &unstable(core))
                 }));
@@ -291,13 +305,8 @@ fn everything(
     streams
         .filter_map(|record| {
             let shards = of.remove(&number(record))?;
-            let resource = Resource::Group {
-                tenant: &group_id.tenant,
-                namespace: record.namespace.as_str(),
-                stream: record.stream.as_str(),
-                group: &group_id.group,
-            };
-            let allowed = client.principal.allows(Action::GroupConsume, &resource);
+            let name = (record.namespace.as_str(), record.stream.as_str());
+            let allowed = may_in(client, group_id, name, PositionUse::Describe);
             allowed.then(|| CommittedStream {
                 namespace: record.namespace.as_str().into(),
                 stream: record.stream.as_str().into(),
@@ -316,7 +325,14 @@ pub(super) async fn forget(
     let read = group_shard.look(|core| subscribed(core.view(&group_id).as_ref()));
     let (mut errors, mut partitions) = (Vec::new(), Vec::new());
     for stream in ask.streams.iter() {
-        let found = numbered(client, &group_id, &stream.namespace, &stream.stream).await;
+        let found = numbered(
+            client,
+            &group_id,
+            &stream.namespace,
+            &stream.stream,
+            PositionUse::Forget,
+        )
+        .await;
         let found = found.and_then(|(number, _)| {
             let is_read = read.reads(number, stream.namespace.as_str(), stream.stream.as_str());
             if is_read {
@@ -473,13 +489,8 @@ fn foreign(client: &Client, group_id: &GroupId) -> HashSet<u64> {
     let streams = entry.namespaces.values().flat_map(|it| it.streams.values());
     streams
         .filter(|record| {
-            let resource = Resource::Group {
-                tenant: &group_id.tenant,
-                namespace: record.namespace.as_str(),
-                stream: record.stream.as_str(),
-                group: &group_id.group,
-            };
-            !client.principal.allows(Action::GroupManage, &resource)
+            let name = (record.namespace.as_str(), record.stream.as_str());
+            !may_in(client, group_id, name, PositionUse::DeleteGroup)
         })
         .map(|record| number(record))
         .collect()

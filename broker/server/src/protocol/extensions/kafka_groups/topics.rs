@@ -1,5 +1,6 @@
 //! Finds the streams that members of Kafka groups name.
 
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
 
 use felix_auth::{Action, Principal, Resource};
@@ -11,6 +12,9 @@ use crate::operations::client::Client;
 
 /// The namespace whose streams Kafka clients know by their plain names.
 const DEFAULT_NAMESPACE: &str = "default";
+
+/// The longest name of a topic. Kafka clients do not see a stream whose name would be longer.
+const TOPIC_BYTES_MAX: usize = 249;
 
 /// Looks up streams within the caller's tenant.
 pub(super) struct Topics {
@@ -24,6 +28,40 @@ impl Topics {
             catalogue: client.shared.names.catalogue(),
             principal: Arc::clone(&client.principal),
         }
+    }
+
+    /// A number that changes whenever a lookup may give another result, because a stream changed or the caller has
+    /// another token.
+    pub(super) fn version(&self) -> u64 {
+        let (catalogue, caller) = (&self.catalogue, &self.principal);
+        let mut hasher = DefaultHasher::new();
+        (catalogue.cluster().epoch(), catalogue.sequences().streams).hash(&mut hasher);
+        (&caller.subject, &caller.token_id, caller.issued_at_ms.0).hash(&mut hasher);
+        hasher.finish()
+    }
+
+    /// The streams that the caller may read and whose topic names match.
+    pub(super) fn matching(
+        &self,
+        is_match: impl Fn(&str) -> bool,
+    ) -> impl Iterator<Item = TopicName> {
+        let tenant = self.catalogue.tenant(self.principal.tenant.as_str());
+        let namespaces = tenant.into_iter().flat_map(|it| it.namespaces.values());
+        namespaces
+            .flat_map(|it| it.streams.values())
+            .filter_map(move |record| {
+                let (namespace, stream) = (record.namespace.as_str(), record.stream.as_str());
+                let topic = match namespace {
+                    DEFAULT_NAMESPACE => stream.to_owned(),
+                    _ => format!("{namespace}.{stream}"),
+                };
+                if topic.len() > TOPIC_BYTES_MAX || !is_match(&topic) {
+                    return None;
+                }
+                // The name may belong to another stream, which then hides this one.
+                let (name, _) = self.named(&topic)?;
+                (name.namespace == namespace && self.readable(&name).is_some()).then_some(name)
+            })
     }
 
     /// Finds a stream, if the caller may read it.

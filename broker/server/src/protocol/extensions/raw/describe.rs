@@ -135,6 +135,7 @@ fn is_visible(principal: &felix_auth::Principal, id: &StreamId) -> bool {
         Action::StreamPublish,
         Action::StreamSubscribe,
         Action::StreamManage,
+        Action::KafkaDescribe,
     ]
     .into_iter()
     .any(|action| may(principal, action, id))

@@ -38,7 +38,7 @@ pub(super) async fn offsets(
     (asks, view): (List<OffsetAsk>, View),
     caller: Caller,
 ) {
-    let handle = match stream(state, names).await {
+    let handle = match state.client.stream_to_describe(names).await {
         Ok(handle) => handle,
         Err(failure) => return caller.fail(failure),
     };
@@ -68,7 +68,7 @@ pub(super) async fn epoch_end(
     ask: &RawEpochEnd,
     caller: Caller,
 ) {
-    let handle = match stream(state, names).await {
+    let handle = match state.client.stream_to_describe(names).await {
         Ok(handle) => handle,
         Err(failure) => return caller.fail(failure),
     };
@@ -94,15 +94,6 @@ pub(super) fn list<T: felix_wire::extension::requests::Item>(
     let list = List::build(items);
     list.map(reply)
         .map_err(|error| Failure::new(felix_wire::Code::LimitExceeded, error.to_string()))
-}
-
-/// The stream that a call names, if the caller may read it.
-async fn stream(state: &StreamState, names: &Names) -> Result<Arc<StreamHandle>, Failure> {
-    let client = &state.client;
-    client.check_tenant(names.tenant())?;
-    client
-        .stream_to_fetch(names.namespace(), names.stream())
-        .await
 }
 
 fn shard(handle: &Arc<StreamHandle>, index: u32) -> Shard {

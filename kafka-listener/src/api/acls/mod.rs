@@ -1,0 +1,270 @@
+//! DescribeAcls, CreateAcls and DeleteAcls: reads and changes the tenant's rules, with the client's own token.
+
+mod rule;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use felix_auth::TENANT_ADMIN_ROLE;
+use felix_controlplane_client::routes;
+use felix_meta::Policy;
+use kafka_protocol::messages::create_acls_request::AclCreation;
+use kafka_protocol::messages::create_acls_response::AclCreationResult;
+use kafka_protocol::messages::delete_acls_request::DeleteAclsFilter as Filter;
+use kafka_protocol::messages::delete_acls_response::{
+    DeleteAclsFilterResult, DeleteAclsMatchingAcl,
+};
+use kafka_protocol::messages::describe_acls_response::{AclDescription, DescribeAclsResource};
+use kafka_protocol::messages::{
+    CreateAclsRequest, CreateAclsResponse, DeleteAclsRequest, DeleteAclsResponse,
+    DescribeAclsRequest, DescribeAclsResponse,
+};
+use kafka_protocol::protocol::StrBytes;
+
+pub(super) use self::rule::user_name;
+use self::rule::{Acl, LITERAL, PREFIXED};
+use super::admin::{self, Refused};
+use super::{Ctx, Head, text};
+use crate::limits::ACL_FILTERS_MAX;
+use crate::topics::NewStream;
+use crate::wire::codes::{INVALID_REQUEST, NONE, POLICY_VIOLATION, RESOURCE_NOT_FOUND};
+
+/// The filter value that matches everything.
+const ANY: i8 = 1;
+/// The filter pattern type that selects every ACL that applies to the named resource, including wildcard and prefix
+/// ACLs.
+const MATCH: i8 = 2;
+
+const ALLOW: i8 = 3;
+const ANY_HOST: &str = "*";
+
+/// ACLs, each with the rules that are shown as it.
+type Acls = BTreeMap<Acl, Vec<Policy>>;
+
+pub(super) async fn describe(
+    ctx: Arc<Ctx>,
+    _head: Head,
+    request: DescribeAclsRequest,
+) -> DescribeAclsResponse {
+    let filter = Filter::default()
+        .with_resource_type_filter(request.resource_type_filter)
+        .with_resource_name_filter(request.resource_name_filter)
+        .with_pattern_type_filter(request.pattern_type_filter)
+        .with_principal_filter(request.principal_filter)
+        .with_host_filter(request.host_filter)
+        .with_operation(request.operation)
+        .with_permission_type(request.permission_type);
+    let acls = acls(&ctx).await;
+    let mut resources: BTreeMap<_, Vec<AclDescription>> = BTreeMap::new();
+    for acl in acls
+        .iter()
+        .flat_map(Acls::keys)
+        .filter(|acl| selects(&filter, acl))
+    {
+        let described = AclDescription::default()
+            .with_principal(text(&acl.principal))
+            .with_host(text(ANY_HOST))
+            .with_operation(acl.operation)
+            .with_permission_type(ALLOW);
+        let resource = (acl.kind, acl.name.as_str(), acl.pattern);
+        resources.entry(resource).or_default().push(described);
+    }
+    let resources = resources.into_iter().map(|((kind, name, pattern), acls)| {
+        DescribeAclsResource::default()
+            .with_resource_type(kind)
+            .with_resource_name(text(name))
+            .with_pattern_type(pattern)
+            .with_acls(acls)
+    });
+    let (code, message) = error(acls.as_ref().err());
+    DescribeAclsResponse::default()
+        .with_error_code(code)
+        .with_error_message(message)
+        .with_resources(resources.collect())
+}
+
+pub(super) async fn create(
+    ctx: Arc<Ctx>,
+    _head: Head,
+    request: CreateAclsRequest,
+) -> CreateAclsResponse {
+    // A topic's rule depends on which namespaces exist.
+    ctx.shared.names.lookups.refresh().await;
+    let mut results = Vec::with_capacity(request.creations.len());
+    for creation in &request.creations {
+        let (code, message) = error(add(&ctx, creation).await.err().as_ref());
+        let result = AclCreationResult::default().with_error_code(code);
+        results.push(result.with_error_message(message));
+    }
+    ctx.shared.names.lookups.refresh().await;
+    CreateAclsResponse::default().with_results(results)
+}
+
+async fn add(ctx: &Ctx, creation: &AclCreation) -> Result<(), Refused> {
+    let control = admin::control(ctx)?;
+    let rule = to_rule(ctx, creation).map_err(|why| Refused::new(INVALID_REQUEST, why))?;
+    let added = control.add_policy(ctx.who.tenant(), &rule).await;
+    added.map_err(|failed| admin::cluster_refusal(&failed))
+}
+
+fn to_rule(ctx: &Ctx, creation: &AclCreation) -> Result<Policy, &'static str> {
+    if creation.permission_type != ALLOW {
+        return Err("Felix has no rules that deny; allow only what the user needs");
+    }
+    if creation.host.as_str() != ANY_HOST {
+        return Err("Felix has no rules for single hosts; use the host `*`");
+    }
+    let acl = Acl {
+        kind: creation.resource_type,
+        name: creation.resource_name.as_str().to_owned(),
+        pattern: creation.resource_pattern_type,
+        principal: creation.principal.as_str().to_owned(),
+        operation: creation.operation,
+    };
+    let (tenant, topics) = (ctx.who.tenant(), ctx.topics());
+    let place = |name: &str| match topics.named(name).filter(|_| acl.pattern == LITERAL) {
+        Some(topic) => Some(NewStream {
+            namespace: topic.stream.namespace.clone(),
+            stream: topic.stream.stream.clone(),
+        }),
+        None => ctx.shared.names.place(tenant, name),
+    };
+    acl.rule(tenant.as_str(), &place)
+}
+
+pub(super) async fn delete(
+    ctx: Arc<Ctx>,
+    _head: Head,
+    request: DeleteAclsRequest,
+) -> DeleteAclsResponse {
+    let acls = if request.filters.len() > ACL_FILTERS_MAX {
+        let message = format!("a request can have at most {ACL_FILTERS_MAX} filters");
+        Err(Refused::new(INVALID_REQUEST, message))
+    } else {
+        acls(&ctx).await
+    };
+    let (code, message) = error(acls.as_ref().err());
+    // An ACL is listed only under the first filter that selects it, which limits the size of the response.
+    let mut selected = BTreeSet::new();
+    let mut results = Vec::with_capacity(request.filters.len());
+    for filter in &request.filters {
+        let mut matching = Vec::new();
+        for (acl, rules) in acls.iter().flatten() {
+            if selects(filter, acl) && selected.insert(acl) {
+                matching.push(deleted(acl, remove(&ctx, rules).await.err().as_ref()));
+            }
+        }
+        let result = DeleteAclsFilterResult::default()
+            .with_error_code(code)
+            .with_error_message(message.clone());
+        results.push(result.with_matching_acls(matching));
+    }
+    // Learn of the revoked tokens before the client hears that its change is done.
+    ctx.shared.names.lookups.refresh().await;
+    DeleteAclsResponse::default().with_filter_results(results)
+}
+
+async fn remove(ctx: &Ctx, rules: &[Policy]) -> Result<(), Refused> {
+    for rule in rules {
+        if rule.subject == TENANT_ADMIN_ROLE && !rule.action.starts_with("kafka.") {
+            let message = "removing this rule would lock the administrators out; use `felixctl rbac` if you mean to";
+            return Err(Refused::new(POLICY_VIOLATION, message));
+        }
+        let removed = admin::control(ctx)?
+            .remove_policy(ctx.who.tenant(), rule)
+            .await;
+        let refused = removed.err().map(|failed| admin::cluster_refusal(&failed));
+        // Another request may have removed the rule first.
+        if let Some(refused) = refused.filter(|it| it.code != RESOURCE_NOT_FOUND) {
+            return Err(refused);
+        }
+    }
+    Ok(())
+}
+
+fn deleted(acl: &Acl, refused: Option<&Refused>) -> DeleteAclsMatchingAcl {
+    let (code, message) = error(refused);
+    DeleteAclsMatchingAcl::default()
+        .with_error_code(code)
+        .with_error_message(message)
+        .with_resource_type(acl.kind)
+        .with_resource_name(text(&acl.name))
+        .with_pattern_type(acl.pattern)
+        .with_principal(text(&acl.principal))
+        .with_host(text(ANY_HOST))
+        .with_operation(acl.operation)
+        .with_permission_type(ALLOW)
+}
+
+/// The ACLs that the client may see.
+async fn acls(ctx: &Ctx) -> Result<Acls, Refused> {
+    let route = routes::tenant(ctx.who.tenant()).policies();
+    let rules = admin::control(ctx)?.newest(route).await;
+    let mut acls = Acls::new();
+    for rule in rules.map_err(|failed| admin::cluster_refusal(&failed))? {
+        if let Some(acl) = Acl::of(&rule) {
+            acls.entry(acl).or_default().push(rule);
+        }
+    }
+    Ok(acls)
+}
+
+fn error(refused: Option<&Refused>) -> (i16, Option<StrBytes>) {
+    refused.map_or((NONE, None), |it| (it.code, Some(text(&it.message))))
+}
+
+fn selects(filter: &Filter, acl: &Acl) -> bool {
+    let name = filter.resource_name_filter.as_ref().map(StrBytes::as_str);
+    let has_name = name.is_none_or(|name| name == acl.name);
+    let is_about = match filter.pattern_type_filter {
+        MATCH if acl.pattern == PREFIXED => name.is_none_or(|name| name.starts_with(&acl.name)),
+        MATCH => has_name || acl.name == "*",
+        ANY => has_name,
+        pattern => has_name && pattern == acl.pattern,
+    };
+    // A service account can also be selected by its principal id, as `User:sa:NAME`.
+    let is_principal = |wanted: &StrBytes| match wanted.strip_prefix("User:") {
+        Some(user) => acl.principal.strip_prefix("User:") == Some(user_name(user)),
+        None => wanted.as_str() == acl.principal,
+    };
+    is_about
+        && [ANY, acl.kind].contains(&filter.resource_type_filter)
+        && [ANY, acl.operation].contains(&filter.operation)
+        && [ANY, ALLOW].contains(&filter.permission_type)
+        && filter.principal_filter.as_ref().is_none_or(is_principal)
+        && filter
+            .host_filter
+            .as_ref()
+            .is_none_or(|host| host.as_str() == ANY_HOST)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::rule::TOPIC;
+    use super::*;
+
+    #[test]
+    fn only_a_match_filter_selects_a_prefix_by_a_longer_name() {
+        let acl = Acl {
+            kind: TOPIC,
+            name: "or".to_owned(),
+            pattern: PREFIXED,
+            principal: "User:alice".to_owned(),
+            operation: 3,
+        };
+        let filter = |name: &str, pattern| {
+            Filter::default()
+                .with_resource_type_filter(ANY)
+                .with_resource_name_filter(Some(text(name)))
+                .with_pattern_type_filter(pattern)
+                .with_principal_filter(None)
+                .with_host_filter(None)
+                .with_operation(ANY)
+                .with_permission_type(ANY)
+        };
+        assert!(selects(&filter("orders", MATCH), &acl));
+        assert!(selects(&filter("or", ANY), &acl));
+        assert!(!selects(&filter("orders", ANY), &acl));
+        assert!(!selects(&filter("or", LITERAL), &acl));
+    }
+}

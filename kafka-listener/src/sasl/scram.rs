@@ -1,0 +1,115 @@
+//! SASL/SCRAM. The listener relays the messages to the control plane, which holds the credentials and checks the proof.
+
+use bytes::Bytes;
+use felix_auth::scram::Mechanism;
+use felix_controlplane_client::CallFailed;
+use felix_meta::http::{Hidden, ScramChallengeSpec, ScramLoginSpec};
+use kafka_protocol::messages::SaslAuthenticateResponse;
+
+use super::{Exchange, SaslOutcome, Step, verdict};
+use crate::api::{Answer, utf8};
+use crate::limits::SASL_BYTES_MAX;
+use crate::listener::{Shared, now};
+use crate::who::Tokens;
+
+const NOT_ACCEPTED: &str =
+    "the user name or password is wrong; outside the oldest tenant, log in as TENANT/NAME";
+
+impl Step {
+    /// Answers the client's first message.
+    pub(super) async fn challenge(
+        &self,
+        shared: &Shared,
+        mechanism: Mechanism,
+        message: &Bytes,
+    ) -> Answer {
+        let spec = ScramChallengeSpec {
+            mechanism: mechanism.name().to_owned(),
+            client_first: utf8(message).to_owned(),
+        };
+        match shared.control.scram_challenge(&spec).await {
+            Ok(challenge) => {
+                let body = SaslAuthenticateResponse::default()
+                    .with_error_message(None)
+                    .with_auth_bytes(challenge.server_first.into());
+                let outcome = SaslOutcome {
+                    exchange: Exchange::Challenged(mechanism, spec.client_first),
+                    who: None,
+                };
+                self.answer(&body, outcome, false)
+            }
+            Err(failed) => self.fail(shared, &failed).await,
+        }
+    }
+
+    /// Answers the client's final message.
+    pub(super) async fn check_proof(
+        &self,
+        shared: &Shared,
+        mechanism: Mechanism,
+        client_first: String,
+        message: &Bytes,
+    ) -> Answer {
+        if message.len() > SASL_BYTES_MAX {
+            return self.refused(shared, "the SASL message is too long").await;
+        }
+        let spec = ScramLoginSpec {
+            mechanism: mechanism.name().to_owned(),
+            client_first,
+            client_final: Hidden(utf8(message).to_owned()),
+        };
+        // The tokens will reflect at least these rules.
+        let before = shared.names.catalogue();
+        let login = match shared.control.scram_login(&spec).await {
+            Ok(login) => login,
+            Err(failed) => return self.fail(shared, &failed).await,
+        };
+        let tokens = Tokens {
+            broker: login.broker_token.0.into(),
+            control: Some(login.controlplane_token.0.into()),
+        };
+        let principal = match verdict::principal(shared, &login.tenant_id, &tokens.broker).await {
+            Ok(principal) => principal,
+            Err(refused) => return self.disconnect(&refused.0),
+        };
+        let tenant = before.tenant(login.tenant_id.as_str());
+        let rules = tenant.map(|it| it.policies.clone()).unwrap_or_default();
+        let within = (&shared.names, &shared.upstream);
+        let who = shared
+            .logins
+            .of_scram((principal, tokens), rules, within, now());
+        match self.same_as_before(who) {
+            Ok(who) => self.welcome(who, login.server_final.0.into()),
+            Err(refused) => self.refused(shared, &refused.0).await,
+        }
+    }
+
+    async fn fail(&self, shared: &Shared, failed: &CallFailed) -> Answer {
+        match failed {
+            CallFailed::Refused { status: 403, .. } => self.refused(shared, NOT_ACCEPTED).await,
+            CallFailed::Refused {
+                status: 400,
+                message,
+                ..
+            } => self.refused(shared, message).await,
+            CallFailed::Refused { status: 404, .. } => {
+                let why = "the control plane is too old for SCRAM; upgrade it";
+                self.refused(shared, why).await
+            }
+            CallFailed::Refused { .. }
+            | CallFailed::Unreachable { .. }
+            | CallFailed::NoAnswer { .. }
+            | CallFailed::Malformed { .. }
+            | CallFailed::TokenFile { .. } => self.disconnect(&failed.to_string()),
+        }
+    }
+
+    /// Closes the connection without an answer. Clients then try again, whereas a refusal is fatal to some.
+    fn disconnect(&self, why: &str) -> Answer {
+        tracing::warn!(peer = %self.peer, why, "cannot check a SCRAM login now");
+        Answer {
+            parts: Vec::new(),
+            ..self.ended(&SaslAuthenticateResponse::default())
+        }
+    }
+}
