@@ -64,7 +64,11 @@ pub async fn run(home: Home, plan: Plan) -> Outcome {
 
     let first_due = UNIX_EPOCH + Duration::from_millis(first_ms);
     let mut leader = cluster.in_sync(STREAM).await?;
-    let mut events = client.subscribe(STREAM).from_earliest().await?;
+    let mut events = client
+        .subscribe(STREAM)
+        .timestamps()
+        .from_earliest()
+        .await?;
     tokio::time::sleep((first_due.duration_since(SystemTime::now())).unwrap_or_default()).await;
     let began = Instant::now();
     let read = async {
@@ -78,8 +82,8 @@ pub async fn run(home: Home, plan: Plan) -> Outcome {
                 "end" => return Err(format!("only {count} jobs were appended").into()),
                 job => job.parse()?,
             };
-            let appended_ms = event.timestamp_ms.ok_or("an event has no time")?;
-            if u64::try_from(appended_ms)? < due_ms(job) {
+            let appended_micros = event.timestamp_micros.ok_or("an event has no time")?;
+            if appended_micros / 1_000 < due_ms(job) {
                 return Err(format!("job {job} was appended early").into());
             }
             if std::mem::replace(is_seen.get_mut(job).ok_or("no such job")?, true) {

@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use felix_engine::groups::{
-    Answer, Cron, GroupRefused, GroupRequest, Input, Replay, ScheduleId, ScheduleView, limits,
+    Answer, Cron, GroupLogRefused, GroupRefused, GroupRequest, Input, Replay, ScheduleId,
+    ScheduleView, limits,
 };
 use felix_model::{BatchBuilder, BatchOptions, Records, Recurrence, TimeMs};
 use proptest::prelude::*;
@@ -127,7 +128,8 @@ proptest! {
         builder.push(0, Some(b"id"), Some(&value), &[]).unwrap();
         let mut replay = Replay::new(World::usual().options);
         let batch = builder.finish().unwrap().freeze();
-        prop_assert_eq!(replay.batch(&batch).is_ok(), replay.batch(&batch).is_ok());
+        let is_handled = matches!(replay.batch(&batch), Ok(()) | Err(GroupLogRefused::Malformed { .. }));
+        prop_assert!(is_handled);
     }
 }
 

@@ -11,6 +11,9 @@ use crate::groups::io::Effect;
 /// A batch is closed at this size, so that it stays well below the batch size limit even with a large last record.
 const BATCH_BYTES: usize = 1 << 20;
 
+/// A batch of new schedules is closed at this size, because reading one of its records means reading all of it.
+const SCHEDULED_BATCH_BYTES: usize = 16 << 10;
+
 /// Collects records for the group log into batches.
 #[derive(Debug)]
 pub(in crate::groups) struct GroupLogWriter {
@@ -62,6 +65,11 @@ impl GroupLogWriter {
         planned: &Planned,
         effects: &mut Vec<Effect>,
     ) -> u64 {
+        if matches!(planned, Planned::Scheduled { .. })
+            && (self.builder.as_ref()).is_some_and(|it| it.bytes() >= SCHEDULED_BATCH_BYTES)
+        {
+            self.finish(effects);
+        }
         let mut value = Writer::new();
         planned.encode(&mut value);
         self.push(now, Some(key), &value.0, effects)
