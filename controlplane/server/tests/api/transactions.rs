@@ -64,6 +64,30 @@ async fn rules_tokens_and_the_catalogue_name_transactions_only_after_finalize() 
         .unwrap();
 }
 
+#[tokio::test]
+async fn kafka_rules_and_scram_credentials_wait_for_finalize() {
+    let world = World::new().await;
+    register(&world, &[]).await;
+    register(&world, &felix_meta::FEATURES).await;
+    let rule = json!({"subject": "sa:a", "object": "stream:acme/ns/s", "action": "kafka.read"});
+    let key = format!("{}=", "A".repeat(43));
+    let credential = json!({"salt": "c2FsdA==", "iterations": 4096, "salted_password": key});
+    let path = "/v1/tenants/acme/service-accounts/a/scram/SCRAM-SHA-256";
+    let attempts = async || {
+        [
+            world.post("/v1/tenants/acme/rbac/policies", &rule).await,
+            world
+                .call("PUT", path, &world.admin, Some(&credential))
+                .await,
+        ]
+    };
+    assert_eq!(attempts().await.map(|it| it.status), [409, 409]);
+    world
+        .call("POST", "/v1/fleet/finalize", &world.operator, None)
+        .await;
+    assert_eq!(attempts().await.map(|it| it.status), [204, 204]);
+}
+
 async fn add_rule(world: &World, object: &str) -> Answer {
     let rule = json!({"subject": "p:job", "object": object, "action": "transaction.use"});
     world.post("/v1/tenants/acme/rbac/policies", &rule).await
