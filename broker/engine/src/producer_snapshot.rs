@@ -9,6 +9,8 @@
 //!
 //! Once a log has had a transaction, the magic is "FXP3" and the table of transactions comes before the batches.
 
+use std::collections::BTreeMap;
+
 use bytes::{Buf, BufMut};
 use felix_model::batch::checksum;
 use felix_model::{Generation, Offset, ProducerId};
@@ -22,6 +24,9 @@ use crate::transactions::{Aborts, TransactionTable};
 
 const MAGIC: &[u8] = b"FXP1";
 const MAGIC_WITH_TRANSACTIONS: &[u8] = b"FXP3";
+
+/// The most producers that a history record carries. They take up to 41 KiB.
+const UPLOADED_PRODUCERS_MAX: usize = 1024;
 
 /// The producers of a log up to an offset.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -55,6 +60,41 @@ impl ProducerSnapshot {
                 .iter_kafka()
                 .filter(|batch| batch.end <= end)
                 .collect(),
+        }
+    }
+
+    /// The last batch of each producer that has none from the uploaded `end` on, for the most recent such producers. A
+    /// history record carries them, because a new replica never sees those batches.
+    pub fn of_uploaded(table: &ProducerTable, generation: Generation, end: Offset) -> Self {
+        let mut ends: Vec<Offset> = last_ends(table).into_values().collect();
+        ends.retain(|last| *last <= end);
+        ends.sort_unstable_by(|one, other| other.cmp(one));
+        ends.truncate(UPLOADED_PRODUCERS_MAX);
+        // No two batches have the same end.
+        let is_chosen = |end: Offset| ends.binary_search_by(|it| end.cmp(it)).is_ok();
+        Self {
+            generation,
+            end,
+            native: table.iter().filter(|it| is_chosen(it.end)).collect(),
+            kafka: table.iter_kafka().filter(|it| is_chosen(it.end)).collect(),
+            transactions: None,
+            remote: None,
+        }
+    }
+
+    /// Adds the batches that are newer than the table's last batch of the same producer.
+    pub fn merge_into(&self, table: &mut ProducerTable) {
+        let known = last_ends(table);
+        let is_newer = |producer, end| known.get(&producer).is_none_or(|last| *last < end);
+        for batch in &self.native {
+            if is_newer(batch.produced.producer, batch.end) {
+                table.observe(*batch);
+            }
+        }
+        for batch in &self.kafka {
+            if is_newer(batch.produced.producer, batch.end) {
+                table.observe_kafka(*batch);
+            }
         }
     }
 
@@ -188,4 +228,15 @@ impl ProducerSnapshot {
         }
         Some(snapshot)
     }
+}
+
+/// The end of each producer's last batch.
+fn last_ends(table: &ProducerTable) -> BTreeMap<ProducerId, Offset> {
+    let native = table.iter().map(|it| (it.produced.producer, it.end));
+    let kafka = table.iter_kafka().map(|it| (it.produced.producer, it.end));
+    let mut ends = BTreeMap::new();
+    for (producer, end) in native.chain(kafka) {
+        ends.insert(producer, end);
+    }
+    ends
 }

@@ -267,3 +267,28 @@ async fn a_foreign_or_newer_data_directory_is_refused_with_a_reason_and_left_unc
     assert_eq!(home.payloads("orders").await.unwrap(), ["mine"]);
     node.stop().await.unwrap();
 }
+
+#[tokio::test]
+async fn a_stream_with_history_takes_more_than_its_disk_holds() {
+    let home = home();
+    let Some(_disk) = SmallDisk::mount(&home.data().join("broker")) else {
+        return;
+    };
+    let store = home.path().join("store");
+    let arguments = ["--history", store.to_str().unwrap()];
+    let node = home.start_with(&arguments).await.unwrap();
+    home.ok(&["stream", "create", "s", "--history"])
+        .await
+        .unwrap();
+    let client = node.client().await.unwrap();
+    let payload = |number: u8| vec![number; 512 * 1024];
+    for number in 0..64 {
+        let publish = || async { client.publish("s", payload(number)).await.ok() };
+        assert!(eventually(publish).await.is_some(), "{}", node.log());
+    }
+    let mut subscription = client.subscribe("s").from_earliest().await.unwrap();
+    for number in 0..64 {
+        let event = subscription.next().await.unwrap().unwrap();
+        assert!(event.payload == payload(number), "record {number}");
+    }
+}

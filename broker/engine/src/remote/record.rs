@@ -3,6 +3,7 @@
 //! ```text
 //! version u16 (0) | the manifest's name | start u64 | end u64 | bytes u64                        (big-endian)
 //! | visible end u64 | listed end u64 | paused u8 | loss generation u32 | noted losses u32
+//! | optionally, a producer snapshot
 //! ```
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
@@ -11,6 +12,7 @@ use felix_model::{Generation, Offset, Records, TimeMs};
 
 use super::codec::{put_name, read_name, read_offset};
 use super::name::{ObjectKind, ObjectName};
+use crate::producer_snapshot::ProducerSnapshot;
 
 /// The control record's type, far above those that Kafka uses.
 pub const REMOTE_RECORD: u8 = felix_model::transaction::REMOTE_RECORD;
@@ -66,6 +68,24 @@ impl RemoteRecord {
     /// The batch builder refused the record.
     pub fn encode(&self, now: TimeMs) -> Result<BytesMut, BuildRefused> {
         control_batch(REMOTE_RECORD.into(), now.0.cast_signed(), &self.value())
+    }
+
+    /// Like [`Self::encode`], and adds the result of [`ProducerSnapshot::of_uploaded`].
+    ///
+    /// # Errors
+    /// The batch builder refused the record.
+    pub fn encode_with(&self, producers: &ProducerSnapshot) -> Result<BytesMut, BuildRefused> {
+        // The record has no time, so that it never raises the largest time in a segment's index.
+        let value = [self.value(), producers.encode()].concat();
+        control_batch(REMOTE_RECORD.into(), 0, &value)
+    }
+
+    /// The producers that a history record carries. Returns `None` for any other batch.
+    #[must_use]
+    pub fn producers(batch: &Bytes) -> Option<ProducerSnapshot> {
+        let own_bytes = Self::parse(batch)?.value().len();
+        let value = Records::new(batch).ok()?.next()?.ok()?.value?;
+        ProducerSnapshot::decode(value.get(own_bytes..)?)
     }
 
     /// Parses a control batch. Returns `None` for any other batch.

@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use felix_engine::remote::RemoteRecord;
 use felix_engine::transactions::AbortList;
 use felix_engine::{BatchKind, KafkaObserved, KafkaProduced, Observed, Produced, ProducerTable};
 use felix_journal::LogReader;
@@ -33,6 +34,9 @@ pub(super) fn rebuild(
         }
         if batch.kind == BatchKind::Control {
             producers.observe_control(&batch);
+            if let Some(uploaded) = RemoteRecord::producers(bytes) {
+                uploaded.merge_into(producers);
+            }
         }
         if observe_kafka(bytes, &batch, producers)? || batch.kind == BatchKind::Control {
             return Ok(());

@@ -401,6 +401,12 @@ impl StreamActor {
         ProducerSnapshot::of(&self.lock().core)
     }
 
+    /// See [`ProducerSnapshot::of_uploaded`].
+    pub(super) fn uploaded_producers(&self, end: Offset) -> ProducerSnapshot {
+        let core = &self.lock().core;
+        ProducerSnapshot::of_uploaded(core.producers(), core.generation(), end)
+    }
+
     pub(super) fn has_producers(&self) -> bool {
         !self.lock().core.producers().is_empty()
     }

@@ -90,7 +90,7 @@ impl Damage {
 impl Remote {
     /// Classifies an error from reading `object`.
     pub(super) fn miss(&self, error: &StoreError, object: Damage) -> Miss {
-        // Every object is missing from an unmounted directory, which the check of the store's owner detects.
+        // An object that another cluster's store lacks is not lost.
         let is_gone = matches!(error.kind(), ErrorKind::Missing | ErrorKind::Damaged)
             && self.store.remote.writer().is_ok();
         Miss {
@@ -129,6 +129,12 @@ impl Remote {
 
     fn open(&self) -> Result<Arc<OpenStore>, Miss> {
         Ok(self.store.remote.reader()?)
+    }
+
+    /// Whether the store's `owner` can be read now. Every object is missing from a directory that was just unmounted.
+    async fn has_owner(&self) -> bool {
+        let Ok(open) = self.open() else { return false };
+        matches!(Box::pin(open.store.owner()).await, Ok(Some(_)))
     }
 
     /// Keeps a manifest in memory, unless a newer one is there.
@@ -303,7 +309,8 @@ impl StreamActor {
                 Ok(answer) => return Ok(answer),
                 Err(miss) => miss,
             };
-            let Some(damage) = damage else {
+            let has_owner = damage.is_some() && remote.has_owner().await;
+            let Some(damage) = damage.filter(|_| has_owner) else {
                 remote.metrics.history_read_failures.increment(1);
                 remote.state.lock().read_error = Some((why.clone(), Instant::now()));
                 return Err(ReadFailed::Unavailable(why));

@@ -329,9 +329,9 @@ impl Job {
             pause,
             ..record
         };
+        let producers = actor.uploaded_producers(record.end);
         loop {
-            // The record has no time, so that it never raises the largest time in a segment's index.
-            let batch = Draft::from_log(record.encode(TimeMs::ZERO)?)?;
+            let batch = Draft::from_log(record.encode_with(&producers)?)?;
             let (done, outcome) = oneshot::channel();
             let reply = Reply::Committed(Box::new(move |outcome, _| {
                 // The receiver is gone only during shutdown.

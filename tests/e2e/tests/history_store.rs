@@ -1,0 +1,285 @@
+//! Readers see one log, whether its records are on disk or in the history store.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, UNIX_EPOCH};
+
+use felix_client::raw::{RawFetch, ShardHistory};
+use felix_client::{Claim, Client, PageLimits, PollOptions, Record, Start};
+use felix_e2e::cluster::{Cluster, Outcome, PATIENCE, until};
+use felix_e2e::{Home, Node};
+use felix_model::BatchHeader;
+use tokio::time::timeout;
+
+use crate::transactions::{Producer, fetch_from, values};
+
+const CREATE: &str = "stream create s --history --local-retention 1s";
+
+#[tokio::test]
+async fn every_reader_crosses_the_local_start_after_a_failover() -> Outcome {
+    let mut cluster = start_cluster(CREATE).await?;
+    let leader = cluster.in_sync("s").await?;
+    let client = cluster.client((leader + 1) % 3).await?;
+    let position = client.subscribe("s").await?.log_position();
+    let position = position.ok_or("no position")?;
+    let first = client.publish("s", Record::new("old").timestamp_ms(1_000));
+    let first = first.await?.offset.ok_or("no offset")?;
+    let mut aborting = Producer::init(&client, "aborting", 60_000).await?;
+    aborting.write_to("s", "aborted").await?;
+    aborting.end(false).await?;
+    let last = publish_filler(&client).await?;
+    let group = client.group("s", "g")?;
+    group.create(0, Start::Earliest).await?;
+    let one = PollOptions {
+        max_records: 1,
+        wait: PATIENCE,
+        visibility: PATIENCE,
+        ..PollOptions::default()
+    };
+    let job = group.poll(0, &one).await?.pop().ok_or("no job")?;
+    assert_eq!(wait_until_off_disk(&client, last).await?.end, last + 1);
+    // The records of the uploads follow `last`, and fail no conditional publish.
+    client.publish_if("s", last + 1, ["new"]).await?;
+
+    let broker = cluster.brokers.get_mut(leader).ok_or("no leader")?;
+    broker.kill().await?;
+    check_readers(&client, &["old", &filler(), "new"]).await?;
+    let resumed = client.subscribe("s").from_position(position).await?;
+    assert_eq!(resumed.resets(), 0);
+    let time = UNIX_EPOCH + Duration::from_millis(500);
+    assert_eq!(client.offset_for_time("s", 0, time).await?, Some(first));
+    let claim = Claim {
+        offset: job.offset,
+        attempts: job.attempts,
+    };
+    group.release(0, &[claim], None).await?;
+    let again = group.poll(0, &one).await?.pop().ok_or("no job")?;
+    assert_eq!(again.value.ok_or("no value")?, "old");
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_new_replica_knows_the_producers_and_outcomes_that_left_the_disk() -> Outcome {
+    let mut cluster = start_cluster(&format!("{CREATE} --replication 1")).await?;
+    let holder = until(async || {
+        for broker in 0..3 {
+            let client = cluster.client(broker).await?;
+            if client.inspect_shard("s", 0).await?.serving {
+                return Ok(broker);
+            }
+        }
+        Err("no broker serves the shard".into())
+    });
+    let holder = holder.await?;
+    let client = cluster.client((holder + 1) % 3).await?;
+    let idle = client.idempotent_producer("s").await?;
+    idle.publish("idle").await?;
+    // The open transaction stops the uploads in the middle of the aborted one.
+    let mut aborting = Producer::init(&client, "aborting", 60_000).await?;
+    let mut open = Producer::init(&client, "open", 60_000).await?;
+    aborting.write_to("s", "aborted in the store").await?;
+    let last = publish_filler(&client).await?;
+    open.write_to("s", "committed").await?;
+    aborting.write_to("s", "aborted on disk").await?;
+    aborting.end(false).await?;
+    wait_until_off_disk(&client, last).await?;
+
+    cluster.run("stream set s --replication 3").await?;
+    let leader = cluster.in_sync("s").await?;
+    let broker = cluster.brokers.get_mut(leader).ok_or("no leader")?;
+    broker.kill().await?;
+    until(async || match open.end(true).await? {
+        None => Ok(()),
+        Some(error) => Err(format!("{error:?}").into()),
+    })
+    .await?;
+    idle.publish("awake").await?;
+    check_readers(&client, &["idle", &filler(), "committed", "awake"]).await
+}
+
+#[tokio::test]
+async fn a_store_that_is_down_stops_no_publish_and_makes_no_reader_skip() -> Outcome {
+    let (home, node, store) = start_node().await?;
+    let client = node.client().await?;
+    wait_until_off_disk(&client, publish_filler(&client).await?).await?;
+    node.kill().await?;
+    let node = start_with_store(&home).await?;
+    let away = store.with_extension("away");
+    fs::rename(&store, &away)?;
+
+    let client = node.client().await?;
+    client.publish("s", "new").await?;
+    let mut subscriber = client.subscribe("s").from_earliest().await?;
+    wait_for(&client, |it| it.error.is_some() && it.waiting_bytes > 0).await?;
+    fs::rename(&away, &store)?;
+    for expected in [filler().as_str(), "new"] {
+        let event = timeout(PATIENCE, subscriber.next()).await??;
+        assert!(event.ok_or("ended")?.payload == expected);
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_missing_piece_stops_readers_until_an_operator_skips_it() -> Outcome {
+    let (home, node, store) = start_node().await?;
+    let client = node.client().await?;
+    wait_until_off_disk(&client, publish_filler(&client).await?).await?;
+    for piece in objects(&store, "piece")? {
+        fs::remove_file(piece)?;
+    }
+    client.publish("s", "new").await?;
+    let mut subscriber = client.subscribe("s").from_earliest().await?;
+    assert!(timeout(PATIENCE, subscriber.next()).await?.is_err());
+    let verified = home.felixctl(&["history", "verify", "s"]).await?;
+    assert_eq!(verified.status.code(), Some(1));
+
+    home.ok(&["history", "skip", "s", "--yes"]).await?;
+    assert_eq!(home.payloads("s").await?, ["new"]);
+    home.ok(&["history", "verify", "s"]).await?;
+    Ok(())
+}
+
+#[tokio::test]
+async fn removed_records_and_the_orphans_of_a_killed_round_leave_the_store() -> Outcome {
+    let (home, node, store) = start_node().await?;
+    let client = node.client().await?;
+    wait_until_off_disk(&client, publish_filler(&client).await?).await?;
+    node.kill().await?;
+    // A round that is killed before its record leaves objects of the next round's number.
+    let piece = objects(&store, "piece")?.pop_first().ok_or("no piece")?;
+    fs::copy(
+        &piece,
+        piece.with_file_name(format!("0-2-{:032x}.piece", 7)),
+    )?;
+    let foreign = piece.with_file_name("notes.txt");
+    fs::write(&foreign, "not ours")?;
+
+    let _node = start_with_store(&home).await?;
+    home.ok(&["stream", "purge", "s", "--yes"]).await?;
+    until(async || {
+        let left = (objects(&store, "piece")?, objects(&store, "manifest")?);
+        let is_tidy = left.0.is_empty() && left.1.len() == 1;
+        is_tidy
+            .then_some(())
+            .ok_or_else(|| format!("{left:?}").into())
+    })
+    .await?;
+    assert!(foreign.exists());
+    assert!(home.payloads("s").await?.is_empty());
+    Ok(())
+}
+
+fn home() -> Outcome<Home> {
+    Ok(Home::new(env!("CARGO_BIN_EXE_felix-e2e"))?)
+}
+
+async fn start_cluster(create: &str) -> Outcome<Cluster> {
+    let cluster = Cluster::start(home()?).await?;
+    let store = cluster.home.path().join("store");
+    fs::create_dir(&store)?;
+    let store = store.to_str().ok_or("not text")?;
+    cluster.home.ok(&["history", "set", store]).await?;
+    cluster.run(create).await?;
+    Ok(cluster)
+}
+
+/// Starts one broker with the stream `s`. Also returns the store's directory.
+async fn start_node() -> Outcome<(Home, Node, PathBuf)> {
+    let home = home()?;
+    let node = start_with_store(&home).await?;
+    home.ok(&CREATE.split(' ').collect::<Vec<_>>()).await?;
+    let store = home.path().join("store");
+    Ok((home, node, store))
+}
+
+async fn start_with_store(home: &Home) -> Outcome<Node> {
+    let store = home.path().join("store");
+    let store = store.to_str().ok_or("not text")?;
+    Ok(home.start_with(&["--history", store]).await?)
+}
+
+/// A record so large that cutting it off the log is worthwhile.
+fn filler() -> String {
+    "x".repeat(100_000)
+}
+
+async fn publish_filler(client: &Client) -> Outcome<u64> {
+    let published = client.publish("s", filler()).await?;
+    Ok(published.offset.ok_or("no offset")?)
+}
+
+async fn wait_for(client: &Client, holds: impl Fn(&ShardHistory) -> bool) -> Outcome<ShardHistory> {
+    until(async || {
+        let shard = client.raw().stream("default", "s")?.history(0).await?;
+        match holds(&shard) {
+            true => Ok(shard),
+            false => Err(format!("{shard:?}").into()),
+        }
+    })
+    .await
+}
+
+async fn wait_until_off_disk(client: &Client, offset: u64) -> Outcome<ShardHistory> {
+    wait_for(client, |shard| shard.local_start > offset).await
+}
+
+/// Checks that a subscriber, a paged read and a raw fetch each get exactly these records.
+async fn check_readers(client: &Client, expected: &[&str]) -> Outcome {
+    let ours = |payloads: &[String]| payloads == expected;
+    let mut subscriber = until(async || Ok(client.subscribe("s").from_earliest().await?)).await?;
+    let (mut subscribed, mut end) = (Vec::new(), 0);
+    for _ in expected {
+        let event = timeout(PATIENCE, subscriber.next()).await??;
+        let event = event.ok_or("ended")?;
+        subscribed.push(String::from_utf8(event.payload.to_vec())?);
+        end = event.offset.ok_or("no offset")? + 1;
+    }
+    assert!(ours(&subscribed), "the subscriber's records differ");
+
+    let (mut paged, mut next) = (Vec::new(), 0);
+    while next < end {
+        let page = (client.stream_read("s", 0, next, PageLimits::default())).await?;
+        for record in &page.records {
+            paged.push(String::from_utf8(record.payload.to_vec())?);
+        }
+        next = page.next_offset;
+    }
+    assert!(ours(&paged), "the paged records differ");
+
+    let (mut fetched, mut next) = (Vec::new(), 0);
+    while next < end {
+        let fetch = RawFetch {
+            max_bytes: 1 << 20,
+            min_bytes: 1,
+            max_wait_ms: 10_000,
+            committed: false,
+            streams: fetch_from(next)?,
+        };
+        let batches = client.raw().fetch(fetch).await?.batches.joined();
+        assert!(!batches.is_empty(), "nothing was fetched at offset {next}");
+        let mut rest = batches.clone();
+        while !rest.is_empty() {
+            let header = BatchHeader::parse(&rest)?;
+            next = header.next_offset().0;
+            rest = rest.slice(header.total_bytes()..);
+        }
+        fetched.extend(values(batches)?);
+    }
+    assert!(ours(&fetched), "the fetched records differ");
+    Ok(())
+}
+
+/// The files with this extension below a directory.
+fn objects(directory: &Path, extension: &str) -> Outcome<BTreeSet<PathBuf>> {
+    let mut found = BTreeSet::new();
+    for entry in fs::read_dir(directory)? {
+        let path = entry?.path();
+        if path.is_dir() {
+            found.append(&mut objects(&path, extension)?);
+        } else if path.extension().is_some_and(|it| it == extension) {
+            found.insert(path);
+        }
+    }
+    Ok(found)
+}
