@@ -128,11 +128,15 @@ impl Group {
     }
 
     fn share_of(&self, settings: ShardSettings, shard: u32) -> Share {
-        self.fold.shares.get(&shard).copied().unwrap_or(Share {
-            shard,
-            version: 0,
-            permits: settings.limits().part(shard, settings.shards),
-        })
+        self.fold
+            .shares
+            .get(&shard)
+            .copied()
+            .unwrap_or_else(|| Share {
+                shard,
+                version: 0,
+                permits: settings.limits().part(shard, settings.shards),
+            })
     }
 
     /// On shard 0, the permits that the bounds of the shards other than `except` leave over.
