@@ -61,12 +61,13 @@ def describe(words: list[str]) -> Command:
 
 def rows(command: Command, inherited: list[str]) -> Iterator[str]:
     for subcommand in command.subcommands.values():
-        if subcommand.subcommands:
+        if subcommand.subcommands and "<COMMAND>" in subcommand.usage:
             yield from rows(subcommand, inherited)
             continue
         flags = " ".join(f"`{flag}`" for flag in subcommand.flags if flag not in inherited)
         cells = (f"`{subcommand.usage.removeprefix('felixctl ')}`", subcommand.summary, flags)
         yield "| " + " | ".join(cell.replace("|", r"\|") for cell in cells) + " |\n"
+        yield from rows(subcommand, inherited)
 
 
 def permission_rows() -> Iterator[str]:

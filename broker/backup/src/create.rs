@@ -1,32 +1,24 @@
 //! Copies each shard from its leader, and then the ledger.
 //!
-//! Copying the shards in the order of [`Turn`] keeps the backup consistent. A cluster that uses transactions needs more
-//! steps, which are in `ends.rs`. The ledger is copied last, so it lists every stream that was copied. Then everything
+//! Copying the shards in the order of [`Turn`] keeps the backup consistent. A cluster that uses transactions or
+//! history needs more steps, which are in `ends.rs`. The ledger is copied last, so it lists every stream that was copied. Then everything
 //! is read back and checked.
 
 mod ends;
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use felix_controlplane_client::{Api, CallFailed, TokenSource};
-use felix_meta::backup::{ShardEnd, Turn};
+use felix_backup::{Failure, Kind, Options, Part, Source, Summary, Writer};
+use felix_controlplane_client::{Api, CallFailed, TokenSource, Trust};
+use felix_meta::backup::{ALPN, ShardEnd, Turn};
+use felix_meta::installation::host_url;
 use felix_meta::{BrokerRecord, Catalogue, ResourceId};
 use felix_model::ShardIndex;
 use felix_process::tls;
 use futures_util::{StreamExt as _, TryStreamExt as _};
-use object_store::ObjectStoreExt as _;
-use object_store::buffered::BufWriter;
 use serde_json::{Value, json};
-use sha2::{Digest as _, Sha256};
-use tokio::io::AsyncWriteExt as _;
 use tokio::sync::Mutex;
-
-use crate::manifest::{Manifest, Part, hex};
-use crate::store::Store;
-use crate::{Failure, restore};
 
 const SHARDS_AT_ONCE: usize = 4;
 /// The most attempts at copying the shards before the backup fails.
@@ -34,107 +26,168 @@ const ATTEMPTS: u32 = 3;
 /// How long to keep retrying a shard whose copy fails, for example while its leader changes.
 const RETRY_TIME: Duration = Duration::from_secs(60);
 const TOKEN_CACHE_TIME: Duration = Duration::from_secs(20);
-const UPLOAD_PART_BYTES_MIN: u64 = 16 << 20;
-/// Half of the parts that S3 allows in one upload, because an archive's size is only an estimate.
-const UPLOAD_PARTS_MAX: u64 = 5000;
+const CONNECT_TIME: Duration = Duration::from_secs(5);
+
+/// How to reach the cluster. `felixctl` passes its own settings in these variables.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Connection {
+    /// The control plane
+    #[arg(long, env = "FELIX_CONTROLPLANE_URL", value_name = "URL")]
+    controlplane_url: String,
+    /// The control plane's certificate authority [default: the brokers']
+    #[arg(long, env = "FELIX_CONTROLPLANE_CA", value_name = "FILE")]
+    controlplane_ca_file: Option<PathBuf>,
+    /// The brokers' certificate authority [default: the control plane's]
+    #[arg(long, env = "FELIX_CA_FILE", value_name = "FILE")]
+    ca_file: Option<PathBuf>,
+    /// A client certificate, for servers that need one
+    #[arg(long, env = "FELIX_CLIENT_CERT_FILE", value_name = "FILE")]
+    client_cert_file: Option<PathBuf>,
+    /// Its private key
+    #[arg(long, env = "FELIX_CLIENT_KEY_FILE", value_name = "FILE")]
+    client_key_file: Option<PathBuf>,
+    /// The name in the brokers' certificates, if it is not their address
+    #[arg(long, env = "FELIX_SERVER_NAME", value_name = "NAME")]
+    server_name: Option<String>,
+}
 
 #[derive(Debug)]
-pub(crate) struct Cluster {
+struct Cluster<'a> {
+    connection: &'a Connection,
     api: Api,
+    /// The client for hosts and the control plane.
     http: reqwest::Client,
+    /// Whether the brokers run in `felix-host`, which serves backups on a port of its own. Other brokers serve them on
+    /// their port for clients.
+    has_hosts: bool,
+    without_history: bool,
     token: Mutex<Option<(Instant, String)>>,
-    next_part: AtomicUsize,
 }
 
 type Shard = (ResourceId, ShardIndex);
 
-pub(crate) async fn run(cluster: &Cluster, to: &str) -> Result<Manifest, Failure> {
-    let began_ms = felix_process::unix_ms();
+/// Writes a backup, and returns its location, its number of shards and its description.
+pub(crate) async fn run(
+    connection: &Connection,
+    to: &str,
+    options: &Options,
+    without_history: bool,
+) -> Result<(String, usize, Summary), Failure> {
+    let mut cluster = Cluster::new(connection, without_history)?;
     let catalogue = cluster.catalogue().await?;
     if !catalogue.cluster().is_formed() {
         return Err(Failure::Invalid(
             "this is not a cluster; `felixctl backup` copies a single node".into(),
         ));
     }
-    let store = &Store::create(to).await?;
-    let mut parts = cluster.copy_all(store).await?;
-    parts.push(cluster.copy_ledger(store).await?);
-    let manifest = Manifest::new(began_ms, parts);
-    // The backup's disk is more likely to have free space than the temporary directory.
-    let room = if to.contains("://") {
-        std::env::temp_dir()
-    } else {
-        PathBuf::from(to)
+    cluster.has_hosts = catalogue.certificates().is_some() || cluster.finds_host(&catalogue).await;
+    let mut backup = Writer::begin(to, Kind::Cluster, options).await?;
+    let mut attempts = 1;
+    let parts = loop {
+        match Box::pin(cluster.copy_all(&mut backup)).await {
+            Err(Failure::StartOver(why)) if attempts < ATTEMPTS => {
+                eprintln!("starting over: {why}");
+                attempts += 1;
+            }
+            copied => break copied?,
+        }
     };
-    match restore::verify(store, &manifest, &room).await {
-        Ok(()) => manifest.write(store).await?,
-        Err(Failure::Damaged(why)) => return Err(Failure::CheckFailed(why)),
-        Err(failure) => return Err(Failure::CheckFailed(failure.to_string())),
-    }
-    Manifest::read(store).await
+    let (location, shards) = (backup.location().to_owned(), parts.len().saturating_sub(1));
+    Ok((location, shards, backup.finish(parts).await?))
 }
 
-impl Cluster {
-    pub(crate) fn new(url: &str, ca_file: &Path) -> Result<Self, Failure> {
-        let bad_ca = |error: &dyn std::fmt::Display| {
-            Failure::Invalid(format!("{}: {error}", ca_file.display()))
+impl Connection {
+    fn authority(&self, of_brokers: bool) -> Result<Vec<u8>, Failure> {
+        let (control_plane, brokers) = (self.controlplane_ca_file.as_ref(), self.ca_file.as_ref());
+        let file = match of_brokers {
+            true => brokers.or(control_plane),
+            false => control_plane.or(brokers),
         };
-        let ca = tls::read_pem(ca_file).map_err(|error| bad_ca(&error))?;
-        let api = Api::trusting(url, TokenSource::None, &ca)
-            .map_err(|error| Failure::Invalid(error.to_string()))?;
-        let roots = tls::parse_certificates(&ca).map_err(|error| bad_ca(&error))?;
-        let roots: Result<Vec<_>, _> = roots
-            .iter()
-            .map(|root| reqwest::Certificate::from_der(root))
-            .collect();
-        let http = reqwest::Client::builder()
-            .tls_certs_only(roots.map_err(|error| bad_ca(&error))?)
+        let why =
+            "give --ca-file or --controlplane-ca-file, with the cluster's certificate authority";
+        read_pem(file.ok_or_else(|| Failure::Invalid(why.into()))?)
+    }
+
+    fn identity(&self) -> Option<(&PathBuf, &PathBuf)> {
+        let key = self.client_key_file.as_ref();
+        self.client_cert_file.as_ref().zip(key)
+    }
+
+    fn client(&self, of_brokers: bool) -> Result<reqwest::ClientBuilder, Failure> {
+        let roots = tls::parse_roots(&self.authority(of_brokers)?).map_err(Failure::Invalid)?;
+        let identity = self.identity();
+        let identity = identity.map(|(cert, key)| tls::Identity::read(cert, key));
+        let identity = identity.transpose().map_err(invalid)?;
+        let mut config = tls::client_config(roots, identity).map_err(invalid)?;
+        config.alpn_protocols = Vec::from_iter(of_brokers.then(|| ALPN.to_vec()));
+        Ok(reqwest::Client::builder()
+            .tls_backend_preconfigured(config)
             .no_proxy()
-            .connect_timeout(Duration::from_secs(5))
-            // A host sends nothing while it copies a large shard, so only keepalives can detect a dead host.
+            .connect_timeout(CONNECT_TIME)
+            // A broker sends nothing while it copies a large shard, so only keepalives can detect a dead one.
             .tcp_keepalive(Duration::from_secs(15))
-            .read_timeout(Duration::from_secs(6 * 3600))
-            .build()
-            .map_err(|error| bad_ca(&error))?;
+            .read_timeout(Duration::from_secs(6 * 3600)))
+    }
+}
+
+impl<'a> Cluster<'a> {
+    fn new(connection: &'a Connection, without_history: bool) -> Result<Self, Failure> {
+        let mut trust = Trust::roots(Some(&connection.authority(false)?));
+        if let Some((cert, key)) = connection.identity() {
+            trust = trust.presenting(read_pem(cert)?, std::fs::read(key)?);
+        }
+        let api = Api::with_trust(&connection.controlplane_url, TokenSource::None, &trust);
         Ok(Self {
-            api,
-            http,
+            connection,
+            api: api.map_err(invalid)?,
+            http: connection.client(false)?.build().map_err(invalid)?,
+            has_hosts: false,
+            without_history,
             token: Mutex::default(),
-            next_part: AtomicUsize::new(0),
         })
     }
 
-    /// Copies every durable shard, and starts over if the copies are inconsistent with each other.
-    async fn copy_all(&self, store: &Store) -> Result<Vec<Part>, Failure> {
-        let mut attempts = 0;
-        loop {
-            let copied = match self.uses_transactions().await? {
-                true => self.copy_at_one_moment(store).await,
-                false => self.copy_in_order(store).await,
-            };
-            attempts += 1;
-            match copied {
-                Err(Failure::StartOver(why)) if attempts < ATTEMPTS => {
-                    eprintln!("starting over: {why}");
-                    let mut objects = store.objects.list(None);
-                    while let Some(object) = objects.try_next().await? {
-                        store.objects.delete(&object.location).await?;
-                    }
+    /// Whether any broker has a host's port open. Hosts of older releases leave no sign in the catalogue.
+    async fn finds_host(&self, catalogue: &Catalogue) -> bool {
+        for spec in catalogue.cluster().brokers().map(|broker| &broker.spec) {
+            if let Some(url) = host_url(&spec.client_addr, spec.kafka_addr.as_deref()) {
+                let request = self.http.get(format!("{url}/v1/ca"));
+                if send(request.timeout(CONNECT_TIME)).await.is_ok() {
+                    return true;
                 }
-                copied => return copied,
             }
         }
+        false
+    }
+
+    /// Copies every durable shard with its history, and then the ledger.
+    async fn copy_all(&self, backup: &mut Writer) -> Result<Vec<Part>, Failure> {
+        let catalogue = self.catalogue().await?;
+        let shards = durable_shards(&catalogue).count();
+        backup.restart(format!("copying {shards} shards")).await?;
+        let history = history_source(&catalogue);
+        let mut parts = if history.is_some() || self.uses_transactions().await? {
+            backup.refuse_older_releases();
+            self.copy_at_one_moment(backup, history).await?
+        } else {
+            self.copy_in_order(backup).await?
+        };
+        parts.push(self.copy_ledger(backup).await?);
+        if history_source(&self.catalogue().await?).as_ref() != backup.history_source() {
+            return Err(Failure::StartOver("the store for history changed".into()));
+        }
+        Ok(parts)
     }
 
     /// Copies each shard up to its current end.
-    async fn copy_in_order(&self, store: &Store) -> Result<Vec<Part>, Failure> {
+    async fn copy_in_order(&self, backup: &Writer) -> Result<Vec<Part>, Failure> {
         let mut parts = Vec::new();
         for turn in Turn::ALL {
             // Reload the catalogue, because the consumer positions just copied may refer to new streams.
             let catalogue = self.catalogue().await?;
             let shards = durable_shards(&catalogue).filter(|it| Turn::of(&it.0) == turn);
             let shards = shards.map(|shard| (shard, None)).collect();
-            parts.extend(self.copy_shards(&catalogue, shards, store).await?);
+            parts.extend(self.copy_shards(&catalogue, shards, backup).await?);
         }
         Ok(parts)
     }
@@ -144,13 +197,10 @@ impl Cluster {
         &self,
         catalogue: &Catalogue,
         shards: Vec<(Shard, Option<ShardEnd>)>,
-        store: &Store,
+        backup: &Writer,
     ) -> Result<Vec<Part>, Failure> {
         let copies = futures_util::stream::iter(shards).map(|(shard, until)| async move {
-            let number = self.next_part.fetch_add(1, Ordering::Relaxed);
-            let object = format!("shard-{number:06}.tar");
-            self.copy_shard(catalogue, (&shard, until), store, &object)
-                .await
+            self.copy_shard(catalogue, (&shard, until), backup).await
         });
         let copied: Vec<Option<Part>> = copies
             .buffer_unordered(SHARDS_AT_ONCE)
@@ -164,8 +214,7 @@ impl Cluster {
         &self,
         first: &Catalogue,
         ((resource, index), until): (&Shard, Option<ShardEnd>),
-        store: &Store,
-        object: &str,
+        backup: &Writer,
     ) -> Result<Option<Part>, Failure> {
         let holds = format!("{resource}/{index}");
         // Omit `until` when it is not needed, because hosts of older releases reject unknown fields.
@@ -184,8 +233,12 @@ impl Cluster {
                     "the backup is incomplete: no broker leads {holds}; run `felixctl doctor`"
                 ))
             })?;
-            let why = match self.download(leader, "shard", &body, store, object).await {
-                Ok(part) => return Ok(Some(Part { holds, ..part })),
+            let copying = async {
+                let request = self.request(leader, "shard", &body).await?;
+                download(request, backup, Some(holds.clone())).await
+            };
+            let why = match Box::pin(copying).await {
+                Ok(part) => return Ok(Some(part)),
                 Err(Failure::Unavailable(why)) => why,
                 Err(Failure::StartOver(why)) => {
                     return Err(Failure::StartOver(format!("{holds}: {why}")));
@@ -204,21 +257,25 @@ impl Cluster {
     }
 
     /// Any member of the control plane can send the ledger.
-    async fn copy_ledger(&self, store: &Store) -> Result<Part, Failure> {
+    async fn copy_ledger(&self, backup: &Writer) -> Result<Part, Failure> {
+        let mut requests = Vec::new();
+        if self.has_hosts {
+            let catalogue = self.catalogue().await?;
+            for host in catalogue.cluster().brokers().filter(|it| it.is_live()) {
+                requests.push(self.request(host, "ledger", &json!({})).await?);
+            }
+        } else {
+            for url in self.connection.controlplane_url.split(',') {
+                let url = url.trim().trim_end_matches('/');
+                let request = self.http.post(format!("{url}/v1/system/backup/archive"));
+                requests.push(request.bearer_auth(self.token().await?));
+            }
+        }
         let mut failure = Failure::Unavailable("no host is live".into());
-        for broker in self
-            .catalogue()
-            .await?
-            .cluster()
-            .brokers()
-            .filter(|broker| broker.is_live())
-        {
-            match self
-                .download(broker, "ledger", &json!({}), store, "ledger.tar")
-                .await
-            {
-                Ok(part) => return Ok(part),
-                Err(next) => failure = next,
+        for request in requests {
+            match Box::pin(download(request, backup, None)).await {
+                Err(next @ Failure::Unavailable(_)) => failure = next,
+                outcome => return outcome,
             }
         }
         Err(failure)
@@ -230,56 +287,29 @@ impl Cluster {
         kind: &str,
         body: &Value,
     ) -> Result<reqwest::RequestBuilder, Failure> {
-        let spec = &to.spec;
-        let url = felix_meta::installation::host_url(&spec.client_addr, spec.kafka_addr.as_deref());
-        let url = url.ok_or_else(|| {
-            Failure::Unavailable(format!("{} does not run in felix-host", spec.node_id))
-        })?;
-        let request = self.http.post(format!("{url}/v1/backup/{kind}"));
-        Ok(request.bearer_auth(self.token().await?).json(body))
-    }
-
-    async fn download(
-        &self,
-        from: &BrokerRecord,
-        kind: &str,
-        body: &Value,
-        store: &Store,
-        object: &str,
-    ) -> Result<Part, Failure> {
-        let mut response = send(self.request(from, kind, body).await?).await?;
-        let size = response
-            .headers()
-            .get("x-felix-log-bytes")
-            .and_then(|size| size.to_str().ok()?.parse::<u64>().ok());
-        let part_bytes = (size.unwrap_or(0) / UPLOAD_PARTS_MAX).max(UPLOAD_PART_BYTES_MIN);
-        let mut upload = BufWriter::with_capacity(
-            Arc::clone(&store.objects),
-            object.into(),
-            part_bytes as usize,
-        )
-        .with_max_concurrency(2);
-        let (mut digest, mut bytes) = (Sha256::new(), 0);
-        let relayed = async {
-            while let Some(chunk) = response.chunk().await.map_err(unavailable)? {
-                digest.update(&chunk);
-                bytes += chunk.len() as u64;
-                upload.put(chunk).await?;
+        let (spec, address) = (&to.spec, to.spec.client_addr.as_str());
+        let host = host_url(address, spec.kafka_addr.as_deref());
+        let (client, url) = match (
+            host.filter(|_| self.has_hosts),
+            &self.connection.server_name,
+        ) {
+            (Some(url), _) => (self.http.clone(), url),
+            (None, None) => {
+                let client = self.connection.client(true)?.build();
+                (client.map_err(invalid)?, format!("https://{address}"))
             }
-            Ok::<_, Failure>(())
+            (None, Some(name)) => {
+                let found = tokio::net::lookup_host(address).await;
+                let found = found.map_err(|error| Failure::Unavailable(error.to_string()))?;
+                let client = self.connection.client(true)?;
+                let client = client.resolve_to_addrs(name, &Vec::from_iter(found));
+                let port = address.rsplit(':').next().unwrap_or_default();
+                let url = format!("https://{name}:{port}");
+                (client.build().map_err(invalid)?, url)
+            }
         };
-        if let Err(failure) = relayed.await {
-            // Ignore a failure to abort, so that the original error is reported.
-            let _ = upload.abort().await;
-            return Err(failure);
-        }
-        upload.shutdown().await?;
-        Ok(Part {
-            object: object.into(),
-            holds: kind.into(),
-            bytes,
-            sha256: hex(digest),
-        })
+        let request = client.post(format!("{url}/v1/backup/{kind}"));
+        Ok(request.bearer_auth(self.token().await?).json(body))
     }
 
     async fn catalogue(&self) -> Result<Catalogue, Failure> {
@@ -330,6 +360,35 @@ impl Cluster {
             _ => Err(Failure::Refused(text(&output.stderr))),
         }
     }
+}
+
+/// Stores the archive that a request returns.
+async fn download(
+    request: reqwest::RequestBuilder,
+    backup: &Writer,
+    shard: Option<String>,
+) -> Result<Part, Failure> {
+    let chunks =
+        futures_util::stream::try_unfold(send(request).await?, |mut response| async move {
+            let chunk = response.chunk().await.map_err(unavailable)?;
+            Ok::<_, Failure>(chunk.map(|chunk| (chunk, response)))
+        });
+    backup.add(shard, chunks).await
+}
+
+fn history_source(catalogue: &Catalogue) -> Option<Source> {
+    catalogue.history_store().map(|store| Source {
+        url: store.url.clone(),
+        owner: store.owner.clone(),
+    })
+}
+
+fn read_pem(file: &Path) -> Result<Vec<u8>, Failure> {
+    tls::read_pem(file).map_err(|error| invalid(format!("{}: {error}", file.display())))
+}
+
+fn invalid(error: impl std::fmt::Display) -> Failure {
+    Failure::Invalid(error.to_string())
 }
 
 fn durable_shards(catalogue: &Catalogue) -> impl Iterator<Item = Shard> {

@@ -1,87 +1,260 @@
 //! The list of a backup's parts. It is written last, so a backup without it is incomplete.
 
-use object_store::ObjectStoreExt as _;
+use std::collections::BTreeMap;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use felix_store::{ErrorKind, Keys, StoreError};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
 use crate::Failure;
-use crate::store::Store;
 
-const NAME: &str = "cluster-backup.json";
-const FORMAT: u64 = 1;
+/// The name of the manifest.
+pub const MANIFEST: &str = "cluster-backup.json";
+/// The manifest of a node's backup that is a plain copy of its data directory.
+pub const TREE_MANIFEST: &str = "backup.json";
+/// The size limit of a manifest.
+pub(crate) const MANIFEST_BYTES_MAX: u64 = felix_store::OBJECT_BYTES_MAX;
+/// Each part is one object of any size. Release 74363e14 reads only this format.
+pub(crate) const WHOLE_PARTS: u64 = 1;
+/// Parts are split into chunks and may be encrypted. The logs may hold transactions and history.
+pub(crate) const CHUNKED_PARTS: u64 = 2;
+/// The size limit of a part: 64 TiB.
+const PART_BYTES_MAX: u64 = 1 << 46;
+
+/// The command that wrote a backup.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Kind {
+    /// `felixctl cluster backup`.
+    #[default]
+    Cluster,
+    /// `felixctl backup`.
+    Node,
+    /// `felix-controlplane backup`.
+    Ledger,
+}
+
+impl Kind {
+    pub(crate) const fn restored_by(self) -> &'static str {
+        match self {
+            Self::Cluster => "felixctl cluster restore",
+            Self::Node => "felixctl restore",
+            Self::Ledger => "felix-controlplane restore",
+        }
+    }
+}
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Manifest {
-    format: u64,
+    pub(crate) format: u64,
     /// The backup includes every write that was acknowledged before this Unix time.
     pub(crate) began_at_ms: u64,
+    #[serde(default)]
+    pub(crate) kind: Kind,
     pub(crate) parts: Vec<Part>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) history: Option<History>,
     /// The checksum of the list of parts, which detects a missing entry.
-    sha256: String,
-}
-
-/// One tar archive of a backup. Its paths are relative to a data directory.
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Part {
-    pub(crate) object: String,
-    /// A description of the contents, for error messages.
-    pub(crate) holds: String,
-    pub(crate) bytes: u64,
     pub(crate) sha256: String,
 }
 
+/// One tar archive of a backup, or one object of history. An archive's paths are relative to a data directory.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Part {
+    pub(crate) object: String,
+    /// The contents: `RESOURCE/SHARD` for a shard, and otherwise a description for error messages.
+    pub(crate) holds: String,
+    pub(crate) bytes: u64,
+    pub(crate) sha256: String,
+    /// Whether this process has read the part back.
+    #[serde(skip)]
+    pub(crate) is_checked: bool,
+}
+
+/// The store that held the history when the backup was taken.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Source {
+    /// Its URL or directory.
+    pub url: String,
+    /// The id in its `owner` object.
+    pub owner: String,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct History {
+    pub(crate) source: Source,
+    /// Every object that a copied log needs, by its name in the store. `None` if the backup leaves it there.
+    pub(crate) objects: BTreeMap<String, Option<Part>>,
+}
+
+/// The description of a backup. It can be read without the key.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Summary {
+    /// The command that wrote it.
+    pub kind: Kind,
+    /// When it began, in Unix milliseconds.
+    pub began_at_ms: u64,
+    /// The size of its parts.
+    pub bytes: u64,
+    /// The id of the key that encrypts it.
+    pub key: Option<String>,
+    /// The number of pieces of history that it leaves in their store.
+    pub pieces_left_out: u64,
+}
+
+/// The stored form of an encrypted manifest.
+#[derive(Serialize, Deserialize)]
+struct Envelope {
+    format: u64,
+    summary: Summary,
+    /// The sealed manifest, in base64.
+    sealed: String,
+}
+
+/// The fields that tell how to read the rest.
+#[derive(Deserialize)]
+struct Head {
+    format: u64,
+    summary: Option<Summary>,
+}
+
 impl Manifest {
-    pub(crate) fn new(began_at_ms: u64, parts: Vec<Part>) -> Self {
-        Self {
-            format: FORMAT,
-            began_at_ms,
-            sha256: checksum(&parts),
-            parts,
+    pub(crate) fn all_parts(&self) -> impl Iterator<Item = &Part> {
+        let objects = self.history.iter().flat_map(|it| it.objects.values());
+        self.parts.iter().chain(objects.flatten())
+    }
+
+    pub(crate) fn summary(&self, key: Option<String>) -> Summary {
+        let objects = self.history.iter().flat_map(|it| it.objects.values());
+        let sizes = self.all_parts().map(|part| part.bytes);
+        Summary {
+            kind: self.kind,
+            began_at_ms: self.began_at_ms,
+            bytes: sizes.fold(0, u64::saturating_add),
+            key,
+            pieces_left_out: objects.filter(|part| part.is_none()).count() as u64,
         }
     }
 
-    pub(crate) async fn write(&self, store: &Store) -> Result<(), Failure> {
-        let text = serde_json::to_vec_pretty(self).map_err(std::io::Error::from)?;
-        Ok(store
-            .objects
-            .put(&NAME.into(), text.into())
-            .await
-            .map(drop)?)
+    pub(crate) fn checksum(&self) -> String {
+        let mut digest = Sha256::new();
+        for part in self.all_parts() {
+            digest.update(format!("{} {} {}\n", part.object, part.bytes, part.sha256));
+            if self.format != WHOLE_PARTS {
+                digest.update(&part.holds);
+            }
+        }
+        if let Some(History { source, objects }) = &self.history {
+            let names = [&source.url, &source.owner].into_iter();
+            for name in names.chain(objects.keys()) {
+                digest.update(format!("{name}\n"));
+            }
+        }
+        hex(digest)
     }
 
-    pub(crate) async fn read(store: &Store) -> Result<Self, Failure> {
-        let bytes = store.get(NAME).await?.bytes().await?;
-        let text = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes);
-        let damaged =
-            |error| Failure::Damaged(format!("{NAME} is not the UTF-8 JSON of a backup: {error}"));
-        let found: serde_json::Value = serde_json::from_slice(text).map_err(damaged)?;
-        if found.get("format").and_then(serde_json::Value::as_u64) > Some(FORMAT) {
-            return Err(Failure::Invalid(
-                "a newer release wrote this backup; restore it with that release".into(),
-            ));
+    pub(crate) fn encode(&self, keys: &Keys) -> Result<Vec<u8>, Failure> {
+        let mut text = serde_json::to_vec(self).map_err(std::io::Error::from)?;
+        if let Some(key) = keys.current() {
+            let envelope = Envelope {
+                format: self.format,
+                summary: self.summary(Some(key)),
+                sealed: STANDARD.encode(keys.seal(MANIFEST, &text)?),
+            };
+            text = serde_json::to_vec_pretty(&envelope).map_err(std::io::Error::from)?;
         }
-        let manifest: Self = serde_json::from_value(found).map_err(damaged)?;
-        if manifest.sha256 != checksum(&manifest.parts) {
-            return Err(Failure::Damaged(format!(
-                "{NAME} does not match its checksum"
-            )));
+        if text.len() as u64 > MANIFEST_BYTES_MAX {
+            return Err(too_many_parts());
+        }
+        Ok(text)
+    }
+
+    /// Parses and checks a manifest. With keys, it must be encrypted, or anyone who can write to the store could
+    /// replace the backup.
+    pub(crate) fn decode(text: &[u8], keys: &Keys) -> Result<Self, Failure> {
+        let manifest: Self = match (head(text)?.summary, keys.current()) {
+            (None, None) => parse(text)?,
+            (None, Some(_)) => {
+                let why = "this backup is not encrypted; if it is yours, leave out the key file";
+                return Err(Failure::Invalid(why.into()));
+            }
+            (Some(summary), _) => {
+                let key = summary.key.unwrap_or_default();
+                if !keys.ids().contains(&key) {
+                    let why = format!(
+                        "the backup is encrypted with the key {key:?}; give --key-file with a file that has this key"
+                    );
+                    return Err(StoreError::new(ErrorKind::WrongKey, why).into());
+                }
+                let sealed = STANDARD.decode(parse::<Envelope>(text)?.sealed);
+                let sealed = sealed.map_err(|error| damaged(&error))?;
+                parse(&crate::parts::unseal(keys, MANIFEST, sealed.into())?)?
+            }
+        };
+        if manifest.sha256 != manifest.checksum() {
+            return Err(damaged(&"it does not match its checksum"));
+        }
+        let is_valid = |part: &Part| part.bytes <= PART_BYTES_MAX && is_part(&part.object);
+        if !manifest.all_parts().all(is_valid) {
+            return Err(damaged(&"a part has an invalid name or size"));
         }
         Ok(manifest)
     }
 }
 
-pub(crate) fn hex(digest: Sha256) -> String {
-    digest
-        .finalize()
-        .iter()
-        .map(|byte| format!("{byte:02x}"))
-        .collect()
+impl Summary {
+    pub(crate) fn decode(text: &[u8]) -> Result<Self, Failure> {
+        match head(text)?.summary {
+            Some(summary) => Ok(summary),
+            None => Ok(Manifest::decode(text, &Keys::default())?.summary(None)),
+        }
+    }
 }
 
-fn checksum(parts: &[Part]) -> String {
-    let mut digest = Sha256::new();
-    for part in parts {
-        digest.update(format!("{} {} {}\n", part.object, part.bytes, part.sha256));
+/// Whether a backup may have an object of this name, besides its manifest.
+pub(crate) fn is_part(name: &str) -> bool {
+    let stem = name.trim_end_matches(|it: char| it.is_ascii_digit() || it == '.');
+    let shard = stem.strip_prefix("shard-");
+    let number = shard.and_then(|rest| rest.strip_suffix(".tar"));
+    matches!(stem, "ledger.tar" | "files.tar" | "history-")
+        || number.is_some_and(|it| it.bytes().all(|digit| digit.is_ascii_digit()))
+}
+
+pub(crate) fn too_many_parts() -> Failure {
+    let why = "the backup has too many parts for a manifest of 64 MiB; give --without-history, or keep less history";
+    Failure::Invalid(why.into())
+}
+
+pub(crate) fn hex(digest: Sha256) -> String {
+    let digest = digest.finalize();
+    digest.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+fn head(text: &[u8]) -> Result<Head, Failure> {
+    #[derive(Deserialize)]
+    struct Format {
+        format: u64,
     }
-    hex(digest)
+    if parse::<Format>(text)?.format > CHUNKED_PARTS {
+        let why = "a newer release wrote this backup; restore it with that release";
+        return Err(Failure::Invalid(why.into()));
+    }
+    let head: Head = parse(text)?;
+    match head.format {
+        0 => Err(damaged(&"it has no format")),
+        _ => Ok(head),
+    }
+}
+
+fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Failure> {
+    let text = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes);
+    serde_json::from_slice(text)
+        .map_err(|error| damaged(&format!("it is not the UTF-8 JSON of a backup: {error}")))
+}
+
+fn damaged(why: &dyn std::fmt::Display) -> Failure {
+    Failure::Damaged(format!("{MANIFEST} is damaged: {why}"))
 }

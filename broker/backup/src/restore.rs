@@ -1,119 +1,264 @@
-//! Checks a backup and unpacks it into the directory of a new host.
+//! Restores a cluster's backup, or one share of it, on a new machine.
 //!
 //! Parts are unpacked into a scratch directory, which is renamed only after every checksum and batch has been
 //! verified.
 
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::io::{self, BufReader, Seek as _, Write as _};
+use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, lchown};
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::str::FromStr;
 
-use felix_journal::backup::{CopyRefused, tree};
-use futures_util::TryStreamExt as _;
+use felix_journal::data_dir::RESTORED_SHARE;
+use felix_journal::{RealDisk, durable};
+use felix_meta::backup::{HISTORY_LIST, RESTORE_PLAN, RestorePlan};
+use felix_meta::{ResourceId, Share, Shares};
+use serde::Serialize;
 use sha2::{Digest as _, Sha256};
 
-use crate::Failure;
-use crate::manifest::{Manifest, Part, hex};
-use crate::store::Store;
+use crate::history::{HistoryTarget, NewStore};
+use crate::manifest::{Kind, Part, hex};
+use crate::read::{check_logs, reading, unpack_part};
+use crate::{Backup, Failure, archive, location};
 
-/// The directory in which `felix-host init` looks for a backup.
+/// The directory in which `felix-host` looks for a backup.
 const RESTORED: &str = "restored";
-/// A directory with any of these belongs to a host or to an earlier restore.
-const IN_USE: [&str; 4] = ["host.json", "broker", "controlplane", RESTORED];
+const BROKER: &str = "broker";
+const CONTROL_PLANE: &str = "controlplane";
+/// A directory with any of these is in use, or belongs to an earlier restore.
+const IN_USE: [&str; 4] = ["host.json", BROKER, CONTROL_PLANE, RESTORED];
+const SHARES_MAX: u32 = 1000;
+/// A bound on a shard's index, so that a damaged manifest cannot size a table.
+const SHARD_INDEX_MAX: usize = 1 << 20;
 
-/// Checks every part as a restore would. The scratch directory `room` needs free space for twice the largest part.
-pub(crate) async fn verify(store: &Store, manifest: &Manifest, room: &Path) -> Result<(), Failure> {
-    for part in &manifest.parts {
-        read_part(store, part, room, None).await?;
-    }
-    Ok(())
+/// The programs that will serve a restored directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Layout {
+    /// `felix-host`, after `felixctl cluster init` or `join`.
+    Host,
+    /// `felix-broker` and `felix-controlplane`, each with a subdirectory.
+    Programs,
 }
 
-pub(crate) async fn run(store: &Store, host: &Path) -> Result<Manifest, Failure> {
-    if let Some(path) = IN_USE
-        .iter()
-        .map(|name| host.join(name))
-        .find(|path| path.exists())
-    {
-        return Err(Failure::NotEmpty(format!(
-            "{} exists; a backup is restored only on a new host",
-            path.display()
-        )));
-    }
-    let manifest = Manifest::read(store).await?;
-    fs::DirBuilder::new()
-        .recursive(true)
-        .mode(0o700)
-        .create(host)?;
-    // Remove any scratch directory that an interrupted restore left behind.
-    let scratch = host.join("restoring");
-    if scratch.exists() {
-        fs::remove_dir_all(&scratch)?;
-    }
-    fs::DirBuilder::new().mode(0o700).create(&scratch)?;
-    let outcome = restore_all(store, &manifest, &scratch, host).await;
-    fs::remove_dir_all(&scratch)?;
-    outcome.map(|()| manifest)
+/// One of several machines' shares of a backup, written `NUMBER/COUNT`. The first has the catalogue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ShareOf {
+    /// From 1 to `count`.
+    pub number: u32,
+    /// The number of shares.
+    pub count: u32,
 }
 
-async fn restore_all(
-    store: &Store,
-    manifest: &Manifest,
-    scratch: &Path,
-    host: &Path,
-) -> Result<(), Failure> {
-    let to = scratch.join(RESTORED);
-    for part in &manifest.parts {
-        read_part(store, part, scratch, Some(&to)).await?;
-    }
-    give_to(&to, &host.metadata()?)?;
-    fs::rename(&to, host.join(RESTORED))?;
-    Ok(File::open(host)?.sync_all()?)
-}
+impl FromStr for ShareOf {
+    type Err = String;
 
-/// Checks a part. With `restore_to`, it also copies the part there.
-async fn read_part(
-    store: &Store,
-    part: &Part,
-    scratch: &Path,
-    restore_to: Option<&Path>,
-) -> Result<(), Failure> {
-    let damaged = |why: &dyn std::fmt::Display| {
-        Failure::Damaged(format!(
-            "{} ({}) is damaged: {why}",
-            part.object, part.holds
-        ))
-    };
-    let (mut file, mut digest) = (tempfile::tempfile_in(scratch)?, Sha256::new());
-    let mut chunks = store.get(&part.object).await?.into_stream();
-    while let Some(chunk) = chunks.try_next().await? {
-        digest.update(&chunk);
-        file.write_all(&chunk)?;
-    }
-    if hex(digest) != part.sha256 {
-        return Err(damaged(&"it does not match its checksum"));
-    }
-    file.rewind()?;
-    let unpacked = tempfile::tempdir_in(scratch)?;
-    for entry in tar::Archive::new(BufReader::new(file)).entries()? {
-        let mut entry = entry.map_err(|error| damaged(&error))?;
-        let kind = entry.header().entry_type();
-        if !(kind.is_file() || kind.is_dir() || kind.is_gnu_sparse())
-            || !entry.unpack_in(unpacked.path())?
-        {
-            return Err(damaged(&"it holds a link, or a path outside the backup"));
+    fn from_str(text: &str) -> Result<Self, String> {
+        let (number, count) = text.split_once('/').unwrap_or_default();
+        match (number.parse::<u32>(), count.parse::<u32>()) {
+            (Ok(number), Ok(count)) if (1..=count).contains(&number) && count <= SHARES_MAX => {
+                Ok(Self { number, count })
+            }
+            _ => Err(format!(
+                "expected a share such as 2/3, of at most {SHARES_MAX}"
+            )),
         }
     }
-    match tree::read(unpacked.path(), &[""], restore_to, &|_| ()) {
-        Ok(_) => Ok(()),
-        Err(CopyRefused::Damaged(damage)) => Err(damaged(&damage)),
-        Err(refused) => Err(io::Error::other(refused).into()),
+}
+
+impl Backup {
+    /// Restores one share of a cluster's backup into the directory of a new machine.
+    ///
+    /// # Errors
+    /// The directory is in use, the backup is damaged, or a store fails. The directory is then left as it was.
+    pub async fn restore_cluster(
+        &self,
+        (directory, layout): (&Path, Layout),
+        share: ShareOf,
+        history: &HistoryTarget,
+    ) -> Result<(), Failure> {
+        self.must_be(Kind::Cluster)?;
+        let mut in_use = IN_USE.iter().map(|name| directory.join(name));
+        if let Some(path) = in_use.find(|path| path.exists()) {
+            return Err(Failure::NotEmpty(format!(
+                "{} exists; a backup is restored only on a new host",
+                path.display()
+            )));
+        }
+        let store = NewStore::open(self, history, share.number == 1).await?;
+        let mut private = fs::DirBuilder::new();
+        private.recursive(true).mode(0o700).create(directory)?;
+        // Remove any scratch directory that an interrupted restore left behind.
+        let scratch = directory.join("restoring");
+        if scratch.exists() {
+            fs::remove_dir_all(&scratch)?;
+        }
+        private.create(scratch.join(RESTORED))?;
+        let outcome = async {
+            self.unpack_share(&scratch, share, store.as_ref()).await?;
+            let owner = directory.metadata()?;
+            if let Some(path) = store.as_ref().and_then(|it| location::directory(&it.url)) {
+                give_to(path, &owner)?;
+            }
+            Ok::<_, Failure>(move_into_place(&scratch, (directory, layout), &owner)?)
+        };
+        let outcome = Box::pin(outcome).await;
+        self.parts.end();
+        fs::remove_dir_all(&scratch)?;
+        outcome
+    }
+
+    async fn unpack_share(
+        &self,
+        scratch: &Path,
+        share: ShareOf,
+        store: Option<&NewStore<'_>>,
+    ) -> Result<(), Failure> {
+        let (to, format) = (scratch.join(RESTORED), self.manifest.format);
+        let (shared_out, holders) = share_out(&self.manifest.parts, share.count);
+        let own = shared_out.iter().filter(|(_, it)| *it == share.number);
+        let sizes = own.clone().map(|(part, _)| part.bytes);
+        self.parts
+            .begin(reading(sizes.fold(0, u64::saturating_add)));
+        let mut lists = Vec::new();
+        for (part, _) in own {
+            let unpacked = unpack_part(&self.parts, part, format, scratch).await?;
+            check_logs(part, unpacked.directory.path(), Some(&to)).await?;
+            lists.extend(unpacked.lists);
+        }
+        if let Some(store) = store {
+            self.parts.begin("copying the history".into());
+            store.fill(&to, &lists).await?;
+        }
+        // Shares fit together only if they were cut from the same backup in the same way.
+        let url = store.map_or("", |store| store.url.as_str());
+        let cut = format!("{} {} {url}", self.manifest.sha256, share.count);
+        let restore = hex(Sha256::new_with_prefix(cut));
+        let own = (share.count > 1).then(|| Share {
+            restore: restore.clone(),
+            number: share.number,
+        });
+        write_json(&to.join(RESTORED_SHARE), &own)?;
+        if share.number == 1 {
+            let plan = RestorePlan {
+                is_cluster: true,
+                shares: own.map(|_| Shares::new(restore, share.count, holders)),
+                history: claim(store).await?,
+            };
+            write_json(&to.join(RESTORE_PLAN), &plan)?;
+        }
+        Ok(())
+    }
+
+    /// Copies the history of a node that was restored into `root`. Returns what its control plane must do at its first
+    /// start, if anything.
+    ///
+    /// # Errors
+    /// The target is not empty, history is missing, or a store fails.
+    pub async fn restore_history(
+        &self,
+        root: &Path,
+        files: impl Iterator<Item = &PathBuf>,
+        target: &HistoryTarget,
+    ) -> Result<Option<RestorePlan>, Failure> {
+        let mut lists = Vec::new();
+        for path in files.filter(|path| path.ends_with(HISTORY_LIST)) {
+            lists.push((path.clone(), archive::read_list(&root.join(path))?));
+        }
+        let Some(store) = NewStore::open(self, target, true).await? else {
+            return Ok(None);
+        };
+        Box::pin(store.fill(root, &lists)).await?;
+        Ok(Some(RestorePlan {
+            is_cluster: false,
+            shares: None,
+            history: claim(Some(&store)).await?,
+        }))
     }
 }
 
-/// When root runs the restore, hands the files to the service's user, who owns the host's directory.
+async fn claim(store: Option<&NewStore<'_>>) -> Result<Option<(String, String)>, Failure> {
+    match store {
+        Some(store) => store.claim().await.map(|it| Some((it.url, it.owner))),
+        None => Ok(None),
+    }
+}
+
+/// Leaves a plan in a control plane's data directory.
+///
+/// # Errors
+/// The file cannot be written.
+pub fn write_plan(control_plane: &Path, plan: &RestorePlan) -> Result<(), Failure> {
+    Ok(write_json(&control_plane.join(RESTORE_PLAN), plan)?)
+}
+
+fn write_json(file: &Path, value: &impl Serialize) -> io::Result<()> {
+    durable::replace(&RealDisk, file, &serde_json::to_vec(value)?).map_err(io::Error::other)
+}
+
+type Holders = BTreeMap<ResourceId, Vec<u32>>;
+
+/// Gives each part a share, largest first and always to the smallest share. Also returns the shares by shard.
+pub(crate) fn share_out(parts: &[Part], count: u32) -> (Vec<(&Part, u32)>, Holders) {
+    let mut parts: Vec<&Part> = parts.iter().collect();
+    parts.sort_by_key(|part| Reverse(part.bytes));
+    let (mut sizes, mut holders) = (vec![0_u64; count as usize], Holders::new());
+    let mut shared_out = Vec::new();
+    for part in parts {
+        let shard = shard_of(part);
+        let candidates = (1..=count).zip(&mut sizes);
+        let candidates = candidates.filter(|(number, _)| shard.is_some() || *number == 1);
+        let Some((number, size)) = candidates.min_by_key(|(_, size)| **size) else {
+            continue;
+        };
+        *size = size.saturating_add(part.bytes);
+        shared_out.push((part, number));
+        if let Some((resource, index)) = shard {
+            let numbers = holders.entry(resource).or_default();
+            numbers.resize(numbers.len().max(index + 1), 1);
+            if let Some(slot) = numbers.get_mut(index) {
+                *slot = number;
+            }
+        }
+    }
+    (shared_out, holders)
+}
+
+fn shard_of(part: &Part) -> Option<(ResourceId, usize)> {
+    let (resource, index) = part.holds.rsplit_once('/')?;
+    let index = index.parse().ok().filter(|it| *it < SHARD_INDEX_MAX)?;
+    Some((resource.to_owned().try_into().ok()?, index))
+}
+
+fn move_into_place(
+    scratch: &Path,
+    (directory, layout): (&Path, Layout),
+    owner: &fs::Metadata,
+) -> io::Result<()> {
+    let restored = scratch.join(RESTORED);
+    give_to(&restored, owner)?;
+    if layout == Layout::Host {
+        fs::rename(&restored, directory.join(RESTORED))?;
+        return File::open(directory)?.sync_all();
+    }
+    // The broker's directory comes first, so that an interruption never leaves a catalogue without its records.
+    let ledger = scratch.join(CONTROL_PLANE);
+    if restored.join(CONTROL_PLANE).exists() {
+        fs::rename(restored.join(CONTROL_PLANE), &ledger)?;
+        fs::rename(restored.join(RESTORE_PLAN), ledger.join(RESTORE_PLAN))?;
+        File::open(&ledger)?.sync_all()?;
+    }
+    fs::rename(&restored, directory.join(BROKER))?;
+    if ledger.exists() {
+        fs::rename(&ledger, directory.join(CONTROL_PLANE))?;
+    }
+    File::open(directory)?.sync_all()
+}
+
+/// When root runs the restore, hands the files to the service's user, who owns the machine's directory.
 fn give_to(path: &Path, owner: &fs::Metadata) -> io::Result<()> {
-    if !rustix::process::geteuid().is_root() {
+    if !rustix::process::geteuid().is_root() || owner.uid() == 0 {
         return Ok(());
     }
     if path.symlink_metadata()?.is_dir() {

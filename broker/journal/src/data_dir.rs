@@ -22,6 +22,10 @@ use crate::{durable, spare};
 /// The layout version that this build reads and writes. It refuses a newer layout and upgrades an older one.
 pub const FORMAT_VERSION: u32 = 1;
 
+/// The file that a cluster's restore leaves in a new data directory. It names the directory's share of the backup, and
+/// lets any node claim the directory.
+pub const RESTORED_SHARE: &str = "restored-share.json";
+
 const LOCK: &str = "lock";
 const IDENTITY: &str = "identity.json";
 const STREAMS: &str = "streams";
@@ -507,9 +511,10 @@ fn claim(
         durable::replace(disk, &root.join(IDENTITY), &bytes)?;
         return Ok(identity);
     }
+    let is_restored = entries.iter().any(|entry| entry.name == RESTORED_SHARE);
     if let Some(foreign) = entries
         .into_iter()
-        .find(|entry| !ours.contains(&entry.name.as_str()))
+        .find(|entry| !is_restored && !ours.contains(&entry.name.as_str()))
     {
         return Err(DataDirRefused::NoIdentity {
             root: root.to_path_buf(),

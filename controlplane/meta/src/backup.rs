@@ -3,13 +3,24 @@
 //! The backup completes each step on all brokers before it starts the next. It records the end offsets while the
 //! transaction coordinators are paused and all their commit and abort markers are committed. So either all of a
 //! transaction's markers lie below those offsets, or none do.
+//!
+//! It also has the requests and files that brokers, backups and restored control planes exchange.
 
 use std::collections::BTreeMap;
 
 use felix_model::{Generation, Incarnation, Offset, ShardIndex, StreamId};
 use serde::{Deserialize, Serialize};
 
-use crate::ResourceId;
+use crate::{Catalogue, ClusterCommand, Command, HistoryCommand, HistoryStore, ResourceId, Shares};
+
+/// The ALPN name with which a backup connects to a broker's TCP port for clients. The broker then speaks HTTP/1.1.
+pub const ALPN: &[u8] = b"felix-backup/1";
+
+/// The name of the file with a [`HistoryList`].
+pub const HISTORY_LIST: &str = "backup-history.json";
+
+/// The name of the file with a [`RestorePlan`].
+pub const RESTORE_PLAN: &str = "restore.json";
 
 /// How long [`Step::Hold`] suspends compaction and retention unless it is renewed, in milliseconds.
 pub const HOLD_MS: u64 = 60_000;
@@ -132,4 +143,73 @@ pub fn confirmed(noted: Vec<ShardEnd>, later: &[ShardEnd]) -> Ends {
     noted
         .filter(|(key, end)| leaders.get(key) == Some(&leader(end)))
         .collect()
+}
+
+/// A request for the archive of one shard.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ShardWanted {
+    /// The stream or cache.
+    pub resource: ResourceId,
+    /// The shard.
+    pub shard: ShardIndex,
+    /// The end of the log that the backup recorded earlier. If `None`, the shard is copied up to its current end.
+    pub until: Option<ShardEnd>,
+}
+
+/// A request to take one step.
+#[derive(Clone, Copy, Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct StepWanted {
+    /// The backup.
+    pub backup: BackupId,
+    /// The step.
+    pub step: Step,
+}
+
+/// The objects that a copied log needs from the store for history. A broker writes this into the copy of the shard's
+/// directory, as [`HISTORY_LIST`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HistoryList {
+    /// The shard's oldest readable offset.
+    pub start: Offset,
+    /// The log's manifest and sections, and then its pieces, oldest first.
+    pub objects: Vec<HistoryObject>,
+}
+
+/// One object in the store for history.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HistoryObject {
+    /// Its name below the store's prefix.
+    pub name: String,
+    /// For a piece that lies wholly before the copied log, the offset after its last record. A backup may leave out
+    /// only these objects.
+    pub remote_end: Option<Offset>,
+}
+
+/// The changes that a restored catalogue needs before any broker follows it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RestorePlan {
+    /// Whether the backup is that of a cluster, whose brokers are now gone.
+    pub is_cluster: bool,
+    /// How the backup was divided among brokers, if it was.
+    pub shares: Option<Shares>,
+    /// The URL and the owner of the new store for history.
+    pub history: Option<(String, String)>,
+}
+
+impl RestorePlan {
+    /// The commands to submit, in order. Submitting them again changes nothing, as long as no broker has registered.
+    #[must_use]
+    pub fn commands(self, catalogue: &Catalogue) -> Vec<Command> {
+        let restore = self.is_cluster.then_some(ClusterCommand::Restore);
+        let shares = self.shares.map(ClusterCommand::AwaitShares);
+        let history = self.history.map(|(url, owner)| {
+            let keys = catalogue.history_store().map(|old| old.keys.clone());
+            let keys = keys.unwrap_or_default();
+            Command::History(HistoryCommand::Replace(HistoryStore { url, owner, keys }))
+        });
+        let cluster = restore.into_iter().chain(shares).map(Command::Cluster);
+        cluster.chain(history).collect()
+    }
 }

@@ -163,6 +163,9 @@ pub(crate) fn broker(spec: &BrokerSpec) -> Result<(), Invalid> {
     spec.zone
         .iter()
         .try_for_each(|zone| text("zone", zone, TEXT_BYTES_MAX))?;
+    spec.restored_share
+        .iter()
+        .try_for_each(|share| text("restored_share", &share.restore, TEXT_BYTES_MAX))?;
     text("disk_id", &spec.disk_id, TEXT_BYTES_MAX)?;
     digest("fingerprint", &spec.fingerprint)
 }

@@ -44,7 +44,7 @@ pub use cluster::{
     Assigned, Assignment, BrokerId, BrokerMode, BrokerRecord, BrokerSpec, BrokerState, Cluster,
     ClusterCommand, ClusterConflict, DISK_RECOVERY, FEATURES, INSTALLATION_TENANT, Load, Move,
     MoveReason, Observed, Placement, PlacementStatus, Position, Registration, ResourceId,
-    ShardChange, ShardRequest, TRANSACTIONS,
+    ShardChange, ShardRequest, Share, Shares, TRANSACTIONS,
 };
 pub use command::Command;
 pub use decide::{Conflict, Decision, Refused};

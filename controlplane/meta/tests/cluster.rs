@@ -378,6 +378,7 @@ fn broker(n: u32) -> BrokerSpec {
         disk_id: format!("disk-{n}"),
         fingerprint: format!("{n:064x}"),
         standalone_data: false,
+        restored_share: None,
     }
 }
 

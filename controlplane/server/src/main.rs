@@ -1,12 +1,18 @@
 //! `felix-controlplane`: serves the catalogue, or backs it up, restores it or migrates it.
 
-use std::path::PathBuf;
+use std::error::Error;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
+use felix_backup::{Backup, Encryption, Kind, Options, Writer};
+use felix_controlplane::transfer::Transferred;
 use felix_controlplane::{Config, ControlPlane, StorageBackend, transfer};
 use felix_process::{log_to_stderr_as, stop_signal};
 use serde::Serialize;
+
+/// The name of the ledger's file inside a backup.
+const LEDGER_FILE: &str = "ledger";
 
 /// Keeps the catalogue of a Felix cluster: tenants, namespaces, streams, caches, keys and rules.
 #[derive(Debug, Parser, Serialize)]
@@ -44,13 +50,17 @@ enum Task {
     ///
     /// A ledger on disk must not be in use; copy a running one with `felixctl backup`. A database may be in use.
     Backup {
-        /// The new file.
+        /// The new file; with --key-file or --keep, a directory; or s3://BUCKET/PREFIX.
         file: PathBuf,
+        #[command(flatten)]
+        options: Options,
     },
     /// Restore a backup file into the configured ledger, which must be empty.
     Restore {
-        /// The backup file.
+        /// The backup.
         file: PathBuf,
+        #[command(flatten)]
+        encryption: Encryption,
     },
     /// Copy all metadata from one storage backend to another, which must be empty. Stop all control planes first.
     Migrate {
@@ -88,7 +98,7 @@ fn main() -> ExitCode {
     }
 }
 
-async fn run(config: Config) -> Result<(), Box<dyn std::error::Error>> {
+async fn run(config: Config) -> Result<(), Box<dyn Error>> {
     let mut first = Some(stop_signal());
     let control_plane = ControlPlane::start(config).await?;
     let signal = || first.take().unwrap_or_else(stop_signal);
@@ -99,16 +109,16 @@ async fn run(config: Config) -> Result<(), Box<dyn std::error::Error>> {
 fn carry_out(task: &Task, config: &Config) -> ExitCode {
     let kind = config.backend();
     let (done, what) = match task {
-        Task::Backup { file } => (
-            transfer::backup(config, file),
+        Task::Backup { file, options } => (
+            backup(config, file, options),
             format!("written from {kind} to {}", file.display()),
         ),
-        Task::Restore { file } => (
-            transfer::restore(config, file),
+        Task::Restore { file, encryption } => (
+            restore(config, file, encryption),
             format!("restored from {} to {kind}", file.display()),
         ),
         Task::Migrate { from, to } => (
-            transfer::migrate(config, *from, *to),
+            transfer::migrate(config, *from, *to).map_err(Into::into),
             format!("copied from {from} to {to}; now set storage_backend = \"{to}\""),
         ),
     };
@@ -117,11 +127,42 @@ fn carry_out(task: &Task, config: &Config) -> ExitCode {
             println!("{} records ({} bytes) {what}", done.revision, done.bytes);
             ExitCode::SUCCESS
         }
-        Err(error) => refuse(&error),
+        Err(error) => refuse(&*error),
     }
 }
 
-fn refuse(error: &dyn std::error::Error) -> ExitCode {
+/// Writes the ledger's file. Unless that is all that was asked for, the file becomes the one part of a backup.
+fn backup(config: &Config, to: &Path, options: &Options) -> Result<Transferred, Box<dyn Error>> {
+    let location = to.to_string_lossy();
+    if options.is_plain(&location) {
+        return Ok(transfer::backup(config, to)?);
+    }
+    let runtime = tokio::runtime::Runtime::new()?;
+    let writer = runtime.block_on(Writer::begin(&location, Kind::Ledger, options))?;
+    let scratch = writer.scratch()?;
+    let done = transfer::backup(config, &scratch.path().join(LEDGER_FILE))?;
+    let part = runtime.block_on(writer.add_directory(scratch.path()))?;
+    drop(scratch);
+    runtime.block_on(writer.finish(vec![part]))?;
+    Ok(done)
+}
+
+fn restore(
+    config: &Config,
+    from: &Path,
+    encryption: &Encryption,
+) -> Result<Transferred, Box<dyn Error>> {
+    let location = from.to_string_lossy();
+    if !from.is_dir() && !location.contains("://") && encryption.key_file.is_none() {
+        return Ok(transfer::restore(config, from)?);
+    }
+    let runtime = tokio::runtime::Runtime::new()?;
+    let backup = runtime.block_on(Backup::open(&location, encryption))?;
+    let files = runtime.block_on(backup.unpack(Kind::Ledger, &std::env::temp_dir()))?;
+    Ok(transfer::restore(config, &files.path().join(LEDGER_FILE))?)
+}
+
+fn refuse(error: &dyn Error) -> ExitCode {
     eprintln!("felix-controlplane: {error}");
     ExitCode::FAILURE
 }

@@ -152,6 +152,11 @@ impl ControlPlane {
         })
         .await
         .map_err(|error| StartFailed::Thread(error.to_string()))??;
+        Box::pin(crate::transfer::finish_restore(
+            &authority,
+            &config.data_dir,
+        ))
+        .await?;
         Self::serve_boxed(config, authority, member).await
     }
 

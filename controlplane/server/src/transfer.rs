@@ -6,7 +6,9 @@
 use std::path::Path;
 
 use bytes::Bytes;
+use felix_journal::{RealDisk, durable};
 use felix_meta::Revision;
+use felix_meta::backup::{RESTORE_PLAN, RestorePlan};
 use felix_model::ClusterId;
 use sha2::{Digest, Sha256};
 
@@ -176,6 +178,34 @@ pub fn migrate(
     source.close();
     target.close();
     Ok(done)
+}
+
+/// Carries out the plan that a restore left in the data directory, if there is one, and then removes it. No broker may
+/// follow the catalogue before that.
+pub(crate) async fn finish_restore(
+    authority: &Authority,
+    data_dir: &Path,
+) -> Result<(), RunFailed> {
+    let file = data_dir.join(RESTORE_PLAN);
+    if !file.exists() {
+        return Ok(());
+    }
+    let failed = |error: &dyn std::fmt::Display| RunFailed::DataDir {
+        dir: data_dir.display().to_string(),
+        detail: format!("cannot carry out {RESTORE_PLAN}: {error}"),
+    };
+    let text = std::fs::read(&file).map_err(|error| failed(&error))?;
+    let plan: RestorePlan = serde_json::from_slice(&text).map_err(|error| failed(&error))?;
+    if authority.catalogue().revision() == Revision(0) {
+        let why =
+            "the configured ledger is empty; fill it with `felix-controlplane migrate --from disk`";
+        return Err(failed(&why));
+    }
+    for command in plan.commands(&authority.catalogue()) {
+        let submitted = authority.submit(command).await;
+        submitted.map_err(|error| failed(&error))?;
+    }
+    durable::unlink(&RealDisk, &file).map_err(|error| failed(&error))
 }
 
 /// Copies a ledger that is in use into a new data directory. Records appended after the copy starts are left out.

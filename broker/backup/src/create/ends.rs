@@ -1,26 +1,24 @@
-//! Backs up a cluster that uses transactions: records an end offset for every log, and then copies each log up to that
-//! offset.
+//! Backs up a cluster that uses transactions or history: records an end offset for every log, and then copies each log
+//! up to that offset.
 //!
 //! [`felix_meta::backup`] explains the steps.
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::time::{Duration, Instant};
 
+use felix_backup::{Failure, Part, Source, Writer};
 use felix_meta::backup::{BackupId, Ends, NOTING, RENEW_MS, ShardEnd, Step, confirmed};
 use felix_meta::{BrokerRecord, Catalogue, TRANSACTIONS};
 use futures_util::future::{join_all, try_join_all};
 use serde_json::json;
 
 use super::{Cluster, RETRY_TIME, Shard, durable_shards, send, unavailable};
-use crate::Failure;
-use crate::manifest::Part;
-use crate::store::Store;
 
 /// How long a host may take for a step. Steps that open every shard or wait for a compaction get `SURVEY_TIME` instead.
 const STEP_TIME: Duration = Duration::from_secs(5);
 const SURVEY_TIME: Duration = Duration::from_secs(600);
 
-impl Cluster {
+impl Cluster<'_> {
     /// Whether a transaction was ever begun. A wrong `false` is safe, because hosts then refuse the copy.
     pub(super) async fn uses_transactions(&self) -> Result<bool, Failure> {
         let catalogue = self.catalogue().await?;
@@ -32,7 +30,11 @@ impl Cluster {
         Ok(answers.iter().flatten().any(|used| !used.is_empty()))
     }
 
-    pub(super) async fn copy_at_one_moment(&self, store: &Store) -> Result<Vec<Part>, Failure> {
+    pub(super) async fn copy_at_one_moment(
+        &self,
+        writer: &mut Writer,
+        history: Option<Source>,
+    ) -> Result<Vec<Part>, Failure> {
         let deadline = Instant::now() + RETRY_TIME;
         loop {
             let (backup, catalogue) = (
@@ -42,7 +44,14 @@ impl Cluster {
             let hosts = live(&catalogue);
             let copying = async {
                 let (catalogue, shards) = self.note_ends(&catalogue, backup).await?;
-                Ok(self.copy_shards(&catalogue, shards, store).await)
+                let mut copied = self.copy_shards(&catalogue, shards, writer).await;
+                if let (Ok(parts), Some(source)) = (&mut copied, history.clone()) {
+                    let added = writer
+                        .add_history(parts, source, self.without_history)
+                        .await;
+                    copied = added.and(copied);
+                }
+                Ok(copied)
             };
             let noted = tokio::select! {
                 noted = Box::pin(copying) => noted,

@@ -30,8 +30,16 @@ pub struct Connection {
 impl Connection {
     pub(super) fn new(peer: SocketAddr, slot: Slot<IpAddr>) -> Self {
         Self {
-            peer,
             _slot: Some(slot),
+            ..Self::from_peer(peer)
+        }
+    }
+
+    /// A connection that another listener accepted, and that counts against that listener's limits.
+    #[must_use]
+    pub fn from_peer(peer: SocketAddr) -> Self {
+        Self {
+            peer,
             ..Self::local()
         }
     }

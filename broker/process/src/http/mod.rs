@@ -1,5 +1,6 @@
 //! Serves an HTTP router on a TCP listener, with limits on connections, on slow clients and on request heads.
 
+mod archive;
 mod connection;
 
 use std::net::{IpAddr, SocketAddr};
@@ -21,6 +22,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+pub use self::archive::send_archive;
 use self::connection::Counted;
 pub use self::connection::{Connection, Stream};
 use crate::tls::Reloading;

@@ -10,6 +10,7 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
+use felix_meta::backup::{Step, StepWanted};
 use felix_process::http::Listener;
 use serde::Deserialize;
 use serde_json::json;
@@ -31,6 +32,7 @@ pub(crate) async fn serve(
         .route("/groups", get(groups))
         .route("/quotas", get(quotas))
         .route("/backup", post(backup))
+        .route("/backup/step", post(backup_step))
         .with_state(shared);
     Listener::plain(listener).serve(app, stop, drop).await;
 }
@@ -86,6 +88,9 @@ async fn quotas(State(shared): State<Arc<Shared>>) -> Response {
 struct BackupQuery {
     /// An absolute path of a directory that does not exist or is empty.
     to: PathBuf,
+    /// Whether the caller copies the history that the logs list.
+    #[serde(default)]
+    history: bool,
 }
 
 /// Copies a consistent prefix of every shard's log. Only loopback clients may call it, because it writes to a local
@@ -109,13 +114,30 @@ async fn backup(
             "`to` must be an absolute path",
         );
     }
-    match crate::server::backup::write(&shared, query.to).await {
+    match crate::server::backup::write(&shared, query.to, query.history).await {
         Ok(report) => Json(report).into_response(),
         Err(error) => failed(StatusCode::CONFLICT, error.code(), &error.to_string()),
     }
 }
 
-fn failed(status: StatusCode, code: &str, message: &str) -> Response {
+/// Takes, renews or releases a hold on the logs, while a backup copies their history. Only loopback clients may call it.
+async fn backup_step(
+    State(shared): State<Arc<Shared>>,
+    ConnectInfo(peer): ConnectInfo<SocketAddr>,
+    Query(StepWanted { backup, step }): Query<StepWanted>,
+) -> Response {
+    let is_hold = matches!(step, Step::Hold | Step::Renew | Step::Release);
+    if !(is_hold && peer.ip().to_canonical().is_loopback()) {
+        let why = "only the broker's own host may hold, renew or release its logs";
+        return failed(StatusCode::FORBIDDEN, "forbidden", why);
+    }
+    match Box::pin(super::backup_ends::take(&shared, backup, step)).await {
+        Ok(_) => Json(json!({})).into_response(),
+        Err(error) => failed(StatusCode::CONFLICT, "copy_failed", &error.to_string()),
+    }
+}
+
+pub(super) fn failed(status: StatusCode, code: &str, message: &str) -> Response {
     (
         status,
         Json(json!({ "code": code, "message": message, "request_id": null })),

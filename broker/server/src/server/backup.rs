@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use felix_journal::{data_dir, durable};
 use felix_meta::backup::{BackupId, NOTING, RENEW_MS, ShardEnd, Step, Turn, confirmed};
-use felix_meta::{Catalogue, ResourceId};
+use felix_meta::{Catalogue, HistoryStore, ResourceId};
 use felix_model::{Incarnation, ShardIndex};
 use serde::Serialize;
 
@@ -31,6 +31,11 @@ pub(crate) struct Report {
     node_id: String,
     directory: PathBuf,
     shards: Vec<Copied>,
+    /// Whether the logs may hold transactions or history, which older releases cannot restore.
+    needs_new_format: bool,
+    /// The store from which the caller must copy the objects that the logs list.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    history: Option<Arc<HistoryStore>>,
 }
 
 /// Why a backup failed. Any files that it wrote are unusable.
@@ -42,6 +47,8 @@ pub(crate) enum BackupRefused {
         "this broker is part of a cluster and leads only some shards; use `felixctl cluster backup`"
     )]
     Clustered,
+    #[error("this node keeps history in an object store; back it up with this release's felixctl")]
+    HistoryInUse,
     #[error("shard {shard} of {resource} cannot be copied: {source}")]
     Copy {
         resource: ResourceId,
@@ -61,6 +68,7 @@ impl BackupRefused {
         match self {
             Self::NoStore => "no_storage",
             Self::Clustered => "clustered",
+            Self::HistoryInUse => "history_in_use",
             Self::Copy { .. } | Self::NotNoted(_) => "copy_failed",
             Self::Directory(_) => "bad_directory",
             Self::Interrupted => "interrupted",
@@ -74,18 +82,28 @@ impl BackupRefused {
 }
 
 /// Copies a consistent prefix of every log into the directory `to`, which must be empty or absent. A record that was
-/// acknowledged before the call is in the copy. A shard that cannot be opened fails the backup.
-pub(crate) async fn write(shared: &Arc<Shared>, to: PathBuf) -> Result<Report, BackupRefused> {
+/// acknowledged before the call is in the copy. A shard that cannot be opened fails the backup. A node with a store
+/// for history is copied only if the caller `copies_history`.
+pub(crate) async fn write(
+    shared: &Arc<Shared>,
+    to: PathBuf,
+    copies_history: bool,
+) -> Result<Report, BackupRefused> {
     if shared.shards.cluster().is_some() {
         return Err(BackupRefused::Clustered);
     }
     let mut attempts = 0;
-    let shards = loop {
+    let (shards, history, needs_new_format) = loop {
+        let history = shared.names.catalogue().history_store().cloned();
+        if history.is_some() && !copies_history {
+            return Err(BackupRefused::HistoryInUse);
+        }
         let target = to.clone();
         on_disk(shared, move |store| prepare(store, &target)).await?;
         let backup = BackupId(getrandom::u64().map_err(|_| BackupRefused::Interrupted)?);
         let used = take(shared, backup, Step::FindTransactions).await?;
-        let copied = if used.is_empty() {
+        let is_simple = used.is_empty() && history.is_none();
+        let copied = if is_simple {
             copy_in_order(shared, &to).await
         } else {
             copy_at_one_moment(shared, backup, &to).await
@@ -100,7 +118,7 @@ pub(crate) async fn write(shared: &Arc<Shared>, to: PathBuf) -> Result<Report, B
                 on_disk(shared, move |store| clear(store).map_err(directory)).await?;
                 tokio::time::sleep(RETRY_PAUSE).await;
             }
-            copied => break copied?,
+            copied => break (copied?, history, !is_simple),
         }
     };
     Ok(Report {
@@ -108,6 +126,8 @@ pub(crate) async fn write(shared: &Arc<Shared>, to: PathBuf) -> Result<Report, B
         node_id: shared.config.node_id.clone(),
         directory: to,
         shards,
+        needs_new_format,
+        history,
     })
 }
 

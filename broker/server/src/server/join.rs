@@ -8,7 +8,7 @@ use std::time::Duration;
 use felix_controlplane_client::{Api, DiskState, Membership};
 use felix_journal::{Disk, DiskError, data_dir, durable, spare};
 use felix_meta::http::DiskSpace;
-use felix_meta::{BrokerId, BrokerSpec, ResourceId, ShardRequest};
+use felix_meta::{BrokerId, BrokerSpec, ResourceId, ShardRequest, Share};
 use felix_model::{NodeId, Offset};
 use felix_replication::{Event, LogId, Options, Replicas, Snapshots};
 use tokio::sync::mpsc;
@@ -57,7 +57,11 @@ pub(super) async fn join(
     let timeout = Duration::from_millis(config.quorum_timeout_ms);
     let replicas = Replicas::start(options(store, listen, timeout), event_sender).await?;
     let (disk, root) = (store.disk.as_ref(), &store.root);
+    let id_file = root.join(DIRECTORY).join(ID_FILE);
+    let id = remembered_id(disk, &id_file, replicas.fingerprint());
+    let has_joined = id.is_some() && follower.current().cluster().is_formed();
     let spec = BrokerSpec {
+        restored_share: restored_share(disk, root, has_joined)?,
         node_id,
         client_addr: shared.advertised(None),
         peer_addr: config
@@ -72,8 +76,6 @@ pub(super) async fn join(
         standalone_data: !data_dir::logs(disk, root)?.is_empty()
             || !data_dir::cache_logs(disk, root)?.is_empty(),
     };
-    let id_file = root.join(DIRECTORY).join(ID_FILE);
-    let id = remembered_id(disk, &id_file, replicas.fingerprint());
     // Use a weak reference, so that the heartbeats do not keep the journal of a stopped broker open.
     let weak_store = Arc::downgrade(store);
     let disk_state = move || disk_state(&weak_store).unwrap_or_default();
@@ -107,6 +109,22 @@ pub(super) async fn join(
         requests,
         stalled,
     }))
+}
+
+/// The share of a divided backup that was restored into the data directory. It is forgotten once the broker has joined
+/// the cluster that the shares founded.
+fn restored_share(
+    disk: &dyn Disk,
+    root: &Path,
+    has_joined: bool,
+) -> Result<Option<Share>, DiskError> {
+    let file = root.join(data_dir::RESTORED_SHARE);
+    match durable::read(disk, &file)? {
+        None => Ok(None),
+        Some(_) if has_joined => durable::unlink(disk, &file).map(|()| None),
+        Some(text) => serde_json::from_slice(&text)
+            .map_err(|error| DiskError::new("read", &file, &error.into())),
+    }
 }
 
 /// The disk's state for heartbeats. The progress counter is reported as 0 until the broker has

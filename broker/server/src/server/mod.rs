@@ -3,6 +3,7 @@
 mod admin;
 mod backup;
 mod backup_ends;
+mod backup_routes;
 mod file_limit;
 mod follow;
 mod history_store;
@@ -203,6 +204,7 @@ async fn launch(config: Config, embedding: Embedding) -> Result<Running, StartRe
         metrics,
         names,
     });
+    let backups = backup_routes::router(&shared, api.clone());
     let member = join::join(&shared, api.clone(), node).await?;
     let dialer = shared.shards.cluster().map(tunnel::dialer);
     if let Some(dialer) = &dialer {
@@ -229,7 +231,7 @@ async fn launch(config: Config, embedding: Embedding) -> Result<Running, StartRe
         ))
         .await;
     });
-    running.accept_clients(configs, tcp, files);
+    running.accept_clients(configs, tcp, files, backups);
     running.spawn(admin);
     if let Some(member) = member {
         let membership = member.run(Arc::clone(&running.shared));
@@ -384,7 +386,13 @@ impl Running {
 
     /// Starts accepting clients. The TCP port is opened last, so that it cannot take a port that another of this
     /// broker's listeners needs.
-    fn accept_clients(&self, configs: ServerConfigs, tcp: Option<TcpListener>, files: usize) {
+    fn accept_clients(
+        &self,
+        configs: ServerConfigs,
+        tcp: Option<TcpListener>,
+        files: usize,
+        backups: axum::Router,
+    ) {
         let (service, tasks) = (Arc::clone(&self.service), self.connections.clone());
         let admission = listen::Admission::new(configs, service, tasks);
         self.tasks.spawn(listen::accept(
@@ -395,7 +403,7 @@ impl Running {
             Ok(listener) => {
                 // Use at most a quarter of the file descriptors for sockets, because the logs may need the rest.
                 let sockets = self.shared.config.connections.min(files / 4);
-                let accepting = tcp::accept(listener, admission, sockets);
+                let accepting = tcp::accept(listener, admission, sockets, backups);
                 self.tasks.spawn(
                     self.shared
                         .leaving

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use felix_journal::data_dir::group_log_beside;
 use felix_journal::{backup, durable};
 use felix_meta::ResourceId;
-use felix_meta::backup::{LogEnd, ShardEnd};
+use felix_meta::backup::{HISTORY_LIST, HistoryList, HistoryObject, LogEnd, ShardEnd};
 use felix_model::{CacheId, Offset, ShardIndex, StreamId};
 use serde::Serialize;
 
@@ -34,7 +34,7 @@ pub(super) struct Copied {
     start: u64,
     /// The first offset that is not in the copy.
     end: u64,
-    bytes: u64,
+    pub(super) bytes: u64,
 }
 
 /// Why a shard was not copied. Its leader may have changed, so look it up before trying again.
@@ -66,34 +66,6 @@ impl super::Running {
     }
 }
 
-impl ShardCopier {
-    /// Copies a shard into the directory `to`, laid out as in a data directory, and returns the size of its log. The
-    /// copy holds every write that was acknowledged before the call.
-    ///
-    /// # Errors
-    /// When this broker does not lead the shard, or the copy fails.
-    pub async fn copy(
-        &self,
-        resource: &ResourceId,
-        shard: ShardIndex,
-        to: PathBuf,
-    ) -> Result<u64, CopyFailed> {
-        let copied = copy_shard(&self.0, (resource, shard), None, to).await?;
-        Ok(copied.map_or(0, |copied| copied.bytes))
-    }
-
-    /// Like [`Self::copy`], but stops at an end offset that [`Self::step`] returned on any broker.
-    ///
-    /// # Errors
-    /// As for [`Self::copy`], and if the shard has changed below that end. See
-    /// [`CopyFailed::must_start_over`].
-    pub async fn copy_until(&self, end: ShardEnd, to: PathBuf) -> Result<u64, CopyFailed> {
-        let (resource, shard) = (end.resource.clone(), end.shard);
-        let copied = copy_shard(&self.0, (&resource, shard), Some(end), to).await?;
-        Ok(copied.map_or(0, |copied| copied.bytes))
-    }
-}
-
 /// Copies a shard into the directory `to`, up to the `noted` end if there is one, or else its
 /// current end. Returns `None` for an in-memory shard, or if the stream or cache was recreated
 /// after its end was recorded.
@@ -118,6 +90,9 @@ pub(super) async fn copy_shard(
             };
             tokio::task::spawn_blocking(move || {
                 let copied = job.copy_stream(&spec, &log, groups.as_ref())?;
+                if served.2.history_record().is_some() {
+                    job.list_history(&served, &copied)?;
+                }
                 // The `_transactions` shards are copied last. If no transaction has used them by
                 // then, the copies of the other shards cannot contain part of a transaction.
                 if job.noted.is_none() && spec.id == StreamId::transactions() && is_used(&served) {
@@ -197,6 +172,37 @@ impl Job {
             }
         }
         Ok(copied)
+    }
+
+    /// Lists, beside a copied log, the objects of the manifest that the copy names.
+    fn list_history(&self, served: &Served<StreamSpec>, copied: &Copied) -> Result<(), CopyFailed> {
+        // Only a backup that noted its ends keeps the leader from deleting those objects.
+        let why = "history is in use; back up with this release's felix-backup, which supports it";
+        let noted = self.noted.as_ref().ok_or_else(|| start_over(why))?;
+        let listing = served.2.history_objects(Offset(copied.end));
+        let found = tokio::runtime::Handle::current().block_on(listing);
+        let Some(found) = found.map_err(|failure| failed(failure.message))? else {
+            return Ok(());
+        };
+        let indexes = std::iter::once(found.manifest).chain(found.sections);
+        let pieces = found.pieces.into_iter().map(|piece| {
+            let remote_end = Some(piece.offsets.end).filter(|end| end.0 <= copied.start);
+            (piece.name, remote_end)
+        });
+        let objects = indexes.map(|name| (name, None)).chain(pieces);
+        let objects = objects.map(|(name, remote_end)| HistoryObject { name, remote_end });
+        let list = HistoryList {
+            start: noted.start,
+            objects: objects.collect(),
+        };
+        let log = served.0.spec().directory(&self.to, self.shard);
+        let text = serde_json::to_vec(&list).map_err(failed)?;
+        durable::replace(
+            self.store.disk.as_ref(),
+            &log.with_file_name(HISTORY_LIST),
+            &text,
+        )
+        .map_err(failed)
     }
 
     fn copy_data<S: Spec>(&self, spec: &S, log: &Log) -> Result<Copied, CopyFailed> {

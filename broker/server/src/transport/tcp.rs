@@ -1,4 +1,4 @@
-//! Serves clients over TLS on TCP, at the same port number as QUIC.
+//! Serves clients over TLS on TCP, at the same port number as QUIC. A backup uses the same port, and speaks HTTP.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -6,8 +6,10 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use axum::Router;
 use bytes::Bytes;
 use felix_auth::CertificateNames;
+use felix_process::http;
 use felix_tcp::{Accepted, Liveness, ReadAhead, Server, ServerLimits};
 use socket2::{Domain, Socket, Type};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -60,7 +62,12 @@ pub(crate) fn open(listen: SocketAddr) -> io::Result<TcpListener> {
 }
 
 /// Accepts connections for ever. Each needs a file descriptor, so at most `sockets` are open at once.
-pub(crate) async fn accept(listener: TcpListener, admission: Arc<Admission>, sockets: usize) {
+pub(crate) async fn accept(
+    listener: TcpListener,
+    admission: Arc<Admission>,
+    sockets: usize,
+    backups: Router,
+) {
     // The target broker counts relayed connections against its per-address limit for this machine.
     // Any adapters on this machine share that limit, so relays may use only half of it.
     let relays = admission.service.shared.config.connections_per_ip / 2;
@@ -87,6 +94,7 @@ pub(crate) async fn accept(listener: TcpListener, admission: Arc<Admission>, soc
                 id,
                 Arc::clone(&admission),
                 Arc::clone(&relays),
+                backups.clone(),
             );
             admission.tasks.spawn(async move {
                 Box::pin(serving).await;
@@ -102,12 +110,21 @@ async fn serve(
     id: u64,
     admission: Arc<Admission>,
     relays: Arc<Semaphore>,
+    backups: Router,
 ) {
     let (service, shared) = (&admission.service, &admission.service.shared);
     let handshake = Box::pin(run_handshake(socket, admission.configs.for_tcp()));
     let handshake = timeout(AUTHENTICATION_TIMEOUT, handshake);
     let (link, certificate) = match shared.leaving.run_until_cancelled(handshake).await {
-        Some(Ok(Ok(accepted))) => accepted,
+        Some(Ok(Ok(Peer::Client(link, certificate)))) => (link, certificate),
+        Some(Ok(Ok(Peer::Backup(stream)))) => {
+            let (connection, leaving) = (http::Connection::from_peer(remote), &shared.leaving);
+            let limits = http::Limits::API;
+            let serving =
+                http::serve_connection(stream, connection, limits, backups, leaving.clone());
+            let _ = leaving.run_until_cancelled(Box::pin(serving)).await;
+            return;
+        }
         Some(Ok(Err(error))) => {
             tracing::debug!(%error, "a handshake failed");
             return shared.metrics.handshake_failures.increment(1);
@@ -117,7 +134,6 @@ async fn serve(
     };
     shared.metrics.tcp_connections_total.increment(1);
     let certificate = certificate.filter(|_| shared.config.tls_client_cert_bind_subject);
-    let link = Arc::new(link);
     let transport = Transport::Direct(Arc::clone(&link) as _);
     let conn = Conn::new(id, remote, transport, certificate, Arc::clone(service));
     let accept_streams = async {
@@ -139,10 +155,13 @@ async fn serve(
     serve_until_closed(id, &conn, connection, accept_streams).await;
 }
 
-async fn run_handshake(
-    socket: TcpStream,
-    config: Arc<rustls::ServerConfig>,
-) -> io::Result<(TcpLink, Option<CertificateNames>)> {
+/// The other end of a connection, as its ALPN name says.
+enum Peer {
+    Client(Arc<TcpLink>, Option<CertificateNames>),
+    Backup(Box<dyn http::Stream>),
+}
+
+async fn run_handshake(socket: TcpStream, config: Arc<rustls::ServerConfig>) -> io::Result<Peer> {
     socket.set_nodelay(true)?;
     let local_ip = socket.local_addr()?.ip();
     let tls = match TlsAcceptor::from(config)
@@ -163,11 +182,17 @@ async fn run_handshake(
     if session.protocol_version() != Some(rustls::ProtocolVersion::TLSv1_3) {
         return Err(io::Error::other("the client does not speak TLS 1.3"));
     }
+    if session.alpn_protocol() == Some(felix_meta::backup::ALPN) {
+        return Ok(Peer::Backup(Box::new(tls)));
+    }
     let leaf = session.peer_certificates().and_then(<[_]>::first);
     let certificate = leaf.map(|leaf| CertificateNames::read(leaf));
     let server = Server::start(tls, LIMITS, LIVENESS, inline::spawn).await;
     let server = server.map_err(io::Error::other)?;
-    Ok((TcpLink { server, local_ip }, certificate))
+    Ok(Peer::Client(
+        Arc::new(TcpLink { server, local_ip }),
+        certificate,
+    ))
 }
 
 struct TcpLink {

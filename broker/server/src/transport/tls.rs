@@ -93,15 +93,16 @@ impl Configs {
         send_window: u64,
     ) -> Result<Self, TlsRefused> {
         let clients = clients.map_or(&ClientAuth::None, |roots| &roots.0);
-        let offering =
-            |protocols| tls::server_config(identity.clone(), clients, protocols).map(Arc::new);
+        let offering = |protocols: &[&[u8]]| {
+            tls::server_config(identity.clone(), clients, protocols).map(Arc::new)
+        };
         let quic = |tls: Arc<rustls::ServerConfig>| {
             QuicServerConfig::try_from(tls).map_err(TlsRefused::unusable)
         };
-        let tcp = offering(&[CLIENT_PROTOCOL])?;
+        let tcp = offering(&[CLIENT_PROTOCOL, felix_meta::backup::ALPN])?;
         let crypto = Arc::new(EitherAlpn {
             without: Arc::new(quic(offering(&[])?)?),
-            with: Arc::new(quic(Arc::clone(&tcp))?),
+            with: Arc::new(quic(offering(&[CLIENT_PROTOCOL])?)?),
         });
         let build = |loopback: bool| {
             let mut config = ServerConfig::with_crypto(Arc::clone(&crypto) as _);

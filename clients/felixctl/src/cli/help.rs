@@ -45,8 +45,10 @@ pub fn with_short_help(root: Command) -> Command {
 
 fn with_examples(command: Command, parent: &str) -> Command {
     let path = format!("{parent}{} ", command.get_name());
-    if command.has_subcommands() {
-        return command.mut_subcommands(|below| with_examples(below, &path));
+    let command = command.mut_subcommands(|below| with_examples(below, &path));
+    // `backup` has subcommands, and also runs without one.
+    if command.has_subcommands() && command.get_positionals().next().is_none() {
+        return command;
     }
     let own = command
         .get_after_help()

@@ -91,15 +91,21 @@ every credentials file and every copy of ca.pem.")]
     },
     /// Copy a running cluster to a directory or an S3-compatible store
     #[command(
-        after_help = "Examples:\n  felixctl cluster backup /backup/monday\n  felixctl cluster backup s3://backups/felix/monday"
+        after_help = "Examples:\n  felixctl cluster backup /backup/monday\n  felixctl cluster backup s3://backups/felix --key-file backup.key --keep 7"
     )]
     Backup {
         /// An empty directory, or s3://BUCKET/PREFIX
         to: String,
+        /// Its key, and how many backups to keep.
+        #[command(flatten)]
+        options: felix_backup::Options,
+        /// Leave the history that is no longer on the brokers' disks in its store
+        #[arg(long)]
+        without_history: bool,
     },
-    /// Check a backup and unpack it on a new host, for `cluster init`
+    /// Check a backup and unpack it on a new host, for `cluster init` or `join`
     #[command(
-        after_help = "Examples:\n  felixctl cluster restore s3://backups/felix/monday --dry-run"
+        after_help = "Examples:\n  felixctl cluster restore s3://backups/felix/monday --dry-run\n  felixctl cluster restore /backup/monday --share 2/3"
     )]
     Restore {
         /// A directory, or s3://BUCKET/PREFIX
@@ -107,6 +113,18 @@ every credentials file and every copy of ca.pem.")]
         /// Only check the backup
         #[arg(long)]
         dry_run: bool,
+        /// Unpack only this share of the shards; share 1 founds the cluster, and the others join it
+        #[arg(long, value_name = "N/COUNT")]
+        share: Option<String>,
+        /// Unpack it into DIR/broker and DIR/controlplane for separate programs, instead of for a host
+        #[arg(long, value_name = "DIR")]
+        data_dir: Option<PathBuf>,
+        /// Its key.
+        #[command(flatten)]
+        encryption: felix_backup::Encryption,
+        /// Where its history goes.
+        #[command(flatten)]
+        history: felix_backup::HistoryTarget,
         /// The new host.
         #[command(flatten)]
         host: HostDir,

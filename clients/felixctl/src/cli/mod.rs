@@ -39,8 +39,8 @@ pub use identity::{
     ServiceKeyCommand, SessionCommand,
 };
 pub use operate::{
-    AuthCommand, Backup, ContextAdd, ContextCommand, ControlPlaneCommand, Dev, Install,
-    MembersCommand, Restore, TokenCommand, TokenMint,
+    AuthCommand, Backup, BackupCommand, ContextAdd, ContextCommand, ControlPlaneCommand, Dev,
+    Install, MembersCommand, Restore, TokenCommand, TokenMint,
 };
 
 pub use help::with_short_help;
@@ -358,7 +358,7 @@ pub enum Command {
     Quota(QuotaCommand),
     /// Measure latency, fan-out and ingest
     Bench(Bench),
-    /// Copy a running node into a directory
+    /// Back up a running node, or list and check backups
     Backup(Backup),
     /// Restore a backup into an empty data directory
     Restore(Restore),

@@ -75,9 +75,42 @@ pub struct Install {
 #[command(after_help = "\
 The node keeps serving. Each shard in the copy is a prefix of what was acknowledged, and the
 catalogue in it names every stream the copy has data for. The directory is on the node's machine.")]
+#[command(subcommand_negates_reqs = true)]
 pub struct Backup {
-    /// Directory to copy into; it must be new or empty
-    pub to: PathBuf,
+    /// An empty directory, or s3://BUCKET/PREFIX
+    #[arg(required = true)]
+    pub to: Option<String>,
+    /// Its key, and how many backups to keep.
+    #[command(flatten)]
+    pub options: felix_backup::Options,
+    /// Leave the history that is no longer on the node's disk in its store
+    #[arg(long)]
+    pub without_history: bool,
+    /// A command on existing backups.
+    #[command(subcommand)]
+    pub command: Option<BackupCommand>,
+}
+
+/// Commands on backups of any kind. They need no cluster.
+#[derive(Clone, Debug, Subcommand)]
+pub enum BackupCommand {
+    /// List the backups at a location
+    #[command(after_help = "Examples:\n  felixctl backup ls s3://backups/felix")]
+    Ls {
+        /// A directory, or s3://BUCKET/PREFIX
+        location: String,
+    },
+    /// Read a whole backup and check it
+    #[command(
+        after_help = "Examples:\n  felixctl backup verify /backups/monday --key-file backup.key"
+    )]
+    Verify {
+        /// A directory, or s3://BUCKET/PREFIX
+        from: String,
+        /// Its key.
+        #[command(flatten)]
+        encryption: felix_backup::Encryption,
+    },
 }
 
 /// Restore a backup into an empty data directory.
@@ -86,8 +119,14 @@ pub struct Backup {
 Every batch is read and its checksum compared, and every log must end where the backup says. The
 directory is only created if all checks pass. Start the node with --data-dir on it.")]
 pub struct Restore {
-    /// Directory that `felixctl backup` wrote
-    pub from: PathBuf,
+    /// The directory or s3://BUCKET/PREFIX that `felixctl backup` wrote
+    pub from: String,
+    /// Its key.
+    #[command(flatten)]
+    pub encryption: felix_backup::Encryption,
+    /// Where its history goes.
+    #[command(flatten)]
+    pub history: felix_backup::HistoryTarget,
     /// Data directory to restore into; it must be new or empty
     #[arg(long, value_name = "DIR")]
     pub data_dir: PathBuf,

@@ -1,28 +1,34 @@
-//! `backup`: copies a running node into a directory.
+//! `backup`: copies a running node, and lists and checks backups.
+//!
+//! The node copies itself into a directory. That copy is the backup, unless it needs a key, a store or history. Then it
+//! is packed into the one archive of a backup that `felix_backup` writes.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
+use felix_backup::{Kind, Source, Summary, Writer};
 use felix_controlplane_client::routes::{self, Route};
 use felix_journal::backup::tree::Contents;
+use felix_meta::backup::RENEW_MS;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::{App, restore};
 use crate::api::Api;
-use crate::cli::Backup;
+use crate::cli::{Backup, BackupCommand};
 use crate::contexts::write_private;
 use crate::exit::{Exit, Failure};
 use crate::output::{Field, Report};
+use crate::parse::{show_size, show_time};
 use crate::progress;
 use crate::trust::Tls;
 
-/// Version of the layout of a backup.
-pub(super) const FORMAT: u32 = 1;
+/// The newest version of the layout. Version 1 is the same, but has no transactions and no history.
+pub(super) const FORMAT: u32 = 2;
 /// The manifest's file name. It is written last, so it marks the backup as complete.
-pub(super) const MANIFEST: &str = "backup.json";
+pub(super) const MANIFEST: &str = felix_backup::TREE_MANIFEST;
 /// The broker's subdirectory, in a backup and in a data directory.
 pub(super) const BROKER: &str = "broker";
 /// The control plane's subdirectory, in a backup and in a data directory.
@@ -53,6 +59,12 @@ pub(super) struct Shards {
     pub node_id: String,
     /// Every log in the copy.
     pub shards: Vec<Shard>,
+    /// Whether the logs may hold transactions or history.
+    #[serde(default, skip_serializing)]
+    needs_new_format: bool,
+    /// The store that has the objects that the logs list.
+    #[serde(default, skip_serializing)]
+    history: Option<Source>,
 }
 
 impl Shards {
@@ -88,52 +100,193 @@ pub(super) struct Catalogue {
 }
 
 pub(super) async fn run(app: &App, backup: &Backup) -> Result<(), Failure> {
+    match &backup.command {
+        Some(BackupCommand::Ls { location }) => list(app, location).await,
+        Some(BackupCommand::Verify { from, encryption }) => {
+            let summary = restore::verify(from, encryption).await?;
+            if let Some(warning) = summary.warning() {
+                app.output.warn(&warning);
+            }
+            let row = row(from, &Ok(summary));
+            Ok(app
+                .output
+                .report(&Report::one("felixctl.backup.verify/1", LISTED, &row))?)
+        }
+        None => create(app, backup, backup.to.as_deref().unwrap_or_default()).await,
+    }
+}
+
+/// The two servers of a node.
+struct Node {
+    broker: Api,
+    controlplane: Api,
+}
+
+async fn create(app: &App, backup: &Backup, to: &str) -> Result<(), Failure> {
     let settings = app.settings()?;
-    let to = std::path::absolute(&backup.to)
-        .map_err(|error| Failure::usage(format!("{}: {error}", backup.to.display())))?;
-    must_be_empty(&to)?;
     let admin_url = settings.broker_admin_url().map_err(|_| {
         Failure::usage("`felixctl backup` copies a single node, and no such node is configured").with_hint(format!(
-            "for a host or a cluster, run `felixctl cluster backup {}`; for a standalone broker, give --broker-admin-url",
-            backup.to.display()
+            "for a host or a cluster, run `felixctl cluster backup {to}`; for a standalone broker, give --broker-admin-url"
         ))
     })?;
-    let broker = Api::new(admin_url, None, &Tls::default(), LONGEST, "the broker")?;
-    let controlplane = app.controlplane_within(&settings, LONGEST).await?;
-    fs::create_dir_all(&to)
-        .map_err(|error| Failure::failed(format!("{}: {error}", to.display())))?;
-    let bar = progress::bar("copying the shards", None, progress::Unit::Bytes);
-    bar.enable_steady_tick(Duration::from_millis(120));
-    // Copy the shards before the catalogue. A stream that is created in between is then restored empty, which is valid.
-    // In the other order, the backup could hold records of a stream that its catalogue lacks.
-    let shards = copy(&broker, routes::broker_backup(&to.join(BROKER).display())).await?;
-    bar.set_message("copying the catalogue");
-    let route = routes::backup(&to.join(CONTROLPLANE).display());
-    let catalogue = copy(&controlplane, route).await?;
-    bar.finish_and_clear();
-    let mut manifest = Manifest {
-        format: FORMAT,
-        taken_at_ms: now_ms(),
-        broker: shards,
-        controlplane: catalogue,
-        contents: Contents::default(),
+    let node = Node {
+        broker: Api::new(admin_url, None, &Tls::default(), LONGEST, "the broker")?,
+        controlplane: app.controlplane_within(&settings, LONGEST).await?,
     };
-    manifest.contents = restore::read(&to, &manifest, None).map_err(|failure| {
-        failure.with_hint(
-            "the backup failed its check; remove it, and try again with a directory that both \
-             the node and this user can access",
-        )
-    })?;
-    let text =
-        serde_json::to_vec_pretty(&manifest).map_err(|error| Failure::failed(error.to_string()))?;
+    let writer = Writer::begin(to, Kind::Node, &backup.options).await?;
+    let location = writer.location().to_owned();
+    let plain = match backup.options.is_plain(to) {
+        true => Some(node.copy_into(Path::new(&location), false).await),
+        false => None,
+    };
+    let manifest = match plain {
+        Some(Ok(manifest)) => {
+            writer.check_claim().await?;
+            write_manifest(Path::new(&location), &manifest)?;
+            writer.release().await?;
+            manifest
+        }
+        Some(Err(failure)) if failure.code.as_deref() != Some("history_in_use") => {
+            return Err(failure);
+        }
+        Some(Err(_)) | None => {
+            let (manifest, summary) = Box::pin(node.pack(writer, backup.without_history)).await?;
+            if let Some(warning) = summary.warning() {
+                app.output.warn(&warning);
+            }
+            manifest
+        }
+    };
+    show(app, &location, &manifest)
+}
+
+impl Node {
+    /// Has the node copy itself into a directory, and checks the copy.
+    async fn copy_into(&self, to: &Path, copies_history: bool) -> Result<Manifest, Failure> {
+        let bar = progress::bar("copying the shards", None, progress::Unit::Bytes);
+        bar.enable_steady_tick(Duration::from_millis(120));
+        let bar = bar.with_finish(indicatif::ProgressFinish::AndClear);
+        // Copy the shards before the catalogue. A stream that is created in between is then restored empty, which is
+        // valid. In the other order, the backup could hold records of a stream that its catalogue lacks.
+        let route = match copies_history {
+            true => routes::broker_backup_with_history(&to.join(BROKER).display()),
+            false => routes::broker_backup(&to.join(BROKER).display()),
+        };
+        let shards: Shards = copy(&self.broker, route).await?;
+        bar.set_message("copying the catalogue");
+        let route = routes::backup(&to.join(CONTROLPLANE).display());
+        let catalogue = copy(&self.controlplane, route).await?;
+        drop(bar);
+        let mut manifest = Manifest {
+            format: if shards.needs_new_format { FORMAT } else { 1 },
+            taken_at_ms: now_ms(),
+            broker: shards,
+            controlplane: catalogue,
+            contents: Contents::default(),
+        };
+        // Check on another thread, so that the broker's hold keeps being renewed.
+        let to = to.to_owned();
+        let checking = tokio::task::spawn_blocking(move || {
+            manifest.contents = restore::read(&to, &manifest, None)?;
+            Ok::<_, Failure>(manifest)
+        });
+        let checked = checking.await.map_err(std::io::Error::from)?;
+        checked.map_err(|failure| {
+            failure.with_hint(
+                "the backup failed its check; try again with a directory that both the node and this user can access",
+            )
+        })
+    }
+
+    /// Packs a copy into a backup, with its history. Meanwhile the broker deletes nothing.
+    async fn pack(
+        &self,
+        mut writer: Writer,
+        without_history: bool,
+    ) -> Result<(Manifest, Summary), Failure> {
+        let hold = getrandom::u64().map_err(|error| Failure::failed(error.to_string()))?;
+        let step = |step: &'static str| self.broker.call(routes::broker_backup_step(&hold, step));
+        step("hold").await?;
+        let packing = async {
+            let scratch = writer.scratch()?;
+            let manifest = self.copy_into(scratch.path(), true).await?;
+            write_manifest(scratch.path(), &manifest)?;
+            let mut parts = vec![writer.add_directory(scratch.path()).await?];
+            drop(scratch);
+            if let Some(source) = manifest.broker.history.clone() {
+                writer
+                    .add_history(&mut parts, source, without_history)
+                    .await?;
+            }
+            Ok::<_, Failure>((manifest, parts))
+        };
+        let mut packing = Box::pin(packing);
+        // A failure to renew or release the hold is ignored. It expires, and a missing object fails the backup.
+        let packed = loop {
+            match tokio::time::timeout(Duration::from_millis(RENEW_MS), &mut packing).await {
+                Ok(packed) => break packed,
+                Err(_) => drop(step("renew").await),
+            }
+        };
+        drop(packing);
+        drop(step("release").await);
+        let (manifest, parts) = packed?;
+        Ok((manifest, writer.finish(parts).await?))
+    }
+}
+
+fn write_manifest(to: &Path, manifest: &Manifest) -> Result<(), Failure> {
+    let text = serde_json::to_vec_pretty(manifest).map_err(std::io::Error::from)?;
     write_private(&to.join(MANIFEST), &text)
-        .map_err(|error| Failure::failed(format!("{}: {error}", to.display())))?;
-    show(app, &to, &manifest)
+        .map_err(|error| Failure::failed(format!("{}: {error}", to.display())))
+}
+
+impl From<felix_backup::Failure> for Failure {
+    fn from(failure: felix_backup::Failure) -> Self {
+        let exits = [
+            Exit::Usage,
+            Exit::Refused,
+            Exit::Unavailable,
+            Exit::Conflict,
+        ];
+        let exit = exits.into_iter().find(|it| it.number() == failure.status());
+        Self::new(exit.unwrap_or(Exit::Failed), failure.to_string()).with_code(failure.code())
+    }
+}
+
+const SIZE: fn(&Value) -> String = |value| value.as_u64().map_or_else(|| "-".into(), show_size);
+
+const LISTED: &[Field] = &[
+    Field::plain("location"),
+    Field::plain("kind"),
+    Field::plain("began_at"),
+    Field::shown("bytes", SIZE),
+    Field::plain("key"),
+    Field::plain("pieces_left_out").wide(),
+    Field::plain("state"),
+];
+
+async fn list(app: &App, location: &str) -> Result<(), Failure> {
+    let found = felix_backup::list(location).await?;
+    let rows = found.iter().map(|it| row(&it.location, &it.summary));
+    Ok(app
+        .output
+        .report(&Report::list("felixctl.backup.ls/1", LISTED, rows))?)
+}
+
+fn row(location: &str, summary: &Result<Summary, String>) -> Value {
+    match summary {
+        Ok(it) => json!({
+            "location": location, "kind": it.kind, "began_at": show_time(it.began_at_ms.cast_signed()),
+            "bytes": it.bytes, "key": it.key, "pieces_left_out": it.pieces_left_out, "state": "complete",
+        }),
+        Err(why) => json!({ "location": location, "state": why }),
+    }
 }
 
 async fn copy<T: DeserializeOwned>(api: &Api, route: Route<Value>) -> Result<T, Failure> {
     let unusable = |failure: Failure| {
-        failure.with_hint("the backup is incomplete; remove the directory and try again")
+        failure.with_hint("the backup is incomplete; try again, or remove the directory")
     };
     let answer = api.call(route).await.map_err(|failure| {
         if failure.exit == Exit::OutcomeUnknown {
@@ -153,17 +306,6 @@ async fn copy<T: DeserializeOwned>(api: &Api, route: Route<Value>) -> Result<T, 
         .map_err(|error| unusable(Failure::failed(format!("the answer is invalid: {error}"))))
 }
 
-fn must_be_empty(to: &Path) -> Result<(), Failure> {
-    match is_empty(to) {
-        Ok(true) => Ok(()),
-        Ok(false) => Err(
-            Failure::new(Exit::Conflict, format!("{} is not empty", to.display()))
-                .with_hint("give a new or empty directory"),
-        ),
-        Err(error) => Err(Failure::failed(format!("{}: {error}", to.display()))),
-    }
-}
-
 /// Whether a directory is missing or empty, ignoring `lost+found`.
 pub(super) fn is_empty(directory: &Path) -> std::io::Result<bool> {
     match fs::read_dir(directory) {
@@ -173,16 +315,12 @@ pub(super) fn is_empty(directory: &Path) -> std::io::Result<bool> {
     }
 }
 
-fn show(app: &App, to: &Path, manifest: &Manifest) -> Result<(), Failure> {
+fn show(app: &App, to: &str, manifest: &Manifest) -> Result<(), Failure> {
     const FIELDS: &[Field] = &[
         Field::plain("directory"),
         Field::plain("shards"),
         Field::plain("records"),
-        Field::shown("bytes", |value| {
-            value
-                .as_u64()
-                .map_or_else(|| "-".into(), crate::parse::show_size)
-        }),
+        Field::shown("bytes", SIZE),
         Field::plain("catalogue_revision"),
     ];
     let shards = &manifest.broker.shards;
@@ -195,10 +333,8 @@ fn show(app: &App, to: &Path, manifest: &Manifest) -> Result<(), Failure> {
     });
     app.output
         .report(&Report::one("felixctl.backup/1", FIELDS, &report))?;
-    let back: PathBuf = to.to_owned();
     Ok(app.output.say(&format!(
-        "`felixctl restore {} --data-dir DIR` restores it",
-        back.display()
+        "`felixctl restore {to} --data-dir DIR` restores it"
     ))?)
 }
 

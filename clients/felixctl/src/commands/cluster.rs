@@ -27,6 +27,7 @@ use crate::settings::Settings;
 
 /// The file in a host's directory that holds the administrator key. Only members of the control plane have it.
 const ADMIN_KEY: &str = "admin.key";
+const BACKUP_KEY: &str = "FELIX_BACKUP_KEY_FILE";
 const FILE_BYTES_MAX: u64 = 64 * 1024;
 
 pub(super) async fn run(app: &App, command: ClusterCommand) -> Result<(), Failure> {
@@ -63,22 +64,47 @@ pub(super) async fn run(app: &App, command: ClusterCommand) -> Result<(), Failur
         ClusterCommand::RotateCa { .. } => certificates::begin_rotation(app).await,
         ClusterCommand::Connect(host) => save_context(app, &host.dir),
         ClusterCommand::Finalize { dry_run } => finalize::run(app, dry_run).await,
-        ClusterCommand::Backup { to } => {
+        ClusterCommand::Backup {
+            to,
+            options,
+            without_history,
+        } => {
             let mut program = launch::connected(app, "felix-backup", Audience::ControlPlane)?;
-            Err(launch::replace_process(
-                program.args(json).args(["create", "--", &to]),
-            ))
+            program
+                .args(json)
+                .arg("create")
+                .args(options.keep.map(|keep| format!("--keep={keep}")))
+                .args(without_history.then_some("--without-history"))
+                .envs(options.encryption.key_file.map(|file| (BACKUP_KEY, file)));
+            Err(launch::replace_process(program.args(["--", &to])))
         }
         ClusterCommand::Restore {
             from,
             dry_run,
+            share,
+            data_dir,
+            encryption,
+            history,
             host,
         } => {
             let mut program = launch::find("felix-backup")?;
-            match dry_run {
-                true => program.arg("verify"),
-                false => program.args(["restore", "--dir"]).arg(host.dir),
-            };
+            program.envs(encryption.key_file.map(|file| (BACKUP_KEY, file)));
+            if dry_run {
+                program.arg("verify");
+            } else {
+                program
+                    .arg("restore")
+                    .args(data_dir.is_some().then_some("--separate-programs"))
+                    .args(share.map(|share| format!("--share={share}")))
+                    .args(
+                        history
+                            .history_store
+                            .map(|url| format!("--history-store={url}")),
+                    )
+                    .args(history.accept_loss.then_some("--accept-loss"))
+                    .arg("--dir")
+                    .arg(data_dir.unwrap_or(host.dir));
+            }
             Err(launch::replace_process(
                 program.args(json).args(["--", &from]),
             ))

@@ -143,8 +143,8 @@ impl App {
             Command::Revoke(command) => identity::revoke(self, &command).await,
             Command::Audit(command) => identity::audit(self, command).await,
             Command::Quota(command) => identity::quota(self, command).await,
-            Command::Backup(command) => backup::run(self, &command).await,
-            Command::Restore(command) => restore::run(self, &command),
+            Command::Backup(command) => Box::pin(backup::run(self, &command)).await,
+            Command::Restore(command) => Box::pin(restore::run(self, &command)).await,
             Command::Completions { shell, words } if words.is_empty() => {
                 completions::script(self, shell)
             }

@@ -5,6 +5,7 @@ use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
+use felix_backup::{Backup, Encryption, Kind, Summary};
 use felix_journal::backup::tree::{self, Contents};
 use felix_journal::data_dir::{cache_log_dir, log_dir};
 use felix_journal::{Disk, RealDisk};
@@ -19,8 +20,11 @@ use crate::output::{Field, Report};
 use crate::parse::{show_size, show_time};
 use crate::progress::{self, Unit};
 
-pub(super) fn run(app: &App, restore: &Restore) -> Result<(), Failure> {
-    let manifest = manifest(&restore.from)?;
+pub(super) async fn run(app: &App, restore: &Restore) -> Result<(), Failure> {
+    let packed = open_packed(&restore.from, &restore.encryption).await?;
+    if packed.is_none() {
+        manifest(Path::new(&restore.from))?;
+    }
     must_be_empty(&restore.data_dir)?;
     // Copy into a scratch directory, and move it into place only after everything is verified. A dry run skips the
     // move.
@@ -31,18 +35,72 @@ pub(super) fn run(app: &App, restore: &Restore) -> Result<(), Failure> {
     let created = private.recursive(true).mode(0o700);
     let created = created.create(scratch.join(CONTROLPLANE));
     created.map_err(|error| Failure::failed(format!("{}: {error}", scratch.display())))?;
-    let done = read(&restore.from, &manifest, Some(&scratch))
-        .map_err(|failure| failure.with_hint("nothing was restored"))
-        .and_then(|contents| {
-            if !restore.dry_run {
-                move_into_place(&scratch, &restore.data_dir)?;
-            }
-            Ok(contents)
-        });
+    let done = Box::pin(restore_into(&scratch, restore, packed.as_ref())).await;
     if restore.dry_run || done.is_err() {
         remove(&scratch)?;
     }
-    show(app, restore, &manifest, &done?)
+    let (manifest, contents) = done?;
+    show(app, restore, &manifest, &contents)
+}
+
+async fn restore_into(
+    scratch: &Path,
+    restore: &Restore,
+    packed: Option<&Backup>,
+) -> Result<(Manifest, Contents), Failure> {
+    let unpacked = match packed {
+        Some(backup) => Some(backup.unpack(Kind::Node, scratch).await?),
+        None => None,
+    };
+    let from = unpacked
+        .as_ref()
+        .map_or_else(|| Path::new(&restore.from), |it| it.path());
+    let manifest = manifest(from)?;
+    let contents = read(from, &manifest, Some(scratch))
+        .map_err(|failure| failure.with_hint("nothing was restored"))?;
+    drop(unpacked);
+    match packed {
+        Some(backup) if restore.dry_run => backup.verify().await?,
+        Some(backup) => {
+            let plan = backup.restore_history(scratch, contents.files.keys(), &restore.history);
+            if let Some(plan) = plan.await? {
+                felix_backup::write_plan(&scratch.join(CONTROLPLANE), &plan)?;
+            }
+        }
+        None => {}
+    }
+    if !restore.dry_run {
+        move_into_place(scratch, &restore.data_dir)?;
+    }
+    Ok((manifest, contents))
+}
+
+/// Reads a whole backup of any kind, and checks it.
+pub(super) async fn verify(from: &str, encryption: &Encryption) -> Result<Summary, Failure> {
+    if let Some(backup) = open_packed(from, encryption).await? {
+        backup.verify().await?;
+        return Ok(backup.summary());
+    }
+    let manifest = manifest(Path::new(from))?;
+    Ok(Summary {
+        kind: Kind::Node,
+        began_at_ms: manifest.taken_at_ms.cast_unsigned(),
+        bytes: read(Path::new(from), &manifest, None)?.bytes,
+        key: None,
+        pieces_left_out: 0,
+    })
+}
+
+/// Opens a backup, unless it is the plain copy of a data directory.
+async fn open_packed(from: &str, encryption: &Encryption) -> Result<Option<Backup>, Failure> {
+    if from.contains("://") || Path::new(from).join(felix_backup::MANIFEST).exists() {
+        return Ok(Some(Backup::open(from, encryption).await?));
+    }
+    if encryption.key_file.is_some() && Path::new(from).join(MANIFEST).exists() {
+        let why = "this backup is not encrypted; if it is yours, leave out the key file";
+        return Err(Failure::usage(why));
+    }
+    Ok(None)
 }
 
 fn manifest(from: &Path) -> Result<Manifest, Failure> {
@@ -55,13 +113,13 @@ fn manifest(from: &Path) -> Result<Manifest, Failure> {
             Exit::Failed
         };
         Failure::new(exit, format!("{}: {error}", file.display()))
-            .with_hint("a backup without this file is incomplete; for a backup of a cluster, use `felixctl cluster restore`")
+            .with_hint("a backup without this file is incomplete; `felixctl backup ls` shows the backups in a directory")
     })?;
     let manifest: Manifest = serde_json::from_slice(&text)
         .map_err(|error| Failure::failed(format!("{} is damaged: {error}", file.display())))?;
-    if manifest.format != FORMAT {
+    if !(1..=FORMAT).contains(&manifest.format) {
         return Err(Failure::failed(format!(
-            "the backup has format {}, this felixctl reads format {FORMAT}",
+            "the backup has format {}, this felixctl reads formats up to {FORMAT}",
             manifest.format
         ))
         .with_hint("use the felixctl of the version that wrote it, or a newer one"));
@@ -193,7 +251,7 @@ fn show(
         Field::plain("restored"),
     ];
     let report = json!({
-        "directory": if restore.dry_run { &restore.from } else { &restore.data_dir },
+        "directory": if restore.dry_run { Path::new(&restore.from) } else { restore.data_dir.as_path() },
         "taken_at": show_time(manifest.taken_at_ms),
         "logs": contents.logs.len(),
         "records": manifest.broker.records(),

@@ -45,6 +45,9 @@ pub struct BrokerSpec {
     /// Whether its data directory was used by a broker outside a cluster.
     #[serde(default)]
     pub standalone_data: bool,
+    /// The share of a divided backup that was restored into its data directory.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restored_share: Option<super::Share>,
 }
 
 /// A broker's request to register.

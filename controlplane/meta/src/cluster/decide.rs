@@ -63,6 +63,8 @@ pub enum ClusterCommand {
     /// Forget all brokers and assignments, because the whole cluster was restored from a backup. The broker that has
     /// the restored data then founds the cluster again.
     Restore,
+    /// After [`Self::Restore`], wait for the brokers on which the shares of the backup were restored.
+    AwaitShares(super::Shares),
     /// Decide the inner command, using the data from heartbeats.
     Observing(Observed, Box<Self>),
 }
@@ -135,6 +137,14 @@ pub enum ClusterConflict {
     /// The broker lacks an enabled feature.
     #[error("the cluster uses feature `{0}`, which this broker lacks; upgrade the broker")]
     BrokerTooOld(String),
+    /// The broker has a share of a backup that the cluster does not wait for.
+    #[error(
+        "this broker has share {0} of a backup, and the cluster does not wait for it; restore each share once, from the same backup and with the same options"
+    )]
+    WrongShare(u32),
+    /// The brokers with these shares of a backup have not registered.
+    #[error("the cluster waits for the shares {0:?} of its backup; restore and start them")]
+    AwaitsShares(Vec<u32>),
 }
 
 impl ClusterConflict {
@@ -152,6 +162,7 @@ impl ClusterConflict {
             Self::LeaderUnavailable => "leader_unavailable",
             Self::NotMoving => "not_moving",
             Self::Recovering => "recovering",
+            Self::WrongShare(_) | Self::AwaitsShares(_) => "wrong_share",
             Self::NotRestored => "not_restored",
             Self::NotFinalized(_) => "feature_not_enabled",
             Self::BrokerTooOld(_) => "feature_missing",
@@ -237,6 +248,11 @@ impl Catalogue {
                 })
             }
             ClusterCommand::Restore => Some(Event::ClusterRestored),
+            ClusterCommand::AwaitShares(shares) => {
+                (!cluster.is_formed()).then(|| Event::SharesAwaited {
+                    shares: shares.clone(),
+                })
+            }
             ClusterCommand::EndRecovery => cluster.set_status(PlacementStatus {
                 recovering: false,
                 ..status

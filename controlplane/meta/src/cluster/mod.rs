@@ -15,6 +15,7 @@ mod moves;
 mod observed;
 mod planner;
 mod register;
+mod shares;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -34,6 +35,7 @@ pub use self::features::{DISK_RECOVERY, FEATURES, INSTALLATION_TENANT, TRANSACTI
 pub use self::moves::{Move, MoveReason};
 pub use self::observed::Observed;
 use self::observed::Observing;
+pub use self::shares::{Share, Shares};
 use crate::catalogue::Revision;
 use crate::event::Event;
 use crate::limits::{BROKER_IDS_SKIPPED, REPLICATION_FACTOR_DEFAULT};
@@ -66,6 +68,9 @@ pub struct Cluster {
     /// See [`Cluster::progress`].
     #[serde(default, skip_serializing_if = "is_default")]
     progress: SharedMap<BrokerId, u64>,
+    /// Where the shards of a divided backup were restored, until they are assigned.
+    #[serde(default, skip_serializing_if = "is_default")]
+    shares: Option<Shares>,
     /// Empty, except in the copy that [`crate::Catalogue::observing`] returns.
     #[serde(skip)]
     observing: Observing,
@@ -289,6 +294,9 @@ impl Cluster {
                 self.id = self.id.take().or_else(|| cluster_id.clone());
                 self.set_state(&broker.spec.node_id, BrokerState::Replaced);
                 self.brokers.insert(broker.id, broker.clone());
+                if let (Some(shares), None) = (&mut self.shares, self.founder) {
+                    shares.register(broker);
+                }
                 if *founder {
                     self.founder = Some((broker.id, Revision(revision.0 + self.epoch)));
                     self.features = self.supported_features();
@@ -311,6 +319,7 @@ impl Cluster {
                 self.status.recovering = true;
                 self.reserved_ids = self.last_id() + BROKER_IDS_SKIPPED;
             }
+            Event::SharesAwaited { shares } => self.shares = Some(shares.clone()),
             Event::ClusterRestored => {
                 *self = Self {
                     id: self.id.take(),
@@ -332,6 +341,7 @@ impl Cluster {
                 .for_each(|old| self.loads.count(old, -1));
             self.placements.remove(&resource);
         }
+        self.forget_share_of(&resource);
         self.deleted.insert(resource, incarnation);
     }
 
@@ -350,6 +360,7 @@ impl Cluster {
     }
 
     fn store(&mut self, assigned: &Assigned) {
+        self.forget_share_of(&assigned.resource);
         let before = self.placements.get(&assigned.resource);
         let mut shards = before.map_or_else(Vec::new, |before| before.shards.clone());
         for (shard, new) in &assigned.shards {

@@ -133,7 +133,7 @@ impl Planner<'_> {
     /// The next assignment of a shard; `None` when it stays as it is.
     fn change(&mut self, demand: &Demand, shard: ShardIndex) -> Option<Assignment> {
         let next = match self.cluster.assignment(&demand.resource, shard) {
-            None => self.first(demand)?,
+            None => self.first(demand, shard)?,
             Some(_) if self.cluster.status.recovering => return None,
             Some(current) => {
                 let next = self.repair(demand, current.clone()).after(current)?;
@@ -149,7 +149,10 @@ impl Planner<'_> {
         Some(next)
     }
 
-    fn first(&self, demand: &Demand) -> Option<Assignment> {
+    fn first(&self, demand: &Demand, shard: ShardIndex) -> Option<Assignment> {
+        if let Some(holder) = self.cluster.restored_on(&demand.resource, shard) {
+            return Some(self.repair(demand, Assignment::alone(holder)));
+        }
         let (founder, founded_at) = self.cluster.founder?;
         // Streams that predate the cluster start on the founding broker, which has their records. An internal stream
         // that is added later is placed like a new stream, because the founder has none of its records and may be long

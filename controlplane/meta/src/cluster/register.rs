@@ -44,7 +44,9 @@ impl Catalogue {
         let has_data = || {
             self.streams().any(|stream| stream.durable) || self.caches().any(|cache| cache.durable)
         };
-        let founder = !self.cluster.is_formed() && (spec.standalone_data || !has_data());
+        let has_all_shares = self.cluster.admit_share(&broker)?;
+        let founder = !self.cluster.is_formed()
+            && has_all_shares.unwrap_or_else(|| spec.standalone_data || !has_data());
         let changed = founder || self.cluster.broker(broker.id) != Some(&broker);
         // Only a new cluster gets an id. A standalone node with data gets none, because clients already know it by its
         // old id. The id also needs the `DISK_RECOVERY` feature, because older releases cannot read it.
@@ -93,6 +95,10 @@ impl Cluster {
 
     pub(super) fn adopt(&self, name: &NodeId) -> Result<Option<Event>, Refused> {
         let broker = self.find_broker(name)?.clone();
+        let missing = self.missing_shares();
+        if !missing.is_empty() {
+            return Err(ClusterConflict::AwaitsShares(missing).into());
+        }
         match self.founder {
             None => Ok(Some(Event::BrokerRegistered {
                 broker,

@@ -162,3 +162,50 @@ fn recalling(known: &Assignment) -> ShardChange {
         joining: known.joining.clone(),
     }
 }
+
+/// A cluster that waits for three shares. The shards of `s` are in the shares 3, 1 and 2.
+fn divided() -> World {
+    let mut world = World::new(3);
+    world.create("s", 3, 1).unwrap();
+    let holders = [(resource("s"), vec![3, 1, 2])].into();
+    let shares = felix_meta::Shares::new("monday".into(), 3, holders);
+    world.cluster(ClusterCommand::Restore).unwrap();
+    world.cluster(ClusterCommand::AwaitShares(shares)).unwrap();
+    world
+}
+
+fn with_share(n: u32, restore: &str, number: u32) -> BrokerSpec {
+    let restore = restore.to_owned();
+    BrokerSpec {
+        standalone_data: true,
+        restored_share: Some(felix_meta::Share { restore, number }),
+        ..broker(n)
+    }
+}
+
+#[test]
+fn a_divided_backup_is_assigned_once_every_share_has_registered() {
+    let mut world = divided();
+    world.register(with_share(4, "monday", 2)).unwrap();
+    world.register(broker(5)).unwrap();
+    world.register(with_share(6, "monday", 1)).unwrap();
+    assert_eq!(world.0.cluster().missing_shares(), [3]);
+    assert_eq!(world.0.cluster().placements().count(), 0);
+    let adopted = world.cluster(ClusterCommand::Adopt("b4".parse().unwrap()));
+    assert_eq!(adopted, Err(ClusterConflict::AwaitsShares(vec![3]).into()));
+
+    world.register(with_share(7, "monday", 3)).unwrap();
+    let shards = world.shards("s");
+    let leaders = shards.iter().map(|it| world.0.cluster().label(it.leader));
+    assert_eq!(Vec::from_iter(leaders), ["b7", "b6", "b4"]);
+}
+
+#[test]
+fn a_share_that_is_taken_or_from_another_backup_is_refused() {
+    let mut world = divided();
+    world.register(with_share(4, "monday", 1)).unwrap();
+    for (restore, number) in [("monday", 1), ("monday", 4), ("sunday", 2)] {
+        let refused = world.register(with_share(5, restore, number));
+        assert_eq!(refused, Err(ClusterConflict::WrongShare(number).into()));
+    }
+}

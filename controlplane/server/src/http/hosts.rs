@@ -71,7 +71,10 @@ pub(crate) async fn authorize(
         HostOperation::View => return Ok(Json(Authorized { principal })),
         // Until `cluster finalize` has run, there is no system tenant and no role has `backup.create`. Accept
         // `node.manage` instead.
-        HostOperation::Download if app.authority.catalogue().installation().is_none() => {
+        HostOperation::Download
+            if app.authority.catalogue().installation().is_none()
+                && !caller.may(Action::BackupCreate, &Resource::Cluster) =>
+        {
             (Action::NodeManage, "downloaded")
         }
         HostOperation::Download => (Action::BackupCreate, "downloaded"),
@@ -85,11 +88,22 @@ pub(crate) async fn authorize(
             "`target` must be one line of at most {TARGET_BYTES_MAX} bytes"
         )));
     }
+    audit(&app, (what, asked.target), principal.clone(), asked.from).await?;
+    Ok(Json(Authorized { principal }))
+}
+
+/// Writes the audit row of an operation on a target.
+pub(super) async fn audit(
+    app: &App,
+    (what, target): (&str, String),
+    principal: String,
+    from: Option<IpAddr>,
+) -> Result<(), Refusal> {
     let record = AuditRecord {
         what: what.into(),
-        principal: principal.clone(),
-        from: asked.from.map(|ip| ip.to_string()).unwrap_or_default(),
-        reason: asked.target,
+        principal,
+        from: from.map(|ip| ip.to_string()).unwrap_or_default(),
+        reason: target,
         request: request::id().unwrap_or_default(),
         count: 1,
         first_ms: now(),
@@ -98,5 +112,5 @@ pub(crate) async fn authorize(
     let (tenant_id, records) = (None, vec![record]);
     let command = Command::Audited { tenant_id, records };
     app.authority.submit(command).await?;
-    Ok(Json(Authorized { principal }))
+    Ok(())
 }

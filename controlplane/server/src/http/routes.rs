@@ -49,7 +49,7 @@ const HANDLERS: &[fn() -> UtoipaMethodRouter<App>] = handlers! {
     service_accounts: list, create, get, update, delete, keys, add_key, remove_key;
     sessions: list, end, principals;
     streams: list, create, get, update, delete;
-    system: info, live, ready, health, backup, regions, region;
+    system: info, live, ready, health, backup, backup_archive, regions, region;
     templates: list, get, set, remove, open_room;
     tenants: list, create, delete;
     tokens: exchange, refresh, revoke, delegate, set_scram, remove_scram, scram_challenge, scram_login;

@@ -1,9 +1,11 @@
 //! Routes for system information, health checks, regions and backups.
 
+use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use axum::Json;
-use axum::extract::{Path, Query, State};
+use axum::extract::{ConnectInfo, Path, Query, State};
+use axum::response::Response;
 use felix_auth::{Action, Resource};
 use felix_meta::http::Page;
 use serde::{Deserialize, Serialize};
@@ -95,6 +97,48 @@ pub(crate) async fn backup(
     Ok(Json(json!({
         "version": 1, "directory": query.to, "revision": copied.revision, "bytes": copied.bytes,
     })))
+}
+
+/// Sends a copy of the ledger, private keys included, as a tar archive. It is audited, and needs `backup.create` over
+/// the cluster. If there is no system tenant, `tenant.manage` over the cluster is accepted instead.
+#[utoipa::path(post, path = "/v1/system/backup/archive", tag = "system",
+    responses((status = 200, description = "a tar archive with the directory `controlplane`", content_type = "application/x-tar")))]
+pub(crate) async fn backup_archive(
+    State(app): State<App>,
+    ConnectInfo(peer): ConnectInfo<SocketAddr>,
+    credentials: Credentials,
+) -> Result<Response, Refusal> {
+    let caller = app.caller(&credentials)?;
+    // `node.manage` is not enough here, because it would give the keys to anyone with a broker's credential.
+    let has_roles = app.authority.catalogue().installation().is_some();
+    if has_roles || !caller.may(Action::TenantManage, &Resource::Cluster) {
+        caller.must(Action::BackupCreate, &Resource::Cluster)?;
+    }
+    let (principal, from) = (
+        caller.principal().subject.to_string(),
+        peer.ip().to_canonical(),
+    );
+    super::hosts::audit(
+        &app,
+        ("downloaded", "the ledger".into()),
+        principal,
+        Some(from),
+    )
+    .await?;
+    // A ledger in a database may have no data directory.
+    let staging = Some(app.config.data_dir.clone()).filter(|it| it.join("identity.json").exists());
+    let staging = staging.unwrap_or_else(std::env::temp_dir);
+    let sending = felix_process::http::send_archive(&staging, move |to| async move {
+        let to = to.join("controlplane");
+        let copied = transfer::copy_live(&app.authority, &app.config.cluster_id, &to).await;
+        copied
+            .map(|copied| copied.bytes)
+            .map_err(|failed| failed.to_string())
+    });
+    let sent = Box::pin(sending)
+        .await
+        .unwrap_or_else(|error| Err(error.to_string()));
+    sent.map_err(Refusal::copy_failed)
 }
 
 /// All regions.

@@ -177,6 +177,7 @@ impl World {
             disk_id: format!("disk-{disk}"),
             fingerprint: format!("{disk:064x}"),
             standalone_data: false,
+            restored_share: None,
         };
         if let Some(id) = self.register(&spec)? {
             let broker = Broker {

@@ -19,7 +19,7 @@ use felix_meta::installation;
 use felix_model::NodeId;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 
 use crate::accounts::now;
 use crate::address::Address;
@@ -33,8 +33,6 @@ use crate::registrar::{Application, Grant, Purpose};
 use crate::rotation::{Change, Renewal, Report};
 
 const BODY_BYTES_MAX: usize = 16 * 1024;
-/// The most backup copies that may exist at once. Each copy uses space on the broker's disk.
-const COPIES_MAX: usize = 2;
 /// How long a request other than a download may take.
 const REQUEST_TIME: Duration = Duration::from_secs(60);
 
@@ -44,7 +42,6 @@ pub(crate) struct Host {
     pub(crate) settings: Settings,
     pub(crate) http: reqwest::Client,
     pub(crate) copier: ShardCopier,
-    pub(crate) copies: Arc<Semaphore>,
     pub(crate) standing: Standing,
 }
 
@@ -65,13 +62,11 @@ impl Host {
         copier: ShardCopier,
     ) -> Result<Self, Failure> {
         archive::clear_staging(&home)?;
-        let copies = Arc::new(Semaphore::new(COPIES_MAX));
         Ok(Self {
             home,
             settings,
             http,
             copier,
-            copies,
             standing,
         })
     }

@@ -6,9 +6,11 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use felix_controlplane::{ControlPlane, StorageBackend};
+use felix_journal::data_dir::RESTORED_SHARE;
 use felix_journal::{DataDir, RealDisk};
+use felix_meta::backup::{RESTORE_PLAN, RestorePlan};
 use felix_meta::http::InitializeSpec;
-use felix_meta::{ClusterCommand, Command, NamespaceSpec, installation};
+use felix_meta::{Command, NamespaceSpec, installation};
 use felix_model::{NodeId, TenantId};
 use rcgen::KeyPair;
 use tokio::net::TcpListener;
@@ -69,6 +71,12 @@ pub(crate) async fn create(
     }
     let restoring = home.path(home::RESTORED).exists();
     let _lock = begin(home, if restoring { &[] } else { &[home::BROKER] })?;
+    if restoring && !has_catalogue(home) {
+        return Err(Failure::conflict(
+            "wrong_share",
+            "this host's share of the backup has no catalogue; run `felixctl cluster init` on the host with share 1, and `cluster join` here",
+        ));
+    }
     let no_address =
         || Failure::invalid("give --address, the address at which other machines reach this one");
     let mut settings = Settings {
@@ -81,7 +89,12 @@ pub(crate) async fn create(
         sponsor: None,
     };
     if restoring {
-        settings.tenant = adopt_backup(home, &settings.name)?;
+        adopt_backup(home, &settings.name)?;
+    }
+    // A backup of separate programs names no tenant.
+    let tenant_file = format!("{}/{}", home::RESTORED, crate::archive::TENANT);
+    if home.path(&tenant_file).exists() {
+        settings.tenant = home.read_json(&tenant_file)?;
         println!(
             "The first tenant comes from the backup: {}.",
             settings.tenant
@@ -139,7 +152,9 @@ pub(crate) async fn apply(
     host: NewHost,
     socket: Option<TcpListener>,
 ) -> Result<Settings, Failure> {
-    let _lock = begin(home, &[home::BROKER, home::CONTROL_PLANE, home::RESTORED])?;
+    let has_share = home.path(home::RESTORED).exists() && !has_catalogue(home);
+    let forbidden = [home::BROKER, home::CONTROL_PLANE, home::RESTORED];
+    let _lock = begin(home, if has_share { &[] } else { &forbidden })?;
     let ca = client::fetch_authority(&member, token).await?;
     let key = KeyPair::generate()?;
     let application = Application {
@@ -180,7 +195,13 @@ pub(crate) async fn apply(
         member: number,
         sponsor: number.map(|_| member),
     };
+    if has_share {
+        adopt_backup(home, &settings.name)?;
+    }
     home.write_json(home::SETTINGS, &settings)?;
+    if has_share {
+        fs::remove_dir_all(home.path(home::RESTORED))?;
+    }
     Ok(settings)
 }
 
@@ -215,14 +236,21 @@ pub(crate) fn begin(home: &Home, forbidden: &[&str]) -> Result<File, Failure> {
     }
 }
 
-/// Moves a restored backup into place, and returns its first tenant. It can be repeated after a crash.
-fn adopt_backup(home: &Home, name: &NodeId) -> Result<TenantId, Failure> {
+/// Whether a restored backup has the catalogue, which a share other than the first lacks.
+fn has_catalogue(home: &Home) -> bool {
+    let restored = home.path(home::RESTORED).join(home::CONTROL_PLANE);
+    restored.exists() || home.path(home::CONTROL_PLANE).exists()
+}
+
+/// Moves a restored backup into place. It can be repeated after a crash.
+fn adopt_backup(home: &Home, name: &NodeId) -> Result<(), Failure> {
     let (restored, broker) = (home.path(home::RESTORED), home.path(home::BROKER));
     let cluster = felix_controlplane::Config::default().cluster_id;
     drop(DataDir::open(&RealDisk, &broker, &cluster, name).map_err(Failure::failed)?);
     for (part, into) in [
         ("streams", &broker),
         ("caches", &broker),
+        (RESTORED_SHARE, &broker),
         (home::CONTROL_PLANE, &home.path("")),
     ] {
         if restored.join(part).exists() {
@@ -230,7 +258,7 @@ fn adopt_backup(home: &Home, name: &NodeId) -> Result<TenantId, Failure> {
             File::open(into)?.sync_all()?;
         }
     }
-    home.read_json(&format!("{}/{}", home::RESTORED, crate::archive::TENANT))
+    Ok(())
 }
 
 /// Starts a temporary control plane on a random loopback port.
@@ -266,9 +294,19 @@ async fn found(
     let member = Member::new(home, settings, control_plane)?;
     home.write(home::ADMIN_KEY, &member.found(terms).await?)?;
     if home.path(home::RESTORED).exists() {
-        authority
-            .submit(Command::Cluster(ClusterCommand::Restore))
-            .await?;
+        // The plan grows with the number of shards, so it is read without the limit for a host's other files. An older
+        // release's restore leaves none.
+        let plan = match fs::read(home.path(home::RESTORED).join(RESTORE_PLAN)) {
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => RestorePlan {
+                is_cluster: true,
+                shares: None,
+                history: None,
+            },
+            text => serde_json::from_slice(&text?).map_err(Failure::failed)?,
+        };
+        for command in plan.commands(&authority.catalogue()) {
+            authority.submit(command).await?;
+        }
     } else {
         let namespace = "default".parse().map_err(Failure::failed)?;
         let spec = NamespaceSpec {

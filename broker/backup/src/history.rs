@@ -1,0 +1,226 @@
+//! Copies streams' history into a backup, and from there into the store of a restored cluster.
+//!
+//! Objects are copied as they are, under the same names. Encrypted history therefore still needs the brokers' keys.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use felix_journal::{RealDisk, durable};
+use felix_meta::backup::{HistoryList, HistoryObject};
+use felix_store::{ErrorKind, Keys, OBJECT_BYTES_MAX, OWNER, Store, StoreError};
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+
+use crate::manifest::{History, MANIFEST_BYTES_MAX, Source, too_many_parts};
+use crate::{Backup, Failure, Writer, location};
+
+const OBJECTS_AT_ONCE: usize = 4;
+/// The most bytes that a copied object adds to the manifest besides its name.
+const ENTRY_BYTES: usize = 150;
+
+/// Where a restore puts the history.
+#[derive(Clone, Debug, Default, clap::Args)]
+pub struct HistoryTarget {
+    /// An empty prefix or directory for the history, if the backup has a store for it
+    #[arg(long, value_name = "URL")]
+    pub history_store: Option<String>,
+    /// If history that the backup left out is gone, start those shards after the gap
+    #[arg(long)]
+    pub accept_loss: bool,
+}
+
+impl Writer {
+    pub(crate) async fn copy_history(
+        &self,
+        source: Source,
+        needed: Vec<HistoryObject>,
+        leave_out: bool,
+    ) -> Result<History, Failure> {
+        // Refuse before copying terabytes. Encryption makes a manifest a third larger.
+        let entry = |object: &HistoryObject| match leave_out && object.remote_end.is_some() {
+            true => object.name.len() + r#""":null,"#.len(),
+            false => object.name.len() + ENTRY_BYTES,
+        };
+        if needed.iter().map(entry).sum::<usize>() as u64 > MANIFEST_BYTES_MAX / 4 * 3 {
+            return Err(too_many_parts());
+        }
+        self.parts
+            .begin(format!("copying {} objects of history", needed.len()));
+        let store = &location::open(&source.url)?;
+        if !needed.is_empty() {
+            store.check_owner(&source.owner).await?;
+        }
+        let copies = stream::iter(needed).map(|object| async move {
+            let name = object.name;
+            if leave_out && object.remote_end.is_some() {
+                return Ok::<_, Failure>((name, None));
+            }
+            let Some(bytes) = fetch(store, &name, &self.parts.keys).await? else {
+                return Err(Failure::StartOver(format!(
+                    "{name} is missing from the store for history; run `felixctl history verify`"
+                )));
+            };
+            let names = (
+                format!("history-{:06}", self.next_number()),
+                "history".to_owned(),
+            );
+            let part = self.write(names, stream::iter([Ok(bytes)])).await?;
+            Ok((name, Some(part)))
+        });
+        let objects = copies.buffer_unordered(OBJECTS_AT_ONCE);
+        let objects: BTreeMap<_, _> = objects.try_collect().await?;
+        Ok(History { source, objects })
+    }
+}
+
+/// Reads an object of history, and checks it unless that needs a key that `keys` lacks. `None` if it is missing.
+async fn fetch(store: &Store, name: &str, keys: &Keys) -> Result<Option<Bytes>, StoreError> {
+    let bytes = match store.get(name, OBJECT_BYTES_MAX).await {
+        Err(error) if error.kind() == ErrorKind::Missing => return Ok(None),
+        found => found?,
+    };
+    let can_check = felix_store::key_of(name, &bytes)?.is_none_or(|id| keys.ids().contains(&id));
+    if can_check && name.ends_with(".piece") {
+        felix_store::verify_piece(keys, name, &bytes)?;
+    } else if can_check {
+        keys.unseal(name, bytes.clone())?;
+    }
+    Ok(Some(bytes))
+}
+
+/// The store that a restore fills.
+pub(crate) struct NewStore<'a> {
+    backup: &'a Backup,
+    history: &'a History,
+    store: Store,
+    pub(crate) url: String,
+    /// The objects that an interrupted restore, or another host, has copied already.
+    present: BTreeSet<String>,
+    accept_loss: bool,
+}
+
+impl<'a> NewStore<'a> {
+    /// Opens the new store, if the backup needs one. It may hold only objects of this backup. It may have an owner
+    /// only if another host restores the catalogue, and may have claimed it already.
+    pub(crate) async fn open(
+        backup: &'a Backup,
+        target: &HistoryTarget,
+        has_catalogue: bool,
+    ) -> Result<Option<Self>, Failure> {
+        let (history, url) = match (&backup.manifest.history, &target.history_store) {
+            (None, None) => return Ok(None),
+            (Some(history), Some(url)) => (history, location::absolute(url)?),
+            (None, Some(_)) => {
+                let why = "this backup has no store for history; leave out --history-store";
+                return Err(Failure::Invalid(why.into()));
+            }
+            (Some(history), None) => {
+                return Err(Failure::Invalid(format!(
+                    "this backup kept history in {}, which two clusters cannot share; give --history-store with an empty prefix",
+                    history.source.url
+                )));
+            }
+        };
+        felix_meta::HistoryStore::check_url(&url)
+            .map_err(|invalid| Failure::Invalid(invalid.to_string()))?;
+        let store = location::create(&url)?;
+        let listed = store.list("").await?.into_iter();
+        let whole = listed.filter(|object| !object.is_unfinished);
+        let present: BTreeSet<_> = whole.map(|it| it.name).collect();
+        let owner = store.owner().await?;
+        let is_ours = |name: &String| name == OWNER || history.objects.contains_key(name);
+        if owner.is_some_and(|owner| has_catalogue || owner == history.source.owner)
+            || !present.iter().all(is_ours)
+        {
+            return Err(Failure::NotEmpty(format!(
+                "{url} is not empty; a restored cluster needs an empty prefix for its history"
+            )));
+        }
+        Ok(Some(Self {
+            backup,
+            history,
+            store,
+            url,
+            present,
+            accept_loss: target.accept_loss,
+        }))
+    }
+
+    /// Copies the objects of the shards below `root`, and removes their lists.
+    pub(crate) async fn fill(
+        &self,
+        root: &Path,
+        lists: &[(PathBuf, HistoryList)],
+    ) -> Result<(), Failure> {
+        for (path, list) in lists {
+            let copies = stream::iter(&list.objects).map(|object| self.copy(object));
+            let copies = copies.buffered(OBJECTS_AT_ONCE);
+            let missing: Vec<Option<&HistoryObject>> = copies.try_collect().await?;
+            let missing = missing.into_iter().flatten();
+            let last = missing
+                .filter_map(|it| Some((it.remote_end?, &it.name)))
+                .max();
+            let file = root.join(path);
+            if let Some((end, name)) = last.filter(|(end, _)| *end > list.start) {
+                let lost = format!(
+                    "{name} is not in the backup, and is missing from {}",
+                    self.history.source.url
+                );
+                if !self.accept_loss {
+                    return Err(Failure::HistoryLost(lost));
+                }
+                eprintln!(
+                    "warning: {lost}, so its shard starts at offset {end} instead of {}",
+                    list.start
+                );
+                let mut start = end.0.to_be_bytes().to_vec();
+                start.extend(felix_model::batch::checksum(&start).to_be_bytes());
+                durable::replace(&RealDisk, &file.with_file_name("start"), &start)
+                    .map_err(std::io::Error::other)?;
+            }
+            std::fs::remove_file(file)?;
+        }
+        Ok(())
+    }
+
+    /// Copies one object. Returns it if the backup left it out and the old store no longer has it.
+    async fn copy<'o>(
+        &self,
+        object: &'o HistoryObject,
+    ) -> Result<Option<&'o HistoryObject>, Failure> {
+        let (name, parts) = (&object.name, &self.backup.parts);
+        let bytes = match self.history.objects.get(name) {
+            Some(_) if self.present.contains(name) => return Ok(None),
+            Some(Some(part)) if part.bytes <= OBJECT_BYTES_MAX => {
+                let (mut bytes, format) = (Vec::new(), self.backup.manifest.format);
+                Box::pin(parts.read(part, format, &mut bytes)).await?;
+                Bytes::from(bytes)
+            }
+            Some(None) if object.remote_end.is_some() => {
+                let old = location::open(&self.history.source.url)?;
+                match fetch(&old, name, &parts.keys).await {
+                    Ok(Some(bytes)) => bytes,
+                    Ok(None) => return Ok(Some(object)),
+                    Err(error)
+                        if matches!(error.kind(), ErrorKind::Damaged | ErrorKind::NoLocation) =>
+                    {
+                        return Ok(Some(object));
+                    }
+                    Err(error) => return Err(error.into()),
+                }
+            }
+            Some(_) | None => return Err(Failure::Damaged(format!("the backup lacks {name}"))),
+        };
+        self.store.put(name, bytes).await?;
+        Ok(None)
+    }
+
+    /// Gives the store a new owner. Call it last, because a store with an owner cannot be restored into again.
+    pub(crate) async fn claim(&self) -> Result<Source, Failure> {
+        let owner = felix_store::random_id()?;
+        self.store.put(OWNER, owner.clone().into()).await?;
+        self.store.check_owner(&owner).await?;
+        let url = self.url.clone();
+        Ok(Source { url, owner })
+    }
+}

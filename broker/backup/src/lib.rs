@@ -1,0 +1,108 @@
+//! Writes, checks, lists and restores backups, for `felixctl backup`, `felix-backup` and `felix-controlplane backup`.
+//!
+//! A backup is a set of parts, and a manifest that is written last. A part is a tar archive or an object of a stream's
+//! history. The commands differ only in where their archives come from.
+//!
+//! Start reading at `write.rs`, then `read.rs` and `restore.rs`. The program's `create.rs` copies a running cluster.
+
+mod archive;
+mod history;
+mod location;
+mod manifest;
+mod parts;
+mod read;
+mod restore;
+#[cfg(test)]
+mod tests;
+mod write;
+
+use felix_store::{ErrorKind, StoreError};
+
+pub use history::HistoryTarget;
+pub use location::{Encryption, Listed, Options, list};
+pub use manifest::{Kind, MANIFEST, Part, Source, Summary, TREE_MANIFEST};
+pub use read::Backup;
+pub use restore::{Layout, ShareOf, write_plan};
+pub use write::Writer;
+
+/// Why a backup was not written, checked or restored.
+#[derive(Debug, thiserror::Error)]
+pub enum Failure {
+    /// The arguments or settings are wrong.
+    #[error("{0}")]
+    Invalid(String),
+    /// The cluster refused the credential.
+    #[error("{0}")]
+    Refused(String),
+    /// The cluster did not answer.
+    #[error("{0}")]
+    Unavailable(String),
+    /// The shards copied so far would be inconsistent with the remaining shards.
+    #[error("the backup is incomplete, and starting over did not help: {0}")]
+    StartOver(String),
+    /// The target holds something else.
+    #[error("{0}")]
+    NotEmpty(String),
+    /// A finished backup is damaged or incomplete.
+    #[error("{0}; nothing was restored")]
+    Damaged(String),
+    /// A new backup did not read back as it was written.
+    #[error("the backup failed its check and is incomplete: {0}; take it again")]
+    CheckFailed(String),
+    /// A piece that the backup left out is no longer in the store for history.
+    #[error(
+        "{0}; nothing was restored. With --accept-loss, the shard starts after the records that are gone"
+    )]
+    HistoryLost(String),
+    /// A store failed for longer than a transfer waits, or refused a key.
+    #[error("{0}")]
+    Store(StoreError),
+    /// A local file cannot be used.
+    #[error("{0}")]
+    Io(#[from] std::io::Error),
+}
+
+impl Failure {
+    /// The stable code of the error.
+    #[must_use]
+    pub fn code(&self) -> &'static str {
+        match self {
+            Self::Invalid(_) => "invalid_request",
+            Self::Refused(_) => "refused",
+            Self::Unavailable(_) | Self::StartOver(_) => "unavailable",
+            Self::NotEmpty(_) => "not_empty",
+            Self::Damaged(_) => "damaged_backup",
+            Self::CheckFailed(_) => "check_failed",
+            Self::HistoryLost(_) => "history_lost",
+            Self::Store(error) if error.kind() == ErrorKind::WrongKey => "wrong_key",
+            Self::Store(_) => "store_failed",
+            Self::Io(_) => "io_failed",
+        }
+    }
+
+    /// The exit status, as `felixctl` defines it.
+    #[must_use]
+    pub const fn status(&self) -> u8 {
+        match self {
+            Self::Damaged(_)
+            | Self::CheckFailed(_)
+            | Self::HistoryLost(_)
+            | Self::Store(_)
+            | Self::Io(_) => 1,
+            Self::Invalid(_) => 2,
+            Self::Refused(_) => 4,
+            Self::Unavailable(_) | Self::StartOver(_) => 5,
+            Self::NotEmpty(_) => 7,
+        }
+    }
+}
+
+impl From<StoreError> for Failure {
+    fn from(error: StoreError) -> Self {
+        if error.kind() == ErrorKind::Invalid {
+            Self::Invalid(error.to_string())
+        } else {
+            Self::Store(error)
+        }
+    }
+}

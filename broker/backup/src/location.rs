@@ -1,0 +1,235 @@
+//! Opens the places where backups are kept: directories, and prefixes in object stores. It lists the backups there,
+//! and removes unfinished and old ones.
+
+use std::num::NonZeroUsize;
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use felix_store::{BACKUP_PATIENCE, ErrorKind, Keys, Store};
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use serde::Deserialize;
+
+use crate::Failure;
+use crate::manifest::{Kind, MANIFEST, MANIFEST_BYTES_MAX, Summary, TREE_MANIFEST, is_part};
+
+/// The object that marks an unfinished backup. It holds the random id of the run that writes it. Only a location with
+/// this mark is ever cleared, because a node's backup looks like a data directory.
+pub(crate) const UNFINISHED: &str = "unfinished";
+/// The subdirectory for temporary files.
+pub(crate) const SCRATCH: &str = "scratch";
+/// The subdirectories that a backup may have.
+const FOLDERS: [&str; 3] = [SCRATCH, "broker", "controlplane"];
+const DELETIONS_AT_ONCE: usize = 16;
+
+/// The key of a backup.
+#[derive(Clone, Debug, Default, clap::Args)]
+pub struct Encryption {
+    /// The backup's key, from `openssl rand -hex 32`; of several lines, the first encrypts and all decrypt
+    #[arg(long, env = "FELIX_BACKUP_KEY_FILE", value_name = "FILE")]
+    pub key_file: Option<PathBuf>,
+}
+
+/// How to write a backup.
+#[derive(Clone, Debug, Default, clap::Args)]
+pub struct Options {
+    /// Its key.
+    #[command(flatten)]
+    pub encryption: Encryption,
+    /// Write a dated backup below the location, and once it is verified delete all but the newest N there
+    #[arg(long, value_name = "N")]
+    pub keep: Option<NonZeroUsize>,
+}
+
+impl Encryption {
+    pub(crate) fn keys(&self) -> Result<Keys, Failure> {
+        let keys = self.key_file.as_deref().map(Keys::load).transpose()?;
+        Ok(keys.unwrap_or_default())
+    }
+}
+
+impl Options {
+    /// Whether a backup to this location is an unencrypted local copy that is never deleted.
+    #[must_use]
+    pub fn is_plain(&self, location: &str) -> bool {
+        self.encryption.key_file.is_none() && self.keep.is_none() && directory(location).is_some()
+    }
+}
+
+/// A backup that [`list`] found.
+#[derive(Debug)]
+pub struct Listed {
+    /// Its location.
+    pub location: String,
+    /// Its description, or why it has none: it is unfinished, or its manifest cannot be read.
+    pub summary: Result<Summary, String>,
+}
+
+/// Lists the backup at a location, or else those directly below it, sorted by name.
+///
+/// # Errors
+/// The store fails.
+pub async fn list(location: &str) -> Result<Vec<Listed>, Failure> {
+    let store = open(location)?;
+    if let Some(summary) = describe(&store).await? {
+        let location = location.to_owned();
+        return Ok(vec![Listed { location, summary }]);
+    }
+    let mut found = Vec::new();
+    for name in &store.folders("").await? {
+        if let Some(summary) = describe(&store.child(name)).await? {
+            let location = below(location, name);
+            found.push(Listed { location, summary });
+        }
+    }
+    Ok(found)
+}
+
+async fn describe(store: &Store) -> Result<Option<Result<Summary, String>>, Failure> {
+    #[derive(Deserialize)]
+    struct Tree {
+        taken_at_ms: u64,
+        #[serde(default)]
+        contents: felix_journal::backup::tree::Contents,
+    }
+    let summary = if let Some(text) = find(store, MANIFEST).await? {
+        Summary::decode(&text).map_err(|failure| {
+            let (Failure::Damaged(why) | Failure::Invalid(why)) = failure else {
+                return failure.to_string();
+            };
+            why
+        })
+    } else if let Some(text) = find(store, TREE_MANIFEST).await? {
+        let tree = serde_json::from_slice::<Tree>(&text);
+        let tree = tree.map_err(|error| format!("{TREE_MANIFEST} is damaged: {error}"));
+        tree.map(|tree| Summary {
+            kind: Kind::Node,
+            began_at_ms: tree.taken_at_ms,
+            bytes: tree.contents.bytes,
+            key: None,
+            pieces_left_out: 0,
+        })
+    } else if find(store, UNFINISHED).await?.is_some() {
+        Err(UNFINISHED.to_owned())
+    } else {
+        return Ok(None);
+    };
+    Ok(Some(summary))
+}
+
+/// Reads a manifest or a mark, if it exists.
+pub(crate) async fn find(store: &Store, name: &str) -> Result<Option<Bytes>, Failure> {
+    match store.get(name, MANIFEST_BYTES_MAX).await {
+        Err(error) if error.kind() == ErrorKind::Missing => Ok(None),
+        found => Ok(Some(found?)),
+    }
+}
+
+pub(crate) fn open(location: &str) -> Result<Store, Failure> {
+    Ok(Store::open(&absolute(location)?)?.with_patience(BACKUP_PATIENCE))
+}
+
+/// Like [`open`], but makes a missing directory, which only this user can read.
+pub(crate) fn create(location: &str) -> Result<Store, Failure> {
+    Ok(Store::create(&absolute(location)?)?.with_patience(BACKUP_PATIENCE))
+}
+
+pub(crate) fn absolute(location: &str) -> Result<String, Failure> {
+    match directory(location) {
+        Some(path) => Ok(std::path::absolute(path)?.display().to_string()),
+        None => Ok(location.to_owned()),
+    }
+}
+
+pub(crate) fn directory(location: &str) -> Option<&Path> {
+    (!location.contains("://")).then(|| Path::new(location))
+}
+
+pub(crate) fn below(location: &str, name: &str) -> String {
+    format!("{}/{name}", location.trim_end_matches('/'))
+}
+
+/// The name of a backup that `--keep` writes. Such names sort by time.
+pub(crate) fn dated_name(unix_ms: u64) -> String {
+    let time = felix_process::show_time(unix_ms.cast_signed());
+    format!("felix-{}", time.replace(':', "-"))
+}
+
+fn is_dated(name: &str) -> bool {
+    name.replace(|it: char| it.is_ascii_digit(), "0") == "felix-0000-00-00T00-00-00.000Z"
+}
+
+/// Marks an empty location, or one with an unfinished backup, as belonging to the run `id`, and empties it.
+pub(crate) async fn claim(store: &Store, location: &str, id: &str) -> Result<(), Failure> {
+    let objects = store.list("").await?;
+    let whole = objects.iter().filter(|object| !object.is_unfinished);
+    let names: Vec<&str> = whole.map(|object| object.name.as_str()).collect();
+    let is_unfinished =
+        names.contains(&UNFINISHED) && names.iter().all(|it| *it == UNFINISHED || is_content(it));
+    if !names.is_empty() && !is_unfinished {
+        return Err(Failure::NotEmpty(format!(
+            "{location} is not empty; give each backup a new location, or give --keep"
+        )));
+    }
+    store.put(UNFINISHED, id.to_owned().into()).await?;
+    clear(store, location).await
+}
+
+fn is_content(name: &str) -> bool {
+    let folder = name.split_once('/').map(|(folder, _)| folder);
+    is_part(name) || folder.is_some_and(|folder| FOLDERS.contains(&folder))
+}
+
+/// Deletes what a backup wrote, except its manifest and its mark.
+pub(crate) async fn clear(store: &Store, location: &str) -> Result<(), Failure> {
+    for folder in FOLDERS {
+        if let Some(path) = directory(location).map(|root| root.join(folder))
+            && path.is_dir()
+        {
+            std::fs::remove_dir_all(path)?;
+        }
+    }
+    let mut objects = store.list("").await?;
+    objects.retain(|it| is_part(&it.name) || (it.is_unfinished && it.name == MANIFEST));
+    let deletions = stream::iter(objects).map(|it| async move { store.delete(&it.name).await });
+    let deletions = deletions.buffer_unordered(DELETIONS_AT_ONCE);
+    Ok(deletions.try_collect::<()>().await?)
+}
+
+/// Deletes the dated backups of a kind that are not among the newest `keep`, and unfinished ones. It looks only at
+/// those that are older than `verified`, so a clock that was once ahead cannot cost the newest backup.
+pub(crate) async fn prune(
+    (parent, verified): (&str, &str),
+    kind: Kind,
+    keep: NonZeroUsize,
+) -> Result<(), Failure> {
+    let mut names = open(parent)?.folders("").await?;
+    names.retain(|name| is_dated(name) && name.as_str() < verified);
+    let mut kept = 1;
+    for name in names.iter().rev() {
+        let location = below(parent, name);
+        let store = open(&location)?;
+        match describe(&store).await? {
+            Some(Ok(summary)) if summary.kind == kind && kept < keep.get() => kept += 1,
+            Some(Ok(summary)) if summary.kind == kind => delete(&store, &location).await?,
+            Some(Err(why)) if why == UNFINISHED => delete(&store, &location).await?,
+            Some(Err(why)) => eprintln!("warning: {location} is left alone: {why}"),
+            Some(Ok(_)) | None => {}
+        }
+    }
+    Ok(())
+}
+
+/// Deletes a backup. If that is interrupted, the rest looks like an unfinished backup, and the next run removes it.
+async fn delete(store: &Store, location: &str) -> Result<(), Failure> {
+    store
+        .put(UNFINISHED, Bytes::from_static(b"deleted"))
+        .await?;
+    store.delete(MANIFEST).await?;
+    clear(store, location).await?;
+    store.delete(UNFINISHED).await?;
+    if let Some(path) = directory(location) {
+        // This fails if the directory holds other files, which must stay.
+        let _ = std::fs::remove_dir(path);
+    }
+    Ok(())
+}

@@ -1,0 +1,199 @@
+//! Moves a backup's parts to and from its store, and shows the progress.
+//!
+//! A part is stored as chunks, each sent in one PUT. A failed request therefore repeats only one chunk, and no
+//! multipart upload can be left unfinished.
+
+use std::io::Write;
+use std::pin::pin;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use felix_store::{ErrorKind, Keys, Store, StoreError};
+use futures_util::{Stream, StreamExt as _, TryStreamExt as _, stream};
+use indicatif::{HumanBytes, ProgressBar, ProgressFinish, ProgressStyle};
+use sha2::{Digest as _, Sha256};
+
+use crate::Failure;
+use crate::manifest::{Part, WHOLE_PARTS, hex};
+
+/// The size of every chunk but a part's last.
+pub(crate) const CHUNK_BYTES: usize = 8 << 20;
+/// The size limit of a stored chunk, which leaves room for its encryption.
+const STORED_BYTES_MAX: u64 = CHUNK_BYTES as u64 + 4096;
+const CHUNKS_AT_ONCE: usize = 4;
+/// How often progress is printed if standard error is not a terminal.
+const LINE_SECONDS: u64 = 30;
+
+/// The parts at one location.
+#[derive(Debug)]
+pub(crate) struct Parts {
+    pub(crate) store: Store,
+    pub(crate) keys: Keys,
+    bar: ProgressBar,
+    lines: AtomicU64,
+}
+
+impl Parts {
+    pub(crate) fn new(store: Store, keys: Keys) -> Self {
+        let style = ProgressStyle::with_template("{spinner} {msg}: {bytes} {bytes_per_sec}");
+        let style = style.unwrap_or_else(|_| ProgressStyle::default_spinner());
+        let bar = ProgressBar::no_length().with_style(style);
+        Self {
+            store,
+            keys,
+            bar: bar.with_finish(ProgressFinish::AndClear),
+            lines: AtomicU64::new(0),
+        }
+    }
+
+    /// Names the next phase of the work, and starts counting its bytes.
+    pub(crate) fn begin(&self, phase: String) {
+        self.bar.set_message(phase);
+        self.bar.set_position(0);
+        self.bar.enable_steady_tick(Duration::from_millis(200));
+    }
+
+    pub(crate) fn end(&self) {
+        self.bar.finish_and_clear();
+    }
+
+    fn count(&self, bytes: usize) {
+        self.bar.inc(bytes as u64);
+        let line = self.bar.elapsed().as_secs() / LINE_SECONDS;
+        if self.bar.is_hidden() && self.lines.fetch_max(line, Ordering::Relaxed) < line {
+            let done = HumanBytes(self.bar.position());
+            eprintln!("{}: {done} so far", self.bar.message());
+        }
+    }
+
+    pub(crate) async fn write(
+        &self,
+        (object, holds): (String, String),
+        source: impl Stream<Item = Result<Bytes, Failure>>,
+    ) -> Result<Part, Failure> {
+        let mut source = pin!(source.fuse());
+        let (mut digest, mut bytes, mut index) = (Sha256::new(), 0, 0);
+        let mut buffer = BytesMut::new();
+        // Dropping the set cancels the uploads of a part that failed.
+        let mut uploads = tokio::task::JoinSet::new();
+        loop {
+            while buffer.len() < CHUNK_BYTES
+                && let Some(more) = source.try_next().await?
+            {
+                buffer.extend_from_slice(&more);
+            }
+            let mut chunk = buffer.split_to(buffer.len().min(CHUNK_BYTES)).freeze();
+            let is_done = chunk.is_empty();
+            while (is_done || uploads.len() >= CHUNKS_AT_ONCE)
+                && let Some(uploaded) = uploads.join_next().await
+            {
+                let uploaded: Result<usize, StoreError> = uploaded.map_err(std::io::Error::from)?;
+                self.count(uploaded?);
+            }
+            if is_done {
+                return Ok(Part {
+                    object,
+                    holds,
+                    bytes,
+                    sha256: hex(digest),
+                    is_checked: false,
+                });
+            }
+            let (name, length, store) =
+                (chunk_name(&object, index), chunk.len(), self.store.clone());
+            digest.update(&chunk);
+            bytes += length as u64;
+            index += 1;
+            if self.keys.current().is_some() {
+                chunk = self.keys.seal(&name, &chunk)?;
+            }
+            uploads.spawn(async move { store.put(&name, chunk).await.map(|()| length) });
+        }
+    }
+
+    /// Copies a part into `to`. Its contents can be trusted only once this has succeeded.
+    pub(crate) async fn read(
+        &self,
+        part: &Part,
+        format: u64,
+        to: &mut (dyn Write + Send),
+    ) -> Result<(), Failure> {
+        let (mut digest, mut bytes) = (Sha256::new(), 0);
+        let mut take = |chunk: &[u8]| -> Result<(), Failure> {
+            bytes += chunk.len() as u64;
+            if bytes > part.bytes {
+                return Err(part.damaged(&"it is longer than the manifest says"));
+            }
+            digest.update(chunk);
+            self.count(chunk.len());
+            Ok(to.write_all(chunk)?)
+        };
+        if format == WHOLE_PARTS {
+            let mut download = self.store.download(&part.object);
+            let failed = |error| unreadable(&part.object, error);
+            while let Some(chunk) = download.next().await.map_err(failed)? {
+                take(&chunk)?;
+            }
+        } else {
+            let indexes = stream::iter(0..part.bytes.div_ceil(CHUNK_BYTES as u64));
+            let chunks = indexes.map(|index| self.chunk(chunk_name(&part.object, index)));
+            let mut chunks = pin!(chunks.buffered(CHUNKS_AT_ONCE));
+            while let Some(chunk) = chunks.try_next().await? {
+                take(&chunk)?;
+            }
+        }
+        match hex(digest) == part.sha256 {
+            true => Ok(()),
+            false => Err(part.damaged(&"it does not match its checksum")),
+        }
+    }
+
+    async fn chunk(&self, name: String) -> Result<Bytes, Failure> {
+        let stored = self.store.get(&name, STORED_BYTES_MAX).await;
+        let stored = stored.map_err(|error| unreadable(&name, error))?;
+        match self.keys.current() {
+            Some(_) => unseal(&self.keys, &name, stored),
+            None => Ok(stored),
+        }
+    }
+}
+
+impl Part {
+    pub(crate) fn damaged(&self, why: &dyn std::fmt::Display) -> Failure {
+        let Self { object, holds, .. } = self;
+        Failure::Damaged(format!("{object} ({holds}) is damaged: {why}"))
+    }
+}
+
+/// Decrypts an object. One that is not encrypted is refused, because anyone could have written it.
+pub(crate) fn unseal(keys: &Keys, name: &str, sealed: Bytes) -> Result<Bytes, Failure> {
+    let failed = |error| unreadable(name, error);
+    if felix_store::key_of(name, &sealed)
+        .map_err(failed)?
+        .is_none()
+    {
+        return Err(Failure::Damaged(format!("{name} is not encrypted")));
+    }
+    keys.unseal(name, sealed).map_err(failed)
+}
+
+/// Tells a damaged or incomplete backup from a store that fails.
+pub(crate) fn unreadable(name: &str, error: StoreError) -> Failure {
+    if error.kind() == ErrorKind::Missing {
+        Failure::Damaged(format!(
+            "{name} is missing, so this is not a complete backup"
+        ))
+    } else if error.kind() == ErrorKind::Damaged {
+        Failure::Damaged(error.to_string())
+    } else {
+        error.into()
+    }
+}
+
+fn chunk_name(object: &str, index: u64) -> String {
+    match index {
+        0 => object.to_owned(),
+        _ => format!("{object}.{index:06}"),
+    }
+}

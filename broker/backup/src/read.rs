@@ -1,0 +1,197 @@
+//! Reads a backup, and checks every checksum and every batch in it.
+
+use std::fs::Permissions;
+use std::io::{self, BufReader, Seek as _};
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+
+use felix_journal::backup::{CopyRefused, tree};
+use felix_meta::backup::HistoryList;
+use indicatif::HumanBytes;
+use tempfile::TempDir;
+
+use crate::location::{self, Encryption};
+use crate::manifest::{Kind, MANIFEST, MANIFEST_BYTES_MAX, Manifest, Part, Summary};
+use crate::parts::{Parts, unreadable};
+use crate::{Failure, archive};
+
+/// A finished backup whose manifest has been read.
+#[derive(Debug)]
+pub struct Backup {
+    pub(crate) parts: Parts,
+    pub(crate) manifest: Manifest,
+}
+
+/// An archive in a temporary directory.
+pub(crate) struct Unpacked {
+    pub(crate) directory: TempDir,
+    /// The lists of history in it, with their relative paths.
+    pub(crate) lists: Vec<(PathBuf, HistoryList)>,
+}
+
+impl Backup {
+    /// Reads a backup's manifest.
+    ///
+    /// # Errors
+    /// The manifest is missing or damaged, the key is wrong, or the store fails.
+    pub async fn open(from: &str, encryption: &Encryption) -> Result<Self, Failure> {
+        let parts = Parts::new(location::open(from)?, encryption.keys()?);
+        let manifest = manifest(&parts).await?;
+        Ok(Self { parts, manifest })
+    }
+
+    /// Describes the backup.
+    #[must_use]
+    pub fn summary(&self) -> Summary {
+        self.manifest.summary(self.parts.keys.current())
+    }
+
+    /// The number of shards in a backup of a cluster.
+    #[must_use]
+    pub const fn shards(&self) -> usize {
+        self.manifest.parts.len().saturating_sub(1)
+    }
+
+    /// Checks every part as a restore would. `TMPDIR` needs room for twice the largest archive.
+    ///
+    /// # Errors
+    /// [`Failure::Damaged`], or the store fails.
+    pub async fn verify(&self) -> Result<(), Failure> {
+        let scratch = scratch_in(&std::env::temp_dir())?;
+        let checked = verify(&self.parts, &self.manifest, scratch.path()).await;
+        self.parts.end();
+        checked
+    }
+
+    /// Checks the one archive of a node or a ledger, and unpacks it into a private directory inside `room`.
+    ///
+    /// # Errors
+    /// The backup is of another kind or is damaged, or the store fails.
+    pub async fn unpack(&self, kind: Kind, room: &Path) -> Result<TempDir, Failure> {
+        self.must_be(kind)?;
+        let [part] = self.manifest.parts.as_slice() else {
+            return Err(Failure::Damaged(format!("{MANIFEST} must list one part")));
+        };
+        self.parts.begin(reading(part.bytes));
+        let unpacked = unpack_part(&self.parts, part, self.manifest.format, room).await;
+        self.parts.end();
+        Ok(unpacked?.directory)
+    }
+
+    pub(crate) fn must_be(&self, kind: Kind) -> Result<(), Failure> {
+        if self.manifest.kind == kind {
+            return Ok(());
+        }
+        let command = self.manifest.kind.restored_by();
+        let why = format!("this is another kind of backup; restore it with `{command}`");
+        Err(Failure::Invalid(why))
+    }
+}
+
+impl Summary {
+    /// A sentence to print if the backup depends on the store for history.
+    #[must_use]
+    pub fn warning(&self) -> Option<String> {
+        (self.pieces_left_out > 0).then(|| {
+            format!(
+                "the backup leaves out {} pieces of history; a restore takes them from the old store, where retention may delete them",
+                self.pieces_left_out
+            )
+        })
+    }
+}
+
+pub(crate) async fn manifest(parts: &Parts) -> Result<Manifest, Failure> {
+    let text = parts.store.get(MANIFEST, MANIFEST_BYTES_MAX).await;
+    let text = text.map_err(|error| unreadable(MANIFEST, error))?;
+    Manifest::decode(&text, &parts.keys)
+}
+
+/// Checks the parts that this process has not read back yet.
+pub(crate) async fn verify(parts: &Parts, manifest: &Manifest, room: &Path) -> Result<(), Failure> {
+    let unchecked = manifest.all_parts().filter(|part| !part.is_checked);
+    let bytes = unchecked
+        .map(|part| part.bytes)
+        .fold(0, u64::saturating_add);
+    parts.begin(reading(bytes));
+    let objects = manifest.history.as_ref().map(|history| &history.objects);
+    for part in manifest.parts.iter().filter(|part| !part.is_checked) {
+        let unpacked = check_part(parts, (part, manifest.format, manifest.kind), room).await?;
+        for object in unpacked.lists.iter().flat_map(|(_, list)| &list.objects) {
+            let found = objects.and_then(|objects| objects.get(&object.name));
+            if !found.is_some_and(|part| part.is_some() || object.remote_end.is_some()) {
+                return Err(part.damaged(&format!("the backup lacks {}", object.name)));
+            }
+        }
+    }
+    for part in objects.into_iter().flat_map(|it| it.values()).flatten() {
+        parts.read(part, manifest.format, &mut io::sink()).await?;
+    }
+    Ok(())
+}
+
+/// Unpacks an archive, and checks the logs in it.
+pub(crate) async fn check_part(
+    parts: &Parts,
+    (part, format, kind): (&Part, u64, Kind),
+    room: &Path,
+) -> Result<Unpacked, Failure> {
+    let unpacked = unpack_part(parts, part, format, room).await?;
+    // A ledger's file is no log. Its own checksum was checked before it was packed.
+    if kind != Kind::Ledger {
+        check_logs(part, unpacked.directory.path(), None).await?;
+    }
+    Ok(unpacked)
+}
+
+pub(crate) async fn unpack_part(
+    parts: &Parts,
+    part: &Part,
+    format: u64,
+    room: &Path,
+) -> Result<Unpacked, Failure> {
+    let mut file = tempfile::tempfile_in(room)?;
+    Box::pin(parts.read(part, format, &mut file)).await?;
+    file.rewind()?;
+    let (directory, bytes) = (scratch_in(room)?, part.bytes);
+    let unpacking = tokio::task::spawn_blocking(move || -> io::Result<Unpacked> {
+        let mut lists = Vec::new();
+        for path in archive::unpack(BufReader::new(file), bytes, directory.path())? {
+            let list = archive::read_list(&directory.path().join(&path))?;
+            lists.push((path, list));
+        }
+        Ok(Unpacked { directory, lists })
+    });
+    let unpacked = unpacking.await.map_err(io::Error::from)?;
+    unpacked.map_err(|error| match archive::is_damage(&error) {
+        true => part.damaged(&error),
+        false => error.into(),
+    })
+}
+
+/// Checks every batch below `root`. With `restore_to`, it also copies the files there.
+pub(crate) async fn check_logs(
+    part: &Part,
+    root: &Path,
+    restore_to: Option<&Path>,
+) -> Result<(), Failure> {
+    let (root, to) = (root.to_owned(), restore_to.map(Path::to_owned));
+    let read = move || tree::read(&root, &[""], to.as_deref(), &|_| ());
+    let found = tokio::task::spawn_blocking(read).await;
+    match found.map_err(io::Error::from)? {
+        Ok(_) => Ok(()),
+        Err(CopyRefused::Damaged(damage)) => Err(part.damaged(&damage)),
+        Err(refused) => Err(io::Error::other(refused).into()),
+    }
+}
+
+/// Makes a temporary directory that only this user can read.
+pub(crate) fn scratch_in(room: &Path) -> Result<TempDir, Failure> {
+    let mut builder = tempfile::Builder::new();
+    let private = builder.permissions(Permissions::from_mode(0o700));
+    Ok(private.tempdir_in(room)?)
+}
+
+pub(crate) fn reading(bytes: u64) -> String {
+    format!("reading {} of the backup", HumanBytes(bytes))
+}

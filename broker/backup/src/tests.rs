@@ -1,0 +1,269 @@
+//! Writes and reads backups in directories, and fuzzes the parsers of manifests, parts and archives.
+
+use std::fs;
+use std::num::NonZeroUsize;
+use std::path::Path;
+
+use bytes::Bytes;
+use felix_store::Keys;
+use futures_util::stream;
+use proptest::prelude::*;
+use proptest::sample::Index;
+
+use crate::manifest::{CHUNKED_PARTS, Manifest};
+use crate::parts::CHUNK_BYTES;
+use crate::{Backup, Encryption, Failure, Kind, Options, Part, Summary, Writer};
+
+const SECRET: &[u8] = b"a tenant's signing key";
+
+fn archive(files: &[(&str, &[u8])]) -> Vec<u8> {
+    let mut tar = tar::Builder::new(Vec::new());
+    for (path, content) in files {
+        let mut header = tar::Header::new_gnu();
+        header.set_size(content.len() as u64);
+        header.set_mode(0o600);
+        tar.append_data(&mut header, path, *content).unwrap();
+    }
+    tar.into_inner().unwrap()
+}
+
+fn key(directory: &Path, digit: &str) -> Encryption {
+    let file = directory.join(format!("{digit}.key"));
+    fs::write(&file, digit.repeat(64)).unwrap();
+    Encryption {
+        key_file: Some(file),
+    }
+}
+
+async fn begin(to: &Path, options: &Options, content: &[u8]) -> (Writer, Part) {
+    let writer = Writer::begin(to.to_str().unwrap(), Kind::Cluster, options);
+    let writer = writer.await.unwrap();
+    let archive = Bytes::from(archive(&[("file", content)]));
+    let part = writer.add(None, stream::iter([Ok(archive)])).await.unwrap();
+    (writer, part)
+}
+
+async fn write(to: &Path, options: &Options, content: &[u8]) -> String {
+    let (writer, part) = begin(to, options, content).await;
+    let location = writer.location().to_owned();
+    writer.finish(vec![part]).await.unwrap();
+    location
+}
+
+async fn verify(from: &str, encryption: &Encryption) -> Result<(), &'static str> {
+    let backup = Backup::open(from, encryption).await;
+    let verified = backup.map_err(|it| it.code())?.verify().await;
+    verified.map_err(|it| it.code())
+}
+
+fn part(holds: &str, bytes: u64) -> Part {
+    Part {
+        object: "shard-000001.tar".into(),
+        holds: holds.into(),
+        bytes,
+        sha256: "0".repeat(64),
+        is_checked: false,
+    }
+}
+
+#[tokio::test]
+async fn an_encrypted_backup_shows_nothing_and_opens_only_with_its_key() {
+    let home = tempfile::tempdir().unwrap();
+    let (encryption, to) = (key(home.path(), "1"), home.path().join("backup"));
+    let options = Options {
+        encryption: encryption.clone(),
+        keep: None,
+    };
+    let location = write(&to, &options, SECRET).await;
+    for file in fs::read_dir(&to).unwrap() {
+        let stored = fs::read(file.unwrap().path()).unwrap();
+        assert!(!stored.windows(SECRET.len()).any(|it| it == SECRET));
+    }
+    assert_eq!(verify(&location, &encryption).await, Ok(()));
+    for wrong in [key(home.path(), "2"), Encryption::default()] {
+        assert_eq!(verify(&location, &wrong).await, Err("wrong_key"));
+    }
+}
+
+#[tokio::test]
+async fn a_backup_without_encryption_cannot_pass_for_an_encrypted_one() {
+    let home = tempfile::tempdir().unwrap();
+    let location = write(&home.path().join("backup"), &Options::default(), SECRET).await;
+    let verified = verify(&location, &key(home.path(), "1")).await;
+    assert_eq!(verified, Err("invalid_request"));
+}
+
+#[tokio::test]
+async fn a_large_part_is_stored_in_chunks_and_a_missing_one_is_noticed() {
+    let home = tempfile::tempdir().unwrap();
+    let location = write(home.path(), &Options::default(), &vec![7; CHUNK_BYTES]).await;
+    fs::remove_file(home.path().join("ledger.tar.000001")).unwrap();
+    let verified = verify(&location, &Encryption::default()).await;
+    assert_eq!(verified, Err("damaged_backup"));
+}
+
+#[tokio::test]
+async fn a_new_backup_takes_over_the_location_of_an_unfinished_one() {
+    let (home, options) = (tempfile::tempdir().unwrap(), Options::default());
+    let (interrupted, part) = begin(home.path(), &options, SECRET).await;
+    let (second, _) = begin(home.path(), &options, SECRET).await;
+    let finished = interrupted.finish(vec![part]).await;
+    assert!(
+        matches!(finished, Err(Failure::NotEmpty(_))),
+        "{finished:?}"
+    );
+    drop(second);
+    let location = write(home.path(), &options, SECRET).await;
+    assert_eq!(verify(&location, &Encryption::default()).await, Ok(()));
+}
+
+#[tokio::test]
+async fn a_data_directory_is_not_mistaken_for_an_unfinished_backup() {
+    let home = tempfile::tempdir().unwrap();
+    let file = home.path().join("broker/identity.json");
+    fs::create_dir(home.path().join("broker")).unwrap();
+    fs::write(&file, "{}").unwrap();
+    let begun = Writer::begin(
+        home.path().to_str().unwrap(),
+        Kind::Node,
+        &Options::default(),
+    )
+    .await;
+    assert!(matches!(begun, Err(Failure::NotEmpty(_))) && file.exists());
+}
+
+#[tokio::test]
+async fn old_backups_go_only_after_a_newer_one_is_verified() {
+    let home = tempfile::tempdir().unwrap();
+    let older = [
+        "by-hand",
+        "felix-2001-01-01T00-00-00.000Z",
+        "felix-2002-01-01T00-00-00.000Z",
+    ];
+    for name in older {
+        write(&home.path().join(name), &Options::default(), SECRET).await;
+    }
+    let options = Options {
+        keep: NonZeroUsize::new(2),
+        ..Options::default()
+    };
+    let complete = async || {
+        let found = crate::list(home.path().to_str().unwrap()).await.unwrap();
+        let complete = found.into_iter().filter(|it| it.summary.is_ok());
+        Vec::from_iter(complete.map(|it| it.location))
+    };
+    let before = complete().await;
+    let (writer, part) = begin(home.path(), &options, SECRET).await;
+    fs::write(Path::new(writer.location()).join("ledger.tar"), "damaged").unwrap();
+    let finished = writer.finish(vec![part]).await;
+    assert!(
+        matches!(finished, Err(Failure::CheckFailed(_))),
+        "{finished:?}"
+    );
+    assert_eq!(complete().await, before);
+
+    let newest = write(home.path(), &options, SECRET).await;
+    assert_eq!(
+        complete().await,
+        [before[0].clone(), before[2].clone(), newest]
+    );
+    assert!(!home.path().join(older[1]).exists());
+}
+
+#[test]
+fn shares_are_of_similar_size_and_the_first_has_the_ledger() {
+    let parts = [
+        part("stream:t/ns/a/0", 40),
+        part("stream:t/ns/a/1", 100),
+        part("cache:t/ns/b/0", 50),
+        part("ledger", 1),
+    ];
+    let (shared_out, holders) = crate::restore::share_out(&parts, 2);
+    let sizes = shared_out.iter().map(|(part, share)| (part.bytes, *share));
+    assert_eq!(Vec::from_iter(sizes), [(100, 1), (50, 2), (40, 2), (1, 1)]);
+    assert_eq!(Vec::from_iter(holders.into_values()), [vec![2, 1], vec![2]]);
+}
+
+#[test]
+fn an_archive_with_an_endless_name_or_a_link_is_refused() {
+    let mut link = tar::Builder::new(Vec::new());
+    let mut header = tar::Header::new_gnu();
+    header.set_entry_type(tar::EntryType::Symlink);
+    header.set_size(0);
+    link.append_link(&mut header, "link", "elsewhere").unwrap();
+    let name = "a".repeat(2 << 20);
+    for (bad, why) in [
+        (link.into_inner().unwrap(), "a link"),
+        (archive(&[(&name, b"")]), "too long"),
+    ] {
+        let into = tempfile::tempdir().unwrap();
+        let refused = crate::archive::unpack(bad.as_slice(), bad.len() as u64, into.path());
+        let refused = refused.unwrap_err().to_string();
+        assert!(refused.contains(why), "{refused}");
+    }
+}
+
+/// Overwrites bytes, and cuts the end off.
+fn damage(mut bytes: Vec<u8>, changes: &[(Index, u8)], cut: Option<Index>) -> Vec<u8> {
+    for (at, byte) in changes {
+        *at.get_mut(&mut bytes) = *byte;
+    }
+    bytes.truncate(cut.map_or(usize::MAX, |at| at.index(bytes.len())));
+    bytes
+}
+
+fn changes() -> impl Strategy<Value = Vec<(Index, u8)>> {
+    let byte = prop_oneof![any::<u8>(), b'0'..=b'9', Just(b'.'), Just(b'/')];
+    prop::collection::vec((any::<Index>(), byte), 0..6)
+}
+
+proptest! {
+    #[test]
+    fn a_damaged_manifest_is_refused_or_lists_the_same_parts(
+        changes in changes(), cut: Option<Index>, is_encrypted: bool,
+    ) {
+        let keys = if is_encrypted { Keys::parse(&"1".repeat(64)).unwrap() } else { Keys::default() };
+        let mut manifest = Manifest {
+            format: CHUNKED_PARTS,
+            began_at_ms: 1,
+            kind: Kind::Cluster,
+            parts: vec![part("stream:t/ns/a/0", 40), part("ledger", 1)],
+            history: None,
+            sha256: String::new(),
+        };
+        manifest.sha256 = manifest.checksum();
+        let text = damage(manifest.encode(&keys).unwrap(), &changes, cut);
+        drop(Summary::decode(&text));
+        if let Ok(found) = Manifest::decode(&text, &keys) {
+            prop_assert_eq!(found.checksum(), manifest.sha256);
+        }
+    }
+
+    #[test]
+    fn a_damaged_chunk_never_decrypts_to_other_bytes(changes in changes(), cut: Option<Index>) {
+        let keys = Keys::parse(&"1".repeat(64)).unwrap();
+        let chunk = damage(keys.seal("ledger.tar", SECRET).unwrap().to_vec(), &changes, cut);
+        if let Ok(found) = crate::parts::unseal(&keys, "ledger.tar", chunk.into()) {
+            prop_assert_eq!(&*found, SECRET);
+        }
+    }
+
+    #[test]
+    fn a_damaged_archive_writes_nothing_outside_its_directory(changes in changes(), cut: Option<Index>) {
+        let list = br#"{"start":0,"objects":[{"name":"a.piece","remote_end":7}]}"#;
+        let long = format!("streams/{}/backup-history.json", "n".repeat(120));
+        let mut bytes = archive(&[("streams/a/start", b"start"), (&long, list)]);
+        // Most changes would fail at a header's checksum, so repair the first.
+        let (first, rest) = changes.split_at(changes.len() / 2);
+        let mut header = tar::Header::from_byte_slice(&damage(bytes[..512].to_vec(), first, None)).clone();
+        header.set_cksum();
+        bytes[..512].copy_from_slice(header.as_bytes());
+        let (bytes, home) = (damage(bytes, rest, cut), tempfile::tempdir().unwrap());
+        let into = home.path().join("into");
+        fs::create_dir(&into).unwrap();
+        for list in crate::archive::unpack(bytes.as_slice(), bytes.len() as u64, &into).unwrap_or_default() {
+            drop(crate::archive::read_list(&into.join(list)));
+        }
+        prop_assert_eq!(fs::read_dir(home.path()).unwrap().count(), 1);
+    }
+}

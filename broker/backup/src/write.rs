@@ -1,0 +1,264 @@
+//! Writes a backup: claims its location, stores its parts, reads them back, and then writes the manifest.
+
+use std::io::{self, Read as _};
+use std::num::NonZeroUsize;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use bytes::Bytes;
+use futures_util::{Stream, stream};
+use tempfile::TempDir;
+
+use crate::Failure;
+use crate::location::{self, Options, SCRATCH, UNFINISHED};
+use crate::manifest::{
+    CHUNKED_PARTS, History, Kind, MANIFEST, Manifest, Part, Source, Summary, WHOLE_PARTS,
+};
+use crate::parts::{CHUNK_BYTES, Parts};
+use crate::read::check_part;
+
+/// A backup that is being written.
+#[derive(Debug)]
+pub struct Writer {
+    pub(crate) parts: Parts,
+    kind: Kind,
+    location: String,
+    /// With `--keep`: the location that was given, the backup's name below it, and the number to keep.
+    series: Option<(String, String, NonZeroUsize)>,
+    id: String,
+    began_at_ms: u64,
+    next_part: AtomicUsize,
+    history: Option<History>,
+    needs_new_format: bool,
+}
+
+impl Writer {
+    /// Claims an empty location, or one with an unfinished backup.
+    ///
+    /// # Errors
+    /// The location holds something else, or the store or the key file cannot be used.
+    pub async fn begin(to: &str, kind: Kind, options: &Options) -> Result<Self, Failure> {
+        let (to, keys) = (location::absolute(to)?, options.encryption.keys()?);
+        let began_at_ms = felix_process::unix_ms();
+        let name = location::dated_name(began_at_ms);
+        let location = match options.keep {
+            Some(_) => location::below(&to, &name),
+            None => to.clone(),
+        };
+        let (store, id) = (location::create(&location)?, felix_store::random_id()?);
+        location::claim(&store, &location, &id).await?;
+        Ok(Self {
+            needs_new_format: kind != Kind::Cluster || keys.current().is_some(),
+            parts: Parts::new(store, keys),
+            kind,
+            location,
+            series: options.keep.map(|keep| (to, name, keep)),
+            id,
+            began_at_ms,
+            next_part: AtomicUsize::new(0),
+            history: None,
+        })
+    }
+
+    /// Where the backup is written.
+    #[must_use]
+    pub fn location(&self) -> &str {
+        &self.location
+    }
+
+    /// Makes a private temporary directory. It is on the backup's disk if the backup is a directory that is not
+    /// encrypted, because that disk is the most likely to have room.
+    ///
+    /// # Errors
+    /// The directory cannot be made.
+    pub fn scratch(&self) -> Result<TempDir, Failure> {
+        let own = location::directory(&self.location);
+        match own.filter(|_| self.parts.keys.current().is_none()) {
+            Some(root) => {
+                std::fs::create_dir_all(root.join(SCRATCH))?;
+                crate::read::scratch_in(&root.join(SCRATCH))
+            }
+            None => crate::read::scratch_in(&std::env::temp_dir()),
+        }
+    }
+
+    /// Makes older releases refuse this backup, because its logs may hold records that they do not understand.
+    pub const fn refuse_older_releases(&mut self) {
+        self.needs_new_format = true;
+    }
+
+    /// Deletes the parts written so far, and names the phase that follows.
+    ///
+    /// # Errors
+    /// The store fails, or another backup has taken the location.
+    pub async fn restart(&mut self, phase: String) -> Result<(), Failure> {
+        self.check_claim().await?;
+        self.history = None;
+        self.parts.begin(phase);
+        location::clear(&self.parts.store, &self.location).await
+    }
+
+    /// Stores the archive of a shard, which is named `RESOURCE/SHARD`, or without a name that of the ledger.
+    ///
+    /// # Errors
+    /// The store or the source fails.
+    pub async fn add(
+        &self,
+        shard: Option<String>,
+        archive: impl Stream<Item = Result<Bytes, Failure>>,
+    ) -> Result<Part, Failure> {
+        let names = match shard {
+            Some(shard) => (format!("shard-{:06}.tar", self.next_number()), shard),
+            None => ("ledger.tar".to_owned(), "ledger".to_owned()),
+        };
+        self.write(names, archive).await
+    }
+
+    /// Stores the contents of a local directory as one archive.
+    ///
+    /// # Errors
+    /// The store fails, or a file cannot be read.
+    pub async fn add_directory(&self, directory: &Path) -> Result<Part, Failure> {
+        self.parts.begin("writing the backup".into());
+        let ((mut reader, writer), directory) = (io::pipe()?, PathBuf::from(directory));
+        let packing = tokio::task::spawn_blocking(move || {
+            let mut tar = tar::Builder::new(writer);
+            tar.append_dir_all(".", directory)?;
+            tar.finish()
+        });
+        // The pipe closes with this stream, which ends the packing if the store fails.
+        let chunks = stream::iter(std::iter::from_fn(move || {
+            let mut chunk = Vec::new();
+            match reader.by_ref().take(1 << 20).read_to_end(&mut chunk) {
+                Ok(0) => None,
+                Ok(_) => Some(Ok(Bytes::from(chunk))),
+                Err(error) => Some(Err(Failure::Io(error))),
+            }
+        }));
+        let names = ("files.tar".to_owned(), "the files".to_owned());
+        let part = self.write(names, chunks).await?;
+        packing.await.map_err(io::Error::from)??;
+        Ok(part)
+    }
+
+    pub(crate) async fn write(
+        &self,
+        names: (String, String),
+        source: impl Stream<Item = Result<Bytes, Failure>>,
+    ) -> Result<Part, Failure> {
+        // A backup holds every tenant's keys, so only this user may read its files.
+        rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
+        Box::pin(self.parts.write(names, source)).await
+    }
+
+    pub(crate) fn next_number(&self) -> usize {
+        self.next_part.fetch_add(1, Ordering::Relaxed)
+    }
+
+    /// Reads the archives back, and copies the objects that their logs need from the store for history. Call it while
+    /// the brokers still hold their logs. With `leave_out`, pieces that no copied log overlaps stay in that store.
+    ///
+    /// # Errors
+    /// [`Failure::StartOver`] if an object is gone.
+    pub async fn add_history(
+        &mut self,
+        archives: &mut [Part],
+        source: Source,
+        leave_out: bool,
+    ) -> Result<(), Failure> {
+        self.parts.begin("checking the shards".into());
+        let (scratch, mut needed) = (self.scratch()?, Vec::new());
+        for part in archives {
+            let lists = check_part(
+                &self.parts,
+                (part, CHUNKED_PARTS, self.kind),
+                scratch.path(),
+            );
+            let lists = lists.await.map_err(check_failed)?.lists;
+            needed.extend(lists.into_iter().flat_map(|(_, list)| list.objects));
+            part.is_checked = true;
+        }
+        self.history = Some(self.copy_history(source, needed, leave_out).await?);
+        Ok(())
+    }
+
+    /// The store whose history the backup has.
+    #[must_use]
+    pub fn history_source(&self) -> Option<&Source> {
+        self.history.as_ref().map(|history| &history.source)
+    }
+
+    /// Reads the parts back as a restore would, and writes the manifest. Only then does it delete older backups.
+    ///
+    /// # Errors
+    /// [`Failure::CheckFailed`] if the backup does not read back, or the store fails.
+    pub async fn finish(mut self, parts: Vec<Part>) -> Result<Summary, Failure> {
+        let is_new = self.needs_new_format
+            || self.history.is_some()
+            || parts.iter().any(|part| part.bytes > CHUNK_BYTES as u64);
+        let mut manifest = Manifest {
+            format: if is_new { CHUNKED_PARTS } else { WHOLE_PARTS },
+            began_at_ms: self.began_at_ms,
+            kind: self.kind,
+            parts,
+            history: self.history.take(),
+            sha256: String::new(),
+        };
+        manifest.sha256 = manifest.checksum();
+        let scratch = self.scratch()?;
+        let checked = crate::read::verify(&self.parts, &manifest, scratch.path()).await;
+        checked.map_err(check_failed)?;
+        drop(scratch);
+        self.check_claim().await?;
+        let (store, keys) = (&self.parts.store, &self.parts.keys);
+        store.put(MANIFEST, manifest.encode(keys)?.into()).await?;
+        let written = crate::read::manifest(&self.parts).await;
+        let summary = written.map_err(check_failed)?.summary(keys.current());
+        self.release().await?;
+        if let Some((parent, name, keep)) = &self.series {
+            let names = (parent.as_str(), name.as_str());
+            let pruned = location::prune(names, self.kind, *keep).await;
+            pruned.inspect_err(|_| {
+                eprintln!("{} is complete, but older backups remain", self.location);
+            })?;
+        }
+        Ok(summary)
+    }
+
+    /// Fails if another backup has claimed the location, because that backup deletes this one's parts.
+    ///
+    /// # Errors
+    /// [`Failure::NotEmpty`], or the store fails.
+    pub async fn check_claim(&self) -> Result<(), Failure> {
+        let mark = location::find(&self.parts.store, UNFINISHED).await?;
+        if mark.as_deref() == Some(self.id.as_bytes()) {
+            return Ok(());
+        }
+        Err(Failure::NotEmpty(format!(
+            "another backup has taken {}; run one at a time",
+            self.location
+        )))
+    }
+
+    /// Removes the mark of an unfinished backup. [`Self::finish`] calls this, so only a caller that writes its own
+    /// manifest needs to.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub async fn release(&self) -> Result<(), Failure> {
+        self.parts.end();
+        if let Some(root) = location::directory(&self.location) {
+            // Most backups have no such directory.
+            let _ = std::fs::remove_dir(root.join(SCRATCH));
+        }
+        Ok(self.parts.store.delete(UNFINISHED).await?)
+    }
+}
+
+fn check_failed(failure: Failure) -> Failure {
+    if let Failure::Damaged(why) = failure {
+        Failure::CheckFailed(why)
+    } else {
+        Failure::CheckFailed(failure.to_string())
+    }
+}

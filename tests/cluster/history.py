@@ -1,0 +1,183 @@
+#!/usr/bin/env python3
+"""Gives three brokers far more than their disks hold, and reads it all back, while brokers are killed and the store fails.
+
+As root, with curl and SeaweedFS's weed.
+"""
+
+import argparse
+import contextlib
+import ctypes
+import itertools
+import json
+import os
+import random
+import shutil
+import subprocess
+import sys
+import tempfile
+import threading
+import time
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import confluent_kafka as kafka
+from brokers import PATIENCE_SECONDS, Cluster, until
+
+sys.path.append(str(Path(__file__).resolve().parents[1] / "operations"))
+from store_proxy import BUCKET, Proxy, faulty_store  # noqa: E402
+
+CLONE_NEWNS = 0x20000
+STREAM, SHARDS, RECORD_BYTES = "events", 3, 50_000
+FILLER = random.Random(1).randbytes(RECORD_BYTES).hex().encode()
+
+
+def record(shard: int, number: int) -> bytes:
+    start = (number * 7919 + shard) % RECORD_BYTES
+    return b"%d %d %s" % (shard, number, FILLER[start : start + RECORD_BYTES])
+
+
+class Checker:
+    """Expects each shard's records in order, without gaps or repeats."""
+
+    def __init__(self, each: int) -> None:
+        self.each, self.seen = each, [0] * SHARDS
+
+    def check(self, value: bytes) -> None:
+        shard = int(value[:1])
+        assert value == record(shard, self.seen[shard]), f"expected record {self.seen[shard]}, got {value[:20]!r}"
+        self.seen[shard] += 1
+
+    def left(self) -> int:
+        return self.each * SHARDS - sum(self.seen)
+
+
+def use_store(cluster: Cluster, store: Proxy, disk_mib: int) -> None:
+    """Restarts the brokers on small disks, with the store's settings and an encryption key."""
+    (cluster.home / "keys").write_text(os.urandom(32).hex())
+    cluster.environment |= store.environment | {"FELIX_HISTORY_KEY_FILE": str(cluster.home / "keys")}
+    for name, node in cluster.nodes.items():
+        with cluster.fault("stop", name):
+            data, aside = Path(node["data_dir"]), cluster.home / f"{name}.before"
+            data.rename(aside)
+            data.mkdir()
+            subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={disk_mib}m", "tmpfs", data], check=True)
+            cluster.cleanup.callback(subprocess.run, ["umount", "--lazy", data], check=True)
+            shutil.copytree(aside, data, dirs_exist_ok=True)
+    cluster.run("history", "set", f"s3://{BUCKET}/history")
+
+
+@contextlib.contextmanager
+def faults(cluster: Cluster, store: Proxy) -> Iterator[None]:
+    """A tenth of the store's requests fail. In turn, a broker is killed, and the store fails altogether."""
+    done = threading.Event()
+
+    def inject() -> None:
+        outages = itertools.cycle([("throttle",), ("hang",), ("lose", "late"), ("refuse", "break")])
+        for name in itertools.cycle(random.sample(list(cluster.nodes), len(cluster.nodes))):
+            with store.failing(share=0.1):
+                done.wait(random.uniform(1, 5))
+                with cluster.fault("kill", name):
+                    done.wait(random.uniform(0, 8))
+                done.wait(10)
+            with store.failing(*next(outages)):
+                if done.wait(random.uniform(2, 15)):
+                    return
+
+    with ThreadPoolExecutor() as threads:
+        injecting = threads.submit(inject)
+        try:
+            yield
+        finally:
+            done.set()
+        injecting.result()
+
+
+def publish(cluster: Cluster, each: int) -> None:
+    """While the disks are full, the producer is refused and tries again."""
+    settings = {"enable.idempotence": True, "message.timeout.ms": 0, "queue.buffering.max.kbytes": 32 << 10}
+    producer = kafka.Producer({"bootstrap.servers": cluster.ready["kafka_bootstrap"], "log_level": 2} | settings)
+    records, outcomes = itertools.product(range(each), range(SHARDS)), []
+
+    def unacknowledged() -> int:
+        for number, shard in itertools.islice(records, 500 - len(producer)):
+            producer.produce(STREAM, record(shard, number), partition=shard, on_delivery=lambda error, _: outcomes.append(error))
+        producer.flush(0.2)
+        assert not any(outcomes), next(filter(None, outcomes))
+        return each * SHARDS - len(outcomes)
+
+    until(unacknowledged, "acknowledgements")
+
+
+def read_through_kafka(cluster: Cluster, each: int) -> None:
+    settings = {"group.id": "unused", "enable.auto.commit": False, "auto.offset.reset": "error", "log_level": 2}
+    checker, last = Checker(each), time.monotonic()
+    with contextlib.closing(kafka.Consumer({"bootstrap.servers": cluster.ready["kafka_bootstrap"]} | settings)) as consumer:
+        consumer.assign([kafka.TopicPartition(STREAM, shard, 0) for shard in range(SHARDS)])
+        while checker.left():
+            assert time.monotonic() < last + PATIENCE_SECONDS, f"the consumer is stuck at {checker.seen}"
+            for message in consumer.consume(500, 0.2):
+                assert not message.error(), message.error()
+                checker.check(message.value())
+                last = time.monotonic()
+
+
+def read_natively(cluster: Cluster, each: int) -> None:
+    checker, command = Checker(each), [cluster.felixctl, "sub", STREAM, "--from", "earliest", "--timeout", "60s"]
+    with ThreadPoolExecutor() as threads, subprocess.Popen(command, env=cluster.environment, stdout=subprocess.PIPE) as reader:
+
+        def check_all() -> None:
+            for line in itertools.islice(reader.stdout, checker.left()):
+                checker.check(line[:-1])
+
+        checking = threads.submit(check_all)
+        try:
+            until(lambda: not checking.done() and checker.left(), "the subscriber")
+        finally:
+            reader.kill()
+        checking.result()
+    assert not checker.left(), f"the subscriber ended at {checker.seen}"
+
+
+def test_every_record_reads_back_from_a_faulty_store(cluster: Cluster, store: Proxy, megabytes: int) -> None:
+    each = megabytes * 1_000_000 // RECORD_BYTES // SHARDS
+    # The local retention is six hours, so only the low disk makes records leave it.
+    cluster.run("stream", "create", STREAM, "--shards", str(SHARDS), "--history")
+    for step in (publish, read_natively, read_through_kafka):
+        began = time.monotonic()
+        with faults(cluster, store):
+            step(cluster, each)
+        print(f"{step.__name__}: {time.monotonic() - began:.0f} s", flush=True)
+    cluster.run("history", "verify", STREAM)
+    shards = json.loads(cluster.run("history", "status", STREAM, "--json"))["items"]
+    assert all(shard["start"] == 0 < shard["local_start"] and not shard["damaged"] for shard in shards), shards
+    assert any(request.fault for request in store.requests)
+    assert not [log.name for log in cluster.home.glob("*.log") if "panicked" in log.read_text()]
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("programs", type=Path)
+    parser.add_argument("--megabytes", type=int, default=5000)
+    parser.add_argument("--disk-mib", type=int, default=256)
+    options = parser.parse_args()
+    if ctypes.CDLL(None).unshare(CLONE_NEWNS) != 0:
+        print("SKIPPED: small disks need a mount namespace")
+        sys.exit(77)
+    subprocess.run(["mount", "--make-rprivate", "/"], check=True)
+    with contextlib.ExitStack() as cleanup:
+        home = Path(cleanup.enter_context(tempfile.TemporaryDirectory()))
+        cluster = Cluster(options.programs.resolve(), home, cleanup)
+        store = cleanup.enter_context(faulty_store(home))
+        try:
+            use_store(cluster, store, options.disk_mib)
+            test_every_record_reads_back_from_a_faulty_store(cluster, store, options.megabytes)
+        except BaseException:
+            for log in sorted(home.glob("*.log")):
+                print(f"--- {log.name}", *(line[:300] for line in log.read_text().splitlines()[-25:]), sep="\n")
+            raise
+    print("1 passed, 0 failed")
+
+
+if __name__ == "__main__":
+    main()

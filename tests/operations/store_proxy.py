@@ -1,0 +1,185 @@
+"""SeaweedFS on loopback, behind a proxy that is as slow as a distant store and fails on demand."""
+
+import contextlib
+import http.client
+import http.server
+import random
+import shutil
+import socket
+import subprocess
+import threading
+import time
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+
+BUCKET = "felix"
+KEYS = {"AWS_ACCESS_KEY_ID": "felix", "AWS_SECRET_ACCESS_KEY": "only-for-this-test"}
+CURL = ["curl", "-sf", "--noproxy", "*", "--aws-sigv4", "aws:amz:us-east-1:s3", "--user", ":".join(KEYS.values())]
+CURL += ["--header", "x-amz-content-sha256: UNSIGNED-PAYLOAD"]
+# Each request waits this long, and then moves this many bytes a second.
+DELAY, DOWN, UP = 0.030, 90e6, 45e6
+CHUNK = 256 << 10
+FAULTS = ["refuse", "throttle", "hang", "lose", "break", "late"]
+
+
+def free_port() -> int:
+    """A port below those of outgoing connections. SeaweedFS also uses the one 10,000 above it."""
+    while True:
+        port = random.randrange(10_000, 20_000)
+        with contextlib.suppress(OSError), socket.socket() as low, socket.socket() as high:
+            low.bind(("127.0.0.1", port))
+            high.bind(("127.0.0.1", port + 10_000))
+            return port
+
+
+@contextlib.contextmanager
+def seaweedfs(scratch: Path) -> Iterator[int]:
+    """Runs a store with one bucket, and yields its port."""
+    data = scratch / "seaweedfs"
+    data.mkdir()
+    ports: set[int] = set()
+    while len(ports) < 4:
+        ports.add(free_port())
+    servers = dict(zip(["s3", "master", "volume", "filer"], ports, strict=True))
+    options = [f"-dir={data}", "-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-master.telemetry=false", "-s3"]
+    options += ["-volume.max=1000", "-master.volumeSizeLimitMB=1024", "-s3.port.iceberg=0"]
+    options += [f"-{name}.port={port}" for name, port in servers.items()]
+    with open(scratch / "seaweedfs.out", "w") as log:
+        server = subprocess.Popen([shutil.which("weed") or "weed", "server", *options], env=KEYS, stdout=log, stderr=log)
+    try:
+        deadline, bucket = time.monotonic() + 120, f"http://127.0.0.1:{servers['s3']}/{BUCKET}"
+        # For its first 15 s, the store lets large objects wait.
+        (data / "probe").write_bytes(bytes(20 << 20))
+        for request in (["-X", "PUT", bucket], ["-T", data / "probe", f"{bucket}/probe"], ["-X", "DELETE", f"{bucket}/probe"]):
+            while subprocess.run([*CURL, "--max-time", "2", *request]).returncode:
+                assert server.poll() is None and time.monotonic() < deadline, (scratch / "seaweedfs.out").read_text()
+                time.sleep(0.2)
+        yield servers["s3"]
+    finally:
+        server.kill()
+        server.wait()
+
+
+@dataclass(frozen=True)
+class Request:
+    method: str
+    path: str
+    range: str
+    fault: str
+
+
+class Proxy(http.server.ThreadingHTTPServer):
+    """Forwards requests unchanged, so that their signatures hold."""
+
+    request_queue_size = 1024
+
+    def __init__(self, upstream: int, address: str) -> None:
+        super().__init__((address, 0), Handler)
+        self.upstream, self.endpoint = upstream, f"http://{address}:{self.server_port}"
+        self.environment = KEYS | {"AWS_ENDPOINT": self.endpoint, "AWS_ALLOW_HTTP": "true"}
+        self.requests: list[Request] = []
+        # The faults, the share of requests that meet one, and an event that ends the hangs.
+        self.trouble = ([""], 0.0, threading.Event())
+
+    def server_bind(self) -> None:
+        # The base class would look up the host's name.
+        self.socket.bind(self.server_address)
+        self.server_port = self.socket.getsockname()[1]
+
+    @contextlib.contextmanager
+    def failing(self, *faults: str, share: float = 1.0) -> Iterator[None]:
+        """While the block runs, this share of the requests meets one of the faults, by default any.
+
+        refuse: 500. throttle: 503 SlowDown. hang: no answer. lose: the store acts, but its answer is lost.
+        break: the answer stops half way. late: the connection closes, and the store acts when the block ends.
+        """
+        assert set(faults) <= set(FAULTS), faults
+        before, over = self.trouble, threading.Event()
+        self.trouble = (list(faults) or FAULTS, share, over)
+        try:
+            yield
+        finally:
+            self.trouble = before
+            over.set()
+
+
+class Handler(http.server.BaseHTTPRequestHandler):
+    protocol_version = "HTTP/1.1"
+    disable_nagle_algorithm = True
+    server: Proxy
+
+    def handle(self) -> None:
+        with contextlib.suppress(OSError, http.client.HTTPException):
+            super().handle()
+
+    def forward(self) -> None:
+        began = time.monotonic()
+        faults, share, over = self.server.trouble
+        fault = random.choice(faults) if random.random() < share else ""
+        self.server.requests.append(Request(self.command, self.path, self.headers.get("Range", ""), fault))
+        length = int(self.headers.get("Content-Length", 0))
+        body = self.rfile.read(length)
+        self.close_connection |= fault in ("hang", "lose", "break", "late") or len(body) < length
+        if len(body) < length:
+            return
+        sleep_until(began + DELAY + length / UP)
+        if fault in ("refuse", "throttle"):
+            return self.refuse(*((500, "InternalError") if fault == "refuse" else (503, "SlowDown")))
+        if fault == "hang":
+            over.wait()
+            return
+        if fault == "late":
+            self.connection.shutdown(socket.SHUT_RDWR)
+            over.wait()
+        with contextlib.closing(http.client.HTTPConnection("127.0.0.1", self.server.upstream)) as store:
+            store.putrequest(self.command, self.path, skip_host=True, skip_accept_encoding=True)
+            for name, value in self.headers.items():
+                store.putheader(name, value)
+            # The store may refuse a request before it has read the body.
+            with contextlib.suppress(ConnectionError):
+                store.endheaders(body)
+            answer = store.getresponse()
+            if fault not in ("lose", "late"):
+                self.relay(answer, 0.5 if fault == "break" else 1.0)
+
+    do_GET = do_PUT = do_POST = do_HEAD = do_DELETE = forward
+
+    def relay(self, answer: http.client.HTTPResponse, share: float) -> None:
+        whole = answer.read() if answer.length is None else None
+        length = len(whole) if whole is not None else answer.length or 0
+        self.send_response_only(answer.status)
+        for name, value in answer.getheaders():
+            if name.lower() not in ("connection", "transfer-encoding"):
+                self.send_header(name, value)
+        if whole is not None:
+            self.send_header("Content-Length", str(length))
+        self.end_headers()
+        began, end = time.monotonic(), int(length * share)
+        for sent in range(0, end, CHUNK):
+            size = min(CHUNK, end - sent)
+            chunk = answer.read(size) if whole is None else whole[sent : sent + size]
+            sleep_until(began + (sent + size) / DOWN)
+            self.wfile.write(chunk)
+
+    def refuse(self, status: int, code: str) -> None:
+        body = f"<Error><Code>{code}</Code></Error>".encode()
+        self.send_response_only(status)
+        self.send_header("Content-Length", str(len(body)))
+        self.end_headers()
+        self.wfile.write(b"" if self.command == "HEAD" else body)
+
+
+def sleep_until(moment: float) -> None:
+    time.sleep(max(0.0, moment - time.monotonic()))
+
+
+@contextlib.contextmanager
+def faulty_store(scratch: Path, address: str = "127.0.0.1") -> Iterator[Proxy]:
+    """Runs SeaweedFS and the proxy. A program reaches s3://felix/ with the proxy's `environment`."""
+    with seaweedfs(scratch) as port, Proxy(port, address) as proxy:
+        threading.Thread(target=proxy.serve_forever, daemon=True).start()
+        try:
+            yield proxy
+        finally:
+            proxy.shutdown()
