@@ -33,6 +33,8 @@ ID is a transactional id, which belongs to the tenant and to no namespace. It ma
 Kafka Streams, Flink and Connect add to the name that you configure, so grant a prefix, as in `transaction:T/billing-*`.
 A transaction also needs the usual rights on everything that it writes or acknowledges.
 
+The actions that begin with `kafka.` are the operations of [Kafka's ACLs](kafka-api.md#acls). A Kafka group is named like an ID.
+
 | action | objects | allows | also allowed by | built-in roles |
 |---|---|---|---|---|
 """
