@@ -12,7 +12,6 @@ import json
 import os
 import signal
 import struct
-import urllib.error
 
 import cluster
 import harness
@@ -275,8 +274,8 @@ def a_listener_gets_tokens_only_once_for_each_proof(nodes) -> None:
     def status(final: str) -> int:
         try:
             node.request("POST", "/v1/scram/login", first | {"client_final": final})
-        except urllib.error.HTTPError as error:
-            return error.code
+        except AssertionError as error:
+            return error.__cause__.code
         return 200
 
     challenge = node.request("POST", "/v1/scram/challenge", first)["server_first"]
