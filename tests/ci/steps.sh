@@ -114,6 +114,7 @@ step long-delayed       long  first    60 programs "$bin/felix-e2e" delayed
 step long-cluster-faults long first   240 'programs cluster identity chromium' "$cache/cluster-venv/bin/python" tests/cluster/faults.py "$bin" --faults 300
 step long-bank          long  first   240 'programs cluster' "$cache/cluster-venv/bin/python" tests/cluster/bank.py "$bin" --faults 300
 step long-system        long  first   480 'programs cluster kafka' "$cache/cluster-venv/bin/python" -m pytest tests/system -m long -s
+step long-history       long  first   120 'programs cluster seaweedfs' "$cache/cluster-venv/bin/python" tests/cluster/history.py "$bin"
 step long-overload      long  first    30 'programs cluster' python3 tests/cluster/overload.py "$bin"
 step long-moves         long  first    60 'programs cluster identity chromium faketime' "$cache/cluster-venv/bin/python" tests/cluster/moves.py "$bin"
 step long-gateway-moves long  first    30 'programs python' env FELIX_TEST_MOVES=1 "$python" tests/conformance/gateway.py "$bin"

@@ -136,7 +136,7 @@ impl PieceBuilder {
             self.close_block()?;
         }
         let position = self.bytes.len() as u64;
-        let open = self.open.get_or_insert_with(|| Block {
+        let open = self.open.get_or_insert(Block {
             number: self.blocks.len() as u32,
             offsets: start..start,
             position: position..position,
