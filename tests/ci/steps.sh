@@ -51,6 +51,7 @@ step kafka-recovery     full  clients  10 'programs kafka' "$kafka_python" tests
 step kafka-migration    full  clients  15 'programs kafka' "$kafka_python" tests/kafka/migration.py "$bin"
 step kafka-differential full  clients  15 'programs kafka' "$kafka_python" tests/kafka/differential.py "$bin"
 step kafka-cluster      full  clients  10 'programs kafka' "$kafka_python" tests/kafka/cluster.py "$bin"
+step kafka-access       full  clients  10 'programs kafka' "$kafka_python" tests/kafka/access.py "$bin"
 step kafka-clients      full  clients  25 'programs python kafka' "$kafka_python" tests/kafka/matrix.py "$bin"
 step kafka-interop      full  clients  10 'programs python kafka' "$python" tests/kafka/interop.py "$bin"
 step kafka-tools        full  clients  20 'programs kafka' "$kafka_python" tests/kafka/java_tools.py "$bin"
@@ -135,6 +136,7 @@ step long-bindings      long  first    90 'programs bindings' "$cache/bindings-v
 step long-kafka-compare long  first    30 'programs kafka' "$kafka_python" tests/kafka/differential.py "$bin" --seeds 500
 step long-kafka-apps    long  first    40 'programs kafka' "$kafka_python" tests/kafka/applications.py "$bin"
 step long-kafka-once    long  first    50 'programs kafka flink spring' "$kafka_python" tests/kafka/exactly_once.py "$bin"
+step long-kafka-access  long  first    20 'programs kafka' "$kafka_python" tests/kafka/access_tools.py "$bin"
 step long-kafka-late    long  first    20 'programs kafka' "$kafka_python" tests/kafka/late_requests.py "$bin"
 step long-pipeline-src  long  first    30 'programs kafka' "$kafka_python" tests/pipeline/sources.py "$bin" --long
 step long-pipeline-cut  long  first    20 'programs kafka' "$kafka_python" tests/pipeline/cutover.py "$bin" --apache

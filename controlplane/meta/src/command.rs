@@ -16,10 +16,6 @@ use crate::record::{
 use crate::template::TemplateRecord;
 
 /// A requested change that is already authorised. [`crate::Catalogue::decide`] turns it into an event.
-#[expect(
-    clippy::large_enum_variant,
-    reason = "few exist at once, and the large session variant is the most common"
-)]
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
     /// Create a tenant without keys.

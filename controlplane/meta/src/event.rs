@@ -30,10 +30,6 @@ pub const ENTRY_VERSION: u16 = 4;
 pub(crate) const STANDALONE_VERSION: u16 = 3;
 
 /// An accepted change. It states the result, not the request, and carries no secret.
-#[expect(
-    clippy::large_enum_variant,
-    reason = "few exist at once, and the large session variant is the most common"
-)]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
 pub enum Event {

@@ -274,7 +274,7 @@ fn consumer_asks(p: &Parts) -> Vec<Ask> {
         .into(),
         PatternHeartbeat {
             pattern: p.text(),
-            heartbeat,
+            heartbeat: Box::new(heartbeat),
         }
         .into(),
     ]

@@ -144,7 +144,11 @@ impl Call {
         let caller = self
             .app
             .caller_of(&self.credentials, &self.path.tenant_id)?;
-        self.must_manage(&caller, kind, body.read().ok().and_then(kafka_operation))?;
+        self.must_manage(
+            &caller,
+            kind,
+            body.read().ok().as_ref().and_then(kafka_operation),
+        )?;
         let tenant = name("tenant_id", &self.path.tenant_id)?;
         let (namespace, own) = (name("namespace", &self.path.namespace)?, &self.path.name);
         let command = match kind {
@@ -311,13 +315,13 @@ impl Kind {
 }
 
 /// The Kafka operation that allows a whole patch, if there is one.
-fn kafka_operation(patch: StreamPatch) -> Option<Action> {
+fn kafka_operation(patch: &StreamPatch) -> Option<Action> {
     let growth = StreamPatch {
         grow_shards_to: patch.grow_shards_to,
         ..StreamPatch::default()
     };
     if patch.grow_shards_to.is_some() {
-        return (patch == growth).then_some(Action::KafkaAlter);
+        return (*patch == growth).then_some(Action::KafkaAlter);
     }
     let other_settings = StreamPatch {
         retention: None,
@@ -327,7 +331,7 @@ fn kafka_operation(patch: StreamPatch) -> Option<Action> {
         history: None,
         local_retention: None,
         kafka_configs: std::collections::BTreeMap::new(),
-        ..patch
+        ..*patch
     };
     (other_settings == StreamPatch::default()).then_some(Action::KafkaAlterConfigs)
 }

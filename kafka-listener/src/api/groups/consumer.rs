@@ -76,7 +76,7 @@ async fn send(
     let group = heartbeat.group.clone();
     if let Some(pattern) = pattern {
         let is_empty = pattern.as_str().is_empty();
-        let heartbeat = heartbeat.clone();
+        let heartbeat = Box::new(heartbeat.clone());
         match call(
             ctx,
             &group,

@@ -53,7 +53,7 @@ pub struct PatternHeartbeat {
     /// A regular expression that must match a topic's whole name. An empty one removes the pattern.
     pub pattern: Text,
     /// The heartbeat.
-    pub heartbeat: ConsumerHeartbeat,
+    pub heartbeat: Box<ConsumerHeartbeat>,
 }
 
 impl Body for PatternHeartbeat {
@@ -67,7 +67,7 @@ impl Body for PatternHeartbeat {
     fn read(flags: u16, cursor: &mut Cursor) -> Result<Self, Malformed> {
         Ok(Self {
             pattern: Field::read(cursor, "pattern")?,
-            heartbeat: ConsumerHeartbeat::read(flags, cursor)?,
+            heartbeat: Box::new(ConsumerHeartbeat::read(flags, cursor)?),
         })
     }
 }
