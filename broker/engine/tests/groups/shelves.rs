@@ -96,8 +96,8 @@ proptest! {
                 10 | 11 => {
                     let existed = place.and_then(|place| waiting.remove(&place)).is_some();
                     let answer = world.asked(GroupRequest::Cancel { id: id(number) });
-                    let expected = Answer::Cancelled { existed };
-                    prop_assert_eq!(answer, expected);
+                    let is_right = matches!(answer, Answer::Cancelled { existed: it } if it == existed);
+                    prop_assert!(is_right, "{answer:?}");
                 }
                 12 => {
                     world.at(world.now + ms / 4);
@@ -152,14 +152,16 @@ fn groups_are_served_before_the_shelves_are_read() {
     let cancel = world.ask(GroupRequest::Cancel { id: id(7) });
     let polled = world.asked(GroupRequest::Poll(poll("g", holder(1, None), 1)));
     assert!(matches!(polled, Answer::Records(records) if records.len() == 1));
-    assert_eq!(world.taken(cancel), None);
+    assert!(world.taken(cancel).is_none());
     assert_eq!(world.groups.totals().schedules, 30);
     assert!(world.groups.keeping().keeps(felix_model::Offset(0)));
 
     world.inbox = shelves;
     world.settle();
-    let existed = true;
-    assert_eq!(world.taken(cancel), Some(Answer::Cancelled { existed }));
+    assert!(matches!(
+        world.taken(cancel),
+        Some(Answer::Cancelled { existed: true })
+    ));
 }
 
 #[test]
@@ -195,8 +197,10 @@ fn a_request_that_waits_for_the_shelves_is_refused_when_the_groups_close() {
     let mut world = recovered();
     let ticket = world.ask(add(7, 0));
     world.turn(Input::Close);
-    let closed = Answer::Refused(GroupRefused::Closed);
-    assert_eq!(world.taken(ticket), Some(closed));
+    assert!(matches!(
+        world.taken(ticket),
+        Some(Answer::Refused(GroupRefused::Closed))
+    ));
 }
 
 #[test]
