@@ -128,6 +128,7 @@ step long-connecting    long  first    90 'programs hosts cluster bindings' "$ca
 step long-installation  long  first    30 'programs hosts faketime' python3 tests/operations/installation.py "$bin" long
 step long-on-call       long  first    30 'programs hosts' python3 tests/operations/on_call.py "$bin" long
 step long-backup-s3     long  first    30 'programs hosts seaweedfs' python3 tests/operations/backup.py "$bin" s3
+step long-backup-disaster long first  600 'programs hosts seaweedfs' python3 tests/operations/backup.py "$bin" disaster
 step long-packages      long  first    60 'programs hosts docker packages' python3 tests/operations/packages.py "$bin"
 step long-kubernetes    long  first    60 'programs hosts kubernetes' python3 tests/operations/kubernetes.py "$bin"
 step long-from-source   long  first   120 'cc hosts' python3 tests/operations/from_source.py "$cache/installed"

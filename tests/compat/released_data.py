@@ -1,4 +1,4 @@
-"""Opens the data directories and the backup that releases wrote, and checks that clients read the same from them.
+"""Opens the data directories and the backups that releases wrote, and checks that clients read the same from them.
 
     python tests/compat/released_data.py DIRECTORY_OF_OUR_PROGRAMS
 
@@ -7,6 +7,7 @@ The second start reads whatever the first one migrated. The keys in the archives
 
 import contextlib
 import difflib
+import gzip
 import json
 import struct
 import subprocess
@@ -30,6 +31,9 @@ HOUR = 3600
 SINGLE_NODE, CLUSTER = RELEASES[:2]
 # The programs of the second release made this backup of the first one's data.
 BACKUP = CLUSTER.folder / "backup.tar.gz"
+# These two hold the logs and the ledger of the second release's data.tar.gz, packed in that release's formats. Its
+# programs wrote the contents, but did not pack them.
+CLUSTER_BACKUP, LEDGER_BACKUP = CLUSTER.folder / "cluster-backup.tar.gz", CLUSTER.folder / "ledger-backup.gz"
 # The row that each command prints about the stream `jobs`.
 WORK_QUEUE = {
     "group dead-letters ls jobs mailer": {"offset": 2, "value": "bad", "reason": "exit status 3: no such address"},
@@ -115,7 +119,7 @@ def unpack(archive: Path, into: Path) -> float:
     """Returns the time at which the logs in the archive were last written."""
     into.mkdir()
     subprocess.run(["tar", "-xzf", archive, "-C", into], check=True)
-    return max(log.stat().st_mtime for log in into.rglob("*.log"))
+    return max((log.stat().st_mtime for log in into.rglob("*.log")), default=0)
 
 
 @contextlib.contextmanager
@@ -130,15 +134,27 @@ def serving(data: Path, now: float, nodes: int = 1) -> Iterator[Client]:
             yield Client(environment, addresses["kafka_bootstrap"].split(",")[0])
 
 
-def differences_after_restore(backup: Path, now: float) -> list[str]:
+def run(program: str, *words: object) -> None:
+    done = subprocess.run([Path(sys.argv[1], program), *map(str, words)], env={}, capture_output=True, text=True)
+    assert done.returncode == 0, f"{program} {words}: {done.stderr}"
+
+
+def differences_after_restore(backup: Path, now: float, release: Release = SINGLE_NODE) -> list[str]:
+    command, nodes = (["restore"], 1) if release == SINGLE_NODE else (["cluster", "restore"], 2)
     with node.scratch() as directory:
-        data = directory / "node"
-        command = [Path(sys.argv[1], "felixctl"), "restore", backup, f"--data-dir={data}"]
-        done = subprocess.run(command, env={"HOME": str(directory)}, capture_output=True, text=True)
-        if done.returncode != 0:
-            return [f"the restore failed: {done.stderr}"]
-        with serving(data, now) as client:
-            return differences(client, SINGLE_NODE)
+        run("felixctl", *command, backup, f"--data-dir={directory}/node")
+        with serving(directory / "node", now, nodes) as client:
+            return differences(client, release)
+
+
+def ledger_differences(directory: Path) -> list[str]:
+    """A restored ledger begins with the records of its backup."""
+    old, new, data = directory / "old.ledger", directory / "new.ledger", f"--data-dir={directory}/ledger"
+    old.write_bytes(gzip.decompress(LEDGER_BACKUP.read_bytes()))
+    run("felix-controlplane", data, "restore", old)
+    run("felix-controlplane", data, "backup", new)
+    before, after = (file.read_bytes().split(b"\n", 2)[2][:-32] for file in (old, new))
+    return [] if before and after.startswith(before) else ["the records differ"]
 
 
 def checks(directory: Path) -> Iterator[tuple[str, list[str]]]:
@@ -155,6 +171,11 @@ def checks(directory: Path) -> Iterator[tuple[str, list[str]]]:
             yield f"{release.name}: backed up and restored", found
     written = unpack(BACKUP, directory / "old-backup")
     yield f"{CLUSTER.name}: its backup restored", differences_after_restore(directory / "old-backup", written + HOUR)
+    backup = directory / "cluster-backup"
+    unpack(CLUSTER_BACKUP, backup)
+    written = json.loads((backup / "cluster-backup.json").read_text())["began_at_ms"] / 1000
+    yield f"{CLUSTER.name}: its cluster's backup restored", differences_after_restore(backup, written + HOUR, CLUSTER)
+    yield f"{CLUSTER.name}: its ledger's backup restored", ledger_differences(directory)
 
 
 def main() -> int:

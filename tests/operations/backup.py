@@ -8,39 +8,18 @@ import collections
 import contextlib
 import itertools
 import json
+import os
 import random
-import shutil
 import subprocess
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 
 from hosts import GATEWAY, main, until
+from store_proxy import BUCKET, faulty_store
 
 # The records of one transaction.
 PARTS = 12
-S3 = {
-    "AWS_ENDPOINT": f"http://{GATEWAY}:8333",
-    "AWS_ALLOW_HTTP": "true",
-    "AWS_ACCESS_KEY_ID": "felix",
-    "AWS_SECRET_ACCESS_KEY": "only-for-this-test",
-}
-
-
-@contextlib.contextmanager
-def seaweedfs(scratch):
-    (scratch / "s3").mkdir()
-    options = [f"-dir={scratch}/s3", f"-ip={GATEWAY}", "-master.telemetry=false", "-admin.ui=false", "-webdav=false"]
-    with open(scratch / "weed.out", "w") as log:
-        server = subprocess.Popen([shutil.which("weed"), "mini", *options], env=S3, stdout=log, stderr=log)
-    user = f"{S3['AWS_ACCESS_KEY_ID']}:{S3['AWS_SECRET_ACCESS_KEY']}"
-    create = ["curl", "-sf", "--noproxy", "*", "--aws-sigv4", "aws:amz:us-east-1:s3", "--user", user, "-X", "PUT"]
-    try:
-        until("a bucket", lambda: subprocess.run([*create, f"{S3['AWS_ENDPOINT']}/backups"]).returncode == 0)
-        yield
-    finally:
-        server.kill()
-        server.wait()
 
 
 @contextlib.contextmanager
@@ -221,16 +200,15 @@ def test_one_host_restores_from_s3_into_three(network):
     one.run("felixctl stream create large")
     one.run("felixctl pub large --timeout 120s", lines)
     four = network.add("four")
-    with seaweedfs(network.scratch):
+    with faulty_store(network.scratch, GATEWAY) as store:
+        monday, s3 = f"s3://{BUCKET}/backups/monday", store.environment
         with load(one) as acknowledged:
             before = list(acknowledged)
-            one.run("felixctl cluster backup s3://backups/felix/monday", **S3)
+            one.run(f"felixctl cluster backup {monday}", **s3)
         one.lose()
-        four.refused("felixctl cluster restore s3://backups/felix/sunday", 1, "missing", **S3)
-        four.refused(
-            "felixctl cluster restore s3://backups/felix/monday", 1, "403", **S3 | {"AWS_SECRET_ACCESS_KEY": "x"}
-        )
-        four.run("felixctl cluster restore s3://backups/felix/monday", **S3)
+        four.refused(f"felixctl cluster restore s3://{BUCKET}/backups/sunday", 1, "missing", **s3)
+        four.refused(f"felixctl cluster restore {monday}", 1, "403", **s3 | {"AWS_SECRET_ACCESS_KEY": "x"})
+        four.run(f"felixctl cluster restore {monday}", **s3)
     _, five, _ = network.cluster("four", "five", "six")
     for name in ("stream set orders", "stream set jobs", "stream set large", "cache set config"):
         five.run(f"felixctl {name} --replication 3 --consistency quorum")
@@ -239,6 +217,75 @@ def test_one_host_restores_from_s3_into_three(network):
     until("new leaders", lambda: five.attempt("felixctl cache get config theme").returncode == 0)
     check(five, before)
     assert five.run("felixctl read large --timeout 120s") == lines
+
+
+def record(number):
+    return f"{number} {random.Random(number).randbytes(50_000).hex()}"
+
+
+def has_left_the_disks(host):
+    return all(shard["local_start"] > 0 for shard in host.items("felixctl history status events"))
+
+
+def test_long_disaster_restores_everything_in_shares_from_a_faulty_store(network):
+    """MEGABYTES sets the size of the history."""
+    numbers = range(int(os.environ.get("MEGABYTES", 1000)) * 10)
+    batches = [numbers[at : at + 200] for at in range(0, len(numbers), 200)]
+    for name in ("history.keys", "backup.key"):
+        (network.scratch / name).write_text(os.urandom(32).hex())
+    key, backups = f"--key-file {network.scratch}/backup.key", f"s3://{BUCKET}/backups"
+    with faulty_store(network.scratch, GATEWAY) as store:
+        for name in ("one", "two", "three", "four", "five"):
+            history_keys = {"FELIX_HISTORY_KEY_FILE": f"{network.scratch}/history.keys"}
+            network.add(name).environment |= store.environment | history_keys
+        one, *_ = old = network.cluster("one", "two", "three")
+        fill(one)
+        for line in (
+            f"history set s3://{BUCKET}/history",
+            "stream create events --shards 3 --history --local-retention 1s",
+            "schedule add orders yearly report --cron @yearly",
+            "service-account create billing",
+        ):
+            one.run(f"felixctl {line}")
+        for batch in batches:
+            lines = (json.dumps({"key": str(it), "value": record(it)}) for it in batch)
+            one.run("felixctl pub events --idempotent --ndjson --timeout 120s", "\n".join(lines))
+        until("the history", lambda: has_left_the_disks(one))
+        schedules = one.items("felixctl schedule ls orders")
+
+        with load(one) as acknowledged, ThreadPoolExecutor() as pool, store.failing("refuse", "throttle", "lose", "break", share=0.1):
+            before, puts = list(acknowledged), lambda: sum("/backups/" in it.path and it.method == "PUT" for it in store.requests)
+            backup = pool.submit(one.run, f"felixctl cluster backup {backups} {key} --keep 1")
+            until("the first parts", lambda: backup.done() or puts() > 5)
+            with store.failing("throttle"):
+                refused = puts()
+                until("many refusals", lambda: backup.done() or puts() > refused + 20)
+            backup.result()
+        assert not any("uploads" in request.path for request in store.requests)
+        [listed] = one.items(f"felixctl backup ls {backups}")
+        for host in old:
+            host.lose()
+
+        four, five = network.hosts["four"], network.hosts["five"]
+        restore = f"felixctl cluster restore {listed['location']}"
+        four.refused(restore, 1, "wrong_key")
+        four.refused(f"{restore} {key}", 2, "--history-store")
+        four.refused(f"{restore} {key} --history-store s3://{BUCKET}/history", 7, "not empty")
+        with store.failing("refuse", "throttle", "lose", "break", share=0.1):
+            for host, share in ((five, "2/2"), (four, "1/2")):
+                host.run(f"{restore} {key} --history-store s3://{BUCKET}/restored --share {share}")
+        held = [{it.relative_to(host.dir) for it in host.dir.glob("restored/*/*/*/*@*/*")} for host in (four, five)]
+        assert all(held) and held[0].isdisjoint(held[1])
+        five.refused(f"felixctl cluster init --address {five.address}", 7, "share 1")
+        restored_at = len(store.requests)
+        network.cluster("four", "five")
+        check(five, before)
+        assert five.items("felixctl schedule ls orders") == schedules
+        assert "billing" in five.run("felixctl service-account ls")
+        read = subprocess.Popen(five.command("felixctl read events --timeout 120s"), env=five.environment, stdout=subprocess.PIPE, text=True)
+        found = [number for line in read.stdout if line == record(number := int(line.split()[0])) + "\n"]
+        assert read.wait() == 0 and sorted(found) == list(numbers)
+        assert not any(f"/{BUCKET}/history/" in request.path for request in store.requests[restored_at:])
 
 
 if __name__ == "__main__":

@@ -44,6 +44,11 @@ class Chart(unittest.TestCase):
         self.assertEqual(full.count("type: LoadBalancer"), 4)
         self.assertIn('"s3://backups/felix/$(POD_NAME)"', full)
 
+    def test_backups_can_be_encrypted_and_limited_in_number(self):
+        job = self.render({"backup": EVERYTHING["backup"] | {"keep": 7, "keySecretName": "backup-keys"}})
+        for words in ('- "s3://backups/felix"\n', "--keep=7", "--key-file=/run/felix/backup/keys", '"backup-keys"'):
+            self.assertIn(words, job)
+
     def test_numbers_keep_their_digits(self):
         env = {"A": 134217728, "B": 2**53 - 1, "C": 0.25, "D": 0, "E": False, "F": str(2**64)}
         rendered = self.render({"env": env, "image": {"tag": 20260101}})

@@ -100,12 +100,13 @@ def test_the_image_runs_a_host_without_privileges(network):
 def test_the_chart_and_the_units_pass_their_linters(network):
     chart = build(network, "chart", "*.tgz")
     shell(f"helm --kubeconfig {os.devnull} lint --strict {chart} --set metrics=true --set storage.className=fast")
-    for unit in (ROOT / "deploy/packages/systemd").iterdir():
+    for unit in sorted((ROOT / "deploy/packages/systemd").iterdir()):
         copy = network.scratch / unit.name
         copy.write_text(unit.read_text().replace("/usr/bin", str(network.programs)))
         verified = subprocess.run(["systemd-analyze", "verify", copy], capture_output=True, text=True)
         assert verified.returncode == 0 and unit.name not in verified.stderr, verified.stderr
-        shell(f"systemd-analyze security --offline=true --threshold=20 {copy}")
+        if unit.suffix == ".service":
+            shell(f"systemd-analyze security --offline=true --threshold=20 {copy}")
 
 
 if __name__ == "__main__":

@@ -3,6 +3,7 @@
 import contextlib
 import http.server
 import json
+import os
 import shutil
 import subprocess
 import threading
@@ -29,10 +30,10 @@ class Node:
         self.data, self.backup = home / "data", home / "backup"
         self.start()
 
-    def start(self):
+    def start(self, *options):
         ready = self.home / "ready.json"
         ready.unlink(missing_ok=True)
-        command = [self.felixctl, "dev", "--data-dir", self.data, "--port-base", "0", "--ready-file", ready]
+        command = [self.felixctl, "dev", "--data-dir", self.data, "--port-base", "0", "--ready-file", ready, *options]
         with open(self.home / "node.log", "a") as log:
             self.process = subprocess.Popen(command, env={"HOME": self.home}, stdout=log, stderr=log)
         self.cleanup.callback(self.process.wait)
@@ -145,6 +146,58 @@ def test_every_kind_of_data_is_restored(node):
     assert node.run("pub purged new").endswith("offset 5\n")
     polled = node.run("group poll jobs workers --max 9 --wait 60s --json").splitlines()
     assert [json.loads(line)["value"] for line in polled] == ["c", "d"]
+
+
+def move_to_history(node, stream, records):
+    node.run(f"history set {node.home}/history")
+    node.run(f"stream create {stream} --history --local-retention 1s")
+    node.run(f"pub {stream}", records)
+    status = lambda: json.loads(node.run(f"history status {stream} --json"))["items"][0]  # noqa: E731
+    until(lambda: status()["local_start"] < records.count("\n"), "the records to leave the disk")
+
+
+def test_history_is_restored_into_a_new_store_and_a_gap_only_if_the_loss_is_accepted(node):
+    move_to_history(node, "events", "old\n")
+    node.run("pub events new")
+    key, thin = node.home / "key", node.home / "thin"
+    key.write_text(os.urandom(32).hex())
+    node.run(f"backup {node.backup} --key-file {key} --keep 1")
+    assert "leaves out 1 pieces" in node.attempt(f"backup {thin} --without-history").stderr
+    (full,) = json.loads(node.run(f"backup ls {node.backup} --json"))["items"]
+    node.run(f"backup verify {full['location']} --key-file {key}")
+    node.stop()
+    shutil.rmtree(node.data)
+    restore = f"restore --data-dir {node.data} --history-store {node.home}"
+    assert node.attempt(f"{restore}/history {thin}").returncode == 7
+    shutil.rmtree(node.home / "history")
+    assert "history_lost" in node.attempt(f"{restore}/lossy {thin}").stderr
+
+    for words, records in ((f"lossy {thin} --accept-loss", "new\n"), (f"whole {full['location']} --key-file {key}", "old\nnew\n")):
+        node.run(f"{restore}/{words}")
+        node.start()
+        assert node.run("read events") == records
+        node.stop()
+        shutil.rmtree(node.data)
+
+
+def test_a_cluster_without_hosts_is_restored_in_shares(node):
+    node.stop()
+    node.start("--nodes", "2")
+    records = [json.dumps({"key": str(number), "value": str(number)}) for number in range(40)]
+    node.run("stream create sharded --shards 4")
+    node.run("pub sharded --ndjson", "\n".join(records))
+    reader = node.run("token mint --permission stream.subscribe:stream:dev/default/*").strip()
+    assert node.attempt(f"cluster backup {node.backup} --controlplane-token {reader}").returncode == 4
+    node.run(f"cluster backup {node.backup}")
+    node.stop()
+    shutil.rmtree(node.data)
+    node.run(f"cluster restore {node.backup} --share 1/3 --data-dir {node.data}")
+    for number in (2, 3):
+        node.run(f"cluster restore {node.backup} --share {number}/3 --data-dir {node.home}/share")
+        (node.home / "share/broker").rename(node.data / f"broker-{number}")
+    assert all(0 < len(list(it.glob("streams/dev/*/sharded@*/*"))) < 4 for it in node.data.glob("broker*"))
+    node.start("--nodes", "3")
+    assert sorted(map(int, node.run("read sharded").split())) == list(range(40))
 
 
 def test_a_node_with_a_damaged_identity_is_restored_onto_a_new_volume(node):

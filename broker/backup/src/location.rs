@@ -158,8 +158,9 @@ fn is_dated(name: &str) -> bool {
     name.replace(|it: char| it.is_ascii_digit(), "0") == "felix-0000-00-00T00-00-00.000Z"
 }
 
-/// Marks an empty location, or one with an unfinished backup, as belonging to the run `id`, and empties it.
-pub(crate) async fn claim(store: &Store, location: &str, id: &str) -> Result<(), Failure> {
+/// Marks an empty location, or one with an unfinished backup, as belonging to the run `id`, and empties it. Returns
+/// what [`clear`] does.
+pub(crate) async fn claim(store: &Store, location: &str, id: &str) -> Result<usize, Failure> {
     let objects = store.list("").await?;
     let whole = objects.iter().filter(|object| !object.is_unfinished);
     let names: Vec<&str> = whole.map(|object| object.name.as_str()).collect();
@@ -179,8 +180,9 @@ fn is_content(name: &str) -> bool {
     is_part(name) || folder.is_some_and(|folder| FOLDERS.contains(&folder))
 }
 
-/// Deletes what a backup wrote, except its manifest and its mark.
-pub(crate) async fn clear(store: &Store, location: &str) -> Result<(), Failure> {
+/// Deletes what a backup wrote, except its manifest and its mark. Returns a number above those of the deleted parts,
+/// or 0 if there were none. A repeated DELETE can arrive late, so their names must not be used again.
+pub(crate) async fn clear(store: &Store, location: &str) -> Result<usize, Failure> {
     for folder in FOLDERS {
         if let Some(path) = directory(location).map(|root| root.join(folder))
             && path.is_dir()
@@ -190,9 +192,15 @@ pub(crate) async fn clear(store: &Store, location: &str) -> Result<(), Failure> 
     }
     let mut objects = store.list("").await?;
     objects.retain(|it| is_part(&it.name) || (it.is_unfinished && it.name == MANIFEST));
+    let number = |name: &str| name.split(['-', '.']).nth(1)?.parse::<u32>().ok();
+    let numbers = objects
+        .iter()
+        .map(|it| number(&it.name).unwrap_or(0) as usize + 1);
+    let next = numbers.max().unwrap_or(0);
     let deletions = stream::iter(objects).map(|it| async move { store.delete(&it.name).await });
     let deletions = deletions.buffer_unordered(DELETIONS_AT_ONCE);
-    Ok(deletions.try_collect::<()>().await?)
+    deletions.try_collect::<()>().await?;
+    Ok(next)
 }
 
 /// Deletes the dated backups of a kind that are not among the newest `keep`, and unfinished ones. It looks only at

@@ -216,11 +216,12 @@ impl Summary {
 
 /// Whether a backup may have an object of this name, besides its manifest.
 pub(crate) fn is_part(name: &str) -> bool {
-    let stem = name.trim_end_matches(|it: char| it.is_ascii_digit() || it == '.');
-    let shard = stem.strip_prefix("shard-");
-    let number = shard.and_then(|rest| rest.strip_suffix(".tar"));
-    matches!(stem, "ledger.tar" | "files.tar" | "history-")
-        || number.is_some_and(|it| it.bytes().all(|digit| digit.is_ascii_digit()))
+    let pattern = name.replace(|it: char| it.is_ascii_digit(), "");
+    let pattern = pattern.trim_end_matches('.').replace("-.", ".");
+    matches!(
+        &*pattern,
+        "shard.tar" | "ledger.tar" | "files.tar" | "history-"
+    )
 }
 
 pub(crate) fn too_many_parts() -> Failure {

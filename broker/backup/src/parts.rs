@@ -5,6 +5,7 @@
 
 use std::io::Write;
 use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -13,6 +14,7 @@ use felix_store::{ErrorKind, Keys, Store, StoreError};
 use futures_util::{Stream, StreamExt as _, TryStreamExt as _, stream};
 use indicatif::{HumanBytes, ProgressBar, ProgressFinish, ProgressStyle};
 use sha2::{Digest as _, Sha256};
+use tokio::sync::Semaphore;
 
 use crate::Failure;
 use crate::manifest::{Part, WHOLE_PARTS, hex};
@@ -30,6 +32,8 @@ const LINE_SECONDS: u64 = 30;
 pub(crate) struct Parts {
     pub(crate) store: Store,
     pub(crate) keys: Keys,
+    /// Limits the uploads of all parts together. On a slow link, more would only time out.
+    uploads: Arc<Semaphore>,
     bar: ProgressBar,
     lines: AtomicU64,
 }
@@ -42,6 +46,7 @@ impl Parts {
         Self {
             store,
             keys,
+            uploads: Arc::new(Semaphore::new(CHUNKS_AT_ONCE)),
             bar: bar.with_finish(ProgressFinish::AndClear),
             lines: AtomicU64::new(0),
         }
@@ -108,7 +113,11 @@ impl Parts {
             if self.keys.current().is_some() {
                 chunk = self.keys.seal(&name, &chunk)?;
             }
-            uploads.spawn(async move { store.put(&name, chunk).await.map(|()| length) });
+            let turn = Arc::clone(&self.uploads).acquire_owned().await;
+            uploads.spawn(async move {
+                let _turn = turn;
+                store.put(&name, chunk).await.map(|()| length)
+            });
         }
     }
 

@@ -107,11 +107,8 @@ async fn a_new_backup_takes_over_the_location_of_an_unfinished_one() {
     let (home, options) = (tempfile::tempdir().unwrap(), Options::default());
     let (interrupted, part) = begin(home.path(), &options, SECRET).await;
     let (second, _) = begin(home.path(), &options, SECRET).await;
-    let finished = interrupted.finish(vec![part]).await;
-    assert!(
-        matches!(finished, Err(Failure::NotEmpty(_))),
-        "{finished:?}"
-    );
+    assert!(interrupted.finish(vec![part]).await.is_err());
+    assert!(!home.path().join(crate::MANIFEST).exists());
     drop(second);
     let location = write(home.path(), &options, SECRET).await;
     assert_eq!(verify(&location, &Encryption::default()).await, Ok(()));

@@ -28,6 +28,8 @@ pub struct Writer {
     id: String,
     began_at_ms: u64,
     next_part: AtomicUsize,
+    /// Whether earlier parts were deleted from the location.
+    is_reused: bool,
     history: Option<History>,
     needs_new_format: bool,
 }
@@ -46,7 +48,7 @@ impl Writer {
             None => to.clone(),
         };
         let (store, id) = (location::create(&location)?, felix_store::random_id()?);
-        location::claim(&store, &location, &id).await?;
+        let next_part = location::claim(&store, &location, &id).await?;
         Ok(Self {
             needs_new_format: kind != Kind::Cluster || keys.current().is_some(),
             parts: Parts::new(store, keys),
@@ -55,7 +57,8 @@ impl Writer {
             series: options.keep.map(|keep| (to, name, keep)),
             id,
             began_at_ms,
-            next_part: AtomicUsize::new(0),
+            next_part: AtomicUsize::new(next_part),
+            is_reused: next_part > 0,
             history: None,
         })
     }
@@ -95,7 +98,8 @@ impl Writer {
         self.check_claim().await?;
         self.history = None;
         self.parts.begin(phase);
-        location::clear(&self.parts.store, &self.location).await
+        self.is_reused |= location::clear(&self.parts.store, &self.location).await? > 0;
+        Ok(())
     }
 
     /// Stores the archive of a shard, which is named `RESOURCE/SHARD`, or without a name that of the ledger.
@@ -109,7 +113,7 @@ impl Writer {
     ) -> Result<Part, Failure> {
         let names = match shard {
             Some(shard) => (format!("shard-{:06}.tar", self.next_number()), shard),
-            None => ("ledger.tar".to_owned(), "ledger".to_owned()),
+            None => (self.name_of_only("ledger"), "ledger".to_owned()),
         };
         self.write(names, archive).await
     }
@@ -135,7 +139,7 @@ impl Writer {
                 Err(error) => Some(Err(Failure::Io(error))),
             }
         }));
-        let names = ("files.tar".to_owned(), "the files".to_owned());
+        let names = (self.name_of_only("files"), "the files".to_owned());
         let part = self.write(names, chunks).await?;
         packing.await.map_err(io::Error::from)??;
         Ok(part)
@@ -149,6 +153,14 @@ impl Writer {
         // A backup holds every tenant's keys, so only this user may read its files.
         rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
         Box::pin(self.parts.write(names, source)).await
+    }
+
+    /// Names the only archive of its kind.
+    fn name_of_only(&self, kind: &str) -> String {
+        match self.is_reused {
+            true => format!("{kind}-{:06}.tar", self.next_number()),
+            false => format!("{kind}.tar"),
+        }
     }
 
     pub(crate) fn next_number(&self) -> usize {

@@ -58,8 +58,14 @@ backup:
   # Either s3://BUCKET/PREFIX, or a PersistentVolumeClaim of yours.
   url: ""
   claimName: ""
-  # A Secret with variables such as AWS_ACCESS_KEY_ID.
+  # A Secret with variables such as AWS_ACCESS_KEY_ID. They must also let the job read the history. The default is
+  # history.envSecretName.
   envSecretName: ""
+  # A Secret with the key `keys`, whose lines encrypt the backups.
+  keySecretName: ""
+  # How many backups to keep. 0 deletes none.
+  keep: 0
+  withoutHistory: false
   resources: {}
 
 # Serves metrics on ports 8080 to 8082 of each pod. They have no authentication.

@@ -21,14 +21,30 @@ spec:
             app.kubernetes.io/name: felix-backup
             app.kubernetes.io/instance: {{ .Release.Name | quote }}
         spec:
-          # Each attempt is a new pod, whose name gives it an empty place.
           restartPolicy: Never
           automountServiceAccountToken: false
           {{- include "felix.pod" . | nindent 10 }}
           containers:
             - name: backup
               {{- include "felix.image" . | nindent 14 }}
-              args: [felixctl, cluster, backup, {{ printf "%s/$(POD_NAME)" ($backup.url | default "/var/lib/felix-backup" | trimSuffix "/") | quote }}]
+              {{- $to := $backup.url | default "/var/lib/felix-backup" | trimSuffix "/" }}
+              args:
+                - felixctl
+                - cluster
+                - backup
+                {{- if $backup.keep }}
+                - {{ $to | quote }}
+                - --keep={{ int $backup.keep }}
+                {{- else }}
+                # Each attempt is a new pod, whose name gives it an empty place.
+                - {{ printf "%s/$(POD_NAME)" $to | quote }}
+                {{- end }}
+                {{- if $backup.keySecretName }}
+                - --key-file=/run/felix/backup/keys
+                {{- end }}
+                {{- if $backup.withoutHistory }}
+                - --without-history
+                {{- end }}
               env:
                 - name: POD_NAME
                   valueFrom: { fieldRef: { fieldPath: metadata.name } }
@@ -37,7 +53,7 @@ spec:
                 - { name: FELIX_CONTROLPLANE_URL, value: "https://{{ include "felix.service" . }}:8443" }
                 - { name: FELIX_CONTROLPLANE_CA, value: /run/felix/ca/ca.crt }
                 - { name: FELIX_SERVICE_ACCOUNT_KEY_FILE, value: /run/felix/account/key }
-              {{- with $backup.envSecretName }}
+              {{- with $backup.envSecretName | default (.Values.history).envSecretName }}
               envFrom:
                 - secretRef: { name: {{ . | quote }} }
               {{- end }}
@@ -46,6 +62,9 @@ spec:
                 - { name: ca, mountPath: /run/felix/ca, readOnly: true }
                 - { name: account, mountPath: /run/felix/account, readOnly: true }
                 - { name: tmp, mountPath: /tmp }
+                {{- if $backup.keySecretName }}
+                - { name: keys, mountPath: /run/felix/backup, readOnly: true }
+                {{- end }}
                 {{- if $backup.claimName }}
                 - { name: backup, mountPath: /var/lib/felix-backup }
                 {{- end }}
@@ -53,6 +72,9 @@ spec:
             - { name: ca, secret: { secretName: {{ .Release.Name }}-ca } }
             - { name: account, secret: { secretName: {{ .Release.Name }}-backup, defaultMode: 0440 } }
             - { name: tmp, emptyDir: {} }
+            {{- with $backup.keySecretName }}
+            - { name: keys, secret: { secretName: {{ . | quote }}, defaultMode: 0440 } }
+            {{- end }}
             {{- with $backup.claimName }}
             - { name: backup, persistentVolumeClaim: { claimName: {{ . | quote }} } }
             {{- end }}
