@@ -135,9 +135,9 @@ impl PieceBuilder {
         if self.open.as_ref().is_some_and(is_full) {
             self.close_block()?;
         }
-        let position = self.bytes.len() as u64;
+        let (number, position) = (self.blocks.len() as u32, self.bytes.len() as u64);
         let open = self.open.get_or_insert(Block {
-            number: self.blocks.len() as u32,
+            number,
             offsets: start..start,
             position: position..position,
             max_time: -1,
