@@ -156,8 +156,7 @@ async fn a_copy_of_a_running_ledger_is_a_data_directory_that_opens() {
     assert_eq!(done.revision, Revision(records.len() as u64));
     // Restore as `felixctl restore` does, which checks every batch.
     let from = to.data_dir.join("ledger");
-    let disk: std::sync::Arc<dyn felix_journal::Disk> =
-        std::sync::Arc::new(felix_journal::RealDisk);
+    let disk: std::sync::Arc<dyn felix_journal::Disk> = std::sync::Arc::new(RealDisk);
     let end = felix_model::Offset(u64::MAX);
     let restored = felix_journal::backup::restore(&disk, &from, &place.file("log"), end).unwrap();
     assert_eq!(restored.end.0, done.revision.0);
