@@ -8,3 +8,4 @@ mod random;
 mod reach;
 mod room;
 mod rules;
+mod scram;
