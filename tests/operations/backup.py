@@ -278,7 +278,9 @@ def test_long_disaster_restores_everything_in_shares_from_a_faulty_store(network
         assert all(held) and held[0].isdisjoint(held[1])
         five.refused(f"felixctl cluster init --address {five.address}", 7, "share 1")
         restored_at = len(store.requests)
-        network.cluster("four", "five")
+        network.cluster("four")
+        assert any("every share" in found["detail"] for found in four.findings())
+        five.start().run(four.run("felixctl cluster invite"))
         check(five, before)
         assert five.items("felixctl schedule ls orders") == schedules
         assert "billing" in five.run("felixctl service-account ls")

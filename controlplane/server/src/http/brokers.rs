@@ -229,6 +229,7 @@ fn item(app: &App, health: &ClusterHealth, broker: &BrokerRecord) -> Value {
         (broker.mode == BrokerMode::Draining).then_some("draining"),
         (broker.mode == BrokerMode::Removed).then_some("removed"),
         (!cluster.is_formed()).then_some("waiting_for_data"),
+        (!cluster.missing_shares().is_empty()).then_some("waiting_for_shares"),
     ];
     let reasons: Vec<&str> = reasons.into_iter().flatten().collect();
     let lifecycle = match broker.mode {

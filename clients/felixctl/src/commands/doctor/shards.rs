@@ -122,6 +122,12 @@ pub(super) fn check_broker(check: &str, broker: &Value, findings: &mut Findings)
         let detail = format!("its disk has {} free", show_size(free));
         findings.add(Status::Warning, check, detail, FREE_SPACE);
     }
+    if items("/placement/reasons").is_some_and(|it| it.contains(&"waiting_for_shares".into())) {
+        let detail = "it serves nothing until every share of the restored backup has joined";
+        let advice =
+            "run `felixctl cluster restore --share` on the remaining machines, and start them";
+        findings.add(Status::Problem, check, detail, advice);
+    }
     for directory in items("/node/status/set_aside").into_iter().flatten() {
         findings.add(
             Status::Problem,
