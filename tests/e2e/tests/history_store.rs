@@ -170,6 +170,58 @@ async fn removed_records_and_the_orphans_of_a_killed_round_leave_the_store() -> 
     Ok(())
 }
 
+#[tokio::test]
+async fn a_shard_with_a_noted_loss_deletes_nothing_until_it_is_resumed() -> Outcome {
+    let (home, node, store) = start_node().await?;
+    let client = node.client().await?;
+    wait_until_off_disk(&client, publish_filler(&client).await?).await?;
+    let losses = home.data().join("broker/losses.txt");
+    fs::write(
+        &losses,
+        "shard 0 of stream dev/default/s lost the offsets 5 to 6",
+    )?;
+    wait_for(&client, |shard| shard.paused != 0).await?;
+    fs::remove_file(losses)?;
+    home.ok(&["stream", "purge", "s", "--yes"]).await?;
+    let purged = wait_for(&client, |shard| shard.remote_bytes == 0).await?;
+    assert_ne!(purged.paused, 0);
+    assert_eq!(objects(&store, "piece")?.len(), 1);
+
+    home.ok(&["history", "resume", "s", "--yes"]).await?;
+    until(async || match objects(&store, "piece")?.is_empty() {
+        true => Ok(()),
+        false => Err("the piece is still there".into()),
+    })
+    .await
+}
+
+#[tokio::test]
+async fn commits_that_left_the_disk_keep_their_events_state_and_keys() -> Outcome {
+    let (home, node, _) = start_node().await?;
+    let client = node.client().await?;
+    let once = [
+        "commit",
+        "s",
+        "o",
+        "new",
+        "--put",
+        "status=new",
+        "--once",
+        "1",
+    ];
+    home.ok(&once).await?;
+    (home.ok(&["commit", "s", "o", "paid", "--put", "status=paid"])).await?;
+    wait_until_off_disk(&client, publish_filler(&client).await?).await?;
+    node.kill().await?;
+
+    let _node = start_with_store(&home).await?;
+    home.ok(&once).await?;
+    let status = home.ok(&["state", "get", "s", "o", "status"]).await?;
+    assert_eq!(status.trim(), "paid");
+    assert!(home.payloads("s").await? == ["new", "paid", &filler()]);
+    Ok(())
+}
+
 fn home() -> Outcome<Home> {
     Ok(Home::new(env!("CARGO_BIN_EXE_felix-e2e"))?)
 }

@@ -26,7 +26,7 @@ impl StreamActor {
         let mut searched = Offset::ZERO;
         loop {
             let from = searched.max(self.marks().start);
-            let first = self.local_start().max(from);
+            let first = self.local_start().first_from(from);
             if from < first {
                 let offsets = from..first.min(until);
                 let finding = self.in_store(|remote, record| {
@@ -39,7 +39,7 @@ impl StreamActor {
             let finding = self.on_disk(move |log| find_time(log, scope, time, first..until));
             let found = finding.await;
             // Otherwise records left the disk during the search, and the store has to be asked for them.
-            if self.local_start() <= first {
+            if !self.is_in_store(first) {
                 return found;
             }
             searched = first;
@@ -70,7 +70,8 @@ impl StreamActor {
 
     /// The larger of `time` and the largest timestamp that has left the disk.
     async fn raise_by_store(&self, scope: TimeScope, time: i64) -> Result<i64, ReadFailed> {
-        let offsets = self.marks().start..self.local_start();
+        let start = self.marks().start;
+        let offsets = start..self.local_start().first_from(start);
         if offsets.is_empty() {
             return Ok(time);
         }
@@ -118,7 +119,8 @@ impl StreamActor {
         &self,
         generation: Generation,
     ) -> Result<Option<GenerationEnd>, ReadFailed> {
-        let (start, first) = (self.marks().start, self.local_start());
+        let start = self.marks().start;
+        let first = self.local_start().first_from(start);
         if first <= start || (self.generation_at(first).await?).is_some_and(|it| it <= generation) {
             return Ok(None);
         }

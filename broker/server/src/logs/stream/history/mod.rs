@@ -68,6 +68,23 @@ struct Damage {
     bytes: u64,
 }
 
+/// The first offset from which the disk has every record. It has its own type so that it is never taken for the start:
+/// the records below it are not removed.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct LocalStart(Offset);
+
+impl LocalStart {
+    /// The first offset on disk that is at or above `from`.
+    pub(super) fn first_from(self, from: Offset) -> Offset {
+        self.0.max(from)
+    }
+
+    /// Whether the record at `offset` has left the disk.
+    pub(super) fn is_past(self, offset: Offset) -> bool {
+        offset < self.0
+    }
+}
+
 /// The records that are ready for an upload.
 #[derive(Clone, Copy, Default)]
 struct Waiting {
@@ -180,22 +197,22 @@ impl StreamActor {
     }
 
     /// The local start of a shard with history, or else zero. It may be below the start.
-    pub(super) fn local_start(&self) -> Offset {
+    pub(super) fn local_start(&self) -> LocalStart {
         let history = self.history_record().zip(self.log());
-        history.map_or(Offset::ZERO, |(record, log)| {
+        history.map_or_else(LocalStart::default, |(record, log)| {
             let log = log.reader();
-            log.start().max(log.cleaned_to().min(record.end))
+            LocalStart(log.start().max(log.cleaned_to().min(record.end)))
         })
     }
 
     /// The greater of the two starts.
     pub(crate) fn first_on_disk(&self) -> Offset {
-        self.local_start().max(self.marks().start)
+        self.local_start().first_from(self.marks().start)
     }
 
     /// Whether a read at `offset` goes to the history store.
     pub(crate) fn is_in_store(&self, offset: Offset) -> bool {
-        offset < self.local_start()
+        self.local_start().is_past(offset)
     }
 
     /// The offset below which the disk need not keep records, because they are removed or in the store.

@@ -121,7 +121,9 @@ impl Job {
         }
         loop {
             let job = self.clone();
-            let released = blocking(move || job.release_disk()).await;
+            // Free the disk even if nothing more is released, because a segment may have been busy in the last turn.
+            let freeing = move || job.release_records().and_then(|()| free(job.actor()));
+            let released = blocking(freeing).await;
             let released = released.unwrap_or_else(|error| Err(error.into()));
             let uploaded = self.record_pause_and_upload(&mut worker).await;
             let is_done = !matches!(uploaded, Ok(true));
@@ -347,7 +349,7 @@ impl Job {
     }
 
     /// Applies local retention. It never passes the uploaded end of the committed record. Blocking.
-    fn release_disk(&self) -> Result<(), RecoveryError> {
+    fn release_records(&self) -> Result<(), RecoveryError> {
         let (actor, released) = (self.actor(), self.remote.state.lock().released);
         let record = actor.history_record().filter(|it| it.end > released);
         let Some((record, limits)) = record.zip(self.served.0.spec().local_retention) else {
@@ -368,7 +370,7 @@ impl Job {
             self.streams.record_keys(&self.served, end)?;
         }
         self.remote.state.lock().released = end;
-        free(actor)
+        Ok(())
     }
 
     /// Deletes some of the objects that a committed manifest does not need.
