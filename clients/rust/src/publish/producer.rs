@@ -173,10 +173,15 @@ impl IdempotentProducer {
         if named.is_none() && has_several_keys(&records) {
             named = Some(common_shard(&records, shared.width().await?)?);
         }
+        // The batch must name its shard, because the broker sends an idempotent batch without a key to shard 0.
+        if named.is_none() && shared.keyless_shards > 1 && records.iter().all(|it| it.key.is_none())
+        {
+            named = Some(shared.next_keyless_shard());
+        }
         let prepared = Prepared::new(records, named, Purpose::Checked, &shared.target, granted)?;
         let shard = match prepared.shard() {
             ShardChoice::Index(shard) => shard,
-            ShardChoice::Key(None) => shared.next_keyless_shard(),
+            ShardChoice::Key(None) => 0,
             ShardChoice::Key(key) => {
                 let Width {
                     shards, routing, ..
