@@ -175,7 +175,17 @@ async fn wait_and_answer(fetch: Fetch, caller: Caller, deadline: Instant) {
         if has_room {
             fetch.start_store_reads(&mut reads).await;
         }
+        let is_reading = reads.is_pending();
         let found = fetch.read_all(has_room, &reads).await;
+        // A native client takes an empty answer for the end of the log, so it waits for the store however long it asked
+        // to wait. Kafka clients ask again.
+        if is_reading && fetch.view == View::Filtered && found.bytes == 0 && !found.has_error {
+            if watch.is_some() {
+                reads.waker.notified().await;
+            }
+            watch.get_or_insert_with(|| Watch::new(found.actors.iter(), Arc::clone(&reads.waker)));
+            continue;
+        }
         let over = Instant::now() >= deadline;
         if found.has_error || found.bytes >= fetch.min_bytes || over {
             return answer(caller, found, fetch.view);
@@ -232,9 +242,7 @@ impl Fetch {
         }
         if reads.results.len() > before {
             let until = Instant::now() + STORE_GRACE;
-            while reads.results.values().any(|result| result.get().is_none())
-                && timeout_at(until, reads.waker.notified()).await.is_ok()
-            {}
+            while reads.is_pending() && timeout_at(until, reads.waker.notified()).await.is_ok() {}
         }
     }
 
@@ -290,6 +298,10 @@ impl Fetch {
 }
 
 impl StoreReads {
+    fn is_pending(&self) -> bool {
+        self.results.values().any(|result| result.get().is_none())
+    }
+
     /// The result of a target's read if it has ended and fits the budget, or else no batches.
     fn ready(
         &self,
