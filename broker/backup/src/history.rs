@@ -33,7 +33,7 @@ impl Writer {
     pub(crate) async fn copy_history(
         &self,
         source: Source,
-        needed: Vec<HistoryObject>,
+        mut needed: Vec<HistoryObject>,
         leave_out: bool,
     ) -> Result<History, Failure> {
         // Refuse before copying terabytes. Encryption makes a manifest a third larger.
@@ -50,6 +50,8 @@ impl Writer {
         if !needed.is_empty() {
             store.check_owner(&source.owner).await?;
         }
+        // If a full disk ends the brokers' hold, their next rounds replace the manifests and the newest pieces.
+        needed.sort_by_key(|object| object.remote_end.is_some());
         let copies = stream::iter(needed).map(|object| async move {
             let name = object.name;
             if leave_out && object.remote_end.is_some() {

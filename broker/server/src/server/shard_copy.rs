@@ -66,6 +66,23 @@ impl super::Running {
     }
 }
 
+impl ShardCopier {
+    /// Copies a shard into the directory `to`, laid out as in a data directory, and returns the size of its log. The
+    /// copy holds every write that was acknowledged before the call.
+    ///
+    /// # Errors
+    /// When this broker does not lead the shard, the shard has history, or the copy fails.
+    pub async fn copy(
+        &self,
+        resource: &ResourceId,
+        shard: ShardIndex,
+        to: PathBuf,
+    ) -> Result<u64, CopyFailed> {
+        let copied = copy_shard(&self.0, (resource, shard), None, to).await?;
+        Ok(copied.map_or(0, |copied| copied.bytes))
+    }
+}
+
 /// Copies a shard into the directory `to`, up to the `noted` end if there is one, or else its
 /// current end. Returns `None` for an in-memory shard, or if the stream or cache was recreated
 /// after its end was recorded.
@@ -181,7 +198,12 @@ impl Job {
         let noted = self.noted.as_ref().ok_or_else(|| start_over(why))?;
         let listing = served.2.history_objects(Offset(copied.end));
         let found = tokio::runtime::Handle::current().block_on(listing);
-        let Some(found) = found.map_err(|failure| failed(failure.message))? else {
+        let found = found.map_err(|failure| match failure.reason() {
+            // The hold has ended, and a later round has deleted the manifest.
+            Some("history_damaged") => start_over(&failure.message),
+            _ => failed(failure.message),
+        });
+        let Some(found) = found? else {
             return Ok(());
         };
         let indexes = std::iter::once(found.manifest).chain(found.sections);
