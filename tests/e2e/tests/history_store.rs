@@ -125,9 +125,13 @@ async fn a_missing_piece_stops_readers_until_an_operator_skips_it() -> Outcome {
     let (home, node, store) = start_node().await?;
     let client = node.client().await?;
     wait_until_off_disk(&client, publish_filler(&client).await?).await?;
+    // A restart empties the shard's memory of recent records.
+    node.kill().await?;
     for piece in objects(&store, "piece")? {
         fs::remove_file(piece)?;
     }
+    let node = start_with_store(&home).await?;
+    let client = node.client().await?;
     client.publish("s", "new").await?;
     let mut subscriber = client.subscribe("s").from_earliest().await?;
     assert!(timeout(PATIENCE, subscriber.next()).await?.is_err());
@@ -308,7 +312,16 @@ async fn check_readers(client: &Client, expected: &[&str]) -> Outcome {
             committed: false,
             streams: fetch_from(next)?,
         };
-        let batches = client.raw().fetch(fetch).await?.batches.joined();
+        let answer = until(async || {
+            let leader = client.raw().at_leader("s", 0).await?;
+            let answer = leader.fetch(fetch.clone()).await?;
+            let error = answer.iter().next().ok_or("no shard")?.0.error;
+            match error {
+                0 => Ok(answer),
+                _ => Err(format!("the fetch failed with {error}").into()),
+            }
+        });
+        let batches = answer.await?.batches.joined();
         assert!(!batches.is_empty(), "nothing was fetched at offset {next}");
         let mut rest = batches.clone();
         while !rest.is_empty() {
