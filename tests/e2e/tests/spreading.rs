@@ -1,5 +1,6 @@
 //! Records without a key, and a group's limits, on several shards of three brokers.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime};
 
 use felix_client::{Claim, Client, Group, GroupRecord, PollOptions};
@@ -28,14 +29,15 @@ async fn claim(group: &Group, shard: u32) -> Outcome<Vec<GroupRecord>> {
 }
 
 /// Waits until the three shards have `total` records, and returns how many each has.
-async fn lengths(client: &Client, total: u64) -> Outcome<Vec<u64>> {
-    let group = client.group("jobs", "counter")?;
+async fn lengths(client: &Client, total: usize) -> Outcome<Vec<usize>> {
+    let group = client.group("jobs", &format!("first-{total}"))?;
+    let mut offsets = vec![BTreeSet::new(); 3];
     until(async || {
-        let mut lengths = Vec::new();
-        for shard in 0..3 {
-            lengths.push(group.describe(shard).await?.lag);
+        for (shard, offsets) in (0..).zip(&mut offsets) {
+            offsets.extend(claim(&group, shard).await?.iter().map(|job| job.offset));
         }
-        match lengths.iter().sum::<u64>() < total {
+        let lengths: Vec<usize> = offsets.iter().map(BTreeSet::len).collect();
+        match lengths.iter().sum::<usize>() < total {
             true => Err(format!("the shards have only {lengths:?}").into()),
             false => Ok(lengths),
         }
@@ -63,8 +65,8 @@ async fn records_without_a_key_use_every_shard_once_the_stream_spreads_them() ->
     assert_eq!(lengths(&client, 9).await?, [5, 2, 2]);
 
     let (producer, mut receipts) = (client.idempotent_producer("jobs").await?, Vec::new());
-    for _ in 0..30 {
-        receipts.push(producer.send("once").await?);
+    for number in 0..30 {
+        receipts.push(producer.send(format!("once {number}")).await?);
     }
     cluster.brokers[leader].kill().await?;
     for receipt in receipts {
@@ -78,7 +80,7 @@ async fn records_without_a_key_use_every_shard_once_the_stream_spreads_them() ->
         schedule.add_named(&id, due, "delayed").await?;
     }
     let after = lengths(&client, 69).await?;
-    assert_eq!(after.iter().sum::<u64>(), 69);
+    assert_eq!(after.iter().sum::<usize>(), 69);
     assert!(after.iter().all(|it| *it > 15), "{after:?}");
     Ok(())
 }
