@@ -61,7 +61,7 @@ async fn idempotent_records_keep_their_keys_and_headers_through_the_kill_of_the_
             cluster.brokers[leader].kill().await?;
         }
     }
-    let mut events = client.subscribe("s").from_earliest().await?;
+    let mut events = client.subscribe("s").records().from_earliest().await?;
     for (batch, receipt) in (0_u64..).zip(receipts) {
         let first = receipt.await?.offset.ok_or("no offset")?;
         for index in 0..2 {
@@ -93,7 +93,7 @@ async fn conditional_records_with_headers_reach_the_leader_through_any_broker() 
     }
     cluster.brokers[leader].kill().await?;
     until(async || append(&client).await).await?;
-    let mut events = client.subscribe("s").from_earliest().await?;
+    let mut events = client.subscribe("s").records().from_earliest().await?;
     for key in ["a", "b"].repeat(4) {
         let event = timeout(PATIENCE, events.next()).await??.ok_or("ended")?;
         assert_eq!(event.key, Some(key.into()));
