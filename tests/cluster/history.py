@@ -100,7 +100,7 @@ def publish(cluster: Cluster, each: int) -> None:
     records, outcomes = itertools.product(range(each), range(SHARDS)), []
 
     def unacknowledged() -> int:
-        for number, shard in itertools.islice(records, 500 - len(producer)):
+        for number, shard in itertools.islice(records, max(0, 500 - len(producer))):
             producer.produce(STREAM, record(shard, number), partition=shard, on_delivery=lambda error, _: outcomes.append(error))
         producer.flush(0.2)
         assert not any(outcomes), next(filter(None, outcomes))

@@ -52,7 +52,7 @@ def seaweedfs(scratch: Path) -> Iterator[int]:
         # For its first 15 s, the store lets large objects wait.
         (data / "probe").write_bytes(bytes(20 << 20))
         for request in (["-X", "PUT", bucket], ["-T", data / "probe", f"{bucket}/probe"], ["-X", "DELETE", f"{bucket}/probe"]):
-            while subprocess.run([*CURL, "--max-time", "2", *request]).returncode:
+            while subprocess.run([*CURL, "--max-time", "100", *request]).returncode:
                 assert server.poll() is None and time.monotonic() < deadline, (scratch / "seaweedfs.out").read_text()
                 time.sleep(0.2)
         yield servers["s3"]
