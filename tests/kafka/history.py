@@ -60,8 +60,8 @@ class Cluster(Machine):
 
 
 def upload(log: Partition, value: bytes, time: int) -> int:
-    """Appends a record, and waits until it has left the disk."""
-    response = log.produce(protocol.batch([(time, value)]))
+    """Appends a record, and waits until it has left the disk. Freeing a small record would not be worth a copy."""
+    response = log.produce(protocol.batch([(time, value.ljust(100_000))]))
     assert response["error"] == 0, response
     until(lambda: log.list_offsets(EARLIEST_LOCAL)["offset"] > response["offset"])
     return int(response["offset"])
@@ -92,7 +92,8 @@ def kafka_and_felixctl_change_the_same_settings(cluster: Cluster) -> None:
 @check
 def a_reader_may_only_see_where_its_records_are(cluster: Cluster) -> None:
     topic = cluster.topic().topic
-    token = cluster.felixctl("token", "mint", "--permission", f"stream.subscribe:stream:dev/default/{topic}").strip()
+    permission = f"stream.subscribe:stream:dev/default/{topic}"
+    token = cluster.felixctl("token", "mint", "--data-dir", str(cluster.data), "--permission", permission).strip()
     allowed = [("status", topic)]
     refused = [("status", "orders"), ("status",), ("verify", topic), ("resume", "--store", str(cluster.store), "--yes")]
     statuses = [cluster.attempt("history", *words, "--token", token).returncode for words in allowed + refused]
@@ -106,6 +107,9 @@ def a_missing_object_stops_readers_until_an_operator_skips_it(cluster: Cluster) 
     (piece,) = cluster.objects(log, "piece")
     kept = upload(log, b"kept", 2000)
     piece.unlink()
+    # The leader still has the record in memory.
+    successor = next(node.name for node in cluster.nodes if node.name != cluster.node.leader(log.topic))
+    cluster.felixctl("shard", "move", log.topic, "--shard", "0", "--to", successor, "--wait", stderr=subprocess.DEVNULL)
     until(lambda: log.fetch(lost)["error"] == STORAGE_ERROR)
     assert log.list_offsets(EARLIEST)["offset"] <= lost and log.list_offsets(1000)["error"] == STORAGE_ERROR
     assert "history skip" in cluster.finding(piece.name)["advice"]
@@ -114,7 +118,7 @@ def a_missing_object_stops_readers_until_an_operator_skips_it(cluster: Cluster) 
     assert cluster.attempt("history", "skip", log.topic).returncode == 2
     (skipped,) = cluster.items("history", "skip", log.topic, "--yes")
     assert skipped["skipped_from"] <= lost < skipped["continues_at"] <= kept
-    assert log.offsets() == [kept] and cluster.attempt("history", "verify").returncode == 0
+    assert until(log.offsets) == [kept] and cluster.attempt("history", "verify").returncode == 0
 
 
 @check
@@ -138,7 +142,7 @@ def only_a_deleted_streams_objects_are_removed_and_only_under_the_right_owner(cl
 @check
 def a_new_leader_serves_encrypted_history_and_a_broker_without_the_key_is_named(cluster: Cluster) -> None:
     log = cluster.topic()
-    offset = upload(log, b"in the store" * 10, 1000)
+    offset = upload(log, b"in the store", 1000)
     assert log.list_offsets(LAST_UPLOADED)["offset"] >= offset >= log.list_offsets(EARLIEST)["offset"]
     (status,) = cluster.items("history", "status", log.topic)
     assert status["remote_bytes"] > 0 and status["waiting_bytes"] == 0 and status["problem"] is None, status
@@ -148,7 +152,10 @@ def a_new_leader_serves_encrypted_history_and_a_broker_without_the_key_is_named(
     os.kill(leader.pid, signal.SIGKILL)
     until(lambda: not is_running(leader.pid) and other.leader(log.topic) != leader.name)
     log = Partition(cluster.enter_context(Wire(other)), log.topic)
-    assert log.offsets() == [offset] and log.list_offsets(1000)["offset"] == offset
+    # A fetch that does not wait is empty until the download ends.
+    assert until(log.offsets) == [offset]
+    by_time = log.list_offsets(1000)
+    assert (by_time["error"], by_time["offset"]) == (0, offset), by_time
     assert "in the store" in cluster.felixctl("read", log.topic)
     cluster.variables = {}
     cluster.start_broker(leader)
