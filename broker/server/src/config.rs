@@ -144,7 +144,7 @@ impl Default for Config {
             metrics_listen: SocketAddr::from(([127, 0, 0, 1], 8080)),
             data_dir: None,
             history_key_file: None,
-            history_cache_bytes: felix_store::CACHE_BYTES_DEFAULT,
+            history_cache_bytes: 256 * 1024 * 1024,
             node_id: "node-1".into(),
             peer_listen: None,
             peer_advertise: None,
