@@ -193,8 +193,9 @@ pub(crate) fn cache_closed(reason: CloseReason) -> Failure {
 
 /// The error for a read that hit damage or a failing disk. Retrying will not help.
 pub(crate) fn unreadable_at(offset: felix_model::Offset) -> Failure {
-    let message =
-        format!("the log cannot be read at offset {offset}; `felixctl shard ls` shows any damage");
+    let message = format!(
+        "the log cannot be read at offset {offset}; `felixctl shard ls` shows any damage, and `felixctl history status` any lost history"
+    );
     Failure::new(Code::Storage, message)
         .with_reason("unreadable")
         .with_retry(Retry::Fatal)
