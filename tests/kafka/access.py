@@ -344,7 +344,7 @@ def users_acls_and_patterns_outlive_a_broker(nodes) -> None:
         consumer.subscribe([f"^{prefix}-1.*"])
         assert until(lambda: consumer.poll(0.1)).value() == b"after"
         consumer.commit(asynchronous=False)
-    assert len(Admin(survivor).describe_acls(of_user(user)).result(60)) == len(rights)
+    assert len(admin.describe_acls(of_user(user)).result(60)) == len(rights)
 
 
 if __name__ == "__main__":

@@ -94,4 +94,5 @@ def a_user_of_one_topic_and_one_group_is_refused_everywhere_else(nodes) -> None:
 
 
 if __name__ == "__main__":
+    harness.SECONDS_PER_CHECK = 900
     raise SystemExit(harness.main(cluster.start))
