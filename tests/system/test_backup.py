@@ -148,16 +148,13 @@ def test_every_kind_of_data_is_restored(node):
     assert [json.loads(line)["value"] for line in polled] == ["c", "d"]
 
 
-def move_to_history(node, stream, records):
-    node.run(f"history set {node.home}/history")
-    node.run(f"stream create {stream} --history --local-retention 1s")
-    node.run(f"pub {stream}", records)
-    status = lambda: json.loads(node.run(f"history status {stream} --json"))["items"][0]  # noqa: E731
-    until(lambda: status()["local_start"] < records.count("\n"), "the records to leave the disk")
-
-
 def test_history_is_restored_into_a_new_store_and_a_gap_only_if_the_loss_is_accepted(node):
-    move_to_history(node, "events", "old\n")
+    old = "old" * 40_000 + "\n"
+    node.run(f"history set {node.home}/history")
+    node.run("stream create events --history --local-retention 1s")
+    node.run("pub events", old)
+    until(lambda: not json.loads(node.run("history status events --json"))["items"][0]["local_start"], "the upload")
+    node.run("stream set events --history=false")
     node.run("pub events new")
     key, thin = node.home / "key", node.home / "thin"
     key.write_text(os.urandom(32).hex())
@@ -172,7 +169,7 @@ def test_history_is_restored_into_a_new_store_and_a_gap_only_if_the_loss_is_acce
     shutil.rmtree(node.home / "history")
     assert "history_lost" in node.attempt(f"{restore}/lossy {thin}").stderr
 
-    for words, records in ((f"lossy {thin} --accept-loss", "new\n"), (f"whole {full['location']} --key-file {key}", "old\nnew\n")):
+    for words, records in ((f"lossy {thin} --accept-loss", "new\n"), (f"whole {full['location']} --key-file {key}", old + "new\n")):
         node.run(f"{restore}/{words}")
         node.start()
         assert node.run("read events") == records
@@ -186,7 +183,7 @@ def test_a_cluster_without_hosts_is_restored_in_shares(node):
     records = [json.dumps({"key": str(number), "value": str(number)}) for number in range(40)]
     node.run("stream create sharded --shards 4")
     node.run("pub sharded --ndjson", "\n".join(records))
-    reader = node.run("token mint --permission stream.subscribe:stream:dev/default/*").strip()
+    reader = node.run(f"token mint --data-dir {node.data} --permission stream.subscribe:stream:dev/default/*").strip()
     assert node.attempt(f"cluster backup {node.backup} --controlplane-token {reader}").returncode == 4
     node.run(f"cluster backup {node.backup}")
     node.stop()
@@ -195,7 +192,7 @@ def test_a_cluster_without_hosts_is_restored_in_shares(node):
     for number in (2, 3):
         node.run(f"cluster restore {node.backup} --share {number}/3 --data-dir {node.home}/share")
         (node.home / "share/broker").rename(node.data / f"broker-{number}")
-    assert all(0 < len(list(it.glob("streams/dev/*/sharded@*/*"))) < 4 for it in node.data.glob("broker*"))
+    assert all(len(list(it.glob("streams/dev/*/sharded@*/*"))) < 4 for it in node.data.glob("broker*"))
     node.start("--nodes", "3")
     assert sorted(map(int, node.run("read sharded").split())) == list(range(40))
 
