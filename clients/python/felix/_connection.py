@@ -22,6 +22,8 @@ if TYPE_CHECKING:
     from ._readers import OnNotice
     from ._records import Data, Headers, Start
 
+    Batch = Sequence[Data] | Sequence[Data | Record]
+
 S = TypeVar("S", bound=Events)
 T = TypeVar("T")
 
@@ -67,7 +69,7 @@ def _item(it: Data | Record) -> object:
     return {"payload": it.payload, "key": it.key, "headers": pairs(it.headers)} if isinstance(it, Record) else it
 
 
-def _batch(payloads: Sequence[Data | Record]) -> list[object]:
+def _batch(payloads: Batch) -> list[object]:
     if isinstance(payloads, (str, bytes, bytearray)):
         raise TypeError("payloads must be a list of payloads")
     return [_item(it) for it in payloads]
@@ -97,7 +99,7 @@ class _Connection(Generic[S]):
     def publish_batch(
         self,
         stream: str,
-        payloads: Sequence[Data | Record],
+        payloads: Batch,
         *,
         key: Data | None = None,
         headers: Headers | None = None,
@@ -290,9 +292,7 @@ class _Producer:
         return self._handle.call("publish", {"payload": payload, "key": key, "headers": pairs(headers)})
 
     @operation
-    def publish_batch(
-        self, payloads: Sequence[Data | Record], *, key: Data | None = None, headers: Headers | None = None
-    ) -> int | None:
+    def publish_batch(self, payloads: Batch, *, key: Data | None = None, headers: Headers | None = None) -> int | None:
         """Publishes all records or none. Their keys must belong to one shard."""
         return self._handle.call("publish", {"payloads": _batch(payloads), "key": key, "headers": pairs(headers)})
 
