@@ -308,10 +308,8 @@ def consoles_for_kafka_are_answered_or_told_that_something_is_not_served(node):
     with client.a_member_that_committed(name, group):
         found = client.ask("survey", topic=name, group=group)
     refused = {question: error for question, error in found.items() if error != "ok"}
-    # The page of docs/kafka.md says so.
-    not_served = (
-        "describeClientQuotas", "describeMetadataQuorum", "describeUserScramCredentials", "listConfigResources",
-    )
+    # docs/reference/kafka-api.md says so.
+    not_served = ("describeMetadataQuorum", "listConfigResources")
     assert refused == dict.fromkeys(not_served, "UnsupportedVersionException"), refused
     client.close()
 
