@@ -168,6 +168,25 @@ fn an_export_imports_with_its_nulls_headers_timestamps_and_shards() {
 }
 
 #[test]
+fn idempotent_records_keep_their_headers_and_null_values() {
+    let node = Node::cluster();
+    node.sh("stream create s").ok();
+    node.sh("pub s one --idempotent -H source=web").ok();
+    let line = r#"{"key":"k","value":null,"headers":[{"name":"a","value":"b"}]}"#;
+    node.feed("pub s --idempotent --ndjson", format!("{line}\n"))
+        .ok();
+    let read = node.ok(&["read", "s", "--json"]);
+    let records: Vec<Value> = read
+        .lines()
+        .map(|line| serde_json::from_str(line).unwrap())
+        .collect();
+    assert_eq!(records.len(), 2);
+    assert_eq!(records[0]["headers"][0]["value"], "web");
+    assert_eq!(records[1]["headers"][0]["value"], "b");
+    assert_eq!(records[1]["value"], Value::Null);
+}
+
+#[test]
 fn lines_saved_on_windows_become_the_same_records() {
     let node = Node::cluster();
     let saved = "\u{feff}one\r\n\r\nGrüße 🦀";

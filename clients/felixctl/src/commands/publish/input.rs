@@ -211,16 +211,13 @@ impl Parser {
                 "the field \"{name:.80}\" is not stored; {AS_IT_IS}"
             ));
         }
-        if self.args.idempotent && !record.headers.is_empty() {
-            return Err(self.refuse("--idempotent cannot carry headers"));
+        if self.args.is_scheduled() && record.value.is_none() {
+            return Err(self.refuse("--at and --in cannot carry a null value"));
         }
-        if self.args.idempotent || self.args.is_scheduled() {
-            if record.value.is_none() {
-                return Err(self.refuse("--idempotent, --at and --in cannot carry a null value"));
-            }
-            if record.timestamp_ms.take().is_some() {
-                self.warn("timestamps are not kept with --idempotent, --at or --in");
-            }
+        // An idempotent record with a timestamp needs a record batch, which older brokers refuse.
+        let drops_timestamps = self.args.idempotent || self.args.is_scheduled();
+        if drops_timestamps && record.timestamp_ms.take().is_some() {
+            self.warn("timestamps are not kept with --idempotent, --at or --in");
         }
         Ok(record)
     }

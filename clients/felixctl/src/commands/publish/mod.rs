@@ -35,9 +35,6 @@ const ROUND_BYTES_MAX: usize = 1 << 20;
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 pub(super) async fn run(app: &App, args: &Pub) -> Result<(), Failure> {
-    if args.idempotent && !args.headers.is_empty() {
-        return Err(Failure::usage("--idempotent cannot carry headers"));
-    }
     let due = schedule::due(app, args)?;
     let settings = app.settings()?;
     let mut input = Input::open(args, app.output)?;

@@ -102,8 +102,8 @@ impl Sender {
     }
 
     /// Groups lines into batches. A plain publisher gets one batch per shard, so that resending a refused batch cannot
-    /// reorder the shard's records. An idempotent producer accepts only one key per batch, so it gets a new batch
-    /// whenever the key changes. That is safe, because the producer keeps its batches in order.
+    /// reorder the shard's records. An idempotent producer gets a new batch whenever the key changes, because older
+    /// brokers accept only one key per batch. That is safe, because the producer keeps its batches in order.
     pub(super) fn batches(&self, lines: Vec<Line>, router: Router) -> Vec<Batch> {
         let mut batches: Vec<Batch> = Vec::new();
         let mut newest: BTreeMap<u32, usize> = BTreeMap::new();
