@@ -12,9 +12,11 @@ use serde::Deserialize;
 use crate::Failure;
 use crate::manifest::{Kind, MANIFEST, MANIFEST_BYTES_MAX, Summary, TREE_MANIFEST, is_part};
 
-/// The object that marks an unfinished backup. It holds the random id of the run that writes it. Only a location with
+/// The object that marks an unfinished backup. It holds the id of the run that writes it. Only a location with
 /// this mark is ever cleared, because a node's backup looks like a data directory.
 pub(crate) const UNFINISHED: &str = "unfinished";
+/// What the mark holds while a backup is deleted.
+const DELETED: &[u8] = b"deleted";
 /// The subdirectory for temporary files.
 pub(crate) const SCRATCH: &str = "scratch";
 /// The subdirectories that a backup may have.
@@ -154,6 +156,11 @@ pub(crate) fn dated_name(unix_ms: u64) -> String {
     format!("felix-{}", time.replace(':', "-"))
 }
 
+/// How the id of a run begins.
+pub(crate) fn id_prefix(kind: Kind) -> String {
+    format!("{kind:?} ")
+}
+
 fn is_dated(name: &str) -> bool {
     name.replace(|it: char| it.is_ascii_digit(), "0") == "felix-0000-00-00T00-00-00.000Z"
 }
@@ -203,7 +210,7 @@ pub(crate) async fn clear(store: &Store, location: &str) -> Result<usize, Failur
     Ok(next)
 }
 
-/// Deletes the dated backups of a kind that are not among the newest `keep`, and unfinished ones. It looks only at
+/// Deletes the dated backups of a kind that are not among the newest `keep`, and its unfinished ones. It looks only at
 /// those that are older than `verified`, so a clock that was once ahead cannot cost the newest backup.
 pub(crate) async fn prune(
     (parent, verified): (&str, &str),
@@ -219,7 +226,9 @@ pub(crate) async fn prune(
         match describe(&store).await? {
             Some(Ok(summary)) if summary.kind == kind && kept < keep.get() => kept += 1,
             Some(Ok(summary)) if summary.kind == kind => delete(&store, &location).await?,
-            Some(Err(why)) if why == UNFINISHED => delete(&store, &location).await?,
+            Some(Err(why)) if why == UNFINISHED => {
+                delete_unfinished(&store, &location, kind).await?
+            }
             Some(Err(why)) => eprintln!("warning: {location} is left alone: {why}"),
             Some(Ok(_)) | None => {}
         }
@@ -227,11 +236,18 @@ pub(crate) async fn prune(
     Ok(())
 }
 
+/// Deletes an unfinished backup, unless it is of another kind. That one has its own schedule, and may still be running.
+async fn delete_unfinished(store: &Store, location: &str, kind: Kind) -> Result<(), Failure> {
+    let mark = find(store, UNFINISHED).await?.unwrap_or_default();
+    if mark.starts_with(DELETED) || mark.starts_with(id_prefix(kind).as_bytes()) {
+        delete(store, location).await?;
+    }
+    Ok(())
+}
+
 /// Deletes a backup. If that is interrupted, the rest looks like an unfinished backup, and the next run removes it.
 async fn delete(store: &Store, location: &str) -> Result<(), Failure> {
-    store
-        .put(UNFINISHED, Bytes::from_static(b"deleted"))
-        .await?;
+    store.put(UNFINISHED, Bytes::from_static(DELETED)).await?;
     store.delete(MANIFEST).await?;
     clear(store, location).await?;
     store.delete(UNFINISHED).await?;

@@ -167,6 +167,21 @@ async fn old_backups_go_only_after_a_newer_one_is_verified() {
     assert!(!home.path().join(older[1]).exists());
 }
 
+#[tokio::test]
+async fn keep_leaves_a_running_backup_of_another_kind_alone() {
+    let home = tempfile::tempdir().unwrap();
+    let to = home.path().join("felix-2001-01-01T00-00-00.000Z");
+    let plain = Options::default();
+    let running = Writer::begin(to.to_str().unwrap(), Kind::Ledger, &plain);
+    let running = running.await.unwrap();
+    let options = Options {
+        keep: NonZeroUsize::new(1),
+        ..Options::default()
+    };
+    write(home.path(), &options, SECRET).await;
+    running.check_claim().await.unwrap();
+}
+
 #[test]
 fn shares_are_of_similar_size_and_the_first_has_the_ledger() {
     let parts = [

@@ -47,7 +47,8 @@ impl Writer {
             Some(_) => location::below(&to, &name),
             None => to.clone(),
         };
-        let (store, id) = (location::create(&location)?, felix_store::random_id()?);
+        let store = location::create(&location)?;
+        let id = format!("{}{}", location::id_prefix(kind), felix_store::random_id()?);
         let next_part = location::claim(&store, &location, &id).await?;
         Ok(Self {
             needs_new_format: kind != Kind::Cluster || keys.current().is_some(),
