@@ -7,7 +7,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, lchown};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _, lchown};
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
@@ -246,6 +246,8 @@ fn move_into_place(
     let ledger = scratch.join(CONTROL_PLANE);
     if restored.join(CONTROL_PLANE).exists() {
         fs::rename(restored.join(CONTROL_PLANE), &ledger)?;
+        // It holds private keys, and others may be able to enter a `directory` that existed before.
+        fs::set_permissions(&ledger, fs::Permissions::from_mode(0o700))?;
         fs::rename(restored.join(RESTORE_PLAN), ledger.join(RESTORE_PLAN))?;
         File::open(&ledger)?.sync_all()?;
     }
