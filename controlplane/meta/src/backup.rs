@@ -204,7 +204,12 @@ impl RestorePlan {
     pub fn commands(self, catalogue: &Catalogue) -> Vec<Command> {
         let restore = self.is_cluster.then_some(ClusterCommand::Restore);
         let shares = self.shares.map(ClusterCommand::AwaitShares);
-        let history = self.history.map(|(url, owner)| {
+        // An older release's backup can name a store without copying it. That store belongs to the old cluster, so the
+        // restored one must not pass for its owner.
+        let disowned = catalogue
+            .history_store()
+            .map(|old| (old.url.clone(), "none".to_owned()));
+        let history = self.history.or(disowned).map(|(url, owner)| {
             let keys = catalogue.history_store().map(|old| old.keys.clone());
             let keys = keys.unwrap_or_default();
             Command::History(HistoryCommand::Replace(HistoryStore { url, owner, keys }))

@@ -80,6 +80,21 @@ fn keys_stay_in_use_until_they_are_forgotten() {
 }
 
 #[test]
+fn a_cluster_restored_without_a_new_store_does_not_own_the_old_one() {
+    let mut world = with_history();
+    let plan = felix_meta::backup::RestorePlan {
+        is_cluster: true,
+        shares: None,
+        history: None,
+    };
+    let commands = plan.commands(&world.0);
+    for command in &commands {
+        world.run(command).unwrap();
+    }
+    assert_ne!(world.0.history_store().unwrap().owner, "id");
+}
+
+#[test]
 fn a_url_with_a_secret_or_a_relative_path_is_refused() {
     let mut world = World::new(0);
     for url in ["s3://id:secret@bucket", "az://c/p?sig=secret", "history"] {
