@@ -97,6 +97,9 @@ pub(super) struct Shard {
 pub(super) struct Catalogue {
     /// The revision of the newest catalogue change in the backup.
     pub revision: u64,
+    /// The owner of the store for history, once the catalogue was copied.
+    #[serde(default, skip_serializing)]
+    history_owner: Option<String>,
 }
 
 pub(super) async fn run(app: &App, backup: &Backup) -> Result<(), Failure> {
@@ -175,8 +178,13 @@ impl Node {
         let shards: Shards = copy(&self.broker, route).await?;
         bar.set_message("copying the catalogue");
         let route = routes::backup(&to.join(CONTROLPLANE).display());
-        let catalogue = copy(&self.controlplane, route).await?;
+        let catalogue: Catalogue = copy(&self.controlplane, route).await?;
         drop(bar);
+        // Otherwise the restored node would share the store with this one.
+        if catalogue.history_owner.as_ref() != shards.history.as_ref().map(|it| &it.owner) {
+            let failure = Failure::failed("the store for history changed during the backup");
+            return Err(failure.with_hint("the backup is incomplete; try again"));
+        }
         let mut manifest = Manifest {
             format: if shards.needs_new_format { FORMAT } else { 1 },
             taken_at_ms: now_ms(),

@@ -94,8 +94,11 @@ pub(crate) async fn backup(
     let copied = transfer::copy_live(&app.authority, &app.config.cluster_id, &query.to)
         .await
         .map_err(|failed| Refusal::copy_failed(failed.to_string()))?;
+    let catalogue = app.authority.catalogue();
+    let history_owner = catalogue.history_store().map(|store| store.owner.clone());
     Ok(Json(json!({
         "version": 1, "directory": query.to, "revision": copied.revision, "bytes": copied.bytes,
+        "history_owner": history_owner,
     })))
 }
 
