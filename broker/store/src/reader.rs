@@ -32,6 +32,9 @@ const TAIL_BYTES: u64 = 64 << 10;
 /// A parsed manifest or section takes about this many times its stored size.
 const PARSED_FACTOR: u64 = 2;
 
+/// The most slow requests that are repeated at a time. If more are slow, the store is overloaded, and repeats add to that.
+pub(crate) const RESENDS_MAX: usize = 8;
+
 /// Reads from a store through a cache that all its clones share.
 ///
 /// Each call fails after 10 s. Dropping a call leaves its download running, so that the next call finds the result.
@@ -73,7 +76,7 @@ impl Reader {
     /// Makes a reader whose cache has `cache_bytes`, but at least [`CACHE_BYTES_MIN`].
     pub fn new(store: Store, cache_bytes: u64) -> Self {
         Self(Arc::new(Shared {
-            store: store.with_patience(PATIENCE),
+            store: store.with_patience(PATIENCE).with_resends_max(RESENDS_MAX),
             cache: Cache::new(cache_bytes.max(CACHE_BYTES_MIN)),
             runs: Mutex::default(),
             hits: AtomicU64::new(0),

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep_until};
 
 use crate::error::{ErrorKind, Result, StoreError};
@@ -24,10 +25,11 @@ pub(crate) struct Limits {
 }
 
 /// Runs attempts until one ends with anything but [`ErrorKind::Unavailable`]. A slow attempt goes on beside the next
-/// one, so each must be safe to repeat.
+/// one, so each must be safe to repeat. Each attempt beside another takes a permit from `resends`, if that is given.
 pub(crate) async fn persist<T, F: Future<Output = Result<T>>>(
     limits: Limits,
     failures: &AtomicU64,
+    resends: Option<&Semaphore>,
     mut attempt: impl FnMut() -> F,
 ) -> Result<T> {
     let began = Instant::now();
@@ -37,6 +39,7 @@ pub(crate) async fn persist<T, F: Future<Output = Result<T>>>(
     let mut next_start = began + limits.resend;
     let mut pause = FIRST_PAUSE;
     let mut last_error = None;
+    let mut permits = Vec::new();
     loop {
         let may_start = next_start < last_start;
         let wake = match (may_start, running.is_empty()) {
@@ -53,6 +56,7 @@ pub(crate) async fn persist<T, F: Future<Output = Result<T>>>(
                         tracing::warn!(%error, "a request to the store keeps failing");
                     }
                     last_error = Some(error);
+                    permits.truncate(running.len().saturating_sub(1));
                     if running.is_empty() {
                         next_start = Instant::now() + jittered(pause);
                         pause = LONGEST_PAUSE.min(pause * 2);
@@ -64,6 +68,13 @@ pub(crate) async fn persist<T, F: Future<Output = Result<T>>>(
                 if !may_start {
                     failures.fetch_add(1, Ordering::Relaxed);
                     break;
+                }
+                if let Some(resends) = resends.filter(|_| !running.is_empty()) {
+                    let Ok(permit) = resends.try_acquire() else {
+                        next_start = Instant::now() + limits.resend;
+                        continue;
+                    };
+                    permits.push(permit);
                 }
                 next_start = Instant::now() + limits.resend * (1u32 << running.len().min(6));
                 running.push(attempt());

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use tokio::sync::Semaphore;
 
 use crate::backend::{self, Backend, Listed, Listing, Page};
 use crate::envelope::OVERHEAD;
@@ -36,6 +37,8 @@ pub struct Store {
     prefix: Arc<str>,
     keys: Keys,
     patience: Duration,
+    /// Limits the requests that repeat one that still runs.
+    resends: Option<Arc<Semaphore>>,
     counters: Arc<Counters>,
 }
 
@@ -78,6 +81,7 @@ impl Store {
             prefix: "".into(),
             keys: Keys::default(),
             patience: PATIENCE,
+            resends: None,
             counters: Arc::default(),
         }
     }
@@ -92,6 +96,12 @@ impl Store {
     #[must_use]
     pub fn with_patience(self, patience: Duration) -> Self {
         Self { patience, ..self }
+    }
+
+    /// Lets this store and its later clones repeat at most `requests` slow requests at a time.
+    pub(crate) fn with_resends_max(self, requests: usize) -> Self {
+        let resends = Some(Arc::new(Semaphore::new(requests)));
+        Self { resends, ..self }
     }
 
     /// The part of this store below `prefix`.
@@ -317,7 +327,8 @@ impl Store {
         limits: Limits,
         attempt: impl FnMut() -> F,
     ) -> Result<T> {
-        retry::persist(limits, &self.counters.failures, attempt).await
+        let resends = self.resends.as_deref();
+        retry::persist(limits, &self.counters.failures, resends, attempt).await
     }
 }
 

@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::faulty::{Fault, Faulty, ROUND_TRIP, faulty};
 use super::{batch, keys, piece};
 use crate::error::Result;
+use crate::reader::RESENDS_MAX;
 use crate::{CACHE_BYTES_DEFAULT, CACHE_BYTES_MIN, ErrorKind, PieceRef, Reader, RemotePage, Store};
 
 /// Two such records fill a block.
@@ -141,6 +142,17 @@ async fn a_slow_request_is_sent_again_after_a_second_and_fails_after_ten() {
     sleep(Duration::from_secs(1)).await;
     both.0.faults.lock().clear();
     assert_eq!(read(&reader, &pieces, 1).await.unwrap().next, Offset(2));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_overloaded_store_gets_few_repeated_requests() {
+    let both = faulty();
+    let pieces = log(&both, "t", 50, 1, 10);
+    let reader = Reader::new(both.1.clone(), CACHE_BYTES_DEFAULT);
+    *both.0.hanging.lock() = Some("t");
+    let reads = join_all((0..50).map(|from| read(&reader, &pieces, from)));
+    assert!(timeout(Duration::from_secs(9), reads).await.is_err());
+    assert_eq!(both.1.stats().requests, 50 + RESENDS_MAX as u64);
 }
 
 #[tokio::test(start_paused = true)]
