@@ -177,9 +177,14 @@ async fn wait_and_answer(fetch: Fetch, caller: Caller, deadline: Instant) {
         }
         let is_reading = reads.is_pending();
         let found = fetch.read_all(has_room, &reads).await;
+        // A shard may have opened just now, or its records may have just left the disk.
+        let is_empty = found.bytes == 0 && !found.has_error;
+        if has_room && is_empty && fetch.start_store_reads(&mut reads).await {
+            continue;
+        }
         // A native client takes an empty answer for the end of the log, so it waits for the store however long it asked
         // to wait. Kafka clients ask again.
-        if is_reading && fetch.view == View::Filtered && found.bytes == 0 && !found.has_error {
+        if is_reading && fetch.view == View::Filtered && is_empty {
             if watch.is_some() {
                 reads.waker.notified().await;
             }
@@ -221,7 +226,8 @@ impl Fetch {
     }
 
     /// Starts a read for each open shard whose batches are in the history store, and waits briefly for the new reads.
-    async fn start_store_reads(&self, reads: &mut StoreReads) {
+    /// Returns whether there were any.
+    async fn start_store_reads(&self, reads: &mut StoreReads) -> bool {
         let (before, view) = (reads.results.len(), self.view);
         for (index, Target { ask, shard }) in self.targets.iter().enumerate() {
             if reads.results.len() < STORE_READS_MAX
@@ -240,10 +246,12 @@ impl Fetch {
                 });
             }
         }
-        if reads.results.len() > before {
+        let has_started = reads.results.len() > before;
+        if has_started {
             let until = Instant::now() + STORE_GRACE;
             while reads.is_pending() && timeout_at(until, reads.waker.notified()).await.is_ok() {}
         }
+        has_started
     }
 
     /// Collects batches from all shards, opening them and reading their logs as needed.
