@@ -47,7 +47,7 @@ impl ReadFailed {
         Self::Unavailable("the log changed during the read; try again".to_owned())
     }
 
-    /// The error for a client.
+    /// The error for a reader. It leaves out the store's error, which may name its bucket or path.
     pub(crate) fn into_failure(self) -> Failure {
         let failure = Failure::new(Code::Storage, self.to_string());
         match self {
@@ -55,7 +55,11 @@ impl ReadFailed {
             Self::Lost { .. } => failure
                 .with_reason("history_damaged")
                 .with_retry(Retry::Fatal),
-            Self::BelowStart { .. } | Self::Disk(_) | Self::Outcome(_) | Self::Unavailable(_) => {
+            Self::Unavailable(_) => {
+                let message = "the records cannot be read now; try again, and see `felixctl history status` if this lasts";
+                Failure::new(Code::Storage, message).with_retry(Retry::Retry)
+            }
+            Self::BelowStart { .. } | Self::Disk(_) | Self::Outcome(_) => {
                 failure.with_retry(Retry::Retry)
             }
         }

@@ -126,7 +126,7 @@ impl StreamActor {
             return Ok((0, Vec::new(), None));
         };
         let verified = Box::pin(self.verify_objects(from)).await;
-        let (intact, next) = verified.map_err(ReadFailed::into_failure)?;
+        let (intact, next) = verified.map_err(failed)?;
         let (start, record) = (self.marks().start, self.history_record());
         let mut damage = record.map_or_else(Vec::new, |record| remote.damage(start, &record));
         damage.retain(|it| it.offsets.end > from && next.is_none_or(|next| it.offsets.end <= next));

@@ -25,6 +25,9 @@ use crate::protocol::stream::StreamState;
 /// The most items in each list of a reply.
 const LISTED_MAX: usize = 100;
 
+/// Stands in for the store's error, which may name its bucket or path.
+const ERROR_HIDDEN: &str = "only those who manage the stream can see why";
+
 /// Answers a call on a task of its own, because the store may be slow.
 pub(super) fn call(state: &StreamState, names: &Names, ask: Ask, caller: Caller) {
     let (client, names) = (Arc::clone(&state.client), names.clone());
@@ -47,7 +50,13 @@ async fn reply(client: &Client, names: &Names, ask: Ask) -> Result<Reply, Failur
     match ask {
         Ask::HistoryDescribe(ask) => {
             let served = open(client, names, ask.shard, Action::StreamSubscribe).await?;
-            Ok(Reply::HistoryDescribe(described(served)))
+            let is_trusted = may(&client.principal, Action::StreamManage, &served.0.spec().id)
+                || check_cluster(client, Action::NodeView).is_ok();
+            let mut shard = describe(&served);
+            if !is_trusted && shard.error.is_some() {
+                shard.error = Some(ERROR_HIDDEN.into());
+            }
+            Ok(Reply::HistoryDescribe(HistoryDescribed { shard }))
         }
         Ask::HistoryVerify(ask) => verify(&managed(ask.shard).await?, &ask).await,
         Ask::HistorySkip(ask) => skip(client, &managed(ask.shard).await?).await,
