@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use felix_client::raw::{DescribedStream, List, RawDescribe, StreamName};
+use felix_client::raw::{DescribedStream, List, RawDescribe, ShardHistory, StreamName};
 use felix_client::{Client, PageLimits};
 use serde_json::{Map, Value};
 
@@ -53,10 +53,12 @@ pub(super) async fn add_contents(app: &App, streams: &mut [Value]) {
         let settings = app.settings()?;
         let client = connect(app, &settings).await?;
         for stream in streams.iter_mut().filter_map(Value::as_object_mut) {
+            let mut places = Vec::new();
             if stream.get("may_have_history") == Some(&Value::Bool(true)) {
-                measure_history(app, &client, settings.namespace(), stream).await;
+                let found = measure_history(app, &client, settings.namespace(), stream).await;
+                places = found.unwrap_or_default();
             }
-            if measure(&client, settings.namespace(), stream)
+            if measure(&client, settings.namespace(), stream, &places)
                 .await
                 .is_some()
             {
@@ -78,8 +80,13 @@ pub(super) async fn add_contents(app: &App, streams: &mut [Value]) {
 }
 
 /// Adds one stream's statistics. If a request is refused or a shard cannot answer, stops and keeps the statistics
-/// gathered so far.
-async fn measure(client: &Client, namespace: &str, stream: &mut Map<String, Value>) -> Option<()> {
+/// gathered so far. `places` describes the shards of a stream with history.
+async fn measure(
+    client: &Client,
+    namespace: &str,
+    stream: &mut Map<String, Value>,
+    places: &[ShardHistory],
+) -> Option<()> {
     let name = stream.get("stream")?.as_str()?.to_owned();
     let ask = describe(namespace, &name)?;
     let described = client.raw().describe_at_leaders(ask).await.ok()?;
@@ -103,13 +110,22 @@ async fn measure(client: &Client, namespace: &str, stream: &mut Map<String, Valu
     );
     let (mut records, mut newest) = (0_u64, None);
     for (index, shard) in (0..).zip(&shards) {
+        // Offsets in the history store are counted without a read, because the store may be down.
+        let place = places.iter().find(|it| it.shard == index);
+        let local_start = place.map_or(0, |it| it.local_start).max(shard.start);
+        let is_failing = place.and_then(history::problem).is_some();
+        if is_failing && shard.high_watermark <= local_start {
+            records += shard.high_watermark.saturating_sub(shard.start);
+            continue;
+        }
         let last = tail::last_records(client, &name, (index, shard.high_watermark), 1)
             .await
             .ok()?;
         let Some(&(last, micros)) = last.back() else {
             continue;
         };
-        records += count(client, &name, index, shard.start..last + 1).await?;
+        records += local_start.min(last + 1).saturating_sub(shard.start);
+        records += count(client, &name, index, local_start..last + 1).await?;
         newest = newest.max(i64::try_from(micros / 1_000).ok());
     }
     stream.insert("records".into(), Value::from(records));
@@ -118,13 +134,14 @@ async fn measure(client: &Client, namespace: &str, stream: &mut Map<String, Valu
     Some(())
 }
 
-/// Adds the bytes that a stream has in the history store, and those that wait for upload. Warns of any problem.
+/// Adds the bytes that a stream has in the history store, and those that wait for upload. Warns of any problem, and
+/// returns the state of each shard.
 async fn measure_history(
     app: &App,
     client: &Client,
     namespace: &str,
     stream: &mut Map<String, Value>,
-) -> Option<()> {
+) -> Option<Vec<ShardHistory>> {
     let name = stream.get("stream")?.as_str()?.to_owned();
     let count = u32::try_from(stream.get("shards")?.as_u64()?).ok()?;
     let raw = client.raw().stream(namespace, &name).ok()?;
@@ -138,7 +155,7 @@ async fn measure_history(
         app.output
             .warn(&format!("the history of {name}: {problem}; {see}"));
     }
-    Some(())
+    Some(shards)
 }
 
 /// Warns if transactions make a stream's `records` count too low or too high.
