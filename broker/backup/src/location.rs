@@ -130,6 +130,28 @@ pub(crate) fn open(location: &str) -> Result<Store, Failure> {
     Ok(Store::open(&absolute(location)?)?.with_patience(BACKUP_PATIENCE))
 }
 
+/// Like [`open`], but also finds a backup that release 74363e14 wrote under an escaped prefix.
+pub(crate) async fn open_backup(location: &str) -> Result<Store, Failure> {
+    let (store, older) = (open(location)?, escaped(location));
+    let may_be_older = location.starts_with("s3://") && older != location;
+    if may_be_older && find(&store, MANIFEST).await?.is_none() {
+        return open(&older);
+    }
+    Ok(store)
+}
+
+/// Percent-encodes the bytes that `object_store` does when it makes a path from text.
+pub(crate) fn escaped(location: &str) -> String {
+    let escape = |byte: u8| {
+        if byte.is_ascii() && !b"\\{^}%`]\">[~<#|*?".contains(&byte) {
+            char::from(byte).to_string()
+        } else {
+            format!("%{byte:02X}")
+        }
+    };
+    location.bytes().map(escape).collect()
+}
+
 /// Like [`open`], but makes a missing directory, which only this user can read.
 pub(crate) fn create(location: &str) -> Result<Store, Failure> {
     Ok(Store::create(&absolute(location)?)?.with_patience(BACKUP_PATIENCE))

@@ -35,7 +35,8 @@ impl Backup {
     /// # Errors
     /// The manifest is missing or damaged, the key is wrong, or the store fails.
     pub async fn open(from: &str, encryption: &Encryption) -> Result<Self, Failure> {
-        let parts = Parts::new(location::open(from)?, encryption.keys()?);
+        let keys = encryption.keys()?;
+        let parts = Parts::new(Box::pin(location::open_backup(from)).await?, keys);
         let manifest = manifest(&parts).await?;
         Ok(Self { parts, manifest })
     }

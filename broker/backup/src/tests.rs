@@ -183,6 +183,12 @@ async fn keep_leaves_a_running_backup_of_another_kind_alone() {
 }
 
 #[test]
+fn a_prefix_is_escaped_as_older_releases_did() {
+    let escaped = crate::location::escaped("s3://bucket/caf\u{e9}/a~1 03:00");
+    assert_eq!(escaped, "s3://bucket/caf%C3%A9/a%7E1 03:00");
+}
+
+#[test]
 fn shares_are_of_similar_size_and_the_first_has_the_ledger() {
     let parts = [
         part("stream:t/ns/a/0", 40),
