@@ -31,7 +31,14 @@ impl Keys {
         let mut text = String::new();
         File::open(path)
             .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_string(&mut text))
-            .map_err(|error| failed(&error))?;
+            .map_err(
+                |error| match error.kind() == std::io::ErrorKind::InvalidData {
+                    true => {
+                        failed(&"it is binary or UTF-16; save the key as 64 hex digits, in UTF-8")
+                    }
+                    false => failed(&error),
+                },
+            )?;
         if text.len() as u64 > FILE_BYTES_MAX {
             return Err(failed(&"it is larger than 64 KiB"));
         }
@@ -42,6 +49,7 @@ impl Keys {
     pub fn parse(text: &str) -> Result<Self> {
         const ADVICE: &str = "make a key with `openssl rand -hex 32`";
         let mut keys = Vec::new();
+        let text = text.trim_start_matches('\u{feff}');
         for (line, number) in text.lines().map(str::trim).zip(1u64..) {
             if line.is_empty() || line.starts_with('#') {
                 continue;

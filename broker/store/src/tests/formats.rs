@@ -82,3 +82,14 @@ fn no_damaged_input_causes_a_panic() {
         }
     }
 }
+
+#[test]
+fn a_key_file_saved_on_windows_works_or_names_its_encoding() {
+    let key = "0f".repeat(32);
+    let saved = Keys::parse(&format!("\u{feff}{key}\r\n")).unwrap();
+    assert_eq!(saved.ids(), Keys::parse(&key).unwrap().ids());
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(file.path(), b"\xff\xfe0\0f\0").unwrap();
+    let error = Keys::load(file.path()).unwrap_err().to_string();
+    assert!(error.contains("UTF-16"), "{error}");
+}
