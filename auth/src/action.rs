@@ -153,8 +153,8 @@ impl Action {
 
     /// The Kafka operations that allow this action over the same object.
     ///
-    /// Unlike those of [`Self::implied_by`], they cannot be narrowed to this action. `stream.subscribe` would bring the
-    /// stream's groups with it, which `kafka.read` does not allow.
+    /// Unlike the actions of [`Self::implied_by`], these cannot be narrowed to this action. For example, narrowing
+    /// `kafka.read` to `stream.subscribe` would add the stream's groups, which `kafka.read` does not allow.
     #[must_use]
     #[expect(
         clippy::wildcard_enum_match_arm,

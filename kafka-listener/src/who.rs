@@ -37,7 +37,7 @@ pub(crate) struct Who {
     raw: OnceCell<Raw>,
     /// The tenant's keys and revocations at the time the token was last verified.
     judged: Mutex<Option<TenantAuth>>,
-    /// For a SCRAM login: the tenant's rules when they were last found to add nothing to its token.
+    /// For a SCRAM login: the latest rules of the tenant that are known to allow no more than its token does.
     rules: Option<Mutex<Rules>>,
     /// Cached stream handles.
     streams: Mutex<HashMap<StreamKey, Arc<RawStream>>>,

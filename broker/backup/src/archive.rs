@@ -1,4 +1,4 @@
-//! Unpacks a tar archive within limits, and finds the lists of history in it.
+//! Unpacks a tar archive within limits, and finds its lists of history objects.
 
 use std::cell::Cell;
 use std::io::{self, Read};
@@ -40,7 +40,7 @@ pub(crate) fn unpack(archive: impl Read, bytes: u64, into: &Path) -> io::Result<
     Ok(lists)
 }
 
-/// Reads the list of a shard's objects in the store for history.
+/// Reads the list of a shard's objects in the history store.
 pub(crate) fn read_list(file: &Path) -> io::Result<HistoryList> {
     let text = std::fs::File::open(file)?.take(LIST_BYTES_MAX);
     serde_json::from_reader(io::BufReader::new(text))

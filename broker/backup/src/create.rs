@@ -174,7 +174,7 @@ impl<'a> Cluster<'a> {
         };
         parts.push(self.copy_ledger(backup).await?);
         if history_source(&self.catalogue().await?).as_ref() != backup.history_source() {
-            return Err(Failure::StartOver("the store for history changed".into()));
+            return Err(Failure::StartOver("the history store changed".into()));
         }
         Ok(parts)
     }

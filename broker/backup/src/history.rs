@@ -18,7 +18,7 @@ const OBJECTS_AT_ONCE: usize = 4;
 /// The most bytes that a copied object adds to the manifest besides its name.
 const ENTRY_BYTES: usize = 150;
 
-/// Where a restore puts the history.
+/// The options for restoring a backup's history.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub struct HistoryTarget {
     /// An empty prefix or directory for the history, if the backup has a store for it
@@ -50,7 +50,8 @@ impl Writer {
         if !needed.is_empty() {
             store.check_owner(&source.owner).await?;
         }
-        // If a full disk ends the brokers' hold, their next rounds replace the manifests and the newest pieces.
+        // Copy the manifests and the newest pieces first. If a full disk ends the brokers' hold, their next rounds
+        // replace those objects.
         needed.sort_by_key(|object| object.remote_end.is_some());
         let copies = stream::iter(needed).map(|object| async move {
             let name = object.name;
@@ -59,7 +60,7 @@ impl Writer {
             }
             let Some(bytes) = fetch(store, &name, &self.parts.keys).await? else {
                 return Err(Failure::StartOver(format!(
-                    "{name} is missing from the store for history; run `felixctl history verify`"
+                    "{name} is missing from the history store; run `felixctl history verify`"
                 )));
             };
             let names = (
@@ -102,8 +103,8 @@ pub(crate) struct NewStore<'a> {
 }
 
 impl<'a> NewStore<'a> {
-    /// Opens the new store, if the backup needs one. It may hold only objects of this backup. It may have an owner
-    /// only if another host restores the catalogue, and may have claimed it already.
+    /// Opens the new store, if the backup needs one. The store must hold only objects of this backup. It must have no
+    /// owner, unless the catalogue is restored on another host, which may already have claimed the store.
     pub(crate) async fn open(
         backup: &'a Backup,
         target: &HistoryTarget,
@@ -113,7 +114,7 @@ impl<'a> NewStore<'a> {
             (None, None) => return Ok(None),
             (Some(history), Some(url)) => (history, location::absolute(url)?),
             (None, Some(_)) => {
-                let why = "this backup has no store for history; leave out --history-store";
+                let why = "this backup has no history store; leave out --history-store";
                 return Err(Failure::Invalid(why.into()));
             }
             (Some(history), None) => {

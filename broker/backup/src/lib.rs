@@ -49,7 +49,7 @@ pub enum Failure {
     /// A new backup did not read back as it was written.
     #[error("the backup failed its check and is incomplete: {0}; take it again")]
     CheckFailed(String),
-    /// A piece that the backup left out is no longer in the store for history.
+    /// A piece that the backup left out is no longer in the history store.
     #[error(
         "{0}; nothing was restored. With --accept-loss, the shard starts after the records that are gone"
     )]

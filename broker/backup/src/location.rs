@@ -15,7 +15,7 @@ use crate::manifest::{Kind, MANIFEST, MANIFEST_BYTES_MAX, Summary, TREE_MANIFEST
 /// The object that marks an unfinished backup. It holds the id of the run that writes it. Only a location with
 /// this mark is ever cleared, because a node's backup looks like a data directory.
 pub(crate) const UNFINISHED: &str = "unfinished";
-/// What the mark holds while a backup is deleted.
+/// The contents of the [`UNFINISHED`] mark while a backup is being deleted.
 const DELETED: &[u8] = b"deleted";
 /// The subdirectory for temporary files.
 pub(crate) const SCRATCH: &str = "scratch";
@@ -31,7 +31,7 @@ pub struct Encryption {
     pub key_file: Option<PathBuf>,
 }
 
-/// How to write a backup.
+/// The options for writing a backup.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub struct Options {
     /// Its key.
@@ -178,7 +178,7 @@ pub(crate) fn dated_name(unix_ms: u64) -> String {
     format!("felix-{}", time.replace(':', "-"))
 }
 
-/// How the id of a run begins.
+/// The prefix of a run's id, which names the kind of backup.
 pub(crate) fn id_prefix(kind: Kind) -> String {
     format!("{kind:?} ")
 }
@@ -187,8 +187,8 @@ fn is_dated(name: &str) -> bool {
     name.replace(|it: char| it.is_ascii_digit(), "0") == "felix-0000-00-00T00-00-00.000Z"
 }
 
-/// Marks an empty location, or one with an unfinished backup, as belonging to the run `id`, and empties it. Returns
-/// what [`clear`] does.
+/// Claims a location for the run `id`, and empties it. The location must be empty or hold an unfinished backup. Returns
+/// the result of [`clear`].
 pub(crate) async fn claim(store: &Store, location: &str, id: &str) -> Result<usize, Failure> {
     let objects = store.list("").await?;
     let whole = objects.iter().filter(|object| !object.is_unfinished);
@@ -232,8 +232,8 @@ pub(crate) async fn clear(store: &Store, location: &str) -> Result<usize, Failur
     Ok(next)
 }
 
-/// Deletes the dated backups of a kind that are not among the newest `keep`, and its unfinished ones. It looks only at
-/// those that are older than `verified`, so a clock that was once ahead cannot cost the newest backup.
+/// Deletes the dated backups of one kind that are unfinished or not among the newest `keep`. Only backups older than
+/// `verified` are considered, so a clock that was once ahead cannot cause the newest backup to be deleted.
 pub(crate) async fn prune(
     (parent, verified): (&str, &str),
     kind: Kind,

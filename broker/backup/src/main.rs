@@ -124,7 +124,7 @@ async fn execute(cli: Cli) -> Result<(), Failure> {
                 );
             }
             let mut summary = backup.summary();
-            // The restore has copied those pieces.
+            // The restore has copied the pieces that the backup left out, so they need no warning.
             summary.pieces_left_out = 0;
             (from, backup.shards(), summary, done)
         }

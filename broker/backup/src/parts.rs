@@ -187,7 +187,7 @@ pub(crate) fn unseal(keys: &Keys, name: &str, sealed: Bytes) -> Result<Bytes, Fa
     keys.unseal(name, sealed).map_err(failed)
 }
 
-/// Tells a damaged or incomplete backup from a store that fails.
+/// Classifies a read error: either the backup is damaged or incomplete, or the store has failed.
 pub(crate) fn unreadable(name: &str, error: StoreError) -> Failure {
     if error.kind() == ErrorKind::Missing {
         Failure::Damaged(format!(

@@ -90,7 +90,7 @@ impl Backup {
 }
 
 impl Summary {
-    /// A sentence to print if the backup depends on the store for history.
+    /// A sentence to print if the backup depends on the history store.
     #[must_use]
     pub fn warning(&self) -> Option<String> {
         (self.pieces_left_out > 0).then(|| {
@@ -138,7 +138,7 @@ pub(crate) async fn check_part(
     room: &Path,
 ) -> Result<Unpacked, Failure> {
     let unpacked = unpack_part(parts, part, format, room).await?;
-    // A ledger's file is no log. Its own checksum was checked before it was packed.
+    // A ledger's file is not a log. Its own checksum was checked before it was packed.
     if kind != Kind::Ledger {
         check_logs(part, unpacked.directory.path(), None).await?;
     }

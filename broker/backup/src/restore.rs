@@ -199,7 +199,8 @@ fn write_json(file: &Path, value: &impl Serialize) -> io::Result<()> {
 
 type Holders = BTreeMap<ResourceId, Vec<u32>>;
 
-/// Gives each part a share, largest first and always to the smallest share. Also returns the shares by shard.
+/// Assigns the parts to shares, largest part first, each to the share that is smallest so far. Also returns each
+/// shard's share.
 pub(crate) fn share_out(parts: &[Part], count: u32) -> (Vec<(&Part, u32)>, Holders) {
     let mut parts: Vec<&Part> = parts.iter().collect();
     parts.sort_by_key(|part| Reverse(part.bytes));
@@ -246,7 +247,7 @@ fn move_into_place(
     let ledger = scratch.join(CONTROL_PLANE);
     if restored.join(CONTROL_PLANE).exists() {
         fs::rename(restored.join(CONTROL_PLANE), &ledger)?;
-        // It holds private keys, and others may be able to enter a `directory` that existed before.
+        // The ledger holds private keys, and an existing `directory` may be open to other users.
         fs::set_permissions(&ledger, fs::Permissions::from_mode(0o700))?;
         fs::rename(restored.join(RESTORE_PLAN), ledger.join(RESTORE_PLAN))?;
         File::open(&ledger)?.sync_all()?;

@@ -67,7 +67,7 @@ fn part(holds: &str, bytes: u64) -> Part {
 }
 
 #[tokio::test]
-async fn an_encrypted_backup_shows_nothing_and_opens_only_with_its_key() {
+async fn an_encrypted_backup_has_no_plaintext_and_opens_only_with_its_key() {
     let home = tempfile::tempdir().unwrap();
     let (encryption, to) = (key(home.path(), "1"), home.path().join("backup"));
     let options = Options {

@@ -64,7 +64,7 @@ impl Writer {
         })
     }
 
-    /// Where the backup is written.
+    /// The backup's directory or URL.
     #[must_use]
     pub fn location(&self) -> &str {
         &self.location
@@ -103,7 +103,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Stores the archive of a shard, which is named `RESOURCE/SHARD`, or without a name that of the ledger.
+    /// Stores one archive. A shard's archive has the name `RESOURCE/SHARD`, and the ledger's has no name.
     ///
     /// # Errors
     /// The store or the source fails.
@@ -156,7 +156,7 @@ impl Writer {
         Box::pin(self.parts.write(names, source)).await
     }
 
-    /// Names the only archive of its kind.
+    /// The object name for an archive that occurs only once in a backup, such as the ledger's.
     fn name_of_only(&self, kind: &str) -> String {
         match self.is_reused {
             true => format!("{kind}-{:06}.tar", self.next_number()),
@@ -168,7 +168,7 @@ impl Writer {
         self.next_part.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Reads the archives back, and copies the objects that their logs need from the store for history. Call it while
+    /// Reads the archives back, and copies the objects that their logs need from the history store. Call it while
     /// the brokers still hold their logs. With `leave_out`, pieces that no copied log overlaps stay in that store.
     ///
     /// # Errors
@@ -195,7 +195,7 @@ impl Writer {
         Ok(())
     }
 
-    /// The store whose history the backup has.
+    /// The history store that this backup copies from.
     #[must_use]
     pub fn history_source(&self) -> Option<&Source> {
         self.history.as_ref().map(|history| &history.source)

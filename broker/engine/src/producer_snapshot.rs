@@ -63,8 +63,8 @@ impl ProducerSnapshot {
         }
     }
 
-    /// The last batch of each producer that has none from the uploaded `end` on, for the most recent such producers. A
-    /// history record carries them, because a new replica never sees those batches.
+    /// Takes the last batch of the most recent producers whose batches all lie below the uploaded `end`. A history
+    /// record carries these batches, because a new replica never sees them.
     pub fn of_uploaded(table: &ProducerTable, generation: Generation, end: Offset) -> Self {
         let mut ends: Vec<Offset> = last_ends(table).into_values().collect();
         ends.retain(|last| *last <= end);

@@ -212,8 +212,8 @@ pub fn is_transactional(batch: &[u8]) -> bool {
 /// The type of the control record that names a log's manifest in the history store.
 pub const REMOTE_RECORD: u8 = 102;
 
-/// Whether a replica holds a batch only once it is flushed, whatever its stream's `sync` says. A transaction's batches
-/// are never sent again, and a [`REMOTE_RECORD`] allows older data to be deleted.
+/// Whether a replica must flush a batch before it counts as stored, regardless of the stream's `sync`. A transaction's
+/// batches are never sent again, and a [`REMOTE_RECORD`] allows older data to be deleted.
 #[inline]
 pub fn needs_flush(batch: &Bytes) -> bool {
     const LOW_ATTRIBUTES: usize = 22;

@@ -25,7 +25,7 @@ pub struct Listed {
     pub is_unfinished: bool,
 }
 
-/// What a listing looks for.
+/// The kind of listing to make.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Listing {
     Objects,

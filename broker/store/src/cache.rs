@@ -96,7 +96,7 @@ pub(crate) struct Cache {
 /// An entry that is in memory or on its way.
 pub(crate) struct Pending(watch::Receiver<Outcome>);
 
-/// The memory for an entry, and the duty to load it. Dropping it frees the memory.
+/// The memory reserved for an entry, which the holder must load. Dropping it frees the memory.
 pub(crate) struct Reservation {
     cache: Arc<Cache>,
     key: Key,
@@ -140,7 +140,7 @@ impl Cache {
         }
     }
 
-    /// Joins the load of an entry, or waits for memory and returns the duty to load it.
+    /// Joins an entry's load, or else waits for memory and returns a reservation, which the caller must load.
     pub(crate) async fn demand(
         self: &Arc<Self>,
         tenant: &str,
@@ -252,7 +252,7 @@ impl State {
         Some(entry)
     }
 
-    /// Puts an entry last among those with this need.
+    /// Sets an entry's need, and makes it the last entry with that need to be evicted.
     fn rank(&mut self, key: &Key, need: Need) {
         if let Some(mut entry) = self.remove(key) {
             self.serial += 1;

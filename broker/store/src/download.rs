@@ -10,7 +10,7 @@ use crate::backend::Body;
 use crate::error::{Result, StoreError};
 use crate::store::Store;
 
-/// A download. The store's patience counts from the last byte that arrived.
+/// A download. The time limit for its retries counts from the last byte that arrived.
 pub struct Download {
     store: Store,
     name: String,

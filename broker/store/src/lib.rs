@@ -1,7 +1,7 @@
 //! The object store that history and backups share: locations, retries, encryption, the format of pieces, and the cache
 //! through which a broker reads them.
 //!
-//! This crate does not decide what is uploaded or deleted, or which manifest counts. `felix_engine::remote` does that.
+//! This crate does not decide what is uploaded or deleted, or which manifest is current. `felix_engine::remote` does that.
 //!
 //! Begin with [`Store`]. [`PieceBuilder`] makes the objects that hold records, and [`Reader`] reads them.
 

@@ -1,4 +1,4 @@
-//! A location, with its keys and its patience for failures.
+//! Reads and writes the objects at one location, with encryption and retries.
 
 use std::fmt;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use crate::retry::{self, Limits};
 /// The largest object that is written. Each takes one request, so no multipart upload can be left unfinished.
 pub const OBJECT_BYTES_MAX: u64 = 64 << 20;
 
-/// How long a backup or a restore outlasts a store that is unavailable.
+/// How long a backup or a restore keeps retrying while its store is unavailable.
 pub const BACKUP_PATIENCE: Duration = Duration::from_secs(15 * 60);
 
 /// The name of the object that says which cluster a location belongs to.

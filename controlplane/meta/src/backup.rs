@@ -167,7 +167,7 @@ pub struct StepWanted {
     pub step: Step,
 }
 
-/// The objects that a copied log needs from the store for history. A broker writes this into the copy of the shard's
+/// The objects that a copied log needs from the history store. A broker writes this into the copy of the shard's
 /// directory, as [`HISTORY_LIST`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HistoryList {
@@ -177,7 +177,7 @@ pub struct HistoryList {
     pub objects: Vec<HistoryObject>,
 }
 
-/// One object in the store for history.
+/// One object in the history store.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HistoryObject {
     /// Its name below the store's prefix.
@@ -194,7 +194,7 @@ pub struct RestorePlan {
     pub is_cluster: bool,
     /// How the backup was divided among brokers, if it was.
     pub shares: Option<Shares>,
-    /// The URL and the owner of the new store for history.
+    /// The URL and the owner of the new history store.
     pub history: Option<(String, String)>,
 }
 

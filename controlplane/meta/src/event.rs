@@ -474,7 +474,7 @@ pub enum Event {
         /// The state after the change.
         certificates: Certificates,
     },
-    /// The store for history was named, or its owner or keys changed.
+    /// The history store was named, or its owner or keys changed.
     HistoryStoreSet {
         /// The store as it is now.
         store: HistoryStore,

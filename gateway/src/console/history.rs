@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use super::streams::Stream;
 
-/// Where the records of one shard are.
+/// The state of one shard's history.
 #[derive(Debug, Serialize)]
 pub(super) struct Shard {
     shard: u32,

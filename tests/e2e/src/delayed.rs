@@ -124,7 +124,8 @@ async fn serving(cluster: &Cluster) -> Outcome<usize> {
     .await
 }
 
-/// Publishes until the last job was appended, and returns how often. Then it schedules the record `end`.
+/// Publishes until the last job has been appended, and then schedules the record `end`. Returns the number of
+/// publishes.
 async fn publish_until_none_waits(client: &Client) -> Outcome<u64> {
     let producer = client.idempotent_producer(STREAM).await?;
     let schedule = client.schedule(STREAM)?;

@@ -152,7 +152,7 @@ pub const RESTORED_CLAIM_MS: u64 = 15_000;
 /// The pause between a shard's reports to shard 0 about a group with limits, in milliseconds.
 pub const SHARE_MS: u64 = 250;
 
-/// The pause between reports once a group has had no poll for that long, in milliseconds.
+/// The pause between an idle group's reports, in milliseconds. A group is idle after this long without a poll.
 pub const SHARE_IDLE_MS: u64 = 2_000;
 
 /// How long a shard asks for more of a group's limits after they held a poll back, in milliseconds.

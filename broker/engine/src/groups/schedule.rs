@@ -66,7 +66,7 @@ struct Firing {
     /// The size of each record.
     sizes: BTreeMap<ScheduleId, u64>,
     bytes: u64,
-    /// Those that were not passed to the stream yet, earliest first.
+    /// The schedules whose records have not been passed to the stream yet, earliest first.
     unsent: VecDeque<ScheduleId>,
 }
 
@@ -608,7 +608,7 @@ fn want(group_log: u64) -> Want {
     }
 }
 
-/// How many of the first records, which have these sizes, one read is sure to return. A read returns at least one.
+/// Counts the leading records that are sure to fit in one read, given their sizes. A read returns at least one.
 fn count_in_one_read(sizes: impl Iterator<Item = u64>) -> usize {
     // A record's id and its other fields take less than this.
     const OVERHEAD: u64 = 1024;

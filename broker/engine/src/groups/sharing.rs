@@ -77,7 +77,7 @@ pub(super) struct Sharing {
     pub(super) short_until: TimeMs,
     /// This shard's bound on shard 0, as far as it is known.
     bound: Option<Permits>,
-    /// On shard 0, what each other shard last asked for, and when.
+    /// On shard 0, the permits that each other shard last asked for, and the time of that report.
     wants: BTreeMap<u32, (Permits, TimeMs)>,
     /// On shard 0, its own fair part.
     fair_part: Option<Permits>,

@@ -1,6 +1,6 @@
-//! Lists a log's objects, and answers questions about them.
+//! The manifest, which lists a log's objects, and the lookups in it.
 //!
-//! A section is never rewritten. It may therefore list pieces that have expired or were skipped, and every question
+//! A section is never rewritten. It may therefore list pieces that have expired or were skipped, and every lookup
 //! leaves those out.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -73,17 +73,17 @@ pub struct Manifest {
     pub trim_headers: Bytes,
 }
 
-/// Where a reader finds an offset.
+/// The location of an offset, as a reader needs it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Place {
-    /// In this piece, from this offset on. The offset is higher than the one asked for if an operator skipped that one.
+    /// Read this piece from this offset. The offset is higher than the requested one if an operator skipped that one.
     Piece(Span, Offset),
-    /// On disk, from this offset on.
+    /// Read the disk from this offset.
     Local(Offset),
-    /// Nowhere, because it is below the manifest's start.
+    /// The offset is below the manifest's start.
     Expired,
-    /// Nowhere, because these offsets left the disk without an upload, as after an accepted loss. The reader must stop
-    /// until an operator skips them.
+    /// These offsets left the disk without an upload, for example after an accepted loss. The reader must stop until an
+    /// operator skips them.
     Lost(Range<Offset>),
 }
 

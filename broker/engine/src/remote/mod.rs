@@ -2,7 +2,7 @@
 //!
 //! The leader's [`Planner`] starts one [`Upload`] at a time. An upload ends in a [`Manifest`], which lists the log's
 //! pieces, and in a [`RemoteRecord`] for the log, which names that manifest. The newest committed record decides which
-//! manifest counts, so a deposed leader can leave only orphans. [`Garbage`] finds those.
+//! manifest is current, so a deposed leader can leave only orphans. [`Garbage`] finds those.
 
 mod codec;
 mod manifest;

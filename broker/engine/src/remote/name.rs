@@ -39,7 +39,7 @@ impl ObjectKind {
 pub struct ObjectName {
     /// The round that wrote the object.
     pub round: Round,
-    /// Keeps a late PUT or DELETE from before a restart away from a newer object.
+    /// Makes the name unique, so that a delayed PUT or DELETE from before a restart cannot affect a newer object.
     pub random: [u8; 16],
     /// The type of the content.
     pub kind: ObjectKind,

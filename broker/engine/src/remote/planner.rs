@@ -45,7 +45,7 @@ impl Default for RoundLimits {
     }
 }
 
-/// What the planner needs to know of the log.
+/// The state of the log from which the planner decides on a round.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LogView {
     /// The current time.
@@ -114,7 +114,7 @@ impl Planner {
         self.record
     }
 
-    /// The manifest that counts.
+    /// The current manifest, which the newest committed record names.
     #[must_use]
     pub fn manifest(&self) -> &Arc<Manifest> {
         &self.manifest

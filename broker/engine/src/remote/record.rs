@@ -17,7 +17,7 @@ use crate::producer_snapshot::ProducerSnapshot;
 /// The control record's type, far above those that Kafka uses.
 pub const REMOTE_RECORD: u8 = felix_model::transaction::REMOTE_RECORD;
 
-/// Ends a round of uploads. The newest committed one decides which manifest counts.
+/// Ends a round of uploads. The newest committed one decides which manifest is current.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RemoteRecord {
     /// The manifest's name.
@@ -48,7 +48,7 @@ pub struct DeletionPause {
 }
 
 impl DeletionPause {
-    /// Accounts for the losses that a leader knows of. A new one pauses deletion. Zero stands for none.
+    /// Records the losses that a leader knows of, and pauses deletion if one is new. Zero means no loss.
     #[must_use]
     pub fn after(mut self, loss_generation: Generation, noted: u32) -> Self {
         if loss_generation != Generation::ZERO && loss_generation != self.loss_generation {

@@ -1,4 +1,4 @@
-//! Builds the manifest of one round from the manifest that counts and the round's own pieces.
+//! Builds the manifest of one round from the current manifest and the round's own pieces.
 
 use std::ops::Range;
 use std::sync::Arc;

@@ -45,8 +45,8 @@ pub(crate) async fn start(shared: &Arc<Shared>) {
     }
 }
 
-/// A broker that has just started may hold a catalogue from before its cluster was formed, so it needs the feature to
-/// be listed.
+/// Whether the cluster is finalized. The catalogue must list the feature, because a broker that has just started may
+/// hold a catalogue from before its cluster was formed.
 fn is_finalized(shared: &Shared) -> bool {
     let catalogue = shared.names.catalogue();
     shared.shards.cluster().is_none()

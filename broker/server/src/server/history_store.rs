@@ -58,7 +58,7 @@ async fn follow(shared: &Shared, remote: &ObjectStore, api: &Api, keys: &Keys) {
             remote.set_writable(writable);
             match &fault {
                 Some(why) if last_fault.is_none() => {
-                    tracing::error!(%why, "this broker changes nothing in the history store");
+                    tracing::error!(%why, "this broker cannot write to the history store");
                 }
                 None if last_fault.is_some() => tracing::info!("the history store works again"),
                 Some(_) | None => {}

@@ -176,7 +176,7 @@ fn remove(root: &Path, path: &Path) -> io::Result<()> {
             }
         }
     }
-    // Like a prefix in a bucket, a folder ends with its last object. A write that loses its folder is retried.
+    // Like a prefix in a bucket, a folder is removed with its last object. A write that loses its folder is retried.
     let mut folders = folders(root, path).into_iter();
     let kept = folders.find(|folder| fs::remove_dir(folder).is_err());
     if_found(root, sync(kept.unwrap_or(root))).map(drop)

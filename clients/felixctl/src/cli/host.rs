@@ -122,7 +122,7 @@ every credentials file and every copy of ca.pem.")]
         /// Its key.
         #[command(flatten)]
         encryption: felix_backup::Encryption,
-        /// Where its history goes.
+        /// The options for its history.
         #[command(flatten)]
         history: felix_backup::HistoryTarget,
         /// The new host.

@@ -124,7 +124,7 @@ pub struct Restore {
     /// Its key.
     #[command(flatten)]
     pub encryption: felix_backup::Encryption,
-    /// Where its history goes.
+    /// The options for its history.
     #[command(flatten)]
     pub history: felix_backup::HistoryTarget,
     /// Data directory to restore into; it must be new or empty

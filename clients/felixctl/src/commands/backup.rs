@@ -97,7 +97,7 @@ pub(super) struct Shard {
 pub(super) struct Catalogue {
     /// The revision of the newest catalogue change in the backup.
     pub revision: u64,
-    /// The owner of the store for history, once the catalogue was copied.
+    /// The owner of the history store, once the catalogue was copied.
     #[serde(default, skip_serializing)]
     history_owner: Option<String>,
 }
@@ -182,7 +182,7 @@ impl Node {
         drop(bar);
         // Otherwise the restored node would share the store with this one.
         if catalogue.history_owner.as_ref() != shards.history.as_ref().map(|it| &it.owner) {
-            let failure = Failure::failed("the store for history changed during the backup");
+            let failure = Failure::failed("the history store changed during the backup");
             return Err(failure.with_hint("the backup is incomplete; try again"));
         }
         let mut manifest = Manifest {

@@ -103,7 +103,7 @@ async fn connect(ready: &Ready, token: Held) -> Result<Client, Failure> {
     Ok(builder.connect().await?)
 }
 
-/// Names a directory as the store for history.
+/// Names a directory as the history store.
 async fn keep_history(
     app: &App,
     ready: &Ready,

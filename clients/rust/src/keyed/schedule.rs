@@ -23,7 +23,7 @@ use crate::record::Record;
 /// How many records [`Schedule::add_many`] keeps in flight.
 const ADDS_IN_FLIGHT: usize = 1_024;
 
-/// Stands for the shard of a new record, which the broker chooses. The next record goes first to the broker that the
+/// A placeholder for a new record's shard, which the broker chooses. Each record is sent first to the broker that the
 /// last redirect named.
 const ANY_SHARD: u32 = u32::MAX;
 

@@ -26,7 +26,7 @@ pub struct Shares {
     count: u32,
     /// The number of the share that has each shard. A stream or cache leaves this map once it is assigned.
     pub(super) holders: BTreeMap<ResourceId, Vec<u32>>,
-    /// The brokers that have registered, each after the number of its share.
+    /// The share number and id of each broker that has registered.
     #[serde(default)]
     brokers: Vec<(u32, BrokerId)>,
 }

@@ -38,7 +38,7 @@ const MATCH: i8 = 2;
 const ALLOW: i8 = 3;
 const ANY_HOST: &str = "*";
 
-/// ACLs, each with the rules that are shown as it.
+/// Maps each ACL to the rules that it represents.
 type Acls = BTreeMap<Acl, Vec<Policy>>;
 
 pub(super) async fn describe(

@@ -167,7 +167,7 @@ impl Acl {
                 name => place(name).map(|it| format!("{}/{}", it.namespace, it.stream)),
             };
         }
-        // Place a longer name, because the prefix may end right after its namespace.
+        // Resolve the prefix with a character added, because the prefix may end right after its namespace.
         let longer = place(&format!("{}x", self.name))?;
         let mut prefix = longer.stream.to_string();
         prefix.pop();

@@ -51,7 +51,7 @@ struct Serving {
     reads: VecDeque<(ReadId, Vec<Want>)>,
     appends: BTreeMap<engine::Ticket, ScheduleId>,
     flushed: Offset,
-    /// What the next compaction keeps, and how far the group log must be flushed before it.
+    /// The records that the next compaction keeps, and how far the group log must be flushed before it.
     keeping: Option<(Keeping, Offset)>,
 }
 

@@ -23,7 +23,7 @@ pub enum Check {
 pub struct Violation {
     /// The promise.
     pub check: Check,
-    /// What went wrong.
+    /// A description of the violation.
     pub detail: String,
 }
 

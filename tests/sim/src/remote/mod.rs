@@ -53,7 +53,7 @@ pub enum Twin {
     TrustsListing,
     /// A replica holds the record without flushing it.
     SkipsFlush,
-    /// A new leader builds on a manifest that no longer counts.
+    /// A new leader builds on a manifest that is no longer current.
     KeepsOldManifest,
     /// A new leader lists a piece of an earlier round that never committed.
     KeepsOldUploads,

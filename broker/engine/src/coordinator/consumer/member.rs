@@ -22,7 +22,7 @@ pub struct MemberRecord {
     /// The member's subscribed streams, as resolved at its last heartbeat. `None` if the stream
     /// does not exist or the member may not read it.
     pub reads: BTreeMap<TopicName, Option<Topic>>,
-    /// The member's pattern, with those of `reads` that it does not subscribe to by name.
+    /// The member's pattern, and the streams in `reads` that it subscribes to only through the pattern.
     pub pattern: Option<Box<Pattern>>,
     /// The assignor that it asks for.
     pub assignor: Option<Assignor>,

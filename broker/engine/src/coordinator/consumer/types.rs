@@ -57,7 +57,7 @@ pub struct Beat {
     /// The streams that it subscribes to; `None` if unchanged.
     pub reads: Option<Vec<TopicName>>,
     /// Its pattern, with the version of the lookup that found the matches; `None` if neither changed. An empty pattern
-    /// removes the member's. A heartbeat with `reads` must repeat the pattern.
+    /// removes the stored one. A heartbeat with `reads` must repeat the pattern.
     pub pattern: Option<(Pattern, u64)>,
     /// The assignor that it asks for; `None` if it has no preference.
     pub assignor: Option<Assignor>,
@@ -157,7 +157,7 @@ pub struct ConsumerMemberView {
     pub host: String,
     /// The streams that it subscribes to.
     pub reads: Vec<TopicName>,
-    /// Its pattern, with those of `reads` that it does not subscribe to by name.
+    /// Its pattern, and the streams in `reads` that it subscribes to only through the pattern.
     pub pattern: Option<Pattern>,
     /// The partitions that it may own now.
     pub assigned: BTreeSet<Partition>,

@@ -28,7 +28,7 @@ pub(super) const POSITIONS_MAX: usize = u16::MAX as usize;
 /// A job's due time and its offset in the group log. Jobs are appended and listed in this order.
 pub(super) type Rank = (TimeMs, u64);
 
-/// Stands for a schedule's id. At 96 bits, two ids of one shard do not collide.
+/// The hash of a schedule's id. At 96 bits, two ids of one shard do not collide.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct IdHash([u8; 12]);
 
@@ -105,7 +105,7 @@ fn widen([a, b, c, d, e, f]: [u8; 6]) -> u64 {
     u64::from_be_bytes([0, 0, a, b, c, d, e, f])
 }
 
-/// What a shelf lists. The discriminants are stored.
+/// The kind of entry on a shelf. The discriminants are stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Holds {
     /// Jobs that wait for their time.

@@ -25,7 +25,8 @@ const RETRY_AFTER: (Duration, Duration) = (Duration::from_millis(10), Duration::
 /// Why a shard's log was not read.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ReadFailed {
-    /// The offset is below the shard's start. Readers answer this by skipping records, so no other failure becomes it.
+    /// The offset is below the shard's start. Readers then skip records, so no other failure may be reported as this
+    /// one.
     #[error("the records below offset {oldest} were deleted")]
     BelowStart { oldest: Offset },
     #[error(transparent)]
@@ -75,7 +76,7 @@ pub(super) async fn blocking<T: Send + 'static>(
 }
 
 impl StreamActor {
-    /// Reads a page of a durable shard, and passes it to `take` with the means to find its aborted batches. `take` may
+    /// Reads a page of a durable shard, and passes it to `take` with a lookup for its aborted batches. `take` may
     /// block only in that lookup. A read from the store holds no blocking thread, and may go past `ask.until`.
     pub(crate) async fn read<T, F>(
         self: &Arc<Self>,

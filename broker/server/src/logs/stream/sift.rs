@@ -91,7 +91,7 @@ impl Streams {
     }
 }
 
-/// Keeps all records that readers need on disk, and the earlier commits that its entity state needs.
+/// Keeps all records that readers need on disk, and the earlier commits that the shard's entity state needs.
 pub(super) struct NeededByState<'a> {
     actor: &'a StreamActor,
     pub(super) start: Offset,

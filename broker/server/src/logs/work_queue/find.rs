@@ -93,7 +93,7 @@ pub(super) async fn find_in_store(
                     }
                 };
             }
-            // A copy keeps no block of the read cache in memory.
+            // Copy the record, so that it does not keep a block of the read cache in memory.
             if let Some(record) = page.as_ref().and_then(|page| page.record(want.at)) {
                 result.1 = Found::Record(record.detached());
             }

@@ -11,7 +11,7 @@ layout! {
 }
 
 item! {
-    /// Where a shard's records are.
+    /// The offsets and sizes of a shard's records on disk and in the store.
     ShardHistory {
         /// The stream, as `tenant/namespace/stream`.
         stream: Text,

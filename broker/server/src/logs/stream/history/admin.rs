@@ -208,7 +208,7 @@ async fn verify_next(
     }
 }
 
-/// Lets a check go on after a loss, which [`StreamActor::in_store`] has noted.
+/// Turns a lost object into `None`, so that verification continues. [`StreamActor::in_store`] has recorded the loss.
 fn pass_over_loss<T>(result: Result<T, ReadFailed>) -> Result<Option<T>, ReadFailed> {
     match result {
         Err(ReadFailed::Lost { .. }) => Ok(None),

@@ -88,8 +88,8 @@ impl LocalStart {
 /// The records that are ready for an upload.
 #[derive(Clone, Copy, Default)]
 struct Waiting {
-    /// Their end. The broker's own control records at the end of the log are left out, or an idle log would upload for
-    /// ever.
+    /// The end of these records. It excludes the broker's own control records at the log's tail, or an idle log would
+    /// upload for ever.
     end: Offset,
     bytes: u64,
     since: Option<TimeMs>,
@@ -113,7 +113,7 @@ impl Cutoff {
     }
 }
 
-/// Where a shard's records are, for operators.
+/// A report for operators on which of a shard's records are on disk and which are in the store.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct HistoryStatus {
     pub(crate) start: Offset,
@@ -205,7 +205,7 @@ impl StreamActor {
         })
     }
 
-    /// The greater of the two starts.
+    /// The start or the local start, whichever is greater.
     pub(crate) fn first_on_disk(&self) -> Offset {
         self.local_start().first_from(self.marks().start)
     }
@@ -229,7 +229,7 @@ impl StreamActor {
         }
     }
 
-    /// The start that retention calls for among the uploaded records. It never waits for the store. Blocking.
+    /// The first uploaded offset that retention keeps. This never waits for the store. Blocking.
     pub(super) fn first_retained_in_store(&self, limits: RetentionPolicy, now: TimeMs) -> Offset {
         let (Some(cutoff), Some(remote)) = (self.cutoff(limits, now), self.remote()) else {
             return Offset::ZERO;
@@ -240,7 +240,7 @@ impl StreamActor {
         first.unwrap_or_default()
     }
 
-    /// `None` if no piece can expire. Blocking.
+    /// Converts retention limits to a cutoff for pieces. Returns `None` if no piece can expire. Blocking.
     fn cutoff(&self, limits: RetentionPolicy, now: TimeMs) -> Option<Cutoff> {
         let record = self.history_record();
         let record = record.filter(|_| limits != RetentionPolicy::default())?;

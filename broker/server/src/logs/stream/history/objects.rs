@@ -25,7 +25,7 @@ pub(in crate::logs::stream) enum Stored {
     OnDisk(Offset),
 }
 
-/// Why the store did not answer a question.
+/// A failed lookup in the store.
 pub(in crate::logs::stream) struct Miss {
     pub(super) why: String,
     /// Set if asking again will not help, unless a newer manifest has dropped the object.
@@ -182,7 +182,7 @@ impl Remote {
         Ok(section)
     }
 
-    /// Answers a question about a manifest, and downloads the sections that it needs.
+    /// Runs a lookup in a manifest, and downloads the sections that it needs.
     pub(super) async fn ask<T>(
         &self,
         manifest: &Manifest,
@@ -296,7 +296,7 @@ impl Remote {
 }
 
 impl StreamActor {
-    /// Asks the store a question about the newest manifest. An object counts as lost only if this broker still leads,
+    /// Runs a lookup in the store with the newest manifest. An object counts as lost only if this broker still leads,
     /// and no newer manifest or start has dropped the object.
     pub(in crate::logs::stream) async fn in_store<T, F: Future<Output = Result<T, Miss>>>(
         &self,
@@ -346,7 +346,7 @@ impl StreamActor {
             .await
     }
 
-    /// The manifest that counts.
+    /// The current manifest, which the newest committed record names.
     pub(in crate::logs::stream) async fn uploaded_manifest(
         &self,
     ) -> Result<Arc<Manifest>, ReadFailed> {

@@ -35,7 +35,7 @@ const DELETES_AT_ONCE: usize = 64;
 /// The pause before a history record is offered again to a shard with too many bytes in flight.
 const BUSY_RETRY: Duration = Duration::from_millis(5);
 
-/// What one leader's work on a shard keeps between its turns.
+/// The state that a shard's leader keeps between turns.
 #[derive(Default)]
 pub(super) struct Worker {
     pub(super) planner: Option<Planner>,
@@ -166,7 +166,7 @@ impl Job {
         *shown = error;
     }
 
-    /// The pause of deletion that the log's record and the known losses call for.
+    /// Decides from the history record and the known losses whether deletion is paused.
     pub(super) fn pause(&self) -> DeletionPause {
         let (handle, shard, actor) = &self.served;
         let accepted = self.streams.cluster().and_then(|cluster| {
@@ -387,7 +387,8 @@ impl Job {
             worker.garbage.extend(Box::pin(self.find_orphans()).await?);
             worker.list_at = Some(now + LIST_EVERY);
         }
-        // A backup notes the log's end after it takes its hold. It never needs what was garbage before that.
+        // A backup notes the log's end only after it takes its hold, so it never needs an object that was already
+        // garbage.
         if worker.garbage.is_empty() || self.remote.store.holds.is_held() {
             return Ok(());
         }

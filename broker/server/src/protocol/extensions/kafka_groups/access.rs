@@ -15,7 +15,7 @@ use crate::protocol::extensions::raw::shards::failure;
 /// The longest name of a group, a member or an instance, as in Kafka's logs.
 pub(super) const NAME_BYTES_MAX: usize = 255;
 
-/// Something that a caller does with a group's positions in one stream.
+/// An operation on a group's positions in one stream.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum PositionUse {
     Commit,
@@ -79,8 +79,8 @@ pub(super) fn no_coordinator(error: Failure) -> Failure {
     )
 }
 
-/// The two actions that each allow a use of a group: the native one on a stream, and the Kafka operation on the group.
-/// A use is `GroupConsume`, `GroupManage` or `KafkaDescribe`.
+/// Returns the native action on a stream and the Kafka operation on the group, either of which allows `using`. `using`
+/// is `GroupConsume`, `GroupManage` or `KafkaDescribe`.
 fn actions(using: Action) -> (Action, Action) {
     if using == Action::GroupManage {
         (using, Action::KafkaDelete)

@@ -182,8 +182,8 @@ async fn wait_and_answer(fetch: Fetch, caller: Caller, deadline: Instant) {
         if has_room && is_empty && fetch.start_store_reads(&mut reads).await {
             continue;
         }
-        // A native client takes an empty answer for the end of the log, so it waits for the store however long it asked
-        // to wait. Kafka clients ask again.
+        // A native client treats an empty answer as the end of the log, so its fetch waits for the store even past its
+        // own time limit. Kafka clients ask again.
         if is_reading && fetch.view == View::Filtered && is_empty {
             if watch.is_some() {
                 reads.waker.notified().await;

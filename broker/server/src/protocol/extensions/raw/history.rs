@@ -26,7 +26,7 @@ use crate::protocol::stream::StreamState;
 const LISTED_MAX: usize = 100;
 
 /// Stands in for the store's error, which may name its bucket or path.
-const ERROR_HIDDEN: &str = "only those who manage the stream can see why";
+const ERROR_HIDDEN: &str = "the error is hidden; seeing it needs stream.manage";
 
 /// Answers a call on a task of its own, because the store may be slow.
 pub(super) fn call(state: &StreamState, names: &Names, ask: Ask, caller: Caller) {
