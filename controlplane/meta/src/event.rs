@@ -1,4 +1,8 @@
-//! Events, and the ledger entries that carry them.
+//! The events that change the catalogue.
+
+mod entry;
+mod scope;
+mod withhold;
 
 use std::sync::Arc;
 
@@ -7,8 +11,9 @@ use felix_model::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::audit::{Audit, AuditRecord, By};
-use crate::catalogue::Revision;
+pub(crate) use self::entry::STANDALONE_VERSION;
+pub use self::entry::{ENTRY_VERSION, Entry, EntryRefused};
+use crate::audit::AuditRecord;
 use crate::certificates::Certificates;
 use crate::cluster::{Assigned, BrokerRecord, PlacementStatus, ResourceId};
 use crate::history::HistoryStore;
@@ -20,14 +25,6 @@ use crate::record::{
     CacheRecord, Grouping, NamespaceRecord, Policy, StreamRecord, TenantRecord, VerifyingKey,
 };
 use crate::template::TemplateRecord;
-
-/// The newest entry format that this build reads and writes.
-///
-/// Version 2 added identity and audit, version 3 templates and rooms, and version 4 brokers.
-pub const ENTRY_VERSION: u16 = 4;
-
-/// The version written when no broker is involved, so that older builds can still follow a standalone installation.
-pub(crate) const STANDALONE_VERSION: u16 = 3;
 
 /// An accepted change. It states the result, not the request, and carries no secret.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -486,257 +483,4 @@ pub enum Event {
         /// The deleted incarnation.
         incarnation: Incarnation,
     },
-}
-
-impl Event {
-    /// The assignments that it changes.
-    #[must_use]
-    pub const fn assigned(&self) -> &[Assigned] {
-        if let Self::ResourcesCreated { assigned, .. }
-        | Self::RoomOpened { assigned, .. }
-        | Self::StreamUpdated { assigned, .. }
-        | Self::CacheUpdated { assigned, .. }
-        | Self::BrokerRegistered { assigned, .. }
-        | Self::BrokerDown { assigned, .. }
-        | Self::PromotedWithLoss { assigned, .. }
-        | Self::ShardsAssigned { assigned } = self
-        {
-            return assigned.as_slice();
-        }
-        &[]
-    }
-
-    const fn version(&self) -> u16 {
-        let of_broker = matches!(
-            self,
-            Self::BrokerRegistered { .. }
-                | Self::BrokerDown { .. }
-                | Self::BrokerChanged { .. }
-                | Self::PlacementChanged { .. }
-                | Self::FeaturesEnabled { .. }
-                | Self::LedgerRestored { .. }
-                | Self::ClusterRestored
-                | Self::SharesAwaited { .. }
-        );
-        if of_broker || !self.assigned().is_empty() {
-            ENTRY_VERSION
-        } else {
-            STANDALONE_VERSION
-        }
-    }
-
-    /// The affected tenant, or `None` for a cluster-wide event.
-    #[must_use]
-    pub fn tenant_id(&self) -> Option<&TenantId> {
-        match self {
-            Self::TenantCreated { tenant } | Self::TenantInitialized { tenant, .. } => {
-                Some(&tenant.tenant_id)
-            }
-            Self::NamespaceCreated { namespace } => Some(&namespace.tenant_id),
-            Self::ResourcesCreated {
-                streams, caches, ..
-            } => streams
-                .first()
-                .map(|stream| &stream.tenant_id)
-                .or_else(|| caches.first().map(|cache| &cache.tenant_id)),
-            Self::BrokerRegistered { .. }
-            | Self::BrokerDown { .. }
-            | Self::PromotedWithLoss { .. }
-            | Self::BrokerChanged { .. }
-            | Self::PlacementChanged { .. }
-            | Self::FeaturesEnabled { .. }
-            | Self::LedgerRestored { .. }
-            | Self::ClusterRestored
-            | Self::SharesAwaited { .. }
-            | Self::CertificatesChanged { .. }
-            | Self::HistoryStoreSet { .. }
-            | Self::HistoryEmptied { .. }
-            | Self::ShardsAssigned { .. } => None,
-            Self::TemplateSet { template } => Some(&template.tenant_id),
-            Self::StreamUpdated { stream, .. } => Some(&stream.tenant_id),
-            Self::CacheUpdated { cache, .. } => Some(&cache.tenant_id),
-            Self::Audited { tenant_id, .. } | Self::Withheld { tenant_id, .. } => {
-                tenant_id.as_ref()
-            }
-            Self::TenantDeleted { tenant_id }
-            | Self::NamespaceDeleted { tenant_id, .. }
-            | Self::StreamDeleted { tenant_id, .. }
-            | Self::CacheDeleted { tenant_id, .. }
-            | Self::TemplateRemoved { tenant_id, .. }
-            | Self::RoomOpened { tenant_id, .. }
-            | Self::KeyStaged { tenant_id, .. }
-            | Self::KeyActivated { tenant_id, .. }
-            | Self::KeyRetired { tenant_id, .. }
-            | Self::KeyReplaced { tenant_id, .. }
-            | Self::PolicyAdded { tenant_id, .. }
-            | Self::PolicyRemoved { tenant_id, .. }
-            | Self::GroupingAdded { tenant_id, .. }
-            | Self::GroupingRemoved { tenant_id, .. }
-            | Self::IssuerSet { tenant_id, .. }
-            | Self::IssuerRemoved { tenant_id, .. }
-            | Self::PrincipalRecorded { tenant_id, .. }
-            | Self::ServiceAccountCreated { tenant_id, .. }
-            | Self::ServiceAccountDeleted { tenant_id, .. }
-            | Self::ServiceAccountDisabled { tenant_id, .. }
-            | Self::ServiceKeyAdded { tenant_id, .. }
-            | Self::ServiceKeyRemoved { tenant_id, .. }
-            | Self::ScramChanged { tenant_id, .. }
-            | Self::ScramLoggedIn { tenant_id, .. }
-            | Self::SessionOpened { tenant_id, .. }
-            | Self::SessionRefreshed { tenant_id, .. }
-            | Self::SessionEnded { tenant_id, .. }
-            | Self::SessionsExpired { tenant_id, .. }
-            | Self::Revoked { tenant_id, .. }
-            | Self::QuotaSet { tenant_id, .. }
-            | Self::QuotaRemoved { tenant_id, .. } => Some(tenant_id),
-        }
-    }
-
-    /// Returns the event that is sent to nodes, without sessions, hashes of secrets, principals and service accounts.
-    /// Revocations are kept, so replaying these events gives the same state as [`crate::Catalogue::for_nodes`].
-    #[must_use]
-    pub fn for_nodes(&self) -> Self {
-        match self {
-            Self::SessionOpened { revocations, .. } | Self::ScramChanged { revocations, .. } => {
-                self.withheld(revocations)
-            }
-            Self::PrincipalRecorded { .. }
-            | Self::ServiceAccountCreated { .. }
-            | Self::ServiceKeyAdded { .. }
-            | Self::ScramLoggedIn { .. }
-            | Self::SessionRefreshed { .. }
-            | Self::SessionsExpired { .. }
-            | Self::CertificatesChanged { .. }
-            | Self::Audited { .. } => self.withheld(&[]),
-            Self::TenantCreated { .. }
-            | Self::TenantDeleted { .. }
-            | Self::TenantInitialized { .. }
-            | Self::NamespaceCreated { .. }
-            | Self::NamespaceDeleted { .. }
-            | Self::ResourcesCreated { .. }
-            | Self::StreamUpdated { .. }
-            | Self::StreamDeleted { .. }
-            | Self::CacheUpdated { .. }
-            | Self::CacheDeleted { .. }
-            | Self::TemplateSet { .. }
-            | Self::TemplateRemoved { .. }
-            | Self::RoomOpened { .. }
-            | Self::KeyStaged { .. }
-            | Self::KeyActivated { .. }
-            | Self::KeyRetired { .. }
-            | Self::PolicyAdded { .. }
-            | Self::PolicyRemoved { .. }
-            | Self::GroupingAdded { .. }
-            | Self::GroupingRemoved { .. }
-            | Self::KeyReplaced { .. }
-            | Self::IssuerSet { .. }
-            | Self::IssuerRemoved { .. }
-            | Self::ServiceAccountDeleted { .. }
-            | Self::ServiceAccountDisabled { .. }
-            | Self::ServiceKeyRemoved { .. }
-            | Self::SessionEnded { .. }
-            | Self::Revoked { .. }
-            | Self::QuotaSet { .. }
-            | Self::QuotaRemoved { .. }
-            | Self::BrokerRegistered { .. }
-            | Self::BrokerDown { .. }
-            | Self::PromotedWithLoss { .. }
-            | Self::BrokerChanged { .. }
-            | Self::PlacementChanged { .. }
-            | Self::FeaturesEnabled { .. }
-            | Self::LedgerRestored { .. }
-            | Self::ClusterRestored
-            | Self::SharesAwaited { .. }
-            | Self::ShardsAssigned { .. }
-            | Self::HistoryStoreSet { .. }
-            | Self::HistoryEmptied { .. }
-            | Self::Withheld { .. } => self.clone(),
-        }
-    }
-
-    fn withheld(&self, revocations: &[RevocationRecord]) -> Self {
-        Self::Withheld {
-            tenant_id: self.tenant_id().cloned(),
-            revocations: revocations.to_vec(),
-        }
-    }
-}
-
-/// One entry of the ledger. The feed carries entries in the same format.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Entry {
-    /// The format version; see [`ENTRY_VERSION`].
-    pub version: u16,
-    /// The revision that this event creates.
-    pub revision: Revision,
-    /// When it was decided, by the control plane's clock. For display only.
-    pub at_ms: TimeMs,
-    /// The change.
-    pub event: Event,
-    /// The caller. Absent if the control plane acted on its own, and in entries sent to brokers.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub by: Option<By>,
-    /// The audit row and its links. Absent in version 1 and in entries sent to brokers.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub audit: Option<Audit>,
-}
-
-/// Why this build cannot read an entry.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum EntryRefused {
-    /// A newer build wrote it. Applying only the known parts could lose data.
-    #[error(
-        "the entry has format version {found}, but this build reads only up to {newest}: upgrade it first"
-    )]
-    TooNew {
-        /// The entry's version.
-        found: u16,
-        /// The newest version that this build reads.
-        newest: u16,
-    },
-    /// The JSON is not a valid entry.
-    #[error("not an entry: {0}")]
-    Malformed(String),
-}
-
-impl Entry {
-    /// Creates an entry without an audit row. [`crate::Catalogue::entry`] creates one with a row.
-    #[must_use]
-    pub const fn new(revision: Revision, at_ms: TimeMs, event: Event) -> Self {
-        Self {
-            version: event.version(),
-            revision,
-            at_ms,
-            event,
-            by: None,
-            audit: None,
-        }
-    }
-
-    /// Returns the entry that is sent to nodes; see [`Event::for_nodes`].
-    #[must_use]
-    pub fn for_nodes(&self) -> Self {
-        Self {
-            version: self.version,
-            ..Self::new(self.revision, self.at_ms, self.event.for_nodes())
-        }
-    }
-
-    /// Checks an entry's format version, then parses it.
-    ///
-    /// # Errors
-    /// [`EntryRefused`] if the entry is too new for this build or malformed.
-    pub fn from_json(json: &serde_json::Value) -> Result<Self, EntryRefused> {
-        let found = json.get("version").and_then(serde_json::Value::as_u64);
-        if let Some(found) = found
-            && found > u64::from(ENTRY_VERSION)
-        {
-            let found = u16::try_from(found).unwrap_or(u16::MAX);
-            return Err(EntryRefused::TooNew {
-                found,
-                newest: ENTRY_VERSION,
-            });
-        }
-        Self::deserialize(json).map_err(|error| EntryRefused::Malformed(error.to_string()))
-    }
 }
