@@ -20,7 +20,7 @@ step typescript-build   full  first    10 typescript typescript_is_compiled
 step runner             quick cpu       5 '' tests/ci/runner_test.sh
 step doctests           quick cpu      30 programs cargo test --workspace --doc --locked --quiet
 step clippy             quick cpu      60 'cc clippy' with_pinned_rust cargo clippy --workspace --all-targets --locked --quiet -- -Dwarnings
-step rustdoc            quick cpu      40 cc with_pinned_rust env RUSTDOCFLAGS=-Dwarnings \
+step rustdoc            quick cpu      40 cc with_pinned_rust env RUSTDOC="$PWD/tests/ci/rustdoc" RUSTDOCFLAGS=-Dwarnings \
   cargo doc --workspace --no-deps --document-private-items --locked --quiet --keep-going
 step dashboards         quick cpu       5 'python promtool' "$python" tests/compose/catalogue.py
 step linters            full  cpu      15 'linters go' tests/lint/run
