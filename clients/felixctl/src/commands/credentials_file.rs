@@ -15,7 +15,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::App;
-use crate::api::Api;
+use crate::api::{Api, UNREACHABLE_HINT};
 use crate::cli::{CredentialsCommand, KafkaClient};
 use crate::contexts::write_private;
 use crate::credentials::{Exchange, read_credentials};
@@ -117,6 +117,9 @@ async fn renew(app: &App, path: &Path) -> Result<(), Failure> {
     let issued = issued.map_err(|failure| match failure.exit == Exit::Refused {
         true => failure.with_hint(
             "the file is unchanged; select a context of the cluster that issued its key, and check that the key still exists",
+        ),
+        false if failure.hint.as_deref() == Some(UNREACHABLE_HINT) => failure.with_hint(
+            "the file is unchanged; check that the cluster is running, or give its current address with --controlplane-url",
         ),
         false => failure,
     })?;

@@ -106,7 +106,7 @@ async fn check_all(app: &App, settings: &Settings) -> Vec<Finding> {
         let api = app.controlplane(settings).await?;
         api.call(routes::ready()).await.map(|_| api)
     };
-    let advice = "check the context and `systemctl status felix`; most members must be running";
+    let advice = "check the context, and that most members are running (`systemctl status felix`, or `kubectl get pods` on Kubernetes)";
     let api = findings.expect("control plane", ready.await, advice);
     if let Some(api) = &api {
         findings.add(Status::Ok, "control plane", "it accepts writes", "");
@@ -222,12 +222,12 @@ fn check_host(check: &str, status: &Value, asked_ms: i64, findings: &mut Finding
             Status::Problem,
             check,
             detail,
-            "run a time service, such as systemd-timesyncd, on both machines",
+            "synchronise the clocks of both machines with NTP",
         );
     }
     let days = number("certificate_days_left");
     if days < CERTIFICATE_DAYS_MIN {
-        let advice = "it is not being renewed; see `journalctl -u felix`";
+        let advice = "it is not being renewed; see the host's log (`journalctl -u felix`, or `kubectl logs` on Kubernetes)";
         findings.add(
             Status::Problem,
             check,

@@ -227,3 +227,15 @@ fn renewing_from_another_cluster_changes_nothing() {
         .says(4, &["the file is unchanged"]);
     assert_eq!(credentials(&node), written);
 }
+
+#[test]
+fn renewing_from_a_cluster_that_is_down_asks_for_its_address() {
+    let node = with_account(Node::ephemeral(), "role:worker");
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let closed = listener.local_addr().unwrap();
+    drop(listener);
+    node.sh(&format!(
+        "credentials renew w.felix --controlplane-url http://{closed} --timeout 1s"
+    ))
+    .says(5, &["the file is unchanged", "give its current address"]);
+}

@@ -50,7 +50,7 @@ async fn await_migration(app: &App) -> Result<(), Failure> {
     while !matches!(is_separate(app).await, Ok(Some(true))) {
         if began.elapsed() > MIGRATION_TIME {
             let message = "the hosts have not moved to the tenant felix-system yet";
-            let hint = "they keep trying; see `journalctl -u felix` on a member";
+            let hint = "they keep trying; see a member's log (`journalctl -u felix`, or `kubectl logs` on Kubernetes)";
             return Err(Failure::new(Exit::Unavailable, message).with_hint(hint));
         }
         tokio::time::sleep(CHECK_AGAIN).await;
