@@ -59,7 +59,7 @@ export interface Stream {
   retention_bytes: number | null;
 }
 
-/** Where the records of one shard are. */
+/** The state of one shard's history. */
 export interface ShardHistory {
   shard: number;
   local_start: number;

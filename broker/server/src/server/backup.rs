@@ -82,8 +82,8 @@ impl BackupRefused {
 }
 
 /// Copies a consistent prefix of every log into the directory `to`, which must be empty or absent. A record that was
-/// acknowledged before the call is in the copy. A shard that cannot be opened fails the backup. A node with a store
-/// for history is copied only if the caller `copies_history`.
+/// acknowledged before the call is in the copy. A shard that cannot be opened fails the backup. A node with a history
+/// store is copied only if the caller `copies_history`.
 pub(crate) async fn write(
     shared: &Arc<Shared>,
     to: PathBuf,

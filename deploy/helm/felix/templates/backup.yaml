@@ -36,7 +36,7 @@ spec:
                 - {{ $to | quote }}
                 - --keep={{ int $backup.keep }}
                 {{- else }}
-                # Each attempt is a new pod, whose name gives it an empty place.
+                # Each attempt is a new pod, and the pod's name gives it a new location.
                 - {{ printf "%s/$(POD_NAME)" $to | quote }}
                 {{- end }}
                 {{- if $backup.keySecretName }}

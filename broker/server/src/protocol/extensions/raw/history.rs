@@ -26,7 +26,8 @@ use crate::protocol::stream::StreamState;
 const LISTED_MAX: usize = 100;
 
 /// Stands in for the store's error, which may name its bucket or path.
-const ERROR_HIDDEN: &str = "the error is hidden; seeing it needs stream.manage";
+const ERROR_HIDDEN: &str =
+    "the error is hidden; seeing it needs stream.manage, or node.view on the cluster";
 
 /// Answers a call on a task of its own, because the store may be slow.
 pub(super) fn call(state: &StreamState, names: &Names, ask: Ask, caller: Caller) {
