@@ -138,8 +138,9 @@ pub fn restore(config: &Config, file: &Path) -> Result<Transferred, TransferFail
     let ledger = storage::open(config, config.backend())?;
     let mut reading = Reading::open(file)?;
     let done = fill(&*ledger, head.revision, &mut || reading.page())?;
-    if let Some(mark) = crate::authority::mark_restored(&*ledger)? {
-        ledger.append(done.revision, &[mark])?;
+    let marks = crate::authority::mark_restored(&*ledger)?;
+    if !marks.is_empty() {
+        ledger.append(done.revision, &marks)?;
     }
     ledger.close();
     Ok(done)

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use felix_meta::backup::RestorePlan;
 use felix_meta::{
     Catalogue, ClusterCommand, Command, Decision, Entry, EntryRefused, Position, Revision, changes,
 };
@@ -116,20 +117,40 @@ pub(super) fn keep_snapshot(ledger: &dyn Ledger, catalogue: &Catalogue, vault: &
     }
 }
 
-/// Builds the record that marks a ledger as restored from a backup. The control plane then fetches newer shard
-/// assignments from the brokers. Returns `None` if the cluster has no brokers.
-pub(crate) fn mark_restored(ledger: &dyn Ledger) -> Result<Option<Bytes>, StartFailed> {
-    let (catalogue, now) = (replay(ledger)?.0, crate::clock::now());
+/// Builds the records that mark a ledger as restored from a backup. The control plane then fetches newer shard
+/// assignments from the brokers, if it has any. It also gives up the history store, which the original may still use.
+pub(crate) fn mark_restored(ledger: &dyn Ledger) -> Result<Vec<Bytes>, StartFailed> {
+    let (mut catalogue, now) = (replay(ledger)?.0, crate::clock::now());
     let seen = Position {
         revision: catalogue.revision().next(),
         ..catalogue.position()
     };
-    let restored = catalogue.decide(&Command::Cluster(ClusterCommand::Restored { seen, now }));
-    let (Ok(Decision::Change(event)), false) = (restored, catalogue.cluster().is_empty()) else {
-        return Ok(None);
+    let mut commands = Vec::new();
+    if !catalogue.cluster().is_empty() {
+        commands.push(Command::Cluster(ClusterCommand::Restored { seen, now }));
+    }
+    let plan = RestorePlan {
+        is_cluster: false,
+        shares: None,
+        history: None,
     };
-    let record = write(&catalogue.entry(now, event, None), Vec::new());
-    Ok(Some(record.map_err(|error| ReadFailed(error.to_string()))?))
+    commands.extend(plan.commands(&catalogue));
+    let mut records = Vec::new();
+    for command in commands {
+        if let Ok(Decision::Change(event)) = catalogue.decide(&command) {
+            let entry = catalogue.entry(now, event, None);
+            let record = write(&entry, Vec::new());
+            records.push(record.map_err(|error| ReadFailed(error.to_string()))?);
+            catalogue.apply_entry(&entry);
+        }
+    }
+    if let Some(store) = catalogue.history_store() {
+        let url = &store.url;
+        tracing::warn!(
+            "brokers upload and delete no history until you run `felixctl history resume --store {url}`; run it only if no other cluster uses that store"
+        );
+    }
+    Ok(records)
 }
 
 pub(super) fn write(entry: &Entry, secrets: Vec<StoredKey>) -> serde_json::Result<Bytes> {

@@ -15,6 +15,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use felix_backup::{LEDGER_MAGIC, LEDGER_PARTIAL};
 use felix_meta::Revision;
 use felix_model::ClusterId;
 use serde::{Deserialize, Serialize};
@@ -23,8 +24,6 @@ use sha2::{Digest, Sha256};
 use super::{TransferFailed, record_checker};
 use crate::clock;
 use crate::limits::{BACKUP_HEAD_BYTES_MAX, BACKUP_RECORD_BYTES_MAX, REPLAY_BYTES};
-
-const MAGIC: &str = "FELIX LEDGER 1\n";
 
 /// The header of a backup file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -64,14 +63,22 @@ impl Writing {
             return Err(failed(file, &"it already exists"));
         }
         let mut name = file.as_os_str().to_owned();
-        name.push(".partial");
+        name.push(LEDGER_PARTIAL);
         let partial = PathBuf::from(name);
+        // A running backup locks its file, so an unlocked one belongs to a backup that was killed.
+        if let Ok(earlier) = File::options().write(true).open(&partial)
+            && earlier.try_lock().is_ok()
+        {
+            fs::remove_file(&partial).map_err(|error| failed(&partial, &error))?;
+        }
         let out = File::options()
             .write(true)
             .create_new(true)
             .mode(0o600)
             .open(&partial)
             .map_err(|error| failed(&partial, &error))?;
+        // If the file system cannot lock it, no other backup can lock and remove it either.
+        let _ = out.try_lock();
         let mut writing = Self {
             file: file.to_owned(),
             partial,
@@ -85,7 +92,7 @@ impl Writing {
             taken_at_ms: clock::now().0,
         };
         let head = serde_json::to_string(&head).map_err(|error| failed(file, &error))?;
-        writing.put(MAGIC.as_bytes())?;
+        writing.put(LEDGER_MAGIC.as_bytes())?;
         writing.put(format!("{head}\n").as_bytes())?;
         Ok(writing)
     }
@@ -174,7 +181,7 @@ impl Reading {
             digest: Sha256::new(),
             left: 0,
         };
-        if reading.line()? != MAGIC.as_bytes() {
+        if reading.line()? != LEDGER_MAGIC.as_bytes() {
             return Err(failed(file, &"it is not a ledger backup"));
         }
         let head: Head =

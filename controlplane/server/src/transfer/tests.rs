@@ -55,6 +55,58 @@ fn a_restored_ledger_with_brokers_starts_a_new_epoch_and_recovers() {
 }
 
 #[test]
+fn a_restored_ledger_does_not_own_the_history_store() {
+    let place = Scratch::new();
+    let store = felix_meta::HistoryStore {
+        url: "/history".into(),
+        owner: "original".into(),
+        keys: ["key".to_owned()].into(),
+    };
+    let set = felix_meta::HistoryCommand::Replace(store.clone());
+    let authority = start(&place.config("old"));
+    block_on(authority.submit(Command::History(set))).unwrap();
+    end(authority);
+    backup(&place.config("old"), &place.file("backup")).unwrap();
+    restore(&place.config("new"), &place.file("backup")).unwrap();
+    let restored = start(&place.config("new")).catalogue();
+    let named = restored.history_store().unwrap();
+    assert_eq!((&named.url, &named.keys), (&store.url, &store.keys));
+    assert_ne!(named.owner, store.owner);
+}
+
+#[test]
+fn a_backup_replaces_the_file_of_a_killed_one_but_not_of_a_running_one() {
+    let place = Scratch::new();
+    write_some(&place.config("old"));
+    let (file, partial) = (place.file("backup"), place.file("backup.partial"));
+    let running = std::fs::File::create(&partial).unwrap();
+    running.lock().unwrap();
+    assert!(backup(&place.config("old"), &file).is_err());
+    running.unlock().unwrap();
+    backup(&place.config("old"), &file).unwrap();
+    assert!(!partial.exists());
+}
+
+#[test]
+fn a_backup_is_listed_and_verified_without_a_control_plane() {
+    let place = Scratch::new();
+    write_some(&place.config("old"));
+    let file = place.file("backup");
+    backup(&place.config("old"), &file).unwrap();
+    for location in [file.to_str(), place.0.path().to_str()] {
+        let listed = block_on(Box::pin(felix_backup::list(location.unwrap()))).unwrap();
+        let kinds = Vec::from_iter(listed.into_iter().map(|it| it.summary.unwrap().kind));
+        assert_eq!(kinds, [felix_backup::Kind::Ledger]);
+    }
+    felix_backup::verify_ledger_file(&file).unwrap();
+    let mut bytes = std::fs::read(&file).unwrap();
+    bytes[200] ^= 1;
+    std::fs::write(&file, bytes).unwrap();
+    let refused = felix_backup::verify_ledger_file(&file).unwrap_err();
+    assert_eq!(refused.code(), "damaged_backup");
+}
+
+#[test]
 fn a_restore_into_a_ledger_with_other_records_is_refused() {
     let place = Scratch::new();
     write_some(&place.config("old"));
