@@ -3,6 +3,7 @@
 mod cloud;
 mod connector;
 mod directory;
+mod uploads;
 
 use std::ops::Range;
 use std::sync::Arc;

@@ -14,6 +14,7 @@ use object_store::path::Path;
 use object_store::{GetOptions, GetRange, ObjectStore, ObjectStoreExt as _, RetryConfig};
 
 use super::connector::{Connector, Misconfigured};
+use super::uploads::UploadThreads;
 use super::{Backend, Body, Listed, Listing, Page};
 use crate::error::{ErrorKind, Result, StoreError};
 
@@ -56,6 +57,9 @@ const AZURE: Sources = &[
 
 struct Cloud<S> {
     objects: S,
+    /// A second client for uploads, because a connection stays on the runtime that opened it.
+    uploader: Arc<S>,
+    upload_threads: UploadThreads,
     bucket: Arc<str>,
 }
 
@@ -78,19 +82,20 @@ pub(super) fn open(scheme: &str, bucket: &str) -> Result<Arc<dyn Backend>> {
             check_s3(&builder)?;
             // Not every store has the call that deletes many objects, and we delete one at a time.
             let builder = builder.with_disable_bulk_delete(true).with_retry(once);
-            wrap(bucket, builder.with_http_connector(Connector).build())
+            let builder = builder.with_http_connector(Connector);
+            wrap(bucket, || builder.clone().build())
         }
         "gs" => {
             require(GOOGLE)?;
             let builder = GoogleCloudStorageBuilder::from_env().with_bucket_name(bucket);
-            let builder = builder.with_retry(once);
-            wrap(bucket, builder.with_http_connector(Connector).build())
+            let builder = builder.with_retry(once).with_http_connector(Connector);
+            wrap(bucket, || builder.clone().build())
         }
         "az" => {
             require(AZURE)?;
             let builder = MicrosoftAzureBuilder::from_env().with_container_name(bucket);
-            let builder = builder.with_retry(once);
-            wrap(bucket, builder.with_http_connector(Connector).build())
+            let builder = builder.with_retry(once).with_http_connector(Connector);
+            wrap(bucket, || builder.clone().build())
         }
         _ => Err(StoreError::invalid(format!(
             "{scheme}:// is not a kind of store; give a directory or s3://BUCKET/PREFIX, or use gs:// or az://"
@@ -149,21 +154,30 @@ fn check_s3(builder: &AmazonS3Builder) -> Result<()> {
 
 fn wrap<S: ObjectStore + PaginatedListStore>(
     bucket: &str,
-    built: object_store::Result<S>,
+    build: impl Fn() -> object_store::Result<S>,
 ) -> Result<Arc<dyn Backend>> {
-    let objects =
-        built.map_err(|error| StoreError::invalid(format!("cannot open the store: {error}")))?;
-    let bucket = bucket.into();
-    Ok(Arc::new(Cloud { objects, bucket }))
+    let client =
+        || build().map_err(|error| StoreError::invalid(format!("cannot open the store: {error}")));
+    Ok(Arc::new(Cloud {
+        objects: client()?,
+        uploader: Arc::new(client()?),
+        upload_threads: UploadThreads::start()?,
+        bucket: bucket.into(),
+    }))
 }
 
 #[async_trait::async_trait]
 impl<S: ObjectStore + PaginatedListStore> Backend for Cloud<S> {
     async fn put(&self, key: &str, bytes: Bytes) -> Result<()> {
-        match self.objects.put(&path(key)?, bytes.into()).await {
-            Ok(_) => Ok(()),
-            Err(error) => Err(classify(&self.bucket, key, &error)),
-        }
+        let (uploader, bucket) = (Arc::clone(&self.uploader), Arc::clone(&self.bucket));
+        let (path, key) = (path(key)?, key.to_owned());
+        let upload = async move {
+            match uploader.as_ref().put(&path, bytes.into()).await {
+                Ok(_) => Ok(()),
+                Err(error) => Err(classify(&bucket, &key, &error)),
+            }
+        };
+        self.upload_threads.run(upload).await
     }
 
     async fn get(&self, key: &str, range: Option<Range<u64>>) -> Result<Body> {
