@@ -2,7 +2,7 @@
 //!
 //! Objects are copied as they are, under the same names. Encrypted history therefore still needs the brokers' keys.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
@@ -11,12 +11,15 @@ use felix_meta::backup::{HistoryList, HistoryObject};
 use felix_store::{ErrorKind, Keys, OBJECT_BYTES_MAX, OWNER, Store, StoreError};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
-use crate::manifest::{History, MANIFEST_BYTES_MAX, Source, too_many_parts};
+use crate::manifest::{CHUNKED_PARTS, History, Objects, Part, Source};
+use crate::parts::{CHUNK_BYTES, Parts};
 use crate::{Backup, Failure, Writer, location};
 
-const OBJECTS_AT_ONCE: usize = 4;
-/// The most bytes that a copied object adds to the manifest besides its name.
-const ENTRY_BYTES: usize = 150;
+pub(crate) const OBJECTS_AT_ONCE: usize = 4;
+/// The most bytes that a copied object adds to the list of history besides its name.
+const ENTRY_BYTES: usize = 160;
+/// The size limit of the list of history, which is held in memory.
+const LIST_BYTES_MAX: u64 = 1 << 30;
 
 /// The options for restoring a backup's history.
 #[derive(Clone, Debug, Default, clap::Args)]
@@ -36,13 +39,16 @@ impl Writer {
         mut needed: Vec<HistoryObject>,
         leave_out: bool,
     ) -> Result<History, Failure> {
-        // Refuse before copying terabytes. Encryption makes a manifest a third larger.
+        // Refuse before copying terabytes.
         let entry = |object: &HistoryObject| match leave_out && object.remote_end.is_some() {
             true => object.name.len() + r#""":null,"#.len(),
             false => object.name.len() + ENTRY_BYTES,
         };
-        if needed.iter().map(entry).sum::<usize>() as u64 > MANIFEST_BYTES_MAX / 4 * 3 {
-            return Err(too_many_parts());
+        if needed.iter().map(entry).sum::<usize>() as u64 > LIST_BYTES_MAX {
+            return Err(Failure::Invalid(format!(
+                "the history has {} objects, which is more than a backup can list; give --without-history, or keep less history",
+                needed.len()
+            )));
         }
         self.parts
             .begin(format!("copying {} objects of history", needed.len()));
@@ -71,9 +77,36 @@ impl Writer {
             Ok((name, Some(part)))
         });
         let objects = copies.buffer_unordered(OBJECTS_AT_ONCE);
-        let objects: BTreeMap<_, _> = objects.try_collect().await?;
-        Ok(History { source, objects })
+        let objects: Objects = objects.try_collect().await?;
+        let text = serde_json::to_vec(&objects).map_err(std::io::Error::from)?;
+        let chunks = text.chunks(CHUNK_BYTES).map(Bytes::copy_from_slice);
+        let names = (
+            format!("history-{:06}", self.next_number()),
+            "the list of history".to_owned(),
+        );
+        let list = self.write(names, stream::iter(chunks.map(Ok))).await?;
+        Ok(History {
+            source,
+            list,
+            bytes: objects.values().flatten().map(|part| part.bytes).sum(),
+            pieces_left_out: objects.values().filter(|part| part.is_none()).count() as u64,
+            objects,
+        })
     }
+}
+
+/// Reads the list of a backup's objects of history.
+pub(crate) async fn read_objects(parts: &Parts, list: &Part) -> Result<Objects, Failure> {
+    if list.bytes > LIST_BYTES_MAX {
+        return Err(list.damaged(&"it is too large"));
+    }
+    let mut text = Vec::new();
+    Box::pin(parts.read(list, CHUNKED_PARTS, &mut text)).await?;
+    let objects: Objects = serde_json::from_slice(&text).map_err(|error| list.damaged(&error))?;
+    if !objects.values().flatten().all(Part::is_valid) {
+        return Err(list.damaged(&"a part has an invalid name or size"));
+    }
+    Ok(objects)
 }
 
 /// Reads an object of history, and checks it unless that needs a key that `keys` lacks. `None` if it is missing.

@@ -5,13 +5,19 @@
 //!
 //! Start reading at `write.rs`, then `read.rs` and `restore.rs`. The program's `create.rs` copies a running cluster.
 
+// The tests share their fuzzing function with a crate that knows this one by its name.
+#[cfg(test)]
+extern crate self as felix_backup;
+
 mod archive;
 mod history;
+mod ledger_file;
 mod location;
 mod manifest;
 mod parts;
 mod read;
 mod restore;
+mod scratch;
 #[cfg(test)]
 mod tests;
 mod write;
@@ -19,10 +25,12 @@ mod write;
 use felix_store::{ErrorKind, StoreError};
 
 pub use history::HistoryTarget;
+pub use ledger_file::{LEDGER_MAGIC, LEDGER_PARTIAL, verify_ledger_file};
 pub use location::{Encryption, Listed, Options, list};
 pub use manifest::{Kind, MANIFEST, Part, Source, Summary, TREE_MANIFEST};
 pub use read::Backup;
 pub use restore::{Layout, ShareOf, write_plan};
+pub use scratch::Scratch;
 pub use write::Writer;
 
 /// Why a backup was not written, checked or restored.

@@ -9,8 +9,8 @@ use felix_store::{BACKUP_PATIENCE, ErrorKind, Keys, Store};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use serde::Deserialize;
 
-use crate::Failure;
 use crate::manifest::{Kind, MANIFEST, MANIFEST_BYTES_MAX, Summary, TREE_MANIFEST, is_part};
+use crate::{Failure, ledger_file};
 
 /// The object that marks an unfinished backup. It holds the id of the run that writes it. Only a location with
 /// this mark is ever cleared, because a node's backup looks like a data directory.
@@ -71,6 +71,21 @@ pub struct Listed {
 /// # Errors
 /// The store fails.
 pub async fn list(location: &str) -> Result<Vec<Listed>, Failure> {
+    if let Some(path) = directory(location).filter(|path| path.is_file()) {
+        let summary = ledger_file::describe(path)?;
+        let summary = summary.unwrap_or_else(|| Err("it is not a backup".into()));
+        let location = location.to_owned();
+        return Ok(vec![Listed { location, summary }]);
+    }
+    let mut found = Box::pin(list_exactly(location)).await?;
+    if let Some(older) = older_location(location) {
+        found.extend(Box::pin(list_exactly(&older)).await?);
+    }
+    found.sort_by(|one, other| one.location.cmp(&other.location));
+    Ok(found)
+}
+
+async fn list_exactly(location: &str) -> Result<Vec<Listed>, Failure> {
     let store = open(location)?;
     if let Some(summary) = describe(&store).await? {
         let location = location.to_owned();
@@ -81,6 +96,16 @@ pub async fn list(location: &str) -> Result<Vec<Listed>, Failure> {
         if let Some(summary) = describe(&store.child(name)).await? {
             let location = below(location, name);
             found.push(Listed { location, summary });
+        }
+    }
+    let entries = directory(location).map(std::fs::read_dir).transpose()?;
+    for entry in entries.into_iter().flatten() {
+        let path = entry?.path();
+        if path.is_file() {
+            let summary = ledger_file::describe(&path);
+            let summary = summary.unwrap_or_else(|error| Some(Err(error.to_string())));
+            let location = path.display().to_string();
+            found.extend(summary.map(|summary| Listed { location, summary }));
         }
     }
     Ok(found)
@@ -132,12 +157,19 @@ pub(crate) fn open(location: &str) -> Result<Store, Failure> {
 
 /// Like [`open`], but also finds a backup that release 74363e14 wrote under an escaped prefix.
 pub(crate) async fn open_backup(location: &str) -> Result<Store, Failure> {
-    let (store, older) = (open(location)?, escaped(location));
-    let may_be_older = location.starts_with("s3://") && older != location;
-    if may_be_older && find(&store, MANIFEST).await?.is_none() {
+    let store = open(location)?;
+    if let Some(older) = older_location(location)
+        && find(&store, MANIFEST).await?.is_none()
+    {
         return open(&older);
     }
     Ok(store)
+}
+
+/// The prefix that release 74363e14 used for this location, if that differs.
+fn older_location(location: &str) -> Option<String> {
+    let older = escaped(location);
+    (location.starts_with("s3://") && older != location).then_some(older)
 }
 
 /// Percent-encodes the bytes that `object_store` does when it makes a path from text.

@@ -86,9 +86,17 @@ pub struct Source {
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct History {
     pub(crate) source: Source,
-    /// Every object that a copied log needs, by its name in the store. `None` if the backup leaves it there.
-    pub(crate) objects: BTreeMap<String, Option<Part>>,
+    /// The part that holds `objects` as JSON. They can be too many for the manifest.
+    pub(crate) list: Part,
+    /// The size of the copied objects.
+    pub(crate) bytes: u64,
+    pub(crate) pieces_left_out: u64,
+    #[serde(skip)]
+    pub(crate) objects: Objects,
 }
+
+/// Every object that a copied log needs, by its name in the store. `None` if the backup leaves it there.
+pub(crate) type Objects = BTreeMap<String, Option<Part>>;
 
 /// The description of a backup. It can be read without the key.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -122,20 +130,21 @@ struct Head {
 }
 
 impl Manifest {
+    /// The archives, and the list of history.
     pub(crate) fn all_parts(&self) -> impl Iterator<Item = &Part> {
-        let objects = self.history.iter().flat_map(|it| it.objects.values());
-        self.parts.iter().chain(objects.flatten())
+        let list = self.history.iter().map(|it| &it.list);
+        self.parts.iter().chain(list)
     }
 
     pub(crate) fn summary(&self, key: Option<String>) -> Summary {
-        let objects = self.history.iter().flat_map(|it| it.objects.values());
+        let history = self.history.as_ref();
         let sizes = self.all_parts().map(|part| part.bytes);
         Summary {
             kind: self.kind,
             began_at_ms: self.began_at_ms,
-            bytes: sizes.fold(0, u64::saturating_add),
+            bytes: sizes.fold(history.map_or(0, |it| it.bytes), u64::saturating_add),
             key,
-            pieces_left_out: objects.filter(|part| part.is_none()).count() as u64,
+            pieces_left_out: history.map_or(0, |it| it.pieces_left_out),
         }
     }
 
@@ -147,11 +156,10 @@ impl Manifest {
                 digest.update(&part.holds);
             }
         }
-        if let Some(History { source, objects }) = &self.history {
-            let names = [&source.url, &source.owner].into_iter();
-            for name in names.chain(objects.keys()) {
-                digest.update(format!("{name}\n"));
-            }
+        if let Some(history) = &self.history {
+            let Source { url, owner } = &history.source;
+            let (bytes, left_out) = (history.bytes, history.pieces_left_out);
+            digest.update(format!("{url} {owner} {bytes} {left_out}\n"));
         }
         hex(digest)
     }
@@ -167,7 +175,8 @@ impl Manifest {
             text = serde_json::to_vec_pretty(&envelope).map_err(std::io::Error::from)?;
         }
         if text.len() as u64 > MANIFEST_BYTES_MAX {
-            return Err(too_many_parts());
+            let why = "the backup has too many shards for a manifest of 64 MiB";
+            return Err(Failure::Invalid(why.into()));
         }
         Ok(text)
     }
@@ -197,11 +206,16 @@ impl Manifest {
         if manifest.sha256 != manifest.checksum() {
             return Err(damaged(&"it does not match its checksum"));
         }
-        let is_valid = |part: &Part| part.bytes <= PART_BYTES_MAX && is_part(&part.object);
-        if !manifest.all_parts().all(is_valid) {
+        if !manifest.all_parts().all(Part::is_valid) {
             return Err(damaged(&"a part has an invalid name or size"));
         }
         Ok(manifest)
+    }
+}
+
+impl Part {
+    pub(crate) fn is_valid(&self) -> bool {
+        self.bytes <= PART_BYTES_MAX && is_part(&self.object)
     }
 }
 
@@ -222,11 +236,6 @@ pub(crate) fn is_part(name: &str) -> bool {
         &*pattern,
         "shard.tar" | "ledger.tar" | "files.tar" | "history-"
     )
-}
-
-pub(crate) fn too_many_parts() -> Failure {
-    let why = "the backup has too many parts for a manifest of 64 MiB; give --without-history, or keep less history";
-    Failure::Invalid(why.into())
 }
 
 pub(crate) fn hex(digest: Sha256) -> String {

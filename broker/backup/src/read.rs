@@ -1,19 +1,18 @@
 //! Reads a backup, and checks every checksum and every batch in it.
 
-use std::fs::Permissions;
 use std::io::{self, BufReader, Seek as _};
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use felix_journal::backup::{CopyRefused, tree};
 use felix_meta::backup::HistoryList;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use indicatif::HumanBytes;
-use tempfile::TempDir;
 
+use crate::history::{OBJECTS_AT_ONCE, read_objects};
 use crate::location::{self, Encryption};
 use crate::manifest::{Kind, MANIFEST, MANIFEST_BYTES_MAX, Manifest, Part, Summary};
 use crate::parts::{Parts, unreadable};
-use crate::{Failure, archive};
+use crate::{Failure, Scratch, archive};
 
 /// A finished backup whose manifest has been read.
 #[derive(Debug)]
@@ -24,7 +23,7 @@ pub struct Backup {
 
 /// An archive in a temporary directory.
 pub(crate) struct Unpacked {
-    pub(crate) directory: TempDir,
+    pub(crate) directory: Scratch,
     /// The lists of history in it, with their relative paths.
     pub(crate) lists: Vec<(PathBuf, HistoryList)>,
 }
@@ -37,7 +36,12 @@ impl Backup {
     pub async fn open(from: &str, encryption: &Encryption) -> Result<Self, Failure> {
         let keys = encryption.keys()?;
         let parts = Parts::new(Box::pin(location::open_backup(from)).await?, keys);
-        let manifest = manifest(&parts).await?;
+        let mut manifest = manifest(&parts).await?;
+        if let Some(history) = &mut manifest.history {
+            parts.begin(reading(history.list.bytes));
+            history.objects = read_objects(&parts, &history.list).await?;
+            history.list.is_checked = true;
+        }
         Ok(Self { parts, manifest })
     }
 
@@ -58,7 +62,7 @@ impl Backup {
     /// # Errors
     /// [`Failure::Damaged`], or the store fails.
     pub async fn verify(&self) -> Result<(), Failure> {
-        let scratch = scratch_in(&std::env::temp_dir())?;
+        let scratch = Scratch::new(&std::env::temp_dir())?;
         let checked = verify(&self.parts, &self.manifest, scratch.path()).await;
         self.parts.end();
         checked
@@ -68,7 +72,7 @@ impl Backup {
     ///
     /// # Errors
     /// The backup is of another kind or is damaged, or the store fails.
-    pub async fn unpack(&self, kind: Kind, room: &Path) -> Result<TempDir, Failure> {
+    pub async fn unpack(&self, kind: Kind, room: &Path) -> Result<Scratch, Failure> {
         self.must_be(kind)?;
         let [part] = self.manifest.parts.as_slice() else {
             return Err(Failure::Damaged(format!("{MANIFEST} must list one part")));
@@ -110,12 +114,12 @@ pub(crate) async fn manifest(parts: &Parts) -> Result<Manifest, Failure> {
 
 /// Checks the parts that this process has not read back yet.
 pub(crate) async fn verify(parts: &Parts, manifest: &Manifest, room: &Path) -> Result<(), Failure> {
+    let history = manifest.history.as_ref();
     let unchecked = manifest.all_parts().filter(|part| !part.is_checked);
-    let bytes = unchecked
-        .map(|part| part.bytes)
-        .fold(0, u64::saturating_add);
+    let sizes = unchecked.map(|part| part.bytes);
+    let bytes = sizes.fold(history.map_or(0, |it| it.bytes), u64::saturating_add);
     parts.begin(reading(bytes));
-    let objects = manifest.history.as_ref().map(|history| &history.objects);
+    let objects = history.map(|history| &history.objects);
     for part in manifest.parts.iter().filter(|part| !part.is_checked) {
         let unpacked = check_part(parts, (part, manifest.format, manifest.kind), room).await?;
         for object in unpacked.lists.iter().flat_map(|(_, list)| &list.objects) {
@@ -125,10 +129,11 @@ pub(crate) async fn verify(parts: &Parts, manifest: &Manifest, room: &Path) -> R
             }
         }
     }
-    for part in objects.into_iter().flat_map(|it| it.values()).flatten() {
-        parts.read(part, manifest.format, &mut io::sink()).await?;
-    }
-    Ok(())
+    let list = history.map(|it| &it.list).filter(|list| !list.is_checked);
+    let copied = objects.into_iter().flat_map(|it| it.values()).flatten();
+    let reads = stream::iter(copied.chain(list))
+        .map(|part| async move { parts.read(part, manifest.format, &mut io::sink()).await });
+    reads.buffer_unordered(OBJECTS_AT_ONCE).try_collect().await
 }
 
 /// Unpacks an archive, and checks the logs in it.
@@ -154,7 +159,7 @@ pub(crate) async fn unpack_part(
     let mut file = tempfile::tempfile_in(room)?;
     Box::pin(parts.read(part, format, &mut file)).await?;
     file.rewind()?;
-    let (directory, bytes) = (scratch_in(room)?, part.bytes);
+    let (directory, bytes) = (Scratch::new(room)?, part.bytes);
     let unpacking = tokio::task::spawn_blocking(move || -> io::Result<Unpacked> {
         let mut lists = Vec::new();
         for path in archive::unpack(BufReader::new(file), bytes, directory.path())? {
@@ -184,13 +189,6 @@ pub(crate) async fn check_logs(
         Err(CopyRefused::Damaged(damage)) => Err(part.damaged(&damage)),
         Err(refused) => Err(io::Error::other(refused).into()),
     }
-}
-
-/// Makes a temporary directory that only this user can read.
-pub(crate) fn scratch_in(room: &Path) -> Result<TempDir, Failure> {
-    let mut builder = tempfile::Builder::new();
-    let private = builder.permissions(Permissions::from_mode(0o700));
-    Ok(private.tempdir_in(room)?)
 }
 
 pub(crate) fn reading(bytes: u64) -> String {

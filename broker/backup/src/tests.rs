@@ -1,5 +1,7 @@
 //! Writes and reads backups in directories, and fuzzes the parsers of manifests, parts and archives.
 
+mod entry;
+
 use std::fs;
 use std::num::NonZeroUsize;
 use std::path::Path;
@@ -12,7 +14,7 @@ use proptest::sample::Index;
 
 use crate::manifest::{CHUNKED_PARTS, Manifest};
 use crate::parts::CHUNK_BYTES;
-use crate::{Backup, Encryption, Failure, Kind, Options, Part, Summary, Writer};
+use crate::{Backup, Encryption, Failure, Kind, Options, Part, Scratch, Summary, Writer};
 
 const SECRET: &[u8] = b"a tenant's signing key";
 
@@ -180,6 +182,27 @@ async fn keep_leaves_a_running_backup_of_another_kind_alone() {
     };
     write(home.path(), &options, SECRET).await;
     running.check_claim().await.unwrap();
+}
+
+#[test]
+fn the_scratch_directory_of_a_killed_backup_is_removed_and_that_of_a_running_one_is_not() {
+    let room = tempfile::tempdir().unwrap();
+    let running = Scratch::new(room.path()).unwrap();
+    let killed = room.path().join("felix-backup-scratch-killed");
+    fs::create_dir_all(killed.join("broker")).unwrap();
+    drop(Scratch::new(room.path()).unwrap());
+    assert!(running.path().exists() && !killed.exists());
+}
+
+#[test]
+fn the_fuzz_target_gets_past_the_checksums() {
+    let sound = archive(&[("file", SECRET)]);
+    entry::verify_parts(&sound, b"{}").unwrap();
+    let refused = entry::verify_parts(&sound, b"[]").unwrap_err().to_string();
+    assert!(refused.contains("expected a map"), "{refused}");
+    for input in [sound.as_slice(), b"", br#"{"a":null}"#] {
+        entry::backup(input);
+    }
 }
 
 #[test]

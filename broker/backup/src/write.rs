@@ -7,15 +7,14 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use futures_util::{Stream, stream};
-use tempfile::TempDir;
 
-use crate::Failure;
 use crate::location::{self, Options, SCRATCH, UNFINISHED};
 use crate::manifest::{
     CHUNKED_PARTS, History, Kind, MANIFEST, Manifest, Part, Source, Summary, WHOLE_PARTS,
 };
 use crate::parts::{CHUNK_BYTES, Parts};
 use crate::read::check_part;
+use crate::{Failure, Scratch};
 
 /// A backup that is being written.
 #[derive(Debug)]
@@ -75,14 +74,14 @@ impl Writer {
     ///
     /// # Errors
     /// The directory cannot be made.
-    pub fn scratch(&self) -> Result<TempDir, Failure> {
+    pub fn scratch(&self) -> Result<Scratch, Failure> {
         let own = location::directory(&self.location);
         match own.filter(|_| self.parts.keys.current().is_none()) {
             Some(root) => {
                 std::fs::create_dir_all(root.join(SCRATCH))?;
-                crate::read::scratch_in(&root.join(SCRATCH))
+                Ok(Scratch::new(&root.join(SCRATCH))?)
             }
-            None => crate::read::scratch_in(&std::env::temp_dir()),
+            None => Ok(Scratch::new(&std::env::temp_dir())?),
         }
     }
 

@@ -21,20 +21,35 @@ use crate::parse::{show_size, show_time};
 use crate::progress::{self, Unit};
 
 pub(super) async fn run(app: &App, restore: &Restore) -> Result<(), Failure> {
+    if Path::new(&restore.from).is_file() {
+        let failure = Failure::usage(format!("{} is a file", restore.from));
+        return Err(failure.with_hint(
+            "name the backup's directory; `felix-controlplane restore` restores a ledger's file",
+        ));
+    }
     let packed = open_packed(&restore.from, &restore.encryption).await?;
     if packed.is_none() {
         manifest(Path::new(&restore.from))?;
     }
-    must_be_empty(&restore.data_dir)?;
     // Copy into a scratch directory, and move it into place only after everything is verified. A dry run skips the
     // move.
     let scratch = scratch(&restore.data_dir)?;
+    // A running restore locks its scratch directory, so an unlocked one belongs to a restore that was killed.
+    if let Ok(earlier) = fs::File::open(&scratch)
+        && earlier.try_lock().is_ok()
+    {
+        remove(&scratch)?;
+    }
+    must_be_empty(&restore.data_dir)?;
     must_be_empty(&scratch)?;
     // Make the directory private, because it will hold private keys.
     let mut private = fs::DirBuilder::new();
     let created = private.recursive(true).mode(0o700);
     let created = created.create(scratch.join(CONTROLPLANE));
     created.map_err(|error| Failure::failed(format!("{}: {error}", scratch.display())))?;
+    let lock = fs::File::open(&scratch)?;
+    // If the file system cannot lock it, no other restore can lock and remove it either.
+    let _ = lock.try_lock();
     let done = Box::pin(restore_into(&scratch, restore, packed.as_ref())).await;
     if restore.dry_run || done.is_err() {
         remove(&scratch)?;
@@ -81,6 +96,9 @@ pub(super) async fn verify(from: &str, encryption: &Encryption) -> Result<Summar
         backup.verify().await?;
         return Ok(backup.summary());
     }
+    if Path::new(from).is_file() {
+        return Ok(felix_backup::verify_ledger_file(Path::new(from))?);
+    }
     let manifest = manifest(Path::new(from))?;
     Ok(Summary {
         kind: Kind::Node,
@@ -91,12 +109,13 @@ pub(super) async fn verify(from: &str, encryption: &Encryption) -> Result<Summar
     })
 }
 
-/// Opens a backup, unless it is the plain copy of a data directory.
+/// Opens a backup, unless it is the plain copy of a data directory or a ledger's file.
 async fn open_packed(from: &str, encryption: &Encryption) -> Result<Option<Backup>, Failure> {
     if from.contains("://") || Path::new(from).join(felix_backup::MANIFEST).exists() {
         return Ok(Some(Backup::open(from, encryption).await?));
     }
-    if encryption.key_file.is_some() && Path::new(from).join(MANIFEST).exists() {
+    let is_plain = Path::new(from).is_file() || Path::new(from).join(MANIFEST).exists();
+    if encryption.key_file.is_some() && is_plain {
         let why = "this backup is not encrypted; if it is yours, leave out the key file";
         return Err(Failure::usage(why));
     }
