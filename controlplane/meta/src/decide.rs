@@ -443,6 +443,9 @@ impl Catalogue {
                 let why = "a compacted stream cannot gain shards, because a key would have values in two shards";
                 return Err(Invalid::Contradiction(why).into());
             }
+            if shards > held.shards && !self.cluster().awaits_finalize(TRANSACTIONS) {
+                now.first_added_shard.get_or_insert(held.shards);
+            }
             now.shards = shards;
         }
         if now == **held {

@@ -163,6 +163,10 @@ pub struct StreamRecord {
     pub kind: StreamKind,
     /// The number of shards.
     pub shards: u32,
+    /// The first shard that was added after the stream was created, if any. Shards that were added before the cluster
+    /// was finalized do not count.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub first_added_shard: Option<u32>,
     /// Copies of each shard, the leader included.
     pub replication_factor: u32,
     /// How long records are kept.

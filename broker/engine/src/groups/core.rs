@@ -163,6 +163,8 @@ pub(super) struct Core {
     pub(super) feeds: BTreeMap<FeedId, GroupId>,
     /// Whether the shards of a group may pass permits to each other.
     pub(super) is_sharing: bool,
+    /// This shard's number, if it was added after its stream was created.
+    pub(super) added_shard: Option<u32>,
     pub(super) outbox: Outbox,
     names: u64,
     pub(super) effects: Vec<Effect>,
@@ -192,6 +194,7 @@ impl Core {
             settling: BTreeMap::new(),
             feeds: BTreeMap::new(),
             is_sharing: false,
+            added_shard: None,
             outbox: Outbox::new(),
             names: 0,
             effects: Vec::new(),

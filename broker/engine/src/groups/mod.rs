@@ -21,6 +21,7 @@
 //! - A record that no worker can process does not block later ones.
 //! - Only records that retention removed are skipped, and they are counted.
 
+mod added;
 mod core;
 mod cron;
 mod dead_letters;
@@ -68,7 +69,7 @@ pub use retained::{RETAINED_KEYS_MAX, Retained};
 pub use schedule::{InDoubt, SCHEDULE_HEADER, schedule_of};
 pub use serve::carried_bytes;
 pub use settings::ShardSettings;
-pub use sharing::ShareMessage;
+pub use sharing::{ShareKind, ShareMessage};
 
 use self::core::{Core, GroupId, Reading, Timer};
 use self::group::Group;

@@ -53,8 +53,11 @@ impl Permits {
         self.zip(other, u32::saturating_sub)
     }
 
-    /// One shard's part when the permits are divided evenly.
+    /// One shard's part when the permits are divided evenly among the first `shards` shards.
     pub(super) fn part(self, shard: u32, shards: u32) -> Self {
+        if shard >= shards.max(1) {
+            return Self::default();
+        }
         self.zip(self, |permits, _| part(permits, shard, shards))
     }
 

@@ -43,6 +43,9 @@ impl Group {
             return self.fetch(core, waiting, reclaimed);
         }
         self.waiting.push_back(waiting);
+        if self.awaits_settings(core) {
+            return self.set_share_timer(core);
+        }
         self.serve(core);
         // While the shard is at its limit of claims or unfinished records, groups are served round robin, so the poll
         // must wait.
@@ -71,7 +74,7 @@ impl Group {
     pub(super) fn serve(&mut self, core: &mut Core) {
         self.trim(core);
         while let Some(first) = self.waiting.front() {
-            if core.crowded {
+            if core.crowded || self.awaits_settings(core) {
                 return;
             }
             let most = self.most(core, first);

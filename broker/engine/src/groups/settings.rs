@@ -22,7 +22,7 @@ pub struct ShardSettings {
     pub group: GroupSettings,
     /// This shard's number.
     pub shard: u32,
-    /// The stream's shard count.
+    /// The stream's shard count when the settings were set, or 0 if they never were.
     pub shards: u32,
 }
 
@@ -107,6 +107,9 @@ impl Group {
 
     /// How many jobs the limits allow to start now.
     pub(super) fn allowance(&self, core: &Core) -> usize {
+        if self.awaits_settings(core) {
+            return 0;
+        }
         let settings = self.fold.settings.unwrap_or_default();
         let GroupSettings {
             max_running, rate, ..

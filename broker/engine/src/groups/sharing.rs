@@ -2,7 +2,8 @@
 //!
 //! A shard starts a job only with a permit that it holds. Shard 0 stores a *bound* for each other shard: the most
 //! permits that the shard can be holding or using. Shard 0 grants and uses only what the bounds leave over, so the
-//! shards never exceed a limit together. A shard with no stored [`Share`] has an even part of the limits.
+//! shards never exceed a limit together. A shard with no stored [`Share`] has an even part of the limits,
+//! or none if it was added after they were set.
 //!
 //! The other shards report to shard 0 at intervals, and each report is answered with a grant. A bound falls only when a
 //! report has a higher version than any before. A shard raises its version after it has given permits up, and from then
@@ -24,7 +25,18 @@ use super::permits::Permits;
 use super::request::GroupName;
 use super::settings::ShardSettings;
 
-/// A report to shard 0, or the grant that answers it.
+/// The purpose of a [`ShareMessage`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ShareKind {
+    /// A report or a grant. Only this kind uses the message's version and permits.
+    Permits,
+    /// A shard that was added later asks for the group's settings.
+    AskSettings,
+    /// Shard 0 answers with its settings, if the group was used there.
+    Settings(Option<ShardSettings>),
+}
+
+/// A message to shard 0, or its answer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ShareMessage {
     /// The group.
@@ -33,6 +45,8 @@ pub struct ShareMessage {
     pub from: u32,
     /// The shard that receives it.
     pub to: u32,
+    /// The message's purpose.
+    pub kind: ShareKind,
     /// The version of the reporting shard's share.
     pub version: u64,
     /// In a report, the permits that the shard holds or uses. In a grant, the bound that shard 0 has stored.
@@ -73,6 +87,8 @@ impl Share {
 #[derive(Debug, Default)]
 pub(super) struct Sharing {
     has_timer: bool,
+    /// On a shard that was added later, whether shard 0 has answered the question for the settings.
+    pub(super) is_answered: bool,
     /// The limits recently held a poll back. Until this time, the shard asks for permits for its waiting jobs.
     pub(super) short_until: TimeMs,
     /// This shard's bound on shard 0, as far as it is known.
@@ -106,25 +122,44 @@ impl Groups {
     }
 
     pub(super) fn handle_share(&mut self, message: &ShareMessage) {
+        if message.kind == ShareKind::AskSettings {
+            return self.send_settings(&message.group, message.from);
+        }
         let Some((group, core)) = self.find(&message.group) else {
             return;
         };
-        match group.divided_limits() {
+        if let ShareKind::Settings(settings) = message.kind {
+            return group.adopt_settings(core, settings);
+        }
+        match group.limited_settings() {
             Some(settings) if settings.shard != message.to => {}
-            Some(settings) if message.to == 0 && (1..settings.shards).contains(&message.from) => {
-                group.grant(core, settings, message);
-            }
             Some(settings) if message.to != 0 => group.accept(core, settings, message),
+            Some(settings) if message.from != 0 => group.grant(core, settings, message),
             Some(_) | None => {}
         }
     }
 }
 
 impl Group {
+    /// The settings, if they have limits.
+    fn limited_settings(&self) -> Option<ShardSettings> {
+        let settings = self.fold.settings?;
+        (settings.limits() != Permits::default()).then_some(settings)
+    }
+
     /// The settings, if they have limits that several shards divide.
     fn divided_limits(&self) -> Option<ShardSettings> {
-        let settings = self.fold.settings?;
-        (settings.shards > 1 && settings.limits() != Permits::default()).then_some(settings)
+        let settings = self.limited_settings()?;
+        (self.known_shards(settings) > 1).then_some(settings)
+    }
+
+    /// The stream's shard count as far as this shard knows it, including shards that were added after the limits were
+    /// set.
+    fn known_shards(&self, settings: ShardSettings) -> u32 {
+        let stored = self.fold.shares.keys().next_back();
+        let asking = self.sharing.wants.keys().next_back();
+        let last = stored.max(asking).map_or(settings.shard, |it| *it);
+        settings.shards.max(last.saturating_add(1))
     }
 
     fn share_of(&self, settings: ShardSettings, shard: u32) -> Share {
@@ -175,9 +210,10 @@ impl Group {
         used.plus(Permits::each(new + self.owed.len() as u64))
     }
 
-    /// Starts the reports, if the group needs them.
+    /// Starts the reports, or the questions for the settings, if the group needs them.
     pub(super) fn set_share_timer(&mut self, core: &mut Core) {
-        if core.is_sharing && !self.sharing.has_timer && self.divided_limits().is_some() {
+        let is_needed = self.awaits_settings(core) || self.divided_limits().is_some();
+        if core.is_sharing && !self.sharing.has_timer && is_needed {
             self.sharing.has_timer = true;
             core.set_timer(core.now(), Timer::Share(self.id));
         }
@@ -193,6 +229,10 @@ impl Group {
     }
 
     pub(super) fn share_timer_fired(&mut self, core: &mut Core) {
+        if self.awaits_settings(core) && !self.waiting.is_empty() {
+            self.ask_for_settings(core);
+            return core.set_timer(core.now().plus(limits::SHARE_MS), Timer::Share(self.id));
+        }
         let Some(settings) = self.divided_limits() else {
             self.sharing.has_timer = false;
             return;
@@ -236,6 +276,7 @@ impl Group {
             group: self.name.clone(),
             from: settings.shard,
             to: 0,
+            kind: ShareKind::Permits,
             version: self.share_of(settings, settings.shard).version,
             bound: held.max(self.permits_in_use(core)),
             permits: self.wanted(core),
@@ -268,7 +309,7 @@ impl Group {
     /// On shard 0, updates its own fair part, and returns what every shard wants.
     fn divide(&mut self, core: &Core, settings: ShardSettings) -> Vec<Permits> {
         let mut wants = vec![self.wanted(core)];
-        wants.extend((1..settings.shards).map(|shard| {
+        wants.extend((1..self.known_shards(settings)).map(|shard| {
             let want = self.sharing.wants.get(&shard);
             let want = want.filter(|(_, at)| core.now().since(*at) <= limits::SHARE_SILENT_MS);
             want.map_or_else(Permits::default, |(want, _)| *want)
@@ -303,18 +344,20 @@ impl Group {
             group: self.name.clone(),
             from: 0,
             to: shard,
+            kind: ShareKind::Permits,
             version: share.version,
             bound,
             permits: granted,
         };
         send(core, grant);
+        self.set_share_timer(core);
         self.serve(core);
     }
 }
 
 /// Queues a message. It is dropped if an earlier one to the same shard still waits, so that a stalled log fills no
 /// memory.
-fn send(core: &mut Core, message: ShareMessage) {
+pub(super) fn send(core: &mut Core, message: ShareMessage) {
     let (key, needs) = ((message.group.clone(), message.to), core.group_log.end());
     core.outbox.entry(key).or_insert((needs, message));
 }

@@ -21,6 +21,7 @@ struct Job {
 
 struct Shards {
     worlds: Vec<World>,
+    first: usize,
     settings: GroupSettings,
     network: Vec<ShareMessage>,
     running: Vec<Job>,
@@ -38,8 +39,14 @@ fn limits(max_running: Option<u32>, jobs: Option<u32>) -> GroupSettings {
 
 impl Shards {
     fn new(settings: GroupSettings, seed: u64) -> Self {
+        Self::grown_from(SHARDS, settings, seed)
+    }
+
+    /// The settings are set while the stream has `first` shards, and the others are added afterwards.
+    fn grown_from(first: usize, settings: GroupSettings, seed: u64) -> Self {
         let mut shards = Self {
-            worlds: (0..SHARDS).map(|_| World::usual()).collect(),
+            worlds: (0..first).map(|_| World::usual()).collect(),
+            first,
             settings,
             network: Vec::new(),
             running: Vec::new(),
@@ -49,13 +56,14 @@ impl Shards {
             random: seed,
         };
         shards.configure(settings);
+        shards.worlds.resize_with(SHARDS, World::usual);
         shards
     }
 
     fn configure(&mut self, group: GroupSettings) {
         self.settings = group;
+        let shards = u32::try_from(self.worlds.len()).unwrap();
         for (shard, world) in (0..).zip(&mut self.worlds) {
-            let shards = u32::try_from(SHARDS).unwrap();
             let settings = ShardSettings {
                 group,
                 shard,
@@ -69,6 +77,9 @@ impl Shards {
     fn finalize(&mut self) {
         for world in &mut self.worlds {
             world.groups.start_sharing();
+        }
+        for (shard, world) in (0..).zip(&mut self.worlds).skip(self.first) {
+            world.groups.mark_added(shard);
         }
     }
 
@@ -200,10 +211,10 @@ impl Shards {
 
 #[test]
 fn limits_hold_under_faults_and_one_shard_can_then_use_all_of_them() {
-    for seed in 0..30 {
+    for (seed, first) in (0..42).zip([SHARDS; 30].into_iter().chain([1, 2].repeat(6))) {
         let choices = [(Some(9), None), (None, Some(9)), (Some(9), Some(14))];
         let (running, rate) = choices[usize::try_from(seed).unwrap() % choices.len()];
-        let mut shards = Shards::new(limits(running, rate), seed);
+        let mut shards = Shards::grown_from(first, limits(running, rate), seed);
         shards.finalize();
         for _ in 0..6 {
             let (cut_off, busy) = (shards.below(2 * SHARDS), shards.below(SHARDS));
@@ -247,4 +258,32 @@ fn a_lowered_limit_holds_at_once_and_busy_shards_divide_it_evenly() {
     shards.run(25_000, &[2, 3]);
     let on = |shard| shards.running.iter().filter(|it| it.shard == shard).count();
     assert_eq!((on(2), on(3)), (3, 3));
+}
+
+#[test]
+fn an_added_shard_starts_no_job_until_shard_0_has_answered() {
+    for (limit, expected) in [(Some(8), 8), (None, 40)] {
+        let mut shards = Shards::grown_from(1, limits(limit, None), 0);
+        shards.finalize();
+        shards.fill(3);
+        for _ in 0..10 {
+            shards.poll(3, 100);
+            shards.advance(100);
+            shards.network.clear();
+        }
+        assert_eq!(shards.running.len(), 0);
+        shards.run(3_000, &[3]);
+        assert_eq!(shards.running.len(), expected);
+    }
+}
+
+#[test]
+fn an_added_shard_serves_a_group_that_shard_0_does_not_have() {
+    let mut shards = Shards::grown_from(2, limits(None, None), 0);
+    shards.worlds[0] = World::usual();
+    shards.finalize();
+    shards.fill(2);
+    shards.poll(2, 100);
+    shards.run(1_000, &[]);
+    assert_eq!(shards.running.len(), 40);
 }

@@ -25,6 +25,7 @@ pub(crate) fn internal_spec(id: StreamId) -> StreamSpec {
         shards: KAFKA_GROUP_SHARDS,
         routing: Routing::Modulo,
         spread_keyless: false,
+        first_added_shard: None,
         max_record_bytes: u32::try_from(RECORD_BYTES_MAX).unwrap_or(u32::MAX),
         timestamps: felix_meta::Timestamps::default(),
         retention_covers_commits: false,

@@ -121,6 +121,7 @@ pub(crate) fn spec(record: &StreamRecord, catalogue: &Catalogue, config: &Config
         shards: record.shards,
         routing: record.routing,
         spread_keyless: record.spread_keyless,
+        first_added_shard: record.first_added_shard,
         max_record_bytes: record
             .max_record_bytes
             .min(crate::limits::STREAM_RECORD_BYTES_MAX),

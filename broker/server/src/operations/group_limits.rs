@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use felix_engine::groups::{Permits, ShareMessage};
+use felix_engine::groups::{Permits, ShardSettings, ShareKind, ShareMessage};
 use felix_meta::TRANSACTIONS;
 use felix_model::{Incarnation, StreamId};
 use felix_wire::error::{Code, Failure};
@@ -65,6 +65,11 @@ async fn send(
         id.stream.as_str(),
     );
     let names = names.map_err(|error| Failure::new(Code::Internal, error.to_string()))?;
+    let (stored_shards, settings) = match message.kind {
+        ShareKind::Permits | ShareKind::AskSettings => (None, None),
+        ShareKind::Settings(None) => (Some(0), None),
+        ShareKind::Settings(Some(it)) => (Some(it.shards), Some(it.group)),
+    };
     let ask = GroupShare {
         incarnation: spec.incarnation.0,
         group: message.group.as_str().into(),
@@ -75,6 +80,9 @@ async fn send(
         bound_starts: message.bound.starts,
         running: message.permits.running,
         starts: message.permits.starts,
+        asks_settings: message.kind == ShareKind::AskSettings,
+        stored_shards,
+        settings,
     };
     let ask = ask.into();
     courier::call(shared, Call { names, ask }).await.map(drop)
@@ -94,10 +102,20 @@ pub(super) async fn receive(
     else {
         return Ok(done());
     };
+    let kind = match ask.stored_shards {
+        Some(shards) => ShareKind::Settings(ask.settings.map(|group| ShardSettings {
+            group,
+            shard: ask.from_shard,
+            shards,
+        })),
+        None if ask.asks_settings => ShareKind::AskSettings,
+        None => ShareKind::Permits,
+    };
     let message = ShareMessage {
         group: group::name(&ask.group)?,
         from: ask.from_shard,
         to: ask.to_shard,
+        kind,
         version: ask.version,
         bound: Permits {
             running: ask.bound_running,
@@ -108,8 +126,16 @@ pub(super) async fn receive(
             starts: ask.starts,
         },
     };
+    // This broker must know the sending shard. Otherwise it could report too few shards to a client that changes the
+    // settings, and that shard would keep the old ones.
+    handle.index(ask.from_shard)?;
     let shard = handle.index(ask.to_shard)?;
-    if let Some(groups) = shared.shards.open(&handle, shard).await?.groups() {
+    let groups = if ask.asks_settings {
+        Some(shared.shards.open_groups(&handle, shard).await?)
+    } else {
+        shared.shards.open(&handle, shard).await?.groups()
+    };
+    if let Some(groups) = groups {
         groups.share(message);
     }
     Ok(done())

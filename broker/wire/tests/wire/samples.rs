@@ -691,7 +691,7 @@ fn worker_replies(p: &Parts) -> Vec<Reply> {
     ]
 }
 
-fn settings(p: &Parts) -> GroupSettings {
+pub(crate) fn settings(p: &Parts) -> GroupSettings {
     let mut settings = GroupSettings::default();
     settings.shared = p.set;
     settings.max_running = p.maybe(p.narrow);

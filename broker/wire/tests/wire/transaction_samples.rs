@@ -15,7 +15,7 @@ use felix_wire::extension::transactions::{
 };
 
 use crate::raw_samples::{error, shards_of};
-use crate::samples::{Parts, Repeats as _, repeats};
+use crate::samples::{Parts, Repeats as _, repeats, settings};
 
 repeats!(
     Aborted,
@@ -183,6 +183,9 @@ pub(crate) fn asks(p: &Parts) -> Vec<Ask> {
             bound_starts: p.narrow,
             running: p.narrow,
             starts: p.narrow,
+            asks_settings: p.set,
+            stored_shards: p.maybe(p.narrow),
+            settings: p.maybe(settings(p)),
         }
         .into(),
     ]

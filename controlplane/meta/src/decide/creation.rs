@@ -63,6 +63,7 @@ impl Creation<'_> {
             stream: spec.stream.clone(),
             kind: spec.kind,
             shards: spec.shards,
+            first_added_shard: None,
             replication_factor: spec.replication_factor,
             retention: spec.retention,
             consistency: spec.consistency,
@@ -121,6 +122,7 @@ fn keep_omitted(wanted: &mut CacheRecord, held: &CacheRecord, spec: &CacheSpec) 
 fn matches_request(held: &StreamRecord, wanted: &StreamRecord, spec: &StreamSpec) -> bool {
     let mut wanted = wanted.clone();
     wanted.incarnation = held.incarnation;
+    wanted.first_added_shard = held.first_added_shard;
     wanted.routing = spec.routing.unwrap_or(held.routing);
     wanted.spread_keyless = spec.spread_keyless.unwrap_or(held.spread_keyless);
     wanted.sync = spec.sync.unwrap_or(held.sync);

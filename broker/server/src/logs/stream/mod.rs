@@ -36,6 +36,8 @@ pub(crate) struct StreamSpec {
     pub(crate) routing: Routing,
     /// Whether records without a key use every shard.
     pub(crate) spread_keyless: bool,
+    /// The first shard that was added after the stream was created.
+    pub(crate) first_added_shard: Option<u32>,
     pub(crate) max_record_bytes: u32,
     /// Whether records from Kafka clients get the producer's time or the broker's.
     pub(crate) timestamps: felix_meta::Timestamps,

@@ -189,6 +189,7 @@ impl Streams {
     ) -> Result<Arc<QueueActor>, RecoveryError> {
         let (store, spec) = (self.store()?, self.group_log_spec(&handle.spec(), shard)?);
         let state_options = state_snapshot::options(&handle.spec());
+        let is_added = (handle.spec().first_added_shard).is_some_and(|first| shard.0 >= first);
         let post = (self.common.share_post.clone(), handle.spec());
         let (streams, handle) = (Arc::downgrade(self), Arc::downgrade(handle));
         let data = actor.log().ok_or(OpenFailed::Interrupted)?;
@@ -222,6 +223,9 @@ impl Streams {
             replay.cut(end);
         }
         let mut core = replay.finish(moment, opened.end, &appended);
+        if is_added {
+            core.mark_added(shard.0);
+        }
         core.set_skipped(skipped_offsets(&data.reader()));
         actor.adopt(core.retained(), state_options);
         // Flush if the groups were rewound to the log's recovered end. Otherwise a second power cut could undo the

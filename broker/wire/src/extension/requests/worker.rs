@@ -23,7 +23,7 @@ layout! {
 }
 
 layout! {
-    /// A shard's report to shard 0 about a group's limits, or the grant that answers it. Only brokers may send it.
+    /// A shard's message to shard 0 about a group's limits, or the answer to it. Only brokers may send it.
     GroupShare {
         /// The stream's incarnation.
         incarnation: u64,
@@ -43,6 +43,12 @@ layout! {
         running: u32,
         /// The starts in one period that are wanted or granted.
         starts: u32,
+        /// Makes this a question for the group's settings, from a shard that was added later.
+        asks_settings: bool = 0x0001,
+        /// Makes this the answer to that question. It is the shard count for which the settings were set, or 0.
+        stored_shards: Option<u32> = 0x0002,
+        /// In that answer, the settings. Absent if the group has not been used on shard 0.
+        settings: Option<GroupSettings> = 0x0004,
     }
 }
 
