@@ -3,4 +3,5 @@
 mod forged;
 mod kafka;
 mod oidc;
+mod scram_entry;
 mod transactions;
