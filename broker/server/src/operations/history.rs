@@ -52,7 +52,13 @@ pub(crate) async fn check(store: &Store, named: &HistoryStore) -> Result<(), Str
         ));
     }
     let checked = store.check_owner(&named.owner).await;
-    checked.map_err(|error| error.to_string())
+    checked.map_err(|error| match error.kind() == ErrorKind::OtherOwner {
+        true => format!(
+            "{error}. If this control plane was restored and the original is gone, run `felixctl history resume --store {}`",
+            named.url
+        ),
+        false => error.to_string(),
+    })
 }
 
 /// Lists up to `limit` prefixes that hold objects and belong to no stream of the catalogue.

@@ -5,6 +5,7 @@
 
 mod admin;
 mod objects;
+mod stamp;
 mod upload;
 mod worker;
 
@@ -18,6 +19,7 @@ use felix_model::{Incarnation, Offset, ShardIndex, StreamId, TimeMs};
 use parking_lot::Mutex;
 
 pub(super) use self::objects::Stored;
+use self::stamp::Stamp;
 pub(super) use self::upload::Uploads;
 use self::worker::Worker;
 use super::StreamSpec;
@@ -26,6 +28,7 @@ use crate::clock::now;
 use crate::logs::log::Store;
 use crate::logs::object_store::stream_prefix;
 use crate::logs::readers::Readable;
+use crate::logs::spec::Spec as _;
 use crate::metrics::Metrics;
 
 /// How long a failed read is reported, unless a later read succeeds.
@@ -37,6 +40,8 @@ pub(crate) struct Remote {
     metrics: Arc<Metrics>,
     tenant: String,
     prefix: String,
+    /// `None` in a cluster.
+    stamp: Option<Stamp>,
     state: Mutex<State>,
     /// Locked by the one task that uploads and deletes.
     worker: Arc<tokio::sync::Mutex<Worker>>,
@@ -136,13 +141,21 @@ pub(crate) fn shard_prefix(id: &StreamId, incarnation: Incarnation, shard: Shard
 }
 
 impl Remote {
+    /// Also records a loss if a single broker's files are a copy, which pauses deletion. Blocking.
     pub(super) fn new(
         store: &Arc<Store>,
         metrics: &Arc<Metrics>,
         spec: &StreamSpec,
         shard: ShardIndex,
     ) -> Self {
+        let is_alone = store.cluster.get().is_none();
+        let stamp = is_alone.then(|| Stamp::beside(&spec.directory(&store.root, shard)));
+        if let Some(stamp) = stamp.as_ref().filter(|stamp| stamp.is_copy()) {
+            store.losses.note_restore(&[spec.key(shard)]);
+            stamp.renew();
+        }
         Self {
+            stamp,
             store: Arc::clone(store),
             metrics: Arc::clone(metrics),
             tenant: spec.id.tenant.to_string(),

@@ -205,6 +205,7 @@ impl Job {
             };
             let limits = RoundLimits::default();
             worker.planner = Some(Planner::new(actor.generation(), committed, limits));
+            self.renew_stamp().await;
         }
         let planner = worker.planner.as_mut().ok_or("no planner")?;
         self.load_expiring_sections().await;
@@ -246,12 +247,24 @@ impl Job {
         planner.commit(&finished);
         remote.keep_manifest(finished.record.manifest, &finished.manifest);
         remote.metrics.history_rounds.increment(1);
+        self.renew_stamp().await;
         let dropped = finished.dropped.iter().map(|name| remote.path(*name));
         worker.garbage.extend(dropped);
         if !std::mem::replace(&mut worker.is_tidy, true) {
             worker.list_at = Some(Instant::now());
         }
         Ok(true)
+    }
+
+    async fn renew_stamp(&self) {
+        let remote = Arc::clone(&self.remote);
+        let renewing = blocking(move || {
+            if let Some(stamp) = &remote.stamp {
+                stamp.renew();
+            }
+        });
+        // This fails only during shutdown.
+        drop(renewing.await);
     }
 
     /// The manifest on which this leader's first round builds.
