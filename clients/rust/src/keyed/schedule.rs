@@ -12,6 +12,7 @@ use felix_wire::extension::requests::{
     Scheduled, Text,
 };
 use felix_wire::publish::Names;
+use tokio::task::coop::unconstrained;
 
 use super::unsendable;
 use crate::calls::{How, Repeat};
@@ -167,7 +168,7 @@ impl Schedule {
             if round.is_empty() {
                 return Ok(added);
             }
-            poll_fn(|cx| {
+            let answers = poll_fn(|cx| {
                 let mut all = Poll::Ready(());
                 for (add, answer) in round.iter_mut().filter(|it| it.1.is_none()) {
                     match add.as_mut().poll(cx) {
@@ -176,8 +177,9 @@ impl Schedule {
                     }
                 }
                 all
-            })
-            .await;
+            });
+            // Tokio's budget would stop each pass after a few dozen records, and every pass polls the whole round.
+            unconstrained(answers).await;
             for (_, answer) in round {
                 added.extend(answer.transpose()?);
             }

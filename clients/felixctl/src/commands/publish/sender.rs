@@ -9,6 +9,7 @@ use felix_client::{
     Ack, CallFailed, Client, Error, IdempotentProducer, Publisher, Receipt, Schedule,
     ScheduledRecord, Width,
 };
+use tokio::task::coop::unconstrained;
 use tokio::time::timeout;
 
 use super::input::Line;
@@ -195,7 +196,7 @@ async fn join_in_order<F: Future>(requests: Vec<F>) -> Vec<F::Output> {
         .into_iter()
         .map(|it| (Box::pin(it), None))
         .collect();
-    std::future::poll_fn(|cx| {
+    let answers = std::future::poll_fn(|cx| {
         let mut all = Poll::Ready(());
         for (request, answer) in slots.iter_mut().filter(|(_, answer)| answer.is_none()) {
             match request.as_mut().poll(cx) {
@@ -204,7 +205,8 @@ async fn join_in_order<F: Future>(requests: Vec<F>) -> Vec<F::Output> {
             }
         }
         all
-    })
-    .await;
+    });
+    // Tokio's budget would stop each pass after a few dozen requests, and every pass polls all that are unanswered.
+    unconstrained(answers).await;
     slots.into_iter().filter_map(|(_, answer)| answer).collect()
 }
