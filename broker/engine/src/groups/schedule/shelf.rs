@@ -12,7 +12,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::sync::{Arc, OnceLock};
 
-use bytes::{Buf as _, Bytes};
+use bytes::Bytes;
 use felix_model::TimeMs;
 use hashbrown::HashTable;
 use sha2::{Digest as _, Sha256};
@@ -87,17 +87,17 @@ impl Job {
         self.bytes.into()
     }
 
-    fn decode(mut bytes: &[u8]) -> Option<Self> {
-        let (mut due, mut at, mut id) = ([0; 6], [0; 6], [0; 12]);
-        bytes.try_copy_to_slice(&mut due).ok()?;
-        bytes.try_copy_to_slice(&mut at).ok()?;
-        bytes.try_copy_to_slice(&mut id).ok()?;
-        Some(Self {
-            due,
-            at,
-            id: IdHash(id),
-            bytes: bytes.try_get_u32().ok()?,
-        })
+    fn decode(bytes: &[u8; JOB_BYTES]) -> Self {
+        fn field<const N: usize>(bytes: &[u8; JOB_BYTES], at: usize) -> [u8; N] {
+            let field = bytes.get(at..).and_then(<[u8]>::first_chunk::<N>);
+            field.copied().unwrap_or([0; N])
+        }
+        Self {
+            due: field(bytes, 0),
+            at: field(bytes, 6),
+            id: IdHash(field(bytes, 12)),
+            bytes: u32::from_be_bytes(field(bytes, 24)),
+        }
     }
 }
 
@@ -130,7 +130,7 @@ pub(super) struct ShelfRecord {
     pub(super) holds: Holds,
     /// The offsets of the shelves that were merged into this one.
     pub(super) replaces: Vec<u64>,
-    pub(super) jobs: Vec<Job>,
+    pub(super) jobs: Arc<[Job]>,
 }
 
 impl ShelfRecord {
@@ -143,7 +143,7 @@ impl ShelfRecord {
         }
         out.number((self.jobs.len() * JOB_BYTES) as u64);
         out.0.reserve(self.jobs.len() * JOB_BYTES);
-        for job in &self.jobs {
+        for job in self.jobs.iter() {
             out.0.extend_from_slice(&job.due);
             out.0.extend_from_slice(&job.at);
             out.0.extend_from_slice(&job.id.0);
@@ -156,14 +156,13 @@ impl ShelfRecord {
         let holds = Holds::decode(&mut fields)?;
         let replaces = fields.pairs(Fields::number)?;
         let bytes = fields.bytes()?;
-        let jobs: Vec<Job> = bytes
-            .chunks(JOB_BYTES)
-            .map(Job::decode)
-            .collect::<Option<_>>()?;
-        (1..=POSITIONS_MAX).contains(&jobs.len()).then_some(Self {
+        let (jobs, rest) = bytes.as_chunks::<JOB_BYTES>();
+        let is_valid = rest.is_empty() && (1..=POSITIONS_MAX).contains(&jobs.len());
+        is_valid.then(|| Self {
             holds,
             replaces,
-            jobs,
+            // A new leader decodes millions of jobs. This writes them straight to their final place.
+            jobs: jobs.iter().map(Job::decode).collect(),
         })
     }
 }
@@ -226,7 +225,7 @@ impl Shelf {
         }
     }
 
-    fn load(&mut self, jobs: Vec<Job>) {
+    fn load(&mut self, jobs: Arc<[Job]>) {
         let hash = |position: &u16| {
             let job = jobs.get(usize::from(*position));
             job.map_or(0, |job| job.id.short())
@@ -235,7 +234,7 @@ impl Shelf {
         for position in (0..u16::MAX).take(jobs.len()) {
             self.by_id.insert_unique(hash(&position), position, hash);
         }
-        self.jobs.all = jobs.into();
+        self.jobs.all = jobs;
     }
 }
 
@@ -342,7 +341,7 @@ impl Shelves {
         ShelfRecord {
             holds,
             replaces,
-            jobs,
+            jobs: jobs.into(),
         }
     }
 
@@ -359,7 +358,7 @@ impl Shelves {
     }
 
     /// Supplies the jobs of a shelf that a checkpoint named. Returns `None` if they are not that shelf's.
-    pub(super) fn load(&mut self, at: u64, jobs: Vec<Job>) -> Option<()> {
+    pub(super) fn load(&mut self, at: u64, jobs: Arc<[Job]>) -> Option<()> {
         let shelf = self.shelves.get_mut(&at)?;
         (shelf.count == jobs.len()).then(|| shelf.load(jobs))?;
         self.unloaded.remove(&at);

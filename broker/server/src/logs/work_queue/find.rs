@@ -13,6 +13,9 @@ use crate::logs::stream::shard::StreamActor;
 /// The size of each page that is read from a log.
 const PAGE_BYTES: usize = 256 * 1024;
 
+/// The size of a page of the group log. It is small, because jobs that are due together often lie in short runs.
+const GROUP_PAGE_BYTES: usize = 40 * 1024;
+
 /// A record of the group log is read alone if the next wanted record is further away than this many offsets.
 const NEAR_OFFSETS: u64 = 64;
 
@@ -40,7 +43,7 @@ impl Page {
                 records.extend(read.map_while(Result::ok));
             }
         }
-        // The read buffer is at least `PAGE_BYTES` large, even if the batches fill little of it.
+        // The read buffer can be `PAGE_BYTES` large, even if the batches fill little of it.
         let held = page.batches.iter().map(bytes::Bytes::len);
         Self {
             place: want.place,
@@ -126,9 +129,9 @@ pub(super) fn find(
             if let Some(page) = page.take() {
                 detach_small_records(&page, &mut found);
             }
-            let log = match want.place {
-                LogKind::Data => data,
-                LogKind::Group => group_log,
+            let (log, page_bytes) = match want.place {
+                LogKind::Data => (data, PAGE_BYTES),
+                LogKind::Group => (group_log, GROUP_PAGE_BYTES),
             };
             let is_alone = want.place == LogKind::Group
                 && (wants.peek()).is_none_or(|next| next.at > want.at.plus(NEAR_OFFSETS));
@@ -139,7 +142,7 @@ pub(super) fn find(
                 found.push((want, result));
                 continue;
             }
-            match log.read(want.at, PAGE_BYTES, log.end()) {
+            match log.read(want.at, page_bytes, log.end()) {
                 Ok(read) => page = Some(Page::decode(&read, want, found.len())),
                 Err(ReadRefused::BelowStart { .. } | ReadRefused::PastEnd { .. }) => {
                     found.push((want, Found::Nothing));
