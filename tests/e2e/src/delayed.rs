@@ -13,6 +13,12 @@ const STREAM: &str = "jobs";
 /// How many jobs one call schedules.
 const JOBS_PER_CALL: usize = 2_000;
 
+/// A trial run adds one job for this many of the plan.
+const TRIAL_SHARE: u32 = 40;
+
+/// The time that is set aside for each kill while jobs are added.
+const KILL_PAUSE: Duration = Duration::from_secs(3);
+
 /// The size of the run.
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub struct Plan {
@@ -22,12 +28,12 @@ pub struct Plan {
     /// Number of kills while the jobs are added, and again while they are appended
     #[arg(long, default_value_t = 5)]
     pub kills: usize,
-    /// Seconds from the first job until all fall due
-    #[arg(long, default_value_t = 300)]
-    pub due_in: u64,
+    /// Seconds from the first job until all fall due [default: a little more than adding them takes]
+    #[arg(long)]
+    pub due_in: Option<u64>,
 }
 
-/// Runs the plan, and prints how long each part took.
+/// Runs the plan, and prints its progress.
 ///
 /// # Errors
 /// A job was lost, repeated or early, or a publish failed.
@@ -37,9 +43,21 @@ pub async fn run(home: Home, plan: Plan) -> Outcome {
     let leader = cluster.in_sync(STREAM).await?;
     let client = cluster.client((leader + 1) % 3).await?;
     let schedule = client.schedule(STREAM)?;
-    let first_ms = u64::try_from(UNIX_EPOCH.elapsed()?.as_millis())? + plan.due_in * 1_000;
-    // Jobs that are due together lie far apart in the group log.
-    let due_ms = |job: usize| first_ms + (job as u64 * 7_919) % 1_000;
+    let due_in = match plan.due_in {
+        Some(seconds) => Duration::from_secs(seconds),
+        None => time_to_add(&cluster, &client, plan).await?,
+    };
+    println!("{} jobs fall due in {due_in:.0?}", plan.jobs);
+    let first_ms = u64::try_from((UNIX_EPOCH.elapsed()? + due_in).as_millis())?;
+    // Jobs that are due together lie far apart in the group log: every tenth alone, and the others in runs.
+    let due_ms = |job: usize| {
+        let run = if job.is_multiple_of(10) {
+            job
+        } else {
+            job / 100
+        };
+        first_ms + (run as u64 * 7_919) % 1_000
+    };
     let delayed = |job: usize| {
         let due = UNIX_EPOCH + Duration::from_millis(due_ms(job));
         Delayed::new(due, job.to_string()).id(job.to_string())
@@ -58,6 +76,8 @@ pub async fn run(home: Home, plan: Plan) -> Outcome {
         } else {
             let leader = cluster.in_sync(STREAM).await?;
             tokio::try_join!(until(add), kill(&mut cluster, leader))?;
+            let (added, elapsed) = (jobs.end, began.elapsed());
+            println!("{added} added in {elapsed:.0?}; killed the leader");
         }
     }
     println!("{} jobs added in {:.1?}", plan.jobs, began.elapsed());
@@ -93,6 +113,11 @@ pub async fn run(home: Home, plan: Plan) -> Outcome {
             if count % kill_every == 0 {
                 kill(&mut cluster, leader).await?;
                 leader = serving(&cluster).await?;
+                let is_done = until(async || Ok(schedule.list(1).await?.is_empty())).await?;
+                let (waiting, elapsed) = (if is_done { "no" } else { "more" }, began.elapsed());
+                println!(
+                    "{count} read in {elapsed:.0?}; killed the leader, and {waiting} jobs wait"
+                );
             }
         }
     };
@@ -102,6 +127,22 @@ pub async fn run(home: Home, plan: Plan) -> Outcome {
         began.elapsed()
     );
     Ok(())
+}
+
+/// Estimates from a trial on another stream how long it takes to add the jobs, with a margin.
+async fn time_to_add(cluster: &Cluster, client: &Client, plan: Plan) -> Outcome<Duration> {
+    cluster.run("stream create trial").await?;
+    cluster.in_sync("trial").await?;
+    let trial = client.schedule("trial")?;
+    let due = SystemTime::now() + Duration::from_secs(86_400);
+    // The first job opens the group log, which is slow.
+    trial.add(due, "first").await?;
+    let jobs = (0..plan.jobs / TRIAL_SHARE as usize).map(|job| job.to_string());
+    let jobs = jobs.map(|job| Delayed::new(due, job.clone()).id(job));
+    let began = Instant::now();
+    trial.add_many(jobs).await?;
+    let adding = (began.elapsed() * TRIAL_SHARE).mul_f32(1.15);
+    Ok(adding + KILL_PAUSE * u32::try_from(plan.kills + 1)?)
 }
 
 async fn kill(cluster: &mut Cluster, broker: usize) -> Outcome {
@@ -139,6 +180,6 @@ async fn publish_until_none_waits(client: &Client) -> Outcome<u64> {
             until(async || Ok(schedule.add_named("end", now, "end").await?)).await?;
             return Ok(publishes);
         }
-        tokio::time::sleep(Duration::from_millis(20)).await;
+        tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }

@@ -2,13 +2,18 @@
 
 #![expect(clippy::unwrap_used, reason = "a test may panic")]
 
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use felix_client::{Claim, Delayed, GroupRecord, PollOptions, Recurrence};
-use felix_e2e::cluster::{Cluster, Outcome};
+use felix_client::{Claim, Client, Delayed, GroupRecord, MissedRuns, PollOptions, Recurrence};
+use felix_e2e::cluster::{Cluster, Outcome, PATIENCE};
 use felix_e2e::{Home, Node, delayed, eventually};
+use serde_json::Value;
+use tokio::time::timeout;
 
 const STREAM: &str = "orders";
+
+/// More jobs than a shard holds in memory, so that most of them are in its index on disk.
+const MANY: u64 = 7_500;
 
 fn home() -> Home {
     Home::new(env!("CARGO_BIN_EXE_felix-e2e")).unwrap()
@@ -80,7 +85,7 @@ async fn jobs_that_fall_due_together_are_appended_once_through_kills_of_the_lead
     let plan = delayed::Plan {
         jobs: 9_000,
         kills: 1,
-        due_in: 6,
+        due_in: Some(6),
     };
     delayed::run(home(), plan).await
 }
@@ -120,6 +125,100 @@ async fn a_new_leader_lists_cancels_and_recognises_jobs_that_are_years_ahead() -
     let refused = schedule.add_recurring("never", &never, "x").await;
     assert!(refused.unwrap_err().to_string().contains("matches no date"));
     Ok(())
+}
+
+#[tokio::test]
+async fn a_cron_schedule_runs_once_each_second_across_a_failover() -> Outcome {
+    let mut cluster = Cluster::start(home()).await?;
+    let leader = cluster.in_sync(STREAM).await?;
+    let client = cluster.client((leader + 1) % 3).await?;
+    let mut events = client.subscribe(STREAM).records().from_earliest().await?;
+    let mut recurrence = Recurrence::new("* * * * * *");
+    recurrence.missed = MissedRuns::All;
+    let schedule = client.schedule(STREAM)?;
+    let mut expected_ms = schedule
+        .add_recurring("tick", &recurrence, "x")
+        .await?
+        .due_ms;
+    let mut killed_ms = None;
+    while killed_ms.is_none_or(|killed_ms| expected_ms < killed_ms + 2_000) {
+        let event = timeout(PATIENCE, events.next()).await??;
+        let event = event.ok_or("the subscription ended")?;
+        let run = event.headers.last(b"felix-scheduled-at").flatten();
+        assert_eq!(run.ok_or("a job has no time")?, expected_ms.to_string());
+        assert!(event.timestamp_micros >= Some(expected_ms * 1_000));
+        expected_ms += 1_000;
+        if killed_ms.is_none() {
+            let broker = cluster.brokers.get_mut(leader).ok_or("no leader")?;
+            broker.kill().await?;
+            killed_ms = Some(u64::try_from(UNIX_EPOCH.elapsed()?.as_millis())?);
+        }
+    }
+    Ok(())
+}
+
+/// Schedules one job that is due soon, and then [`MANY`] for tomorrow, which push it into the index on disk.
+async fn add_many_and_one_due_soon(client: &Client) -> Outcome {
+    let schedule = client.schedule("jobs")?;
+    let now = SystemTime::now();
+    let soon = now + Duration::from_secs(4);
+    schedule.add_named("soon", soon, "soon").await?;
+    let due = now + Duration::from_secs(86_400);
+    let job = |number: u64| Delayed::new(due, number.to_string()).id(number.to_string());
+    schedule.add_many((0..MANY).map(job)).await?;
+    assert!(schedule.cancel("0").await?);
+    Ok(())
+}
+
+/// Checks that the jobs of [`add_many_and_one_due_soon`] are appended, listed and known by their ids.
+async fn check_many(home: &Home, client: &Client) -> Outcome {
+    let appended = async || home.payloads("jobs").await.ok().filter(|it| !it.is_empty());
+    assert_eq!(eventually(appended).await.ok_or("no job ran")?, ["soon"]);
+    let schedule = client.schedule("jobs")?;
+    let again = schedule.add_named("1", SystemTime::now(), "again").await?;
+    assert!(again.repeated);
+    assert!(schedule.cancel("2").await?);
+    let listed = schedule.list(usize::MAX).await?;
+    let mut numbers: Vec<u64> = Vec::new();
+    for job in listed {
+        assert_eq!(job.value.as_deref(), Some(job.id.as_bytes()));
+        numbers.push(job.id.parse()?);
+    }
+    numbers.sort_unstable();
+    assert!(numbers.into_iter().eq(std::iter::once(1).chain(3..MANY)));
+    Ok(())
+}
+
+#[tokio::test]
+async fn jobs_in_the_index_on_disk_survive_a_backup_and_restore() -> Outcome {
+    let (old, new) = (home(), home());
+    let node = old.start().await?;
+    old.ok(&["stream", "create", "jobs"]).await?;
+    add_many_and_one_due_soon(&node.client().await?).await?;
+    let copy = old.path().join("copy").display().to_string();
+    old.ok(&["backup", &copy]).await?;
+    node.kill().await?;
+
+    let data = new.data().display().to_string();
+    new.ok(&["restore", &copy, "--data-dir", &data]).await?;
+    let node = new.start().await?;
+    check_many(&new, &node.client().await?).await
+}
+
+#[tokio::test]
+async fn jobs_in_the_index_on_disk_survive_a_move_to_a_broker_without_a_copy() -> Outcome {
+    let cluster = Cluster::start(home()).await?;
+    cluster.run("stream create jobs --replication 1").await?;
+    let client = cluster.client(0).await?;
+    add_many_and_one_due_soon(&client).await?;
+    let shard: Value = serde_json::from_str(&cluster.run("shard info jobs --json").await?)?;
+    let leader = shard.get("leader").and_then(Value::as_str);
+    let other = cluster.brokers.iter().find(|it| Some(&*it.name) != leader);
+    let to = &other.ok_or("no other broker")?.name;
+    cluster
+        .run(&format!("shard move jobs --to {to} --wait"))
+        .await?;
+    check_many(&cluster.home, &client).await
 }
 
 #[tokio::test]
