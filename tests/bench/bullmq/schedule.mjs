@@ -1,9 +1,10 @@
-// Schedules jobs in BullMQ, in bulk and from several connections: node schedule.mjs PORT JOBS PAYLOAD
+// Schedules jobs in BullMQ, in bulk and from several connections: node schedule.mjs PORT JOBS CONNECTIONS PAYLOAD
 import { Queue } from "bullmq";
 
-const [port, jobs, payload] = [Number(process.argv[2]), Number(process.argv[3]), process.argv[4]];
-const [CONNECTIONS, JOBS_PER_CALL, DELAY_MS] = [4, 1000, 86_400_000];
-const queues = Array.from({ length: CONNECTIONS }, () => new Queue("jobs", { connection: { host: "127.0.0.1", port } }));
+const [port, jobs, connections] = process.argv.slice(2, 5).map(Number);
+const payload = process.argv[5];
+const [JOBS_PER_CALL, DELAY_MS] = [1024, 86_400_000];
+const queues = Array.from({ length: connections }, () => new Queue("jobs", { connection: { host: "127.0.0.1", port } }));
 await Promise.all(queues.map((queue) => queue.waitUntilReady()));
 
 let left = jobs;
