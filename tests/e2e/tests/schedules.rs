@@ -173,7 +173,9 @@ async fn add_many_and_one_due_soon(client: &Client) -> Outcome {
 /// Checks that the jobs of [`add_many_and_one_due_soon`] are appended, listed and known by their ids.
 async fn check_many(home: &Home, client: &Client) -> Outcome {
     let appended = async || home.payloads("jobs").await.ok().filter(|it| !it.is_empty());
-    assert_eq!(eventually(appended).await.ok_or("no job ran")?, ["soon"]);
+    let appended = eventually(appended).await.ok_or("no job ran")?;
+    // A job that falls due during a backup may be appended again after the restore.
+    assert!(appended.iter().all(|it| it == "soon"), "{appended:?}");
     let schedule = client.schedule("jobs")?;
     let again = schedule.add_named("1", SystemTime::now(), "again").await?;
     assert!(again.repeated);
@@ -218,7 +220,9 @@ async fn jobs_in_the_index_on_disk_survive_a_move_to_a_broker_without_a_copy() -
     cluster
         .run(&format!("shard move jobs --to {to} --wait"))
         .await?;
-    check_many(&cluster.home, &client).await
+    check_many(&cluster.home, &client).await?;
+    assert_eq!(cluster.home.payloads("jobs").await?, ["soon"]);
+    Ok(())
 }
 
 #[tokio::test]
