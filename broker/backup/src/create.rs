@@ -81,6 +81,9 @@ pub(crate) async fn run(
         ));
     }
     cluster.has_hosts = catalogue.certificates().is_some() || cluster.finds_host(&catalogue).await;
+    if let Some(source) = history_source(&catalogue) {
+        source.check_outside(to)?;
+    }
     let mut backup = Writer::begin(to, Kind::Cluster, options).await?;
     let mut attempts = 1;
     let parts = loop {

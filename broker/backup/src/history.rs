@@ -32,6 +32,22 @@ pub struct HistoryTarget {
     pub accept_loss: bool,
 }
 
+impl Source {
+    /// Checks that a location is not inside this store, where `felixctl doctor` would advise deleting it.
+    ///
+    /// # Errors
+    /// [`Failure::Invalid`].
+    pub fn check_outside(&self, place: &str) -> Result<(), Failure> {
+        if Path::new(&location::absolute(place)?).starts_with(&self.url) {
+            return Err(Failure::Invalid(format!(
+                "{place} is inside the history store {}; name a location outside it",
+                self.url
+            )));
+        }
+        Ok(())
+    }
+}
+
 impl Writer {
     pub(crate) async fn copy_history(
         &self,
@@ -159,6 +175,10 @@ impl<'a> NewStore<'a> {
         };
         felix_meta::HistoryStore::check_url(&url)
             .map_err(|invalid| Failure::Invalid(invalid.to_string()))?;
+        // The old store's own place will do once it is empty.
+        if Path::new(&url) != Path::new(&history.source.url) {
+            history.source.check_outside(&url)?;
+        }
         let store = location::create(&url)?;
         let listed = store.list("").await?.into_iter();
         let whole = listed.filter(|object| !object.is_unfinished);
@@ -169,7 +189,7 @@ impl<'a> NewStore<'a> {
             || !present.iter().all(is_ours)
         {
             return Err(Failure::NotEmpty(format!(
-                "{url} is not empty; a restored cluster needs an empty prefix for its history"
+                "{url} is not empty; a restored cluster needs an empty prefix for its history. A failed restore of another backup may have left objects there"
             )));
         }
         Ok(Some(Self {

@@ -26,7 +26,7 @@ use felix_store::{ErrorKind, StoreError};
 
 pub use history::HistoryTarget;
 pub use ledger_file::{LEDGER_MAGIC, LEDGER_PARTIAL, verify_ledger_file};
-pub use location::{Encryption, Listed, Options, list};
+pub use location::{Encryption, Listed, Options, list, refuse_parent};
 pub use manifest::{Kind, MANIFEST, Part, Source, Summary, TREE_MANIFEST};
 pub use read::Backup;
 pub use restore::{Layout, ShareOf, write_plan};
@@ -52,7 +52,7 @@ pub enum Failure {
     #[error("{0}")]
     NotEmpty(String),
     /// A finished backup is damaged or incomplete.
-    #[error("{0}; nothing was restored")]
+    #[error("{0}; this backup cannot be restored")]
     Damaged(String),
     /// A new backup did not read back as it was written.
     #[error("the backup failed its check and is incomplete: {0}; take it again")]

@@ -66,7 +66,7 @@ pub struct Listed {
     pub summary: Result<Summary, String>,
 }
 
-/// Lists the backup at a location, or else those directly below it, sorted by name.
+/// Lists the backup at a location, or else those directly below it and the dated ones in its folders, sorted by name.
 ///
 /// # Errors
 /// The store fails.
@@ -93,9 +93,18 @@ async fn list_exactly(location: &str) -> Result<Vec<Listed>, Failure> {
     }
     let mut found = Vec::new();
     for name in &store.folders("").await? {
-        if let Some(summary) = describe(&store.child(name)).await? {
-            let location = below(location, name);
+        let (child, location) = (store.child(name), below(location, name));
+        if let Some(summary) = describe(&child).await? {
             found.push(Listed { location, summary });
+            continue;
+        }
+        for name in &child.folders("").await? {
+            if is_dated(name)
+                && let Some(summary) = describe(&child.child(name)).await?
+            {
+                let location = below(&location, name);
+                found.push(Listed { location, summary });
+            }
         }
     }
     let entries = directory(location).map(std::fs::read_dir).transpose()?;
@@ -111,7 +120,25 @@ async fn list_exactly(location: &str) -> Result<Vec<Listed>, Failure> {
     Ok(found)
 }
 
-async fn describe(store: &Store) -> Result<Option<Result<Summary, String>>, Failure> {
+/// Explains why a location is not a backup, if it is the parent of some, as one that was given to `--keep` is.
+///
+/// # Errors
+/// [`Failure::Invalid`], which names the newest backup below it.
+pub async fn refuse_parent(location: &str) -> Result<(), Failure> {
+    // The caller reports its own failure if the location cannot be listed.
+    let found = Box::pin(list(location)).await.unwrap_or_default();
+    let complete = found
+        .into_iter()
+        .filter_map(|it| Some((it.summary.ok()?.began_at_ms, it.location)));
+    match complete.max() {
+        Some((_, newest)) if newest != location => Err(Failure::Invalid(format!(
+            "{location} is not a backup, but holds backups; name one of them, such as the newest: {newest}"
+        ))),
+        Some(_) | None => Ok(()),
+    }
+}
+
+pub(crate) async fn describe(store: &Store) -> Result<Option<Result<Summary, String>>, Failure> {
     #[derive(Deserialize)]
     struct Tree {
         taken_at_ms: u64,
@@ -190,7 +217,11 @@ pub(crate) fn create(location: &str) -> Result<Store, Failure> {
 }
 
 pub(crate) fn absolute(location: &str) -> Result<String, Failure> {
+    let has_scheme = matches!(location.split_once(':'), Some(("s3" | "gs" | "az", _)));
     match directory(location) {
+        Some(_) if has_scheme => Err(Failure::Invalid(format!(
+            "{location} is not a URL such as s3://BUCKET/PREFIX; for a directory of that name, write ./{location}"
+        ))),
         Some(path) => Ok(std::path::absolute(path)?.display().to_string()),
         None => Ok(location.to_owned()),
     }
@@ -229,7 +260,7 @@ pub(crate) async fn claim(store: &Store, location: &str, id: &str) -> Result<usi
         names.contains(&UNFINISHED) && names.iter().all(|it| *it == UNFINISHED || is_content(it));
     if !names.is_empty() && !is_unfinished {
         return Err(Failure::NotEmpty(format!(
-            "{location} is not empty; give each backup a new location, or give --keep"
+            "{location} is not empty; name a new location, in which --keep can hold several backups"
         )));
     }
     store.put(UNFINISHED, id.to_owned().into()).await?;

@@ -36,7 +36,11 @@ impl Backup {
     pub async fn open(from: &str, encryption: &Encryption) -> Result<Self, Failure> {
         let keys = encryption.keys()?;
         let parts = Parts::new(Box::pin(location::open_backup(from)).await?, keys);
-        let mut manifest = manifest(&parts).await?;
+        let found = manifest(&parts).await;
+        if matches!(found, Err(Failure::Damaged(_))) {
+            location::refuse_parent(from).await?;
+        }
+        let mut manifest = found?;
         if let Some(history) = &mut manifest.history {
             parts.begin(reading(history.list.bytes));
             history.objects = read_objects(&parts, &history.list).await?;

@@ -184,6 +184,40 @@ async fn keep_leaves_a_running_backup_of_another_kind_alone() {
     running.check_claim().await.unwrap();
 }
 
+#[tokio::test]
+async fn the_parent_of_dated_backups_is_not_called_damaged() {
+    let home = tempfile::tempdir().unwrap();
+    let options = Options {
+        keep: NonZeroUsize::new(1),
+        ..Options::default()
+    };
+    let newest = write(&home.path().join("daily"), &options, SECRET).await;
+    for parent in [home.path().to_owned(), home.path().join("daily")] {
+        let opened = Backup::open(parent.to_str().unwrap(), &options.encryption).await;
+        assert!(matches!(opened, Err(Failure::Invalid(why)) if why.ends_with(&newest)));
+    }
+    let nested = Writer::begin(&newest, Kind::Cluster, &options).await;
+    assert!(matches!(nested, Err(Failure::NotEmpty(_))));
+}
+
+#[tokio::test]
+async fn a_mistyped_url_or_command_is_not_taken_for_a_directory() {
+    for mistyped in ["s3:/backups/felix", "ls"] {
+        let begun = Writer::begin(mistyped, Kind::Cluster, &Options::default()).await;
+        assert!(matches!(begun, Err(Failure::Invalid(_))), "{mistyped}");
+    }
+}
+
+#[test]
+fn a_location_inside_the_history_store_is_refused() {
+    let source = crate::Source {
+        url: "s3://bucket/history".into(),
+        owner: "owner".into(),
+    };
+    assert!(source.check_outside("s3://bucket/history/new").is_err());
+    assert!(source.check_outside("s3://bucket/history-new").is_ok());
+}
+
 #[test]
 fn the_scratch_directory_of_a_killed_backup_is_removed_and_that_of_a_running_one_is_not() {
     let room = tempfile::tempdir().unwrap();

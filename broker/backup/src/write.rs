@@ -39,7 +39,17 @@ impl Writer {
     /// # Errors
     /// The location holds something else, or the store or the key file cannot be used.
     pub async fn begin(to: &str, kind: Kind, options: &Options) -> Result<Self, Failure> {
+        if matches!(to, "ls" | "list" | "verify") {
+            return Err(Failure::Invalid(format!(
+                "the commands are `felixctl backup ls` and `felixctl backup verify`; to write a backup into a directory named {to}, give ./{to}"
+            )));
+        }
         let (to, keys) = (location::absolute(to)?, options.encryption.keys()?);
+        if options.keep.is_some() && location::describe(&location::create(&to)?).await?.is_some() {
+            return Err(Failure::NotEmpty(format!(
+                "{to} is itself a backup; give --keep a location of its own"
+            )));
+        }
         let began_at_ms = felix_process::unix_ms();
         let name = location::dated_name(began_at_ms);
         let location = match options.keep {
@@ -178,6 +188,7 @@ impl Writer {
         source: Source,
         leave_out: bool,
     ) -> Result<(), Failure> {
+        source.check_outside(&self.location)?;
         self.parts.begin("checking the shards".into());
         let (scratch, mut needed) = (self.scratch()?, Vec::new());
         for part in archives {
@@ -186,7 +197,11 @@ impl Writer {
                 (part, CHUNKED_PARTS, self.kind),
                 scratch.path(),
             );
-            let lists = lists.await.map_err(check_failed)?.lists;
+            let lists = lists.await;
+            if lists.is_err() {
+                self.check_claim().await?;
+            }
+            let lists = lists.map_err(check_failed)?.lists;
             needed.extend(lists.into_iter().flat_map(|(_, list)| list.objects));
             part.is_checked = true;
         }
@@ -219,9 +234,9 @@ impl Writer {
         manifest.sha256 = manifest.checksum();
         let scratch = self.scratch()?;
         let checked = crate::read::verify(&self.parts, &manifest, scratch.path()).await;
-        checked.map_err(check_failed)?;
         drop(scratch);
         self.check_claim().await?;
+        checked.map_err(check_failed)?;
         let (store, keys) = (&self.parts.store, &self.parts.keys);
         store.put(MANIFEST, manifest.encode(keys)?.into()).await?;
         let written = crate::read::manifest(&self.parts).await;

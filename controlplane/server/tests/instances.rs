@@ -203,11 +203,42 @@ async fn metadata_goes_to_a_database_and_back_byte_for_byte() {
     let url = with_password(&server.url("restored"));
     let database = ("FELIX_CONTROLPLANE_POSTGRES_URL", &*url);
     run(&[database], &["restore", &at("three")]).unwrap();
+    let mut process = Process::start(&[database]);
+    assert_eq!(names(&http, &process.api, &token).await.len(), 20);
+    made(&http, &process.api, &token, "after-the-restore").await;
+    process.kill();
     let shown = run(&[database], &["--print-config"]).unwrap();
     assert!(
         !shown.contains(PASSWORD) && shown.contains("redacted"),
         "{shown}"
     );
+}
+
+#[tokio::test]
+async fn a_restored_cluster_carries_out_its_plan_in_postgres() {
+    let Some(server) = TestServer::start() else {
+        return;
+    };
+    let (dir, url, http) = (
+        tempfile::tempdir().unwrap(),
+        server.database("felix"),
+        http(),
+    );
+    let data = ("FELIX_CONTROLPLANE_DATA_DIR", dir.path().to_str().unwrap());
+    let database = ("FELIX_CONTROLPLANE_POSTGRES_URL", &*url);
+    let mut process = Process::start(&[data, ("FELIX_CONTROLPLANE_STORAGE_BACKEND", "disk")]);
+    let token = bootstrap(&http, &process).await;
+    made(&http, &process.api, &token, "orders").await;
+    process.kill();
+    // `felixctl cluster restore` leaves a disk ledger with this file.
+    let plan = dir.path().join("restore.json");
+    std::fs::write(&plan, r#"{"is_cluster":true,"history":["/new","owner"]}"#).unwrap();
+
+    let migrate = ["migrate", "--from", "disk", "--to", "postgres"];
+    run(&[data, database], &migrate).unwrap();
+    let process = Process::start(&[data, database]);
+    assert_eq!(names(&http, &process.api, &token).await.len(), 1);
+    assert!(!plan.exists());
 }
 
 #[tokio::test]

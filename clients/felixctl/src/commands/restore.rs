@@ -119,6 +119,9 @@ async fn open_packed(from: &str, encryption: &Encryption) -> Result<Option<Backu
         let why = "this backup is not encrypted; if it is yours, leave out the key file";
         return Err(Failure::usage(why));
     }
+    if !is_plain {
+        felix_backup::refuse_parent(from).await?;
+    }
     Ok(None)
 }
 
