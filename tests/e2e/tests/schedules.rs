@@ -140,7 +140,7 @@ async fn a_cron_schedule_runs_once_each_second_across_a_failover() -> Outcome {
         .add_recurring("tick", &recurrence, "x")
         .await?
         .due_ms;
-    let mut killed_ms = None;
+    let mut killed_ms: Option<u64> = None;
     while killed_ms.is_none_or(|killed_ms| expected_ms < killed_ms + 2_000) {
         let event = timeout(PATIENCE, events.next()).await??;
         let event = event.ok_or("the subscription ended")?;

@@ -18,6 +18,16 @@ use jiff::{SignedDuration, Timestamp, Zoned};
 use super::limits;
 use super::log::{Fields, Writer};
 
+/// The fields of an expression, and the values that each takes.
+const FIELDS: [(&str, &str); 6] = [
+    ("second", "0 to 59"),
+    ("minute", "0 to 59"),
+    ("hour", "0 to 23"),
+    ("day", "1 to 31"),
+    ("month", "1 to 12 or JAN to DEC"),
+    ("weekday", "0 to 7 or SUN to SAT"),
+];
+
 /// A recurrence whose expression and zone are valid.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cron {
@@ -53,9 +63,10 @@ impl Cron {
             .sloppy_ranges(true)
             .fixed_time_rule(FixedTimeRule::NoWildcard)
             .build();
-        let pattern = parser
-            .parse(&recurrence.cron)
-            .map_err(|error| BadRecurrence::Expression(error.to_string()))?;
+        let pattern = parser.parse(&recurrence.cron).map_err(|error| {
+            let mistake = find_mistake(&parser, &recurrence.cron);
+            BadRecurrence::Expression(mistake.unwrap_or_else(|| error.to_string()))
+        })?;
         let zone = TimeZoneDatabase::bundled()
             .get(&recurrence.time_zone)
             .map_err(|_| BadRecurrence::Zone(recurrence.time_zone.clone()))?;
@@ -183,6 +194,35 @@ impl Cron {
         let second = Timestamp::from_second((time.0 / 1_000).cast_signed()).ok()?;
         Some(LocalTime(second.to_zoned(self.zone.clone())))
     }
+}
+
+/// Describes the mistake in an expression that `parser` refused, if it is a common one.
+fn find_mistake(parser: &CronParser, expression: &str) -> Option<String> {
+    let fields: Vec<&str> = expression.split_whitespace().collect();
+    let mut steps = expression.split('/').skip(1);
+    if expression.contains('=') || steps.any(|step| step.starts_with(char::is_alphabetic)) {
+        return Some("it takes no command, and the time zone is a separate option".to_owned());
+    }
+    if fields.first() == Some(&"@every") {
+        return Some("@every is not supported; a step such as */5 repeats".to_owned());
+    }
+    if fields.len() == FIELDS.len() + 1 {
+        return Some("there is no field for the year; leave out the last one".to_owned());
+    }
+    // Only the seconds may be left out.
+    let left_out = FIELDS
+        .len()
+        .checked_sub(fields.len())
+        .filter(|it| *it <= 1)?;
+    let mut named = FIELDS.iter().enumerate().skip(left_out).zip(fields);
+    named.find_map(|((index, (name, values)), field)| {
+        let mut alone = ["*"; FIELDS.len()];
+        *alone.get_mut(index)? = field;
+        parser.parse(&alone.join(" ")).err()?;
+        Some(format!(
+            "the {name} is \"{field}\", but it takes {values}, with ranges from low to high"
+        ))
+    })
 }
 
 /// Adapts our version of `jiff` to the `croner` crate. Calendar fields are small numbers, so the casts are lossless.

@@ -262,6 +262,21 @@ fn an_expression_that_means_something_else_in_another_dialect_names_that_dialect
 }
 
 #[test]
+fn a_refused_expression_names_its_mistake() {
+    for (expression, mistake) in [
+        ("0 15 10 * * ? *", "no field for the year"),
+        ("30 2 * * * /usr/bin/backup", "no command"),
+        ("CRON_TZ=UTC 30 2 * * *", "time zone"),
+        ("@every 5m", "*/5"),
+        ("0 24 * * *", "the hour is \"24\""),
+        ("0 0 0 * * FRI-MON", "the weekday is \"FRI-MON\""),
+    ] {
+        let refused = Cron::new(Recurrence::new(expression)).unwrap_err();
+        assert!(refused.to_string().contains(mistake), "{refused}");
+    }
+}
+
+#[test]
 fn rare_dates_have_a_run_and_impossible_dates_have_none() {
     let first = |expression| {
         let cron = cron(expression);

@@ -43,8 +43,8 @@ pub struct Pub {
     /// Wait for the stream to be created, for at most TIME if given
     #[arg(long, num_args = 0..=1, default_missing_value = "365d", value_parser = crate::parse::duration, value_name = "TIME", require_equals = true)]
     pub wait: Option<Duration>,
-    /// Deliver at this time, such as 2026-11-30T09:15Z or 'tomorrow 9:00'
-    #[arg(long, value_parser = crate::parse::time, value_name = "TIME", conflicts_with_all = ["idempotent", "after"])]
+    /// Deliver at this time, such as 2026-11-30T09:15Z or, in local time, 'tomorrow 9:00'
+    #[arg(long, value_parser = due_time, value_name = "TIME", conflicts_with_all = ["idempotent", "after"])]
     pub at: Option<i64>,
     /// Deliver after this delay, such as 2h
     #[arg(long = "in", value_parser = crate::parse::duration, value_name = "TIME", conflicts_with = "idempotent")]
@@ -55,6 +55,12 @@ pub struct Pub {
     /// With --ndjson, write each record to the shard it was exported from
     #[arg(long, requires = "ndjson", conflicts_with_all = ["at", "after"])]
     pub keep_shards: bool,
+}
+
+/// Parses `--at`. The usual error would suggest times in the past.
+fn due_time(text: &str) -> Result<i64, &'static str> {
+    crate::parse::time(text)
+        .map_err(|_| "write 2026-11-30T09:15Z or 'tomorrow 21:00', or give a delay with --in 2h")
 }
 
 impl Pub {

@@ -110,15 +110,17 @@ pub(super) async fn run(app: &App, command: &ScheduleCommand) -> Result<(), Fail
                     && !(schedule.page(page.next.as_deref(), 1).await?.records).is_empty();
                 Ok(Done::Listed(page.records, page.next.filter(|_| has_more)))
             }
-            ScheduleCommand::Cancel { id, .. } => Ok(Done::Cancelled(schedule.cancel(id).await?)),
+            ScheduleCommand::Cancel { id, .. } => {
+                Ok(Done::Cancelled(id.clone(), schedule.cancel(id).await?))
+            }
         }
     };
     let done = existing(app, &settings, stream, attempt).await;
     client.close().await;
-    match (done?, command) {
-        (Done::Added(added, recurrence), _) => report_added(app, &added, recurrence),
-        (Done::Listed(waiting, next), _) => list(app, &waiting, next.as_deref()),
-        (Done::Cancelled(true), ScheduleCommand::Cancel { id, .. }) => {
+    match done? {
+        Done::Added(added, recurrence) => report_added(app, &added, recurrence),
+        Done::Listed(waiting, next) => list(app, &waiting, next.as_deref()),
+        Done::Cancelled(id, true) => {
             const FIELDS: &[Field] = &[Field::plain("id"), Field::plain("cancelled")];
             if app.output.is_json() {
                 let report = json!({"id": id, "cancelled": true});
@@ -127,9 +129,10 @@ pub(super) async fn run(app: &App, command: &ScheduleCommand) -> Result<(), Fail
             }
             Ok(app.output.say(&format!("cancelled {id}"))?)
         }
-        (Done::Cancelled(_), _) => {
-            let message =
-                "no scheduled record has this id; it may have been delivered or cancelled";
+        Done::Cancelled(id, false) => {
+            let message = format!(
+                "no scheduled record has the id {id:?}; it may have been delivered or cancelled"
+            );
             Err(Failure::new(Exit::NotFound, message).with_code("not_scheduled"))
         }
     }
@@ -140,7 +143,8 @@ enum Done {
     Added(ScheduledRecord, Recurrence),
     /// The records, and the cursor if there are more.
     Listed(Vec<Waiting>, Option<String>),
-    Cancelled(bool),
+    /// The id, and whether a record had it.
+    Cancelled(String, bool),
 }
 
 /// Prints a new recurring schedule with its next runs, and warns if another dialect would run it at other times.

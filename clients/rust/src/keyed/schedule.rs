@@ -12,6 +12,7 @@ use felix_wire::extension::requests::{
     Scheduled, Text,
 };
 use felix_wire::publish::Names;
+use felix_wire::{Code, Failure};
 use tokio::task::coop::unconstrained;
 
 use super::unsendable;
@@ -325,7 +326,8 @@ fn random_id() -> Result<String, CallFailed> {
 fn parse_cursor(hex: &str) -> Result<Bytes, CallFailed> {
     let byte = |at: usize| u8::from_str_radix(hex.get(at..at + 2)?, 16).ok();
     let bytes: Option<Bytes> = (0..hex.len()).step_by(2).map(byte).collect();
-    bytes.ok_or_else(|| unsendable("invalid cursor; use the one returned with the previous page"))
+    let message = "invalid cursor; use the one returned with the previous page";
+    bytes.ok_or_else(|| CallFailed::Refused(Failure::new(Code::InvalidRequest, message).into()))
 }
 
 /// Checks that a record can be scheduled, and returns its headers.
