@@ -242,6 +242,29 @@ fn readers_stop_at_lost_offsets_until_an_operator_skips_them() {
 }
 
 #[test]
+fn a_deleted_manifest_is_rebuilt_without_the_records_of_later_rounds() {
+    let mut leader = Leader::with_pieces();
+    let record = leader.round(&waiting(2 * HOUR, 55), 1).unwrap().record;
+    // This round drops the first piece, and replaces the small last one.
+    let log = LogView {
+        start: Offset(10),
+        ..waiting(3 * HOUR, 80)
+    };
+    let later = leader.round(&log, 2 * MIB).unwrap().manifest;
+    let rebuilt = later.rewind_to(&record, &leader.sections).unwrap();
+
+    let committed = Some((record, rebuilt.into()));
+    leader.planner = Planner::new(Generation(4), committed, RoundLimits::default());
+    leader.planner.request_round();
+    let idle = LogView::default();
+    assert_eq!(leader.round(&idle, MIB).unwrap().dropped, [record.manifest]);
+    assert!(matches!(leader.locate(0), Place::Piece(_, Offset(10))));
+    assert!(matches!(leader.locate(49), Place::Piece(_, Offset(49))));
+    assert_eq!(leader.locate(50), Place::Local(Offset(50)));
+    assert!(leader.round(&idle, MIB).is_none());
+}
+
+#[test]
 fn names_records_and_manifests_read_back() {
     let round = Leader::new().round(&waiting(HOUR, 50), MIB).unwrap();
     let name = round.record.manifest;

@@ -118,6 +118,8 @@ felix_process::metrics! {
         "Bytes of segments that compaction wrote.";
     history_store_ready = "gauge" "felix_history_store_ready"
         "0 while a history store is named and this broker cannot upload to it, or else 1.";
+    history_local_bytes = "gauge" "felix_history_local_bytes"
+        "Bytes on this broker's disk, in the shards with history that it leads.";
     history_remote_bytes = "gauge" "felix_history_remote_bytes"
         "Bytes in the history store, for the shards that this broker leads.";
     history_waiting_bytes = "gauge" "felix_history_waiting_bytes"

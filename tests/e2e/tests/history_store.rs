@@ -5,11 +5,12 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
-use felix_client::raw::{RawFetch, ShardHistory};
+use felix_client::raw::{HistoryVerify, RawFetch, ShardHistory};
 use felix_client::{Claim, Client, PageLimits, PollOptions, Record, Start};
 use felix_e2e::cluster::{Cluster, Outcome, PATIENCE, until};
 use felix_e2e::{Home, Node};
 use felix_model::BatchHeader;
+use futures_util::future::try_join_all;
 use tokio::time::timeout;
 
 use crate::transactions::{Producer, fetch_from, values};
@@ -99,23 +100,141 @@ async fn a_new_replica_knows_the_producers_and_outcomes_that_left_the_disk() -> 
 }
 
 #[tokio::test]
-async fn a_store_that_is_down_stops_no_publish_and_makes_no_reader_skip() -> Outcome {
-    let (home, node, store) = start_node().await?;
-    let client = node.client().await?;
-    wait_until_off_disk(&client, publish_filler(&client).await?).await?;
-    node.kill().await?;
-    let node = start_with_store(&home).await?;
+async fn an_unmounted_store_gets_no_upload_stops_no_publish_and_makes_no_reader_skip() -> Outcome {
+    let mut cluster = start_cluster(CREATE).await?;
+    let leader = cluster.in_sync("s").await?;
+    let client = cluster.client((leader + 1) % 3).await?;
+    let before = wait_until_off_disk(&client, publish_filler(&client).await?).await?;
+    let store = cluster.home.path().join("store");
     let away = store.with_extension("away");
     fs::rename(&store, &away)?;
+    fs::create_dir(&store)?;
 
-    let client = node.client().await?;
     client.publish("s", "new").await?;
-    let mut subscriber = client.subscribe("s").from_earliest().await?;
-    wait_for(&client, |it| it.error.is_some() && it.waiting_bytes > 0).await?;
+    let failing = wait_for(&client, |it| it.error.is_some() && it.waiting_bytes > 0).await?;
+    assert_eq!(failing.uploaded_end, before.uploaded_end);
+    let broker = cluster.brokers.get_mut(leader).ok_or("no leader")?;
+    broker.kill().await?;
+    let mut subscriber = until(async || Ok(client.subscribe("s").from_earliest().await?)).await?;
+    wait_for(&client, |it| it.error.is_some()).await?;
+    let verify = HistoryVerify { shard: 0, from: 0 };
+    let raw = client.raw().stream("default", "s")?;
+    let refused = raw.verify_history(verify).await.err().ok_or("verified")?;
+    assert!(refused.to_string().contains("`owner`"), "{refused}");
+
+    // This fails unless the mount point is still empty.
+    fs::remove_dir(&store)?;
     fs::rename(&away, &store)?;
     for expected in [filler().as_str(), "new"] {
         let event = timeout(PATIENCE, subscriber.next()).await??;
         assert!(event.ok_or("ended")?.payload == expected);
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_new_leader_finishes_a_deletion_without_further_writes() -> Outcome {
+    let mut cluster = start_cluster(CREATE).await?;
+    let leader = cluster.in_sync("s").await?;
+    let client = cluster.client((leader + 1) % 3).await?;
+    wait_until_off_disk(&client, publish_filler(&client).await?).await?;
+    let store = cluster.home.path().join("store");
+    let pieces = objects(&store, "piece")?;
+    cluster.run("stream purge s --yes").await?;
+    wait_until_deleted(&pieces).await?;
+
+    // A leader that is killed right after its round's record leaves the dropped pieces behind.
+    let broker = cluster.brokers.get_mut(leader).ok_or("no leader")?;
+    broker.kill().await?;
+    fs::write(pieces.first().ok_or("no piece")?, "dropped")?;
+    wait_until_deleted(&pieces).await?;
+    client.publish("s", "new").await?;
+    let mut subscriber = client.subscribe("s").from_earliest().await?;
+    let first = timeout(PATIENCE, subscriber.next()).await??;
+    assert!(first.ok_or("ended")?.payload == "new");
+    Ok(())
+}
+
+#[tokio::test]
+async fn after_an_accepted_loss_older_history_is_read_and_nothing_is_deleted_until_resumed()
+-> Outcome {
+    let mut cluster = start_cluster(CREATE).await?;
+    let leader = cluster.in_sync("s").await?;
+    let (survivor, other) = ((leader + 1) % 3, (leader + 2) % 3);
+    let client = cluster.client(other).await?;
+    client.publish("s", "kept").await?;
+    wait_until_off_disk(&client, publish_filler(&client).await?).await?;
+    cluster.in_sync("s").await?;
+    let store = cluster.home.path().join("store");
+    let (kept, manifests) = (objects(&store, "piece")?, objects(&store, "manifest")?);
+    let broker = cluster.brokers.get_mut(survivor).ok_or("no broker")?;
+    broker.kill().await?;
+
+    // The survivor misses a round, which deletes the manifest that its log names.
+    client.publish("s", "lost").await?;
+    wait_until_off_disk(&client, publish_filler(&client).await?).await?;
+    wait_until_deleted(&manifests).await?;
+    for index in [leader, other] {
+        let broker = cluster.brokers.get_mut(index).ok_or("no broker")?;
+        broker.kill().await?;
+    }
+    let lost = &objects(&store, "piece")? - &kept;
+    let broker = cluster.brokers.get_mut(survivor).ok_or("no broker")?;
+    broker.restart()?;
+    let info = format!("broker info {}", broker.name);
+    until(async || {
+        let is_live = !cluster.run(&info).await?.contains("down");
+        let down = cluster.run("broker ls").await?.matches("down").count();
+        match is_live && down == 2 {
+            true => Ok(()),
+            false => Err("the brokers' states have not changed yet".into()),
+        }
+    })
+    .await?;
+    cluster.run("shard promote s --accept-loss").await?;
+
+    let client = until(async || cluster.client(survivor).await).await?;
+    wait_for(&client, |shard| shard.paused != 0).await?;
+    wait_until_off_disk(&client, publish_filler(&client).await?).await?;
+    assert!(!lost.is_empty() && lost.iter().all(|piece| piece.exists()));
+    let raw = client.raw().stream("default", "s")?;
+    raw.resume_history(0).await?;
+    wait_until_deleted(&lost).await?;
+    let verified = raw.verify_history(HistoryVerify { shard: 0, from: 0 });
+    assert!(verified.await?.faults.is_empty());
+    check_readers(&client, &["kept", &filler(), &filler()]).await
+}
+
+#[tokio::test]
+async fn a_thousand_cold_readers_share_the_smallest_cache() -> Outcome {
+    let home = home()?.variable("FELIX_HISTORY_CACHE_BYTES", "8388608");
+    let node = start_with_store(&home).await?;
+    home.ok(&CREATE.split(' ').collect::<Vec<_>>()).await?;
+    let client = node.client().await?;
+    // Together the records are twice as large as the cache.
+    let record = |number: usize| format!("{number:x<16000}");
+    let mut offsets = Vec::new();
+    for first in (0..1000).step_by(100) {
+        let publishing = (first..first + 100).map(|number| client.publish("s", record(number)));
+        for published in try_join_all(publishing).await? {
+            offsets.push(published.offset.ok_or("no offset")?);
+        }
+    }
+    wait_until_off_disk(&client, publish_filler(&client).await?).await?;
+    node.kill().await?;
+
+    let node = start_with_store(&home).await?;
+    let client = node.client().await?;
+    let one = PageLimits {
+        records: 1,
+        bytes: 1,
+        ..PageLimits::default()
+    };
+    let reading = offsets
+        .iter()
+        .map(|from| client.stream_read("s", 0, *from, one));
+    for (number, page) in try_join_all(reading).await?.iter().enumerate() {
+        assert!(page.records.first().ok_or("no record")?.payload == record(number));
     }
     Ok(())
 }
@@ -189,14 +308,11 @@ async fn a_shard_with_a_noted_loss_deletes_nothing_until_it_is_resumed() -> Outc
     home.ok(&["stream", "purge", "s", "--yes"]).await?;
     let purged = wait_for(&client, |shard| shard.remote_bytes == 0).await?;
     assert_ne!(purged.paused, 0);
-    assert_eq!(objects(&store, "piece")?.len(), 1);
+    let pieces = objects(&store, "piece")?;
+    assert_eq!(pieces.len(), 1);
 
     home.ok(&["history", "resume", "s", "--yes"]).await?;
-    until(async || match objects(&store, "piece")?.is_empty() {
-        true => Ok(()),
-        false => Err("the piece is still there".into()),
-    })
-    .await
+    wait_until_deleted(&pieces).await
 }
 
 #[tokio::test]
@@ -278,6 +394,14 @@ async fn wait_for(client: &Client, holds: impl Fn(&ShardHistory) -> bool) -> Out
 
 async fn wait_until_off_disk(client: &Client, offset: u64) -> Outcome<ShardHistory> {
     wait_for(client, |shard| shard.local_start > offset).await
+}
+
+async fn wait_until_deleted(files: &BTreeSet<PathBuf>) -> Outcome {
+    until(async || match files.iter().find(|file| file.exists()) {
+        Some(file) => Err(format!("{} is still there", file.display()).into()),
+        None => Ok(()),
+    })
+    .await
 }
 
 /// Checks that a subscriber, a paged read and a raw fetch each get exactly these records.

@@ -98,6 +98,48 @@ impl Manifest {
         }
     }
 
+    /// Rebuilds the manifest that `record` names from this later one, for a log that lost the later rounds. The result
+    /// ends below the record's end if one of those rounds replaced the last piece.
+    ///
+    /// # Errors
+    /// A section has to be downloaded first.
+    pub fn rewind_to(
+        &self,
+        record: &RemoteRecord,
+        sections: &Sections,
+    ) -> Result<Self, NeedsSection> {
+        // A later generation may have put other records at the log's offsets.
+        let next = self.start_after(record.manifest.round.generation);
+        let shared_end = next.map_or(record.end, |it| it.offset.min(record.end));
+        let mut pieces = Vec::new();
+        for piece in self.pieces_from(record.start, sections) {
+            let piece = piece?;
+            if piece.offsets.end > shared_end {
+                break;
+            }
+            pieces.push(piece.clone());
+        }
+        let last = pieces.last().map(|piece| piece.offsets.end);
+        let end = last.unwrap_or(self.start.min(shared_end)).max(record.start);
+        let generations = self.generations.iter().filter(|it| it.offset < end);
+        let mut manifest = Self {
+            start: record.start,
+            end,
+            pieces,
+            generations: generations.cloned().collect(),
+            ..Self::default()
+        };
+        if self.start == record.start {
+            manifest.trim_headers = self.trim_headers.clone();
+        }
+        // The later rounds removed these offsets on purpose, so readers need not stop at them.
+        let expired = record.start..self.start;
+        for removed in self.skipped.iter().chain([&expired]) {
+            manifest.skip(removed.start..removed.end.min(end));
+        }
+        Ok(manifest)
+    }
+
     /// The sections, followed by the recent pieces.
     pub fn spans(&self) -> impl Iterator<Item = &Span> {
         self.sections.iter().chain(&self.pieces)

@@ -125,6 +125,11 @@ impl Planner {
         self.skips.push(offsets);
     }
 
+    /// Makes the next round start at once, even if it has nothing to upload.
+    pub fn request_round(&mut self) {
+        self.skip(Offset::ZERO..Offset::ZERO);
+    }
+
     /// Starts a round if one is due. It must end in [`Self::abandon`] or [`Self::commit`] before another can start.
     pub fn begin(&mut self, log: &LogView, sections: &Sections) -> Option<Upload> {
         if self.is_in_round || !self.is_due(log, sections) {

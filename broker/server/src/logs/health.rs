@@ -86,7 +86,9 @@ impl<S: Spec> Registry<S> {
                 && assignment.members().count() > assignment.replicas.len()
             {
                 let marks = actor.marks();
-                let records = marks.committed.0.saturating_sub(marks.start.0).max(1);
+                // A new replica copies only the records on disk, and none from the history store.
+                let first = marks.start.max(log.reader().start());
+                let records = marks.committed.0.saturating_sub(first.0).max(1);
                 let health = cluster.replicas.health(&key.log("data"));
                 let followers = health.into_iter().flat_map(|health| health.followers);
                 let lag = followers.map(|follower| follower.lag).max();

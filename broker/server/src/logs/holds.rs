@@ -42,11 +42,11 @@ impl Holds {
         !self.current().is_empty()
     }
 
-    /// Ends every hold, so that compaction and retention can free space on a full disk.
+    /// Ends every hold, so that compaction and retention can free space.
     pub(super) fn release_all(&self) {
         if !std::mem::take(&mut *self.current()).is_empty() {
             tracing::warn!(
-                "a disk is full, so compaction and retention no longer wait for the running backup"
+                "a disk is running out of space, so compaction and retention no longer wait for the running backup"
             );
         }
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use felix_model::{Incarnation, StreamId};
-use felix_store::{Reader, Store};
+use felix_store::{Reader, Store, StoreError};
 use parking_lot::Mutex;
 use sha2::{Digest as _, Sha256};
 
@@ -20,6 +20,15 @@ pub(crate) struct OpenStore {
     pub(crate) store: Store,
     /// Reads through the broker's one read cache.
     pub(crate) reader: Reader,
+    /// The id that the catalogue expects in `owner`.
+    pub(crate) owner: String,
+}
+
+impl OpenStore {
+    /// Reads `owner` now. An unmounted directory lacks every object, and accepts writes that no reader will find.
+    pub(crate) async fn check_owner(&self) -> Result<(), StoreError> {
+        Box::pin(self.store.check_owner(&self.owner)).await
+    }
 }
 
 /// The history store as this broker last found it. Each error says why the store cannot be used.

@@ -84,7 +84,11 @@ fn open(shared: &Shared, named: &HistoryStore, keys: &Keys) -> Result<Arc<OpenSt
     let store = Store::open(&named.url).map_err(|error| error.to_string())?;
     let store = store.with_keys(keys.clone());
     let reader = Reader::new(store.clone(), shared.config.history_cache_bytes);
-    Ok(Arc::new(OpenStore { store, reader }))
+    Ok(Arc::new(OpenStore {
+        store,
+        reader,
+        owner: named.owner.clone(),
+    }))
 }
 
 /// Checks that this broker may change the store. The catalogue must name a key before any object is encrypted with it.

@@ -58,6 +58,7 @@ pub(crate) fn replies(p: &Parts) -> Vec<Reply> {
         Reply::HistoryCheck(HistoryChecked {
             broker: p.text(),
             shards: 1,
+            local_bytes: 4,
             remote_bytes: 2,
             waiting_bytes: 3,
             free_bytes: p.wide,

@@ -151,7 +151,21 @@ impl History<'_> {
     }
 
     async fn set(&self, url: &str) -> Result<(), Failure> {
-        name_store(&self.api().await?, self.client, url).await?;
+        let api = self.api().await?;
+        name_store(&api, self.client, url).await?;
+        // The store may have been named long ago, or by another command at the same time.
+        let ask = HistoryClaim {
+            url: checked(url)?.into(),
+            adopt: true,
+        };
+        let found = self.client.raw().claim_history(ask).await?.owner;
+        let named = overview(&api).await?.store;
+        if named.is_none_or(|named| named.owner != found.as_str()) {
+            let message = format!("the `owner` object in {url} is not this cluster's");
+            return Err(Failure::failed(message).with_hint(
+                "check the mount; if no other cluster uses the store, run `felixctl history resume --store URL`",
+            ));
+        }
         Ok(self.app.output.say(&format!(
             "history is kept in {url}; turn it on with `felixctl stream set STREAM --history`"
         ))?)
@@ -176,9 +190,10 @@ impl History<'_> {
         const FIELDS: &[Field] = &[
             Field::plain("broker"),
             Field::plain("shards"),
+            Field::shown("local_bytes", show_bytes),
             Field::shown("remote_bytes", show_bytes),
             Field::shown("waiting_bytes", show_bytes),
-            Field::shown("seconds_left", |it| {
+            Field::shown("disk_full_in_seconds", |it| {
                 it.as_u64().map_or_else(|| "-".into(), show_time_left)
             }),
             Field::plain("problem"),
@@ -207,9 +222,10 @@ impl History<'_> {
             json!({
                 "broker": it.broker.as_str(),
                 "shards": it.shards,
+                "local_bytes": it.local_bytes,
                 "remote_bytes": it.remote_bytes,
                 "waiting_bytes": it.waiting_bytes,
-                "seconds_left": it.seconds_left,
+                "disk_full_in_seconds": it.seconds_left,
                 "problem": it.fault.as_ref().map(Text::to_string).or(of_shard),
                 "store": store.url,
                 "keys": keys,

@@ -119,6 +119,8 @@ layout! {
         broker: Text,
         /// How many shards with history it leads.
         shards: u64,
+        /// The bytes that those shards have on its disk.
+        local_bytes: u64,
         /// The bytes that those shards have in the store.
         remote_bytes: u64,
         /// The bytes that those shards have not uploaded yet.

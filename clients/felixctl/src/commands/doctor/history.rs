@@ -38,7 +38,10 @@ pub(super) async fn check(api: &Api, client: &Client, findings: &mut Findings) {
     if findings.0.len() == before {
         let sum = |bytes: fn(&HistoryChecked) -> u64| show_size(brokers.iter().map(bytes).sum());
         let (remote, waiting) = (sum(|it| it.remote_bytes), sum(|it| it.waiting_bytes));
-        let mut detail = format!("{} holds {remote}; {waiting} waits for upload", store.url);
+        let (url, local) = (&store.url, sum(|it| it.local_bytes));
+        let mut detail = format!(
+            "{url} holds {remote}, and the leaders' disks {local}; {waiting} waits for upload"
+        );
         if overview.deleted_streams > 0 {
             let deleted = counted(overview.deleted_streams, "deleted stream");
             detail += &format!("; {deleted} still to remove");
@@ -67,7 +70,7 @@ fn check_broker(broker: &HistoryChecked, findings: &mut Findings) {
     }
     for prefix in broker.unknown.iter() {
         let detail = format!("{prefix} in the store belongs to no stream");
-        let advice = "Felix leaves it alone; delete it unless it holds records that a restored control plane has forgotten";
+        let advice = "Felix leaves it alone; delete it unless it holds a backup, another store, or records that a restored control plane has forgotten";
         findings.add(Status::Warning, CHECK, detail, advice);
     }
 }
@@ -80,7 +83,7 @@ fn check_shard(shard: &ShardHistory, findings: &mut Findings) {
     if let Some(problem) = problem(shard).filter(|_| !shard.damaged.is_empty()) {
         let detail = format!("readers of shard {index} of {subject} stop, because {problem}");
         let advice = format!(
-            "put the object back from a backup, or give up its records with `felixctl history skip {stream} --shard {index}`"
+            "put the object back and run `felixctl history verify {stream}`, or give up its records with `felixctl history skip {stream} --shard {index}`"
         );
         findings.add(Status::Problem, CHECK, detail, &advice);
     }

@@ -126,6 +126,12 @@ impl StreamActor {
             return Ok((0, Vec::new(), None));
         };
         let verified = Box::pin(self.verify_objects(from)).await;
+        // Tell the operator at once, because the client would repeat the call for minutes.
+        if verified.is_err()
+            && let Err(why) = remote.check_owner().await
+        {
+            return Err(failed(why).with_retry(Retry::Fatal));
+        }
         let (intact, next) = verified.map_err(failed)?;
         let (start, record) = (self.marks().start, self.history_record());
         let mut damage = record.map_or_else(Vec::new, |record| remote.damage(start, &record));

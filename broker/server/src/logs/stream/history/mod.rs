@@ -5,6 +5,7 @@
 
 mod admin;
 mod objects;
+mod rewind;
 mod stamp;
 mod upload;
 mod worker;
@@ -61,6 +62,14 @@ struct State {
     work_error: Option<String>,
     read_error: Option<(String, Instant)>,
     damage: Vec<Damage>,
+}
+
+impl State {
+    /// Why the last read from the store failed, if that was recent.
+    fn recent_read_error(&self) -> Option<&String> {
+        let (error, at) = self.read_error.as_ref()?;
+        (at.elapsed() < READ_ERROR_SHOWN).then_some(error)
+    }
 }
 
 /// Offsets that should be in the store, and cannot be read from it.
@@ -228,6 +237,12 @@ impl StreamActor {
         self.local_start().is_past(offset)
     }
 
+    /// Whether a read from the history store has failed recently, and none has succeeded since.
+    pub(crate) fn is_store_failing(&self) -> bool {
+        self.remote()
+            .is_some_and(|remote| remote.state.lock().recent_read_error().is_some())
+    }
+
     /// The offset below which the disk need not keep records, because they are removed or in the store.
     pub(super) fn unneeded_on_disk(&self) -> Offset {
         let start = self.marks().start;
@@ -325,10 +340,8 @@ impl StreamActor {
             status.is_paused = record.pause.is_paused;
         }
         let state = remote.state.lock();
-        let read_error = state.read_error.as_ref();
-        let read_error = read_error.filter(|(_, at)| at.elapsed() < READ_ERROR_SHOWN);
         status.last_error = (state.work_error.as_ref())
-            .or_else(|| read_error.map(|(error, _)| error))
+            .or_else(|| state.recent_read_error())
             .cloned();
         status
     }

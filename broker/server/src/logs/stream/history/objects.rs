@@ -91,12 +91,20 @@ impl Remote {
     /// Classifies an error from reading `object`.
     pub(super) fn miss(&self, error: &StoreError, object: Damage) -> Miss {
         // An object that another cluster's store lacks is not lost.
-        let is_gone = matches!(error.kind(), ErrorKind::Missing | ErrorKind::Damaged)
-            && self.store.remote.writer().is_ok();
+        let is_gone = matches!(error.kind(), ErrorKind::Missing | ErrorKind::Damaged);
+        if is_gone && let Err(why) = self.store.remote.writer() {
+            return why.into();
+        }
         Miss {
             why: error.to_string(),
             damage: is_gone.then_some(object),
         }
+    }
+
+    fn note_unavailable(&self, why: String) -> ReadFailed {
+        self.metrics.history_read_failures.increment(1);
+        self.state.lock().read_error = Some((why.clone(), Instant::now()));
+        ReadFailed::Unavailable(why)
     }
 
     pub(super) fn note_damage(&self, damage: Damage, why: &str) {
@@ -131,10 +139,10 @@ impl Remote {
         Ok(self.store.remote.reader()?)
     }
 
-    /// Whether the store's `owner` can be read now. Every object is missing from a directory that was just unmounted.
-    async fn has_owner(&self) -> bool {
-        let Ok(open) = self.open() else { return false };
-        matches!(Box::pin(open.store.owner()).await, Ok(Some(_)))
+    /// Fails unless the store's `owner` can be read now, and is this cluster's.
+    pub(super) async fn check_owner(&self) -> Result<(), String> {
+        let open = self.store.remote.reader()?;
+        open.check_owner().await.map_err(|error| error.to_string())
     }
 
     /// Keeps a manifest in memory, unless a newer one is there.
@@ -302,6 +310,7 @@ impl StreamActor {
         &self,
         question: impl Fn(Arc<Remote>, RemoteRecord) -> F,
     ) -> Result<T, ReadFailed> {
+        let mut has_seen_owner = false;
         loop {
             let history = self.remote().zip(self.history_record());
             let (remote, record) = history.ok_or_else(ReadFailed::overtaken)?;
@@ -309,12 +318,16 @@ impl StreamActor {
                 Ok(answer) => return Ok(answer),
                 Err(miss) => miss,
             };
-            let has_owner = damage.is_some() && remote.has_owner().await;
-            let Some(damage) = damage.filter(|_| has_owner) else {
-                remote.metrics.history_read_failures.increment(1);
-                remote.state.lock().read_error = Some((why.clone(), Instant::now()));
-                return Err(ReadFailed::Unavailable(why));
+            let Some(damage) = damage else {
+                return Err(remote.note_unavailable(why));
             };
+            if let Err(why) = remote.check_owner().await {
+                return Err(remote.note_unavailable(why));
+            }
+            // The directory may have been mounted only after the miss, so look once more.
+            if !std::mem::replace(&mut has_seen_owner, true) {
+                continue;
+            }
             let leadership = self.leadership();
             let is_leading = leadership.confirm().await.is_ok() && !self.is_closed();
             let start = self.marks().start;

@@ -52,6 +52,7 @@ impl Job {
         mut upload: Upload,
         generation: Option<Generation>,
     ) -> Result<Finished, RecoveryError> {
+        open.check_owner().await?;
         let first = upload.remaining().start;
         let sent = self.upload_pieces(open, &mut upload, generation).await;
         // Keep what the store has confirmed. The next round starts with the rest.
@@ -73,6 +74,7 @@ impl Job {
             let path = self.remote.path(name);
             open.store.put_sealed(&path, &bytes).await?;
         }
+        open.check_owner().await?;
         Ok(finished)
     }
 
@@ -110,7 +112,11 @@ impl Job {
             generation = generation.max(built.generations.last().map(|it| it.generation));
             let (open, failed, path) = (Arc::clone(open), failed.clone(), self.remote.path(name));
             puts.push(tokio::spawn(async move {
-                let put = open.store.put(&path, built.bytes).await;
+                let mut put = open.store.put(&path, built.bytes).await;
+                // A directory may be unmounted and mounted again within one round, so check after each piece.
+                if put.is_ok() {
+                    put = open.check_owner().await;
+                }
                 if put.is_err() {
                     failed.cancel();
                 }

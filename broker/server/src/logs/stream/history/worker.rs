@@ -29,6 +29,9 @@ use crate::metrics::as_gauge;
 const LIST_EVERY: Duration = Duration::from_secs(24 * 3600);
 const LIST_RETRY: Duration = Duration::from_secs(60);
 
+/// How long after a take-over the first listing begins. It finds what the last leader had no time to delete.
+const LIST_FIRST_AFTER: Duration = Duration::from_secs(5);
+
 /// The most objects that a shard deletes between two rounds.
 const DELETES_AT_ONCE: usize = 64;
 
@@ -76,6 +79,7 @@ impl Streams {
         }
         let sum = |of: fn(&HistoryStatus) -> u64| as_gauge(statuses.iter().map(of).sum());
         let metrics = &self.metrics;
+        (metrics.history_local_bytes).set(sum(|it| it.local_bytes));
         (metrics.history_remote_bytes).set(sum(|it| it.remote_bytes));
         (metrics.history_waiting_bytes).set(sum(|it| it.waiting_bytes));
         (metrics.history_failing).set(sum(|it| it.last_error.is_some().into()));
@@ -199,12 +203,7 @@ impl Job {
         let (actor, remote) = (self.actor(), &self.remote);
         let open = remote.store.remote.writer()?;
         if worker.planner.is_none() {
-            let committed = match actor.history_record() {
-                Some(record) => Some((record, self.first_manifest(record).await?)),
-                None => None,
-            };
-            let limits = RoundLimits::default();
-            worker.planner = Some(Planner::new(actor.generation(), committed, limits));
+            worker.planner = Some(Box::pin(self.new_planner(pause)).await?);
             self.renew_stamp().await;
         }
         let planner = worker.planner.as_mut().ok_or("no planner")?;
@@ -265,6 +264,22 @@ impl Job {
         });
         // This fails only during shutdown.
         drop(renewing.await);
+    }
+
+    async fn new_planner(&self, pause: DeletionPause) -> Result<Planner, RecoveryError> {
+        let generation = self.actor().generation();
+        let planner = |committed| Planner::new(generation, committed, RoundLimits::default());
+        let Some(record) = self.actor().history_record() else {
+            return Ok(planner(None));
+        };
+        if pause.is_paused
+            && let Some(manifest) = self.remote.rebuild_manifest(record, generation).await?
+        {
+            let mut planner = planner(Some((record, Arc::new(manifest))));
+            planner.request_round();
+            return Ok(planner);
+        }
+        Ok(planner(Some((record, self.first_manifest(record).await?))))
     }
 
     /// The manifest on which this leader's first round builds.
@@ -376,8 +391,17 @@ impl Job {
             });
             end = end.min(by_log.max(by_record));
         }
-        if end <= released || self.log.is_held() {
+        // After a loss the store may lack the log's manifest, and then the last small piece must be uploaded again.
+        if end <= released || (self.pause().is_paused && !self.remote.has_manifest(record)) {
             return Ok(());
+        }
+        if self.log.is_held() {
+            // A disk can stay low for months, so a backup gives way only if it keeps much of the remaining space.
+            let space = &self.log.space;
+            if !space.is_low() || self.log.reader().bytes_below(end) < space.free() / 4 {
+                return Ok(());
+            }
+            self.remote.store.holds.release_all();
         }
         if actor.has_commits() {
             self.streams.record_keys(&self.served, end)?;
@@ -394,7 +418,7 @@ impl Job {
             return Ok(());
         }
         let now = Instant::now();
-        let list_at = *worker.list_at.get_or_insert(now + LIST_EVERY);
+        let list_at = *worker.list_at.get_or_insert(now + LIST_FIRST_AFTER);
         if list_at <= now && self.actor().history_record().is_some() {
             worker.list_at = Some(now + LIST_RETRY);
             worker.garbage.extend(Box::pin(self.find_orphans()).await?);

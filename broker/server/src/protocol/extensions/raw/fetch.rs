@@ -282,7 +282,9 @@ impl Fetch {
                     let from = Offset(ask.offset);
                     let result = match read_memory(&actor, ask, budget, self.view) {
                         Some(result) => result,
-                        None if actor.is_in_store(from) => reads.ready(index, &actor, budget),
+                        None if actor.is_in_store(from) => {
+                            reads.ready(index, &actor, budget, self.view)
+                        }
                         None => read(&actor, from, budget, self.view).await,
                     };
                     collected.take(result, ask, self.view);
@@ -316,9 +318,14 @@ impl StoreReads {
         index: usize,
         actor: &StreamActor,
         budget: Budget,
+        view: View,
     ) -> Result<ShardBatches, RawError> {
-        let result = self.results.get(&index).and_then(|result| result.get());
-        let found = result.cloned().transpose()?.filter(|found| {
+        let result = self.results.get(&index).map(|result| result.get());
+        // A read from a hanging store fails long after a Kafka fetch was answered, so later fetches report the failure.
+        if matches!(result, Some(None)) && view != View::Filtered && actor.is_store_failing() {
+            return Err(RawError::StorageError);
+        }
+        let found = result.flatten().cloned().transpose()?.filter(|found| {
             budget.one_at_least
                 || found.batches.iter().map(Bytes::len).sum::<usize>() <= budget.bytes
         });

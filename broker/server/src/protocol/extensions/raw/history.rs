@@ -170,16 +170,18 @@ async fn check(client: &Client, ask: &HistoryCheck) -> Result<HistoryChecked, Fa
     let troubled = shards
         .iter()
         .filter(|it| it.error.is_some() || !it.damaged.is_empty() || it.paused != 0);
+    let waiting_bytes: u64 = shards.iter().map(|it| it.waiting_bytes).sum();
     Ok(HistoryChecked {
         broker: client.shared.config.node_id.as_str().into(),
         shards: shards.len() as u64,
+        local_bytes: shards.iter().map(|it| it.local_bytes).sum(),
         remote_bytes: shards.iter().map(|it| it.remote_bytes).sum(),
-        waiting_bytes: shards.iter().map(|it| it.waiting_bytes).sum(),
+        waiting_bytes,
         free_bytes: local.journal.space().available,
         troubled: list(troubled.take(LISTED_MAX).cloned())?,
         unknown: list(unknown.into_iter().map(Text::from))?,
         fault,
-        seconds_left: local.remote.seconds_left(),
+        seconds_left: local.remote.seconds_left().filter(|_| waiting_bytes > 0),
     })
 }
 
