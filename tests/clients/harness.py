@@ -69,6 +69,13 @@ class Dev:
             self.move(shard, others[shard["shard"] % len(others)])
         return not led
 
+    def is_led_by(self, name, broker):
+        """Returns whether the broker leads all shards, and else asks for a move."""
+        elsewhere = [it for it in self.shards() if it["stream"].endswith(f"/{name}") and it["leader"] != broker]
+        for shard in elsewhere:
+            self.move(shard, broker)
+        return not elsewhere
+
     def move(self, shard, to):
         """Returns whether the move was accepted. A shard may be moving already, or be deleted."""
         cache = ["--cache"] if shard["kind"] == "cache" else []

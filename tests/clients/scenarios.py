@@ -186,6 +186,8 @@ def killing_the_leader_loses_and_repeats_nothing(cluster, commands):
     stream, jobs = cluster.stream("--shards", 1), {language: cluster.stream() for language in commands}
     name = eventually(lambda: json.loads(cluster.felixctl("shard", "info", stream))["leader"])
     (leader,) = (node for node in cluster.ready["nodes"] if node["name"] == name)
+    cache = cluster.cache("--shards", 1)
+    eventually(lambda: cluster.is_led_by(cache, name))
     settings = {"BROKERS": leader["address"], "AUTH_TENANT": "dev", "AUTH_TOKEN": cluster.ready["token"]}
     settings |= {"CA_FILE": cluster.ready["ca_file"]}
     environment = cluster.environment | {f"FELIX_{name}": value for name, value in settings.items()}
@@ -198,6 +200,12 @@ def killing_the_leader_loses_and_repeats_nothing(cluster, commands):
             client("producer", name=stream)
             client("subscribe", name=stream)
             client("publish", name=stream, key=language, values=" ".join(numbers(0, 100)))
+        # The tests of the Rust client cover its counters and records.
+        packages = {language: clients[language] for language in ("python", "node")}
+        for language, client in packages.items():
+            for key in ("kept", "deleted"):
+                client("add_timed", name=cache, key=f"{language}-{key}", ttl=3600)
+            assert client("delete_counter", name=cache, key=f"{language}-deleted") == "1"
         for language, client in clients.items():
             client.send("publish", name=stream, key=language, values=" ".join(numbers(100, 1500)))
         os.kill(leader["pid"], signal.SIGKILL)
@@ -208,6 +216,13 @@ def killing_the_leader_loses_and_repeats_nothing(cluster, commands):
             events = client("read", count=1600 * len(clients))["events"]
             for language in clients:
                 assert [value for value, key, _ in events if key == language] == numbers(0, 1600)
+        for language, client in packages.items():
+            value, seconds_left = client("add_timed", name=cache, key=f"{language}-kept", ttl=7200)
+            assert value == "2" and 0 < seconds_left <= 3600, (value, seconds_left)
+            assert client("counters", name=cache, key=language) == [f"{language}-kept"]
+            client("publish_own", name=stream)
+            for reader in clients.values():
+                assert reader("read", count=4)["events"] == [["own", "a", "aa"], ["own", "b", "bb"]] * 2
         for language, worker in workers.items():
             with Driver(commands[language], cluster.environment) as publisher:
                 publisher("producer", name=jobs[language])

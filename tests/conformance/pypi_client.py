@@ -13,8 +13,11 @@ from __future__ import annotations
 
 import asyncio
 import base64
+import dataclasses
 import faulthandler
 import json
+import os
+import signal
 import sys
 import threading
 import time
@@ -26,6 +29,7 @@ import felix
 import commits
 import groups
 import tokens
+from browsers import cluster
 from node import Node, start, start_separately
 
 TENANT, NAMESPACE = "dev", "default"
@@ -325,6 +329,22 @@ def keys_choose_the_shards_that_the_protocol_says(node: Node) -> None:
         found = {event.payload: shard for shard, event in sharded(reader, len(keys) + 1)}
         assert found.pop(b"no key") == 0
         assert found == {b"<" + key: hashed_shard(key, 4) for key in keys}
+
+
+def records_without_a_key_are_spread_before_and_after_a_failover(node: cluster.Cluster) -> None:
+    stream, victim = node.create_stream(name="spread", shards=3, spread_keyless=True, **node.copies()), node.nodes[-1]
+    node.move_leaders(stream, [victim])
+    entry = dataclasses.replace(node, brokers=[node.nodes[0]["address"]])
+    for payload in (b"before", b"after"):
+        if payload == b"after":
+            os.kill(victim["pid"], signal.SIGKILL)
+            until(lambda: all(one["leader"] != victim["name"] for one in node.shards(stream)) or None)
+        with client_of(entry) as client:
+            for _ in range(9):
+                client.publish(TENANT, NAMESPACE, stream, payload)
+    with client_of(entry) as client, client.subscribe_sharded(TENANT, NAMESPACE, stream, start="earliest") as reader:
+        found = {(shard, event.payload) for shard, event in sharded(reader, 18)}
+    assert found == {(shard, payload) for shard in range(3) for payload in (b"before", b"after")}
 
 
 @check
@@ -842,6 +862,9 @@ def main() -> int:
         outcomes.append(run(CHECKS + groups.CHECKS + commits.CHECKS + tokens.CHECKS, node))
     with start(quota="dev:0:20") as node:
         outcomes.append(run([a_tenant_over_its_rate_is_overloaded_and_told_when_to_come_back], node))
+    if "--ours" not in sys.argv:
+        with cluster.start(3, {}) as brokers:
+            outcomes.append(run([records_without_a_key_are_spread_before_and_after_a_failover], brokers))
     print("\na control plane and a broker as two processes", flush=True)
     with start_separately() as node:
         outcomes.append(run(SEPARATE, node))

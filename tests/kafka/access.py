@@ -12,6 +12,7 @@ import json
 import os
 import signal
 import struct
+from concurrent.futures import ThreadPoolExecutor
 
 import cluster
 import harness
@@ -33,12 +34,14 @@ from confluent_kafka.admin import (
     UserScramCredentialDeletion,
     UserScramCredentialUpsertion,
 )
+from dev import is_running
 from harness import check
 from protocol import Member, Partition, Reader
-from robot import Wire, array, text
+from robot import JOIN_GROUP, Wire, array, blob, text
 
 PASSWORD = "correct-horse"
 TOPIC_REFUSED, GROUP_REFUSED, CLUSTER_REFUSED, INVALID_REQUEST, LOGIN_FAILED = 29, 30, 31, 42, 58
+REBALANCING = 27
 DESCRIBE_CLIENT_QUOTAS, CONSUMER_GROUP_HEARTBEAT, CONSUMER_GROUP_DESCRIBE = 48, 68, 69
 RECORD = protocol.batch([(1, b"payload")])
 
@@ -144,6 +147,24 @@ class PatternMember:
 
     def reaches(self, wire: Wire, topics: int) -> None:
         until(lambda: self.beat(wire) == 0 and self.held[0] - 1 == topics)
+
+
+class ClassicMember(Member):
+    """A classic member that reads one topic, in a group whose coordinator assigns the partitions."""
+
+    def reaches(self, wire: Wire, topic: str, partitions: int) -> None:
+        protocols = array(text("range") + blob(b"\0\0" + array(text(topic)) + blob(b"")))
+
+        def has_them() -> bool:
+            head = text(self.group) + struct.pack(">ii", 60_000, 60_000) + text(self.id) + text("consumer")
+            reader = Reader(wire.ask(JOIN_GROUP, 3, head + protocols)).skip(4)
+            joined = reader.fields(error="h", generation="i", protocol="text", leader="text", id="text")
+            if joined["error"]:
+                return False
+            self.generation, self.id = joined["generation"], joined["id"]
+            return self.sync(wire, b"")["assignment"][6:].startswith(text(topic) + struct.pack(">i", partitions))
+
+        until(has_them)
 
 
 @check
@@ -321,7 +342,7 @@ def a_pattern_follows_topics_and_the_members_rights(nodes) -> None:
 
 
 @check
-def users_acls_and_patterns_outlive_a_broker(nodes) -> None:
+def users_acls_quotas_and_groups_outlive_a_broker(nodes) -> None:
     address, groups = max(cluster.new_groups(nodes[0]).items(), key=lambda item: len(item[1]))
     victim, survivor, _ = sorted(nodes, key=lambda node: node.kafka_bootstrap != address)
     admin, prefix = Admin(survivor), fresh("events")
@@ -329,10 +350,22 @@ def users_acls_and_patterns_outlive_a_broker(nodes) -> None:
     rights = [("ALL", "TOPIC", f"{prefix}*"), ("READ", "GROUP", groups[0]), ("READ", "GROUP", groups[1])]
     user, member = admin.new_user(*rights), PatternMember(groups[0], f"{prefix}.*")
     assert admin.set_password(user, bits=512) == 0
-    with logged_in(survivor, user) as wire:
+    survivor.request("PUT", f"/v1/tenants/dev/quotas/principals/sa:{user}", {"publish_bytes_per_second": 2**20})
+    classic, own = ClassicMember(groups[0]), survivor.create_stream(name=fresh("classic"), replication_factor=2)
+    with logged_in(survivor, user) as wire, Wire(survivor) as trusted:
         member.reaches(wire, 1)
+        classic.reaches(trusted, own, 1)
         os.kill(victim.pid, signal.SIGKILL)
         member.reaches(wire, 1)
+        # A classic member's topics are looked up only after a change, which the new coordinator must notice.
+        classic.reaches(trusted, own, 1)
+        assert classic.heartbeat(trusted) == {"error": 0}
+        assert Partition(trusted, own).grow(2)["error"] == 0
+        until(lambda: classic.heartbeat(trusted) == {"error": REBALANCING})
+        classic.reaches(trusted, own, 2)
+        assert classic.leave(trusted) == {"error": 0}
+        quotas = trusted.ask(DESCRIBE_CLIENT_QUOTAS, 0, array(text("user") + b"\0" + text(user)) + b"\1")
+        assert quotas.endswith(text("producer_byte_rate") + struct.pack(">d", 2**20))
         survivor.create_stream(name=f"{prefix}-2", replication_factor=2)
         member.reaches(wire, 2)
         assert Partition(wire, topic).commit(Member(groups[2]), 0) == {"error": GROUP_REFUSED}
@@ -344,7 +377,34 @@ def users_acls_and_patterns_outlive_a_broker(nodes) -> None:
         consumer.subscribe([f"^{prefix}-1.*"])
         assert until(lambda: consumer.poll(0.1)).value() == b"after"
         consumer.commit(asynchronous=False)
-    assert len(admin.describe_acls(of_user(user)).result(60)) == len(rights)
+    assert sorted(admin.remove(of_user(user))) == sorted(acl(user, *right) for right in rights)
+    denial = acl(user, "READ", "TOPIC", topic, permission_type=AclPermissionType.DENY)
+    assert admin.allow(acl(user, "READ", "TOPIC", topic), denial) == [0, INVALID_REQUEST]
+    assert admin.set_password(user, "another") == 0
+    with Wire(survivor) as wire:
+        assert scram.Login(user, "another").run(wire)[0] == 0
+        assert Partition(wire, topic).produce(RECORD)["error"] == TOPIC_REFUSED
+
+
+@check
+def many_wrong_passwords_are_turned_away_and_the_right_one_still_works(nodes) -> None:
+    node = next(node for node in nodes if is_running(node.pid))
+    user = Admin(node).new_user()
+
+    def error_for(password: str) -> int | None:
+        """`None` if the listener closes the connection without an answer."""
+        with Wire(node) as wire:
+            login = scram.Login(user, password)
+            final = login.final(login.begin(wire))
+            with contextlib.suppress(EOFError, ConnectionResetError):
+                return scram.send(wire, final)[0]
+        return None
+
+    errors = []
+    with ThreadPoolExecutor(64) as pool:
+        until(lambda: errors.extend(pool.map(error_for, ["wrong"] * 64)) or None in errors)
+    assert set(errors) == {LOGIN_FAILED, None} and errors.count(LOGIN_FAILED) > 150
+    assert error_for(PASSWORD) == 0
 
 
 if __name__ == "__main__":

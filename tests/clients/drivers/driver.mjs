@@ -28,6 +28,11 @@ const commands = {
     const publish = (value) => (producer ? producer.publish(value, { key }) : client.publish(name, value, options));
     return Promise.all(values.split(" ").map(publish));
   },
+  async publish_own({ name }) {
+    const records = ["a", "b"].map((key) => ({ payload: "own", key, headers: { trace: key + key } }));
+    const first = await producer.publishBatch(records);
+    await client.publishBatch(name, records, { atOffset: first + 2n });
+  },
   subscribe({ name, position }) {
     subscription = client.subscribe(name, { from: "earliest", position });
     return subscription.started();
@@ -47,6 +52,16 @@ const commands = {
     return [outcome.applied, outcome.version];
   },
   add: ({ name, key, delta }) => client.counter(name).add(key, BigInt(delta)),
+  async add_timed({ name, key, ttl }) {
+    const added = await client.counter(name).addTimed(key, 1, { ttlMs: ttl * 1000, once: `${key} ${ttl}` });
+    return [added.value, added.expiresInMs / 1000];
+  },
+  async counters({ name, key }) {
+    const keys = [];
+    for await (const row of client.counter(name).list(key)) keys.push(row.key);
+    return keys;
+  },
+  delete_counter: ({ name, key }) => client.counter(name).delete(key),
   watch({ name, key }) {
     watch = client.cache(name).watch({ prefix: key });
     return watch.started();

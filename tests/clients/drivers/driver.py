@@ -38,6 +38,11 @@ class Driver:
         receipts = [send(value, key=key) for value in values.split(" ")]
         return [str(receipt.result()) for receipt in receipts]
 
+    def publish_own(self, name):
+        records = [felix.Record("own", key, {"trace": key * 2}) for key in "ab"]
+        first = self.idempotent.publish_batch(records)
+        self.client.publish_batch(name, records, at_offset=first + 2)
+
     def subscribe(self, name, position=None):
         self.subscription = self.client.subscribe(name, start="earliest", position=position)
 
@@ -60,6 +65,16 @@ class Driver:
 
     def add(self, name, key, delta):
         return str(self.client.counter(name).add(key, int(delta)))
+
+    def add_timed(self, name, key, ttl):
+        added = self.client.counter(name).add_timed(key, ttl=int(ttl), once=f"{key} {ttl}")
+        return [str(added.value), added.expires_in]
+
+    def counters(self, name, key):
+        return list(self.client.counter(name).page(key)[0])
+
+    def delete_counter(self, name, key):
+        return str(self.client.counter(name).delete(key))
 
     def watch(self, name, key):
         self.changes = self.client.cache(name).watch(prefix=key)

@@ -1,4 +1,4 @@
-"""A page edits a replicated stream and sends in-memory cursors, while the broker of the cursors stops."""
+"""Checks what a page sees while a broker stops."""
 
 from __future__ import annotations
 
@@ -8,9 +8,9 @@ import signal
 import time
 from collections.abc import Iterator
 
-from browser import Browser
+from browser import Browser, b64
 
-from .front import World, check, offsets, publish, world
+from .front import World, check, offsets, publish, wait_until, world
 
 WRITES_PER_RESOURCE = 128
 
@@ -69,3 +69,33 @@ def no_edit_fails_while_the_broker_of_the_cursors_is_stopped_or_killed(_: World)
             browser.say("subscribe", stream="edits", **{"from": written[0]})
             assert offsets(browser.events(len(written))) == written
             print(f"        {stop.name}: the slowest of {len(written)} edits took {slowest * 1e3:.0f} ms", flush=True)
+
+
+@check
+def counters_and_spreading_outlive_their_leader(_: World) -> None:
+    with world(nodes=3, moves=False) as own:
+        board = own.board(but=("edits", "cursors", "news", "limited", "presence", "brief", "readonly"))
+        victim = own.node.nodes[-1]
+        own.node.create_stream(name=f"board-{board}-edits", shards=3, spread_keyless=True, **own.node.copies())
+        own.node.move_leaders(f"board-{board}-", [victim])
+        with own.join(board, features=("counters",)) as browser:
+            for key in "ab":
+                browser.say("counter_add", counter="votes", key=key, delta=1, ttl_ms=600_000, id=1)
+                browser.expect("counter", id=1, value=1)
+            browser.say("counter_delete", counter="votes", key="b", id=2)
+            browser.expect("counter_deleted", id=2, value=1)
+            for number in range(9):
+                publish(browser, b"before", number)
+            os.kill(victim["pid"], signal.SIGKILL)
+            assert wait_until(lambda: sum(it["leader"] == victim["name"] for it in own.node.shards("board-")), 0) == 0
+            browser.say("counter_list", counter="votes", id=3)
+            browser.expect("counters", id=3, counters=[{"key": "a", "value": 1}])
+            browser.say("counter_add", counter="votes", key="a", delta=1, ttl_ms=3_600_000, id=4)
+            assert 0 < browser.expect("counter", id=4, value=2)["expires_in_ms"] <= 600_000
+            for number in range(9):
+                publish(browser, b"after", number)
+        for shard in range(3):
+            with own.join(board, features=("shards",)) as browser:
+                browser.say("subscribe", stream="edits", shard=shard, **{"from": 0})
+                for payload in (b"before", b"after"):
+                    browser.expect("event", payload=b64(payload))

@@ -37,6 +37,7 @@ pub struct Broker {
     pub address: String,
     /// Its data directory.
     pub data_dir: PathBuf,
+    admin_url: String,
     /// `None` while it is down.
     pid: Option<i32>,
     command: Vec<String>,
@@ -114,6 +115,12 @@ impl Drop for Cluster {
 }
 
 impl Broker {
+    /// Gets a JSON document from the admin listener.
+    pub async fn admin(&self, path: &str) -> Outcome<serde_json::Value> {
+        let request = crate::outside::http().get(format!("{}/{path}", self.admin_url));
+        Ok(request.send().await?.json().await?)
+    }
+
     /// Sends a signal to the process.
     pub fn signal(&self, signal: Signal) -> Outcome {
         Ok(kill_process(

@@ -5,6 +5,7 @@ use std::time::Duration;
 use felix_client::{Counter, ListOptions};
 use felix_e2e::Home;
 use felix_e2e::cluster::{Cluster, Outcome, until};
+use serde_json::Value;
 
 #[tokio::test]
 async fn every_broker_lists_and_deletes_counters_and_deletions_outlive_a_broker() -> Outcome {
@@ -56,6 +57,9 @@ async fn counters_keep_their_expiry_across_a_failover() -> Outcome {
         txn.add_with_ttl("c", &format!("txn-{key}"), 1, brief)?;
     }
     txn.commit().await?;
+    // The rate limiter of the guide.
+    let limiter = "counter add c rate-ann --ttl 1h";
+    assert_eq!(cluster.run(limiter).await?.trim(), "1");
 
     cluster
         .brokers
@@ -65,7 +69,8 @@ async fn counters_keep_their_expiry_across_a_failover() -> Outcome {
         .await?;
 
     let counter = cluster.client(1).await?.counter("c")?;
-    let kept: Vec<_> = keys.iter().map(|key| (key.clone(), 1)).collect();
+    let mut kept: Vec<_> = keys.iter().map(|key| (key.clone(), 1)).collect();
+    kept.push(("rate-ann".into(), 1));
     until(async || match list(&counter).await? {
         left if left == kept => Ok(()),
         left => Err(format!("{left:?} are left").into()),
@@ -83,12 +88,13 @@ async fn counters_keep_their_expiry_across_a_failover() -> Outcome {
         assert!(again.await?.repeated);
         assert_eq!(counter.add(&short, 1).await?, 1);
     }
+    assert_eq!(cluster.run(limiter).await?.trim(), "2");
     Ok(())
 }
 
 #[tokio::test]
-async fn the_quota_refuses_only_new_counters_until_one_is_gone() -> Outcome {
-    let cluster = Cluster::start(Home::new(env!("CARGO_BIN_EXE_felix-e2e"))?).await?;
+async fn the_quota_refuses_only_new_counters_until_one_is_gone_also_after_a_failover() -> Outcome {
+    let mut cluster = Cluster::start(Home::new(env!("CARGO_BIN_EXE_felix-e2e"))?).await?;
     cluster.run("quota set --counters 2").await?;
     // A broker that knows the cache knows the quota too.
     cluster.run("cache create c").await?;
@@ -96,6 +102,16 @@ async fn the_quota_refuses_only_new_counters_until_one_is_gone() -> Outcome {
     let counter = client.counter("c")?;
     counter.add_once("a", 1, "a").await?;
     counter.add_once("b", 1, "b").await?;
+
+    let leader = until(async || broker_with_two_counters(&cluster, None).await).await?;
+    cluster.brokers[leader].kill().await?;
+    let client = cluster.client((leader + 1) % 3).await?;
+    let counter = client.counter("c")?;
+    until(async || {
+        counter.get("a").await?;
+        broker_with_two_counters(&cluster, Some(leader)).await
+    })
+    .await?;
 
     let txn = client.transactions().begin();
     txn.add("c", "refused", 1)?;
@@ -114,6 +130,24 @@ async fn the_quota_refuses_only_new_counters_until_one_is_gone() -> Outcome {
     counter.add("new", 1).await?;
     assert_eq!(list(&counter).await?, [("a".into(), 2), ("new".into(), 1)]);
     Ok(())
+}
+
+/// The live broker that counts two counters towards the quota.
+async fn broker_with_two_counters(cluster: &Cluster, dead: Option<usize>) -> Outcome<usize> {
+    let brokers = cluster.brokers.iter().enumerate();
+    for (index, broker) in brokers.filter(|(index, _)| Some(*index) != dead) {
+        let usage = broker.admin("quotas").await?;
+        let tenants = usage.get("tenants").and_then(Value::as_array);
+        let counted = |tenant: &Value| tenant.get("counters").and_then(Value::as_u64);
+        if tenants
+            .into_iter()
+            .flatten()
+            .any(|it| counted(it) == Some(2))
+        {
+            return Ok(index);
+        }
+    }
+    Err("no broker counts two counters".into())
 }
 
 /// All counters, in pages of five.

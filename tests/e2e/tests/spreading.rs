@@ -6,6 +6,7 @@ use std::time::{Duration, SystemTime};
 use felix_client::{Claim, Client, Group, GroupRecord, PollOptions};
 use felix_e2e::Home;
 use felix_e2e::cluster::{Cluster, Outcome, until};
+use serde_json::json;
 
 /// Starts a cluster with the stream `jobs`, of three shards. The client enters at a broker that does not lead shard 0. Also returns the
 /// broker that does.
@@ -82,11 +83,23 @@ async fn records_without_a_key_use_every_shard_once_the_stream_spreads_them() ->
     let after = lengths(&client, 69).await?;
     assert_eq!(after.iter().sum::<usize>(), 69);
     assert!(after.iter().all(|it| *it > 15), "{after:?}");
+
+    let txn = client.transactions().begin();
+    for _ in 0..60 {
+        txn.publish("jobs", "transactional")?;
+    }
+    txn.commit().await?;
+    let last = lengths(&client, 129).await?;
+    assert!(
+        last.iter().zip(&after).all(|(it, was)| it > was),
+        "{last:?}"
+    );
     Ok(())
 }
 
 #[tokio::test]
-async fn one_busy_shard_uses_the_whole_limit_and_a_failover_adds_nothing_to_it() -> Outcome {
+async fn one_busy_shard_uses_the_whole_limit_and_neither_a_new_shard_nor_a_failover_adds_to_it()
+-> Outcome {
     let (mut cluster, client, leader) = start().await?;
     let limited = [("running", "--max-running 9"), ("rate", "--rate 9/1h")];
     for shard in 0..3 {
@@ -110,11 +123,30 @@ async fn one_busy_shard_uses_the_whole_limit_and_a_failover_adds_nothing_to_it()
         groups.push((group, jobs));
     }
 
+    let path = "/v1/tenants/dev/namespaces/default/streams/jobs";
+    let (node, growth) = (&cluster.node, json!({"grow_shards_to": 4}));
+    let token = &node.ready().controlplane_token;
+    node.controlplane(token, reqwest::Method::PATCH, path, Some(&growth))
+        .await?;
+    let client = until(async || {
+        let client = cluster.client((leader + 1) % 3).await?;
+        let publisher = client.publisher("jobs")?.shard(3);
+        publisher.publish_batch(["job"; 30]).await?;
+        Ok(client)
+    })
+    .await?;
+    for (name, _) in limited {
+        let group = client.group("jobs", name)?;
+        let more = until(async || claim(&group, 3).await).await?;
+        assert!(more.is_empty(), "{name} on the new shard");
+    }
+
     cluster.brokers[leader].kill().await?;
-    for (group, _) in &groups {
-        for shard in [0, 2, 1] {
-            let more = until(async || claim(group, shard).await).await?;
-            assert!(more.is_empty(), "{} on shard {shard}", group.name());
+    for (name, _) in limited {
+        let group = client.group("jobs", name)?;
+        for shard in [0, 2, 1, 3] {
+            let more = until(async || claim(&group, shard).await).await?;
+            assert!(more.is_empty(), "{name} on shard {shard}");
         }
     }
 
@@ -127,11 +159,11 @@ async fn one_busy_shard_uses_the_whole_limit_and_a_failover_adds_nothing_to_it()
         })
         .collect();
     until(async || Ok(group.ack(1, &claims, None).await?)).await?;
-    let mut started = 0;
+    let (group, mut started) = (client.group("jobs", "running")?, 0);
     until(async || {
-        started += claim(group, 2).await?.len();
+        started += claim(&group, 3).await?.len();
         match started < 9 {
-            true => Err(format!("only {started} jobs have started on the other shard").into()),
+            true => Err(format!("only {started} jobs have started on the new shard").into()),
             false => Ok(()),
         }
     })

@@ -62,6 +62,35 @@ fn a_stream_cannot_spread_records_without_a_key_before_finalize() {
 }
 
 #[test]
+fn a_stream_remembers_the_first_shard_that_was_added_after_finalize() {
+    let mut world = old_cluster(3);
+    let id = StreamId::new("t", "ns", "jobs").unwrap();
+    let create = Command::CreateResources {
+        tenant_id: id.tenant.clone(),
+        namespace: id.namespace.clone(),
+        streams: vec![StreamSpec::new(id.stream.clone())],
+        caches: vec![],
+    };
+    world.run(&create).unwrap();
+    let grow = |world: &mut World, shards| {
+        let patch = StreamPatch {
+            grow_shards_to: Some(shards),
+            ..StreamPatch::default()
+        };
+        let id = id.clone();
+        let update = Command::UpdateStream(id.tenant, id.namespace, id.stream, patch);
+        world.run(&update).unwrap();
+        world.0.stream("t", "ns", "jobs").unwrap().first_added_shard
+    };
+    assert_eq!(grow(&mut world, 2), None);
+    (1..=3).for_each(|n| world.register(broker(n)).unwrap());
+    finalize(&mut world);
+    assert_eq!(grow(&mut world, 2), None);
+    assert_eq!(grow(&mut world, 3), Some(2));
+    assert_eq!(grow(&mut world, 5), Some(2));
+}
+
+#[test]
 fn finalize_spreads_transactions_over_the_brokers_that_outlived_the_founder() {
     let mut world = old_cluster(4);
     world.set_mode(1, BrokerMode::Removed).unwrap();
