@@ -136,7 +136,8 @@ pub struct StreamSet {
     /// state
     #[arg(long)]
     pub retention_covers_commits: bool,
-    /// Spread records without a key over all shards; otherwise they stay in order on shard 0
+    /// Spread records without a key over all shards; otherwise they stay in order on shard 0. A delayed job whose
+    /// id is used again after this changes may be scheduled twice
     #[arg(long, num_args = 0..=1, default_missing_value = "true", value_name = "BOOL")]
     pub spread_keyless: Option<bool>,
     /// Copies of each shard; new copies are built while the stream stays in use

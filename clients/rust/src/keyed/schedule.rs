@@ -130,7 +130,8 @@ impl Schedule {
     }
 
     /// Schedules a record under this name. If the name is already scheduled, changes nothing and returns the existing
-    /// record.
+    /// record. Only the record's shard knows the name, so a repeat may be scheduled again if its key, the stream's
+    /// shard count or `spread_keyless` has changed.
     pub async fn add_named(
         &self,
         id: &str,
