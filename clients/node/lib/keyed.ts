@@ -203,7 +203,10 @@ export class Schedule {
     this.#stream = stream;
   }
 
-  /** Publishes a record at a time. If `id` already waits, nothing changes. */
+  /**
+   * Publishes a record at a time. If `id` already waits, nothing changes. A repeat may be scheduled again if its key,
+   * the stream's shard count or `spread_keyless` has changed.
+   */
   add(at: Date, payload: Payload, options: RecordOptions & { readonly id?: string } = {}): Promise<Scheduled> {
     return this.#call("add", { at: seconds(at), id: options.id, payload }, options);
   }

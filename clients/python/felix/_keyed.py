@@ -140,7 +140,10 @@ class _Schedule(_Named):
         key: Data | None = None,
         headers: Headers | None = None,
     ) -> Scheduled:
-        """Publishes a record at a time, or after some seconds. If `id` already waits, nothing changes."""
+        """Publishes a record at a time, or after some seconds. If `id` already waits, nothing changes.
+
+        A repeat may be scheduled again if its key, the stream's shard count or `spread_keyless` has changed.
+        """
         at = _timestamp(when)
         args = {"stream": self.name, "at": at, "id": id, "payload": payload, "key": key, "headers": pairs(headers)}
         return self._handle.call("schedule.add", args, lambda it: Scheduled(**it))
