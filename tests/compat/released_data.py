@@ -32,7 +32,7 @@ SINGLE_NODE, CLUSTER = RELEASES[:2]
 # The programs of the second release made this backup of the first one's data.
 BACKUP = CLUSTER.folder / "backup.tar.gz"
 # These two hold the logs and the ledger of the second release's data.tar.gz, packed in that release's formats. Its
-# programs wrote the contents, but did not pack them.
+# programs wrote the contents, but did not pack them. The files, tar headers and manifest follow its writers' source.
 CLUSTER_BACKUP, LEDGER_BACKUP = CLUSTER.folder / "cluster-backup.tar.gz", CLUSTER.folder / "ledger-backup.gz"
 # The row that each command prints about the stream `jobs`.
 WORK_QUEUE = {

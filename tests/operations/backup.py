@@ -10,6 +10,7 @@ import itertools
 import json
 import os
 import random
+import shutil
 import subprocess
 import threading
 import time
@@ -102,7 +103,7 @@ def fill(host):
         "cache create config --shards 2",
         "cache put config theme dark",
         "counter add config visits 41",
-        "counter add config window --ttl 1h",
+        "counter add config window --ttl 24h",
         "commit orders order-7 paid --put status=paid",
         "group create jobs workers --at earliest",
     ):
@@ -118,8 +119,8 @@ def check(host, acknowledged):
     assert set(acknowledged) <= set(restored) and len(set(restored)) == len(restored)
     assert host.run("felixctl cache get config theme").strip() == "dark"
     assert host.run("felixctl counter add config visits 1").strip() == "42"
-    window = json.loads(host.run("felixctl counter add config window --ttl 9h --json"))
-    assert window["value"] == 2 and window["expires_in_ms"] <= 3_600_000, window
+    window = json.loads(host.run("felixctl counter add config window --ttl 48h --json"))
+    assert window["value"] == 2 and window["expires_in_ms"] <= 24 * 3_600_000, window
     assert host.run("felixctl state get orders order-7 status").strip() == "paid"
     polled = host.run("felixctl group poll jobs workers --max 9 --wait 60s --ack --json")
     assert [json.loads(line)["value"] for line in polled.splitlines()] == ["c", "d"], polled
@@ -223,8 +224,38 @@ def record(number):
     return f"{number} {random.Random(number).randbytes(50_000).hex()}"
 
 
-def has_left_the_disks(host):
-    return all(shard["local_start"] > 0 for shard in host.items("felixctl history status events"))
+def say(text):
+    print(time.strftime("%H:%M:%S"), text, flush=True)
+
+
+def run_long(host, line, stdin=""):
+    """Runs a command that may take hours, and shows its progress."""
+    done = subprocess.run(host.command(line), env=host.environment, input=stdin, stdout=subprocess.PIPE, text=True)
+    assert done.returncode == 0, f"{host.name}# {line}"
+
+
+def await_uploads(host):
+    """Waits until every shard has uploaded all its records, and dropped some from its disk. Fails if that stalls."""
+
+    def waiting():
+        shards = host.items("felixctl history status events --timeout 120s")
+        return sum(shard["waiting_bytes"] + (shard["local_start"] == 0) for shard in shards)
+
+    while left := waiting():
+        say(f"{left / 1e6:.0f} MB wait for upload")
+        until("the uploads to go on", lambda: waiting() != left)
+
+
+def read_numbers(host):
+    """Yields the number of each intact record of the history."""
+    command = host.command("felixctl read events --timeout 120s")
+    with subprocess.Popen(command, env=host.environment, stdout=subprocess.PIPE, text=True) as read:
+        for count, line in enumerate(read.stdout, 1):
+            if line == record(number := int(line.split()[0])) + "\n":
+                yield number
+            if count % 1000 == 0:
+                say(f"read {count // 10} MB")
+    assert read.returncode == 0
 
 
 def test_long_disaster_restores_everything_in_shares_from_a_faulty_store(network):
@@ -234,59 +265,81 @@ def test_long_disaster_restores_everything_in_shares_from_a_faulty_store(network
     for name in ("history.keys", "backup.key"):
         (network.scratch / name).write_text(os.urandom(32).hex())
     key, backups = f"--key-file {network.scratch}/backup.key", f"s3://{BUCKET}/backups"
+    faults = ("refuse", "throttle", "lose", "break")
     with faulty_store(network.scratch, GATEWAY) as store:
         for name in ("one", "two", "three", "four", "five"):
             history_keys = {"FELIX_HISTORY_KEY_FILE": f"{network.scratch}/history.keys"}
             network.add(name).environment |= store.environment | history_keys
+        say("starting three hosts")
         one, *_ = old = network.cluster("one", "two", "three")
         fill(one)
         for line in (
             f"history set s3://{BUCKET}/history",
             "stream create events --shards 3 --history --local-retention 1s",
             "schedule add orders yearly report --cron @yearly",
-            "service-account create billing",
+            f"service-account create billing --role role:viewer --out {network.scratch}/billing.key",
         ):
             one.run(f"felixctl {line}")
         for batch in batches:
             lines = (json.dumps({"key": str(it), "value": record(it)}) for it in batch)
-            one.run("felixctl pub events --idempotent --ndjson --timeout 120s", "\n".join(lines))
-        until("the history", lambda: has_left_the_disks(one))
+            run_long(one, "felixctl pub events --idempotent --ndjson --timeout 600s", "\n".join(lines))
+            say(f"published {batch.stop // 10} MB")
+        await_uploads(one)
         schedules = one.items("felixctl schedule ls orders")
 
-        with load(one) as acknowledged, ThreadPoolExecutor() as pool, store.failing("refuse", "throttle", "lose", "break", share=0.1):
-            before, puts = list(acknowledged), lambda: sum("/backups/" in it.path and it.method == "PUT" for it in store.requests)
-            backup = pool.submit(one.run, f"felixctl cluster backup {backups} {key} --keep 1")
-            until("the first parts", lambda: backup.done() or puts() > 5)
-            with store.failing("throttle"):
-                refused = puts()
-                until("many refusals", lambda: backup.done() or puts() > refused + 20)
+        def puts():
+            return sum("/backups/" in it.path and it.method == "PUT" for it in store.requests)
+
+        take = f"felixctl cluster backup {backups} {key} --keep 1"
+        say("killing a backup")
+        with subprocess.Popen(one.command(take), env=one.environment) as killed:
+            until("the first parts", lambda: killed.poll() is not None or puts() > 5)
+            killed.kill()
+        assert [it["state"] for it in one.items(f"felixctl backup ls {backups}")] == ["unfinished"]
+
+        say("taking a backup under load, while the store fails")
+        with ThreadPoolExecutor() as pool, store.failing(*faults, share=0.1):
+            with load(one) as acknowledged:
+                before, earlier = list(acknowledged), puts()
+                backup = pool.submit(run_long, one, take)
+                until("the first parts", lambda: backup.done() or puts() > earlier + 5)
+                with store.failing("throttle"):
+                    refused = puts()
+                    until("many refusals", lambda: backup.done() or puts() > refused + 20)
             backup.result()
         assert not any("uploads" in request.path for request in store.requests)
         [listed] = one.items(f"felixctl backup ls {backups}")
+        assert listed["key"] and listed["bytes"] > len(numbers) * 100_000
+        say(f"destroying the three disks; the backup has {listed['bytes'] / 1e6:.0f} MB")
         for host in old:
             host.lose()
+        for host in old:
+            shutil.rmtree(host.dir)
 
         four, five = network.hosts["four"], network.hosts["five"]
         restore = f"felixctl cluster restore {listed['location']}"
         four.refused(restore, 1, "wrong_key")
         four.refused(f"{restore} {key}", 2, "--history-store")
         four.refused(f"{restore} {key} --history-store s3://{BUCKET}/history", 7, "not empty")
-        with store.failing("refuse", "throttle", "lose", "break", share=0.1):
+        restored_at = len(store.requests)
+        with store.failing(*faults, share=0.1):
             for host, share in ((five, "2/2"), (four, "1/2")):
-                host.run(f"{restore} {key} --history-store s3://{BUCKET}/restored --share {share}")
+                say(f"restoring share {share}, while the store fails")
+                run_long(host, f"{restore} {key} --history-store s3://{BUCKET}/restored --share {share}")
         held = [{it.relative_to(host.dir) for it in host.dir.glob("restored/*/*/*/*@*/*")} for host in (four, five)]
         assert all(held) and held[0].isdisjoint(held[1])
         five.refused(f"felixctl cluster init --address {five.address}", 7, "share 1")
-        restored_at = len(store.requests)
+        say("starting two hosts")
         network.cluster("four")
         assert any("every share" in found["detail"] for found in four.findings())
         five.start().run(four.run("felixctl cluster invite"))
         check(five, before)
         assert five.items("felixctl schedule ls orders") == schedules
-        assert "billing" in five.run("felixctl service-account ls")
-        read = subprocess.Popen(five.command("felixctl read events --timeout 120s"), env=five.environment, stdout=subprocess.PIPE, text=True)
-        found = [number for line in read.stdout if line == record(number := int(line.split()[0])) + "\n"]
-        assert read.wait() == 0 and sorted(found) == list(numbers)
+        as_billing = f"felixctl --service-account-key-file {network.scratch}/billing.key"
+        assert five.run(f"{as_billing} cache get config theme").strip() == "dark"
+        five.refused(f"{as_billing} pub orders forbidden", 4, "stream.publish")
+        say("reading the history")
+        assert sorted(read_numbers(five)) == list(numbers)
         assert not any(f"/{BUCKET}/history/" in request.path for request in store.requests[restored_at:])
 
 

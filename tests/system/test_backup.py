@@ -177,6 +177,88 @@ def test_history_is_restored_into_a_new_store_and_a_gap_only_if_the_loss_is_acce
         shutil.rmtree(node.data)
 
 
+def publish_history(node):
+    """Returns the only piece in the store, once it has been recorded."""
+    node.run(f"history set {node.home}/history")
+    node.run("stream create events --history --local-retention 1s")
+    node.run("pub events old")
+    until(lambda: not history_of(node)["remote_bytes"], "the upload")
+    return only(node.home / "history", "**/*.piece")
+
+
+def history_of(node):
+    return json.loads(node.run("history status events --json"))["items"][0]
+
+
+def test_no_object_is_deleted_while_a_backup_holds_the_logs(node):
+    def step(name):
+        urllib.request.urlopen(f"{node.ready.broker_admin_url}/backup/step?backup=7&step={name}", data=b"").close()
+
+    piece = publish_history(node)
+    step("hold")
+    node.run("stream purge events --yes")
+    until(lambda: history_of(node)["remote_bytes"], "the round that drops the piece")
+    # Deletions come between two rounds.
+    node.run("pub events new")
+    until(lambda: not history_of(node)["remote_bytes"], "the next round")
+    assert piece.exists()
+    step("release")
+    until(piece.exists, "the deletion")
+
+
+def test_a_node_whose_files_were_replaced_by_a_copy_pauses_deletion(node):
+    publish_history(node)
+    node.stop()
+    shutil.copytree(node.data, node.backup)
+    node.start()
+    history_of(node)
+    assert not (node.data / "broker/losses.txt").exists(), "a restart is no restore"
+    node.stop()
+    shutil.rmtree(node.data)
+    node.backup.rename(node.data)
+    node.start()
+    until(lambda: not history_of(node)["deletion_paused"], "the pause")
+    assert "restored from an older copy" in (node.data / "broker/losses.txt").read_text()
+
+
+def test_a_killed_backup_or_restore_can_be_repeated_and_leaves_nothing_behind(node):
+    class Killer(http.server.BaseHTTPRequestHandler):
+        """Passes requests to the broker, and kills the backup once the shards are copied."""
+
+        def do_POST(self):
+            with urllib.request.urlopen(node.ready.broker_admin_url + self.path, data=b"") as response:
+                report = response.read()
+            if "/step" not in self.path:
+                return killed.kill()
+            self.send_response(200)
+            self.send_header("content-type", "application/json")
+            self.end_headers()
+            self.wfile.write(report)
+
+    node.run("pub orders record")
+    key, temporary = node.home / "key", node.home / "tmp"
+    key.write_text(os.urandom(32).hex())
+    temporary.mkdir()
+    command = [node.felixctl, "backup", node.backup, "--key-file", key]
+    environment = {"HOME": node.home, "TMPDIR": temporary}
+    with http.server.HTTPServer(("127.0.0.1", 0), Killer) as proxy:
+        killed = subprocess.Popen([*command, f"--broker-admin-url=http://127.0.0.1:{proxy.server_port}"], env=environment)
+        threading.Thread(target=proxy.serve_forever, daemon=True).start()
+        killed.wait(PATIENCE_SECONDS)
+        proxy.shutdown()
+    assert list(temporary.rglob("*.log"))
+    assert "unfinished" in node.run(f"backup ls {node.backup}")
+
+    subprocess.run(command, env=environment, check=True)
+    assert sorted(entry.name for entry in node.backup.iterdir()) == ["cluster-backup.json", "files.tar"]
+    assert not list(temporary.iterdir())
+    # A killed restore leaves this directory.
+    volume = node.home / "volume"
+    (volume / ".restoring/broker").mkdir(parents=True)
+    node.run(f"restore {node.backup} --key-file {key} --data-dir {volume}")
+    assert sorted(entry.name for entry in volume.iterdir()) == ["broker", "controlplane"]
+
+
 def test_a_cluster_without_hosts_is_restored_in_shares(node):
     node.stop()
     node.start("--nodes", "2")

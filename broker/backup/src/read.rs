@@ -103,7 +103,7 @@ impl Summary {
     pub fn warning(&self) -> Option<String> {
         (self.pieces_left_out > 0).then(|| {
             format!(
-                "the backup leaves out pieces of history ({} in all); a restore takes them from the old store, where retention may delete them",
+                "the backup leaves out pieces of history ({} in all), which were not checked; a restore takes them from the old store, where retention may delete them",
                 self.pieces_left_out
             )
         })
