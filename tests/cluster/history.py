@@ -17,7 +17,7 @@ import sys
 import tempfile
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -93,6 +93,28 @@ def faults(cluster: Cluster, store: Proxy) -> Iterator[None]:
         injecting.result()
 
 
+@contextlib.contextmanager
+def progress(cluster: Cluster, what: str, records_left: Callable[[], int]) -> Iterator[None]:
+    """Prints every ten seconds how much is left, and how full the disks are."""
+    done, began = threading.Event(), time.monotonic()
+
+    def show() -> None:
+        disks = " ".join(str(shutil.disk_usage(node["data_dir"]).used >> 20) for node in cluster.nodes.values())
+        left = records_left() * RECORD_BYTES // 1_000_000
+        print(f"{what}: {time.monotonic() - began:.0f} s, {left} MB left, disks hold {disks} MiB", flush=True)
+
+    def keep_showing() -> None:
+        while not done.wait(10):
+            show()
+
+    threading.Thread(target=keep_showing, daemon=True).start()
+    try:
+        yield
+    finally:
+        done.set()
+        show()
+
+
 def publish(cluster: Cluster, each: int) -> None:
     """While the disks are full, the producer is refused and tries again."""
     settings = {"enable.idempotence": True, "message.timeout.ms": 0, "queue.buffering.max.kbytes": 32 << 10}
@@ -106,13 +128,16 @@ def publish(cluster: Cluster, each: int) -> None:
         assert not any(outcomes), next(filter(None, outcomes))
         return each * SHARDS - len(outcomes)
 
-    until(unacknowledged, "acknowledgements")
+    with progress(cluster, "publishing", lambda: each * SHARDS - len(outcomes)):
+        until(unacknowledged, "acknowledgements")
 
 
 def read_through_kafka(cluster: Cluster, each: int) -> None:
     settings = {"group.id": "unused", "enable.auto.commit": False, "auto.offset.reset": "error", "log_level": 2}
+    # By default, the consumer stops fetching for a second whenever its queue is full.
+    settings |= {"bootstrap.servers": cluster.ready["kafka_bootstrap"], "fetch.queue.backoff.ms": 10}
     checker, last = Checker(each), time.monotonic()
-    with contextlib.closing(kafka.Consumer({"bootstrap.servers": cluster.ready["kafka_bootstrap"]} | settings)) as consumer:
+    with progress(cluster, "reading through Kafka", checker.left), contextlib.closing(kafka.Consumer(settings)) as consumer:
         consumer.assign([kafka.TopicPartition(STREAM, shard, 0) for shard in range(SHARDS)])
         while checker.left():
             assert time.monotonic() < last + PATIENCE_SECONDS, f"the consumer is stuck at {checker.seen}"
@@ -132,7 +157,8 @@ def read_natively(cluster: Cluster, each: int) -> None:
 
         checking = threads.submit(check_all)
         try:
-            until(lambda: not checking.done() and checker.left(), "the subscriber")
+            with progress(cluster, "reading natively", checker.left):
+                until(lambda: not checking.done() and checker.left(), "the subscriber")
         finally:
             reader.kill()
         checking.result()
@@ -144,11 +170,11 @@ def test_every_record_reads_back_from_a_faulty_store(cluster: Cluster, store: Pr
     # The local retention is six hours, so only the low disk makes records leave it.
     cluster.run("stream", "create", STREAM, "--shards", str(SHARDS), "--history")
     for step in (publish, read_natively, read_through_kafka):
-        began = time.monotonic()
         with faults(cluster, store):
             step(cluster, each)
-        print(f"{step.__name__}: {time.monotonic() - began:.0f} s", flush=True)
-    cluster.run("history", "verify", STREAM)
+        failed = sum(bool(request.fault) for request in store.requests)
+        print(f"so far the store had {len(store.requests)} requests, and {failed} met a fault", flush=True)
+    print(cluster.run("history", "verify", STREAM), flush=True)
     shards = json.loads(cluster.run("history", "status", STREAM, "--json"))["items"]
     assert all(shard["start"] == 0 < shard["local_start"] and not shard["damaged"] for shard in shards), shards
     assert any(request.fault for request in store.requests)
@@ -161,6 +187,9 @@ def main() -> None:
     parser.add_argument("--megabytes", type=int, default=5000)
     parser.add_argument("--disk-mib", type=int, default=256)
     options = parser.parse_args()
+    # SeaweedFS frees the space of repeated and abandoned uploads only much later.
+    needed = 3 * options.megabytes
+    assert shutil.disk_usage(tempfile.gettempdir()).free > needed * 1_000_000, f"the store needs {needed} MB in $TMPDIR"
     if ctypes.CDLL(None).unshare(CLONE_NEWNS) != 0:
         print("SKIPPED: small disks need a mount namespace")
         sys.exit(77)
@@ -173,6 +202,9 @@ def main() -> None:
             use_store(cluster, store, options.disk_mib)
             test_every_record_reads_back_from_a_faulty_store(cluster, store, options.megabytes)
         except BaseException:
+            for command in (["history", "status", STREAM], ["shard", "ls"], ["doctor"]):
+                with contextlib.suppress(subprocess.TimeoutExpired):
+                    subprocess.run([cluster.felixctl, *command], env=cluster.environment, timeout=60, check=False)
             for log in sorted(home.glob("*.log")):
                 print(f"--- {log.name}", *(line[:300] for line in log.read_text().splitlines()[-25:]), sep="\n")
             raise

@@ -29,12 +29,14 @@ from robot import Wire, array, text
 from clients import confluent, java, remote
 
 PARTITIONS = 6
+EARLIEST_LOCAL = -4
 
 
 @contextlib.contextmanager
 def start() -> Iterator[list[Node]]:
     """Yields one `Node` for each broker, with its process id and the address of its listener."""
     with scratch() as directory, Dev(directory, 3) as dev:
+        dev.felixctl("history", "set", str(directory / "history"))
         yield dev.nodes
 
 
@@ -108,6 +110,28 @@ def sarama_1_38_works_with_its_defaults(nodes: list[Node]) -> None:
     topic = node.create_stream()
     lines = subprocess.check_output([program, node.kafka_bootstrap, topic, node.tenant, node.token], text=True)
     assert lines.splitlines() == ["record 0", "record 1", "record 2", f"committed {end(node, topic)}"], lines
+
+
+@check
+def librdkafka_and_java_read_from_the_history_store_and_on_from_the_disk(nodes: list[Node]) -> None:
+    node, values = nodes[0], [letter * 400_000 for letter in "abc"]
+    with Wire(node) as wire:
+        log = Partition(wire, fresh("topic"))
+        assert log.create(replicas=-1, configs={"remote.storage.enable": "true", "local.retention.ms": "1000"}) == {"error": 0}
+        until(lambda: log.metadata()["error"] == 0)
+        offsets = [log.produce(protocol.batch([(1000 * at, one.encode())]))["offset"] for at, one in enumerate(values, 1)]
+        # The next leader has none of the records in memory.
+        successor = next(one.name for one in nodes if one.name != node.leader(log.topic))
+        shard = {"tenant_id": node.tenant, "namespace": node.namespace, "stream": log.topic, "shard": 0}
+        node.request("POST", "/v1/shard-moves", shard | {"kind": "stream", "destination": successor})
+        until(lambda: node.leader(log.topic) == successor and log.list_offsets(EARLIEST_LOCAL)["offset"] > offsets[-1])
+        assert log.alter("remote.storage.enable", "false")["error"] == 0
+        until(lambda: log.produce(protocol.batch([(4000, b"on disk")]))["error"] == 0)
+    expected = [*values, "on disk"]
+    assert [one.value().decode() for one in confluent.Client(node).read(log.topic, 4)] == expected
+    with contextlib.closing(java.Client(node)) as jvm:
+        assert [one["value"] for one in jvm.read(log.topic, 4)] == expected
+        assert jvm.ask("at_time", topic=log.topic, partition=0, time=1500) == offsets[1]
 
 
 @check

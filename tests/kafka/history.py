@@ -16,7 +16,7 @@ from collections.abc import Iterator
 
 import harness
 import protocol
-from clients.rows import fresh, until
+from clients.rows import PATIENCE, fresh, until
 from dev import is_running
 from harness import check
 from node import scratch
@@ -54,6 +54,11 @@ class Cluster(Machine):
     def topic(self) -> Partition:
         self.felixctl("history", "set", str(self.store))
         return create(self, HISTORY)
+
+    def move_leader(self, log: Partition) -> None:
+        """The next leader has none of the topic's records in memory."""
+        successor = next(node.name for node in self.nodes if node.name != self.node.leader(log.topic))
+        self.felixctl("shard", "move", log.topic, "--shard", "0", "--to", successor, "--wait", stderr=subprocess.DEVNULL)
 
     def objects(self, log: Partition, kind: str) -> list[pathlib.Path]:
         return list(self.store.glob(f"dev/default/{log.topic}@*/0/*.{kind}"))
@@ -107,9 +112,7 @@ def a_missing_object_stops_readers_until_an_operator_skips_it(cluster: Cluster) 
     (piece,) = cluster.objects(log, "piece")
     kept = upload(log, b"kept", 2000)
     piece.unlink()
-    # The leader still has the record in memory.
-    successor = next(node.name for node in cluster.nodes if node.name != cluster.node.leader(log.topic))
-    cluster.felixctl("shard", "move", log.topic, "--shard", "0", "--to", successor, "--wait", stderr=subprocess.DEVNULL)
+    cluster.move_leader(log)
     until(lambda: log.fetch(lost)["error"] == STORAGE_ERROR)
     assert log.list_offsets(EARLIEST)["offset"] <= lost and log.list_offsets(1000)["error"] == STORAGE_ERROR
     assert "history skip" in cluster.finding(piece.name)["advice"]
@@ -119,6 +122,32 @@ def a_missing_object_stops_readers_until_an_operator_skips_it(cluster: Cluster) 
     (skipped,) = cluster.items("history", "skip", log.topic, "--yes")
     assert skipped["skipped_from"] <= lost < skipped["continues_at"] <= kept
     assert until(log.offsets) == [kept] and cluster.attempt("history", "verify").returncode == 0
+
+
+@check
+def while_the_store_hangs_fetches_and_lookups_by_time_fail_and_skip_nothing(cluster: Cluster) -> None:
+    log = cluster.topic()
+    offset = upload(log, b"old", 1000)
+    (piece,) = cluster.objects(log, "piece")
+    aside, pipe = cluster.directory / "piece", cluster.directory / "pipe"
+    os.mkfifo(pipe)
+    piece.rename(aside)
+    # Opening a pipe blocks until it has a writer.
+    piece.symlink_to(pipe)
+    try:
+        cluster.move_leader(log)
+        until(lambda: log.list_offsets(EARLIEST_LOCAL)["offset"] > offset)
+        log.wire.socket.settimeout(PATIENCE)
+        assert log.list_offsets(1000)["error"] == STORAGE_ERROR
+        # This fetch does not wait for its own read to fail.
+        assert log.fetch(offset)["error"] == STORAGE_ERROR
+        assert log.list_offsets(EARLIEST)["offset"] <= offset
+    finally:
+        aside.replace(piece)
+    try:
+        assert until(log.offsets) == [offset] and log.list_offsets(1000)["offset"] == offset
+    finally:
+        os.close(os.open(pipe, os.O_RDWR))
 
 
 @check
@@ -133,6 +162,7 @@ def only_a_deleted_streams_objects_are_removed_and_only_under_the_right_owner(cl
     ours = owner.read_text()
     owner.write_text("0" * 32)
     assert cluster.finding("cannot use the store")["status"] == "problem"
+    assert "not this cluster's" in cluster.attempt("history", "set", str(cluster.store)).stderr
     owner.write_text(ours)
     cluster.felixctl("stream", "rm", log.topic, "--yes")
     until(lambda: not cluster.objects(log, "*"))
@@ -146,6 +176,7 @@ def a_new_leader_serves_encrypted_history_and_a_broker_without_the_key_is_named(
     assert log.list_offsets(LAST_UPLOADED)["offset"] >= offset >= log.list_offsets(EARLIEST)["offset"]
     (status,) = cluster.items("history", "status", log.topic)
     assert status["remote_bytes"] > 0 and status["waiting_bytes"] == 0 and status["problem"] is None, status
+    assert all(sum(one[field] for one in cluster.items("history", "status")) for field in ("local_bytes", "remote_bytes"))
     assert not any(b"in the store" in piece.read_bytes() for piece in cluster.objects(log, "piece"))
     (leader,) = (node for node in cluster.nodes if node.name == cluster.node.leader(log.topic))
     other = next(node for node in cluster.nodes if node is not leader)
