@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+use std::sync::Once;
 
 use bytes::Bytes;
 use felix_journal::{RealDisk, durable};
@@ -75,6 +76,7 @@ impl Writer {
         // Copy the manifests and the newest pieces first. If a full disk ends the brokers' hold, their next rounds
         // replace those objects.
         needed.sort_by_key(|object| object.remote_end.is_some());
+        let warning = &Once::new();
         let copies = stream::iter(needed).map(|object| async move {
             let name = object.name;
             if leave_out && object.remote_end.is_some() {
@@ -85,6 +87,15 @@ impl Writer {
                     "{name} is missing from the history store; run `felixctl history verify`"
                 )));
             };
+            if let Some(key) = felix_store::key_of(&name, &bytes)?
+                && !self.parts.keys.ids().contains(&key)
+            {
+                warning.call_once(|| {
+                    eprintln!(
+                        "warning: history that is encrypted with the brokers' key {key} is copied unchecked; a restored cluster needs that key file too"
+                    );
+                });
+            }
             let names = (
                 format!("history-{:06}", self.next_number()),
                 "history".to_owned(),
