@@ -27,4 +27,4 @@ pub use private_file::write_private;
 pub use settings::{LoadRefused, defaults_and_file, flag, list, load, parse_toml, to_toml};
 pub use size::{BadSize, show_size, size};
 pub use slots::{Slot, Slots, client_network};
-pub use time::{BadTime, show_time, time, unix_ms, unix_time, zoned_time};
+pub use time::{BadTime, is_zone_unknown, show_time, time, unix_ms, unix_time, zoned_time};

@@ -43,6 +43,12 @@ pub fn time(text: &str) -> Result<i64, BadTime> {
         })
 }
 
+/// Whether the variable `TZ` names no known time zone. Local times are then read as UTC.
+#[must_use]
+pub fn is_zone_unknown() -> bool {
+    std::env::var_os("TZ").is_some() && TimeZone::try_system().is_err()
+}
+
 /// Parses a time that includes its time zone. Servers use this, because they do not know the user's
 /// zone.
 #[must_use]

@@ -44,11 +44,14 @@ pub struct Pub {
     #[arg(long, num_args = 0..=1, default_missing_value = "365d", value_parser = crate::parse::duration, value_name = "TIME", require_equals = true)]
     pub wait: Option<Duration>,
     /// Deliver at this time, such as 2026-11-30T09:15Z or, in local time, 'tomorrow 9:00'
-    #[arg(long, value_parser = due_time, value_name = "TIME", conflicts_with_all = ["idempotent", "after"])]
+    #[arg(long, value_parser = due_time, value_name = "TIME", group = "due", conflicts_with_all = ["idempotent", "after"])]
     pub at: Option<i64>,
     /// Deliver after this delay, such as 2h
-    #[arg(long = "in", value_parser = crate::parse::duration, value_name = "TIME", conflicts_with = "idempotent")]
+    #[arg(long = "in", value_parser = crate::parse::duration, value_name = "TIME", group = "due", conflicts_with = "idempotent")]
     pub after: Option<Duration>,
+    /// With --at or --in, name each job PREFIX and its line number, so that a repeated run adds none twice
+    #[arg(long, value_name = "PREFIX", requires = "due")]
+    pub id_prefix: Option<String>,
     /// Leave out these input lines, such as 1-5000, to resume after a failure
     #[arg(long, value_name = "RANGES", conflicts_with_all = ["data", "file", "whole"])]
     pub skip_lines: Option<LineSet>,

@@ -39,6 +39,10 @@ pub(super) fn due(app: &App, args: &Pub) -> Result<Option<SystemTime>, Failure> 
         (None, Some(after)) => ("--in", now + after),
         (None, None) => return Ok(None),
     };
+    if args.at.is_some() && felix_process::is_zone_unknown() {
+        app.output
+            .warn("TZ names no known time zone, so a time without a zone is read as UTC");
+    }
     match due.duration_since(now) {
         Ok(ahead) if ahead > AHEAD_MAX => {
             let message = format!(

@@ -228,6 +228,18 @@ fn surprising_input_gets_a_warning_or_an_error() {
 }
 
 #[test]
+fn a_repeated_run_with_an_id_prefix_schedules_no_job_twice() {
+    let node = Node::ephemeral();
+    node.feed("pub orders --id-prefix run-", "a\n")
+        .says(2, &["--in"]);
+    for lines in ["a\nb\n", "a\nb\nc\n"] {
+        node.feed("pub orders --in 1h --id-prefix run-", lines).ok();
+    }
+    let listed = node.sh("schedule ls orders -o name").ok();
+    assert_eq!(listed, "run-1\nrun-2\nrun-3\n");
+}
+
+#[test]
 fn a_list_says_when_there_is_more() {
     let node = Node::cluster();
     for key in ["a", "b", "c"] {

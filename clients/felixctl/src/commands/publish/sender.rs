@@ -41,7 +41,8 @@ pub(super) enum Stored {
 pub(super) enum Sender {
     Plain(Publisher),
     Idempotent(IdempotentProducer),
-    Scheduled(Schedule, SystemTime),
+    /// Holds the due time, and the prefix of the ids if they are not random.
+    Scheduled(Schedule, SystemTime, Option<String>),
 }
 
 /// Chooses each record's shard.
@@ -94,7 +95,9 @@ impl Sender {
             AckWord::Batch | AckWord::None => Ack::Batch,
         };
         Ok(match due {
-            Some(due) => Self::Scheduled(client.schedule(&args.stream)?, due),
+            Some(due) => {
+                Self::Scheduled(client.schedule(&args.stream)?, due, args.id_prefix.clone())
+            }
             None if args.idempotent => {
                 Self::Idempotent(client.idempotent_producer(&args.stream).await?)
             }
@@ -161,8 +164,9 @@ impl Sender {
                 (Self::Idempotent(to), true) => {
                     timeout(limit, to.clone().shard(batch.shard).send_batch(records)).await
                 }
-                (Self::Scheduled(to, due), _) => {
-                    schedules.extend(records.map(|record| to.add(*due, record)));
+                (Self::Scheduled(to, due, prefix), _) => {
+                    let add = |line| schedule(to, *due, prefix.as_deref(), line);
+                    schedules.extend(batch.lines.iter().map(add));
                     continue;
                 }
             };
@@ -188,6 +192,19 @@ impl Sender {
         }
         answers
     }
+}
+
+async fn schedule(
+    to: &Schedule,
+    due: SystemTime,
+    id_prefix: Option<&str>,
+    line: &Line,
+) -> Result<ScheduledRecord, CallFailed> {
+    let Some(prefix) = id_prefix else {
+        return to.add(due, &line.record).await;
+    };
+    let id = format!("{prefix}{}", line.numbers.end());
+    to.add_named(&id, due, &line.record).await
 }
 
 /// Runs requests together. They are always polled first to last, so they are sent in that order.

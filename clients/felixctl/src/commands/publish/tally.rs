@@ -109,6 +109,12 @@ impl<'a> Tally<'a> {
                 "{noun} {} got no answer and may or may not be stored",
                 self.unknown
             ));
+            if self.args.is_scheduled() && self.args.id_prefix.is_none() {
+                notes.push(
+                    "sending them again may schedule them twice; next time, --id-prefix prevents that"
+                        .to_owned(),
+                );
+            }
         }
         if self.args.reads_lines() {
             if self.records > 0 {
