@@ -120,7 +120,8 @@ impl Manifest {
             pieces.push(piece.clone());
         }
         let last = pieces.last().map(|piece| piece.offsets.end);
-        let end = last.unwrap_or(self.start.min(shared_end)).max(record.start);
+        let end = last.unwrap_or_else(|| self.start.min(shared_end));
+        let end = end.max(record.start);
         let generations = self.generations.iter().filter(|it| it.offset < end);
         let mut manifest = Self {
             start: record.start,
