@@ -176,7 +176,9 @@ impl History<'_> {
         let what = format!("objects in {url} that another cluster may need, if one uses it");
         confirm::destroy(&what, url, asking)?;
         claim(&self.api().await?, self.client, url, true).await?;
-        Ok(self.app.output.say(&format!("history is kept in {url}"))?)
+        Ok(self.app.output.say(&format!(
+            "history is kept in {url}; run `felixctl history verify` now, because no object was checked"
+        ))?)
     }
 
     async fn forget_key(&self, key: &str) -> Result<(), Failure> {

@@ -126,13 +126,11 @@ impl StreamActor {
             return Ok((0, Vec::new(), None));
         };
         let verified = Box::pin(self.verify_objects(from)).await;
-        // Tell the operator at once, because the client would repeat the call for minutes.
-        if verified.is_err()
-            && let Err(why) = remote.check_owner().await
-        {
-            return Err(failed(why).with_retry(Retry::Fatal));
-        }
-        let (intact, next) = verified.map_err(failed)?;
+        // The store was already retried, and the client would silently repeat the call for minutes.
+        let (intact, next) = verified.map_err(|error| match self.is_store_failing() {
+            true => failed(error).with_retry(Retry::Fatal),
+            false => failed(error),
+        })?;
         let (start, record) = (self.marks().start, self.history_record());
         let mut damage = record.map_or_else(Vec::new, |record| remote.damage(start, &record));
         damage.retain(|it| it.offsets.end > from && next.is_none_or(|next| it.offsets.end <= next));

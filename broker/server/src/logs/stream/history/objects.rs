@@ -140,7 +140,7 @@ impl Remote {
     }
 
     /// Fails unless the store's `owner` can be read now, and is this cluster's.
-    pub(super) async fn check_owner(&self) -> Result<(), String> {
+    async fn check_owner(&self) -> Result<(), String> {
         let open = self.store.remote.reader()?;
         open.check_owner().await.map_err(|error| error.to_string())
     }
