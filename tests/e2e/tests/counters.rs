@@ -123,11 +123,13 @@ async fn the_quota_refuses_only_new_counters_until_one_is_gone_also_after_a_fail
     assert_eq!(counter.add("a", 1).await?, 2);
     client.cache("c")?.put("entry", "value").await?;
 
-    // The client retries the refused add until `b` has expired and been deleted.
+    let failed = counter.add("new", 1).await.err().ok_or("it was added")?;
+    assert!(failed.to_string().contains("on each broker"), "{failed}");
+
     counter
         .add_with_ttl("b", 1, Duration::from_millis(500))
         .await?;
-    counter.add("new", 1).await?;
+    until(async || Ok(counter.add("new", 1).await?)).await?;
     assert_eq!(list(&counter).await?, [("a".into(), 2), ("new".into(), 1)]);
     Ok(())
 }

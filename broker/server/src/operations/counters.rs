@@ -6,7 +6,7 @@ use std::collections::HashSet;
 
 use felix_engine::cache::CacheOp;
 use felix_meta::TRANSACTIONS;
-use felix_wire::error::{Code, Failure};
+use felix_wire::error::{Code, Failure, Retry};
 
 use super::client::Client;
 use super::shared::Shared;
@@ -51,7 +51,10 @@ pub(super) fn admit(
             && !actor.has_counter(key)
         {
             if let Err(exceeded) = client.used.create_counters(spec.id.namespace.as_str(), 1) {
-                (request.done)(Err(client.shared.exceeded(exceeded)));
+                // Waiting rarely frees a counter, and a retrying client would stall each request of a rate limiter.
+                let mut failure = client.shared.exceeded(exceeded).with_retry(Retry::Fatal);
+                failure.message += " on each broker; delete counters, or raise the quota";
+                (request.done)(Err(failure));
                 continue;
             }
             created.insert(key.to_vec());
