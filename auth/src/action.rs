@@ -34,7 +34,7 @@ macro_rules! actions {
 }
 
 actions! {
-    /// Append to a stream.
+    /// Append to a stream. List, add, replace and cancel its schedules, including those that others added.
     StreamPublish = "stream.publish",
     /// Read a stream, live or from history.
     StreamSubscribe = "stream.subscribe",

@@ -137,6 +137,14 @@ impl Permissions {
             })
     }
 
+    /// Whether a grant of this very action covers the resource. Wider actions, such as Kafka's, do not count.
+    #[must_use]
+    pub fn allows_directly(&self, action: Action, resource: &Resource<'_>) -> bool {
+        let covers = |rules: &Rules| rules.cover(&self.texts, resource);
+        resource.tenant().is_none_or(|it| it == &*self.tenant)
+            && self.rules(action).is_some_and(covers)
+    }
+
     /// Whether some grant for `action` contains `object`. This decides whether the principal may change the rules on
     /// that object.
     #[must_use]

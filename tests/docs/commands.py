@@ -34,6 +34,7 @@ Kafka Streams, Flink and Connect add to the name that you configure, so grant a 
 A transaction also needs the usual rights on everything that it writes or acknowledges.
 
 The actions that begin with `kafka.` are the operations of [Kafka's ACLs](kafka-api.md#acls). A Kafka group is named like an ID.
+They allow nothing on schedules, atomic commits or entity state: those need `stream.publish` or `stream.subscribe` itself.
 
 | action | objects | allows | also allowed by | built-in roles |
 |---|---|---|---|---|

@@ -18,7 +18,7 @@ use tokio::sync::oneshot;
 
 use super::client::Client;
 use super::fair_queue::Grant;
-use super::permissions::check_stream;
+use super::permissions::check_native;
 use super::publish::{Ack, reserve};
 use super::shared::Shared;
 use super::submit::{Request, Target, submit};
@@ -158,7 +158,7 @@ async fn open_to_read(
     (entity, key): (&[u8], &[u8]),
     shard: Option<u32>,
 ) -> Result<Admission<StreamActor>, Failure> {
-    check_stream(&client.principal, Action::StreamSubscribe, id)?;
+    check_native(&client.principal, Action::StreamSubscribe, id)?;
     check(entity, key)?;
     let (handle, shard) = find_shard(client, id, entity, shard).await?;
     Ok(client.shared.shards.admit(&handle, shard).await?)
@@ -193,7 +193,7 @@ pub(crate) async fn commit(
     (op, shard): (CommitOp, Option<u32>),
     done: impl FnOnce(Result<Committed, Refused>) + Send + 'static,
 ) {
-    let found = match check_stream(&client.principal, Action::StreamPublish, id) {
+    let found = match check_native(&client.principal, Action::StreamPublish, id) {
         Ok(()) => find_shard(client, id, &op.commit.entity, shard).await,
         Err(failure) => Err(failure),
     };

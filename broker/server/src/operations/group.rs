@@ -290,7 +290,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reading_scheduled_records_needs_the_subscribe_permission() {
+    fn schedules_need_native_permissions_and_reading_them_needs_subscribe() {
         let principal = |grants: &[&str]| {
             let grants = grants
                 .iter()
@@ -321,5 +321,12 @@ mod tests {
         let refused = check_group(&publisher, &id, &list(true)).unwrap_err();
         assert_eq!(refused.code(), Some(Code::Forbidden));
         assert!(check_group(&both, &id, &list(true)).is_ok());
+        for acl in ["kafka.write:stream:t/n/s", "kafka.all:stream:t/*/*"] {
+            for ask in [&cancel, &list(false), &GroupRequest::Recurrences] {
+                assert!(check_group(&principal(&[acl]), &id, ask).is_err(), "{acl}");
+            }
+        }
+        let reads_by_acl = principal(&["stream.publish:stream:t/n/s", "kafka.read:stream:t/n/s"]);
+        assert!(check_group(&reads_by_acl, &id, &list(true)).is_err());
     }
 }

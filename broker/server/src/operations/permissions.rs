@@ -19,6 +19,24 @@ pub(crate) fn check_stream(
     }
 }
 
+/// Like [`check_stream`], but ignores Kafka's ACLs. Use it for features that Kafka lacks, which no ACL allows.
+pub(crate) fn check_native(
+    principal: &Principal,
+    action: Action,
+    id: &StreamId,
+) -> Result<(), Failure> {
+    let resource = Resource::Stream {
+        tenant: id.tenant.as_str(),
+        namespace: id.namespace.as_str(),
+        stream: id.stream.as_str(),
+    };
+    if principal.permissions.allows_directly(action, &resource) {
+        Ok(())
+    } else {
+        Err(forbidden(&action.to_string(), id))
+    }
+}
+
 /// Whether a principal may do something to a stream.
 pub(crate) fn may(principal: &Principal, action: Action, id: &StreamId) -> bool {
     let resource = Resource::Stream {
@@ -71,19 +89,19 @@ pub(crate) fn check_group(
         | GroupRequest::Delete { group } => (Action::GroupManage, Some(group)),
         GroupRequest::List { .. } => (Action::GroupConsume, None),
         GroupRequest::Retain(_) => (Action::StreamManage, None),
+        // Scheduled records are stream data too, so reading them needs the subscribe permission.
+        GroupRequest::Schedules { records: true, .. } => {
+            check_native(principal, Action::StreamSubscribe, id)?;
+            return check_native(principal, Action::StreamPublish, id);
+        }
         GroupRequest::Schedule { .. }
         | GroupRequest::Recur { .. }
         | GroupRequest::Recurrences
         | GroupRequest::Cancel { .. }
-        | GroupRequest::Schedules { .. } => (Action::StreamPublish, None),
+        | GroupRequest::Schedules { .. } => {
+            return check_native(principal, Action::StreamPublish, id);
+        }
     };
-    // Scheduled records are stream data too, so reading them needs the subscribe permission.
-    let reads = matches!(ask, GroupRequest::Schedules { records: true, .. });
-    if reads && !principal.allows(Action::StreamSubscribe, &on_stream) {
-        let action = Action::StreamSubscribe;
-        let message = format!("the token does not allow {action} on stream:{id}");
-        return Err(Failure::new(Code::Forbidden, message));
-    }
     let resource = group.map_or(on_stream, |group| Resource::Group {
         tenant,
         namespace,
