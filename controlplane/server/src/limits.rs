@@ -77,6 +77,9 @@ pub const PAGE_ITEMS: (usize, usize) = (1000, 10_000);
 /// The default lifetime of a token, in seconds.
 pub const TOKEN_SECONDS: u64 = 900;
 
+/// The bytes of a token that Kafka's ACLs must leave free, for the claims that depend on the login, such as its session.
+pub const TOKEN_SPARE_BYTES: usize = 512;
+
 /// The longest lifetime of a development token, in seconds.
 pub const DEV_TOKEN_SECONDS_MAX: u64 = 30 * 24 * 3600;
 

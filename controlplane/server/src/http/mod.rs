@@ -40,6 +40,7 @@ mod streams_and_caches;
 mod system;
 mod templates;
 mod tenants;
+mod token_size;
 mod tokens;
 mod watch;
 

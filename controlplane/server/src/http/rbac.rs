@@ -22,6 +22,7 @@ use super::caller::{Caller, Credentials};
 use super::error::Refusal;
 use super::fleet::check_enabled;
 use super::page::{Paging, Window};
+use super::token_size;
 use crate::app::App;
 use crate::clock::now;
 
@@ -71,11 +72,36 @@ pub(crate) async fn add_policy(
     body: Raw,
 ) -> Result<StatusCode, Refusal> {
     let (tenant, policy) = permitted_policy(&app, &credentials, &tenant, &body)?;
-    check_readable(&app, &permission(&policy)?)?;
-    app.authority
-        .submit(Command::AddPolicy(tenant, policy))
-        .await?;
+    let rule = permission(&policy)?;
+    check_readable(&app, &rule)?;
+    if rule.action.is_kafka() {
+        add_acl(&app, tenant, policy).await?;
+    } else {
+        let command = Command::AddPolicy(tenant, policy);
+        app.authority.submit(command).await?;
+    }
     Ok(StatusCode::NO_CONTENT)
+}
+
+/// Adds the rule of a Kafka ACL, unless it would make a token too large. Kafka clients cannot ask for a narrower token
+/// as native clients can, so such a rule would lock them out.
+async fn add_acl(app: &App, tenant: TenantId, policy: Policy) -> Result<(), Refusal> {
+    app.catch_up().await?;
+    let has_it = |entry: &Arc<TenantEntry>| entry.policies.iter().any(|it| *it == policy);
+    let catalogue = app.authority.catalogue();
+    if catalogue.tenant(tenant.as_str()).is_some_and(has_it) {
+        return Ok(());
+    }
+    token_size::check(app, &tenant, &policy)?;
+    let command = Command::AddPolicy(tenant.clone(), policy.clone());
+    app.authority.submit(command).await?;
+    // Check again, because concurrent requests may have used the same room.
+    let checked = token_size::check(app, &tenant, &policy);
+    if checked.is_err() {
+        let command = Command::RemovePolicy(tenant, policy, now());
+        app.authority.submit(command).await?;
+    }
+    checked
 }
 
 /// Removes a rule, named by the body.
