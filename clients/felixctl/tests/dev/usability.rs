@@ -86,6 +86,18 @@ fn a_service_account_is_created_whole_or_not_at_all() {
 }
 
 #[test]
+fn a_quota_that_limits_nobody_gives_a_warning() {
+    let node = Node::ephemeral();
+    let set = |id: &str| node.sh(&format!("quota set --of-principal {id} --connections 9"));
+    set("w").says(0, &["did you mean sa:w?"]);
+    set("User:w").says(0, &["did you mean sa:w?"]);
+    set("sa:w").says(0, &["no service account w"]);
+    node.sh("service-account create w --out w.key").ok();
+    assert!(!set("sa:w").stderr.contains("nobody"));
+    assert!(node.sh("service-account show w").ok().contains("scram"));
+}
+
+#[test]
 fn a_grant_that_cannot_work_gives_a_warning() {
     let node = Node::ephemeral();
     let add = |n: u32| {

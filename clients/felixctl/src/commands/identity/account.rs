@@ -27,7 +27,8 @@ const FIELDS: &[Field] = &[
     Field::plain("principal_id"),
     Field::plain("display_name"),
     Field::plain("disabled"),
-    Field::shown("keys", key_ids),
+    Field::shown("keys", |keys| listed(keys, "key_id")),
+    Field::shown("scram", |passwords| listed(passwords, "mechanism")),
 ];
 const KEY: &[Field] = &[
     Field::plain("name"),
@@ -268,12 +269,13 @@ fn principal(name: &str) -> String {
     format!("sa:{name}")
 }
 
-fn key_ids(keys: &Value) -> String {
-    let ids: Vec<&str> = keys
+/// Shows one field of each credential.
+fn listed(credentials: &Value, field: &str) -> String {
+    let ids: Vec<&str> = credentials
         .as_array()
         .into_iter()
         .flatten()
-        .filter_map(|key| text(key, "key_id"))
+        .filter_map(|credential| text(credential, field))
         .collect();
     if ids.is_empty() {
         "none".into()

@@ -1,12 +1,14 @@
 //! `quota ls | set | rm`.
 
+use felix_controlplane_client::routes::TenantRoutes;
 use serde_json::{Map, Value, json};
 
 use super::{tenant, text};
+use crate::api::Api;
 use crate::cli::{QuotaCommand, QuotaScope, QuotaSet};
 use crate::commands::App;
 use crate::confirm;
-use crate::exit::Failure;
+use crate::exit::{Exit, Failure};
 use crate::output::{Field, Report};
 use crate::parse;
 
@@ -44,6 +46,9 @@ pub(in crate::commands) async fn run(app: &App, command: QuotaCommand) -> Result
                 (None, None) => routes.set_quota(&limits),
             };
             api.call(route).await?;
+            if let Some(principal) = &set.scope.of_principal {
+                check_principal(app, &api, &routes, principal).await;
+            }
             Ok(app.output.say(&format!(
                 "the limits of {} are set; brokers apply them within seconds",
                 name_of(&set.scope)
@@ -67,6 +72,26 @@ pub(in crate::commands) async fn run(app: &App, command: QuotaCommand) -> Result
                 .output
                 .say(&format!("the limits of {name} are lifted"))?)
         }
+    }
+}
+
+/// Warns if the limits apply to nobody. The control plane accepts any id, because a principal may log in only later.
+async fn check_principal(app: &App, api: &Api, routes: &TenantRoutes, id: &str) {
+    // The id of an identity provider's user is a SHA-256 in hexadecimal.
+    let is_user = id.len() == 64 && id.bytes().all(|it| it.is_ascii_hexdigit());
+    if let Some(name) = id.strip_prefix("sa:") {
+        let found = api.call(routes.account(name)).await;
+        if found.is_err_and(|failure| failure.exit == Exit::NotFound) {
+            app.output.warn(&format!(
+                "there is no service account {name}, so these limits apply to nobody yet"
+            ));
+        }
+    } else if id.starts_with("User:") || !(is_user || id.contains(':')) {
+        let name = id.trim_start_matches("User:").trim_start_matches("sa:");
+        app.output.warn(&format!(
+            "{id} is not the id of a service account, a SCRAM user or a provider's user, so these limits apply \
+             to none of them; did you mean sa:{name}?"
+        ));
     }
 }
 
