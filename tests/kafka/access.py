@@ -41,7 +41,7 @@ from robot import JOIN_GROUP, Wire, array, blob, text
 
 PASSWORD = "correct-horse"
 TOPIC_REFUSED, GROUP_REFUSED, CLUSTER_REFUSED, INVALID_REQUEST, LOGIN_FAILED = 29, 30, 31, 42, 58
-REBALANCING = 27
+REBALANCING, POLICY_VIOLATION = 27, 44
 DESCRIBE_CLIENT_QUOTAS, CONSUMER_GROUP_HEARTBEAT, CONSUMER_GROUP_DESCRIBE = 48, 68, 69
 RECORD = protocol.batch([(1, b"payload")])
 
@@ -198,6 +198,43 @@ def an_acl_that_no_rule_expresses_is_refused_with_the_reason(nodes) -> None:
 
 
 @check
+def a_roles_native_rules_are_deleted_only_by_a_filter_that_names_the_role(nodes) -> None:
+    admin, role, topic = Admin(nodes[0]), fresh("role"), fresh("topic")
+    rule = {"subject": f"role:{role}", "object": "stream:dev/*/*", "action": "stream.publish"}
+    nodes[0].request("POST", "/v1/tenants/dev/rbac/policies", rule)
+    written = [acl("x", "READ", "TOPIC", topic), acl("x", "READ", "TOPIC", topic, principal=f"Role:{role}")]
+    assert not any(admin.allow(*written))
+
+    def matching(kind: str, name: str, principal: str | None = None) -> AclBindingFilter:
+        resource = (ResourceType[kind], name, ResourcePatternType.MATCH)
+        return AclBindingFilter(*resource, principal, None, AclOperation.ANY, AclPermissionType.ANY)
+
+    assert sorted(admin.remove(matching("TOPIC", topic))) == sorted(written)
+    native = acl("x", "WRITE", "TOPIC", "*", principal=f"Role:{role}")
+    assert admin.remove(matching("TOPIC", topic, f"Role:{role}")) == [native]
+    assert admin.remove(matching("BROKER", "kafka-cluster")) == []
+    administrators = matching("BROKER", "kafka-cluster", "Role:tenant-admin")
+    assert error_of(admin.delete_acls([administrators])[administrators]) == POLICY_VIOLATION
+    assert len(admin.describe_acls(administrators).result(60)) == 1
+
+
+@check
+def an_acl_that_would_lock_a_user_out_is_refused(nodes) -> None:
+    admin, role = Admin(nodes[0]), fresh("role")
+    user = admin.new_user()
+    nodes[0].request("POST", "/v1/tenants/dev/rbac/groupings", {"user": f"sa:{user}", "role": f"role:{role}"})
+    asked = [acl(user, "READ", "GROUP", f"{n:x>240}") for n in range(50)]
+    errors = admin.allow(*asked)
+    assert errors == sorted(errors) and set(errors) == {0, INVALID_REQUEST}, errors
+    assert len(admin.describe_acls(of_user(user)).result(60)) == errors.count(0) and admin.allow(asked[0]) == [0]
+    through_role = acl(user, "READ", "GROUP", "y" * 240, principal=f"Role:{role}")
+    error = admin.create_acls([through_role])[through_role].exception(60).args[0]
+    assert f"sa:{user} could not log in" in error.str(), error
+    with logged_in(nodes[1], user) as wire:
+        assert not is_closed(wire)
+
+
+@check
 def a_user_grants_only_what_it_may_administer(nodes) -> None:
     user = Admin(nodes[0]).new_user()
     rule = {"subject": f"sa:{user}", "object": "stream:dev/default/team-*", "action": "rbac.policy.manage"}
@@ -284,6 +321,10 @@ def an_unknown_user_looks_like_a_wrong_password(nodes) -> None:
     assert unknown == seen("dev/stranger", nodes[1])
     assert (len(known[0]), *known[1:]) == (len(unknown[0]), *unknown[1:]) and known[2][0] == LOGIN_FAILED
     assert seen("elsewhere/stranger", nodes[0])[2] == known[2]
+    nodes[0].request("PATCH", f"/v1/tenants/dev/service-accounts/{user}", {"disabled": True})
+    assert seen(user, nodes[0]) == known and "disabled" in known[2][1]
+    with Wire(nodes[0]) as wire:
+        assert scram.Login(user, PASSWORD).run(wire) == known[2]
 
 
 @check
@@ -308,6 +349,8 @@ def a_listener_gets_tokens_only_once_for_each_proof(nodes) -> None:
 @check
 def a_users_publish_quota_is_described(nodes) -> None:
     nodes[0].request("PUT", "/v1/tenants/dev/quotas/principals/sa:slow", {"publish_bytes_per_second": 1024})
+    # The user `other` is `sa:other`, so this quota is not theirs.
+    nodes[0].request("PUT", "/v1/tenants/dev/quotas/principals/other", {"publish_bytes_per_second": 1024})
     with Wire(nodes[1]) as wire:
         found, other = (
             wire.ask(DESCRIBE_CLIENT_QUOTAS, 0, array(text("user") + b"\0" + text(name)) + b"\1")[4:]

@@ -48,7 +48,7 @@ async fn entries(
     let quotas = quotas.map_err(|failed| admin::cluster_refusal(&failed))?;
     let of_principals = quotas.iter().filter(|quota| quota.scope == "principal");
     let entries = of_principals.filter_map(|quota| {
-        let user = user_name(&quota.name);
+        let user = user_name(&quota.name)?;
         let rate = quota.limits.publish_bytes_per_second?;
         let entity = EntityData::default()
             .with_entity_type(text(USER))

@@ -12,8 +12,8 @@ use crate::limits::SASL_BYTES_MAX;
 use crate::listener::{Shared, now};
 use crate::who::Tokens;
 
-const NOT_ACCEPTED: &str =
-    "the user name or password is wrong; outside the oldest tenant, log in as TENANT/NAME";
+/// The same for every cause, so that a failed login does not reveal whether the account exists.
+const NOT_ACCEPTED: &str = "the user name or password is wrong, or the account is disabled; outside the oldest tenant, log in as TENANT/NAME";
 
 impl Step {
     /// Answers the client's first message.

@@ -143,20 +143,29 @@ pub(super) async fn delete(
     } else {
         acls(&ctx).await
     };
-    let (code, message) = error(acls.as_ref().err());
     // An ACL is listed only under the first filter that selects it, which limits the size of the response.
     let mut selected = BTreeSet::new();
     let mut results = Vec::with_capacity(request.filters.len());
     for filter in &request.filters {
-        let mut matching = Vec::new();
+        let (mut matching, mut failure) = (Vec::new(), None);
         for (acl, rules) in acls.iter().flatten() {
-            if selects(filter, acl) && selected.insert(acl) {
-                matching.push(deleted(acl, remove(&ctx, rules).await.err().as_ref()));
+            if !selects(filter, acl) {
+                continue;
+            }
+            let stays = rules.iter().any(|rule| is_spared(filter, rule));
+            if selected.insert((acl, stays)) {
+                let refused = remove(&ctx, filter, rules).await.err();
+                if !stays {
+                    matching.push(deleted(acl, refused.as_ref()));
+                }
+                failure = failure.or(refused);
             }
         }
+        // Some clients ignore the error of a single ACL, so the filter reports it too.
+        let (code, message) = error(acls.as_ref().err().or(failure.as_ref()));
         let result = DeleteAclsFilterResult::default()
             .with_error_code(code)
-            .with_error_message(message.clone());
+            .with_error_message(message);
         results.push(result.with_matching_acls(matching));
     }
     // Learn of the revoked tokens before the client hears that its change is done.
@@ -164,9 +173,22 @@ pub(super) async fn delete(
     DeleteAclsResponse::default().with_filter_results(results)
 }
 
-async fn remove(ctx: &Ctx, rules: &[Policy]) -> Result<(), Refused> {
+/// Whether a rule stays although the filter selects it. Programs outside Kafka depend on a role's native rules, so only
+/// a filter that names the role removes them.
+fn is_spared(filter: &Filter, rule: &Policy) -> bool {
+    filter.principal_filter.is_none() && rule.subject.starts_with("role:") && is_native(rule)
+}
+
+fn is_native(rule: &Policy) -> bool {
+    !rule.action.starts_with("kafka.")
+}
+
+async fn remove(ctx: &Ctx, filter: &Filter, rules: &[Policy]) -> Result<(), Refused> {
     for rule in rules {
-        if rule.subject == TENANT_ADMIN_ROLE && !rule.action.starts_with("kafka.") {
+        if is_spared(filter, rule) {
+            continue;
+        }
+        if rule.subject == TENANT_ADMIN_ROLE && is_native(rule) {
             let message = "removing this rule would lock the administrators out; use `felixctl rbac` if you mean to";
             return Err(Refused::new(POLICY_VIOLATION, message));
         }
@@ -224,7 +246,7 @@ fn selects(filter: &Filter, acl: &Acl) -> bool {
     };
     // A service account can also be selected by its principal id, as `User:sa:NAME`.
     let is_principal = |wanted: &StrBytes| match wanted.strip_prefix("User:") {
-        Some(user) => acl.principal.strip_prefix("User:") == Some(user_name(user)),
+        Some(user) => acl.principal.strip_prefix("User:") == Some(user_name(user).unwrap_or(user)),
         None => wanted.as_str() == acl.principal,
     };
     is_about

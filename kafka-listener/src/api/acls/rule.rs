@@ -96,7 +96,7 @@ impl Acl {
         };
         let principal = match rule.subject.strip_prefix("role:") {
             Some(role) => format!("Role:{role}"),
-            None => format!("User:{}", user_name(&rule.subject)),
+            None => format!("User:{}", user_name(&rule.subject)?),
         };
         Some(Self {
             kind,
@@ -176,8 +176,11 @@ impl Acl {
 }
 
 /// The name by which Kafka clients know a principal. A service account goes without its `sa:`.
-pub(in crate::api) fn user_name(subject: &str) -> &str {
-    subject.strip_prefix("sa:").unwrap_or(subject)
+///
+/// Returns `None` if no name means this principal. For example, the user `alice` is `sa:alice` and never `alice`.
+pub(in crate::api) fn user_name(id: &str) -> Option<&str> {
+    let mut names = id.strip_prefix("sa:").into_iter().chain([id]);
+    names.find(|name| subject(&format!("User:{name}")).is_ok_and(|it| it == id))
 }
 
 /// The subject of the rules for a Kafka principal.
@@ -268,6 +271,17 @@ mod tests {
         ] {
             assert!(acl.rule("t", &place).is_err(), "{acl:?}");
         }
+    }
+
+    #[test]
+    fn a_principal_is_shown_only_under_a_name_that_means_it() {
+        assert_eq!(user_name("sa:alice"), Some("alice"));
+        assert_eq!(user_name("p:alice"), Some("p:alice"));
+        assert_eq!(user_name("alice"), None);
+        let id = "a".repeat(64);
+        let account = format!("sa:{id}");
+        assert_eq!(user_name(&id), Some(id.as_str()));
+        assert_eq!(user_name(&account), Some(account.as_str()));
     }
 
     #[test]
