@@ -3,9 +3,11 @@
 
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
-use felix_store::{BACKUP_PATIENCE, ErrorKind, Keys, Store};
+use felix_store::{BACKUP_PATIENCE, ErrorKind, Keys, Store, StoreError};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use serde::Deserialize;
 
@@ -22,6 +24,10 @@ pub(crate) const SCRATCH: &str = "scratch";
 /// The subdirectories that a backup may have.
 const FOLDERS: [&str; 3] = [SCRATCH, "broker", "controlplane"];
 const DELETIONS_AT_ONCE: usize = 16;
+/// How long a listing retries. Unlike a transfer, it has no work to lose.
+const LIST_PATIENCE: Duration = Duration::from_secs(10);
+/// How often a failing store is reported.
+const DELAY_LINE_MS: u64 = 30_000;
 
 /// The key of a backup.
 #[derive(Clone, Debug, Default, clap::Args)]
@@ -86,7 +92,7 @@ pub async fn list(location: &str) -> Result<Vec<Listed>, Failure> {
 }
 
 async fn list_exactly(location: &str) -> Result<Vec<Listed>, Failure> {
-    let store = open(location)?;
+    let store = open(location)?.with_patience(LIST_PATIENCE);
     if let Some(summary) = describe(&store).await? {
         let location = location.to_owned();
         return Ok(vec![Listed { location, summary }]);
@@ -179,7 +185,21 @@ pub(crate) async fn find(store: &Store, name: &str) -> Result<Option<Bytes>, Fai
 }
 
 pub(crate) fn open(location: &str) -> Result<Store, Failure> {
-    Ok(Store::open(&absolute(location)?)?.with_patience(BACKUP_PATIENCE))
+    Ok(patient(Store::open(&absolute(location)?)?))
+}
+
+/// Makes a store wait out long failures, and say so on standard error.
+fn patient(store: Store) -> Store {
+    fn report(error: &StoreError) {
+        static PRINTED: AtomicU64 = AtomicU64::new(0);
+        let line = felix_process::unix_ms() / DELAY_LINE_MS;
+        if PRINTED.swap(line, Ordering::Relaxed) != line {
+            eprintln!("warning: {error}; still trying");
+        }
+    }
+    store
+        .with_patience(BACKUP_PATIENCE)
+        .with_delay_report(report)
 }
 
 /// Like [`open`], but also finds a backup that release 74363e14 wrote under an escaped prefix.
@@ -213,7 +233,7 @@ pub(crate) fn escaped(location: &str) -> String {
 
 /// Like [`open`], but makes a missing directory, which only this user can read.
 pub(crate) fn create(location: &str) -> Result<Store, Failure> {
-    Ok(Store::create(&absolute(location)?)?.with_patience(BACKUP_PATIENCE))
+    Ok(patient(Store::create(&absolute(location)?)?))
 }
 
 pub(crate) fn absolute(location: &str) -> Result<String, Failure> {

@@ -2,6 +2,8 @@
 
 use std::fmt::Display;
 
+use crate::keys::{KeyId, hex};
+
 pub(crate) type Result<T> = std::result::Result<T, StoreError>;
 
 /// A failed call. The message never contains a secret.
@@ -10,6 +12,7 @@ pub(crate) type Result<T> = std::result::Result<T, StoreError>;
 pub struct StoreError {
     kind: ErrorKind,
     message: String,
+    key: Option<KeyId>,
 }
 
 /// The kinds of failure that callers treat differently.
@@ -38,13 +41,18 @@ pub enum ErrorKind {
 impl StoreError {
     /// Makes an error.
     pub fn new(kind: ErrorKind, message: impl Into<String>) -> Self {
-        let message = message.into();
-        Self { kind, message }
+        let (message, key) = (message.into(), None);
+        Self { kind, message, key }
     }
 
     /// The kind of failure.
     pub fn kind(&self) -> ErrorKind {
         self.kind
+    }
+
+    /// The id of the key that the object needs, if the key file lacks it.
+    pub fn missing_key(&self) -> Option<String> {
+        self.key.map(|id| hex(&id))
     }
 
     /// A stable name for the kind.
@@ -60,6 +68,11 @@ impl StoreError {
             ErrorKind::NotEmpty => "store_not_empty",
             ErrorKind::OtherOwner => "store_has_other_owner",
         }
+    }
+
+    pub(crate) fn wrong_key(key: KeyId, message: String) -> Self {
+        let (kind, key) = (ErrorKind::WrongKey, Some(key));
+        Self { kind, message, key }
     }
 
     pub(crate) fn missing(name: &str) -> Self {

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use ring::aead::{AES_256_GCM, LessSafeKey, UnboundKey};
 use ring::{hkdf, hmac};
 
-use crate::error::{ErrorKind, Result, StoreError};
+use crate::error::{Result, StoreError};
 
 const FILE_BYTES_MAX: u64 = 64 * 1024;
 
@@ -96,7 +96,7 @@ impl Keys {
                 "{name} needs the encryption key {}, {problem}; use a key file that has this key",
                 hex(&id)
             );
-            return Err(StoreError::new(ErrorKind::WrongKey, message));
+            return Err(StoreError::wrong_key(id, message));
         };
         let secret = hkdf::Salt::new(hkdf::HKDF_SHA256, salt).extract(master);
         let info = [name.as_bytes()];

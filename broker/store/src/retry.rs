@@ -13,6 +13,9 @@ use crate::error::{ErrorKind, Result, StoreError};
 const FIRST_PAUSE: Duration = Duration::from_millis(50);
 const LONGEST_PAUSE: Duration = Duration::from_secs(5);
 
+/// A call that has taken this long is reported before each further request.
+const REPORTED_AFTER: Duration = Duration::from_secs(5);
+
 /// How long one call waits.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Limits {
@@ -22,6 +25,8 @@ pub(crate) struct Limits {
     pub(crate) patience: Duration,
     /// The requests that still run then get this much longer.
     pub(crate) grace: Duration,
+    /// Is told why a slow call is being repeated.
+    pub(crate) report: Option<fn(&StoreError)>,
 }
 
 /// Runs attempts until one ends with anything but [`ErrorKind::Unavailable`]. A slow attempt goes on beside the next
@@ -69,6 +74,9 @@ pub(crate) async fn persist<T, F: Future<Output = Result<T>>>(
                     failures.fetch_add(1, Ordering::Relaxed);
                     break;
                 }
+                if let Some(report) = limits.report.filter(|_| began.elapsed() >= REPORTED_AFTER) {
+                    report(&last_error.clone().unwrap_or_else(|| no_answer(began)));
+                }
                 if let Some(resends) = resends.filter(|_| !running.is_empty()) {
                     let Ok(permit) = resends.try_acquire() else {
                         next_start = Instant::now() + limits.resend;
@@ -81,8 +89,11 @@ pub(crate) async fn persist<T, F: Future<Output = Result<T>>>(
             }
         }
     }
-    let seconds = began.elapsed().as_secs();
-    Err(last_error.unwrap_or_else(|| StoreError::unavailable(format!("no answer in {seconds} s"))))
+    Err(last_error.unwrap_or_else(|| no_answer(began)))
+}
+
+fn no_answer(began: Instant) -> StoreError {
+    StoreError::unavailable(format!("no answer in {} s", began.elapsed().as_secs()))
 }
 
 /// Between half of `pause` and all of it, so that throttled callers do not return together.

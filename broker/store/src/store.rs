@@ -37,6 +37,7 @@ pub struct Store {
     prefix: Arc<str>,
     keys: Keys,
     patience: Duration,
+    report: Option<fn(&StoreError)>,
     /// Limits the requests that repeat one that still runs.
     resends: Option<Arc<Semaphore>>,
     counters: Arc<Counters>,
@@ -81,6 +82,7 @@ impl Store {
             prefix: "".into(),
             keys: Keys::default(),
             patience: PATIENCE,
+            report: None,
             resends: None,
             counters: Arc::default(),
         }
@@ -96,6 +98,13 @@ impl Store {
     #[must_use]
     pub fn with_patience(self, patience: Duration) -> Self {
         Self { patience, ..self }
+    }
+
+    /// Calls `report` whenever a call that has already taken 5 s is repeated.
+    #[must_use]
+    pub fn with_delay_report(self, report: fn(&StoreError)) -> Self {
+        let report = Some(report);
+        Self { report, ..self }
     }
 
     /// Lets this store and its later clones repeat at most `requests` slow requests at a time.
@@ -148,6 +157,7 @@ impl Store {
             resend: Duration::from_secs(4 + mebibytes),
             patience: self.patience.max(Duration::from_secs(5 + mebibytes)),
             grace: Duration::from_secs(4 * mebibytes),
+            report: self.report,
         };
         self.persist(limits, || self.request().put(&key, bytes.clone()))
             .await
@@ -312,6 +322,7 @@ impl Store {
             resend: Duration::from_secs(1),
             patience: self.patience,
             grace: Duration::ZERO,
+            report: self.report,
         }
     }
 

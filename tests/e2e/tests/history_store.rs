@@ -264,6 +264,87 @@ async fn a_missing_piece_stops_readers_until_an_operator_skips_it() -> Outcome {
 }
 
 #[tokio::test]
+async fn after_its_key_is_lost_a_stream_goes_on_once_an_operator_gives_up_the_records() -> Outcome {
+    let home = home()?;
+    let keys = home.path().join("keys");
+    fs::write(&keys, "a".repeat(64))?;
+    let home = home.variable("FELIX_HISTORY_KEY_FILE", keys.to_str().ok_or("not text")?);
+    let node = start_with_store(&home).await?;
+    home.ok(&CREATE.split(' ').collect::<Vec<_>>()).await?;
+    let client = node.client().await?;
+    wait_until_off_disk(&client, publish_filler(&client).await?).await?;
+    let status = home.ok(&["history", "status"]).await?;
+    let key = status.lines().next().and_then(|it| it.rsplit(' ').next());
+    let key = key.ok_or("no key")?;
+    node.kill().await?;
+
+    fs::write(&keys, "b".repeat(64))?;
+    let node = start_with_store(&home).await?;
+    let client = node.client().await?;
+    wait_for(&client, |it| {
+        it.error.iter().any(|it| it.as_str().contains(key))
+    })
+    .await?;
+    assert!(refusal(&home, &["read", "s"]).await?.contains(key));
+    assert!(refusal(&home, &["history", "verify"]).await?.contains(key));
+    refusal(&home, &["history", "skip", "s", "--yes"]).await?;
+    refusal(&home, &["history", "forget-key", key]).await?;
+
+    home.ok(&["history", "forget-key", key, "--yes"]).await?;
+    wait_for(&client, |it| !it.damaged.is_empty()).await?;
+    let question = refusal(&home, &["history", "skip", "s"]).await?;
+    assert!(question.contains(key) && question.contains("offsets"));
+    skip_and_go_on(&home, &client).await
+}
+
+#[tokio::test]
+async fn after_its_store_is_lost_a_stream_goes_on_in_an_empty_one() -> Outcome {
+    let (home, node, store) = start_node().await?;
+    let client = node.client().await?;
+    wait_until_off_disk(&client, publish_filler(&client).await?).await?;
+    let new = home.path().join("new");
+    let start_over = [
+        "history",
+        "set",
+        new.to_str().ok_or("not text")?,
+        "--start-over",
+        "--yes",
+    ];
+    refusal(&home, &start_over).await?;
+    // A restart empties the shard's memory of recent records.
+    node.kill().await?;
+    fs::remove_dir_all(store)?;
+    let node = home.start().await?;
+    let client = node.client().await?;
+    let [unconfirmed @ .., _] = start_over;
+    let [plain @ .., _] = unconfirmed;
+    assert!(refusal(&home, &plain).await?.contains("--start-over"));
+    assert!(refusal(&home, &unconfirmed).await?.contains("is lost"));
+    assert!(!new.exists());
+
+    home.ok(&start_over).await?;
+    wait_for(&client, |it| !it.damaged.is_empty()).await?;
+    skip_and_go_on(&home, &client).await
+}
+
+#[tokio::test]
+async fn an_adopted_store_that_lacks_a_piece_is_reported_without_a_read() -> Outcome {
+    let (home, node, store) = start_node().await?;
+    let client = node.client().await?;
+    wait_until_off_disk(&client, publish_filler(&client).await?).await?;
+    let copy = home.path().join("copy");
+    fs::create_dir(&copy)?;
+    fs::copy(store.join("owner"), copy.join("owner"))?;
+    for (place, is_whole) in [(copy, false), (store, true)] {
+        let url = place.to_str().ok_or("not text")?;
+        home.ok(&["history", "resume", "--store", url, "--yes"])
+            .await?;
+        wait_for(&client, |it| it.damaged.is_empty() == is_whole).await?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
 async fn removed_records_and_the_orphans_of_a_killed_round_leave_the_store() -> Outcome {
     let (home, node, store) = start_node().await?;
     let client = node.client().await?;
@@ -369,6 +450,23 @@ async fn start_with_store(home: &Home) -> Outcome<Node> {
     let store = home.path().join("store");
     let store = store.to_str().ok_or("not text")?;
     Ok(home.start_with(&["--history", store]).await?)
+}
+
+/// Runs a command that must fail, and returns its errors.
+async fn refusal(home: &Home, arguments: &[&str]) -> Outcome<String> {
+    let output = timeout(PATIENCE, home.felixctl(arguments)).await??;
+    assert!(!output.status.success(), "{arguments:?} succeeded");
+    Ok(String::from_utf8(output.stderr)?)
+}
+
+/// Gives up all of the history, and checks that later records are uploaded and read.
+async fn skip_and_go_on(home: &Home, client: &Client) -> Outcome {
+    home.ok(&["history", "skip", "s", "--yes"]).await?;
+    client.publish("s", "new").await?;
+    wait_until_off_disk(client, publish_filler(client).await?).await?;
+    assert!(home.payloads("s").await? == ["new", &filler()]);
+    home.ok(&["history", "verify", "s"]).await?;
+    Ok(())
 }
 
 /// A record so large that cutting it off the log is worthwhile.

@@ -11,16 +11,28 @@ use crate::logs::object_store::stream_prefix;
 /// A stream's prefix has three segments: the tenant, the namespace and the stream.
 const PREFIX_SEGMENTS: usize = 3;
 
-/// Writes a new `owner` into an empty store, and returns its id.
+/// Writes a new `owner` into an empty store, and returns its id. While streams use another store, this is allowed only
+/// if that one has lost its `owner`, so that an operator can start over.
 pub(crate) async fn claim(catalogue: &Catalogue, url: &str) -> Result<String, Failure> {
-    let allowed = catalogue.check_history_store(url);
-    allowed.map_err(|refused| Failure::new(Code::InvalidRequest, refused.to_string()))?;
+    if let Err(refused) = catalogue.check_history_store(url)
+        && (HistoryStore::check_url(url).is_err() || !is_named_store_lost(catalogue).await)
+    {
+        return Err(Failure::new(Code::InvalidRequest, refused.to_string()));
+    }
     let claiming = async {
         let owner = felix_store::random_id()?;
         Store::create(url)?.claim(&owner).await?;
         Ok(owner)
     };
     claiming.await.map_err(|error| refusal(&error))
+}
+
+async fn is_named_store_lost(catalogue: &Catalogue) -> bool {
+    let Some(named) = catalogue.history_store() else {
+        return false;
+    };
+    let found = Box::pin(owner(&named.url)).await;
+    !found.is_ok_and(|owner| owner == named.owner)
 }
 
 /// Reads a store's `owner`.
@@ -48,7 +60,7 @@ pub(crate) async fn check(store: &Store, named: &HistoryStore) -> Result<(), Str
     let held = store.keys().ids();
     if let Some(key) = named.keys.iter().find(|key| !held.contains(key)) {
         return Err(format!(
-            "this broker lacks the history key {key}; add it to `history_key_file` and restart the broker"
+            "this broker lacks the history key {key}; add it to `history_key_file` and restart the broker. If it is lost for good, see `felixctl history forget-key --help`"
         ));
     }
     let checked = store.check_owner(&named.owner).await;

@@ -1,5 +1,6 @@
 //! Retries, downloads, the owner and directories.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -21,6 +22,19 @@ async fn a_backups_upload_outlasts_minutes_of_errors_and_hangs() {
     store.put("part", pattern(10)).await.unwrap();
     assert!(began.elapsed() > Duration::from_secs(180));
     assert_eq!(store.get("part", 10).await.unwrap(), pattern(10));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_store_that_keeps_hanging_is_reported_while_the_call_waits() {
+    static IS_REPORTED: AtomicBool = AtomicBool::new(false);
+    let (backend, store) = faulty();
+    let store = store.with_patience(BACKUP_PATIENCE);
+    let store = store.with_delay_report(|_| IS_REPORTED.store(true, Ordering::Relaxed));
+    for (hangs, is_reported) in [(1, false), (3, true)] {
+        backend.fail(Fault::Hang, hangs);
+        store.put("part", pattern(10)).await.unwrap();
+        assert_eq!(IS_REPORTED.load(Ordering::Relaxed), is_reported);
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -9,6 +9,12 @@ pub enum HistoryCommand {
     Set {
         /// An empty s3://, gs:// or az:// prefix, or the absolute path of a directory that all brokers share
         url: String,
+        /// Replace a store that is gone for good; then `verify` and `skip` give up the records that it held
+        #[arg(long)]
+        start_over: bool,
+        /// Do not ask for confirmation
+        #[arg(short = 'y', long, requires = "start_over")]
+        yes: bool,
     },
     /// Show the store and each broker's backlog, or where the records of a stream are
     Status {
@@ -43,9 +49,12 @@ pub enum HistoryCommand {
         #[arg(short = 'y', long)]
         yes: bool,
     },
-    /// Let brokers upload without an encryption key that no object needs any more
+    /// Let brokers upload without an encryption key; `verify` and `skip` then give up the records that need it
     ForgetKey {
         /// The key's name, as `history status` shows it
         key: String,
+        /// Do not ask for confirmation
+        #[arg(short = 'y', long)]
+        yes: bool,
     },
 }

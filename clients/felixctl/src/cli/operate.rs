@@ -27,7 +27,7 @@ pub struct Dev {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=7))]
     pub nodes: Option<u16>,
     /// Keep the history of streams in this directory
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", conflicts_with = "ephemeral")]
     pub history: Option<PathBuf>,
     /// Publish a few records a second and show them arriving
     #[arg(long)]

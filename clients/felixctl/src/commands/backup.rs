@@ -142,6 +142,7 @@ async fn create(app: &App, backup: &Backup, to: &str) -> Result<(), Failure> {
         true => Some(node.copy_into(Path::new(&location), false).await),
         false => None,
     };
+    let mut bytes_with_history = None;
     let manifest = match plain {
         Some(Ok(manifest)) => {
             writer.check_claim().await?;
@@ -157,10 +158,12 @@ async fn create(app: &App, backup: &Backup, to: &str) -> Result<(), Failure> {
             if let Some(warning) = summary.warning() {
                 app.output.warn(&warning);
             }
+            let has_history = manifest.broker.history.is_some() && !backup.without_history;
+            bytes_with_history = has_history.then_some(summary.bytes);
             manifest
         }
     };
-    show(app, &location, &manifest)
+    show(app, &location, &manifest, bytes_with_history)
 }
 
 impl Node {
@@ -323,7 +326,12 @@ pub(super) fn is_empty(directory: &Path) -> std::io::Result<bool> {
     }
 }
 
-fn show(app: &App, to: &str, manifest: &Manifest) -> Result<(), Failure> {
+fn show(
+    app: &App,
+    to: &str,
+    manifest: &Manifest,
+    bytes_with_history: Option<u64>,
+) -> Result<(), Failure> {
     const FIELDS: &[Field] = &[
         Field::plain("directory"),
         Field::plain("shards"),
@@ -341,6 +349,11 @@ fn show(app: &App, to: &str, manifest: &Manifest) -> Result<(), Failure> {
     });
     app.output
         .report(&Report::one("felixctl.backup/1", FIELDS, &report))?;
+    if let Some(size) = bytes_with_history.map(show_size) {
+        app.output.say(&format!(
+            "these figures count only the node's disk; with its history, the backup holds {size}"
+        ))?;
+    }
     Ok(app.output.say(&format!(
         "`felixctl restore {to} --data-dir DIR` restores it"
     ))?)

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use felix_client::Client;
 use felix_client::raw::{
     HistoryCheck, HistoryChecked, HistoryClaim, HistoryVerify, RawStream, ShardHistory, Text,
 };
+use felix_client::{CallFailed, Client};
 use felix_controlplane_client::routes;
 use felix_meta::HistoryStore;
 use felix_meta::http::{HistoryOverview, HistoryStoreSpec};
@@ -23,6 +23,11 @@ use crate::output::{Field, Report, counted};
 use crate::parse::show_duration;
 use crate::settings::Settings;
 
+/// The most damaged objects that a broker lists for one shard.
+const LISTED_MAX: usize = 100;
+
+const UNUSABLE_HINT: &str = "check the mount or the bucket. If the store has moved or has another `owner`, run `felixctl history resume --store URL`. If it is gone for good, add --start-over";
+
 pub(super) async fn run(app: &App, command: HistoryCommand) -> Result<(), Failure> {
     let settings = app.settings()?;
     let client = connect(app, &settings).await?;
@@ -32,7 +37,11 @@ pub(super) async fn run(app: &App, command: HistoryCommand) -> Result<(), Failur
         client: &client,
     };
     let done = match command {
-        HistoryCommand::Set { url } => history.set(&url).await,
+        HistoryCommand::Set {
+            url,
+            start_over,
+            yes,
+        } => history.set(&url, start_over.then(|| yes.into())).await,
         HistoryCommand::Status { stream: None } => history.show_brokers().await,
         HistoryCommand::Status {
             stream: Some(stream),
@@ -50,7 +59,7 @@ pub(super) async fn run(app: &App, command: HistoryCommand) -> Result<(), Failur
             let stream = stream.unwrap_or_default();
             history.resume(&stream, yes.into()).await
         }
-        HistoryCommand::ForgetKey { key } => history.forget_key(&key).await,
+        HistoryCommand::ForgetKey { key, yes } => history.forget_key(&key, yes.into()).await,
     };
     client.close().await;
     done
@@ -63,7 +72,8 @@ pub(crate) async fn name_store(api: &Api, client: &Client, url: &str) -> Result<
     if named.is_some_and(|named| named.url == url) {
         return Ok(());
     }
-    claim(api, client, url, false).await
+    let owner = ask_for_owner(client, url, false).await.map_err(refusal)?;
+    record_store(api, url, owner, false).await
 }
 
 fn checked(url: &str) -> Result<&str, Failure> {
@@ -72,17 +82,49 @@ fn checked(url: &str) -> Result<&str, Failure> {
     Ok(url)
 }
 
-async fn claim(api: &Api, client: &Client, url: &str, adopt: bool) -> Result<(), Failure> {
-    let ask = HistoryClaim {
-        url: url.into(),
-        adopt,
-    };
-    let spec = HistoryStoreSpec {
-        url: url.to_owned(),
-        owner: client.raw().claim_history(ask).await?.owner.to_string(),
-        adopt,
-    };
+/// Has a broker write a new `owner` into an empty store. With `adopt`, it reads the one that is there instead.
+async fn ask_for_owner(client: &Client, url: &str, adopt: bool) -> Result<String, CallFailed> {
+    let url = url.into();
+    let claimed = client
+        .raw()
+        .claim_history(HistoryClaim { url, adopt })
+        .await?;
+    Ok(claimed.owner.to_string())
+}
+
+/// Names a store in the catalogue. With `adopt`, it may replace a store that is in use.
+async fn record_store(api: &Api, url: &str, owner: String, adopt: bool) -> Result<(), Failure> {
+    let url = url.to_owned();
+    let spec = HistoryStoreSpec { url, owner, adopt };
     api.call(routes::set_history(&spec)).await.map(drop)
+}
+
+/// Shows a refused request under its reason, which says more than its code.
+fn refusal(error: CallFailed) -> Failure {
+    if let CallFailed::Refused(refused) = &error
+        && refused.code == "invalid_request"
+        && let Some(reason) = &refused.reason
+    {
+        return Failure::new(Exit::Refused, &refused.message).with_code(reason);
+    }
+    error.into()
+}
+
+/// Adds the problem with a shard's history, if it has one, to the failure of a read.
+pub(super) async fn explain(
+    client: &Client,
+    settings: &Settings,
+    (stream, shard): (&str, u32),
+    failure: Failure,
+) -> Failure {
+    if failure.code.as_deref() == Some("storage")
+        && let Ok(raw) = client.raw().stream(settings.namespace(), stream)
+        && let Ok(found) = raw.history(shard).await
+        && let Some(problem) = problem(&found)
+    {
+        return failure.with_hint(format!("history: {problem}"));
+    }
+    failure
 }
 
 pub(super) async fn overview(api: &Api) -> Result<HistoryOverview, Failure> {
@@ -123,7 +165,7 @@ pub(super) async fn shards(raw: &RawStream, count: u32) -> Result<Vec<ShardHisto
 /// Describes a shard's worst problem.
 pub(super) fn problem(shard: &ShardHistory) -> Option<String> {
     match (shard.damaged.iter().next(), &shard.error) {
-        (Some(object), _) => Some(format!("{object} is missing or damaged")),
+        (Some(object), _) => Some(format!("{object} is missing or unreadable")),
         (None, Some(error)) => Some(format!("the store fails: {error}")),
         (None, None) => (shard.paused != 0).then(|| "deletion is paused".to_owned()),
     }
@@ -150,42 +192,75 @@ impl History<'_> {
         self.app.controlplane(self.settings).await
     }
 
-    async fn set(&self, url: &str) -> Result<(), Failure> {
-        let api = self.api().await?;
-        name_store(&api, self.client, url).await?;
-        // The store may have been named long ago, or by another command at the same time.
-        let ask = HistoryClaim {
-            url: checked(url)?.into(),
-            adopt: true,
+    /// With `start_over`, the store may replace one that cannot be used.
+    async fn set(&self, url: &str, start_over: Option<Asking>) -> Result<(), Failure> {
+        let (url, api) = (checked(url)?, self.api().await?);
+        let next = match (self.check_named_store(&api).await?, start_over) {
+            (Some(fault), Some(asking)) => {
+                let what = format!(
+                    "the current store from the cluster ({fault}). Every record of every stream that is only in that store is lost"
+                );
+                confirm::destroy(&what, url, asking)?;
+                let owner = ask_for_owner(self.client, url, false).await;
+                record_store(&api, url, owner.map_err(refusal)?, true).await?;
+                "readers stop at the lost records until you run `felixctl history verify` and `felixctl history skip`"
+            }
+            (Some(fault), None) => return Err(Failure::failed(fault).with_hint(UNUSABLE_HINT)),
+            (None, _) => {
+                name_store(&api, self.client, url).await?;
+                "turn it on with `felixctl stream set STREAM --history`"
+            }
         };
-        let found = self.client.raw().claim_history(ask).await?.owner;
-        let named = overview(&api).await?.store;
-        if named.is_none_or(|named| named.owner != found.as_str()) {
-            let message = format!("the `owner` object in {url} is not this cluster's");
-            return Err(Failure::failed(message).with_hint(
-                "check the mount; if no other cluster uses the store, run `felixctl history resume --store URL`",
-            ));
+        // Another command may have claimed the store at the same time.
+        if let Some(fault) = self.check_named_store(&api).await? {
+            return Err(Failure::failed(fault).with_hint(UNUSABLE_HINT));
         }
-        Ok(self.app.output.say(&format!(
-            "history is kept in {url}; turn it on with `felixctl stream set STREAM --history`"
-        ))?)
+        Ok(self
+            .app
+            .output
+            .say(&format!("history is kept in {url}; {next}"))?)
+    }
+
+    /// Returns why a broker cannot use the store that the catalogue names, if there is one.
+    async fn check_named_store(&self, api: &Api) -> Result<Option<String>, Failure> {
+        let Some(HistoryStore { url, owner, .. }) = overview(api).await?.store else {
+            return Ok(None);
+        };
+        match ask_for_owner(self.client, &url, true).await {
+            Ok(found) if found == owner => Ok(None),
+            Ok(_) => Ok(Some(format!(
+                "the `owner` object in {url} is not this cluster's"
+            ))),
+            Err(CallFailed::Refused(refused)) if refused.code == "invalid_request" => {
+                Ok(Some(refused.message))
+            }
+            Err(error) => Err(error.into()),
+        }
     }
 
     async fn adopt(&self, url: &str, asking: Asking) -> Result<(), Failure> {
         let url = checked(url)?;
+        let owner = ask_for_owner(self.client, url, true)
+            .await
+            .map_err(refusal)?;
         let what = format!("objects in {url} that another cluster may need, if one uses it");
         confirm::destroy(&what, url, asking)?;
-        claim(&self.api().await?, self.client, url, true).await?;
+        record_store(&self.api().await?, url, owner, true).await?;
         Ok(self.app.output.say(&format!(
-            "history is kept in {url}; run `felixctl history verify` now, because no object was checked"
+            "history is kept in {url}; run `felixctl history verify` now, to check that it has every object"
         ))?)
     }
 
-    async fn forget_key(&self, key: &str) -> Result<(), Failure> {
+    async fn forget_key(&self, key: &str, asking: Asking) -> Result<(), Failure> {
+        let what = format!(
+            "the key {key} from those that every broker must have. Without it, the records that it encrypted are lost, in the store and in backups"
+        );
+        confirm::destroy(&what, key, asking)?;
         let api = self.api().await?;
         api.call(routes::forget_history_key(key)).await?;
-        let text = format!("brokers no longer need the key {key}");
-        Ok(self.app.output.say(&text)?)
+        Ok(self.app.output.say(&format!(
+            "brokers may now upload without the key {key}; `felixctl history verify` finds the records that need it"
+        ))?)
     }
 
     async fn show_brokers(&self) -> Result<(), Failure> {
@@ -350,14 +425,20 @@ impl History<'_> {
         const FIELDS: &[Field] = &[Field::plain("skipped_from"), Field::plain("continues_at")];
         let raw = self.client.raw();
         let raw = raw.stream(self.settings.namespace(), stream)?;
-        let damaged = raw.history(shard).await?.damaged;
+        let damaged = raw.history(shard).await.map_err(refusal)?.damaged;
         if damaged.is_empty() {
             let message = format!("shard {shard} of {stream} reports no damaged object");
             return Err(Failure::new(Exit::NotFound, message)
                 .with_hint(format!("`felixctl history verify {stream}` looks for one")));
         }
         let objects = Vec::from_iter(damaged.iter().map(|object| object.to_string()));
-        let what = format!("the records that need {}", objects.join(", "));
+        let mut what = format!("the records that need {}", objects.join(", "));
+        if objects.len() >= LISTED_MAX {
+            what += ", and the other objects that `felixctl history verify` lists";
+        }
+        if what.contains(".manifest (") {
+            what += ". Without the manifest, that is all of the shard's history, even if its pieces are intact";
+        }
         confirm::destroy(&what, stream, asking)?;
         let skipped = raw.skip_history(shard).await?.skipped;
         if skipped.is_empty() {

@@ -8,7 +8,7 @@ use super::connect::{connect, connect_with};
 use super::held::Held;
 use super::reading::{Printed, Printer, Reader, ends, named, report_signal};
 use super::subscriptions::Subscriptions;
-use super::{App, outages};
+use super::{App, history, outages};
 use crate::cli::{Read, Sub};
 use crate::exit::{Exit, Failure};
 use crate::parse::{ReadFrom, Start};
@@ -136,8 +136,13 @@ async fn read_shard(
         report_signal(shard, &reset);
     }
     while reader.position().is_none_or(|position| position < end) {
-        let Some((shard, signal)) = reader.next().await? else {
-            break;
+        let (shard, signal) = match reader.next().await {
+            Ok(Some(next)) => next,
+            Ok(None) => break,
+            Err(failure) => {
+                let explaining = history::explain(client, settings, (&args.stream, shard), failure);
+                return Err(Box::pin(explaining).await);
+            }
         };
         if let Signal::Reset { cause, .. } = signal {
             let message = format!("shard {shard} was {cause} while it was read");

@@ -41,6 +41,11 @@ pub(crate) enum ReadFailed {
         "the history store lacks the records from offset {offset}; restore the object that `felixctl doctor` names, or give it up with `felixctl history skip`"
     )]
     Lost { offset: Offset },
+    /// An object is encrypted with a key that this broker lacks, and that no operator has given up.
+    #[error(
+        "the records need the history key {key}, which their broker lacks; add it to `history_key_file` and restart the broker"
+    )]
+    NeedsKey { key: String },
 }
 
 impl ReadFailed {
@@ -55,6 +60,9 @@ impl ReadFailed {
             Self::Disk(ReadRefused::Damaged(damage)) => unreadable_at(damage.offset),
             Self::Lost { .. } => failure
                 .with_reason("history_damaged")
+                .with_retry(Retry::Fatal),
+            Self::NeedsKey { .. } => failure
+                .with_reason("wrong_encryption_key")
                 .with_retry(Retry::Fatal),
             Self::Unavailable(_) => {
                 let message = "the records cannot be read now; try again, and see `felixctl history status` if this lasts";

@@ -15,8 +15,7 @@ const CHECK: &str = "history";
 /// A shard may hold back one piece of this size while uploads keep up.
 const PIECE_BYTES: u64 = 16 * 1024 * 1024;
 
-const REPAIR_STORE: &str =
-    "repair the store or the broker's access to it; publishes are refused once the disk is full";
+const REPAIR_STORE: &str = "repair the store or the broker's access to it; publishes are refused once the disk is full. If the store is gone for good, run `felixctl history set URL --start-over`";
 
 /// Adds no finding if no store is named.
 pub(super) async fn check(api: &Api, client: &Client, findings: &mut Findings) {
@@ -91,7 +90,9 @@ fn check_shard(shard: &ShardHistory, findings: &mut Findings) {
         let detail = format!(
             "shard {index} of {subject} deletes nothing from the store, which may hold the only copy of lost records"
         );
-        let advice = format!("copy what you need, then run `felixctl history resume {stream}`");
+        let advice = format!(
+            "copy its objects if you want to keep them, then run `felixctl history resume {stream}`"
+        );
         findings.add(Status::Warning, CHECK, detail, &advice);
     }
 }

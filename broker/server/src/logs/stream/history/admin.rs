@@ -1,5 +1,6 @@
 //! Lists, verifies and skips a shard's objects, and resumes its deletions, for operators and backups.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Instant;
@@ -175,6 +176,39 @@ impl StreamActor {
         Ok((intact, Some(from)))
     }
 
+    /// Whether the store has every object that readers need, given the names that it lists. Only objects that are not
+    /// listed, or are known as damaged, are downloaded. The first that fails is reported as damaged.
+    pub(super) async fn has_all_objects(
+        &self,
+        listed: &BTreeSet<String>,
+    ) -> Result<bool, ReadFailed> {
+        let start = self.marks().start;
+        let checking = self.in_store(move |remote, record| async move {
+            let manifest = remote.manifest(record).await?;
+            let listing = remote.ask(&manifest, |known| {
+                let pieces = manifest.pieces_from(start, known);
+                pieces.map(|span| span.map(Damage::of)).collect()
+            });
+            let mut needed: Vec<Damage> = listing.await?;
+            for section in &manifest.sections {
+                needed.extend(manifest.needs(section).then(|| Damage::of(section)));
+            }
+            needed.push(Damage::of_manifest(&record));
+            let damage = remote.damage(start, &record);
+            let damaged: BTreeSet<_> = damage.iter().filter_map(|it| it.object).collect();
+            for object in needed {
+                let is_doubtful = (object.object).is_some_and(|name| {
+                    damaged.contains(&name) || !listed.contains(&remote.path(name))
+                });
+                if is_doubtful && object.offsets.end > start {
+                    remote.verify(object).await?;
+                }
+            }
+            Ok::<_, Miss>(())
+        });
+        Ok(pass_over_loss(checking.await)?.is_some())
+    }
+
     /// The end of the damaged piece, section or gap that holds `offset`.
     fn end_of_damage(&self, offset: Offset) -> Option<Offset> {
         let remote = self.remote()?;
@@ -281,11 +315,11 @@ impl Job {
         let (mut lost, mut pause) = (Vec::new(), self.pause());
         let (mut manifest, start) = (None, actor.marks().start);
         for damage in remote.damage(start, &record) {
-            match remote.mend(record, &damage).await {
-                Ok(()) => continue,
-                Err(Miss { why, damage: None }) => return Err(why.into()),
-                Err(_) => {}
-            }
+            let Err(miss) = remote.mend(record, &damage).await else {
+                continue;
+            };
+            // A lost key may turn up again.
+            pause.is_paused |= miss.damage.ok_or(miss.why)?.key.is_some();
             let kind = damage.object.map(|name| name.kind);
             if kind == Some(ObjectKind::Manifest) {
                 manifest = Some(Arc::new(Manifest::instead_of(&record)));
@@ -318,7 +352,7 @@ fn failed(error: impl std::fmt::Display) -> Failure {
 }
 
 fn missed(Miss { why, damage }: Miss) -> Failure {
-    match damage {
+    match damage.filter(|it| it.key.is_none()) {
         Some(_) => failed(why).with_reason("history_damaged"),
         None => failed(why),
     }

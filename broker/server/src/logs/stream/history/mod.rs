@@ -80,6 +80,8 @@ struct Damage {
     offsets: Range<Offset>,
     /// The size that the manifest lists.
     bytes: u64,
+    /// The key that the object is encrypted with, if this broker lacks it.
+    key: Option<String>,
 }
 
 /// The first offset from which the disk has every record. It has its own type so that it is never taken for the start:
@@ -184,10 +186,11 @@ impl Remote {
 
     fn describe(&self, damage: &Damage) -> String {
         let Range { start, end } = damage.offsets;
-        damage.object.map_or_else(
-            || format!("{} (offsets {start} up to {end})", self.prefix),
-            |name| self.path(name),
-        )
+        let object = (damage.object).map_or_else(|| self.prefix.clone(), |name| self.path(name));
+        match &damage.key {
+            Some(key) => format!("{object} (offsets {start} up to {end}, forgotten key {key})"),
+            None => format!("{object} (offsets {start} up to {end})"),
+        }
     }
 
     /// The damage that readers of the log can still run into.

@@ -40,6 +40,7 @@ impl Miss {
                 object: None,
                 offsets,
                 bytes: 0,
+                key: None,
             }),
         }
     }
@@ -61,6 +62,7 @@ impl Damage {
             object: Some(span.name),
             offsets: span.offsets.clone(),
             bytes: span.bytes,
+            key: None,
         }
     }
 
@@ -69,6 +71,7 @@ impl Damage {
             object: Some(record.manifest),
             offsets: record.start..record.end,
             bytes: 0,
+            key: None,
         }
     }
 
@@ -95,9 +98,10 @@ impl Remote {
         if is_gone && let Err(why) = self.store.remote.writer() {
             return why.into();
         }
+        let key = error.missing_key();
         Miss {
             why: error.to_string(),
-            damage: is_gone.then_some(object),
+            damage: (is_gone || key.is_some()).then(|| Damage { key, ..object }),
         }
     }
 
@@ -321,6 +325,14 @@ impl StreamActor {
             let Some(damage) = damage else {
                 return Err(remote.note_unavailable(why));
             };
+            // A broker may not write while it lacks a key of the catalogue. So an object counts as lost only after an
+            // operator has had the catalogue forget its key.
+            if let Some(key) = damage.key.clone()
+                && remote.store.remote.writer().is_err()
+            {
+                remote.note_unavailable(why);
+                return Err(ReadFailed::NeedsKey { key });
+            }
             if let Err(why) = remote.check_owner().await {
                 return Err(remote.note_unavailable(why));
             }

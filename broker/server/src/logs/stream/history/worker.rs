@@ -46,6 +46,8 @@ pub(super) struct Worker {
     garbage: BTreeSet<String>,
     /// When to list the shard's prefix. `None` until the first turn has passed.
     pub(super) list_at: Option<Instant>,
+    /// The location and the owner of the store in the last turn that could use one.
+    store: Option<(String, String)>,
     /// Whether the last round committed and left no orphans. An earlier leader may have left some.
     is_tidy: bool,
 }
@@ -410,8 +412,22 @@ impl Job {
         Ok(())
     }
 
+    /// Has the prefix listed at once if an operator has named another store, which may lack objects.
+    fn notice_new_store(&self, worker: &mut Worker) {
+        let Ok(open) = self.remote.store.remote.writer() else {
+            return;
+        };
+        let store = Some((open.store.location().to_owned(), open.owner.clone()));
+        if worker.store != store {
+            worker.store = store;
+            worker.garbage.clear();
+            worker.list_at = worker.list_at.map(|_| Instant::now());
+        }
+    }
+
     /// Deletes some of the objects that a committed manifest does not need.
     async fn delete(&self, worker: &mut Worker) -> Result<(), RecoveryError> {
+        self.notice_new_store(worker);
         if self.pause().is_paused {
             // The listing that follows the pause finds them again.
             worker.garbage.clear();
@@ -444,7 +460,8 @@ impl Job {
         Ok(())
     }
 
-    /// Lists the shard's prefix. Fails unless the manifest and all its sections can be read.
+    /// Lists the shard's prefix. Fails unless the manifest and all its sections can be read. Finds none while a needed
+    /// object is missing, because an orphan may then hold the only copy of its records.
     async fn find_orphans(&self) -> Result<Vec<String>, RecoveryError> {
         let loading = self.actor().in_store(|remote, record| async move {
             let manifest = remote.manifest(record).await?;
@@ -455,6 +472,11 @@ impl Job {
         let garbage = loading.await?;
         let open = self.remote.store.remote.writer()?;
         let listed = open.store.list(&self.remote.prefix).await?;
+        let whole = listed.iter().filter(|it| !it.is_unfinished);
+        let names: BTreeSet<String> = whole.map(|it| it.name.clone()).collect();
+        if !Box::pin(self.actor().has_all_objects(&names)).await? {
+            return Ok(Vec::new());
+        }
         let prefix = format!("{}/", self.remote.prefix);
         let orphans = listed.into_iter().filter(|it| {
             // The name of an unfinished write is the object's name, `#` and a suffix.
