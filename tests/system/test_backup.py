@@ -158,7 +158,7 @@ def test_history_is_restored_into_a_new_store_and_a_gap_only_if_the_loss_is_acce
     node.run("pub events new")
     key, thin = node.home / "key", node.home / "thin"
     key.write_text(os.urandom(32).hex())
-    node.run(f"backup {node.backup} --key-file {key} --keep 1")
+    assert "with its history" in node.run(f"backup {node.backup} --key-file {key} --keep 1")
     assert "pieces of history" in node.attempt(f"backup {thin} --without-history").stderr
     (full,) = json.loads(node.run(f"backup ls {node.backup} --json"))["items"]
     node.run(f"backup verify {full['location']} --key-file {key}")

@@ -82,7 +82,8 @@ impl Writer {
             if leave_out && object.remote_end.is_some() {
                 return Ok::<_, Failure>((name, None));
             }
-            let Some(bytes) = fetch(store, &name, &self.parts.keys).await? else {
+            let fetched = fetch(store, &name, &self.parts.keys).await;
+            let Some(bytes) = fetched.map_err(with_advice)? else {
                 return Err(Failure::StartOver(format!(
                     "{name} is missing from the history store; run `felixctl history verify`"
                 )));
@@ -120,6 +121,15 @@ impl Writer {
             objects,
         })
     }
+}
+
+/// Says what to do about a damaged object in the history store.
+fn with_advice(error: StoreError) -> StoreError {
+    if error.kind() != ErrorKind::Damaged {
+        return error;
+    }
+    let advice = "run `felixctl history verify`, then put the object back or skip it";
+    StoreError::new(error.kind(), format!("{error}; {advice}"))
 }
 
 /// Reads the list of a backup's objects of history.

@@ -120,7 +120,7 @@ async fn execute(cli: Cli) -> Result<(), Failure> {
             if share.count > 1 {
                 let ShareOf { number, count } = share;
                 eprintln!(
-                    "This is share {number} of {count}. The cluster serves its shards once every share has joined."
+                    "This is share {number} of {count}. The cluster serves its shards once every share has joined. The totals below are those of all shares."
                 );
             }
             let mut summary = backup.summary();

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::Stdio;
 use std::time::{Duration, UNIX_EPOCH};
 
 use felix_client::raw::{HistoryVerify, RawFetch, ShardHistory};
@@ -11,6 +12,7 @@ use felix_e2e::cluster::{Cluster, Outcome, PATIENCE, until};
 use felix_e2e::{Home, Node};
 use felix_model::BatchHeader;
 use futures_util::future::try_join_all;
+use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::time::timeout;
 
 use crate::transactions::{Producer, fetch_from, values};
@@ -256,6 +258,20 @@ async fn a_missing_piece_stops_readers_until_an_operator_skips_it() -> Outcome {
     assert!(timeout(PATIENCE, subscriber.next()).await?.is_err());
     let verified = home.felixctl(&["history", "verify", "s"]).await?;
     assert_eq!(verified.status.code(), Some(1));
+    client.group("s", "g")?.create(0, Start::Earliest).await?;
+    let mut worker = home.command();
+    let worker = worker.args(["group", "consume", "s", "g"]);
+    let mut worker = worker
+        .stdout(Stdio::null())
+        .stderr(Stdio::piped())
+        .spawn()?;
+    let mut warnings = BufReader::new(worker.stderr.take().ok_or("no stderr")?).lines();
+    let mut warning = String::new();
+    while !warning.contains(".piece") {
+        warning = timeout(PATIENCE, warnings.next_line())
+            .await??
+            .ok_or("no warning")?;
+    }
 
     home.ok(&["history", "skip", "s", "--yes"]).await?;
     assert_eq!(home.payloads("s").await?, ["new"]);

@@ -1,5 +1,6 @@
 //! `history set | status | verify | skip | resume | forget-key`.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use felix_client::raw::{
@@ -10,6 +11,7 @@ use felix_controlplane_client::routes;
 use felix_meta::HistoryStore;
 use felix_meta::http::{HistoryOverview, HistoryStoreSpec};
 use serde_json::{Value, json};
+use tokio::task::JoinSet;
 
 use super::connect::connect;
 use super::reading::existing;
@@ -19,12 +21,15 @@ use crate::api::Api;
 use crate::cli::HistoryCommand;
 use crate::confirm::{self, Asking};
 use crate::exit::{Exit, Failure};
-use crate::output::{Field, Report, counted};
+use crate::output::{Field, Output, Report, counted};
 use crate::parse::show_duration;
 use crate::settings::Settings;
 
 /// The most damaged objects that a broker lists for one shard.
 const LISTED_MAX: usize = 100;
+
+/// How often a worker asks whether its stream's history is damaged.
+const DAMAGE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 const UNUSABLE_HINT: &str = "check the mount or the bucket. If the store has moved or has another `owner`, run `felixctl history resume --store URL`. If it is gone for good, add --start-over";
 
@@ -125,6 +130,31 @@ pub(super) async fn explain(
         return failure.with_hint(format!("history: {problem}"));
     }
     failure
+}
+
+/// Warns of each damaged object of a stream, until the returned `JoinSet` is dropped. A worker waits there silently. The
+/// checks end if the stream has no history, or a broker does not answer them.
+pub(super) fn report_damage(output: Output, raw: RawStream, count: u32) -> JoinSet<()> {
+    let mut task = JoinSet::new();
+    task.spawn(async move {
+        let mut reported = BTreeSet::new();
+        loop {
+            tokio::time::sleep(DAMAGE_CHECK_INTERVAL).await;
+            let found = shards(&raw, count).await.unwrap_or_default();
+            if found.iter().all(|shard| shard.uploaded_end == 0) {
+                return;
+            }
+            let damaged = found.iter().filter(|shard| !shard.damaged.is_empty());
+            for problem in damaged.filter_map(problem) {
+                if reported.insert(problem.clone()) {
+                    output.warn(&format!(
+                        "{problem}, and workers wait there; see `felixctl doctor`"
+                    ));
+                }
+            }
+        }
+    });
+    task
 }
 
 pub(super) async fn overview(api: &Api) -> Result<HistoryOverview, Failure> {

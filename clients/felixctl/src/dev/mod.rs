@@ -7,7 +7,7 @@ mod ready;
 
 use std::convert::Infallible;
 use std::path::Path;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use felix_client::Client;
 use felix_controlplane_client::Held;
@@ -28,6 +28,9 @@ use crate::exit::{Exit, Failure};
 use crate::secret::Secret;
 use crate::trust::Tls;
 
+/// How long a node that is told to stop may go on starting, so that it can stop cleanly.
+const START_GRACE: Duration = Duration::from_secs(10);
+
 /// Starts a node, prints its addresses, and serves until Ctrl-C or SIGTERM. It then stops cleanly, unless a second
 /// Ctrl-C interrupts it.
 ///
@@ -44,8 +47,15 @@ pub async fn run(app: &App, args: &cli::Dev) -> Result<(), Failure> {
             None => Home::kept(&app.surroundings.dev_dir()?)?,
         }
     };
-    let stop = stop_signal();
-    let (node, ready) = Box::pin(Node::start_with(home, &ports, args.nodes)).await?;
+    let (stop, early_stop) = (stop_signal(), stop_signal());
+    let abandon = async {
+        early_stop.await;
+        tokio::time::sleep(START_GRACE).await;
+    };
+    let (node, ready) = tokio::select! {
+        node = Box::pin(Node::start_with(home, &ports, args.nodes)) => node?,
+        () = abandon => return Err(Failure::interrupted()),
+    };
     if let Some(directory) = &args.history
         && let Err(failure) = Box::pin(keep_history(app, &ready, node.tokens().0, directory)).await
     {

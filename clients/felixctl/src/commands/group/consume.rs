@@ -15,7 +15,7 @@ use super::removals::Removals;
 use super::{Open, capped_delay, capped_visibility, now_ms};
 use crate::cli::{AckMode, GroupConsume};
 use crate::commands::reading::existing;
-use crate::commands::{App, outages};
+use crate::commands::{App, history, outages};
 use crate::exit::Failure;
 use crate::parse::show_duration;
 
@@ -59,11 +59,14 @@ pub(super) async fn run(app: &App, args: &GroupConsume) -> Result<(), Failure> {
     }
     let removals = Removals::new(app.output, &open.client, &args.stream);
     let outages = outages::report(app.output, &open.client);
+    let raw = open.client.raw();
+    let raw = raw.stream(open.settings.namespace(), &args.stream)?;
+    let damage = history::report_damage(app.output, raw, group.shards().await.unwrap_or(0));
     let worked = match &args.exec {
         Some(command) => run_jobs(app, args, command, &mut worker, &mut signals, removals).await,
         None => print_jobs(app, args, &mut worker, &mut signals, removals).await,
     };
-    drop(outages);
+    drop((outages, damage));
     tokio::select! {
         () = worker.close() => open.client.close().await,
         _ = signals.next() => {}
