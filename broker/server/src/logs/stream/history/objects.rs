@@ -101,7 +101,7 @@ impl Remote {
         let key = error.missing_key();
         Miss {
             why: error.to_string(),
-            damage: (is_gone || key.is_some()).then(|| Damage { key, ..object }),
+            damage: (is_gone || key.is_some()).then_some(Damage { key, ..object }),
         }
     }
 

@@ -202,7 +202,7 @@ impl Job {
         worker: &mut Worker,
         pause: DeletionPause,
     ) -> Result<bool, RecoveryError> {
-        let (actor, remote) = (self.actor(), &self.remote);
+        let remote = &self.remote;
         let open = remote.store.remote.writer()?;
         if worker.planner.is_none() {
             worker.planner = Some(Box::pin(self.new_planner(pause)).await?);
