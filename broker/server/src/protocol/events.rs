@@ -17,6 +17,7 @@ use felix_wire::limits::PAYLOAD_BYTES_MAX;
 use felix_wire::message::{EventMany, Message};
 use felix_wire::negotiate::{EventForm, Peer};
 
+use crate::limits::SMALL_FRAME_BYTES;
 use crate::logs::mailbox::Delivery;
 
 /// The encoding of a subscription's events.
@@ -102,7 +103,7 @@ pub(crate) fn frames(
     for batch in delivery.batches.iter() {
         progress.pass(batch.base);
         if let Form::Records { subscription_id } = form {
-            out.push(records(batch, &mut progress, *subscription_id, lost)?);
+            records(batch, &mut progress, *subscription_id, lost, out)?;
             lost = 0;
         } else if let Some(frame) = shared(form, batch, &mut progress)? {
             out.push(frame);
@@ -316,12 +317,14 @@ fn json(run: &Run, id: &StreamId, offsets: bool) -> Bytes {
     Message::from(message).encode()
 }
 
+/// Appends the frame of a whole batch. A large batch follows its head as a chunk of its own, so that it is not copied.
 fn records(
     batch: &Batch,
     progress: &mut Progress,
     subscription_id: u64,
     lost: u64,
-) -> Result<Bytes, NotDeliverable> {
+    out: &mut Vec<Bytes>,
+) -> Result<(), NotDeliverable> {
     let from = progress.next.max(batch.base);
     // Hide the broker's internal data (state, idempotency keys, sequences) from readers.
     let log = match batch.shown() {
@@ -332,13 +335,18 @@ fn records(
         }
     };
     let mut frame = Deliver::head(subscription_id, from.0, progress.skipped, lost, log.len());
-    frame.extend_from_slice(log);
+    if log.len() > SMALL_FRAME_BYTES {
+        out.extend([frame.freeze(), log.clone()]);
+    } else {
+        frame.extend_from_slice(log);
+        out.push(frame.freeze());
+    }
     progress.skipped = 0;
     // Every offset holds a record, unless the batch was compacted.
     let held = BatchHeader::parse(log).map_or(0, |header| u64::from(header.records()));
     progress.records += batch.end.since(from).min(held);
     progress.next = batch.end;
-    Ok(frame.freeze())
+    Ok(())
 }
 
 /// Returns the batch in its log format. For an in-memory stream, this is built on first use.
