@@ -34,8 +34,8 @@ def free_port() -> int:
 
 
 @contextlib.contextmanager
-def seaweedfs(scratch: Path) -> Iterator[int]:
-    """Runs a store with one bucket, and yields its port."""
+def seaweedfs(scratch: Path) -> Iterator[tuple[int, int]]:
+    """Runs a store with one bucket, and yields its port and its process id."""
     data = scratch / "seaweedfs"
     data.mkdir()
     ports: set[int] = set()
@@ -55,7 +55,7 @@ def seaweedfs(scratch: Path) -> Iterator[int]:
             while subprocess.run([*CURL, "--max-time", "100", *request]).returncode:
                 assert server.poll() is None and time.monotonic() < deadline, (scratch / "seaweedfs.out").read_text()
                 time.sleep(0.2)
-        yield servers["s3"]
+        yield servers["s3"], server.pid
     finally:
         server.kill()
         server.wait()
@@ -74,9 +74,10 @@ class Proxy(http.server.ThreadingHTTPServer):
 
     request_queue_size = 1024
 
-    def __init__(self, upstream: int, address: str) -> None:
+    def __init__(self, upstream: int, store_pid: int, address: str) -> None:
         super().__init__((address, 0), Handler)
         self.upstream, self.endpoint = upstream, f"http://{address}:{self.server_port}"
+        self.store_pid = store_pid
         self.environment = KEYS | {"AWS_ENDPOINT": self.endpoint, "AWS_ALLOW_HTTP": "true"}
         self.requests: list[Request] = []
         # The faults, the share of requests that meet one, and an event that ends the hangs.
@@ -177,7 +178,7 @@ def sleep_until(moment: float) -> None:
 @contextlib.contextmanager
 def faulty_store(scratch: Path, address: str = "127.0.0.1") -> Iterator[Proxy]:
     """Runs SeaweedFS and the proxy. A program reaches s3://felix/ with the proxy's `environment`."""
-    with seaweedfs(scratch) as port, Proxy(port, address) as proxy:
+    with seaweedfs(scratch) as (port, pid), Proxy(port, pid, address) as proxy:
         threading.Thread(target=proxy.serve_forever, daemon=True).start()
         try:
             yield proxy
