@@ -49,8 +49,8 @@ pub struct Pub {
     /// Deliver after this delay, such as 2h
     #[arg(long = "in", value_parser = crate::parse::duration, value_name = "TIME", group = "due", conflicts_with = "idempotent")]
     pub after: Option<Duration>,
-    /// With --at or --in, name each job PREFIX and its line number, so that a repeated run adds none twice
-    #[arg(long, value_name = "PREFIX", requires = "due")]
+    /// With --at or --in, name each job PREFIX and its line number, so that a repeated run adds none twice, unless the shards have changed
+    #[arg(long, value_parser = id_prefix, value_name = "PREFIX", requires = "due")]
     pub id_prefix: Option<String>,
     /// Leave out these input lines, such as 1-5000, to resume after a failure
     #[arg(long, value_name = "RANGES", conflicts_with_all = ["data", "file", "whole"])]
@@ -64,6 +64,14 @@ pub struct Pub {
 fn due_time(text: &str) -> Result<i64, &'static str> {
     crate::parse::time(text)
         .map_err(|_| "write 2026-11-30T09:15Z or 'tomorrow 21:00', or give a delay with --in 2h")
+}
+
+/// Parses `--id-prefix`. After a digit, line 11 of `b` and line 1 of `b1` would get the same id.
+fn id_prefix(text: &str) -> Result<String, String> {
+    if text.ends_with(|last: char| last.is_ascii_digit()) {
+        return Err(format!("it must not end in a digit; write {text}-"));
+    }
+    Ok(text.to_owned())
 }
 
 impl Pub {

@@ -161,6 +161,11 @@ fn report_added(app: &App, added: &ScheduledRecord, recurrence: Recurrence) -> R
         Field::plain("due_ms"),
         Field::plain("next_runs"),
     ];
+    if added.repeated {
+        let id = &added.id;
+        app.output
+            .warn(&format!("this replaced the schedule or job named {id:?}"));
+    }
     let mut row = row(added);
     let cron = match Cron::new(recurrence) {
         Ok(cron) => cron,

@@ -232,9 +232,11 @@ fn a_repeated_run_with_an_id_prefix_schedules_no_job_twice() {
     let node = Node::ephemeral();
     node.feed("pub orders --id-prefix run-", "a\n")
         .says(2, &["--in"]);
-    for lines in ["a\nb\n", "a\nb\nc\n"] {
-        node.feed("pub orders --in 1h --id-prefix run-", lines).ok();
-    }
+    node.feed("pub orders --in 1h --id-prefix run1", "a\n")
+        .says(2, &["write run1-"]);
+    let publish = |lines| node.feed("pub orders --in 1h --id-prefix run-", lines);
+    assert_eq!(publish("a\nb\n").stderr, "");
+    publish("a\nb\nc\n").says(0, &["2 of 3 ids existed already"]);
     let listed = node.sh("schedule ls orders -o name").ok();
     assert_eq!(listed, "run-1\nrun-2\nrun-3\n");
 }
@@ -279,6 +281,8 @@ fn a_cron_expression_from_quartz_shows_its_runs_and_a_warning() {
     let added = node.json(&add("0 0 12 ? * FRI"));
     assert_eq!(added["next_runs"][0], added["due"]);
     assert!(added["next_runs"][2].is_string());
+    node.sh("schedule add orders noon x --cron @daily")
+        .says(0, &["replaced the schedule"]);
 }
 
 #[test]

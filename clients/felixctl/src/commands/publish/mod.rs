@@ -75,6 +75,7 @@ pub(super) async fn run(app: &App, args: &Pub) -> Result<(), Failure> {
     }
     let listed = args.is_scheduled() && (published.is_ok() || tally.records > 0);
     let printed = if listed { ids.finish() } else { Ok(()) };
+    tally.warn_of_repeats(app.output);
     let published = named(app, &settings, &args.stream, None, || async {
         published.clone()
     })
@@ -226,6 +227,7 @@ impl Rounds<'_> {
                 Ok(Stored::Appended(offset)) => self.tally.add_stored(&batch, offset),
                 Ok(Stored::Scheduled(record)) => {
                     self.tally.add_stored(&batch, None);
+                    self.tally.repeated += u64::from(record.repeated);
                     ids.push(schedule::row(&record));
                 }
                 Err(error) => {

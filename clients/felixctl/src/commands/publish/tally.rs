@@ -16,6 +16,8 @@ pub(super) const REFUSED_LINE: &str = "refused_line";
 pub(super) struct Tally<'a> {
     args: &'a Pub,
     pub(super) records: u64,
+    /// The scheduled records whose id was already in use.
+    pub(super) repeated: u64,
     stored: LineSet,
     /// The lines that the next run must skip: the stored lines and those of `--skip-lines`.
     done: LineSet,
@@ -31,6 +33,7 @@ impl<'a> Tally<'a> {
         Self {
             args,
             records: 0,
+            repeated: 0,
             stored: LineSet::default(),
             done: args.skip_lines.clone().unwrap_or_default(),
             unknown: LineSet::default(),
@@ -55,6 +58,17 @@ impl<'a> Tally<'a> {
     pub(super) fn add_unknown(&mut self, batch: &Batch) {
         for line in &batch.lines {
             self.unknown.insert(line.numbers.clone());
+        }
+    }
+
+    /// Warns of the jobs that were left out because of their ids. A random id is repeated only by our own retry.
+    pub(super) fn warn_of_repeats(&self, output: Output) {
+        if self.repeated > 0 && self.args.id_prefix.is_some() {
+            output.warn(&format!(
+                "{} of {} existed already; those jobs keep their earlier payload and time. For new jobs, use another --id-prefix",
+                self.repeated,
+                counted(self.records, "id")
+            ));
         }
     }
 
