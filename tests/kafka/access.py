@@ -403,7 +403,9 @@ def users_acls_quotas_and_groups_outlive_a_broker(nodes) -> None:
         # A classic member's topics are looked up only after a change, which the new coordinator must notice.
         classic.reaches(trusted, own, 1)
         assert classic.heartbeat(trusted) == {"error": 0}
-        assert Partition(trusted, own).grow(2)["error"] == 0
+        # The topic's own leader may have been the victim too.
+        until(lambda: Partition(trusted, own).grow(2, validate_only=True)["error"] == 0)
+        assert Partition(trusted, own).grow(2) == {"error": 0, "message": None}
         until(lambda: classic.heartbeat(trusted) == {"error": REBALANCING})
         classic.reaches(trusted, own, 2)
         assert classic.leave(trusted) == {"error": 0}

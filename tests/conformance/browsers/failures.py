@@ -8,7 +8,7 @@ import signal
 import time
 from collections.abc import Iterator
 
-from browser import Browser, b64
+from browser import PATIENCE, Browser, b64
 
 from .front import World, check, offsets, publish, wait_until, world
 
@@ -88,6 +88,10 @@ def counters_and_spreading_outlive_their_leader(_: World) -> None:
                 publish(browser, b"before", number)
             os.kill(victim["pid"], signal.SIGKILL)
             assert wait_until(lambda: sum(it["leader"] == victim["name"] for it in own.node.shards("board-")), 0) == 0
+            # The gateway may not have noticed the kill yet, and then this add's outcome is unknown.
+            browser.say("counter_add", counter="votes", key="a", delta=0, id=5)
+            answer = browser.hear(PATIENCE)
+            assert answer["id"] == 5 and (answer.get("value") == 1 or answer["code"] == "counter_failed"), answer
             browser.say("counter_list", counter="votes", id=3)
             browser.expect("counters", id=3, counters=[{"key": "a", "value": 1}])
             browser.say("counter_add", counter="votes", key="a", delta=1, ttl_ms=3_600_000, id=4)
