@@ -219,6 +219,23 @@ def a_roles_native_rules_are_deleted_only_by_a_filter_that_names_the_role(nodes)
 
 
 @check
+def a_deletion_never_stops_halfway_at_the_callers_own_acl(nodes) -> None:
+    admin, role, topic = Admin(nodes[0]), fresh("role"), fresh("topic")
+    caller = admin.new_user(("READ", "TOPIC", topic))
+    for held in ("tenant-admin", role):
+        nodes[0].request("POST", "/v1/tenants/dev/rbac/groupings", {"user": f"sa:{caller}", "role": f"role:{held}"})
+    of_role = acl("x", "READ", "TOPIC", topic, principal=f"Role:{role}")
+    assert not any(admin.allow(of_role, acl("zed", "READ", "TOPIC", topic)))
+    resource = (ResourceType.TOPIC, topic, ResourcePatternType.LITERAL)
+    everyone = AclBindingFilter(*resource, None, None, AclOperation.ANY, AclPermissionType.ANY)
+    own = Admin(nodes[0], caller)
+    assert error_of(own.delete_acls([everyone])[everyone]) == POLICY_VIOLATION
+    assert len(admin.describe_acls(everyone).result(60)) == 3
+    admin.remove(of_user(caller))
+    assert len(Admin(nodes[0], caller).remove(everyone)) == 2
+
+
+@check
 def an_acl_that_would_lock_a_user_out_is_refused(nodes) -> None:
     admin, role = Admin(nodes[0]), fresh("role")
     user = admin.new_user()

@@ -143,34 +143,74 @@ pub(super) async fn delete(
     } else {
         acls(&ctx).await
     };
-    // An ACL is listed only under the first filter that selects it, which limits the size of the response.
-    let mut selected = BTreeSet::new();
-    let mut results = Vec::with_capacity(request.filters.len());
-    for filter in &request.filters {
-        let (mut matching, mut failure) = (Vec::new(), None);
-        for (acl, rules) in acls.iter().flatten() {
-            if !selects(filter, acl) {
-                continue;
+    let planned = acls.as_ref().map_err(Refused::clone);
+    let planned = planned.and_then(|acls| plan(&ctx, &request.filters, acls));
+    let mut outcomes = vec![(Vec::new(), planned.as_ref().err().cloned()); request.filters.len()];
+    for removal in planned.iter().flatten() {
+        let refused = remove(&ctx, &removal.rules).await.err();
+        if let Some((matching, failure)) = outcomes.get_mut(removal.filter) {
+            if removal.is_whole {
+                matching.push(deleted(removal.acl, refused.as_ref()));
             }
-            let stays = rules.iter().any(|rule| is_spared(filter, rule));
-            if selected.insert((acl, stays)) {
-                let refused = remove(&ctx, filter, rules).await.err();
-                if !stays {
-                    matching.push(deleted(acl, refused.as_ref()));
-                }
-                failure = failure.or(refused);
-            }
+            // Some clients ignore the error of a single ACL, so the filter reports it too.
+            *failure = failure.take().or(refused);
         }
-        // Some clients ignore the error of a single ACL, so the filter reports it too.
-        let (code, message) = error(acls.as_ref().err().or(failure.as_ref()));
-        let result = DeleteAclsFilterResult::default()
-            .with_error_code(code)
-            .with_error_message(message);
-        results.push(result.with_matching_acls(matching));
     }
+    let results = outcomes.into_iter().map(|(matching, failure)| {
+        let (code, message) = error(failure.as_ref());
+        DeleteAclsFilterResult::default()
+            .with_error_code(code)
+            .with_error_message(message)
+            .with_matching_acls(matching)
+    });
+    let results = results.collect();
     // Learn of the revoked tokens before the client hears that its change is done.
     ctx.shared.names.lookups.refresh().await;
     DeleteAclsResponse::default().with_filter_results(results)
+}
+
+/// The rules of one ACL that a filter removes.
+struct Removal<'a> {
+    /// The filter's position in the request.
+    filter: usize,
+    acl: &'a Acl,
+    rules: Vec<&'a Policy>,
+    /// Whether these are all of the ACL's rules.
+    is_whole: bool,
+}
+
+/// Decides what to remove, and in which order. Removing one of the caller's own rules revokes its token, so such a rule
+/// goes last, and a request may remove only one.
+fn plan<'a>(ctx: &Ctx, filters: &[Filter], acls: &'a Acls) -> Result<Vec<Removal<'a>>, Refused> {
+    // An ACL is listed only under the first filter that selects it, which limits the size of the response.
+    let mut selected = BTreeSet::new();
+    let mut removals = Vec::new();
+    for (position, filter) in filters.iter().enumerate() {
+        for (acl, all) in acls.iter().filter(|(acl, _)| selects(filter, acl)) {
+            let rules: Vec<_> = all.iter().filter(|it| !is_spared(filter, it)).collect();
+            let is_whole = rules.len() == all.len();
+            if selected.insert((acl, is_whole)) {
+                removals.push(Removal {
+                    filter: position,
+                    acl,
+                    rules,
+                    is_whole,
+                });
+            }
+        }
+    }
+    let caller = &ctx.who.principal;
+    let is_own = |rule: &&Policy| {
+        rule.subject == *caller.subject || caller.roles.iter().any(|role| rule.subject == **role)
+    };
+    let rules = removals.iter().flat_map(|it| it.rules.iter().copied());
+    if rules.filter(is_own).count() > 1 {
+        let message = "nothing was deleted: the filters select several rules of your own user or roles, and removing the \
+            first would end your login; name other principals, or remove your own one at a time";
+        return Err(Refused::new(POLICY_VIOLATION, message));
+    }
+    removals.sort_by_key(|it| it.rules.iter().any(is_own));
+    Ok(removals)
 }
 
 /// Whether a rule stays although the filter selects it. Programs outside Kafka depend on a role's native rules, so only
@@ -183,11 +223,8 @@ fn is_native(rule: &Policy) -> bool {
     !rule.action.starts_with("kafka.")
 }
 
-async fn remove(ctx: &Ctx, filter: &Filter, rules: &[Policy]) -> Result<(), Refused> {
-    for rule in rules {
-        if is_spared(filter, rule) {
-            continue;
-        }
+async fn remove(ctx: &Ctx, rules: &[&Policy]) -> Result<(), Refused> {
+    for &rule in rules {
         if rule.subject == TENANT_ADMIN_ROLE && is_native(rule) {
             let message = "removing this rule would lock the administrators out; use `felixctl rbac` if you mean to";
             return Err(Refused::new(POLICY_VIOLATION, message));
