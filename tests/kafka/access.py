@@ -411,7 +411,7 @@ def users_acls_quotas_and_groups_outlive_a_broker(nodes) -> None:
     user, member = admin.new_user(*rights), PatternMember(groups[0], f"{prefix}.*")
     assert admin.set_password(user, bits=512) == 0
     survivor.request("PUT", f"/v1/tenants/dev/quotas/principals/sa:{user}", {"publish_bytes_per_second": 2**20})
-    classic, own = ClassicMember(groups[0]), survivor.create_stream(name=fresh("classic"), replication_factor=2)
+    classic, own = ClassicMember(groups[0]), survivor.create_stream(name=fresh("classic"), replication_factor=3)
     with logged_in(survivor, user) as wire, Wire(survivor) as trusted:
         member.reaches(wire, 1)
         classic.reaches(trusted, own, 1)
