@@ -149,6 +149,23 @@ fn rounds_are_a_minute_apart_unless_the_disk_is_low() {
 }
 
 #[test]
+fn a_requested_round_is_due_until_one_commits() {
+    let mut leader = Leader::with_pieces();
+    let idle = |now| LogView {
+        waiting_since: None,
+        ..waiting(now, 50)
+    };
+    assert!(leader.round(&idle(HOUR), MIB).is_none());
+    leader.planner.request_round();
+    let failed = leader.planner.begin(&idle(HOUR), &leader.sections);
+    assert!(failed.is_some());
+    leader.planner.abandon(TimeMs(HOUR));
+    assert!(leader.round(&idle(HOUR + 999), MIB).is_none());
+    assert!(leader.round(&idle(HOUR + 1_000), MIB).is_some());
+    assert!(leader.round(&idle(2 * HOUR), MIB).is_none());
+}
+
+#[test]
 fn a_small_last_piece_is_replaced_only_while_it_is_on_disk() {
     for (local_start, pieces) in [(0, 1), (1, 2)] {
         let mut leader = Leader::new();

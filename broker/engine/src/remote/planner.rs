@@ -79,6 +79,8 @@ pub struct Planner {
     is_in_round: bool,
     /// Whether the last round left records behind, so that the next need not wait.
     is_behind: bool,
+    /// Whether a round was requested, and none has committed since.
+    is_requested: bool,
     /// The number of rounds that have failed in a row, and when the last did.
     failures: Option<(u32, TimeMs)>,
     /// The offsets that an operator gave up, until a committed manifest has them.
@@ -103,6 +105,7 @@ impl Planner {
             last_began: None,
             is_in_round: false,
             is_behind: false,
+            is_requested: false,
             failures: None,
             skips: Vec::new(),
         }
@@ -125,9 +128,9 @@ impl Planner {
         self.skips.push(offsets);
     }
 
-    /// Makes the next round start at once, even if it has nothing to upload.
+    /// Makes a round due at once, even if it has nothing to upload. The request stands until a round commits.
     pub fn request_round(&mut self) {
-        self.skip(Offset::ZERO..Offset::ZERO);
+        self.is_requested = true;
     }
 
     /// Starts a round if one is due. It must end in [`Self::abandon`] or [`Self::commit`] before another can start.
@@ -169,6 +172,7 @@ impl Planner {
         self.is_in_round = false;
         self.failures = None;
         self.is_behind = round.is_short;
+        self.is_requested = false;
         self.record = Some(round.record);
         self.manifest = Arc::clone(&round.manifest);
         let Manifest {
@@ -201,12 +205,8 @@ impl Planner {
         let is_full = waited.is_some() && log.waiting_bytes >= limits.piece_bytes;
         let is_old = waited.is_some_and(|ms| ms >= limits.wait_ms.min(log.local_retention_ms));
         let is_urgent = waited.is_some() && (log.is_disk_low || self.is_behind);
-        if !(is_full
-            || is_old
-            || is_urgent
-            || !self.skips.is_empty()
-            || self.has_expired(log.start, sections))
-        {
+        let is_forced = self.is_requested || !self.skips.is_empty();
+        if !(is_full || is_old || is_urgent || is_forced || self.has_expired(log.start, sections)) {
             return false;
         }
         // A clock that stepped back ends the pause, or uploads would stop until it had caught up.
@@ -215,7 +215,7 @@ impl Planner {
             let pause = PAUSE_MIN_MS.saturating_mul(2_u64.saturating_pow(count - 1));
             return has_passed(since, pause.min(RETRY_MAX_MS));
         }
-        let pause = if (is_urgent && is_full) || !self.skips.is_empty() {
+        let pause = if (is_urgent && is_full) || is_forced {
             0
         } else if is_urgent {
             PAUSE_MIN_MS
