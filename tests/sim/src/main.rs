@@ -93,7 +93,8 @@ enum Command {
         #[arg(long)]
         print: bool,
     },
-    /// Runs seeds that keep a log's history in a faulty object store. Fails at the first broken rule.
+    /// Runs seeds that keep a log's history in a faulty object store, without and with a loss. Fails at the first
+    /// broken rule.
     History {
         /// How many seeds.
         #[arg(long, default_value_t = 1_000)]
@@ -216,9 +217,11 @@ fn main() -> ExitCode {
         }
         Command::History { seeds, seed, print } => {
             let seeds = (seed..=u64::MAX).take(if print { 1 } else { seeds });
-            keep_history(seeds.map(|seed| remote::Plan {
+            let plans =
+                seeds.flat_map(|seed| [remote::Plan::of(seed), remote::Plan::with_loss(seed)]);
+            keep_history(plans.map(|plan| remote::Plan {
                 is_printed: print,
-                ..remote::Plan::of(seed)
+                ..plan
             }))
         }
         Command::Replay { seed, mode, quiet } => replay(seed, mode, quiet),

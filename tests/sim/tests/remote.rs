@@ -29,6 +29,34 @@ fn history_keeps_every_rule_in_a_sample_of_seeds() {
 }
 
 #[test]
+fn after_a_loss_an_offset_reads_as_committed_or_fails_loudly() {
+    let mut seen = BTreeSet::new();
+    for seed in 1..=30 {
+        let outcome = run(Plan::with_loss(seed));
+        assert_eq!(outcome.violation, None, "seed {seed}");
+        seen.extend(outcome.tally.into_keys());
+    }
+    assert!(seen.contains("rebuilt manifests"), "{seen:?}");
+}
+
+#[test]
+fn a_wrongly_rebuilt_manifest_is_caught() {
+    for twin in [Twin::KeepsLostRounds, Twin::SkipsDeletedManifest] {
+        let mut violations = (1..=300).filter_map(|seed| {
+            let plan = Plan {
+                twin: Some(twin),
+                ..Plan::with_loss(seed)
+            };
+            run(plan).violation
+        });
+        assert!(
+            violations.any(|it| it.check == Check::Read),
+            "{twin:?} was not caught"
+        );
+    }
+}
+
+#[test]
 fn a_seed_has_one_outcome() {
     assert_eq!(run(Plan::of(1)), run(Plan::of(1)));
     assert_ne!(run(Plan::of(1)), run(Plan::of(2)));
@@ -50,9 +78,8 @@ fn every_broken_twin_loses_a_record() {
     ] {
         let mut violations = (1..=300).filter_map(|seed| {
             run(Plan {
-                seed,
                 twin: Some(twin),
-                is_printed: false,
+                ..Plan::of(seed)
             })
             .violation
         });

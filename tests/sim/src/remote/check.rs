@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use felix_engine::remote::Place;
+use felix_engine::remote::{ObjectName, Place};
 use felix_model::Offset;
 
 use super::world::World;
@@ -10,7 +10,8 @@ use super::world::World;
 /// A promise.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Check {
-    /// Every retained offset reads as it was committed, from disk or from the store.
+    /// Every retained offset reads as it was committed, from disk or from the store. After a loss, a read may fail
+    /// instead if its object was deleted or replaced before.
     Read,
     /// Once the faults end, every record is uploaded and rounds stop.
     Live,
@@ -40,8 +41,14 @@ fn broken(check: Check, detail: String) -> Violation {
 /// Holds after every step.
 pub(super) fn reads(world: &World) -> Result<(), Violation> {
     let (log, store) = (&world.log, &world.store);
+    let loss = world.loss.as_ref();
+    let is_gone = |name: &ObjectName| {
+        loss.is_some_and(|it| *name == it.survivor.record.manifest && it.is_gone(name, store))
+    };
     let (manifest, sections) = match log.records().last() {
-        Some(record) => store
+        // Every read from the store fails until a rebuilt manifest is committed.
+        Some(record) if is_gone(&record.manifest) => return Ok(()),
+        Some(record) => world
             .read_manifest(&record.manifest)
             .ok_or_else(|| broken(Check::Read, format!("{} cannot be read", record.manifest)))?,
         None => Default::default(),
@@ -54,6 +61,9 @@ pub(super) fn reads(world: &World) -> Result<(), Violation> {
             }
             _ => None,
         };
+        if read.is_none() && loss.is_some_and(|it| it.explains(offset, &place, store)) {
+            continue;
+        }
         let committed = log.get(offset).map(|batch| batch.id);
         if read.is_none() || read != committed {
             let detail =
@@ -80,6 +90,10 @@ pub(super) fn at_rest(world: &World) -> Result<(), Violation> {
         ));
     }
     let read = store.read_manifest(&record.manifest);
+    // Nothing is known to be an orphan while a section is missing.
+    if read.is_none() && world.loss.is_some() {
+        return Ok(());
+    }
     let needed = read.and_then(|(manifest, sections)| manifest.objects(&sections).ok());
     let needed = needed.unwrap_or_default();
     let mut names = store.objects.keys();

@@ -28,6 +28,8 @@ pub(super) struct Leader {
     pub(super) appended: Option<Vec<(Offset, Finished)>>,
     planner: Planner,
     sections: Sections,
+    /// Whether the planner's manifest was rebuilt after a loss, and no round has committed since.
+    is_rebuilt: bool,
     /// The round whose objects are on their way to the store.
     uploading: Option<Finished>,
     /// The log as this leader last saw it.
@@ -35,20 +37,32 @@ pub(super) struct Leader {
 }
 
 impl Leader {
-    /// Takes over the log. Returns `None` if the manifest cannot be read, which the checks report.
-    pub(super) fn new(id: u64, generation: Generation, world: &World) -> Option<Self> {
-        let (committed, sections) = match first_record(world) {
+    /// Takes over the log. Returns `None` if the manifest can be neither read nor rebuilt.
+    pub(super) fn new(id: u64, generation: Generation, world: &mut World) -> Option<Self> {
+        let record = first_record(world);
+        let is_missing = |it: RemoteRecord| !world.store.objects.contains_key(&it.manifest);
+        let is_rebuilt = world.is_paused() && record.is_some_and(is_missing);
+        let (committed, sections) = match record {
             Some(record) => {
-                let (manifest, sections) = world.store.read_manifest(&record.manifest)?;
+                let (manifest, sections) = match is_rebuilt {
+                    true => (rebuild(&record, generation, world)?, Sections::new()),
+                    false => world.read_manifest(&record.manifest)?,
+                };
                 (Some((record, manifest)), sections)
             }
             None => (None, Sections::new()),
         };
+        let mut planner = Planner::new(generation, committed, LIMITS);
+        if is_rebuilt {
+            planner.request_round();
+            world.count("rebuilt manifests");
+        }
         Some(Self {
             id,
             appended: Some(Vec::new()),
-            planner: Planner::new(generation, committed, LIMITS),
+            planner,
             sections,
+            is_rebuilt,
             uploading: None,
             view: LogView::default(),
         })
@@ -102,6 +116,11 @@ impl Leader {
         if start > log.start {
             (log.start, log.flushed) = (start, log.committed);
         }
+        if self.is_rebuilt {
+            // The last small piece may have to be uploaded again.
+            log.local_start = log.local_start.max(log.start);
+            return;
+        }
         let early = self
             .uploading
             .as_ref()
@@ -113,6 +132,9 @@ impl Leader {
 
     /// Lists the store and deletes the orphans.
     pub(super) fn sweep(&self, world: &mut World) {
+        if world.is_paused() {
+            return;
+        }
         let Some(RemoteRecord {
             manifest: mut name, ..
         }) = self.planner.record()
@@ -216,8 +238,10 @@ impl Leader {
         let committed = world.log.committed;
         for (_, round) in appended.extract_if(.., |(end, _)| *end <= committed) {
             self.planner.commit(&round);
+            self.is_rebuilt = false;
             world.count("rounds");
-            for name in &round.dropped {
+            let is_paused = world.is_paused();
+            for name in round.dropped.iter().filter(|_| !is_paused) {
                 world.store.delete(*name);
                 world.count(match name.kind {
                     ObjectKind::Piece => "dropped pieces",
@@ -250,6 +274,23 @@ fn first_record(world: &World) -> Option<RemoteRecord> {
         return listed.filter(is_readable).or(newest);
     }
     newest
+}
+
+/// Rebuilds the manifest that `record` names from the newest one that an earlier generation stored.
+fn rebuild(record: &RemoteRecord, generation: Generation, world: &World) -> Option<Arc<Manifest>> {
+    let newest = world.store.objects.keys().rfind(|it| {
+        let is_between = it.round > record.manifest.round && it.round.generation < generation;
+        it.kind == ObjectKind::Manifest && is_between
+    })?;
+    let (later, sections) = world.read_manifest(newest)?;
+    if world.is(Twin::KeepsLostRounds) {
+        return Some(later);
+    }
+    let mut manifest = later.rewind_to(record, &sections).ok()?;
+    if world.is(Twin::SkipsDeletedManifest) {
+        manifest.skip(record.start..record.end);
+    }
+    Some(Arc::new(manifest))
 }
 
 fn view(manifest: &Manifest, world: &mut World) -> LogView {

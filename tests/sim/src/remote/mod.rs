@@ -4,11 +4,13 @@
 //! does. The log is a model of what [`crate::cluster`] shows a replicated log to be: one sequence that only its newest
 //! leader extends. A failover keeps any prefix of the writes in flight, and the deposed leader goes on using the store.
 //! A power cut loses what was not flushed. The store delays requests, refuses them, loses answers, and carries out
-//! requests long after their sender has given up.
+//! requests long after their sender has given up. An accepted loss takes the log's tail, with committed history
+//! records.
 
 mod check;
 mod leader;
 mod log;
+mod loss;
 mod store;
 mod world;
 
@@ -22,6 +24,8 @@ pub use world::run;
 pub struct Plan {
     /// The source of every random choice.
     pub seed: u64,
+    /// Whether the log loses its tail once.
+    pub has_loss: bool,
     /// A deliberate defect.
     pub twin: Option<Twin>,
     /// Whether to print every step.
@@ -34,8 +38,18 @@ impl Plan {
     pub const fn of(seed: u64) -> Self {
         Self {
             seed,
+            has_loss: false,
             twin: None,
             is_printed: false,
+        }
+    }
+
+    /// The run of a seed in which the log loses its tail.
+    #[must_use]
+    pub const fn with_loss(seed: u64) -> Self {
+        Self {
+            has_loss: true,
+            ..Self::of(seed)
         }
     }
 }
@@ -63,6 +77,10 @@ pub enum Twin {
     DeletesBeforeCommit,
     /// A listing deletes objects of later rounds too.
     DeletesLaterRounds,
+    /// After a loss, a new leader takes the later manifest as it is.
+    KeepsLostRounds,
+    /// After a loss, a new leader skips the offsets of the deleted manifest.
+    SkipsDeletedManifest,
 }
 
 /// The result of a run.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use felix_engine::remote::{Manifest, ObjectName, Section, Sections};
+use felix_engine::remote::{Manifest, ObjectName, Section, Sections, Span};
 use felix_model::Offset;
 
 #[derive(Clone, Debug)]
@@ -65,12 +65,20 @@ impl Store {
 
     /// Reads a manifest and all its sections.
     pub(super) fn read_manifest(&self, name: &ObjectName) -> Option<(Arc<Manifest>, Sections)> {
+        let (manifest, sections) = self.read_remains(name)?;
+        let is_read = |span: &Span| sections.contains_key(&span.name);
+        let is_whole = manifest.sections.iter().all(is_read);
+        is_whole.then_some((manifest, sections))
+    }
+
+    /// Reads a manifest and those of its sections that can be read.
+    pub(super) fn read_remains(&self, name: &ObjectName) -> Option<(Arc<Manifest>, Sections)> {
         let manifest = Manifest::decode(self.encoded(name)?).ok()?;
-        let mut sections = Sections::new();
-        for span in &manifest.sections {
+        let read = |span: &Span| {
             let section = Section::decode(self.encoded(&span.name)?).ok()?;
-            sections.insert(span.name, Arc::new(section));
-        }
+            Some((span.name, Arc::new(section)))
+        };
+        let sections: Sections = manifest.sections.iter().filter_map(read).collect();
         Some((Arc::new(manifest), sections))
     }
 

@@ -1,13 +1,15 @@
 //! Picks the events of a run.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
-use felix_engine::remote::ObjectName;
+use felix_engine::remote::{Manifest, ObjectName, Sections};
 use felix_model::{Generation, Offset, TimeMs};
 
 use super::check::{self, Check, Violation};
 use super::leader::Leader;
 use super::log::Log;
+use super::loss::{Loss, Survivor};
 use super::store::Store;
 use super::{Outcome, Plan, Twin};
 use crate::random::Random;
@@ -22,6 +24,7 @@ pub(super) struct World {
     pub(super) now: TimeMs,
     pub(super) log: Log,
     pub(super) store: Store,
+    pub(super) loss: Option<Loss>,
     /// The first piece that was ever uploaded for each range. Only a twin uses it.
     pub(super) uploads: BTreeMap<(Offset, Offset), ObjectName>,
     generation: Generation,
@@ -37,6 +40,7 @@ pub fn run(plan: Plan) -> Outcome {
         now: TimeMs::ZERO,
         log: Log::default(),
         store: Store::default(),
+        loss: None,
         uploads: BTreeMap::new(),
         generation: Generation(1),
         tally: BTreeMap::new(),
@@ -50,6 +54,19 @@ pub fn run(plan: Plan) -> Outcome {
 impl World {
     pub(super) fn is(&self, twin: Twin) -> bool {
         self.plan.twin == Some(twin)
+    }
+
+    /// Whether deletion from the store waits for an operator.
+    pub(super) fn is_paused(&self) -> bool {
+        self.loss.as_ref().is_some_and(|loss| loss.is_paused)
+    }
+
+    /// Reads a manifest and its sections. Only after a loss may a section be missing.
+    pub(super) fn read_manifest(&self, name: &ObjectName) -> Option<(Arc<Manifest>, Sections)> {
+        match self.loss {
+            Some(_) => self.store.read_remains(name),
+            None => self.store.read_manifest(name),
+        }
     }
 
     pub(super) fn count(&mut self, event: &'static str) {
@@ -73,15 +90,40 @@ impl World {
     fn run(&mut self) -> Result<(), Violation> {
         let mut leaders = Vec::new();
         self.elect(&mut leaders);
-        for _ in 0..STEPS {
-            self.now = self.now.plus(self.random.below(500));
-            self.step(&mut leaders);
-            check::reads(self)?;
+        if self.plan.has_loss {
+            self.run_with_loss(&mut leaders)?;
+        } else {
+            self.take_steps(STEPS, &mut leaders)?;
         }
         leaders.retain(|leader| leader.appended.is_some());
         leaders
             .iter_mut()
             .try_for_each(|leader| self.come_to_rest(leader))
+    }
+
+    /// Leaves a copy behind, runs on for a while, and then loses all but that copy.
+    fn run_with_loss(&mut self, leaders: &mut Vec<Leader>) -> Result<(), Violation> {
+        self.take_steps(STEPS / 3, leaders)?;
+        let survivor = Survivor::of(&self.log);
+        let lost_steps = self.random.index(STEPS / 3);
+        self.take_steps(lost_steps, leaders)?;
+        if let Some(survivor) = survivor {
+            self.count("losses");
+            self.loss = Some(Loss::accept(survivor, &mut self.log, &self.store));
+            self.generation.0 += 1;
+            leaders.clear();
+            self.elect(leaders);
+        }
+        self.take_steps(STEPS / 3, leaders)
+    }
+
+    fn take_steps(&mut self, count: usize, leaders: &mut Vec<Leader>) -> Result<(), Violation> {
+        for _ in 0..count {
+            self.now = self.now.plus(self.random.below(500));
+            self.step(leaders);
+            check::reads(self)?;
+        }
+        Ok(())
     }
 
     fn step(&mut self, leaders: &mut Vec<Leader>) {
@@ -174,6 +216,9 @@ impl World {
         self.settle(leader)?;
         self.log.append(self.now, None);
         self.settle(leader)?;
+        if let Some(loss) = &mut self.loss {
+            loss.is_paused = false;
+        }
         leader.sweep(self);
         self.settle(leader)?;
         check::at_rest(self)
