@@ -1,0 +1,136 @@
+//! Runs the tasks that a broker repeats at fixed intervals.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use felix_journal::data_dir;
+
+use super::Running;
+use crate::clock::now;
+use crate::limits::EXPIRY_LOOK_INTERVAL;
+use crate::operations::shared::Shared;
+use crate::operations::transactions::{hanging, start_coordinators};
+
+/// How often shards are measured, and the end offsets of unreplicated logs are saved.
+const REPAIR_INTERVAL: Duration = Duration::from_secs(5);
+
+/// How often followers update their standby state. A take-over replays only the records written since the last update.
+const STANDBY_INTERVAL: Duration = Duration::from_secs(2);
+
+/// How often retention is applied.
+const RETENTION_INTERVAL: Duration = Duration::from_secs(10);
+
+/// How often shards with history are checked for records to upload or release, and objects to delete.
+const HISTORY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How often compacted streams are checked.
+const COMPACTION_INTERVAL: Duration = Duration::from_secs(2);
+
+/// How often cache upkeep and compaction run.
+const CACHES_INTERVAL: Duration = Duration::from_secs(2);
+
+/// How often dropped records are counted, histogram samples are aggregated and new coordinators are started.
+const UPKEEP_INTERVAL: Duration = Duration::from_millis(250);
+
+impl Running {
+    /// Starts the tasks, which run until the broker stops.
+    pub(super) fn start_periodic_tasks(&self) {
+        self.every(UPKEEP_INTERVAL, |shared| {
+            shared.shards.count_drops();
+            shared.metrics.export.upkeep();
+        });
+        let service = Arc::clone(&self.service);
+        self.every(EXPIRY_LOOK_INTERVAL, move |_| service.logins.tick(now()));
+        self.every(RETENTION_INTERVAL, |shared| {
+            shared.shards.retain();
+            shared.shards.save_states();
+        });
+        self.every(RETENTION_INTERVAL, |shared| {
+            shared.shards.save_all_producers()
+        });
+        if let Some(identity) = self.data_dir.as_ref().map(|dir| dir.identity().clone()) {
+            self.every(RETENTION_INTERVAL, move |shared| {
+                keep_identity(shared, &identity)
+            });
+        }
+        self.every(RETENTION_INTERVAL, Shared::watch_single_copies);
+        self.every(REPAIR_INTERVAL, Shared::save_single_copies);
+        self.every(STANDBY_INTERVAL, update_standbys);
+        self.every(REPAIR_INTERVAL, |shared| {
+            shared.shards.close_left_behind();
+            shared.caches.close_left_behind();
+            shared.shards.report_shards();
+            shared.caches.report_shards();
+        });
+        self.every(COMPACTION_INTERVAL, |shared| shared.shards.compact());
+        self.every(RETENTION_INTERVAL, |shared| shared.shards.sift());
+        self.every(HISTORY_INTERVAL, |shared| shared.shards.tend_history());
+        self.every(RETENTION_INTERVAL, |shared| {
+            shared.coordinators.sweep(&shared.names.catalogue())
+        });
+        self.every(CACHES_INTERVAL, |shared| {
+            shared.caches.tend();
+            shared.quotas.measured(&shared.caches.held());
+        });
+        self.every(CACHES_INTERVAL, |shared| shared.caches.compact_all());
+        self.every(RETENTION_INTERVAL, |shared| {
+            shared.shards.compact_group_logs()
+        });
+        self.every(RETENTION_INTERVAL, |shared| {
+            shared.shards.open_owed_groups()
+        });
+        let shared = Arc::clone(&self.shared);
+        self.until_stopped(async move {
+            loop {
+                start_coordinators(&shared).await;
+                tokio::time::sleep(UPKEEP_INTERVAL).await;
+            }
+        });
+        let shared = Arc::clone(&self.shared);
+        self.until_stopped(async move {
+            loop {
+                tokio::time::sleep(REPAIR_INTERVAL).await;
+                hanging::check(&shared).await;
+            }
+        });
+    }
+
+    /// Runs a blocking chore over and over until the broker stops.
+    fn every(&self, interval: Duration, chore: impl Fn(&Shared) + Clone + Send + 'static) {
+        let (shared, stop) = (Arc::clone(&self.shared), self.stop.clone());
+        self.tasks.spawn(async move {
+            let mut ticks = tokio::time::interval(interval);
+            ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+            loop {
+                tokio::select! {
+                    () = stop.cancelled() => return,
+                    _ = ticks.tick() => {}
+                }
+                let (shared, chore) = (Arc::clone(&shared), chore.clone());
+                // Ignore a panic. It has already been reported, and must not stop later runs.
+                let _ = tokio::task::spawn_blocking(move || chore(&shared)).await;
+            }
+        });
+    }
+}
+
+fn keep_identity(shared: &Shared, identity: &felix_journal::Identity) {
+    if let Some(store) = &shared.shards.store
+        && let Err(error) = data_dir::keep_identity(store.disk.as_ref(), &store.root, identity)
+    {
+        tracing::error!(%error, "failed to write the data directory's identity, so this broker will not start from it again");
+    }
+}
+
+fn update_standbys(shared: &Shared) {
+    let changed = shared
+        .shards
+        .cluster()
+        .map(|cluster| cluster.take_changed());
+    for key in changed.unwrap_or_default() {
+        match &key.resource {
+            felix_meta::ResourceId::Stream(id) => shared.shards.follow(id, key.shard),
+            felix_meta::ResourceId::Cache(id) => shared.caches.follow(id, key.shard),
+        }
+    }
+}
