@@ -1,4 +1,4 @@
-//! Checks the object store for history through every broker.
+//! Checks the history store through every broker.
 
 use felix_client::Client;
 use felix_client::raw::{HistoryChecked, ShardHistory};
