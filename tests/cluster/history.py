@@ -12,6 +12,7 @@ import json
 import os
 import random
 import shutil
+import signal
 import subprocess
 import sys
 import tempfile
@@ -25,10 +26,12 @@ import confluent_kafka as kafka
 from brokers import PATIENCE_SECONDS, Cluster, until
 
 sys.path.append(str(Path(__file__).resolve().parents[1] / "operations"))
+from failure_logs import keep_logs  # noqa: E402
 from store_proxy import BUCKET, Proxy, faulty_store  # noqa: E402
 
 CLONE_NEWNS = 0x20000
 STREAM, SHARDS, RECORD_BYTES = "events", 3, 50_000
+OUTAGES = [("throttle",), ("hang",), ("lose", "late"), ("refuse", "break")]
 FILLER = random.Random(1).randbytes(RECORD_BYTES).hex().encode()
 
 
@@ -68,21 +71,24 @@ def use_store(cluster: Cluster, store: Proxy, disk_mib: int) -> None:
 
 
 @contextlib.contextmanager
-def faults(cluster: Cluster, store: Proxy) -> Iterator[None]:
+def faults(cluster: Cluster, store: Proxy, outages: Iterator[tuple[str, ...]]) -> Iterator[None]:
     """A tenth of the store's requests fail. In turn, a broker is killed, and the store fails altogether."""
     done = threading.Event()
 
     def inject() -> None:
-        outages = itertools.cycle([("throttle",), ("hang",), ("lose", "late"), ("refuse", "break")])
         for name in itertools.cycle(random.sample(list(cluster.nodes), len(cluster.nodes))):
             with store.failing(share=0.1):
-                done.wait(random.uniform(1, 5))
+                if done.wait(random.uniform(1, 5)):
+                    return
+                print(f"  killing {name}", flush=True)
                 with cluster.fault("kill", name):
                     done.wait(random.uniform(0, 8))
-                done.wait(10)
-            with store.failing(*next(outages)):
-                if done.wait(random.uniform(2, 15)):
+                if done.wait(10):
                     return
+            outage, seconds = next(outages), random.uniform(2, 15)
+            print(f"  for {seconds:.0f} s, every request to the store fails: {' or '.join(outage)}", flush=True)
+            with store.failing(*outage):
+                done.wait(seconds)
 
     with ThreadPoolExecutor() as threads:
         injecting = threads.submit(inject)
@@ -149,7 +155,9 @@ def read_through_kafka(cluster: Cluster, each: int) -> None:
 
 def read_natively(cluster: Cluster, each: int) -> None:
     checker, command = Checker(each), [cluster.felixctl, "sub", STREAM, "--from", "earliest", "--timeout", "60s"]
-    with ThreadPoolExecutor() as threads, subprocess.Popen(command, env=cluster.environment, stdout=subprocess.PIPE) as reader:
+    # With the default buffers, each record would take several system calls.
+    reader = subprocess.Popen(command, env=cluster.environment, stdout=subprocess.PIPE, bufsize=1 << 20, pipesize=1 << 20)
+    with ThreadPoolExecutor() as threads, reader:
 
         def check_all() -> None:
             for line in itertools.islice(reader.stdout, checker.left()):
@@ -165,15 +173,22 @@ def read_natively(cluster: Cluster, each: int) -> None:
     assert not checker.left(), f"the subscriber ended at {checker.seen}"
 
 
+def unsettled_shards(cluster: Cluster) -> list[tuple[int, str]]:
+    shards = json.loads(cluster.run("shard", "ls", STREAM, "--json"))["items"]
+    return [(shard["shard"], shard["state"]) for shard in shards if shard["state"] != "ok"]
+
+
 def test_every_record_reads_back_from_a_faulty_store(cluster: Cluster, store: Proxy, megabytes: int) -> None:
     each = megabytes * 1_000_000 // RECORD_BYTES // SHARDS
     # The local retention is six hours, so only the low disk makes records leave it.
     cluster.run("stream", "create", STREAM, "--shards", str(SHARDS), "--history")
+    outages = itertools.cycle(OUTAGES)
     for step in (publish, read_natively, read_through_kafka):
-        with faults(cluster, store):
+        with faults(cluster, store, outages):
             step(cluster, each)
         failed = sum(bool(request.fault) for request in store.requests)
         print(f"so far the store had {len(store.requests)} requests, and {failed} met a fault", flush=True)
+    until(lambda: unsettled_shards(cluster), "every copy to be back")
     print(cluster.run("history", "verify", STREAM), flush=True)
     shards = json.loads(cluster.run("history", "status", STREAM, "--json"))["items"]
     assert all(shard["start"] == 0 < shard["local_start"] and not shard["damaged"] for shard in shards), shards
@@ -194,6 +209,8 @@ def main() -> None:
         print("SKIPPED: small disks need a mount namespace")
         sys.exit(77)
     subprocess.run(["mount", "--make-rprivate", "/"], check=True)
+    # A run that is stopped must also save its logs, and remove the store.
+    signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
     with contextlib.ExitStack() as cleanup:
         home = Path(cleanup.enter_context(tempfile.TemporaryDirectory()))
         cluster = Cluster(options.programs.resolve(), home, cleanup)
@@ -202,11 +219,10 @@ def main() -> None:
             use_store(cluster, store, options.disk_mib)
             test_every_record_reads_back_from_a_faulty_store(cluster, store, options.megabytes)
         except BaseException:
+            keep_logs(home)
             for command in (["history", "status", STREAM], ["shard", "ls"], ["doctor"]):
                 with contextlib.suppress(subprocess.TimeoutExpired):
                     subprocess.run([cluster.felixctl, *command], env=cluster.environment, timeout=60, check=False)
-            for log in sorted(home.glob("*.log")):
-                print(f"--- {log.name}", *(line[:300] for line in log.read_text().splitlines()[-25:]), sep="\n")
             raise
     print("1 passed, 0 failed")
 

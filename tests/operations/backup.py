@@ -14,7 +14,7 @@ import shutil
 import subprocess
 import threading
 import time
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, wait
 
 from hosts import GATEWAY, main, until
 from store_proxy import BUCKET, faulty_store
@@ -208,7 +208,9 @@ def test_one_host_restores_from_s3_into_three(network):
             one.run(f"felixctl cluster backup {monday}", **s3)
         one.lose()
         four.refused(f"felixctl cluster restore s3://{BUCKET}/backups/sunday", 1, "missing", **s3)
-        four.refused(f"felixctl cluster restore {monday}", 1, "403", **s3 | {"AWS_SECRET_ACCESS_KEY": "x"})
+        four.refused("felixctl cluster restore s3://typo/backups/monday", 1, "no bucket typo", **s3)
+        for name, words in (("ACCESS_KEY_ID", "does not know the access key"), ("SECRET_ACCESS_KEY", "key is wrong")):
+            four.refused(f"felixctl cluster restore {monday}", 1, words, **s3 | {f"AWS_{name}": "x"})
         four.run(f"felixctl cluster restore {monday}", **s3)
     _, five, _ = network.cluster("four", "five", "six")
     for name in ("stream set orders", "stream set jobs", "stream set large", "cache set config"):
@@ -231,7 +233,7 @@ def say(text):
 def run_long(host, line, stdin=""):
     """Runs a command that may take hours, and shows its progress."""
     done = subprocess.run(host.command(line), env=host.environment, input=stdin, stdout=subprocess.PIPE, text=True)
-    assert done.returncode == 0, f"{host.name}# {line}"
+    assert done.returncode == 0, f"{host.name}# {line}\n{done.stdout}"
 
 
 def await_uploads(host):
@@ -251,7 +253,7 @@ def read_numbers(host):
     command = host.command("felixctl read events --timeout 120s")
     with subprocess.Popen(command, env=host.environment, stdout=subprocess.PIPE, text=True) as read:
         for count, line in enumerate(read.stdout, 1):
-            if line == record(number := int(line.split()[0])) + "\n":
+            if line == record(number := int(line.partition(" ")[0])) + "\n":
                 yield number
             if count % 1000 == 0:
                 say(f"read {count // 10} MB")
@@ -259,7 +261,8 @@ def read_numbers(host):
 
 
 def test_long_disaster_restores_everything_in_shares_from_a_faulty_store(network):
-    """MEGABYTES sets the size of the history."""
+    """MEGABYTES sets the size of the history, and OUTAGE the seconds for which the store refuses to copy it."""
+    outage = int(os.environ.get("OUTAGE", 120))
     numbers = range(int(os.environ.get("MEGABYTES", 1000)) * 10)
     batches = [numbers[at : at + 200] for at in range(0, len(numbers), 200)]
     for name in ("history.keys", "backup.key"):
@@ -287,8 +290,8 @@ def test_long_disaster_restores_everything_in_shares_from_a_faulty_store(network
         await_uploads(one)
         schedules = one.items("felixctl schedule ls orders")
 
-        def puts():
-            return sum("/backups/" in it.path and it.method == "PUT" for it in store.requests)
+        def puts(name=""):
+            return sum("/backups/" in it.path and name in it.path and it.method == "PUT" for it in store.requests)
 
         take = f"felixctl cluster backup {backups} {key} --keep 1"
         say("killing a backup")
@@ -300,12 +303,18 @@ def test_long_disaster_restores_everything_in_shares_from_a_faulty_store(network
         say("taking a backup under load, while the store fails")
         with ThreadPoolExecutor() as pool, store.failing(*faults, share=0.1):
             with load(one) as acknowledged:
-                before, earlier = list(acknowledged), puts()
+                before, earlier, earlier_history = list(acknowledged), puts(), puts("/history-")
                 backup = pool.submit(run_long, one, take)
                 until("the first parts", lambda: backup.done() or puts() > earlier + 5)
                 with store.failing("throttle"):
-                    refused = puts()
-                    until("many refusals", lambda: backup.done() or puts() > refused + 20)
+                    # A backup that is reading its parts back sends no PUT until the store returns.
+                    refused, end = puts(), time.monotonic() + 30
+                    until("many refusals", lambda: backup.done() or puts() > refused + 20 or time.monotonic() > end)
+            until("the first history", lambda: backup.done() or puts("/history-") > earlier_history)
+            # By default this outlasts the brokers' hold, which the backup must keep renewing.
+            say(f"the store refuses every request for {outage} s")
+            with store.failing("throttle", "refuse"):
+                wait([backup], outage)
             backup.result()
         assert not any("uploads" in request.path for request in store.requests)
         [listed] = one.items(f"felixctl backup ls {backups}")

@@ -15,6 +15,8 @@ import time
 import traceback
 from pathlib import Path
 
+from failure_logs import keep_logs
+
 ROOT = Path(__file__).resolve().parents[2]
 sys.path.append(str(ROOT / "tests/compose"))
 
@@ -155,8 +157,7 @@ def network(programs):
             for log in made.scratch.glob("*.log"):
                 assert "panicked" not in log.read_text(), log.name
         except BaseException:
-            for log in sorted(made.scratch.glob("*.log")):
-                print(f"--- {log.name}", *(line[:300] for line in log.read_text().splitlines()[-25:]), sep="\n")
+            keep_logs(made.scratch)
             raise
         finally:
             for host in made.hosts.values():
