@@ -29,6 +29,8 @@ use crate::trust::Tls;
 pub(super) const FORMAT: u32 = 2;
 /// The manifest's file name. It is written last, so it marks the backup as complete.
 pub(super) const MANIFEST: &str = felix_backup::TREE_MANIFEST;
+/// The size limit of a manifest.
+pub(super) const MANIFEST_BYTES_MAX: u64 = 64 << 20;
 /// The broker's subdirectory, in a backup and in a data directory.
 pub(super) const BROKER: &str = "broker";
 /// The control plane's subdirectory, in a backup and in a data directory.
@@ -248,6 +250,10 @@ impl Node {
 
 fn write_manifest(to: &Path, manifest: &Manifest) -> Result<(), Failure> {
     let text = serde_json::to_vec_pretty(manifest).map_err(std::io::Error::from)?;
+    if text.len() as u64 > MANIFEST_BYTES_MAX {
+        let why = "the node has too many shards for a manifest of 64 MiB";
+        return Err(Failure::failed(why));
+    }
     write_private(&to.join(MANIFEST), &text)
         .map_err(|error| Failure::failed(format!("{}: {error}", to.display())))
 }

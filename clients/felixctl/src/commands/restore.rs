@@ -13,7 +13,9 @@ use felix_model::{CacheId, Incarnation, ShardIndex, StreamId};
 use serde_json::json;
 
 use super::App;
-use super::backup::{BROKER, CONTROLPLANE, FORMAT, MANIFEST, Manifest, Shard, is_empty};
+use super::backup::{
+    BROKER, CONTROLPLANE, FORMAT, MANIFEST, MANIFEST_BYTES_MAX, Manifest, Shard, is_empty,
+};
 use crate::cli::Restore;
 use crate::exit::{Exit, Failure};
 use crate::output::{Field, Report};
@@ -127,6 +129,10 @@ async fn open_packed(from: &str, encryption: &Encryption) -> Result<Option<Backu
 
 fn manifest(from: &Path) -> Result<Manifest, Failure> {
     let file = from.join(MANIFEST);
+    if fs::metadata(&file).is_ok_and(|it| it.len() > MANIFEST_BYTES_MAX) {
+        let why = format!("{} is damaged: it is larger than 64 MiB", file.display());
+        return Err(Failure::failed(why));
+    }
     let text = fs::read(&file).map_err(|error| {
         let missing = error.kind() == io::ErrorKind::NotFound;
         let exit = if missing {

@@ -63,6 +63,10 @@ fn a_damaged_backup_is_not_restored() {
         !data.exists(),
         "a failed restore must not create the data directory"
     );
+    let manifest = std::fs::File::create(copy.join("backup.json")).expect("the manifest");
+    manifest.set_len(65 << 20).expect("grown");
+    let (_, stderr) = node.fails(&["backup", "verify", copy.to_str().expect("a path")]);
+    assert!(stderr.contains("larger than 64 MiB"), "{stderr}");
 }
 
 /// The first file under `directory` whose name ends with `end`.
