@@ -8,6 +8,7 @@ import re
 import shutil
 import subprocess
 import sys
+import tempfile
 from pathlib import Path
 
 from grafana_foundation_sdk.cog.encoder import JSONEncoder
@@ -113,6 +114,31 @@ def test_prometheus_accepts_its_files():
         print("SKIPPED: promtool is not here; the container would be the first to read the rules")
         return
     subprocess.run(["promtool", "check", "config", str(PROMETHEUS)], check=True)
+
+
+def test_each_alert_of_history_fires_on_its_fault_and_none_while_uploads_keep_up():
+    if not shutil.which("promtool"):
+        print("SKIPPED: promtool is not here")
+        return
+    healthy = {"history_store_ready": "1x70", "history_waiting_bytes": "1e7x70", "storage_free_bytes": "1e10x70"}
+    healthy |= {f"history_shards_{state}": "0x70" for state in ("failing", "damaged", "paused")}
+    faults = [
+        (None, {}),
+        ("NotUploaded", {"history_store_ready": "0x70"}),
+        ("NotUploaded", {"history_shards_failing": "1x70"}),
+        ("BacklogFillsDisk", {"history_waiting_bytes": "0+1e8x70", "storage_free_bytes": "1e10-1e8x70"}),
+        ("Damaged", {"history_shards_damaged": "1x70"}),
+        ("DeletionPaused", {"history_shards_paused": "1x70"}),
+    ]
+    firing, tests = 'count by (alertname) (ALERTS{alertname=~"FelixHistory.*", alertstate="firing"})', []
+    for alert, changed in faults:
+        series = [{"series": f"felix_{name}", "values": values} for name, values in (healthy | changed).items()]
+        samples = [{"labels": f'{{alertname="FelixHistory{alert}"}}', "value": 1}] if alert else []
+        query = {"expr": firing, "eval_time": "65m", "exp_samples": samples}
+        tests.append({"interval": "1m", "input_series": series, "promql_expr_test": [query]})
+    with tempfile.NamedTemporaryFile("w") as file:
+        print(json.dumps({"rule_files": [str(ALERTS)], "tests": tests}), file=file, flush=True)
+        subprocess.run(["promtool", "test", "rules", file.name], check=True)
 
 
 def check(expressions):

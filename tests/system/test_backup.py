@@ -259,6 +259,23 @@ def test_a_killed_backup_or_restore_can_be_repeated_and_leaves_nothing_behind(no
     assert sorted(entry.name for entry in volume.iterdir()) == ["broker", "controlplane"]
 
 
+def test_the_catalogue_alone_is_backed_up_with_a_key_and_a_number_to_keep(node, programs):
+    def control_plane(data, *words):
+        command = [programs / "felix-controlplane", f"--data-dir={data}", *words]
+        return subprocess.run(command, env={}, capture_output=True, text=True, check=False)
+
+    node.stop()
+    key, ledger, restored = node.home / "key", node.data / "controlplane", node.home / "restored"
+    key.write_text(os.urandom(32).hex())
+    for _ in range(2):
+        assert control_plane(ledger, "backup", node.backup, f"--key-file={key}", "--keep=1").returncode == 0
+    (kept,) = json.loads(node.run(f"backup ls {node.backup} --json"))["items"]
+    assert kept["kind"] == "ledger" and kept["key"]
+    node.run(f"backup verify {kept['location']} --key-file {key}")
+    assert kept["key"] in control_plane(restored, "restore", kept["location"]).stderr
+    assert control_plane(restored, "restore", kept["location"], f"--key-file={key}").returncode == 0
+
+
 def test_a_cluster_without_hosts_is_restored_in_shares(node):
     node.stop()
     node.start("--nodes", "2")

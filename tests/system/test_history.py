@@ -2,13 +2,108 @@
 
 import contextlib
 import http.server
+import json
+import re
+import shutil
 import threading
+import urllib.error
 import urllib.request
 
 import pytest
 from brokers import until
-from test_backup import Node
-from test_space import DISK_MIB, fill_with_records, records
+from test_backup import Node, history_of
+from test_space import DISK_MIB, MIB, Standalone, fill_with_records, records
+
+
+@pytest.fixture
+def alone(programs, tmp_path):
+    """One broker on a small disk. Its stream `events` has history, and six hours of local retention."""
+    with contextlib.ExitStack() as cleanup:
+        node = Standalone(programs, tmp_path, cleanup)
+        node.run("history", "set", str(tmp_path / "store"))
+        node.run("stream", "create", "events", "--history")
+        yield node
+
+
+def status(node):
+    return node.json("history", "status", "events")["items"][0]
+
+
+def hold(node, step):
+    """Takes or renews a backup's hold. Returns whether the broker has it."""
+    try:
+        urllib.request.urlopen(f"{node.ready['broker_admin_url']}/backup/step?backup=7&step={step}", data=b"").close()
+    except urllib.error.HTTPError as refusal:
+        assert "no longer holds" in refusal.read().decode()
+        return False
+    return True
+
+
+def gauge(node, name):
+    with urllib.request.urlopen(f"{node.ready['broker_admin_url']}/metrics") as page:
+        return float(re.search(rf"^felix_history_{name} (.*)", page.read().decode(), re.MULTILINE)[1])
+
+
+def console_history(node):
+    node.spawn("console", ["console"])
+    until(lambda: not node.output("console"), "the console's link")
+    address, secret = re.fullmatch(r"(http://[^/]+)/.*#link=(.*)", node.output("console")[0]).groups()
+
+    def call(path, key, body=None):
+        headers = {"authorization": f"Bearer {key}", "x-felix-console": "1", "origin": address}
+        with urllib.request.urlopen(urllib.request.Request(f"{address}/console/api/{path}", body, headers)) as answer:
+            return json.load(answer)
+
+    return call("ns/default/streams/events", call("link", secret, b"")["key"])["history"]
+
+
+def test_a_low_disk_ends_a_backups_hold_only_if_that_frees_much_of_it(alone):
+    # This disk is low with less than 18 MiB available, and full with less than 6.
+    (alone.data("dev") / "foreign").write_bytes(bytes(shutil.disk_usage(alone.data("dev")).free - 16 * MIB))
+    assert hold(alone, "hold")
+    sent = records(660)
+    # Local retention runs between the two rounds.
+    for end in (110, 220):
+        alone.publish("events", sent[end - 110 : end])
+        until(lambda: status(alone)["waiting_bytes"] >= MIB, "the upload")
+    assert hold(alone, "renew") and status(alone)["local_start"] == 0
+
+    alone.publish("events", sent[220:])
+    until(lambda: hold(alone, "renew"), "the hold to end")
+    until(lambda: not status(alone)["local_start"], "the records to leave the disk")
+    assert "the disk is full" not in alone.log("dev")
+    assert alone.read("events") == sent
+
+
+def test_the_local_size_limit_frees_the_disk_long_before_the_local_age(programs, tmp_path):
+    with contextlib.ExitStack() as cleanup:
+        node = Node(programs, tmp_path, cleanup)
+        node.run(f"history set {tmp_path}/store")
+        node.run("stream create events --history --local-retention-size 1MiB")
+        # A round begins once a whole piece waits.
+        node.run("pub events --whole --count 34", "x" * 500_000)
+        until(lambda: not history_of(node)["local_start"], "records to leave the disk")
+        assert history_of(node)["start"] == 0
+
+
+def test_stream_info_the_metrics_and_the_console_show_what_is_local_remote_and_waiting(alone):
+    alone.run("stream", "set", "events", "--local-retention", "1s")
+    alone.publish("events", records(10))
+    until(lambda: status(alone)["waiting_bytes"] or not status(alone)["local_start"], "the upload")
+    (alone.home / "store").rename(alone.home / "away")
+    alone.publish("events", records(3))
+    until(lambda: gauge(alone, "store_ready") and not gauge(alone, "shards_failing"), "the condition of the alert")
+    names = ("local_bytes", "remote_bytes", "waiting_bytes")
+
+    def differences():
+        shard = status(alone)
+        return {name: (gauge(alone, name), shard[name]) for name in names if gauge(alone, name) != shard[name]}
+
+    until(differences, "the metrics")
+    shard, info, (shown,) = status(alone), alone.json("stream", "info", "events"), console_history(alone)
+    assert shard["remote_bytes"] > 100_000 and shard["local_bytes"] >= shard["waiting_bytes"] > 30_000, shard
+    assert all(info[name] == shown[name] == shard[name] for name in names[1:]), (info, shown)
+    assert min(info["size_bytes"], shown["local_bytes"]) >= shard["waiting_bytes"], (info, shown)
 
 
 @pytest.mark.long
