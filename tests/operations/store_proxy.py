@@ -3,6 +3,7 @@
 import contextlib
 import http.client
 import http.server
+import os
 import random
 import shutil
 import socket
@@ -80,6 +81,9 @@ class Proxy(http.server.ThreadingHTTPServer):
         self.store_pid = store_pid
         self.environment = KEYS | {"AWS_ENDPOINT": self.endpoint, "AWS_ALLOW_HTTP": "true"}
         self.requests: list[Request] = []
+        # If this is set, the proxy keeps a copy of each new piece in that directory, and serves downloads from it. That
+        # takes almost none of this machine's CPU time, like a store on another machine.
+        self.copies: Path | None = None
         # The faults, the share of requests that meet one, and an event that ends the hangs.
         self.trouble = ([""], 0.0, threading.Event())
 
@@ -133,6 +137,12 @@ class Handler(http.server.BaseHTTPRequestHandler):
         if fault == "late":
             self.connection.shutdown(socket.SHUT_RDWR)
             over.wait()
+        if self.server.copies and self.path.endswith(".piece") and not fault:
+            copy = self.server.copies / self.path.rpartition("/")[2]
+            if self.command == "PUT":
+                copy.write_bytes(body)
+            elif self.command == "GET" and copy.exists():
+                return self.send_copy(copy)
         with contextlib.closing(http.client.HTTPConnection("127.0.0.1", self.server.upstream)) as store:
             store.putrequest(self.command, self.path, skip_host=True, skip_accept_encoding=True)
             for name, value in self.headers.items():
@@ -162,6 +172,23 @@ class Handler(http.server.BaseHTTPRequestHandler):
             chunk = answer.read(size) if whole is None else whole[sent : sent + size]
             sleep_until(began + (sent + size) / DOWN)
             self.wfile.write(chunk)
+
+    def send_copy(self, copy: Path) -> None:
+        total, asked = copy.stat().st_size, self.headers.get("Range", "").removeprefix("bytes=")
+        first, last = map(int, asked.split("-")) if asked else (0, total - 1)
+        length = last + 1 - first
+        self.send_response_only(206 if asked else 200)
+        self.send_header("Content-Length", str(length))
+        if asked:
+            self.send_header("Content-Range", f"bytes {first}-{last}/{total}")
+        self.end_headers()
+        began = time.monotonic()
+        with copy.open("rb") as file:
+            for sent in range(0, length, CHUNK):
+                size = min(CHUNK, length - sent)
+                sleep_until(began + (sent + size) / DOWN)
+                if os.sendfile(self.connection.fileno(), file.fileno(), first + sent, size) < size:
+                    raise ConnectionError("the reader has left")
 
     def refuse(self, status: int, code: str) -> None:
         body = f"<Error><Code>{code}</Code></Error>".encode()
