@@ -3,15 +3,17 @@
 import contextlib
 import http.server
 import json
+import os
 import re
 import shutil
+import subprocess
 import threading
 import urllib.error
 import urllib.request
 
 import pytest
-from brokers import until
-from test_backup import Node, history_of
+from brokers import PATIENCE_SECONDS, until
+from test_backup import Node, history_of, publish_history
 from test_space import DISK_MIB, MIB, Standalone, fill_with_records, records
 
 
@@ -146,3 +148,93 @@ def test_a_backup_fails_if_a_store_is_named_between_its_shards_and_its_catalogue
         refused = node.attempt(f"backup {node.backup} --broker-admin-url http://127.0.0.1:{proxy.server_port}")
     assert refused.returncode == 1 and "changed during the backup" in refused.stderr, refused
     assert not (node.backup / "backup.json").exists()
+
+
+def test_a_backup_says_that_it_waits_for_the_store_and_tries_again(programs, tmp_path):
+    class Outage(http.server.BaseHTTPRequestHandler):
+        """Passes requests to the broker, but reports an outage after the first copy."""
+
+        def do_POST(self):
+            with urllib.request.urlopen(node.ready.broker_admin_url + self.path, data=b"") as response:
+                status, report = 200, response.read()
+            if "/step" not in self.path and refusals:
+                status, report = 409, json.dumps(refusals.pop()).encode()
+            self.send_response(status)
+            self.send_header("content-type", "application/json")
+            self.end_headers()
+            self.wfile.write(report)
+
+    refusals = [{"code": "store_unavailable", "message": "the store is down", "request_id": None}]
+    with contextlib.ExitStack() as cleanup, http.server.HTTPServer(("127.0.0.1", 0), Outage) as proxy:
+        node = Node(programs, tmp_path, cleanup)
+        threading.Thread(target=proxy.serve_forever, daemon=True).start()
+        cleanup.callback(proxy.shutdown)
+        done = node.attempt(f"backup {node.backup} --keep 1 --broker-admin-url http://127.0.0.1:{proxy.server_port}")
+    assert done.returncode == 0 and "the store is down; still trying" in done.stderr, done
+
+
+@pytest.mark.long
+def test_a_backup_outlasts_an_outage_while_the_node_needs_a_manifest(programs, tmp_path):
+    with contextlib.ExitStack() as cleanup:
+        node = Node(programs, tmp_path, cleanup)
+        publish_history(node)
+        node.stop()
+        # A link to itself causes an error that counts as an outage.
+        folder, away = next((node.home / "history").rglob("*.manifest")).parent, node.home / "away"
+        folder.rename(away)
+        folder.symlink_to(folder)
+        node.start()
+        command = [node.felixctl, "backup", node.backup]
+        backup = cleanup.enter_context(subprocess.Popen(command, env={"HOME": node.home}, stderr=subprocess.PIPE, text=True))
+        cleanup.callback(backup.kill)
+        for _ in range(2):
+            line = backup.stderr.readline()
+            assert "the store is unavailable" in line and "still trying" in line, line
+        folder.unlink()
+        away.rename(folder)
+        assert backup.wait(PATIENCE_SECONDS) == 0
+        node.run(f"backup verify {node.backup}")
+
+
+def test_a_backup_shows_its_progress_on_a_terminal(programs, tmp_path):
+    with contextlib.ExitStack() as cleanup:
+        node = Node(programs, tmp_path, cleanup)
+        node.run("pub orders --whole", "x" * 500_000)
+        screen, terminal = os.openpty()
+        cleanup.callback(os.close, screen)
+        command = [node.felixctl, "backup", node.backup, "--keep", "1"]
+        backup = cleanup.enter_context(subprocess.Popen(command, env={"HOME": node.home, "TERM": "xterm"}, stderr=terminal))
+        os.close(terminal)
+        shown = b""
+        # Reading fails once the program has closed the terminal.
+        with contextlib.suppress(OSError):
+            while more := os.read(screen, 4096):
+                shown += more
+        assert backup.wait(PATIENCE_SECONDS) == 0
+    assert re.search(rb"reading the backup [^\r]*B/[\d.]+ KiB", shown), shown
+
+
+def test_a_new_replica_copies_only_the_local_part(start):
+    def holds(broker, value):
+        found = False
+        for segment in cluster.segments(broker, "events"):
+            with contextlib.suppress(FileNotFoundError):
+                found |= value.encode() in segment.read_bytes()
+        return found
+
+    cluster = start(brokers=2)
+    cluster.run("history", "set", str(cluster.home / "store"))
+    cluster.run("stream", "create", "events", "--history", "--local-retention", "1s", "--replication", "1")
+    old = "old" * 40_000
+    cluster.publish("events", [old])
+    leader = cluster.leader("events")
+    until(lambda: holds(leader, old), "the record to leave the disk")
+    # From now on nothing leaves a disk, so the replica keeps all that it copies.
+    cluster.run("stream", "set", "events", "--local-retention", "6h")
+    cluster.publish("events", ["still local"])
+
+    (new,) = cluster.others(leader)
+    assert not cluster.segments(new, "events")
+    cluster.make_leader(new, "events")
+    assert cluster.read("events", *cluster.via(new)) == [old, "still local"]
+    assert holds(new, "still local") and not holds(new, old)

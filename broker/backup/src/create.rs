@@ -16,7 +16,6 @@ use felix_meta::installation::host_url;
 use felix_meta::{BrokerRecord, Catalogue, ResourceId};
 use felix_model::ShardIndex;
 use felix_process::tls;
-use felix_store::{BACKUP_PATIENCE, ErrorKind, Store};
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use serde_json::{Value, json};
 use tokio::sync::Mutex;
@@ -251,8 +250,10 @@ impl<'a> Cluster<'a> {
             };
             // The leader may need a manifest from the history store. Time in which that store is down does not count.
             let failed_at = Instant::now();
-            Box::pin(wait_for_history_store(first)).await?;
-            let give_up_at = deadline.get_or_insert(failed_at + RETRY_TIME);
+            if let Some(source) = history_source(first) {
+                Box::pin(source.wait_until_available()).await?;
+            }
+            let give_up_at: &mut Instant = deadline.get_or_insert(failed_at + RETRY_TIME);
             *give_up_at += failed_at.elapsed();
             if *give_up_at < Instant::now() {
                 let name = &leader.spec.node_id;
@@ -390,21 +391,6 @@ fn history_source(catalogue: &Catalogue) -> Option<Source> {
         url: store.url.clone(),
         owner: store.owner.clone(),
     })
-}
-
-/// Waits while the history store is unavailable, for as long as a transfer would. Its other errors are left to the
-/// copy of the history, which reports them.
-async fn wait_for_history_store(catalogue: &Catalogue) -> Result<(), Failure> {
-    let Some(Ok(store)) = catalogue.history_store().map(|it| Store::open(&it.url)) else {
-        return Ok(());
-    };
-    let store = store
-        .with_patience(BACKUP_PATIENCE)
-        .with_delay_report(|error| eprintln!("warning: {error}; still trying"));
-    match store.owner().await {
-        Err(error) if error.kind() == ErrorKind::Unavailable => Err(error.into()),
-        Ok(_) | Err(_) => Ok(()),
-    }
 }
 
 fn read_pem(file: &Path) -> Result<Vec<u8>, Failure> {

@@ -47,6 +47,21 @@ impl Source {
         }
         Ok(())
     }
+
+    /// Waits while this store is unavailable, and warns meanwhile. Its other errors are left to the copy of the history,
+    /// which reports them.
+    ///
+    /// # Errors
+    /// [`Failure::Store`], if the outage lasts longer than a transfer waits.
+    pub async fn wait_until_available(&self) -> Result<(), Failure> {
+        let Ok(store) = location::open(&self.url) else {
+            return Ok(());
+        };
+        match store.owner().await {
+            Err(error) if error.kind() == ErrorKind::Unavailable => Err(error.into()),
+            Ok(_) | Err(_) => Ok(()),
+        }
+    }
 }
 
 impl Writer {

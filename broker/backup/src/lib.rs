@@ -24,6 +24,7 @@ mod write;
 
 use felix_store::{ErrorKind, StoreError};
 
+pub use felix_store::BACKUP_PATIENCE;
 pub use history::HistoryTarget;
 pub use ledger_file::{LEDGER_MAGIC, LEDGER_PARTIAL, verify_ledger_file};
 pub use location::{Encryption, Listed, Options, list, refuse_parent};

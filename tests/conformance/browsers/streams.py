@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+import json
 import struct
+import subprocess
+import sys
 
 from browser import b64, unb64
 
-from .front import assert_alive, check, delete_records, offsets, publish, World
+from . import front
+from .front import assert_alive, check, delete_records, offsets, publish, wait_until, World
 
 
 @check
@@ -162,3 +166,28 @@ def offsets_that_are_gone_are_trimmed_with_the_oldest(world: World) -> None:
         assert browser.error("trimmed", stream="edits")["oldest"] == last
         browser.say("read", stream="edits", **{"from": 0}, id=5)
         assert browser.error("trimmed", id=5)["oldest"] == last
+
+
+@check
+def records_that_are_only_in_the_history_store_are_read_with_the_rest(_: World) -> None:
+    with front.world(nodes=1) as world:
+
+        def felixctl(*words: str, stdin: str = "") -> str:
+            home = world.node.secret_file.parent.parent
+            variables = {"XDG_CONFIG_HOME": f"{home}/config", "XDG_DATA_HOME": f"{home}/data"}
+            command = [f"{sys.argv[1]}/felixctl", *words, "--timeout", "60s"]
+            return subprocess.run(command, env=variables, input=stdin, stdout=subprocess.PIPE, text=True, check=True).stdout
+
+        def has_left_the_disk() -> bool:
+            return json.loads(felixctl("history", "status", stream, "--json"))["items"][0]["local_start"] > 0
+
+        board = world.board(but=("edits",))
+        stream, old = f"board-{board}-edits", "old" * 40_000
+        felixctl("history", "set", str(world.directory / "store"))
+        felixctl("stream", "create", stream, "--history", "--local-retention", "1s")
+        felixctl("pub", stream, stdin=old)
+        assert wait_until(has_left_the_disk, True)
+        with world.join(board) as browser:
+            publish(browser, b"new", 1)
+            browser.say("subscribe", stream="edits", **{"from": 0})
+            assert [unb64(event["payload"]) for event in browser.events(2)] == [old.encode(), b"new"]

@@ -13,7 +13,7 @@ use serde::Serialize;
 
 use super::backup_ends::{settle, take};
 use super::follow::{cache_spec, stream_spec};
-use super::shard_copy::{Copied, CopyFailed, copy_shard, failed};
+use super::shard_copy::{Copied, CopyFailed, copy_shard, failed, load_history};
 use crate::config::Config;
 use crate::logs::log::Store;
 use crate::logs::spec::Spec;
@@ -69,6 +69,7 @@ impl BackupRefused {
             Self::NoStore => "no_storage",
             Self::Clustered => "clustered",
             Self::HistoryInUse => "history_in_use",
+            Self::Copy { source, .. } if source.is_store_outage => "store_unavailable",
             Self::Copy { .. } | Self::NotNoted(_) => "copy_failed",
             Self::Directory(_) => "bad_directory",
             Self::Interrupted => "interrupted",
@@ -191,7 +192,11 @@ async fn note_ends(
 ) -> Result<Vec<(Listed, ShardEnd)>, BackupRefused> {
     // Open every shard first, because only the ends of open shards are recorded.
     for listed in list(shared, to).await? {
-        match settle(shared, backup, &listed.resource, listed.shard).await {
+        let opened = match Box::pin(load_history(shared, &listed.resource, listed.shard)).await {
+            Ok(()) => settle(shared, backup, &listed.resource, listed.shard).await,
+            Err(source) => Err(source),
+        };
+        match opened {
             Err(source) if listed.exists(shared) => return Err(listed.refused(source)),
             Ok(_) | Err(_) => {}
         }

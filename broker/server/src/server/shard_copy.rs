@@ -43,6 +43,8 @@ pub(super) struct Copied {
 pub struct CopyFailed {
     message: String,
     must_start_over: bool,
+    /// Whether the copy failed only because the history store is unavailable.
+    pub(super) is_store_outage: bool,
 }
 
 impl CopyFailed {
@@ -201,6 +203,7 @@ impl Job {
         let found = found.map_err(|failure| match failure.reason() {
             // The hold has ended, and a later round has deleted the manifest.
             Some("history_damaged") => start_over(&failure.message),
+            Some("store_unavailable") => store_outage(&failure.message),
             _ => failed(failure.message),
         });
         let Some(found) = found? else {
@@ -292,6 +295,26 @@ impl Job {
     }
 }
 
+/// Downloads the manifest and the sections that a shard's copy will need, so that an outage of the history store is
+/// found before any log is copied. Other errors are left to the copy.
+pub(super) async fn load_history(
+    shared: &Shared,
+    resource: &ResourceId,
+    shard: ShardIndex,
+) -> Result<(), CopyFailed> {
+    let ResourceId::Stream(id) = resource else {
+        return Ok(());
+    };
+    let spec = stream_spec(&shared.names.catalogue(), id, &shared.config);
+    let (_, _, actor) = lead(&shared.shards, spec, shard).await?;
+    match Box::pin(actor.history_objects(Offset::MAX)).await {
+        Err(failure) if failure.reason() == Some("store_unavailable") => {
+            Err(store_outage(&failure.message))
+        }
+        Ok(_) | Err(_) => Ok(()),
+    }
+}
+
 /// Opens a shard of a stream that this broker leads, and its group log if it may have one.
 pub(super) async fn open_stream(
     shared: &Shared,
@@ -353,6 +376,14 @@ pub(super) fn failed(error: impl std::fmt::Display) -> CopyFailed {
     CopyFailed {
         message: error.to_string(),
         must_start_over: false,
+        is_store_outage: false,
+    }
+}
+
+fn store_outage(why: &str) -> CopyFailed {
+    CopyFailed {
+        is_store_outage: true,
+        ..failed(why)
     }
 }
 

@@ -5,9 +5,9 @@
 
 use std::fs;
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use felix_backup::{Kind, Source, Summary, Writer};
+use felix_backup::{BACKUP_PATIENCE, Kind, Scratch, Source, Summary, Writer};
 use felix_controlplane_client::routes::{self, Route};
 use felix_journal::backup::tree::Contents;
 use felix_meta::backup::RENEW_MS;
@@ -73,7 +73,13 @@ impl Shards {
     /// The total number of records in streams and caches.
     pub(super) fn records(&self) -> u64 {
         let lengths = self.shards.iter().map(|it| it.end.saturating_sub(it.start));
-        lengths.sum()
+        lengths.fold(0, u64::saturating_add)
+    }
+
+    /// The total size of the logs.
+    pub(super) fn bytes(&self) -> u64 {
+        let sizes = self.shards.iter().map(|it| it.bytes);
+        sizes.fold(0, u64::saturating_add)
     }
 }
 
@@ -156,7 +162,8 @@ async fn create(app: &App, backup: &Backup, to: &str) -> Result<(), Failure> {
             return Err(failure);
         }
         Some(Err(_)) | None => {
-            let (manifest, summary) = Box::pin(node.pack(writer, backup.without_history)).await?;
+            let (manifest, summary) =
+                Box::pin(node.pack(app, writer, backup.without_history)).await?;
             if let Some(warning) = summary.warning() {
                 app.output.warn(&warning);
             }
@@ -211,9 +218,36 @@ impl Node {
         })
     }
 
+    /// Copies the node into a new scratch directory. The broker may need a manifest from the history store, so this is
+    /// repeated while that store is unavailable.
+    async fn copy_into_scratch(
+        &self,
+        app: &App,
+        writer: &Writer,
+    ) -> Result<(Scratch, Manifest), Failure> {
+        let mut first_failure: Option<Instant> = None;
+        loop {
+            let scratch = writer.scratch()?;
+            let failure = match self.copy_into(scratch.path(), true).await {
+                Err(failure) if failure.code.as_deref() == Some("store_unavailable") => failure,
+                copied => return Ok((scratch, copied?)),
+            };
+            if first_failure.get_or_insert_with(Instant::now).elapsed() > BACKUP_PATIENCE {
+                return Err(Failure {
+                    exit: Exit::Unavailable,
+                    ..failure
+                });
+            }
+            app.output
+                .warn(&format!("{}; still trying", failure.message));
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+    }
+
     /// Packs a copy into a backup, with its history. Meanwhile the broker deletes nothing.
     async fn pack(
         &self,
+        app: &App,
         mut writer: Writer,
         without_history: bool,
     ) -> Result<(Manifest, Summary), Failure> {
@@ -221,8 +255,7 @@ impl Node {
         let step = |step: &'static str| self.broker.call(routes::broker_backup_step(&hold, step));
         step("hold").await?;
         let packing = async {
-            let scratch = writer.scratch()?;
-            let manifest = self.copy_into(scratch.path(), true).await?;
+            let (scratch, manifest) = Box::pin(self.copy_into_scratch(app, &writer)).await?;
             write_manifest(scratch.path(), &manifest)?;
             let mut parts = vec![writer.add_directory(scratch.path()).await?];
             drop(scratch);
@@ -350,7 +383,7 @@ fn show(
         "directory": to,
         "shards": shards.len(),
         "records": manifest.broker.records(),
-        "bytes": shards.iter().map(|it| it.bytes).sum::<u64>(),
+        "bytes": manifest.broker.bytes(),
         "catalogue_revision": manifest.controlplane.revision,
     });
     app.output

@@ -162,7 +162,7 @@ pub(super) fn read(
     restore_to: Option<&Path>,
 ) -> Result<Contents, Failure> {
     let shards = &manifest.broker.shards;
-    let bytes = shards.iter().map(|shard| shard.bytes).sum();
+    let bytes = manifest.broker.bytes();
     let bar = progress::bar("reading the backup", Some(bytes), Unit::Bytes);
     let progress = |bytes| bar.inc(bytes);
     let found = tree::read(from, &[BROKER, CONTROLPLANE], restore_to, &progress);
@@ -289,4 +289,57 @@ fn show(
     Ok(app
         .output
         .report(&Report::one("felixctl.restore/1", FIELDS, &report))?)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Component;
+
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #![proptest_config(crate::seeded())]
+
+        #[test]
+        fn no_manifest_causes_a_panic_or_names_a_log_outside_the_backup(
+            format in 0..=FORMAT + 1,
+            taken_at_ms in any::<i64>(),
+            shards in prop::collection::vec(
+                ("(cache )?(a|[.]{1,2}|)(/(a|[.]{1,2}|[aé]{199,251}|)){1,3}|(cache )?a/b/c", any::<[u64; 4]>(), any::<u32>()),
+                0..4,
+            ),
+        ) {
+            let shards = shards.into_iter().map(|(stream, [incarnation, start, end, bytes], shard)| {
+                Shard { stream, incarnation, shard, start, end, bytes }
+            });
+            let shards: Vec<Shard> = shards.collect();
+            let text = json!({
+                "format": format,
+                "taken_at_ms": taken_at_ms,
+                "broker": { "node_id": "dev", "shards": shards },
+                "controlplane": { "revision": 1 },
+            });
+            let backup = tempfile::tempdir().unwrap();
+            fs::write(backup.path().join(MANIFEST), text.to_string()).unwrap();
+            for folder in [BROKER, CONTROLPLANE] {
+                fs::create_dir(backup.path().join(folder)).unwrap();
+            }
+
+            let parsed = manifest(backup.path());
+            prop_assert_eq!(parsed.is_ok(), (1..=FORMAT).contains(&format));
+            if let Ok(parsed) = parsed {
+                // The directory has none of the logs that the manifest lists.
+                prop_assert!(read(backup.path(), &parsed, None).is_err());
+                prop_assert!(!show_time(parsed.taken_at_ms).is_empty());
+                let has_records = shards.iter().any(|it| it.start < it.end);
+                prop_assert_eq!(parsed.broker.records() > 0, has_records);
+            }
+            for log in shards.iter().filter_map(log_of) {
+                let is_plain = log.components().all(|it| matches!(it, Component::Normal(_)));
+                prop_assert!(is_plain && log.starts_with(BROKER), "{}", log.display());
+            }
+        }
+    }
 }

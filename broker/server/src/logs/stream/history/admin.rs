@@ -351,9 +351,16 @@ fn failed(error: impl std::fmt::Display) -> Failure {
     Failure::new(Code::Storage, error.to_string()).with_retry(Retry::Retry)
 }
 
-fn missed(Miss { why, damage }: Miss) -> Failure {
+fn missed(
+    Miss {
+        why,
+        damage,
+        is_outage,
+    }: Miss,
+) -> Failure {
     match damage.filter(|it| it.key.is_none()) {
         Some(_) => failed(why).with_reason("history_damaged"),
+        None if is_outage => failed(why).with_reason("store_unavailable"),
         None => failed(why),
     }
 }

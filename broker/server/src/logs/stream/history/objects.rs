@@ -30,6 +30,8 @@ pub(in crate::logs::stream) struct Miss {
     pub(super) why: String,
     /// Set if asking again will not help, unless a newer manifest has dropped the object.
     pub(super) damage: Option<Damage>,
+    /// Whether the store is down, slow or throttling.
+    pub(super) is_outage: bool,
 }
 
 impl Miss {
@@ -42,6 +44,7 @@ impl Miss {
                 bytes: 0,
                 key: None,
             }),
+            is_outage: false,
         }
     }
 
@@ -52,7 +55,11 @@ impl Miss {
 
 impl From<String> for Miss {
     fn from(why: String) -> Self {
-        Self { why, damage: None }
+        Self {
+            why,
+            damage: None,
+            is_outage: false,
+        }
     }
 }
 
@@ -102,6 +109,7 @@ impl Remote {
         Miss {
             why: error.to_string(),
             damage: (is_gone || key.is_some()).then_some(Damage { key, ..object }),
+            is_outage: error.kind() == ErrorKind::Unavailable,
         }
     }
 
@@ -318,7 +326,7 @@ impl StreamActor {
         loop {
             let history = self.remote().zip(self.history_record());
             let (remote, record) = history.ok_or_else(ReadFailed::overtaken)?;
-            let Miss { why, damage } = match question(Arc::clone(&remote), record).await {
+            let Miss { why, damage, .. } = match question(Arc::clone(&remote), record).await {
                 Ok(answer) => return Ok(answer),
                 Err(miss) => miss,
             };
