@@ -50,6 +50,16 @@ impl Node {
         http().get(url).send().await
     }
 
+    /// Takes a backup's hold, under which no record leaves the disk.
+    ///
+    /// # Errors
+    /// When the admin listener does not answer, or refuses.
+    pub async fn hold_for_backup(&self) -> reqwest::Result<()> {
+        let admin = &self.ready().broker_admin_url;
+        let request = http().post(format!("{admin}/backup/step?backup=1&step=hold"));
+        request.send().await?.error_for_status().map(drop)
+    }
+
     /// Calls the control plane with this token. Returns null if the answer has no body.
     ///
     /// # Errors

@@ -181,6 +181,13 @@ async fn after_an_accepted_loss_older_history_is_read_and_nothing_is_deleted_unt
         broker.kill().await?;
     }
     let lost = &objects(&store, "piece")? - &kept;
+    // The newest manifest is of no use, so the survivor must fall back to the next.
+    let newest = objects(&store, "manifest")?.pop_last();
+    let newest = newest.ok_or("no manifest")?;
+    let name = newest.file_name().and_then(|it| it.to_str());
+    let (round, _) = name.and_then(|it| it.rsplit_once('-')).ok_or("no round")?;
+    let unusable = format!("{round}-{:032x}.manifest", u128::MAX);
+    fs::write(newest.with_file_name(unusable), "damaged")?;
     let broker = cluster.brokers.get_mut(survivor).ok_or("no broker")?;
     broker.restart()?;
     let info = format!("broker info {}", broker.name);
@@ -410,6 +417,30 @@ async fn a_shard_with_a_noted_loss_deletes_nothing_until_it_is_resumed() -> Outc
 
     home.ok(&["history", "resume", "s", "--yes"]).await?;
     wait_until_deleted(&pieces).await
+}
+
+#[tokio::test]
+async fn after_a_loss_a_deleted_last_piece_is_uploaded_again_from_the_disk() -> Outcome {
+    let (home, node, store) = start_node().await?;
+    let client = node.client().await?;
+    node.hold_for_backup().await?;
+    let last = publish_filler(&client).await?;
+    let uploaded = wait_for(&client, |shard| shard.uploaded_end > last).await?;
+    assert_eq!(uploaded.local_start, 0);
+    node.kill().await?;
+    for piece in objects(&store, "piece")? {
+        fs::remove_file(piece)?;
+    }
+    fs::write(
+        home.data().join("broker/losses.txt"),
+        "shard 0 of stream dev/default/s lost the offsets 5 to 6",
+    )?;
+
+    let node = start_with_store(&home).await?;
+    wait_until_off_disk(&node.client().await?, last).await?;
+    assert!(home.payloads("s").await? == [filler()]);
+    home.ok(&["history", "verify", "s"]).await?;
+    Ok(())
 }
 
 #[tokio::test]

@@ -41,8 +41,13 @@ fn after_a_loss_an_offset_reads_as_committed_or_fails_loudly() {
 
 #[test]
 fn a_wrongly_rebuilt_manifest_is_caught() {
-    for twin in [Twin::KeepsLostRounds, Twin::SkipsDeletedManifest] {
-        let mut violations = (1..=300).filter_map(|seed| {
+    for (twin, check) in [
+        (Twin::KeepsLostRounds, Check::Read),
+        (Twin::SkipsDeletedManifest, Check::Read),
+        (Twin::KeepsDeletedPiece, Check::Read),
+        (Twin::TriesOneManifest, Check::Live),
+    ] {
+        let mut violations = (1..=1_000).filter_map(|seed| {
             let plan = Plan {
                 twin: Some(twin),
                 ..Plan::with_loss(seed)
@@ -50,7 +55,7 @@ fn a_wrongly_rebuilt_manifest_is_caught() {
             run(plan).violation
         });
         assert!(
-            violations.any(|it| it.check == Check::Read),
+            violations.any(|it| it.check == check),
             "{twin:?} was not caught"
         );
     }

@@ -13,7 +13,7 @@ pub enum Check {
     /// Every retained offset reads as it was committed, from disk or from the store. After a loss, a read may fail
     /// instead if its object was deleted or replaced before.
     Read,
-    /// Once the faults end, every record is uploaded and rounds stop.
+    /// Once the faults end, every record is uploaded and rounds stop. A loss does not stop the uploads.
     Live,
     /// No orphan outlasts a round and a listing.
     Orphans,
@@ -61,7 +61,7 @@ pub(super) fn reads(world: &World) -> Result<(), Violation> {
             }
             _ => None,
         };
-        if read.is_none() && loss.is_some_and(|it| it.explains(offset, &place, store)) {
+        if read.is_none() && loss.is_some_and(|it| it.explains(offset, &place, log, store)) {
             continue;
         }
         let committed = log.get(offset).map(|batch| batch.id);

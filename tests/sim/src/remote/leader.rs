@@ -40,13 +40,14 @@ impl Leader {
     /// Takes over the log. Returns `None` if the manifest can be neither read nor rebuilt.
     pub(super) fn new(id: u64, generation: Generation, world: &mut World) -> Option<Self> {
         let record = first_record(world);
-        let is_missing = |it: RemoteRecord| !world.store.objects.contains_key(&it.manifest);
-        let is_rebuilt = world.is_paused() && record.is_some_and(is_missing);
+        let paused = record.filter(|_| world.is_paused());
+        let rebuilt = paused.and_then(|it| rebuild(&it, generation, world));
+        let is_rebuilt = rebuilt.is_some();
         let (committed, sections) = match record {
             Some(record) => {
-                let (manifest, sections) = match is_rebuilt {
-                    true => (rebuild(&record, generation, world)?, Sections::new()),
-                    false => world.read_manifest(&record.manifest)?,
+                let (manifest, sections) = match rebuilt {
+                    Some(rebuilt) => rebuilt,
+                    None => world.read_manifest(&record.manifest)?,
                 };
                 (Some((record, manifest)), sections)
             }
@@ -276,21 +277,55 @@ fn first_record(world: &World) -> Option<RemoteRecord> {
     newest
 }
 
-/// Rebuilds the manifest that `record` names from the newest one that an earlier generation stored.
-fn rebuild(record: &RemoteRecord, generation: Generation, world: &World) -> Option<Arc<Manifest>> {
-    let newest = world.store.objects.keys().rfind(|it| {
+/// The manifest that must replace the one that `record` names after a loss, if any, and its sections.
+fn rebuild(
+    record: &RemoteRecord,
+    generation: Generation,
+    world: &World,
+) -> Option<(Arc<Manifest>, Sections)> {
+    if let Some((own, sections)) = world.read_manifest(&record.manifest) {
+        return Some((Arc::new(without_lost_piece(&own, world)?), sections));
+    }
+    let rewound = rewind(record, generation, world)?;
+    let manifest = without_lost_piece(&rewound, world).unwrap_or(rewound);
+    Some((Arc::new(manifest), Sections::new()))
+}
+
+/// Rebuilds the manifest that `record` names from the newest usable one that an earlier generation stored.
+fn rewind(record: &RemoteRecord, generation: Generation, world: &World) -> Option<Manifest> {
+    let names = world.store.objects.keys().rev().filter(|it| {
         let is_between = it.round > record.manifest.round && it.round.generation < generation;
         it.kind == ObjectKind::Manifest && is_between
+    });
+    let tries = match world.is(Twin::TriesOneManifest) {
+        true => 1,
+        false => usize::MAX,
+    };
+    let mut manifest = names.take(tries).find_map(|name| {
+        let (later, sections) = world.read_manifest(name)?;
+        match world.is(Twin::KeepsLostRounds) {
+            true => Some(Arc::unwrap_or_clone(later)),
+            false => later.rewind_to(record, &sections).ok(),
+        }
     })?;
-    let (later, sections) = world.read_manifest(newest)?;
-    if world.is(Twin::KeepsLostRounds) {
-        return Some(later);
-    }
-    let mut manifest = later.rewind_to(record, &sections).ok()?;
     if world.is(Twin::SkipsDeletedManifest) {
         manifest.skip(record.start..record.end);
     }
-    Some(Arc::new(manifest))
+    Some(manifest)
+}
+
+/// A copy of `manifest` without its last piece, if the store has lost that piece and the disk has its records.
+fn without_lost_piece(manifest: &Manifest, world: &World) -> Option<Manifest> {
+    let (last, log) = (manifest.pieces.last()?, &world.log);
+    let is_on_disk = last.offsets.start.max(log.start) >= log.local_start;
+    let is_kept = world.store.objects.contains_key(&last.name) || world.is(Twin::KeepsDeletedPiece);
+    if last.offsets.end != manifest.end || !is_on_disk || is_kept {
+        return None;
+    }
+    let mut shorter = manifest.clone();
+    shorter.pieces.pop();
+    shorter.end = last.offsets.start.max(manifest.start);
+    Some(shorter)
 }
 
 fn view(manifest: &Manifest, world: &mut World) -> LogView {

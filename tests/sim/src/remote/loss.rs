@@ -40,6 +40,8 @@ pub(super) struct Loss {
     expired: Offset,
     /// The objects that the store held at the loss, and that nobody was deleting.
     intact: BTreeSet<ObjectName>,
+    /// Whether a DELETE was in flight at the loss. It may land after a new leader has found its object.
+    has_late_deletes: bool,
 }
 
 impl Loss {
@@ -57,6 +59,7 @@ impl Loss {
             is_paused: true,
             expired,
             intact,
+            has_late_deletes: store.in_flight.iter().any(|it| it.object.is_none()),
         }
     }
 
@@ -66,23 +69,28 @@ impl Loss {
     }
 
     /// Whether the loss explains why `offset` cannot be read at `place`. Readers may pass over an offset only if
-    /// retention had removed it. At any other they must stop with an error.
+    /// retention had removed it. At any other they must stop with an error. The last uploaded offset must stay readable
+    /// if the survivor's disk had it.
     pub(super) fn explains(
         &self,
         offset: Offset,
         place: &Result<Place, NeedsSection>,
+        log: &Log,
         store: &Store,
     ) -> bool {
         let uploaded_end = self.survivor.record.end;
+        let is_last = offset.plus(1) == uploaded_end;
+        let was_freed = (self.survivor.local_start..log.local_start).contains(&offset);
+        let was_avoidable = is_last && was_freed && !self.has_late_deletes;
         let fails_loudly = match place {
             Err(NeedsSection(name)) => self.is_gone(name, store),
             Ok(Place::Piece(piece, from)) => *from == offset && self.is_gone(&piece.name, store),
             // A lost round may have replaced the small last piece, which holds one batch.
             Ok(Place::Lost(Range { start: from, .. }) | Place::Local(from)) => {
-                *from == offset && offset.plus(1) == uploaded_end
+                *from == offset && is_last
             }
             Ok(Place::Expired) => false,
         };
-        offset < uploaded_end && (fails_loudly || offset < self.expired)
+        offset < uploaded_end && ((fails_loudly && !was_avoidable) || offset < self.expired)
     }
 }

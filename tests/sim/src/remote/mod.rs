@@ -81,6 +81,10 @@ pub enum Twin {
     KeepsLostRounds,
     /// After a loss, a new leader skips the offsets of the deleted manifest.
     SkipsDeletedManifest,
+    /// After a loss, a new leader keeps listing a last piece that a lost round has deleted.
+    KeepsDeletedPiece,
+    /// After a loss, a new leader rebuilds from the newest manifest or not at all.
+    TriesOneManifest,
 }
 
 /// The result of a run.

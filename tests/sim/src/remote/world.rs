@@ -10,7 +10,7 @@ use super::check::{self, Check, Violation};
 use super::leader::Leader;
 use super::log::Log;
 use super::loss::{Loss, Survivor};
-use super::store::Store;
+use super::store::{Object, Store};
 use super::{Outcome, Plan, Twin};
 use crate::random::Random;
 
@@ -105,16 +105,36 @@ impl World {
     fn run_with_loss(&mut self, leaders: &mut Vec<Leader>) -> Result<(), Violation> {
         self.take_steps(STEPS / 3, leaders)?;
         let survivor = Survivor::of(&self.log);
+        let manifest = survivor.and_then(|it| self.store.objects.get(&it.record.manifest).cloned());
         let lost_steps = self.random.index(STEPS / 3);
         self.take_steps(lost_steps, leaders)?;
-        if let Some(survivor) = survivor {
+        if let Some((survivor, manifest)) = survivor.zip(manifest) {
             self.count("losses");
+            self.leave_behind(survivor.record.manifest, manifest);
             self.loss = Some(Loss::accept(survivor, &mut self.log, &self.store));
             self.generation.0 += 1;
             leaders.clear();
             self.elect(leaders);
+            if leaders.is_empty() {
+                return Err(Violation {
+                    check: Check::Live,
+                    detail: "no manifest can be rebuilt after the loss".into(),
+                });
+            }
         }
         self.take_steps(STEPS / 3, leaders)
+    }
+
+    /// At times lets the survivor's manifest outlast the objects that it lists, which random faults do too rarely.
+    fn leave_behind(&mut self, mut name: ObjectName, manifest: Object) {
+        match self.random.below(4) {
+            // Every DELETE of it was refused.
+            0 => {}
+            // A failed round wrote the same lists, under a name that sorts last.
+            1 => (name.round.generation, name.round.number) = (self.generation, u64::MAX),
+            _ => return,
+        }
+        self.store.objects.insert(name, manifest);
     }
 
     fn take_steps(&mut self, count: usize, leaders: &mut Vec<Leader>) -> Result<(), Violation> {

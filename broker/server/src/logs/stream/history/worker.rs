@@ -42,6 +42,8 @@ const BUSY_RETRY: Duration = Duration::from_millis(5);
 #[derive(Default)]
 pub(super) struct Worker {
     pub(super) planner: Option<Planner>,
+    /// Whether the planner's manifest was rebuilt after a loss, and no round has committed since.
+    is_rebuilt: bool,
     /// The objects that a committed manifest does not need, by their full names.
     garbage: BTreeSet<String>,
     /// When to list the shard's prefix. `None` until the first turn has passed.
@@ -127,8 +129,16 @@ impl Job {
         }
         loop {
             let job = self.clone();
-            // Free the disk even if nothing more is released, because a segment may have been busy in the last turn.
-            let freeing = move || job.release_records().and_then(|()| free(job.actor()));
+            // After a loss, the store may lack records below the uploaded end. A new planner finds that out.
+            let is_doubtful =
+                worker.is_rebuilt || (worker.planner.is_none() && self.pause().is_paused);
+            let freeing = move || {
+                if !is_doubtful {
+                    job.release_records()?;
+                }
+                // Free the disk even if nothing more is released, because a segment may have been busy in the last turn.
+                free(job.actor())
+            };
             let released = blocking(freeing).await;
             let released = released.unwrap_or_else(|error| Err(error.into()));
             let uploaded = self.record_pause_and_upload(&mut worker).await;
@@ -205,7 +215,8 @@ impl Job {
         let remote = &self.remote;
         let open = remote.store.remote.writer()?;
         if worker.planner.is_none() {
-            worker.planner = Some(Box::pin(self.new_planner(pause)).await?);
+            let (planner, is_rebuilt) = Box::pin(self.new_planner(pause)).await?;
+            (worker.planner, worker.is_rebuilt) = (Some(planner), is_rebuilt);
             self.renew_stamp().await;
         }
         let planner = worker.planner.as_mut().ok_or("no planner")?;
@@ -246,6 +257,7 @@ impl Job {
             }
         };
         planner.commit(&finished);
+        worker.is_rebuilt = false;
         remote.keep_manifest(finished.record.manifest, &finished.manifest);
         remote.metrics.history_rounds.increment(1);
         self.renew_stamp().await;
@@ -268,20 +280,25 @@ impl Job {
         drop(renewing.await);
     }
 
-    async fn new_planner(&self, pause: DeletionPause) -> Result<Planner, RecoveryError> {
+    /// Also returns whether the planner's manifest had to be rebuilt.
+    async fn new_planner(&self, pause: DeletionPause) -> Result<(Planner, bool), RecoveryError> {
         let generation = self.actor().generation();
         let planner = |committed| Planner::new(generation, committed, RoundLimits::default());
         let Some(record) = self.actor().history_record() else {
-            return Ok(planner(None));
+            return Ok((planner(None), false));
         };
-        if pause.is_paused
-            && let Some(manifest) = self.remote.rebuild_manifest(record, generation).await?
-        {
-            let mut planner = planner(Some((record, Arc::new(manifest))));
-            planner.request_round();
-            return Ok(planner);
+        if pause.is_paused {
+            let job = self.clone();
+            let view = blocking(move || job.view()).await?;
+            let rebuilding = Box::pin(self.remote.rebuild_manifest(record, generation, &view));
+            if let Some(manifest) = rebuilding.await? {
+                let mut planner = planner(Some((record, Arc::new(manifest))));
+                planner.request_round();
+                return Ok((planner, true));
+            }
         }
-        Ok(planner(Some((record, self.first_manifest(record).await?))))
+        let manifest = self.first_manifest(record).await?;
+        Ok((planner(Some((record, manifest))), false))
     }
 
     /// The manifest on which this leader's first round builds.
@@ -393,8 +410,7 @@ impl Job {
             });
             end = end.min(by_log.max(by_record));
         }
-        // After a loss the store may lack the log's manifest, and then the last small piece must be uploaded again.
-        if end <= released || (self.pause().is_paused && !self.remote.has_manifest(record)) {
+        if end <= released {
             return Ok(());
         }
         if self.log.is_held() {
