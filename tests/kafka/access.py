@@ -216,6 +216,22 @@ def a_roles_native_rules_are_deleted_only_by_a_filter_that_names_the_role(nodes)
     administrators = matching("BROKER", "kafka-cluster", "Role:tenant-admin")
     assert error_of(admin.delete_acls([administrators])[administrators]) == POLICY_VIOLATION
     assert len(admin.describe_acls(administrators).result(60)) == 1
+    assert admin.allow(acl("x", "READ", "TOPIC", topic, principal="Role:tenant-admin")) == [INVALID_REQUEST]
+
+
+@check
+def an_acl_that_is_older_than_its_topics_namespace_is_not_listed_until_created_again(nodes) -> None:
+    admin, user, namespace = Admin(nodes[0]), fresh("user"), fresh("space")
+    written = acl(user, "WRITE", "TOPIC", f"{namespace}.orders")
+    assert admin.allow(written) == [0]
+    nodes[0].request("POST", "/v1/tenants/dev/namespaces", {"namespace": namespace})
+    # CreateAcls makes the listener learn of the namespace.
+    assert admin.allow(acl("x", "READ", "TOPIC", f"{namespace}.other")) == [0]
+    with Wire(nodes[0]) as wire:
+        assert Partition(wire, f"{namespace}.orders").create() == {"error": 0}
+    until(lambda: admin.describe_acls(of_user(user)).result(60) == [])
+    assert admin.allow(written) == [0]
+    until(lambda: admin.describe_acls(of_user(user)).result(60) == [written])
 
 
 @check

@@ -164,7 +164,7 @@ pub struct StreamSet {
     /// Largest record, headers included
     #[arg(long, value_parser = crate::parse::record_size, value_name = "SIZE")]
     pub max_record_size: Option<u64>,
-    /// Keep records on disk (true) or only in memory (false)
+    /// Keep records on disk (true) or only in memory (false); false gives up the stored records, groups and waiting jobs
     #[arg(long, value_name = "BOOL")]
     pub durable: Option<bool>,
 }

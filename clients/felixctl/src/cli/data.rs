@@ -49,7 +49,7 @@ pub struct Pub {
     /// Deliver after this delay, such as 2h
     #[arg(long = "in", value_parser = crate::parse::duration, value_name = "TIME", group = "due", conflicts_with = "idempotent")]
     pub after: Option<Duration>,
-    /// With --at or --in, name each job PREFIX and its line number, so that a repeated run adds none twice, unless the shards have changed
+    /// With --at or --in, name each job PREFIX and its line number, so that a repeated run adds none twice, unless the keys or shards have changed
     #[arg(long, value_parser = id_prefix, value_name = "PREFIX", requires = "due")]
     pub id_prefix: Option<String>,
     /// Leave out these input lines, such as 1-5000, to resume after a failure

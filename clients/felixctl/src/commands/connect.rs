@@ -168,8 +168,12 @@ pub(crate) fn failure(error: &Error) -> Failure {
         ("unreachable", _) => failure.with_hint(unreachable_hint(&text)),
         ("certificate_required" | "certificate_refused", _) => failure.with_hint(CERTIFICATE_HINT),
         ("unauthenticated" | "revoked", _) => failure.with_hint(
-            "`felixctl whoami` shows the token's claims; `felixctl login` signs you in again",
+            "`felixctl whoami` shows the token's claims; `felixctl login` signs you in again. Removing a rule revokes \
+             its holders' tokens: an account needs some right to get a new one, and `felixctl dev` needs a restart",
         ),
+        ("overloaded", _) if failure.message.contains("quota_exceeded") => {
+            failure.with_hint("a quota is used up; see `felixctl quota --help`")
+        }
         ("forbidden", _) => failure
             .with_hint("`felixctl auth explain ACTION OBJECT` says which permission is missing"),
         // The broker's messages for these codes describe a write, but this request was a read.

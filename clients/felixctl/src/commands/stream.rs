@@ -76,7 +76,9 @@ pub(super) async fn run(app: &App, command: StreamCommand) -> Result<(), Failure
         StreamCommand::Rm { stream, yes } => {
             let found = streams.find(&stream).await?;
             let shards = found.get("shards").and_then(Value::as_u64).unwrap_or(1);
-            let what = format!("stream {stream} ({shards} shards) and every record in it");
+            let what = format!(
+                "stream {stream} ({shards} shards) and every record in it, with its groups, waiting jobs and schedules"
+            );
             confirm::destroy(&what, &stream, yes.into())?;
             streams.all.delete(&stream).await?;
             Ok(app.output.say(&format!("stream {stream} is removed"))?)
@@ -168,7 +170,15 @@ impl Streams<'_> {
         let found = self.find(&set.stream).await?;
         let body = set_body(set, &found)?;
         let route = self.all.routes.update_stream(&set.stream, &body);
-        self.show(self.all.api.call(route).await?, false)
+        let changed = self.all.api.call(route).await?;
+        if is_in_memory(&changed) && !is_in_memory(&found) {
+            self.app.output.warn(&format!(
+                "the stream's stored records, groups, waiting jobs and schedules are no longer served, and are lost if a \
+                 shard changes its broker; to get them back, run `felixctl stream set {} --durable true` now",
+                set.stream
+            ));
+        }
+        self.show(changed, false)
     }
 }
 

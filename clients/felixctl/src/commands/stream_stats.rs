@@ -26,12 +26,22 @@ pub(super) async fn record_bytes_max(
     namespace: &str,
     stream: &str,
 ) -> Option<usize> {
+    let described = without_shards(client, namespace, stream).await?;
+    Some(described.max_record_bytes as usize)
+}
+
+/// Describes a stream, but not its shards. `None` if the broker does not answer.
+pub(super) async fn without_shards(
+    client: &Client,
+    namespace: &str,
+    stream: &str,
+) -> Option<DescribedStream> {
     let ask = RawDescribe {
         want_shards: false,
         ..describe(namespace, stream)?
     };
     let described = client.raw().describe(ask).await.ok()?;
-    Some(described.streams.iter().next()?.max_record_bytes as usize)
+    described.streams.iter().next()
 }
 
 /// Adds `records`, `size_bytes`, `newest` and `retention_exempt` to each stream that the control plane listed. If the

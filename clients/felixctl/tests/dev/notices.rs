@@ -4,7 +4,7 @@ use std::io::{BufRead as _, BufReader};
 use std::process::Stdio;
 
 use super::node::Node;
-use super::shell::numbers;
+use super::shell::{Finished, numbers};
 
 #[test]
 fn a_worker_is_told_of_records_that_were_removed_before_it_got_them() {
@@ -23,6 +23,45 @@ fn a_worker_is_told_of_records_that_were_removed_before_it_got_them() {
     for (_, command) in commands {
         node.sh(command).says(0, &["removed up to 5 records"]);
     }
+}
+
+#[test]
+fn a_worker_is_told_that_its_stream_was_created_again() {
+    let node = Node::ephemeral();
+    node.sh("pub orders old").ok();
+    let mut worker = node.spawn("group consume orders g --count 2", Stdio::null());
+    let mut output = BufReader::new(worker.stdout.as_mut().unwrap());
+    output.read_line(&mut String::new()).unwrap();
+    node.sh("stream rm orders --yes").ok();
+    node.sh("stream create orders").ok();
+    node.sh("pub orders new").ok();
+    Finished::from(worker).says(0, &["removed and created again"]);
+}
+
+#[test]
+fn making_a_stream_in_memory_says_what_is_given_up() {
+    let node = Node::ephemeral();
+    node.sh("stream set orders --durable false")
+        .says(0, &["waiting jobs", "--durable true"]);
+}
+
+#[test]
+fn a_cron_step_that_is_longer_than_its_field_gets_a_warning() {
+    let node = Node::ephemeral();
+    for (id, cron, is_warned) in [("a", "*/90 * * * *", true), ("b", "*/60 */24 * * *", false)] {
+        let ran = node.run(&["schedule", "add", "orders", id, "x", "--cron", cron]);
+        let said = String::from_utf8_lossy(&ran.stderr);
+        assert_eq!(said.contains("longer than its field"), is_warned, "{said}");
+    }
+}
+
+#[test]
+fn a_ready_role_that_has_only_kafka_acls_gets_a_warning() {
+    let node = Node::ephemeral();
+    node.sh("rbac policy add role:worker stream:dev/default/orders kafka.read")
+        .ok();
+    node.sh("service-account create w --role role:worker --credentials w.felix")
+        .says(0, &["only what its Kafka ACLs allow"]);
 }
 
 #[test]

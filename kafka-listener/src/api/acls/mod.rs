@@ -22,11 +22,11 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::StrBytes;
 
 pub(super) use self::rule::user_name;
-use self::rule::{Acl, LITERAL, PREFIXED};
+use self::rule::{Acl, LITERAL, PREFIXED, TOPIC};
 use super::admin::{self, Refused};
 use super::{Ctx, Head, text};
 use crate::limits::ACL_FILTERS_MAX;
-use crate::topics::NewStream;
+use crate::topics::{NewStream, Topics};
 use crate::wire::codes::{INVALID_REQUEST, NONE, POLICY_VIOLATION, RESOURCE_NOT_FOUND};
 
 /// The filter value that matches everything.
@@ -56,11 +56,11 @@ pub(super) async fn describe(
         .with_permission_type(request.permission_type);
     let acls = acls(&ctx).await;
     let mut resources: BTreeMap<_, Vec<AclDescription>> = BTreeMap::new();
-    for acl in acls
-        .iter()
-        .flat_map(Acls::keys)
-        .filter(|acl| selects(&filter, acl))
-    {
+    let topics = ctx.topics();
+    for (acl, rules) in acls.iter().flatten() {
+        if !selects(&filter, acl) || misses_its_topic(&topics, acl, rules) {
+            continue;
+        }
         let described = AclDescription::default()
             .with_principal(text(&acl.principal))
             .with_host(text(ANY_HOST))
@@ -81,6 +81,17 @@ pub(super) async fn describe(
         .with_error_code(code)
         .with_error_message(message)
         .with_resources(resources.collect())
+}
+
+/// Whether the topic that an ACL names is not the stream of any of its rules. That happens if the ACL is older than the
+/// topic's namespace. Such an ACL allows nothing, so it is not listed, and tools that compare ACLs create it again.
+fn misses_its_topic(topics: &Topics, acl: &Acl, rules: &[Policy]) -> bool {
+    let is_literal_topic = acl.kind == TOPIC && acl.pattern == LITERAL;
+    let topic = topics.named(&acl.name).filter(|_| is_literal_topic);
+    topic.is_some_and(|topic| {
+        let end = format!("/{}/{}", topic.stream.namespace, topic.stream.stream);
+        !rules.iter().any(|rule| rule.object.ends_with(&end))
+    })
 }
 
 pub(super) async fn create(
@@ -113,6 +124,11 @@ fn to_rule(ctx: &Ctx, creation: &AclCreation) -> Result<Policy, &'static str> {
     }
     if creation.host.as_str() != ANY_HOST {
         return Err("Felix has no rules for single hosts; use the host `*`");
+    }
+    if creation.principal.strip_prefix("Role:") == TENANT_ADMIN_ROLE.strip_prefix("role:") {
+        return Err(
+            "administrators need no ACL, and deleting it later would end all their logins; name another role",
+        );
     }
     let acl = Acl {
         kind: creation.resource_type,
@@ -299,7 +315,6 @@ fn selects(filter: &Filter, acl: &Acl) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::rule::TOPIC;
     use super::*;
 
     #[test]

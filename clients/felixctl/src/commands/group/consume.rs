@@ -57,7 +57,8 @@ pub(super) async fn run(app: &App, args: &GroupConsume) -> Result<(), Failure> {
     if !worker.is_shared() {
         explain_standby(args, &group).await;
     }
-    let removals = Removals::new(app.output, &open.client, &args.stream);
+    let mut removals = Removals::new(app.output, &open.client, &args.stream);
+    removals.learn_incarnation(open.settings.namespace()).await;
     let outages = outages::report(app.output, &open.client);
     let raw = open.client.raw();
     let raw = raw.stream(open.settings.namespace(), &args.stream)?;

@@ -1,7 +1,9 @@
-//! Tells a worker about the records that retention removed before its group received them.
+//! Tells a worker about the records that retention removed before its group received them, and about a stream that
+//! was removed and created again.
 
 use felix_client::{Client, GroupRecord, PageLimits, ReadFailed};
 
+use crate::commands::stream_stats::without_shards;
 use crate::output::{Output, counted};
 
 /// Reports offset gaps that retention caused. Transaction markers and compaction also leave gaps. To tell them apart,
@@ -13,6 +15,8 @@ pub(super) struct Removals<'a> {
     /// Whether to keep asking the broker about gaps. Cleared after a `forbidden` error, because a token that is limited
     /// to one group may lack the right to read the stream.
     may_ask: bool,
+    /// The newest incarnation of the stream that was seen; 0 if none was.
+    incarnation: u64,
 }
 
 impl<'a> Removals<'a> {
@@ -22,13 +26,37 @@ impl<'a> Removals<'a> {
             client,
             stream,
             may_ask: true,
+            incarnation: 0,
         }
+    }
+
+    /// Learns the stream's incarnation now, so that a worker that has had no record yet also notices a change.
+    pub(super) async fn learn_incarnation(&mut self, namespace: &str) {
+        let described = without_shards(self.client, namespace, self.stream).await;
+        self.incarnation = described.map_or(0, |it| it.incarnation);
+    }
+
+    fn report_recreation(&mut self, incarnation: u64) {
+        if (1..incarnation).contains(&self.incarnation) {
+            self.output.warn(&format!(
+                "stream {} was removed and created again, so the group has lost its earlier limits and retry policy; \
+                 see `felixctl group settings`",
+                self.stream
+            ));
+        }
+        self.incarnation = self.incarnation.max(incarnation);
     }
 
     /// Warns if retention removed records just before this batch. Only the batch's first gap is checked, because
     /// retention always removes the oldest records.
     pub(super) async fn report(&mut self, records: impl IntoIterator<Item = &GroupRecord>) {
-        let after_gap = records.into_iter().find(|it| it.skipped_before > 0);
+        let mut after_gap = None;
+        for record in records {
+            self.report_recreation(record.origin.incarnation);
+            if after_gap.is_none() && record.skipped_before > 0 {
+                after_gap = Some(record);
+            }
+        }
         let Some(record) = after_gap.filter(|_| self.may_ask) else {
             return;
         };

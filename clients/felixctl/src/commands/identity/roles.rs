@@ -41,13 +41,20 @@ pub(super) const READY: [Ready; 3] = [
 pub(super) struct Roles {
     /// `None` if the caller may not list roles. In that case only the control plane checks the role.
     defined: Option<Vec<String>>,
+    /// The roles that are defined by more than Kafka ACLs.
+    native: Vec<String>,
 }
 
 impl Roles {
     pub(super) async fn read(api: &Api, tenant: &TenantRoutes) -> Result<Self, Failure> {
         let (rules, groupings) = (api.all(tenant.policies()), api.all(tenant.groupings()));
-        let (rules, groupings) = match tokio::try_join!(rules, groupings) {
-            Err(failure) if failure.exit == Exit::Refused => return Ok(Self { defined: None }),
+        let (mut rules, groupings) = match tokio::try_join!(rules, groupings) {
+            Err(failure) if failure.exit == Exit::Refused => {
+                return Ok(Self {
+                    defined: None,
+                    native: Vec::new(),
+                });
+            }
             listed => listed?,
         };
         let names = |items: &[Value], field: &str| -> Vec<String> {
@@ -55,8 +62,10 @@ impl Roles {
             names.map(str::to_owned).collect()
         };
         let defined = [names(&rules, "subject"), names(&groupings, "user")].concat();
+        rules.retain(|rule| text(rule, "action").is_none_or(|it| !it.starts_with("kafka.")));
         Ok(Self {
             defined: Some(defined),
+            native: [names(&rules, "subject"), names(&groupings, "user")].concat(),
         })
     }
 
@@ -99,6 +108,12 @@ impl Roles {
         let (Some((_, on_streams, on_caches, on_ids)), true) =
             (ready, self.defined.as_ref().is_some_and(is_undefined))
         else {
+            if ready.is_some() && self.defined.is_some() && is_undefined(&self.native) {
+                output.warn(&format!(
+                    "{role} allows only what its Kafka ACLs allow, because they were added before its first use. \
+                     To get its built-in rights, delete the ACLs, assign the role again, and then add them back"
+                ));
+            }
             return Ok(());
         };
         if tenant == installation::TENANT {
