@@ -167,13 +167,39 @@ async fn fetch(store: &Store, name: &str, keys: &Keys) -> Result<Option<Bytes>, 
         Err(error) if error.kind() == ErrorKind::Missing => return Ok(None),
         found => found?,
     };
-    let can_check = felix_store::key_of(name, &bytes)?.is_none_or(|id| keys.ids().contains(&id));
-    if can_check && name.ends_with(".piece") {
-        felix_store::verify_piece(keys, name, &bytes)?;
-    } else if can_check {
-        keys.unseal(name, bytes.clone())?;
-    }
+    check(keys, name, &bytes)?;
     Ok(Some(bytes))
+}
+
+/// Checks an object of history. Returns `false` for a piece that cannot be checked, because `keys` lacks its key. The
+/// checksum of any other object needs no key.
+fn check(keys: &Keys, name: &str, bytes: &[u8]) -> Result<bool, StoreError> {
+    let has_key = felix_store::key_of(name, bytes)?.is_none_or(|id| keys.ids().contains(&id));
+    let is_piece = name.ends_with(".piece");
+    if has_key && is_piece {
+        felix_store::verify_piece(keys, name, bytes)?;
+    } else if has_key {
+        keys.unseal(name, bytes)?;
+    }
+    Ok(has_key || !is_piece)
+}
+
+/// Reads a backup's copy of an object, and checks it as [`check`] does.
+pub(crate) async fn verify_copy(
+    parts: &Parts,
+    format: u64,
+    name: &str,
+    part: &Part,
+) -> Result<bool, Failure> {
+    if part.bytes > OBJECT_BYTES_MAX {
+        return Err(part.damaged(&"it is too large"));
+    }
+    let mut bytes = Vec::new();
+    Box::pin(parts.read(part, format, &mut bytes)).await?;
+    check(&parts.keys, name, &bytes).map_err(|error| match error.kind() == ErrorKind::Damaged {
+        true => Failure::DamagedHistory(error.to_string()),
+        false => error.into(),
+    })
 }
 
 /// The store that a restore fills.
@@ -286,6 +312,10 @@ impl<'a> NewStore<'a> {
             Some(Some(part)) if part.bytes <= OBJECT_BYTES_MAX => {
                 let (mut bytes, format) = (Vec::new(), self.backup.manifest.format);
                 Box::pin(parts.read(part, format, &mut bytes)).await?;
+                // One damaged piece must not prevent the restore of everything else.
+                if let Err(error) = check(&parts.keys, name, &bytes) {
+                    eprintln!("warning: {error}; it is restored as it is, and readers stop at it");
+                }
                 Bytes::from(bytes)
             }
             Some(None) if object.remote_end.is_some() => {

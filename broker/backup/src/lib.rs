@@ -15,6 +15,7 @@ mod ledger_file;
 mod location;
 mod manifest;
 mod parts;
+mod prune;
 mod read;
 mod restore;
 mod scratch;
@@ -27,7 +28,7 @@ use felix_store::{ErrorKind, StoreError};
 pub use felix_store::BACKUP_PATIENCE;
 pub use history::HistoryTarget;
 pub use ledger_file::{LEDGER_MAGIC, LEDGER_PARTIAL, verify_ledger_file};
-pub use location::{Encryption, Listed, Options, list, refuse_parent};
+pub use location::{Encryption, Listed, Options, list, refuse_parent, refuse_part};
 pub use manifest::{Kind, MANIFEST, Part, Source, Summary, TREE_MANIFEST};
 pub use read::Backup;
 pub use restore::{Layout, ShareOf, write_plan};
@@ -55,6 +56,11 @@ pub enum Failure {
     /// A finished backup is damaged or incomplete.
     #[error("{0}; this backup cannot be restored")]
     Damaged(String),
+    /// An object was already damaged in the history store when the backup copied it.
+    #[error(
+        "{0}; it was copied so from the history store. After a restore, readers stop at it; an older backup may have it intact"
+    )]
+    DamagedHistory(String),
     /// A new backup did not read back as it was written.
     #[error("the backup failed its check and is incomplete: {0}; take it again")]
     CheckFailed(String),
@@ -80,7 +86,7 @@ impl Failure {
             Self::Refused(_) => "refused",
             Self::Unavailable(_) | Self::StartOver(_) => "unavailable",
             Self::NotEmpty(_) => "not_empty",
-            Self::Damaged(_) => "damaged_backup",
+            Self::Damaged(_) | Self::DamagedHistory(_) => "damaged_backup",
             Self::CheckFailed(_) => "check_failed",
             Self::HistoryLost(_) => "history_lost",
             Self::Store(error) if error.kind() == ErrorKind::WrongKey => "wrong_key",
@@ -94,6 +100,7 @@ impl Failure {
     pub const fn status(&self) -> u8 {
         match self {
             Self::Damaged(_)
+            | Self::DamagedHistory(_)
             | Self::CheckFailed(_)
             | Self::HistoryLost(_)
             | Self::Store(_)

@@ -1,5 +1,5 @@
 //! Opens the places where backups are kept: directories, and prefixes in object stores. It lists the backups there,
-//! and removes unfinished and old ones.
+//! and removes them.
 
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
@@ -144,6 +144,25 @@ pub async fn refuse_parent(location: &str) -> Result<(), Failure> {
     }
 }
 
+/// Refuses one file of a backup, which would otherwise be reported as a damaged backup.
+///
+/// # Errors
+/// [`Failure::Invalid`], which names the backup.
+pub fn refuse_part(location: &str) -> Result<(), Failure> {
+    let (parent, name) = location.rsplit_once('/').unwrap_or((".", location));
+    let is_named_so = name == MANIFEST || name == TREE_MANIFEST || is_part(name);
+    let is_refused = match directory(location) {
+        Some(path) => is_named_so && path.is_file() && ledger_file::describe(path)?.is_none(),
+        None => name == MANIFEST,
+    };
+    if is_refused {
+        return Err(Failure::Invalid(format!(
+            "{location} is only one file of a backup; name the backup's directory, {parent}"
+        )));
+    }
+    Ok(())
+}
+
 pub(crate) async fn describe(store: &Store) -> Result<Option<Result<Summary, String>>, Failure> {
     #[derive(Deserialize)]
     struct Tree {
@@ -266,7 +285,7 @@ pub(crate) fn id_prefix(kind: Kind) -> String {
     format!("{kind:?} ")
 }
 
-fn is_dated(name: &str) -> bool {
+pub(crate) fn is_dated(name: &str) -> bool {
     name.replace(|it: char| it.is_ascii_digit(), "0") == "felix-0000-00-00T00-00-00.000Z"
 }
 
@@ -315,34 +334,12 @@ pub(crate) async fn clear(store: &Store, location: &str) -> Result<usize, Failur
     Ok(next)
 }
 
-/// Deletes the dated backups of one kind that are unfinished or not among the newest `keep`. Only backups older than
-/// `verified` are considered, so a clock that was once ahead cannot cause the newest backup to be deleted.
-pub(crate) async fn prune(
-    (parent, verified): (&str, &str),
-    kind: Kind,
-    keep: NonZeroUsize,
-) -> Result<(), Failure> {
-    let mut names = open(parent)?.folders("").await?;
-    names.retain(|name| is_dated(name) && name.as_str() < verified);
-    let mut kept = 1;
-    for name in names.iter().rev() {
-        let location = below(parent, name);
-        let store = open(&location)?;
-        match describe(&store).await? {
-            Some(Ok(summary)) if summary.kind == kind && kept < keep.get() => kept += 1,
-            Some(Ok(summary)) if summary.kind == kind => delete(&store, &location).await?,
-            Some(Err(why)) if why == UNFINISHED => {
-                delete_unfinished(&store, &location, kind).await?
-            }
-            Some(Err(why)) => eprintln!("warning: {location} is left alone: {why}"),
-            Some(Ok(_)) | None => {}
-        }
-    }
-    Ok(())
-}
-
 /// Deletes an unfinished backup, unless it is of another kind. That one has its own schedule, and may still be running.
-async fn delete_unfinished(store: &Store, location: &str, kind: Kind) -> Result<(), Failure> {
+pub(crate) async fn delete_unfinished(
+    store: &Store,
+    location: &str,
+    kind: Kind,
+) -> Result<(), Failure> {
     let mark = find(store, UNFINISHED).await?.unwrap_or_default();
     if mark.starts_with(DELETED) || mark.starts_with(id_prefix(kind).as_bytes()) {
         delete(store, location).await?;
@@ -351,7 +348,7 @@ async fn delete_unfinished(store: &Store, location: &str, kind: Kind) -> Result<
 }
 
 /// Deletes a backup. If that is interrupted, the rest looks like an unfinished backup, and the next run removes it.
-async fn delete(store: &Store, location: &str) -> Result<(), Failure> {
+pub(crate) async fn delete(store: &Store, location: &str) -> Result<(), Failure> {
     store.put(UNFINISHED, Bytes::from_static(DELETED)).await?;
     store.delete(MANIFEST).await?;
     clear(store, location).await?;

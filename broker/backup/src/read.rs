@@ -8,7 +8,7 @@ use felix_meta::backup::HistoryList;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use indicatif::HumanBytes;
 
-use crate::history::{OBJECTS_AT_ONCE, read_objects};
+use crate::history::{OBJECTS_AT_ONCE, read_objects, verify_copy};
 use crate::location::{self, Encryption};
 use crate::manifest::{Kind, MANIFEST, MANIFEST_BYTES_MAX, Manifest, Part, Summary};
 use crate::parts::{Parts, unreadable};
@@ -34,6 +34,7 @@ impl Backup {
     /// # Errors
     /// The manifest is missing or damaged, the key is wrong, or the store fails.
     pub async fn open(from: &str, encryption: &Encryption) -> Result<Self, Failure> {
+        location::refuse_part(from)?;
         let keys = encryption.keys()?;
         let parts = Parts::new(Box::pin(location::open_backup(from)).await?, keys);
         let found = manifest(&parts).await;
@@ -69,7 +70,13 @@ impl Backup {
         let scratch = Scratch::new(&std::env::temp_dir())?;
         let checked = verify(&self.parts, &self.manifest, scratch.path()).await;
         self.parts.end();
-        checked
+        let unchecked = checked?;
+        if unchecked > 0 {
+            eprintln!(
+                "warning: pieces of history ({unchecked} in all) are as they were copied, but their contents were not checked, because that needs the brokers' key"
+            );
+        }
+        Ok(())
     }
 
     /// Checks the one archive of a node or a ledger, and unpacks it into a private directory inside `room`.
@@ -116,8 +123,13 @@ pub(crate) async fn manifest(parts: &Parts) -> Result<Manifest, Failure> {
     Manifest::decode(&text, &parts.keys)
 }
 
-/// Checks the parts that this process has not read back yet.
-pub(crate) async fn verify(parts: &Parts, manifest: &Manifest, room: &Path) -> Result<(), Failure> {
+/// Checks the parts that this process has not read back yet. Returns the number of pieces of history whose contents
+/// cannot be checked without the brokers' key.
+pub(crate) async fn verify(
+    parts: &Parts,
+    manifest: &Manifest,
+    room: &Path,
+) -> Result<usize, Failure> {
     let history = manifest.history.as_ref();
     let unchecked = manifest.all_parts().filter(|part| !part.is_checked);
     let sizes = unchecked.map(|part| part.bytes);
@@ -133,11 +145,20 @@ pub(crate) async fn verify(parts: &Parts, manifest: &Manifest, room: &Path) -> R
             }
         }
     }
-    let list = history.map(|it| &it.list).filter(|list| !list.is_checked);
-    let copied = objects.into_iter().flat_map(|it| it.values()).flatten();
-    let reads = stream::iter(copied.chain(list))
-        .map(|part| async move { parts.read(part, manifest.format, &mut io::sink()).await });
-    reads.buffer_unordered(OBJECTS_AT_ONCE).try_collect().await
+    if let Some(list) = history.map(|it| &it.list).filter(|list| !list.is_checked) {
+        Box::pin(parts.read(list, manifest.format, &mut io::sink())).await?;
+    }
+    let reads = stream::iter(objects.into_iter().flatten()).map(|(name, part)| async move {
+        match part {
+            Some(part) => verify_copy(parts, manifest.format, name, part).await,
+            None => Ok(true),
+        }
+    });
+    let checks: Vec<bool> = reads
+        .buffer_unordered(OBJECTS_AT_ONCE)
+        .try_collect()
+        .await?;
+    Ok(checks.into_iter().filter(|is_checked| !is_checked).count())
 }
 
 /// Unpacks an archive, and checks the logs in it.

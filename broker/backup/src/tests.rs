@@ -169,6 +169,94 @@ async fn old_backups_go_only_after_a_newer_one_is_verified() {
     assert!(!home.path().join(older[1]).exists());
 }
 
+/// Writes a backup with `--keep 1` whose history is the one piece in `home/store`.
+async fn write_with_history(home: &Path, leave_out: bool) -> String {
+    let source = crate::Source {
+        url: home.join("store").display().to_string(),
+        owner: "0".repeat(32),
+    };
+    fs::write(home.join("store/owner"), &source.owner).unwrap();
+    let options = Options {
+        encryption: key(home, "1"),
+        keep: NonZeroUsize::new(1),
+    };
+    let to = home.join("backups").display().to_string();
+    let mut writer = Writer::begin(&to, Kind::Cluster, &options).await.unwrap();
+    let list: &[u8] = br#"{"start":0,"objects":[{"name":"a.piece","remote_end":7}]}"#;
+    let shard = Bytes::from(archive(&[("streams/a/backup-history.json", list)]));
+    let adding = Box::pin(writer.add(None, stream::iter([Ok(shard)])));
+    let mut parts = vec![adding.await.unwrap()];
+    let adding = Box::pin(writer.add_history(&mut parts, source, leave_out));
+    adding.await.unwrap();
+    let location = writer.location().to_owned();
+    Box::pin(writer.finish(parts)).await.unwrap();
+    location
+}
+
+/// Stores an object that only the brokers' key shows to be no valid piece.
+fn put_piece(home: &Path, content: &[u8]) {
+    let keys = Keys::parse(&"2".repeat(64)).unwrap();
+    fs::create_dir_all(home.join("store")).unwrap();
+    let piece = keys.seal("a.piece", content).unwrap();
+    fs::write(home.join("store/a.piece"), piece).unwrap();
+}
+
+#[tokio::test]
+async fn keep_spares_a_backup_whose_piece_has_since_changed_in_the_store() {
+    let home = tempfile::tempdir().unwrap();
+    put_piece(home.path(), b"intact");
+    let first = write_with_history(home.path(), false).await;
+    let second = write_with_history(home.path(), false).await;
+    put_piece(home.path(), b"damaged");
+    write_with_history(home.path(), false).await;
+    assert!(!Path::new(&first).exists() && Path::new(&second).exists());
+}
+
+#[tokio::test]
+async fn keep_spares_the_last_backup_that_has_the_history() {
+    let home = tempfile::tempdir().unwrap();
+    put_piece(home.path(), b"intact");
+    let full = write_with_history(home.path(), false).await;
+    let thin = write_with_history(home.path(), true).await;
+    write_with_history(home.path(), true).await;
+    assert!(Path::new(&full).exists() && !Path::new(&thin).exists());
+}
+
+#[tokio::test]
+async fn with_the_brokers_key_verify_checks_the_pieces() {
+    let home = tempfile::tempdir().unwrap();
+    put_piece(home.path(), b"damaged");
+    let location = write_with_history(home.path(), false).await;
+    let encryption = key(home.path(), "1");
+    assert_eq!(verify(&location, &encryption).await, Ok(()));
+    let both = format!("{}\n{}\n", "1".repeat(64), "2".repeat(64));
+    fs::write(encryption.key_file.as_ref().unwrap(), both).unwrap();
+    assert_eq!(verify(&location, &encryption).await, Err("damaged_backup"));
+}
+
+#[tokio::test]
+async fn keep_without_a_key_is_refused_among_encrypted_backups() {
+    let home = tempfile::tempdir().unwrap();
+    let mut options = Options {
+        encryption: key(home.path(), "1"),
+        keep: NonZeroUsize::new(1),
+    };
+    let to = home.path().join("backups");
+    write(&to, &options, SECRET).await;
+    options.encryption = Encryption::default();
+    let begun = Writer::begin(to.to_str().unwrap(), Kind::Cluster, &options).await;
+    assert!(matches!(begun, Err(Failure::Invalid(_))));
+}
+
+#[tokio::test]
+async fn a_manifest_is_not_taken_for_a_damaged_backup() {
+    let home = tempfile::tempdir().unwrap();
+    let location = write(home.path(), &Options::default(), SECRET).await;
+    let manifest = format!("{location}/{}", crate::MANIFEST);
+    let opened = Backup::open(&manifest, &Encryption::default()).await;
+    assert!(matches!(opened, Err(Failure::Invalid(why)) if why.ends_with(&location)));
+}
+
 #[tokio::test]
 async fn keep_leaves_a_running_backup_of_another_kind_alone() {
     let home = tempfile::tempdir().unwrap();

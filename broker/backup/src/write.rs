@@ -13,6 +13,7 @@ use crate::manifest::{
     CHUNKED_PARTS, History, Kind, MANIFEST, Manifest, Part, Source, Summary, WHOLE_PARTS,
 };
 use crate::parts::{CHUNK_BYTES, Parts};
+use crate::prune::{Newest, prune, refuse_encrypted};
 use crate::read::check_part;
 use crate::{Failure, Scratch};
 
@@ -49,6 +50,9 @@ impl Writer {
             return Err(Failure::NotEmpty(format!(
                 "{to} is itself a backup; give --keep a location of its own"
             )));
+        }
+        if options.keep.is_some() && keys.current().is_none() {
+            Box::pin(refuse_encrypted(&to, kind)).await?;
         }
         let began_at_ms = felix_process::unix_ms();
         let name = location::dated_name(began_at_ms);
@@ -236,15 +240,21 @@ impl Writer {
         let checked = crate::read::verify(&self.parts, &manifest, scratch.path()).await;
         drop(scratch);
         self.check_claim().await?;
-        checked.map_err(check_failed)?;
+        let has_unchecked = checked.map_err(check_failed)? > 0;
         let (store, keys) = (&self.parts.store, &self.parts.keys);
         store.put(MANIFEST, manifest.encode(keys)?.into()).await?;
         let written = crate::read::manifest(&self.parts).await;
         let summary = written.map_err(check_failed)?.summary(keys.current());
         self.release().await?;
         if let Some((parent, name, keep)) = &self.series {
-            let names = (parent.as_str(), name.as_str());
-            let pruned = location::prune(names, self.kind, *keep).await;
+            let objects = manifest.history.as_ref().map(|history| &history.objects);
+            let newest = Newest {
+                name,
+                summary: &summary,
+                keys,
+                unchecked: objects.filter(|_| has_unchecked),
+            };
+            let pruned = Box::pin(prune(parent, *keep, &newest)).await;
             pruned.inspect_err(|_| {
                 eprintln!("{} is complete, but older backups remain", self.location);
             })?;

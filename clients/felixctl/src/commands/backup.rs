@@ -35,6 +35,8 @@ pub(super) const MANIFEST_BYTES_MAX: u64 = 64 << 20;
 pub(super) const BROKER: &str = "broker";
 /// The control plane's subdirectory, in a backup and in a data directory.
 pub(super) const CONTROLPLANE: &str = "controlplane";
+/// The code with which a broker of a cluster refuses to copy itself.
+const CLUSTERED: &str = "clustered";
 /// The timeout for a backup request. It is long, because the time depends on the size of the data.
 const LONGEST: Duration = Duration::from_secs(24 * 3600);
 
@@ -157,6 +159,11 @@ async fn create(app: &App, backup: &Backup, to: &str) -> Result<(), Failure> {
             write_manifest(Path::new(&location), &manifest)?;
             writer.release().await?;
             manifest
+        }
+        Some(Err(failure)) if failure.code.as_deref() == Some(CLUSTERED) => {
+            // Nothing was written, so there is no unfinished backup.
+            writer.release().await?;
+            return Err(failure);
         }
         Some(Err(failure)) if failure.code.as_deref() != Some("history_in_use") => {
             return Err(failure);
@@ -346,7 +353,7 @@ async fn copy<T: DeserializeOwned>(api: &Api, route: Route<Value>) -> Result<T, 
                 exit: Exit::Unavailable,
                 ..failure
             })
-        } else if failure.hint.is_none() {
+        } else if failure.hint.is_none() && failure.code.as_deref() != Some(CLUSTERED) {
             unusable(failure)
         } else {
             failure

@@ -113,6 +113,7 @@ pub(super) async fn verify(from: &str, encryption: &Encryption) -> Result<Summar
 
 /// Opens a backup, unless it is the plain copy of a data directory or a ledger's file.
 async fn open_packed(from: &str, encryption: &Encryption) -> Result<Option<Backup>, Failure> {
+    felix_backup::refuse_part(from)?;
     if from.contains("://") || Path::new(from).join(felix_backup::MANIFEST).exists() {
         return Ok(Some(Backup::open(from, encryption).await?));
     }

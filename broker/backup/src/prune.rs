@@ -1,0 +1,122 @@
+//! Decides which older backups `--keep` deletes. A backup that may hold the only good copy of some history stays.
+
+use std::num::NonZeroUsize;
+
+use felix_store::{ErrorKind, Keys, Store};
+
+use crate::Failure;
+use crate::history::read_objects;
+use crate::location::{self, UNFINISHED};
+use crate::manifest::{Kind, Objects, Summary};
+use crate::parts::Parts;
+
+/// The backup that has just been verified.
+pub(crate) struct Newest<'a> {
+    pub(crate) name: &'a str,
+    pub(crate) summary: &'a Summary,
+    pub(crate) keys: &'a Keys,
+    /// Its objects of history, if some of them could not be checked without the brokers' key.
+    pub(crate) unchecked: Option<&'a Objects>,
+}
+
+/// Fails if a dated backup of this kind is encrypted, because one without a key would replace it.
+pub(crate) async fn refuse_encrypted(parent: &str, kind: Kind) -> Result<(), Failure> {
+    let store = location::open(parent)?;
+    for name in store.folders("").await? {
+        if location::is_dated(&name)
+            && let Some(Ok(summary)) = location::describe(&store.child(&name)).await?
+            && summary.kind == kind
+            && summary.key.is_some()
+        {
+            return Err(Failure::Invalid(format!(
+                "the backups in {parent} are encrypted; give --key-file, or name another location"
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Deletes the dated backups of one kind that are unfinished or not among the newest `keep`. Only backups older than
+/// `newest` are considered, so a clock that was once ahead cannot cause the newest backup to be deleted.
+pub(crate) async fn prune(
+    parent: &str,
+    keep: NonZeroUsize,
+    newest: &Newest<'_>,
+) -> Result<(), Failure> {
+    let mut names = location::open(parent)?.folders("").await?;
+    names.retain(|name| location::is_dated(name) && name.as_str() < newest.name);
+    let kind = newest.summary.kind;
+    let (mut kept, mut has_full) = (1, newest.summary.pieces_left_out == 0);
+    for name in names.iter().rev() {
+        let place = location::below(parent, name);
+        let store = location::open(&place)?;
+        let summary = match location::describe(&store).await? {
+            Some(Ok(summary)) if summary.kind == kind => summary,
+            Some(Err(why)) if why == UNFINISHED => {
+                location::delete_unfinished(&store, &place, kind).await?;
+                continue;
+            }
+            Some(Err(why)) => {
+                eprintln!("warning: {place} is left alone: {why}");
+                continue;
+            }
+            Some(Ok(_)) | None => continue,
+        };
+        let is_last_full = !has_full && summary.pieces_left_out == 0;
+        has_full |= is_last_full;
+        if kept < keep.get() {
+            kept += 1;
+        } else if is_last_full {
+            eprintln!(
+                "warning: {place} is kept, because the newer backups leave out history; delete it yourself if you do not need it"
+            );
+        } else if let Some(piece) = Box::pin(changed_piece(&store, &summary, newest)).await? {
+            eprintln!(
+                "warning: {place} is kept, because its copy of {piece} differs from the new one, so one of them is damaged; run `felixctl history verify`"
+            );
+        } else {
+            location::delete(&store, &place).await?;
+            eprintln!("deleted the older backup {place}");
+        }
+    }
+    Ok(())
+}
+
+/// Finds a piece that differs between an older backup and the unchecked history of the newest. A piece is never
+/// rewritten, so this detects damage without the brokers' key.
+async fn changed_piece(
+    store: &Store,
+    summary: &Summary,
+    newest: &Newest<'_>,
+) -> Result<Option<String>, Failure> {
+    let Some(new) = newest.unchecked else {
+        return Ok(None);
+    };
+    let keys = match summary.key {
+        Some(_) => newest.keys.clone(),
+        None => Keys::default(),
+    };
+    let old = match list_objects(&Parts::new(store.clone(), keys)).await {
+        Ok(objects) => objects,
+        // A backup that cannot be opened has no copy to offer.
+        Err(Failure::Damaged(_)) => return Ok(None),
+        Err(Failure::Store(error)) if error.kind() == ErrorKind::WrongKey => return Ok(None),
+        Err(failure) => return Err(failure),
+    };
+    for (name, part) in old {
+        if let (Some(part), Some(Some(copy))) = (part, new.get(&name))
+            && name.ends_with(".piece")
+            && part.sha256 != copy.sha256
+        {
+            return Ok(Some(name));
+        }
+    }
+    Ok(None)
+}
+
+async fn list_objects(parts: &Parts) -> Result<Objects, Failure> {
+    match crate::read::manifest(parts).await?.history {
+        Some(history) => read_objects(parts, &history.list).await,
+        None => Ok(Objects::new()),
+    }
+}
