@@ -287,6 +287,36 @@ async fn a_missing_piece_stops_readers_until_an_operator_skips_it() -> Outcome {
 }
 
 #[tokio::test]
+async fn a_read_from_the_cache_does_not_hide_a_missing_piece() -> Outcome {
+    let (home, node, store) = start_node().await?;
+    let client = node.client().await?;
+    wait_until_off_disk(&client, publish_filler(&client).await?).await?;
+    (client.stream_read("s", 0, 0, PageLimits::default())).await?;
+    for piece in objects(&store, "piece")? {
+        fs::remove_file(piece)?;
+    }
+    refusal(&home, &["history", "verify", "s"]).await?;
+    (client.stream_read("s", 0, 0, PageLimits::default())).await?;
+    let shard = client.raw().stream("default", "s")?.history(0).await?;
+    assert!(!shard.damaged.is_empty());
+    Ok(())
+}
+
+#[tokio::test]
+async fn read_ends_even_if_the_last_piece_is_missing() -> Outcome {
+    let (home, node, store) = start_node().await?;
+    let client = node.client().await?;
+    wait_until_off_disk(&client, publish_filler(&client).await?).await?;
+    for piece in objects(&store, "piece")? {
+        fs::remove_file(piece)?;
+    }
+    // The shard may still have the record in memory.
+    let read = timeout(PATIENCE, home.felixctl(&["read", "s"])).await??;
+    assert!(!read.status.success() || read.stdout.starts_with(filler().as_bytes()));
+    Ok(())
+}
+
+#[tokio::test]
 async fn after_its_key_is_lost_a_stream_goes_on_once_an_operator_gives_up_the_records() -> Outcome {
     let home = home()?;
     let keys = home.path().join("keys");

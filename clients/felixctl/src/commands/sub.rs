@@ -1,6 +1,7 @@
 //! `sub` and `read`.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use felix_client::{Client, ReconnectPolicy, Signal, Subscription};
 
@@ -14,6 +15,9 @@ use crate::exit::{Exit, Failure};
 use crate::parse::{ReadFrom, Start};
 use crate::progress::{self, Unit};
 use crate::settings::Settings;
+
+/// How long `read` waits for a record before it checks that one is left, if it could not find the last one.
+const IDLE_CHECK: Duration = Duration::from_secs(1);
 
 /// Follows a stream until enough records are printed, the stream is deleted, or the user presses Ctrl-C.
 pub(super) async fn follow(app: &App, args: &Sub) -> Result<(), Failure> {
@@ -123,9 +127,10 @@ async fn read_shard(
     // Stop after the last real record. After a failover the log ends in a control record, which subscribers never get.
     // If the last record cannot be read, keep `end`: the subscription then delivers the earlier records and reports the
     // error.
-    let end = match super::tail::last_records(client, &args.stream, (shard, end), 1).await {
-        Ok(last) => last.back().map_or(0, |(offset, _)| offset + 1),
-        Err(_) => end,
+    let last = super::tail::last_records(client, &args.stream, (shard, end), 1).await;
+    let (end, is_end_exact) = match last {
+        Ok(last) => (last.back().map_or(0, |(offset, _)| offset + 1), true),
+        Err(_) => (end, false),
     };
     let mut show = args.show.clone();
     show.shard = Some(shard);
@@ -136,7 +141,23 @@ async fn read_shard(
         report_signal(shard, &reset);
     }
     while reader.position().is_none_or(|position| position < end) {
-        let (shard, signal) = match reader.next().await {
+        let next = match reader.position().filter(|_| !is_end_exact) {
+            Some(position) => match tokio::time::timeout(IDLE_CHECK, reader.next()).await {
+                Ok(next) => next,
+                Err(_) => {
+                    let place = (shard, end);
+                    let asking =
+                        super::tail::is_past_last_record(client, &args.stream, place, position);
+                    match Box::pin(asking).await {
+                        Ok(true) => break,
+                        Ok(false) => continue,
+                        Err(failed) => Err(Failure::from(failed)),
+                    }
+                }
+            },
+            None => reader.next().await,
+        };
+        let (shard, signal) = match next {
             Ok(Some(next)) => next,
             Ok(None) => break,
             Err(failure) => {

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use felix_client::{Client, PageLimits, ReadFailed};
+use felix_client::{CallFailed, Client, PageLimits, ReadFailed, Retry};
 
 /// The offset at which to start reading each shard, so that the shards together yield the newest `count` records before
 /// `ends`.
@@ -41,6 +41,35 @@ pub(super) async fn last_records(
     count: usize,
 ) -> Result<VecDeque<(u64, u64)>, ReadFailed> {
     Ok(search(client, stream, place, count).await?.0)
+}
+
+/// Whether no record is left to read from `next` up to `end`. A failure that may pass counts as `false`.
+pub(super) async fn is_past_last_record(
+    client: &Client,
+    stream: &str,
+    (shard, end): (u32, u64),
+    mut next: u64,
+) -> Result<bool, ReadFailed> {
+    let limits = PageLimits {
+        end: Some(end),
+        records: 1,
+        ..PageLimits::default()
+    };
+    while next < end {
+        match client.stream_read(stream, shard, next, limits).await {
+            Ok(page) if !page.records.is_empty() => return Ok(false),
+            // An open transaction hides the remaining records.
+            Ok(page) if page.next_offset <= next => break,
+            Ok(page) => next = page.next_offset,
+            Err(ReadFailed::Call(CallFailed::Refused(refused)))
+                if refused.retry == Retry::Fatal =>
+            {
+                return Err(CallFailed::Refused(refused).into());
+            }
+            Err(_) => return Ok(false),
+        }
+    }
+    Ok(true)
 }
 
 /// Like [`last_records`], but also returns the offset at which reading stopped. That is `end`, unless an open

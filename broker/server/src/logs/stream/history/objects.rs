@@ -132,7 +132,13 @@ impl Remote {
         }
     }
 
-    /// Notes that an object was read.
+    /// Notes that a read succeeded. That clears no damage, because it may have come from the cache, or from an intact
+    /// block of a damaged piece.
+    fn note_read(&self) {
+        self.state.lock().read_error = None;
+    }
+
+    /// Notes that a whole object was just checked in the store, or written to it.
     pub(super) fn note_intact(&self, name: ObjectName) {
         let mut state = self.state.lock();
         state.damage.retain(|it| it.object != Some(name));
@@ -176,7 +182,7 @@ impl Remote {
         let decode: fn(&[u8]) -> Option<Manifest> = |bytes| Manifest::decode(bytes).ok();
         let loaded = open.reader.decoded(&self.tenant, &path, decode).await;
         let manifest = loaded.map_err(|error| self.miss(&error, Damage::of_manifest(&record)))?;
-        self.note_intact(record.manifest);
+        self.note_read();
         self.keep_manifest(record.manifest, &manifest);
         Ok(manifest)
     }
@@ -196,7 +202,7 @@ impl Remote {
         let decode: fn(&[u8]) -> Option<Section> = |bytes| Section::decode(bytes).ok();
         let loaded = open.reader.decoded(&self.tenant, &path, decode).await;
         let section = loaded.map_err(|error| self.miss(&error, Damage::of(span)))?;
-        self.note_intact(name);
+        self.note_read();
         let kept = Arc::clone(&section);
         self.state.lock().sections.insert(name, kept);
         Ok(section)
@@ -245,7 +251,7 @@ impl Remote {
         let open = self.open()?;
         let read = open.reader.read(&self.tenant, &pieces, from, max_bytes);
         let page = (read.await).map_err(|error| self.miss(&error, Damage::of(&span)))?;
-        self.note_intact(span.name);
+        self.note_read();
         let aborted = page.batches.iter().filter(|batch| batch.is_aborted);
         let bases = aborted.filter_map(|batch| Some(BatchHeader::parse(&batch.bytes).ok()?.base()));
         let aborted = bases.collect();
