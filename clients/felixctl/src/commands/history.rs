@@ -428,7 +428,7 @@ impl History<'_> {
         let message = format!("found {}", counted(faulty, "missing or damaged object"));
         Err(Failure::failed(message)
             .with_code("history_damaged")
-            .with_hint("put them back from a backup, or see `felixctl history skip --help`"))
+            .with_hint("put them back from a backup (or their key, if it is forgotten), or see `felixctl history skip --help`"))
     }
 
     async fn verify_shard(

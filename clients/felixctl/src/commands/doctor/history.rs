@@ -17,6 +17,8 @@ const PIECE_BYTES: u64 = 16 * 1024 * 1024;
 
 const REPAIR_STORE: &str = "repair the store or the broker's access to it; publishes are refused once the disk is full. If the store is gone for good, run `felixctl history set URL --start-over`";
 
+const RETURN_KEY: &str = "add the key to the broker's `history_key_file`, and restart the broker; publishes are refused once the disk is full";
+
 /// Adds no finding if no store is named.
 pub(super) async fn check(api: &Api, client: &Client, findings: &mut Findings) {
     let overview = match overview(api).await {
@@ -55,10 +57,18 @@ fn check_broker(broker: &HistoryChecked, findings: &mut Findings) {
     if let Some(seconds) = broker.seconds_left {
         backlog += &format!(", and its disk is full in {}", show_time_left(seconds));
     }
-    let failing = broker.troubled.iter().find_map(|shard| shard.error);
+    // The error of a damaged shard says nothing about the store. That shard gets a finding of its own.
+    let failing = broker.troubled.iter().find_map(|shard| {
+        let is_intact = shard.damaged.is_empty();
+        shard.error.filter(|_| is_intact)
+    });
     if let Some(fault) = broker.fault.as_ref().or(failing.as_ref()) {
         let detail = format!("{name} cannot use the store: {fault}; {backlog}");
-        findings.add(Status::Problem, CHECK, detail, REPAIR_STORE);
+        let advice = match detail.contains("history key") {
+            true => RETURN_KEY,
+            false => REPAIR_STORE,
+        };
+        findings.add(Status::Problem, CHECK, detail, advice);
     } else if broker.waiting_bytes > (broker.free_bytes / 4).max(broker.shards * PIECE_BYTES) {
         let detail = format!("{name} uploads too slowly: {backlog}");
         let advice = "check the bandwidth to the store, or add brokers";
@@ -80,9 +90,16 @@ fn check_shard(shard: &ShardHistory, findings: &mut Findings) {
     let stream = format!("{name} --tenant {tenant} --namespace {namespace}");
     let (subject, index) = (&shard.stream, shard.shard);
     if let Some(problem) = problem(shard).filter(|_| !shard.damaged.is_empty()) {
-        let detail = format!("readers of shard {index} of {subject} stop, because {problem}");
+        let mut detail = format!("readers of shard {index} of {subject} stop, because {problem}");
+        if let Some(error) = &shard.error {
+            detail += &format!("; the shard also reports: {error}");
+        }
+        let remedy = match problem.contains("forgotten key") {
+            true => "put the key back into `history_key_file`, restart the brokers",
+            false => "put the object back",
+        };
         let advice = format!(
-            "put the object back and run `felixctl history verify {stream}`, or give up its records with `felixctl history skip {stream} --shard {index}`"
+            "{remedy} and run `felixctl history verify {stream}`, or give up its records with `felixctl history skip {stream} --shard {index}`"
         );
         findings.add(Status::Problem, CHECK, detail, &advice);
     }

@@ -358,8 +358,9 @@ fn missed(
         is_outage,
     }: Miss,
 ) -> Failure {
-    match damage.filter(|it| it.key.is_none()) {
-        Some(_) => failed(why).with_reason("history_damaged"),
+    match damage.map(|it| it.key) {
+        Some(Some(_)) => failed(format!("{why}, as the broker's `history_key_file`")),
+        Some(None) => failed(why).with_reason("history_damaged"),
         None if is_outage => failed(why).with_reason("store_unavailable"),
         None => failed(why),
     }
