@@ -4,7 +4,6 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::sync::Once;
 
 use bytes::Bytes;
 use felix_journal::{RealDisk, durable};
@@ -91,7 +90,6 @@ impl Writer {
         // Copy the manifests and the newest pieces first. If a full disk ends the brokers' hold, their next rounds
         // replace those objects.
         needed.sort_by_key(|object| object.remote_end.is_some());
-        let warning = &Once::new();
         let copies = stream::iter(needed).map(|object| async move {
             let name = object.name;
             if leave_out && object.remote_end.is_some() {
@@ -103,15 +101,7 @@ impl Writer {
                     "{name} is missing from the history store; run `felixctl history verify`"
                 )));
             };
-            if let Some(key) = felix_store::key_of(&name, &bytes)?
-                && !self.parts.keys.ids().contains(&key)
-            {
-                warning.call_once(|| {
-                    eprintln!(
-                        "warning: history that is encrypted with the brokers' key {key} is copied unchecked; a restored cluster needs that key file too"
-                    );
-                });
-            }
+            self.parts.name_history_key(&name, &bytes);
             let names = (
                 format!("history-{:06}", self.next_number()),
                 "history".to_owned(),
@@ -196,6 +186,7 @@ pub(crate) async fn verify_copy(
     }
     let mut bytes = Vec::new();
     Box::pin(parts.read(part, format, &mut bytes)).await?;
+    parts.name_history_key(name, &bytes);
     check(&parts.keys, name, &bytes).map_err(|error| match error.kind() == ErrorKind::Damaged {
         true => Failure::DamagedHistory(error.to_string()),
         false => error.into(),
@@ -333,6 +324,7 @@ impl<'a> NewStore<'a> {
             }
             Some(_) | None => return Err(Failure::Damaged(format!("the backup lacks {name}"))),
         };
+        parts.name_history_key(name, &bytes);
         self.store.put(name, bytes).await?;
         Ok(None)
     }

@@ -262,6 +262,9 @@ pub(crate) fn absolute(location: &str) -> Result<String, Failure> {
             "{location} is not a URL such as s3://BUCKET/PREFIX; for a directory of that name, write ./{location}"
         ))),
         Some(path) => Ok(std::path::absolute(path)?.display().to_string()),
+        None if location.starts_with("file://") => Err(Failure::Invalid(format!(
+            "name a directory by its path, not as {location}"
+        ))),
         None => Ok(location.to_owned()),
     }
 }

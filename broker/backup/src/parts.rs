@@ -3,10 +3,11 @@
 //! A part is stored as chunks, each sent in one PUT. A failed request therefore repeats only one chunk, and no
 //! multipart upload can be left unfinished.
 
+use std::collections::BTreeSet;
 use std::io::Write;
 use std::pin::pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -36,6 +37,8 @@ pub(crate) struct Parts {
     uploads: Arc<Semaphore>,
     bar: ProgressBar,
     lines: AtomicU64,
+    /// The brokers' keys that the user has been told of.
+    named_keys: Mutex<BTreeSet<String>>,
 }
 
 impl Parts {
@@ -49,6 +52,7 @@ impl Parts {
             uploads: Arc::new(Semaphore::new(CHUNKS_AT_ONCE)),
             bar: bar.with_finish(ProgressFinish::AndClear),
             lines: AtomicU64::new(0),
+            named_keys: Mutex::default(),
         }
     }
 
@@ -61,6 +65,26 @@ impl Parts {
 
     pub(crate) fn end(&self) {
         self.bar.finish_and_clear();
+    }
+
+    /// Names the key that an object of history needs, once for each key.
+    pub(crate) fn name_history_key(&self, name: &str, object: &[u8]) {
+        let Ok(Some(key)) = felix_store::key_of(name, object) else {
+            return;
+        };
+        let mut named = self
+            .named_keys
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        if named.insert(key.clone()) {
+            let unchecked = match self.keys.ids().contains(&key) {
+                true => "",
+                false => ", and its contents are unchecked without that key",
+            };
+            eprintln!(
+                "warning: history is encrypted with the brokers' key {key}{unchecked}; a restored cluster needs that key too"
+            );
+        }
     }
 
     fn count(&self, bytes: usize) {

@@ -290,7 +290,13 @@ async fn the_parent_of_dated_backups_is_not_called_damaged() {
 
 #[tokio::test]
 async fn a_mistyped_url_or_command_is_not_taken_for_a_directory() {
-    for mistyped in ["s3:/backups/felix", "ls"] {
+    for mistyped in [
+        "s3:/backups/felix",
+        "ls",
+        "~/backups",
+        "backups\r",
+        "file:///backups",
+    ] {
         let begun = Writer::begin(mistyped, Kind::Cluster, &Options::default()).await;
         assert!(matches!(begun, Err(Failure::Invalid(_))), "{mistyped}");
     }

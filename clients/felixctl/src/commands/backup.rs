@@ -179,7 +179,15 @@ async fn create(app: &App, backup: &Backup, to: &str) -> Result<(), Failure> {
             manifest
         }
     };
-    show(app, &location, &manifest, bytes_with_history)
+    show(app, &location, &manifest, bytes_with_history)?;
+    let mut command = format!("felixctl restore {location} --data-dir DIR");
+    if let Some(file) = &backup.options.encryption.key_file {
+        command += &format!(" --key-file {}", file.display());
+    }
+    if manifest.broker.history.is_some() {
+        command += " --history-store NEW";
+    }
+    Ok(app.output.say(&format!("`{command}` restores it"))?)
 }
 
 impl Node {
@@ -400,9 +408,7 @@ fn show(
             "these figures count only the node's disk; with its history, the backup holds {size}"
         ))?;
     }
-    Ok(app.output.say(&format!(
-        "`felixctl restore {to} --data-dir DIR` restores it"
-    ))?)
+    Ok(())
 }
 
 /// Unix milliseconds by this machine's clock.
