@@ -47,6 +47,14 @@ impl Source {
         Ok(())
     }
 
+    /// Whether this store is still at its location.
+    async fn is_present(&self) -> bool {
+        match location::open(&self.url) {
+            Ok(store) => store.check_owner(&self.owner).await.is_ok(),
+            Err(_) => false,
+        }
+    }
+
     /// Waits while this store is unavailable, and warns meanwhile. Its other errors are left to the copy of the history,
     /// which reports them.
     ///
@@ -276,7 +284,13 @@ impl<'a> NewStore<'a> {
                     self.history.source.url
                 );
                 if !self.accept_loss {
-                    return Err(Failure::HistoryLost(lost));
+                    let advice = match Box::pin(self.history.source.is_present()).await {
+                        true => "",
+                        false => {
+                            ". The whole store is gone from there; if it still exists, mount it or put it back"
+                        }
+                    };
+                    return Err(Failure::HistoryLost(format!("{lost}{advice}")));
                 }
                 eprintln!(
                     "warning: {lost}, so its shard starts at offset {end} instead of {}",
