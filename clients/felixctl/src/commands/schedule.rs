@@ -121,6 +121,16 @@ pub(super) async fn run(app: &App, command: &ScheduleCommand) -> Result<(), Fail
     };
     let done = existing(app, &settings, stream, attempt).await;
     client.close().await;
+    let is_change = !matches!(command, ScheduleCommand::Ls { .. });
+    let done = done.map_err(|failure| {
+        if is_change && failure.exit == Exit::Unavailable {
+            failure.with_hint(
+                "the change may have been made on the shards that answered; repeat it when `felixctl shard ls` shows all of them up",
+            )
+        } else {
+            failure
+        }
+    });
     match done? {
         Done::Added(added, recurrence) => report_added(app, &added, recurrence),
         Done::Listed(waiting, next) => list(app, &waiting, next.as_deref()),
