@@ -303,6 +303,33 @@ async fn a_read_from_the_cache_does_not_hide_a_missing_piece() -> Outcome {
 }
 
 #[tokio::test]
+async fn the_records_of_a_missing_piece_stay_on_disk_until_it_is_skipped() -> Outcome {
+    let home = home()?;
+    let node = start_with_store(&home).await?;
+    home.ok(&["stream", "create", "s", "--history"]).await?;
+    let client = node.client().await?;
+    // A round begins once a whole piece waits.
+    for _ in 0..175 {
+        publish_filler(&client).await?;
+    }
+    wait_for(&client, |it| it.uploaded_end > 0).await?;
+    for piece in objects(&home.path().join("store"), "piece")? {
+        fs::remove_file(piece)?;
+    }
+    refusal(&home, &["history", "verify", "s"]).await?;
+    (home.ok(&["stream", "set", "s", "--local-retention", "1s"])).await?;
+    // Local retention runs between two rounds.
+    for _ in 0..3 {
+        let last = publish_filler(&client).await?;
+        let shard = wait_for(&client, |it| it.uploaded_end > last).await?;
+        assert_eq!(shard.local_start, 0);
+    }
+    home.ok(&["history", "skip", "s", "--yes"]).await?;
+    wait_until_off_disk(&client, 0).await?;
+    Ok(())
+}
+
+#[tokio::test]
 async fn read_ends_even_if_the_last_piece_is_missing() -> Outcome {
     let (home, node, store) = start_node().await?;
     let client = node.client().await?;

@@ -42,7 +42,7 @@ pub(crate) async fn owner(url: &str) -> Result<String, Failure> {
     let found = async { Store::open(url)?.owner().await }.await;
     found.map_err(|error| refusal(&error))?.ok_or_else(|| {
         invalid(format!(
-            "{url} has no `owner`, so it holds no history; check the URL and the mount"
+            "{url} has no `owner`; check the URL and the mount. If only that object was deleted, write a new id into it and run `felixctl history resume --store {url}`"
         ))
     })
 }

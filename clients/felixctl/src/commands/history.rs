@@ -228,7 +228,7 @@ impl History<'_> {
         let next = match (self.check_named_store(&api).await?, start_over) {
             (Some(fault), Some(asking)) => {
                 let what = format!(
-                    "the current store from the cluster ({fault}). Every record of every stream that is only in that store is lost"
+                    "the current store from the cluster ({fault}). Every record of every stream that is only in that store is lost. Uploaded records that are still on disk are not uploaded again, so export them with `felixctl read` before you skip them"
                 );
                 confirm::destroy(&what, url, asking)?;
                 let owner = ask_for_owner(self.client, url, false).await;
@@ -283,13 +283,13 @@ impl History<'_> {
 
     async fn forget_key(&self, key: &str, asking: Asking) -> Result<(), Failure> {
         let what = format!(
-            "the key {key} from those that every broker must have. Without it, the records that it encrypted are lost, in the store and in backups"
+            "the key {key} from those that every broker must have. Without it, the records that it encrypted are lost, in the store and in backups. A broker with no key file then uploads unencrypted"
         );
         confirm::destroy(&what, key, asking)?;
         let api = self.api().await?;
         api.call(routes::forget_history_key(key)).await?;
         Ok(self.app.output.say(&format!(
-            "brokers may now upload without the key {key}; `felixctl history verify` finds the records that need it"
+            "brokers may now upload without the key {key}; `felixctl history verify` finds the records that need it. A broker with no key file uploads unencrypted"
         ))?)
     }
 
@@ -455,7 +455,8 @@ impl History<'_> {
         const FIELDS: &[Field] = &[Field::plain("skipped_from"), Field::plain("continues_at")];
         let raw = self.client.raw();
         let raw = raw.stream(self.settings.namespace(), stream)?;
-        let damaged = raw.history(shard).await.map_err(refusal)?.damaged;
+        let status = raw.history(shard).await.map_err(refusal)?;
+        let damaged = status.damaged;
         if damaged.is_empty() {
             let message = format!("shard {shard} of {stream} reports no damaged object");
             return Err(Failure::new(Exit::NotFound, message)
@@ -468,6 +469,12 @@ impl History<'_> {
         }
         if what.contains(".manifest (") {
             what += ". Without the manifest, that is all of the shard's history, even if its pieces are intact";
+        }
+        if status.local_start < status.uploaded_end {
+            what += &format!(
+                ". Those from offset {} on are still on disk, so export them first with `felixctl read`",
+                status.local_start
+            );
         }
         confirm::destroy(&what, stream, asking)?;
         let skipped = raw.skip_history(shard).await?.skipped;

@@ -15,7 +15,7 @@ const CHECK: &str = "history";
 /// A shard may hold back one piece of this size while uploads keep up.
 const PIECE_BYTES: u64 = 16 * 1024 * 1024;
 
-const REPAIR_STORE: &str = "repair the store or the broker's access to it; publishes are refused once the disk is full. If the store is gone for good, run `felixctl history set URL --start-over`";
+const REPAIR_STORE: &str = "repair the store or the broker's access to it; publishes are refused once the disk is full. If only its `owner` object was deleted, write a new id into it and run `felixctl history resume --store URL`. If the store is gone for good, run `felixctl history set URL --start-over`";
 
 const RETURN_KEY: &str = "add the key to the broker's `history_key_file`, and restart the broker; publishes are refused once the disk is full";
 

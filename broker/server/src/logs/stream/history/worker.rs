@@ -410,6 +410,13 @@ impl Job {
             });
             end = end.min(by_log.max(by_record));
         }
+        // The disk may have the last copy of a damaged object's records. Keep them until it is put back or skipped.
+        let on_disk = actor.first_on_disk();
+        for damage in self.remote.damage(actor.marks().start, &record) {
+            if damage.offsets.end > on_disk {
+                end = end.min(damage.offsets.start);
+            }
+        }
         if end <= released {
             return Ok(());
         }
