@@ -43,6 +43,8 @@ pub(super) struct Roles {
     defined: Option<Vec<String>>,
     /// The roles that are defined by more than Kafka ACLs.
     native: Vec<String>,
+    /// The roles that are assigned to a principal or included in a role.
+    assigned: Vec<String>,
 }
 
 impl Roles {
@@ -53,6 +55,7 @@ impl Roles {
                 return Ok(Self {
                     defined: None,
                     native: Vec::new(),
+                    assigned: Vec::new(),
                 });
             }
             listed => listed?,
@@ -65,6 +68,7 @@ impl Roles {
         rules.retain(|rule| text(rule, "action").is_none_or(|it| !it.starts_with("kafka.")));
         Ok(Self {
             defined: Some(defined),
+            assigned: names(&groupings, "role"),
             native: [names(&rules, "subject"), names(&groupings, "user")].concat(),
         })
     }
@@ -136,6 +140,12 @@ impl Roles {
             for action in actions {
                 add(format!("{kind}:{tenant}/*/*"), action).await?;
             }
+        }
+        if self.assigned.iter().any(|name| name == role) {
+            output.warn(&format!(
+                "{role} had no rules, so it now has its built-in ones, and so do its earlier holders. \
+                 To take them from a holder, use `felixctl rbac grouping rm`"
+            ));
         }
         for action in on_ids {
             // An older control plane refuses this rule, and so does a cluster before `cluster finalize`.

@@ -8,7 +8,7 @@ mod record;
 mod sender;
 mod tally;
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use felix_client::{CallFailed, Client, Error, PublishFailed, ReconnectPolicy, Retry};
 use indicatif::ProgressBar;
@@ -55,6 +55,7 @@ pub(super) async fn run(app: &App, args: &Pub) -> Result<(), Failure> {
         router,
         record_bytes_max,
         window: 1,
+        delay_end: due.filter(|_| args.after.is_some() && args.reads_lines()),
         stop,
         tally: Tally::new(args),
         ids: schedule::listing(app),
@@ -133,6 +134,8 @@ struct Rounds<'a> {
     /// The maximum number of records in the next round. It shrinks when the broker throttles, so that one large batch
     /// does not use up a quota that other publishers share.
     window: usize,
+    /// When the delay of `--in` ends for input lines. Cleared once the user is warned that it has.
+    delay_end: Option<SystemTime>,
     stop: Stop,
     tally: Tally<'a>,
     ids: Listing,
@@ -143,6 +146,12 @@ impl Rounds<'_> {
     async fn publish(&mut self, input: &mut Input) -> Result<(), Failure> {
         let mut warned = false;
         while let Some(first) = self.stop.or(input.next()).await?? {
+            if self.delay_end.is_some_and(|end| end <= SystemTime::now()) {
+                self.delay_end = None;
+                self.app.output.warn(
+                    "--in counts from the start of the command and has run out, so the remaining lines are delivered now",
+                );
+            }
             let lines = self.fill(first, input);
             let moves = |line: &Line| {
                 line.record
