@@ -85,6 +85,7 @@ pub(crate) async fn run(
         source.check_outside(to)?;
     }
     let mut backup = Writer::begin(to, Kind::Cluster, options).await?;
+    backup.set_cluster(catalogue.cluster().id());
     let mut attempts = 1;
     let parts = loop {
         match Box::pin(cluster.copy_all(&mut backup)).await {

@@ -43,6 +43,7 @@ pub(crate) fn describe(path: &Path) -> io::Result<Option<Result<Summary, String>
     Ok(Some(match serde_json::from_slice::<Head>(&head) {
         Ok(head) => Ok(Summary {
             kind: Kind::Ledger,
+            cluster: None,
             began_at_ms: head.taken_at_ms,
             bytes,
             key: None,

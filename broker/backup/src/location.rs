@@ -182,6 +182,7 @@ pub(crate) async fn describe(store: &Store) -> Result<Option<Result<Summary, Str
         let tree = tree.map_err(|error| format!("{TREE_MANIFEST} is damaged: {error}"));
         tree.map(|tree| Summary {
             kind: Kind::Node,
+            cluster: None,
             began_at_ms: tree.taken_at_ms,
             bytes: tree.contents.bytes,
             key: None,

@@ -54,6 +54,8 @@ pub(crate) struct Manifest {
     pub(crate) began_at_ms: u64,
     #[serde(default)]
     pub(crate) kind: Kind,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) cluster: Option<String>,
     pub(crate) parts: Vec<Part>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) history: Option<History>,
@@ -103,6 +105,9 @@ pub(crate) type Objects = BTreeMap<String, Option<Part>>;
 pub struct Summary {
     /// The command that wrote it.
     pub kind: Kind,
+    /// The id of the cluster that was copied, if the backup records it.
+    #[serde(default)]
+    pub cluster: Option<String>,
     /// When it began, in Unix milliseconds.
     pub began_at_ms: u64,
     /// The size of its parts.
@@ -141,6 +146,7 @@ impl Manifest {
         let sizes = self.all_parts().map(|part| part.bytes);
         Summary {
             kind: self.kind,
+            cluster: self.cluster.clone(),
             began_at_ms: self.began_at_ms,
             bytes: sizes.fold(history.map_or(0, |it| it.bytes), u64::saturating_add),
             key,

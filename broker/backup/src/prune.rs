@@ -62,6 +62,10 @@ pub(crate) async fn prune(
             }
             Some(Ok(_)) | None => continue,
         };
+        if summary.cluster.is_some() && summary.cluster != newest.summary.cluster {
+            eprintln!("warning: {place} is left alone: it is a backup of another cluster");
+            continue;
+        }
         let is_last_full = !has_full && summary.pieces_left_out == 0;
         has_full |= is_last_full;
         if kept < keep.get() {

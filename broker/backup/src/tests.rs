@@ -258,6 +258,24 @@ async fn a_manifest_is_not_taken_for_a_damaged_backup() {
 }
 
 #[tokio::test]
+async fn keep_leaves_the_backups_of_another_cluster_alone() {
+    let home = tempfile::tempdir().unwrap();
+    let options = Options {
+        keep: NonZeroUsize::new(1),
+        ..Options::default()
+    };
+    let mut remain = Vec::new();
+    for cluster in ["lost", "reinstalled", "reinstalled"] {
+        let (mut writer, part) = begin(home.path(), &options, SECRET).await;
+        writer.set_cluster(Some(cluster));
+        remain.push(writer.location().to_owned());
+        writer.finish(vec![part]).await.unwrap();
+    }
+    let remain = Vec::from_iter(remain.iter().map(|it| Path::new(it).exists()));
+    assert_eq!(remain, [true, false, true]);
+}
+
+#[tokio::test]
 async fn keep_leaves_a_running_backup_of_another_kind_alone() {
     let home = tempfile::tempdir().unwrap();
     let to = home.path().join("felix-2001-01-01T00-00-00.000Z");
@@ -396,6 +414,7 @@ proptest! {
             format: CHUNKED_PARTS,
             began_at_ms: 1,
             kind: Kind::Cluster,
+            cluster: None,
             parts: vec![part("stream:t/ns/a/0", 40), part("ledger", 1)],
             history: None,
             sha256: String::new(),

@@ -22,6 +22,7 @@ use crate::{Failure, Scratch};
 pub struct Writer {
     pub(crate) parts: Parts,
     kind: Kind,
+    cluster: Option<String>,
     location: String,
     /// With `--keep`: the location that was given, the backup's name below it, and the number to keep.
     series: Option<(String, String, NonZeroUsize)>,
@@ -72,6 +73,7 @@ impl Writer {
             needs_new_format: kind != Kind::Cluster || keys.current().is_some(),
             parts: Parts::new(store, keys),
             kind,
+            cluster: None,
             location,
             series: options.keep.map(|keep| (to, name, keep)),
             id,
@@ -102,6 +104,11 @@ impl Writer {
             }
             None => Ok(Scratch::new(&std::env::temp_dir())?),
         }
+    }
+
+    /// Records which cluster is copied, so that another cluster's `--keep` leaves this backup alone.
+    pub fn set_cluster(&mut self, id: Option<&str>) {
+        self.cluster = id.map(str::to_owned);
     }
 
     /// Makes older releases refuse this backup, because its logs may hold records that they do not understand.
@@ -236,6 +243,7 @@ impl Writer {
             format: if is_new { CHUNKED_PARTS } else { WHOLE_PARTS },
             began_at_ms: self.began_at_ms,
             kind: self.kind,
+            cluster: self.cluster.take(),
             parts,
             history: self.history.take(),
             sha256: String::new(),

@@ -104,6 +104,7 @@ pub(super) async fn verify(from: &str, encryption: &Encryption) -> Result<Summar
     let manifest = manifest(Path::new(from))?;
     Ok(Summary {
         kind: Kind::Node,
+        cluster: None,
         began_at_ms: manifest.taken_at_ms.cast_unsigned(),
         bytes: read(Path::new(from), &manifest, None)?.bytes,
         key: None,
