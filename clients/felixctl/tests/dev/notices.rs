@@ -67,17 +67,18 @@ fn a_ready_role_that_has_only_kafka_acls_gets_a_warning() {
 #[test]
 fn restoring_the_rules_of_a_ready_role_that_has_holders_gets_a_warning() {
     let node = Node::ephemeral();
-    node.sh("rbac grouping add sa:a role:publisher").ok();
-    node.sh("rbac policy rm role:publisher stream:dev/*/* stream.publish")
+    node.sh("service-account create a --role role:publisher")
         .ok();
-    node.sh("rbac grouping add sa:b role:publisher")
+    node.sh("rbac policy rm role:publisher stream:dev/*/* stream.publish --yes")
+        .ok();
+    node.sh("service-account create b --role role:publisher")
         .says(0, &["its earlier holders"]);
 }
 
 #[test]
 fn lines_that_are_read_after_their_delay_has_run_out_get_a_warning() {
     let node = Node::ephemeral();
-    node.feed("pub orders --in 0s", "a\n")
+    node.feed("pub orders --in 0", "a\n")
         .says(0, &["has run out"]);
 }
 
