@@ -56,6 +56,24 @@ fn a_cron_step_that_is_longer_than_its_field_gets_a_warning() {
 }
 
 #[test]
+fn a_cron_schedule_that_replaces_one_on_another_shard_says_so_and_survives_a_race() {
+    let node = Node::ephemeral();
+    node.sh("stream create jobs --shards 4").ok();
+    let add = |key: &str| {
+        let line = format!("schedule add jobs nightly x --cron @daily --key {key}");
+        node.spawn(&line, Stdio::null())
+    };
+    Finished::from(add("a")).ok();
+    Finished::from(add("b")).says(0, &["this replaced"]);
+    for _ in 0..5 {
+        for racer in [add("a"), add("b")] {
+            Finished::from(racer).ok();
+        }
+        assert!(node.sh("schedule ls jobs").ok().contains("nightly"));
+    }
+}
+
+#[test]
 fn a_ready_role_that_has_only_kafka_acls_gets_a_warning() {
     let node = Node::ephemeral();
     node.sh("rbac policy add role:worker stream:dev/default/orders kafka.read")

@@ -217,17 +217,20 @@ impl Schedule {
             key: record.key,
             value: record.payload,
         };
-        let scheduled = self.ask(add, Repeat::Always).await?;
+        let mut scheduled = self.ask(add.clone(), Repeat::Always).await?;
+        let mut has_replaced = false;
         // Cancel this name on all other shards. An earlier call with a different key may have scheduled it there.
         for shard in (0..shards).filter(|shard| *shard != scheduled.shard) {
-            self.ask(
-                ScheduleCancel {
-                    id: id.into(),
-                    shard: Some(shard),
-                },
-                Repeat::Always,
-            )
-            .await?;
+            let cancel = ScheduleCancel {
+                id: id.into(),
+                shard: Some(shard),
+            };
+            has_replaced |= self.ask(cancel, Repeat::Always).await?.existed;
+        }
+        if has_replaced {
+            // A concurrent call may have cancelled ours while we cancelled its schedule, so add ours again.
+            scheduled = self.ask(add, Repeat::Always).await?;
+            scheduled.repeated = true;
         }
         Ok(scheduled.into())
     }
