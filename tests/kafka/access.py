@@ -427,6 +427,9 @@ def users_acls_quotas_and_groups_outlive_a_broker(nodes) -> None:
     user, member = admin.new_user(*rights), PatternMember(groups[0], f"{prefix}.*")
     assert admin.set_password(user, bits=512) == 0
     survivor.request("PUT", f"/v1/tenants/dev/quotas/principals/sa:{user}", {"publish_bytes_per_second": 2**20})
+    granter = admin.new_user()
+    rule = {"subject": f"sa:{granter}", "object": f"stream:dev/default/{prefix}*", "action": "rbac.policy.manage"}
+    survivor.request("POST", "/v1/tenants/dev/rbac/policies", rule)
     classic, own = ClassicMember(groups[0]), survivor.create_stream(name=fresh("classic"), replication_factor=3)
     with logged_in(survivor, user) as wire, Wire(survivor) as trusted:
         member.reaches(wire, 1)
@@ -458,6 +461,8 @@ def users_acls_quotas_and_groups_outlive_a_broker(nodes) -> None:
     assert sorted(admin.remove(of_user(user))) == sorted(acl(user, *right) for right in rights)
     denial = acl(user, "READ", "TOPIC", topic, permission_type=AclPermissionType.DENY)
     assert admin.allow(acl(user, "READ", "TOPIC", topic), denial) == [0, INVALID_REQUEST]
+    limited = Admin(survivor, granter)
+    assert limited.allow(acl("x", "READ", "TOPIC", topic), acl("x", "READ", "TOPIC", own)) == [0, CLUSTER_REFUSED]
     assert admin.set_password(user, "another") == 0
     with Wire(survivor) as wire:
         assert scram.Login(user, "another").run(wire)[0] == 0
