@@ -301,6 +301,9 @@ mod tests {
 
     use super::*;
 
+    /// Names of streams and caches, with empty parts, dots and parts near the length limit.
+    const NAMES: &str = "(cache )?(a|[.]{1,2}|)(/(a|[.]{1,2}|[aé]{199,251}|)){1,3}|(cache )?a/b/c";
+
     proptest! {
         #![proptest_config(crate::seeded())]
 
@@ -308,12 +311,9 @@ mod tests {
         fn no_manifest_causes_a_panic_or_names_a_log_outside_the_backup(
             format in 0..=FORMAT + 1,
             taken_at_ms in any::<i64>(),
-            shards in prop::collection::vec(
-                ("(cache )?(a|[.]{1,2}|)(/(a|[.]{1,2}|[aé]{199,251}|)){1,3}|(cache )?a/b/c", any::<[u64; 4]>(), any::<u32>()),
-                0..4,
-            ),
+            shards in prop::collection::vec((NAMES, any::<(u64, u64, u64, u64)>(), any::<u32>()), 0..4),
         ) {
-            let shards = shards.into_iter().map(|(stream, [incarnation, start, end, bytes], shard)| {
+            let shards = shards.into_iter().map(|(stream, (incarnation, start, end, bytes), shard)| {
                 Shard { stream, incarnation, shard, start, end, bytes }
             });
             let shards: Vec<Shard> = shards.collect();
