@@ -19,6 +19,7 @@ mod expiry;
 mod failover;
 mod groups;
 mod handshakes;
+mod history_loss;
 mod history_store;
 mod holding;
 mod issuers;
