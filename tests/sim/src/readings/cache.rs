@@ -139,7 +139,7 @@ impl Reading for Cache {
         }
     }
 
-    fn hear(&mut self, machine: &mut Machine, _: usize, report: Report) {
+    fn handle_report(&mut self, machine: &mut Machine, _: usize, report: Report) {
         self.tell(machine, CacheInput::Log(report.into()));
     }
 

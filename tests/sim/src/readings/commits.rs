@@ -115,7 +115,7 @@ impl Reading for Ledger {
         }
     }
 
-    fn hear(&mut self, machine: &mut Machine, _: usize, report: Report) {
+    fn handle_report(&mut self, machine: &mut Machine, _: usize, report: Report) {
         self.tell(machine, report.into());
     }
 

@@ -173,7 +173,7 @@ impl Reading for Workers {
         }
     }
 
-    fn hear(&mut self, machine: &mut Machine, group_log: usize, report: Report) {
+    fn handle_report(&mut self, machine: &mut Machine, group_log: usize, report: Report) {
         let on_commit = machine.is_on_commit();
         let Some(serving) = &mut self.serving else {
             return;

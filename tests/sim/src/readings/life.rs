@@ -29,7 +29,7 @@ pub(super) trait Reading {
     fn act(&mut self, machine: &mut Machine, ending: bool);
 
     /// Handles the journal's report about a log.
-    fn hear(&mut self, machine: &mut Machine, lane: usize, report: Report);
+    fn handle_report(&mut self, machine: &mut Machine, lane: usize, report: Report);
 
     /// The journal's side of each log. Empty while the shard is not served.
     fn pools(&mut self) -> &mut [Pool];
@@ -168,7 +168,7 @@ impl<R: Reading> Life<R> {
         match self.machine.random.below(100) {
             0..=34 => self.reading.act(&mut self.machine, ending),
             35..=54 => self.write(),
-            55..=79 => self.hear(),
+            55..=79 => self.deliver_report(),
             80..=91 => self.pass_time(),
             92..=95 => self.run_job(),
             96 => self.rest(),
@@ -191,7 +191,7 @@ impl<R: Reading> Life<R> {
         }
     }
 
-    fn hear(&mut self) {
+    fn deliver_report(&mut self) {
         let lane = self.machine.random.index(R::LANES.len());
         let report = self
             .reading
@@ -202,7 +202,7 @@ impl<R: Reading> Life<R> {
             self.machine
                 .transcript
                 .say(format_args!("lane {lane}: {report:?}"));
-            self.reading.hear(&mut self.machine, lane, report);
+            self.reading.handle_report(&mut self.machine, lane, report);
         }
     }
 
@@ -404,7 +404,7 @@ impl<R: Reading> Life<R> {
                 break;
             }
             self.write();
-            self.hear();
+            self.deliver_report();
             self.run_job();
             self.pass_time();
         }

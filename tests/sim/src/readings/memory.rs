@@ -69,7 +69,7 @@ impl Reading for Memory {
         }
     }
 
-    fn hear(&mut self, _: &mut Machine, _: usize, _: Report) {}
+    fn handle_report(&mut self, _: &mut Machine, _: usize, _: Report) {}
 
     fn pools(&mut self) -> &mut [Pool] {
         &mut []
@@ -119,7 +119,7 @@ impl Memory {
                         format!("the subscriber went from {next} to {from} and lost {lost}")
                     });
             }
-            for record in self.subscription.hear(&effect) {
+            for record in self.subscription.handle_effect(&effect) {
                 machine.tally.delivered += 1;
                 self.check_offset(machine, number_of(&record), Some(record.offset));
             }

@@ -120,7 +120,7 @@ impl Reading for Producers {
         self.tell(machine, Input::Append(append));
     }
 
-    fn hear(&mut self, machine: &mut Machine, _: usize, report: Report) {
+    fn handle_report(&mut self, machine: &mut Machine, _: usize, report: Report) {
         self.tell(machine, report.into());
     }
 

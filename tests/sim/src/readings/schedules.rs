@@ -154,7 +154,7 @@ impl Reading for Schedules {
         }
     }
 
-    fn hear(&mut self, machine: &mut Machine, lane: usize, report: Report) {
+    fn handle_report(&mut self, machine: &mut Machine, lane: usize, report: Report) {
         if lane == 0 {
             self.tell_shard(machine, report.into());
         } else {

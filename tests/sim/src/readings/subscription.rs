@@ -61,7 +61,7 @@ impl Subscription {
     }
 
     /// Follows an effect of the shard, and returns the records that it delivers.
-    pub(super) fn hear(&mut self, effect: &Effect) -> Vec<Record> {
+    pub(super) fn handle_effect(&mut self, effect: &Effect) -> Vec<Record> {
         match effect {
             Effect::Subscribed { start, .. } => (self.state, self.next) = (State::Idle, *start),
             Effect::SubscribeRefused { .. } | Effect::ReaderEnded { .. } => self.disconnect(),

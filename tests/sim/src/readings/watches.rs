@@ -71,7 +71,7 @@ impl Reading for Watches {
         self.tell(machine, CacheInput::Ops(vec![(ticket, op)]));
     }
 
-    fn hear(&mut self, machine: &mut Machine, _: usize, report: Report) {
+    fn handle_report(&mut self, machine: &mut Machine, _: usize, report: Report) {
         self.tell(machine, CacheInput::Log(report.into()));
     }
 
@@ -154,7 +154,7 @@ impl Watches {
                         let what = format!("the watcher saw changes that are gone: {why}");
                         machine.findings.report(Check::Watch, what);
                     }
-                    let changes = self.watch.hear(&effect);
+                    let changes = self.watch.handle_effect(&effect);
                     machine.tally.delivered += changes.len() as u64;
                     self.seen.extend(changes);
                 }

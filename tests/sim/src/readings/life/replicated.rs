@@ -113,9 +113,9 @@ impl<R: Reading> Life<R> {
             lane.send()?;
             if let Some(end) = lane.take_committed() {
                 self.reading
-                    .hear(&mut self.machine, index, Report::Written(end));
+                    .handle_report(&mut self.machine, index, Report::Written(end));
                 self.reading
-                    .hear(&mut self.machine, index, Report::Flushed(end));
+                    .handle_report(&mut self.machine, index, Report::Flushed(end));
             }
         }
         Ok(())

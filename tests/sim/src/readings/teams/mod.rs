@@ -166,7 +166,7 @@ impl Reading for Teams {
         }
     }
 
-    fn hear(&mut self, machine: &mut Machine, _: usize, report: Report) {
+    fn handle_report(&mut self, machine: &mut Machine, _: usize, report: Report) {
         let input = match report {
             Report::Written(end) => Input::Written { end },
             Report::Flushed(end) => Input::Flushed { end },
