@@ -84,6 +84,8 @@ class Proxy(http.server.ThreadingHTTPServer):
         # If this is set, the proxy keeps a copy of each new piece in that directory, and serves downloads from it. That
         # takes almost none of this machine's CPU time, like a store on another machine.
         self.copies: Path | None = None
+        # If this is set, the proxy confirms each new piece without storing it, for the same reason.
+        self.discards = False
         # The faults, the share of requests that meet one, and an event that ends the hangs.
         self.trouble = ([""], 0.0, threading.Event())
 
@@ -124,6 +126,8 @@ class Handler(http.server.BaseHTTPRequestHandler):
         fault = random.choice(faults) if random.random() < share else ""
         self.server.requests.append(Request(self.command, self.path, self.headers.get("Range", ""), fault))
         length = int(self.headers.get("Content-Length", 0))
+        if self.server.discards and self.command == "PUT" and self.path.endswith(".piece"):
+            return self.discard(began + DELAY, length)
         body = self.rfile.read(length)
         self.close_connection |= fault in ("hang", "lose", "break", "late") or len(body) < length
         if len(body) < length:
@@ -189,6 +193,19 @@ class Handler(http.server.BaseHTTPRequestHandler):
                 sleep_until(began + (sent + size) / DOWN)
                 if os.sendfile(self.connection.fileno(), file.fileno(), first + sent, size) < size:
                     raise ConnectionError("the reader has left")
+
+    def discard(self, began: float, length: int) -> None:
+        buffer, received = bytearray(CHUNK), 0
+        while received < length:
+            sleep_until(began + received / UP)
+            size = self.rfile.readinto(memoryview(buffer)[: length - received])
+            if not size:
+                raise ConnectionError("the writer has left")
+            received += size
+        self.send_response_only(200)
+        self.send_header("ETag", '"discarded"')
+        self.send_header("Content-Length", "0")
+        self.end_headers()
 
     def refuse(self, status: int, code: str) -> None:
         body = f"<Error><Code>{code}</Code></Error>".encode()
