@@ -249,6 +249,10 @@ impl<'a> Cluster<'a> {
                 }
                 Err(failure) => return Err(failure),
             };
+            let name = &leader.spec.node_id;
+            if deadline.is_none() {
+                eprintln!("warning: {name} cannot send {holds}: {why}; retrying");
+            }
             // The leader may need a manifest from the history store. Time in which that store is down does not count.
             let failed_at = Instant::now();
             if let Some(source) = history_source(first) {
@@ -257,7 +261,6 @@ impl<'a> Cluster<'a> {
             let give_up_at: &mut Instant = deadline.get_or_insert(failed_at + RETRY_TIME);
             *give_up_at += failed_at.elapsed();
             if *give_up_at < Instant::now() {
-                let name = &leader.spec.node_id;
                 return Err(Failure::Unavailable(format!(
                     "the backup is incomplete: {name} cannot send {holds}: {why}"
                 )));

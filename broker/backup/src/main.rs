@@ -74,6 +74,7 @@ async fn main() -> ExitCode {
 }
 
 async fn execute(cli: Cli) -> Result<(), Failure> {
+    let mut restored_in = None;
     let (location, shards, summary, done) = match cli.command {
         Command::Create {
             to,
@@ -123,6 +124,7 @@ async fn execute(cli: Cli) -> Result<(), Failure> {
                     "This is share {number} of {count}. The cluster serves its shards once every share has joined. The totals below are those of all shares."
                 );
             }
+            restored_in = Some(dir.display().to_string());
             let mut summary = backup.summary();
             // The restore has copied the pieces that the backup left out, so they need no warning.
             summary.pieces_left_out = 0;
@@ -140,7 +142,8 @@ async fn execute(cli: Cli) -> Result<(), Failure> {
         println!("{report}");
     } else {
         let megabytes = summary.bytes as f64 / 1e6;
-        println!("{done}: {shards} shards and the catalogue, {megabytes:.1} MB in {location}");
+        let place = restored_in.unwrap_or(location);
+        println!("{done}: {shards} shards and the catalogue, {megabytes:.1} MB in {place}");
     }
     Ok(())
 }

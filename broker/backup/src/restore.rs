@@ -106,7 +106,7 @@ impl Backup {
         let outcome = Box::pin(outcome).await;
         self.parts.end();
         fs::remove_dir_all(&scratch)?;
-        outcome
+        outcome.map_err(|failure| explain_full_disk(failure, directory))
     }
 
     async fn unpack_share(
@@ -176,6 +176,21 @@ impl Backup {
             history: claim(Some(&store)).await?,
         }))
     }
+}
+
+/// Says which disk is full and what to do. Other failures are returned as they are.
+pub(crate) fn explain_full_disk(failure: Failure, directory: &Path) -> Failure {
+    use io::ErrorKind::{QuotaExceeded, StorageFull};
+    if let Failure::Io(error) = &failure
+        && matches!(error.kind(), StorageFull | QuotaExceeded)
+    {
+        let advice = format!(
+            "the disk of {} is full, and nothing was restored; free space, or divide the backup among more hosts with --share",
+            directory.display()
+        );
+        return io::Error::new(error.kind(), advice).into();
+    }
+    failure
 }
 
 async fn claim(store: Option<&NewStore<'_>>) -> Result<Option<(String, String)>, Failure> {

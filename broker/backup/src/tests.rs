@@ -352,6 +352,20 @@ fn the_fuzz_target_gets_past_the_checksums() {
 }
 
 #[test]
+fn a_restore_on_a_full_disk_names_the_directory_and_the_way_out() {
+    let explain = |kind| {
+        let failure = Failure::Io(std::io::Error::from(kind));
+        crate::restore::explain_full_disk(failure, Path::new("/var/lib/felix"))
+    };
+    let full = explain(std::io::ErrorKind::StorageFull);
+    assert_eq!(full.code(), "io_failed");
+    assert!(full.to_string().contains("/var/lib/felix is full"));
+    assert!(full.to_string().contains("--share"));
+    let denied = explain(std::io::ErrorKind::PermissionDenied);
+    assert_eq!(denied.to_string(), "permission denied");
+}
+
+#[test]
 fn a_prefix_is_escaped_as_older_releases_did() {
     let escaped = crate::location::escaped("s3://bucket/caf\u{e9}/a~1 03:00");
     assert_eq!(escaped, "s3://bucket/caf%C3%A9/a%7E1 03:00");
