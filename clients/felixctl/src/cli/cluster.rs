@@ -43,8 +43,13 @@ Examples:
         /// The broker
         name: String,
     },
-    /// Permanently remove a drained or dead broker, and rebuild its replicas elsewhere
-    #[command(visible_alias = "rm")]
+    /// Permanently remove a running or dead broker, and rebuild its replicas elsewhere
+    #[command(
+        visible_alias = "rm",
+        after_help = "\
+The broker's data directory cannot join the cluster again. To stop a broker for a while, use
+`felixctl broker drain` instead. To replace a host, use `felixctl cluster invite --replace NAME`."
+    )]
     Remove {
         /// The broker
         name: String,
