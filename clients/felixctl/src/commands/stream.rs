@@ -14,6 +14,9 @@ use crate::exit::{Exit, Failure};
 use crate::output::{Field, Report, counted};
 use crate::parse::{show_duration, show_size};
 
+/// A smaller retention size probably lacks its unit.
+const RETENTION_BYTES_PLAUSIBLE: u64 = 64 << 10;
+
 const FIELDS: &[Field] = &[
     Field::plain("stream"),
     Field::plain("shards"),
@@ -122,6 +125,13 @@ impl Streams<'_> {
         if stream.get("max_record_bytes").and_then(Value::as_u64) > Some(limit.into()) {
             self.app.output.warn(&format!(
                 "records are limited to {limit} bytes, because a record must fit in one frame when it is delivered"
+            ));
+        }
+        let retained = stream.pointer("/retention/max_size_bytes");
+        if let Some(bytes @ 1..RETENTION_BYTES_PLAUSIBLE) = retained.and_then(Value::as_u64) {
+            self.app.output.warn(&format!(
+                "the retention size is only {bytes} bytes, so older records are soon deleted; if you meant more, give a \
+                 unit, as in `--retention-size 10GiB`"
             ));
         }
         warn_of_unused_copies(self.app.output, &stream);
@@ -253,7 +263,7 @@ fn acknowledged_means(stream: &Map<String, Value>) -> String {
     let disk = match text("sync") {
         "on_commit" => "flushed to disk: it survives a crash and a power cut".to_owned(),
         "none" => {
-            "written to the file: it survives a crash, not a power cut before the system flushes"
+            "written to the file: it survives a crash; a power cut can lose what is not yet flushed"
                 .to_owned()
         }
         _ => {

@@ -221,6 +221,8 @@ fn surprising_input_gets_a_warning_or_an_error() {
         .says(0, &["expires the key at once"]);
     node.sh("stream create s --retention-size 1.000")
         .says(2, &["whole number"]);
+    node.sh("stream create s --retention-size 10")
+        .says(0, &["only 10 bytes", "give a unit"]);
     assert_eq!(
         node.sh("pub orders").ok(),
         "No input; nothing was published.\n"
