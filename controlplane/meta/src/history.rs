@@ -23,7 +23,7 @@ pub const LOCAL_RETENTION_SECONDS_DEFAULT: u64 = 6 * 60 * 60;
 /// The most encryption keys that the catalogue names.
 const KEYS_MAX: usize = 256;
 
-/// The object store for history. It holds no secret: brokers take credentials from their environment, and keys from
+/// The history store. It holds no secret: brokers take credentials from their environment, and keys from
 /// their key file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct HistoryStore {
@@ -89,7 +89,7 @@ impl HistoryStore {
 }
 
 impl Catalogue {
-    /// The store for history, if an operator has named one.
+    /// The history store, if an operator has named one.
     #[must_use]
     pub const fn history_store(&self) -> Option<&Arc<HistoryStore>> {
         self.remote.store.as_ref()

@@ -24,8 +24,8 @@ pub(super) struct Shard {
     deletion_paused: bool,
 }
 
-/// Asks the leaders of a stream with history. Leaves out the shards that are not served, and stops at the first
-/// refusal, because the page can show the rest of the stream without them.
+/// Fetches the history status of each served shard from its leader. After an error it returns what it has so far, so
+/// that the stream's page still loads.
 pub(super) async fn of(client: &Client, namespace: &str, stream: &Stream) -> Option<Vec<Shard>> {
     let raw = client.raw().stream(namespace, &stream.stream).ok()?;
     let mut shards = Vec::new();

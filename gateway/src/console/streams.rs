@@ -250,7 +250,7 @@ fn acknowledged_means(stream: &Stream, record: Option<&StreamRecord>) -> String 
     let disk = match record.sync {
         SyncMode::OnCommit => "flushed to disk: it survives a crash and a power cut",
         SyncMode::None => {
-            "written to the file: it survives a crash, not a power cut before the system flushes"
+            "written to the file: it survives a crash; a power cut can lose what is not yet flushed"
         }
         SyncMode::Periodic => {
             "written to the file: it survives a crash; a power cut can take the last quarter of a \

@@ -1,4 +1,5 @@
-//! The records of `_transactions`: one for each tenant and transactional id. The newest one of a key wins.
+//! The record format of the `_transactions` stream. Each key names a tenant and a transactional id, and the key's newest
+//! record holds that id's current state.
 //!
 //! ```text
 //! key:         tenant_len u16, tenant, id

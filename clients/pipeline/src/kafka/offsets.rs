@@ -163,7 +163,7 @@ impl ConsumerContext for Quiet {}
 pub(super) fn group_active() -> Failure {
     Failure::rejected(
         "group_active",
-        "the group already reads the copy, so it was not moved; to move it forward, stop its consumers on the copy first",
+        "the group has active consumers on the copy, so its offsets were not changed; stop those consumers and try again",
     )
 }
 

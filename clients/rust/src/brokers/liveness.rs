@@ -22,7 +22,7 @@ use crate::transport::{Connection, Traffic};
 /// interval.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
-/// How long to wait for another broker to say whether a silent one is down, before asking the next.
+/// When a broker is silent, the client asks the other brokers in turn whether it is down. Each has this long to answer.
 const WITNESS_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Brokers {

@@ -6,7 +6,7 @@ use utoipa::ToSchema;
 
 use crate::history::HistoryStore;
 
-/// The store for history.
+/// The history store.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct HistoryOverview {
     /// The store, or null if none is named.

@@ -1,4 +1,4 @@
-//! Routes that name the object store for history, and receive the brokers' reports about it.
+//! Routes that name the history store, and receive the brokers' reports about it.
 
 use axum::Json;
 use axum::extract::{Path, State};
@@ -12,7 +12,7 @@ use super::caller::Credentials;
 use super::error::Refusal;
 use crate::app::App;
 
-/// The store for history. Needs `node.view` over the cluster.
+/// Returns the history store. Needs `node.view` over the cluster.
 #[utoipa::path(get, path = "/v1/history", tag = "history", operation_id = "get_history",
     responses((status = 200, body = HistoryOverview)))]
 pub(crate) async fn get(

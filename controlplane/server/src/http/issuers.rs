@@ -121,7 +121,7 @@ fn must_manage_the_cluster(caller: &Caller) -> Result<(), Refusal> {
         return Ok(());
     }
     Err(Refusal::forbidden(
-        "this needs `tenant.manage` over `cluster:*` as well, which is given at bootstrap",
+        "this also needs `tenant.manage` on `cluster:*`; that permission is granted during bootstrap",
     ))
 }
 
