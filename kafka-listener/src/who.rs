@@ -276,8 +276,8 @@ impl Logins {
         self.remember(digest_of([tenant.as_str(), secret, ""]), who);
     }
 
-    /// Returns the login for a user whose SCRAM proof the control plane has accepted. It reuses the user's earlier login
-    /// if that is still valid and has the same permissions, so that the user's clients share their broker connections.
+    /// Returns the login for a user whose SCRAM proof the control plane has accepted. It reuses the user's earlier
+    /// login if that is still valid and has the same permissions, so that their clients share broker connections.
     pub(crate) fn of_scram(
         &self,
         (principal, tokens): (Principal, Tokens),

@@ -76,7 +76,7 @@ pub struct Manifest {
 /// The location of an offset, as a reader needs it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Place {
-    /// Read this piece from this offset. If an operator skipped the requested offset, this is the first one after the gap.
+    /// Read this piece from this offset. If an operator skipped the requested offset, it is the first after the gap.
     Piece(Span, Offset),
     /// Read the disk from this offset.
     Local(Offset),

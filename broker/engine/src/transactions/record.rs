@@ -1,5 +1,5 @@
-//! The record format of the `_transactions` stream. Each key names a tenant and a transactional id, and the key's newest
-//! record holds that id's current state.
+//! The record format of the `_transactions` stream. Each key names a tenant and a transactional id, and the key's
+//! newest record holds that id's current state.
 //!
 //! ```text
 //! key:         tenant_len u16, tenant, id

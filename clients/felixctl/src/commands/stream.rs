@@ -130,8 +130,8 @@ impl Streams<'_> {
         let retained = stream.pointer("/retention/max_size_bytes");
         if let Some(bytes @ 1..RETENTION_BYTES_PLAUSIBLE) = retained.and_then(Value::as_u64) {
             self.app.output.warn(&format!(
-                "the retention size is only {bytes} bytes, so older records are soon deleted; if you meant more, give a \
-                 unit, as in `--retention-size 10GiB`"
+                "the retention size is only {bytes} bytes, so older records are soon deleted; if you meant more, give \
+                 a unit, as in `--retention-size 10GiB`"
             ));
         }
         warn_of_unused_copies(self.app.output, &stream);
