@@ -20,7 +20,7 @@ use tokio_util::task::TaskTracker;
 use crate::anonymous::{Anonymous, AnonymousLogin};
 use crate::api::fetch::FetchSessions;
 use crate::config::{Config, ConfigRefused};
-use crate::conn::{self, Rooms};
+use crate::conn::{self, Budgets};
 use crate::lagging::Lagging;
 use crate::limits::{AUTHENTICATION_TIMEOUT, CONNECTIONS_MAX, DRAIN_TIMEOUT};
 use crate::metrics::Metrics;
@@ -54,7 +54,7 @@ pub(crate) struct Shared {
     pub(crate) logins: Logins,
     pub(crate) fetch_sessions: FetchSessions,
     /// The memory budget for requests.
-    pub(crate) rooms: Rooms,
+    pub(crate) budgets: Budgets,
     /// The id and address that the listener advertises.
     pub(crate) node: Node,
     /// Cancelled when the listener drains.
@@ -168,7 +168,7 @@ async fn launch(config: Config, embedding: Embedding) -> Result<Running, StartRe
         node: Node::at(&advertised).ok_or(StartRefused::Advertise(advertised))?,
         metrics,
         fetch_sessions: FetchSessions::default(),
-        rooms: Rooms::new(config.inflight_bytes),
+        budgets: Budgets::new(config.inflight_bytes),
         draining: CancellationToken::new(),
         secure: tls.is_some(),
         serving: AtomicBool::new(true),
@@ -265,7 +265,7 @@ impl Shared {
     }
 
     pub(crate) fn refresh_gauges(&self) {
-        let free = self.rooms.free();
+        let free = self.budgets.free();
         let used = self.config.inflight_bytes.saturating_sub(free);
         self.metrics.inflight_bytes.set(used as f64);
         self.metrics

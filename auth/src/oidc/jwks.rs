@@ -135,21 +135,21 @@ impl IssuerKeys {
     }
 
     /// Finds a key by id. An empty id selects the set's only key.
-    pub(super) fn find(&self, kid: &str) -> Found<'_> {
+    pub(super) fn find(&self, kid: &str) -> KeyLookup<'_> {
         let named = match kid {
             "" => self.0.values().next().filter(|_| self.0.len() == 1),
             kid => self.0.get(kid),
         };
         match named {
-            None => Found::Unknown,
-            Some(Named::One(key)) => Found::Key(key),
-            Some(Named::Ambiguous) => Found::Ambiguous,
+            None => KeyLookup::Unknown,
+            Some(Named::One(key)) => KeyLookup::Key(key),
+            Some(Named::Ambiguous) => KeyLookup::Ambiguous,
         }
     }
 }
 
 /// The result of looking up a key id.
-pub(super) enum Found<'a> {
+pub(super) enum KeyLookup<'a> {
     Key(&'a UpstreamKey),
     Ambiguous,
     Unknown,
@@ -356,8 +356,8 @@ mod tests {
     #[test]
     fn a_duplicate_key_id_selects_neither_key() {
         let keys = read(&[rsa("a"), rsa("b"), rsa("a")]);
-        assert!(matches!(keys.find("a"), Found::Ambiguous));
-        assert!(matches!(keys.find("b"), Found::Key(_)));
+        assert!(matches!(keys.find("a"), KeyLookup::Ambiguous));
+        assert!(matches!(keys.find("b"), KeyLookup::Key(_)));
         assert_eq!(keys.len(), 1);
     }
 
@@ -407,8 +407,8 @@ mod tests {
 
     fn algorithm_of(keys: &[Value], kid: &str) -> Option<String> {
         match read(keys).find(kid) {
-            Found::Key(key) => Some(key.algorithm.to_string()),
-            Found::Ambiguous | Found::Unknown => None,
+            KeyLookup::Key(key) => Some(key.algorithm.to_string()),
+            KeyLookup::Ambiguous | KeyLookup::Unknown => None,
         }
     }
 }

@@ -7,7 +7,7 @@ use serde::Deserialize;
 use serde_json::{Map, Value};
 
 use super::algorithm::UpstreamAlgorithm;
-use super::jwks::{Found, IssuerKeys};
+use super::jwks::{IssuerKeys, KeyLookup};
 use crate::digest::hex_digest;
 use crate::token::TOKEN_BYTES_MAX;
 
@@ -299,7 +299,7 @@ impl UpstreamToken {
 
     fn check_signature(&self, keys: &IssuerKeys) -> Result<(), UpstreamRefused> {
         let refused = match keys.find(&self.kid) {
-            Found::Key(key) if key.algorithm == self.algorithm => {
+            KeyLookup::Key(key) if key.algorithm == self.algorithm => {
                 let fits = jsonwebtoken::crypto::verify(
                     &self.signature,
                     self.signed.as_bytes(),
@@ -311,10 +311,12 @@ impl UpstreamToken {
                     Ok(false) | Err(_) => Err(UpstreamRefused::Signature),
                 };
             }
-            Found::Key(_) => UpstreamRefused::KeyAlgorithm,
-            Found::Ambiguous | Found::Unknown if self.kid.is_empty() => UpstreamRefused::NoKey,
-            Found::Ambiguous => UpstreamRefused::AmbiguousKey,
-            Found::Unknown => UpstreamRefused::UnknownKey,
+            KeyLookup::Key(_) => UpstreamRefused::KeyAlgorithm,
+            KeyLookup::Ambiguous | KeyLookup::Unknown if self.kid.is_empty() => {
+                UpstreamRefused::NoKey
+            }
+            KeyLookup::Ambiguous => UpstreamRefused::AmbiguousKey,
+            KeyLookup::Unknown => UpstreamRefused::UnknownKey,
         };
         if let Some(dummy) = super::jwks::dummy_key(self.algorithm) {
             let _ = std::hint::black_box(jsonwebtoken::crypto::verify(

@@ -165,7 +165,7 @@ impl LogReader {
                 continue;
             };
             match self.read_segment(&segment, position, max_bytes, until) {
-                Ok(Found { batches, next }) if !batches.is_empty() || next == position => {
+                Ok(PagePart { batches, next }) if !batches.is_empty() || next == position => {
                     return Ok(Page {
                         batches,
                         start,
@@ -174,7 +174,7 @@ impl LogReader {
                     });
                 }
                 // The rest of this segment was compacted away.
-                Ok(Found { next, .. }) => position = next,
+                Ok(PagePart { next, .. }) => position = next,
                 Err(refused) => {
                     attempts -= 1;
                     self.try_again(&segment, refused)?;
@@ -252,7 +252,7 @@ impl LogReader {
         from: Offset,
         max_bytes: usize,
         until: Offset,
-    ) -> Result<Found, Refused> {
+    ) -> Result<PagePart, Refused> {
         let file = segment.file(&self.shared)?;
         self.check_offsets(segment, file.as_ref(), max_bytes)
             .map_err(|damage| Refused::Because(damage.into()))?;
@@ -260,7 +260,7 @@ impl LogReader {
         let want = max_bytes.clamp(READ_BYTES_MIN, READ_BYTES_MAX);
         cursor.fill(want + limits::INDEX_SPACING_BYTES as usize)?;
         cursor.skip_to(from.0, want)?;
-        let mut found = Found {
+        let mut found = PagePart {
             batches: Vec::new(),
             next: from,
         };
@@ -512,7 +512,7 @@ impl LogReader {
 }
 
 /// Part of a page.
-struct Found {
+struct PagePart {
     batches: Vec<Bytes>,
     next: Offset,
 }

@@ -16,7 +16,7 @@ use felix_process::Slot;
 use super::limits::{BODY_BYTES, CALLS, LIVES};
 use super::people::{Credential, Person, Via};
 use super::refusal::Refusal;
-use super::user_limits::Room;
+use super::user_limits::BodyReservation;
 use crate::address::Seen;
 use crate::app::App;
 use crate::identity::Secret;
@@ -32,7 +32,7 @@ pub(super) struct Caller {
     pub(super) app: App,
     pub(super) person: Arc<Person>,
     _place: Slot<Arc<str>>,
-    _room: Option<Room>,
+    _room: Option<BodyReservation>,
 }
 
 /// The user behind a live view (a stream of server-sent events). Counts against the user's limit on live views.

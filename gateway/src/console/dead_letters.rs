@@ -29,7 +29,7 @@ pub(super) struct DeadLetterView {
 
 /// The query parameters of a dead-letter listing.
 #[derive(Debug, Deserialize)]
-pub(super) struct Wanted {
+pub(super) struct ListQuery {
     #[serde(default)]
     shard: u32,
     after: Option<u64>,
@@ -58,7 +58,7 @@ type Names = Path<(String, String, String)>;
 pub(super) async fn list(
     caller: Caller,
     Path((namespace, stream, group)): Names,
-    Query(wanted): Query<Wanted>,
+    Query(wanted): Query<ListQuery>,
 ) -> Result<Json<Listing<DeadLetterView>>, Refusal> {
     let limit = wanted.limit.unwrap_or(LETTERS).clamp(1, LETTERS);
     let group = caller.client(&namespace).await?.group(&stream, &group)?;
@@ -82,7 +82,7 @@ pub(super) async fn list(
 pub(super) async fn one(
     caller: Caller,
     Path((namespace, stream, group, offset)): Path<(String, String, String, u64)>,
-    Query(Wanted { shard, .. }): Query<Wanted>,
+    Query(ListQuery { shard, .. }): Query<ListQuery>,
 ) -> Result<Json<DeadLetterView>, Refusal> {
     let group = caller.client(&namespace).await?.group(&stream, &group)?;
     let found = group.dead_letters(shard, offset.checked_sub(1), 1).await?;

@@ -31,7 +31,7 @@ pub(super) struct Moves {
 
 /// The query parameters for previewing a move.
 #[derive(Debug, Deserialize)]
-pub(super) struct Wanted {
+pub(super) struct PreviewQuery {
     to: String,
     shard: Option<u32>,
 }
@@ -56,10 +56,10 @@ type Names = Path<(String, String, String)>;
 pub(super) async fn plan(
     caller: Caller,
     Path((namespace, stream, group)): Names,
-    Query(wanted): Query<Wanted>,
+    Query(wanted): Query<PreviewQuery>,
 ) -> Result<Json<Moves>, Refusal> {
     let client = caller.client(&namespace).await?;
-    let found = Found::look(&client, &namespace, &stream, &group).await?;
+    let found = GroupShards::fetch(&client, &namespace, &stream, &group).await?;
     let mut moves = Vec::new();
     for (standing, shard) in found.pairs(wanted.shard)? {
         let log = Log {
@@ -86,7 +86,7 @@ pub(super) async fn seek(
         )));
     }
     let client = caller.client(&namespace).await?;
-    let found = Found::look(&client, &namespace, &stream, &group).await?;
+    let found = GroupShards::fetch(&client, &namespace, &stream, &group).await?;
     // Check every target before moving anything.
     let mut moves = Vec::new();
     for target in &agreed.offsets {
@@ -112,20 +112,20 @@ pub(super) async fn seek(
 }
 
 /// A group and the shards it reads.
-struct Found {
+struct GroupShards {
     standings: Vec<ShardProgress>,
     shards: Vec<Shard>,
 }
 
-impl Found {
-    async fn look(
+impl GroupShards {
+    async fn fetch(
         client: &Client,
         namespace: &str,
         stream: &str,
         group: &str,
     ) -> Result<Self, Refusal> {
-        let shards = streams::look(client, namespace, stream).await?.shards;
-        let standings = groups::look(client, stream, group).await?.shards;
+        let shards = streams::fetch(client, namespace, stream).await?.shards;
+        let standings = groups::fetch(client, stream, group).await?.shards;
         Ok(Self { standings, shards })
     }
 

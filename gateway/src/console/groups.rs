@@ -48,7 +48,7 @@ pub(super) struct Member {
 
 /// The query of a group listing.
 #[derive(Debug, Deserialize)]
-pub(super) struct Wanted {
+pub(super) struct ListQuery {
     /// Lists only the groups of this stream.
     stream: Option<String>,
     after: Option<String>,
@@ -72,7 +72,7 @@ impl ShardProgress {
 pub(super) async fn list(
     caller: Caller,
     Path(namespace): Path<String>,
-    Query(wanted): Query<Wanted>,
+    Query(wanted): Query<ListQuery>,
 ) -> Result<Json<Listing<Group>>, Refusal> {
     let client = caller.client(&namespace).await?;
     if let Some(stream) = wanted.stream {
@@ -128,7 +128,7 @@ pub(super) async fn one(
     Path((namespace, stream, group)): Path<(String, String, String)>,
 ) -> Result<Json<Group>, Refusal> {
     let client = caller.client(&namespace).await?;
-    look(&client, &stream, &group).await.map(Json)
+    fetch(&client, &stream, &group).await.map(Json)
 }
 
 /// The workers that send heartbeats to a group.
@@ -146,7 +146,7 @@ pub(super) async fn members(
 }
 
 /// Fetches a group's progress on every shard.
-pub(super) async fn look(client: &Client, stream: &str, group: &str) -> Result<Group, Refusal> {
+pub(super) async fn fetch(client: &Client, stream: &str, group: &str) -> Result<Group, Refusal> {
     complete(client, stream, group, BTreeMap::new()).await
 }
 

@@ -129,7 +129,7 @@ async fn positions(
         if !ends.contains_key(&key) {
             // A group's offsets may remain after the stream is deleted. The lag is then unknown, because there is
             // no end offset.
-            let found = streams::look(client, space, name).await;
+            let found = streams::fetch(client, space, name).await;
             let found = found.map_or_else(|_| Vec::new(), |stream| stream.shards);
             let known = found.iter().filter(|shard| shard.error.is_none());
             let found = known.map(|shard| (shard.shard, shard.end)).collect();

@@ -14,7 +14,7 @@ use super::shown::bytes_of;
 /// The record to publish, with its bytes as base64.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Wanted {
+pub(super) struct NewRecord {
     key: Option<String>,
     #[serde(default)]
     headers: Vec<Header>,
@@ -39,7 +39,7 @@ pub(super) struct Published {
 pub(super) async fn publish(
     caller: Caller,
     Path((namespace, stream)): Path<(String, String)>,
-    Json(wanted): Json<Wanted>,
+    Json(wanted): Json<NewRecord>,
 ) -> Result<Json<Published>, Refusal> {
     if wanted.headers.len() > HEADERS {
         return Err(Refusal::invalid(format!(

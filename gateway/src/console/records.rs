@@ -39,7 +39,7 @@ pub(super) struct Page {
 
 /// The query parameters for a page of records.
 #[derive(Debug, Deserialize)]
-pub(super) struct Wanted {
+pub(super) struct PageQuery {
     #[serde(default)]
     shard: u32,
     from: Option<String>,
@@ -255,7 +255,7 @@ fn unpack(mut batches: Bytes, from: u64, until: u64) -> Result<Step, Refusal> {
 pub(super) async fn page(
     caller: Caller,
     Path((namespace, stream)): Path<(String, String)>,
-    Query(wanted): Query<Wanted>,
+    Query(wanted): Query<PageQuery>,
 ) -> Result<Json<Page>, Refusal> {
     let client = caller.client(&namespace).await?;
     let log = Log {

@@ -16,7 +16,7 @@ use super::streams;
 
 /// The result of one search call.
 #[derive(Debug, Serialize)]
-pub(super) struct Found {
+pub(super) struct SearchPage {
     matches: Vec<Row>,
     scanned: u64,
     /// The offset for the next call, or null at the end of the shard.
@@ -26,7 +26,7 @@ pub(super) struct Found {
 
 /// The query of a search.
 #[derive(Debug, Deserialize)]
-pub(super) struct Wanted {
+pub(super) struct SearchQuery {
     #[serde(default)]
     shard: u32,
     from: Option<String>,
@@ -50,8 +50,8 @@ struct Needle {
 pub(super) async fn search(
     caller: Caller,
     Path((namespace, stream)): Path<(String, String)>,
-    Query(wanted): Query<Wanted>,
-) -> Result<Json<Found>, Refusal> {
+    Query(wanted): Query<SearchQuery>,
+) -> Result<Json<SearchPage>, Refusal> {
     let needle = Needle::new(&wanted)?;
     let client = caller.client(&namespace).await?;
     let shard = streams::shard(&client, &namespace, &stream, wanted.shard).await?;
@@ -70,7 +70,7 @@ pub(super) async fn search(
         .clamp(1, SEARCH_RECORDS);
     let until = from.saturating_add(most).min(shard.end);
     let begun = Instant::now();
-    let mut found = Found {
+    let mut found = SearchPage {
         matches: Vec::new(),
         scanned: 0,
         next: None,
@@ -100,7 +100,7 @@ pub(super) async fn search(
 }
 
 impl Needle {
-    fn new(wanted: &Wanted) -> Result<Self, Refusal> {
+    fn new(wanted: &SearchQuery) -> Result<Self, Refusal> {
         if wanted.q.is_empty() || wanted.q.len() > NEEDLE_BYTES {
             let message = format!("the search text (q) must have 1 to {NEEDLE_BYTES} bytes");
             return Err(Refusal::invalid(message));
@@ -143,7 +143,7 @@ mod tests {
     use super::*;
 
     fn needle(q: &str, places: &str) -> Result<Needle, Refusal> {
-        Needle::new(&Wanted {
+        Needle::new(&SearchQuery {
             shard: 0,
             from: None,
             q: q.into(),

@@ -148,7 +148,7 @@ async fn describe(
 }
 
 /// Fetches one stream and its shards.
-pub(super) async fn look(
+pub(super) async fn fetch(
     client: &Client,
     namespace: &str,
     stream: &str,
@@ -181,7 +181,7 @@ pub(super) async fn shard(
     stream: &str,
     shard: u32,
 ) -> Result<Shard, Refusal> {
-    let found = look(client, namespace, stream).await?;
+    let found = fetch(client, namespace, stream).await?;
     let wanted = found.shards.into_iter().find(|one| one.shard == shard);
     let found =
         wanted.ok_or_else(|| Refusal::invalid(format!("stream {stream} has no shard {shard}")))?;
@@ -200,7 +200,7 @@ pub(super) async fn one(
     Path((namespace, name)): Path<(String, String)>,
 ) -> Result<Json<Full>, Refusal> {
     let client = caller.client(&namespace).await?;
-    let stream = look(&client, &namespace, &name).await?;
+    let stream = fetch(&client, &namespace, &name).await?;
     let record = record(&caller, &namespace, &name).await?;
     let history = match stream.has_history {
         true => Box::pin(history::of(&client, &namespace, &stream)).await,

@@ -24,7 +24,7 @@ const LAST: &str = "last-event-id";
 
 /// The shards to follow, and where to start.
 #[derive(Debug, Deserialize)]
-pub(super) struct Wanted {
+pub(super) struct TailQuery {
     shard: Option<String>,
     from: Option<String>,
     /// Identifies the log that each shard's offset in `Last-Event-ID` refers to. Each entry is
@@ -46,11 +46,11 @@ struct Follow {
 pub(super) async fn tail(
     who: Viewer,
     Path((namespace, stream)): Path<(String, String)>,
-    Query(wanted): Query<Wanted>,
+    Query(wanted): Query<TailQuery>,
     headers: HeaderMap,
 ) -> Result<Response, Refusal> {
     let client = who.person.client(&who.app, &namespace).await?;
-    let found = streams::look(&client, &namespace, &stream).await?;
+    let found = streams::fetch(&client, &namespace, &stream).await?;
     if !found.may_subscribe {
         let message = format!("your roles do not let you read stream {stream}");
         return Err(Refusal::forbidden("forbidden", message));
@@ -87,7 +87,7 @@ pub(super) async fn tail(
 /// offset. The browser then has an offset to resume from even before it has seen a record.
 fn starts(
     stream: &Stream,
-    wanted: &Wanted,
+    wanted: &TailQuery,
     places: &BTreeMap<u32, u64>,
 ) -> Result<Vec<(u32, Start)>, Refusal> {
     let only = match wanted.shard.as_deref() {

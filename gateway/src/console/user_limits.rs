@@ -22,7 +22,7 @@ pub(super) struct UserLimits {
 
 /// Memory reserved for one request body, and released on drop.
 #[derive(Debug)]
-pub(super) struct Room {
+pub(super) struct BodyReservation {
     _change: Slot<Arc<str>>,
     _bytes: OwnedSemaphorePermit,
 }
@@ -43,7 +43,11 @@ impl UserLimits {
     ///
     /// # Errors
     /// When the user has too many changes in progress, or the shared memory is used up.
-    pub(super) fn room(&self, principal: Arc<str>, bytes: usize) -> Result<Room, Refusal> {
+    pub(super) fn room(
+        &self,
+        principal: Arc<str>,
+        bytes: usize,
+    ) -> Result<BodyReservation, Refusal> {
         let change = self.changes.take(principal, usize::MAX, CHANGES);
         let change = change.ok_or_else(|| Refusal::too_many("changes", CHANGES))?;
         let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
@@ -51,7 +55,7 @@ impl UserLimits {
         let bytes = bytes.map_err(|_| {
             Refusal::full("the console is handling too many uploads; try again later")
         })?;
-        Ok(Room {
+        Ok(BodyReservation {
             _change: change,
             _bytes: bytes,
         })

@@ -21,11 +21,11 @@ use super::fields::{
 #[derive(Debug, PartialEq)]
 pub(crate) enum Message {
     Subscribe {
-        wanted: Wanted,
+        wanted: SubscribeRequest,
     },
     /// Starts several subscriptions. Needs the `resume` feature.
     SubscribeMany {
-        wanted: Vec<Wanted>,
+        wanted: Vec<SubscribeRequest>,
     },
     Publish(Publish),
     CounterAdd {
@@ -112,7 +112,7 @@ pub(crate) enum Message {
 
 /// A requested subscription.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-pub(crate) struct Wanted {
+pub(crate) struct SubscribeRequest {
     pub(crate) stream: String,
     pub(crate) from: Begin,
     /// The log that the offset in `from` belongs to, for the `positions` feature.
@@ -411,7 +411,7 @@ fn subscribe(text: &str) -> Result<Message, Fault> {
     #[derive(Deserialize)]
     struct Many {
         #[serde(default)]
-        streams: Option<Vec<Wanted>>,
+        streams: Option<Vec<SubscribeRequest>>,
     }
     let Many { streams } = fields("subscribe", text)?;
     match streams {

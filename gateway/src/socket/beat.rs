@@ -40,7 +40,7 @@ impl Beat {
     /// at once does not count, because the kernel buffers data even for a browser that has gone.
     ///
     /// The gateway also calls this while it has paused reading the socket, because it cannot see pongs then.
-    pub(super) const fn heard(&mut self, now: Duration) {
+    pub(super) const fn record_activity(&mut self, now: Duration) {
         self.heard = now;
     }
 
@@ -135,7 +135,7 @@ mod tests {
     fn any_sign_of_life_counts_and_a_pong_measures_its_own_ping() {
         let mut beat = Beat::new(5, 14, s(0));
         assert_eq!(beat.due(s(5)), Due::Ping(1));
-        beat.heard(s(6));
+        beat.record_activity(s(6));
         assert_eq!(beat.answered(&1u64.to_le_bytes(), s(6)), Some(s(1)));
         assert_eq!(beat.answered(&0u64.to_le_bytes(), s(6)), None);
         assert_eq!(beat.due(s(19)), Due::Ping(2));
@@ -150,7 +150,7 @@ mod tests {
             assert!(!progress.is_stuck(100 + second, s(4 + 13 * second)));
         }
         assert!(progress.has_moved(110, s(130)));
-        beat.heard(s(130));
+        beat.record_activity(s(130));
         assert_eq!(beat.due(s(131)), Due::Ping(1));
         assert_eq!(beat.due(s(144)), Due::Dead);
     }

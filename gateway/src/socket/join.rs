@@ -8,7 +8,7 @@ use felix_auth::Permission;
 use felix_client::Client;
 use felix_process::Slot;
 
-use super::{Goodbye, failed, say};
+use super::{Goodbye, failed, send_text};
 use crate::app::App;
 use crate::identity::{Ask, Attached, Granted, Presented, Refused, Secret, SlotGuard, now};
 use crate::limits::{FIRST_ANSWER_TIMEOUT, FIRST_MESSAGE_TIMEOUT, JOIN_TIMEOUT, SESSIONS_WAIT};
@@ -87,12 +87,12 @@ pub(super) async fn join(
         Ok((joined, hello)) => {
             app.metrics.joins.increment(1);
             drop(waiting);
-            say(socket, FIRST_ANSWER_TIMEOUT, hello).await?;
+            send_text(socket, FIRST_ANSWER_TIMEOUT, hello).await?;
             Ok(joined)
         }
         Err(fault) => {
             app.metrics.joins_refused.increment(1);
-            say(socket, FIRST_ANSWER_TIMEOUT, fault.to_text()).await?;
+            send_text(socket, FIRST_ANSWER_TIMEOUT, fault.to_text()).await?;
             Err(Goodbye::Policy("the join was refused"))
         }
     }

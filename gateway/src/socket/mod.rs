@@ -188,7 +188,7 @@ async fn talk(
 }
 
 /// Sends the answer to a join, and gives up if the browser does not read it in time.
-async fn say<S>(socket: &mut S, most: Duration, text: String) -> Result<(), Goodbye>
+async fn send_text<S>(socket: &mut S, most: Duration, text: String) -> Result<(), Goodbye>
 where
     S: Sink<Message> + Unpin,
 {

@@ -158,7 +158,7 @@ impl SessionLoop {
         socket: &mut WebSocket,
     ) -> Flow {
         let now = self.live.app.uptime();
-        self.beat.heard(now);
+        self.beat.record_activity(now);
         let message = match frame {
             Some(Ok(Frame::Text(text))) => Message::read(text.as_str()),
             Some(Ok(Frame::Binary(frame))) => Message::read_binary(frame),
@@ -314,7 +314,7 @@ impl SessionLoop {
             match sent {
                 Some(sent) => {
                     if progress.has_moved(written, now) {
-                        self.beat.heard(now);
+                        self.beat.record_activity(now);
                     }
                     return sent.map_err(|_| Goodbye::Gone);
                 }
@@ -330,7 +330,7 @@ impl SessionLoop {
         let is_talking = std::mem::replace(&mut self.read, read) != read;
         if is_talking || self.live.session.is_full() {
             // Count the browser as alive: a large message may be arriving, or the gateway itself has stopped reading.
-            self.beat.heard(now);
+            self.beat.record_activity(now);
         }
         if now.saturating_sub(self.rights_checked) >= RIGHTS_INTERVAL {
             self.rights_checked = now;

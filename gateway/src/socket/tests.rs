@@ -150,6 +150,6 @@ impl Sink<Message> for Shut {
 
 #[tokio::test]
 async fn a_browser_that_does_not_read_the_join_answer_is_dropped() {
-    let said = say(&mut Shut, Duration::ZERO, "{}".to_owned()).await;
+    let said = send_text(&mut Shut, Duration::ZERO, "{}".to_owned()).await;
     assert_eq!(said, Err(Goodbye::DeadPeer));
 }

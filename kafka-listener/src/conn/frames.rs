@@ -11,8 +11,8 @@ use bytes::{Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::time::Instant;
 
+use super::budget::{Budget, Reservation};
 use super::clock::frame_time;
-use super::room::{Room, Taken};
 use crate::limits::READ_AHEAD_BYTES;
 
 /// A request up to this size gets its whole buffer as soon as it has its memory reservation. For a larger request, the
@@ -30,14 +30,14 @@ pub(crate) struct TooLong {
     pub(crate) limit: usize,
 }
 
-type Waiting = Pin<Box<dyn Future<Output = Option<Taken>> + Send>>;
+type Waiting = Pin<Box<dyn Future<Output = Option<Reservation>> + Send>>;
 
 /// The receiving side of a connection.
 pub(crate) struct Frames {
     buffer: BytesMut,
-    room: Room,
+    budget: Budget,
     /// The memory reserved for the request that is being read.
-    held: Option<Taken>,
+    held: Option<Reservation>,
     waiting: Option<Waiting>,
     /// When the current request began to arrive, or when its memory was reserved. Later bytes do not extend its
     /// deadline.
@@ -47,10 +47,10 @@ pub(crate) struct Frames {
 }
 
 impl Frames {
-    pub(crate) fn new(room: Room) -> Self {
+    pub(crate) fn new(budget: Budget) -> Self {
         Self {
             buffer: BytesMut::new(),
-            room,
+            budget,
             held: None,
             waiting: None,
             began: Instant::now(),
@@ -59,8 +59,8 @@ impl Frames {
     }
 
     /// Switches to another memory budget, after the connection logs in.
-    pub(crate) fn move_to(&mut self, room: Room) {
-        self.room = room;
+    pub(crate) fn move_to(&mut self, budget: Budget) {
+        self.budget = budget;
         self.waiting = None;
     }
 
@@ -94,20 +94,20 @@ impl Frames {
     ///
     /// # Errors
     /// [`TooLong`] if its length is negative or over `limit`. The connection cannot be read any further.
-    pub(crate) fn next(&mut self, limit: usize) -> Result<Option<(Bytes, Taken)>, TooLong> {
+    pub(crate) fn next(&mut self, limit: usize) -> Result<Option<(Bytes, Reservation)>, TooLong> {
         let Some(length) = self.length(limit)? else {
             return Ok(None);
         };
         if self.buffer.len() < 4 + length {
             return Ok(None);
         }
-        let Some(room) = self.take_room(length) else {
+        let Some(reservation) = self.reserve(length) else {
             return Ok(None);
         };
         let mut frame = self.buffer.split_to(4 + length);
         let _ = frame.split_to(4);
         self.began = self.paused.unwrap_or_else(Instant::now);
-        Ok(Some((frame.freeze(), room)))
+        Ok(Some((frame.freeze(), reservation)))
     }
 
     fn length(&self, limit: usize) -> Result<Option<usize>, TooLong> {
@@ -124,8 +124,8 @@ impl Frames {
         }
     }
 
-    fn take_room(&mut self, length: usize) -> Option<Taken> {
-        let taken = self.held.take().or_else(|| self.room.try_take(length))?;
+    fn reserve(&mut self, length: usize) -> Option<Reservation> {
+        let taken = self.held.take().or_else(|| self.budget.try_take(length))?;
         // Cancel a pending reservation. It is for this request's length, so the next request must not inherit it.
         self.waiting = None;
         Some(taken)
@@ -178,7 +178,7 @@ impl Frames {
     async fn wait_for_room(&mut self, length: usize) {
         let waiting = self
             .waiting
-            .get_or_insert_with(|| Box::pin(self.room.clone().take(length)));
+            .get_or_insert_with(|| Box::pin(self.budget.clone().take(length)));
         let held = waiting.await;
         self.waiting = None;
         self.held = held;
@@ -192,21 +192,21 @@ mod tests {
     use tokio::time::advance;
 
     use super::*;
-    use crate::conn::room::Rooms;
+    use crate::conn::budget::Budgets;
 
-    fn frames(room: usize) -> (Frames, Rooms) {
-        let rooms = Rooms::new(room);
-        (Frames::new(rooms.unauthenticated()), rooms)
+    fn frames(budget: usize) -> (Frames, Budgets) {
+        let budgets = Budgets::new(budget);
+        (Frames::new(budgets.unauthenticated()), budgets)
     }
 
     #[tokio::test]
     async fn several_requests_of_one_read_come_out_one_by_one() {
-        let (mut frames, room) = frames(100);
+        let (mut frames, budget) = frames(100);
         let mut bytes = &b"\0\0\0\x02ab\0\0\0\x01c\0\0"[..];
         assert!(frames.fill(&mut bytes).await.unwrap());
         let (first, held) = frames.next(10).unwrap().unwrap();
         assert_eq!(first, "ab");
-        assert_eq!(room.free(), 98);
+        assert_eq!(budget.free(), 98);
         drop(held);
         let (second, _held) = frames.next(10).unwrap().unwrap();
         assert_eq!(second, "c");
@@ -233,8 +233,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_complete_request_waits_for_memory() {
-        let (mut frames, room) = frames(4);
-        let taken = room.unauthenticated().try_take(3).unwrap();
+        let (mut frames, budget) = frames(4);
+        let taken = budget.unauthenticated().try_take(3).unwrap();
         frames.fill(&mut &b"\0\0\0\x02ab"[..]).await.unwrap();
         assert!(frames.next(10).unwrap().is_none());
         drop(taken);
@@ -275,8 +275,8 @@ mod tests {
 
     #[tokio::test]
     async fn an_unused_reservation_is_released() {
-        let (mut frames, room) = frames(4);
-        let taken = room.unauthenticated().try_take(3).unwrap();
+        let (mut frames, budget) = frames(4);
+        let taken = budget.unauthenticated().try_take(3).unwrap();
         frames.fill(&mut &b"\0\0\0\x02ab"[..]).await.unwrap();
         let waits = tokio::time::timeout(Duration::ZERO, frames.fill(&mut &b""[..])).await;
         assert!(waits.is_err());
@@ -284,13 +284,13 @@ mod tests {
         // The pending reservation got the memory, so `fill` succeeds without reading.
         assert!(frames.fill(&mut &b""[..]).await.unwrap());
         let (_, first) = frames.next(10).unwrap().unwrap();
-        assert_eq!(room.free(), 2);
-        frames.waiting = Some(Box::pin(frames.room.clone().take(2)));
+        assert_eq!(budget.free(), 2);
+        frames.waiting = Some(Box::pin(frames.budget.clone().take(2)));
         drop(first);
         frames.buffer.extend_from_slice(b"\0\0\0\x01a");
         let held = frames.next(10).unwrap().unwrap();
         assert!(frames.waiting.is_none());
         drop(held);
-        assert_eq!(room.free(), 4);
+        assert_eq!(budget.free(), 4);
     }
 }

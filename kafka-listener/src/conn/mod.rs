@@ -1,10 +1,10 @@
 //! Serves one connection in one task, and sends responses in request order.
 
+mod budget;
 mod clock;
 mod frames;
 mod outbox;
 mod pending;
-mod room;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -15,12 +15,12 @@ use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, sleep_until};
 
+pub(crate) use self::budget::Budgets;
+use self::budget::{Budget, Reservation};
 use self::clock::{Awaited, Clock};
 use self::frames::Frames;
 use self::outbox::Outbox;
 pub(crate) use self::pending::{Pending, Weight, Work};
-pub(crate) use self::room::Rooms;
-use self::room::{Room, Taken};
 use crate::api::{self, Answer, Call, Ctx, Head};
 use crate::limits::{
     CONTROL_FRAME_BYTES_MAX, FRAME_BYTES_BEFORE_AUTH, FRAME_BYTES_MAX, UNANSWERED_MAX,
@@ -65,7 +65,7 @@ enum Closed {
 struct Finished {
     answer: Answer,
     began: Instant,
-    _room: Taken,
+    _reservation: Reservation,
 }
 
 struct Conn {
@@ -92,7 +92,7 @@ where
 {
     let (mut reader, mut writer) = tokio::io::split(stream);
     let mut conn = Conn::new(peer, shared);
-    let mut frames = Frames::new(conn.room());
+    let mut frames = Frames::new(conn.budget());
     match conn.run(&mut frames, &mut reader, &mut writer).await {
         Ok(()) | Err(Closed::Gone(_)) => {}
         Err(why) => conn.log_close(&why),
@@ -132,10 +132,10 @@ impl Conn {
         let draining = self.shared.draining.clone();
         loop {
             while self.takes_more() {
-                let Some((frame, room)) = frames.next(self.frame_limit())? else {
+                let Some((frame, reservation)) = frames.next(self.frame_limit())? else {
                     break;
                 };
-                self.handle_frame(frame, room)?;
+                self.handle_frame(frame, reservation)?;
             }
             if self.closing && self.pending.is_empty() && self.outbox.is_empty() {
                 return Ok(());
@@ -158,7 +158,7 @@ impl Conn {
                 }
                 finished = self.pending.next(), if !self.pending.is_empty() && self.has_room() => {
                     if self.answered(finished) {
-                        frames.move_to(self.room());
+                        frames.move_to(self.budget());
                     }
                 }
                 () = draining.cancelled(), if !self.closing => self.closing = true,
@@ -201,10 +201,10 @@ impl Conn {
     }
 
     /// The memory budget that this connection's requests use.
-    fn room(&self) -> Room {
+    fn budget(&self) -> Budget {
         match &self.ctx {
-            Some(ctx) => self.shared.rooms.of(ctx.who.tenant()),
-            None => self.shared.rooms.unauthenticated(),
+            Some(ctx) => self.shared.budgets.of(ctx.who.tenant()),
+            None => self.shared.budgets.unauthenticated(),
         }
     }
 
@@ -281,7 +281,7 @@ impl Conn {
         Ok((self.work(call)?, api.weight()))
     }
 
-    fn handle_frame(&mut self, frame: Bytes, room: Taken) -> Result<(), Closed> {
+    fn handle_frame(&mut self, frame: Bytes, reservation: Reservation) -> Result<(), Closed> {
         self.shared.metrics.requests.increment(1);
         let began = Instant::now();
         let (work, weight) = self.begin(frame)?;
@@ -289,14 +289,14 @@ impl Conn {
             Begun::Now(answer) => self.pending.push_done(Finished {
                 answer,
                 began,
-                _room: room,
+                _reservation: reservation,
             }),
             Begun::Later(work) => {
                 let work = async move {
                     Finished {
                         answer: work.await,
                         began,
-                        _room: room,
+                        _reservation: reservation,
                     }
                 };
                 self.pending.push(Box::pin(work), weight);

@@ -178,7 +178,7 @@ pub enum GroupLogRefused {
 }
 
 /// Encodes a record as a single-record batch, keeping its key, headers and timestamp.
-pub(super) fn alone(record: &Record) -> Result<Bytes, BuildRefused> {
+pub(super) fn encode_single(record: &Record) -> Result<Bytes, BuildRefused> {
     let internal = !record.internal.is_empty();
     let headers = if internal {
         &record.internal
@@ -206,12 +206,12 @@ pub(super) fn alone(record: &Record) -> Result<Bytes, BuildRefused> {
 }
 
 /// The only record of a batch.
-pub(super) fn only(batch: &Bytes) -> Option<Record> {
+pub(super) fn decode_single(batch: &Bytes) -> Option<Record> {
     Records::new(batch).ok()?.next()?.ok()
 }
 
 /// The id and the stream record of a schedule, given the result of reading its group log record.
-pub(super) fn scheduled(found: Found) -> Option<(ScheduleId, Record)> {
+pub(super) fn read_schedule(found: Found) -> Option<(ScheduleId, Record)> {
     let Found::Record(record) = found else {
         return None;
     };
@@ -219,14 +219,14 @@ pub(super) fn scheduled(found: Found) -> Option<(ScheduleId, Record)> {
     let Entry::Schedule(id, Planned::Scheduled { batch, .. }) = entry else {
         return None;
     };
-    ScheduleId::new(&id).ok().zip(only(&batch))
+    ScheduleId::new(&id).ok().zip(decode_single(&batch))
 }
 
 /// The part of a group log record that answers a read: the stream record in a dead letter, or the whole record of a
 /// schedule or a shelf.
-pub(super) fn kept(at: Offset, group_log: &Record) -> Option<Record> {
+pub(super) fn read_stored(at: Offset, group_log: &Record) -> Option<Record> {
     match Entry::read(at, group_log).ok()? {
-        Entry::Group(_, Change::DeadLetter(letter)) => only(&letter.batch),
+        Entry::Group(_, Change::DeadLetter(letter)) => decode_single(&letter.batch),
         Entry::Schedule(_, Planned::Scheduled { .. }) | Entry::Shelf(_) => Some(group_log.clone()),
         Entry::Group(..)
         | Entry::Schedule(..)
@@ -663,7 +663,10 @@ mod tests {
             .unwrap();
         let mut batch = builder.finish().unwrap();
         patch(&mut batch, Offset(41), Generation(2));
-        let record = only(&batch.freeze()).unwrap();
-        assert_eq!(only(&alone(&record).unwrap()), Some(record));
+        let record = decode_single(&batch.freeze()).unwrap();
+        assert_eq!(
+            decode_single(&encode_single(&record).unwrap()),
+            Some(record)
+        );
     }
 }

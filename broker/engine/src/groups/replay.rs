@@ -60,7 +60,7 @@ impl Replay {
     /// Whether a batch is a checkpoint. A replay that begins there needs no earlier batch.
     pub fn is_checkpoint(batch: &Bytes) -> bool {
         BatchHeader::parse(batch).is_ok_and(|header| !header.is_control())
-            && log::only(batch).is_some_and(|first| {
+            && log::decode_single(batch).is_some_and(|first| {
                 first.value.as_deref() == Some(&*Writer::of(kind::CHECKPOINT).0)
             })
     }
@@ -293,6 +293,6 @@ impl Groups {
 
     /// Turns a record of the group log into the answer to a [read](super::Effect::Read) of that record.
     pub fn kept(at: Offset, group_log: &Record) -> Option<Record> {
-        log::kept(at, group_log)
+        log::read_stored(at, group_log)
     }
 }

@@ -331,7 +331,7 @@ impl Schedules {
                     let at = self.by_id.get(&id).map(|schedule| schedule.group_log);
                     match at.and_then(|at| found.remove(&at)) {
                         Some(found) => {
-                            let record = log::scheduled(found).map(|(_, record)| record);
+                            let record = log::read_schedule(found).map(|(_, record)| record);
                             self.prepare(core, &id, record.as_ref());
                         }
                         None => unread.push(id),

@@ -307,7 +307,7 @@ impl Group {
 
     fn write_dead_letter(&mut self, core: &mut Core, burial: Burial, open: Open, found: Found) {
         let batch = match found {
-            Found::Record(record) => log::alone(&record).unwrap_or_default(),
+            Found::Record(record) => log::encode_single(&record).unwrap_or_default(),
             Found::Nothing | Found::Unreadable => bytes::Bytes::new(),
         };
         let letter = NewDeadLetter {
@@ -335,7 +335,7 @@ impl Group {
     ) {
         let offset = record.offset.0;
         self.leave(core, offset);
-        let batch = log::alone(record).unwrap_or_default();
+        let batch = log::encode_single(record).unwrap_or_default();
         let letter = NewDeadLetter {
             offset,
             attempts,

@@ -161,7 +161,7 @@ impl Pool {
                 let _ = queued_log.close(self);
             }
             Chore::Look => {
-                self.room.look();
+                self.room.refresh();
                 if !self.chores.is_stopped() {
                     self.plan(Instant::now() + LOOK_AGAIN, Chore::Look);
                 }

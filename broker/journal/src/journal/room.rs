@@ -102,7 +102,7 @@ impl Room {
     /// Preallocates the emergency space (ballast) in the data directory, and maintains it from now on. Blocking.
     pub fn keep_ballast(&self) {
         *self.ballast() = Ballast::open(self.disk.as_ref(), &self.root, self.ballast_bytes());
-        self.look();
+        self.refresh();
     }
 
     /// Registers `wake` to run whenever [`Room::is_full`] changes. It must not block. Later registrations are ignored.
@@ -259,7 +259,7 @@ impl Room {
     /// that the disk is full.
     pub(super) fn note_used(&self, bytes: u64) {
         if !self.holds_records {
-            return self.look();
+            return self.refresh();
         }
         let unmeasured = self.unmeasured.fetch_add(bytes, Relaxed) + bytes;
         let reserve = self.reserve();
@@ -282,7 +282,7 @@ impl Room {
     }
 
     /// Preallocates any missing emergency space that fits, and measures the disk.
-    pub(super) fn look(&self) {
+    pub(super) fn refresh(&self) {
         let mut ballast = self.ballast();
         if !ballast.is_whole()
             && let Ok(space) = self.disk.space(&self.root)

@@ -1,7 +1,7 @@
 //! Tracks how far a segment has been scanned, and builds the durable mark for that position.
 
 use super::mark::{MARK_BYTES, Mark};
-use super::scan::{Found, Scan};
+use super::scan::{Scan, ScannedBatch};
 use crate::disk::Disk;
 
 /// A batch boundary in a segment, with a summary of the batches before it.
@@ -32,7 +32,7 @@ impl End {
     }
 
     /// Moves past a batch that a scan has just found.
-    pub(crate) fn grow(&mut self, found: &Found, scan: &Scan<'_>) {
+    pub(crate) fn grow(&mut self, found: &ScannedBatch, scan: &Scan<'_>) {
         self.bytes = scan.position;
         self.next = scan.expected;
         self.max_timestamp = self.max_timestamp.max(found.header.max_timestamp);

@@ -59,7 +59,7 @@ impl Listing {
             Ok(manifest) => (manifest, None),
             Err(damage) => (Manifest::default(), Some(damage)),
         };
-        let mut found = Found::of(&entries);
+        let mut found = SegmentFiles::of(&entries);
         found.follow(&manifest);
         let mut markers = Vec::new();
         for entry in &entries {
@@ -83,7 +83,7 @@ impl Listing {
 }
 
 /// The files that can be segments.
-struct Found {
+struct SegmentFiles {
     logs: BTreeMap<u64, ListedSegment>,
     /// The length of each file that compaction wrote, by first offset and serial number.
     cleaned: BTreeMap<(u64, u64), u64>,
@@ -91,7 +91,7 @@ struct Found {
     replaced: BTreeSet<u64>,
 }
 
-impl Found {
+impl SegmentFiles {
     fn of(entries: &[Entry]) -> Self {
         let mut found = Self {
             logs: BTreeMap::new(),

@@ -16,14 +16,14 @@ const CHUNK_BYTES: usize = 256 * 1024;
 
 /// One good batch.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Found {
+pub(crate) struct ScannedBatch {
     /// Its header.
     pub(crate) header: BatchHeader,
     /// Its byte position in the file.
     pub(crate) position: u64,
 }
 
-impl Found {
+impl ScannedBatch {
     /// First offset.
     pub(crate) fn base(&self) -> u64 {
         u64::try_from(self.header.base_offset).unwrap_or(0)
@@ -99,7 +99,7 @@ impl<'file> Scan<'file> {
     }
 
     /// Whether a batch's offsets are valid at the current position.
-    fn follows(&self, found: &Found) -> bool {
+    fn follows(&self, found: &ScannedBatch) -> bool {
         match self.sparse.filter(|sparse| self.position < sparse.bytes) {
             Some(sparse) => found.base() >= self.expected && found.next() <= sparse.next,
             None => found.base() == self.expected,
@@ -107,7 +107,7 @@ impl<'file> Scan<'file> {
     }
 
     /// The bytes of the batch that was found last.
-    pub(crate) fn batch(&self, found: &Found) -> Bytes {
+    pub(crate) fn batch(&self, found: &ScannedBatch) -> Bytes {
         let from = usize::try_from(found.position - self.buffer_at).unwrap_or(usize::MAX);
         let bytes = from
             .checked_add(found.header.total_bytes())
@@ -116,7 +116,7 @@ impl<'file> Scan<'file> {
     }
 
     /// Reads and checks the next batch. `None` at the end.
-    pub(crate) fn next(&mut self) -> Result<Option<Found>, Stop> {
+    pub(crate) fn next(&mut self) -> Result<Option<ScannedBatch>, Stop> {
         if self.position >= self.end {
             return Ok(None);
         }
@@ -143,7 +143,7 @@ impl<'file> Scan<'file> {
         verify_checksum(bytes).map_err(|refused| bad(refused.to_string()))?;
         let uncovered = bytes.get(..UNCOVERED_BYTES).unwrap_or_default();
         let headers_crc = crc32c::crc32c_append(crc_before, uncovered);
-        let found = Found {
+        let found = ScannedBatch {
             header,
             position: self.position,
         };

@@ -11,7 +11,7 @@ use parking_lot::{Mutex, MutexGuard};
 use super::index::{Index, IndexedBatch, Point};
 use super::manifest::Sparse;
 use super::names::{self, Kind};
-use super::scan::{Found, Scan, Stop};
+use super::scan::{Scan, ScannedBatch, Stop};
 use super::seal::FileSum;
 use super::shared::Shared;
 use super::{Damage, DamageKind};
@@ -327,7 +327,7 @@ impl Segment {
     }
 
     /// Describes a batch for the indexes.
-    pub(crate) fn placed(&self, found: &Found) -> IndexedBatch {
+    pub(crate) fn placed(&self, found: &ScannedBatch) -> IndexedBatch {
         IndexedBatch {
             position: found.position,
             last: self.relative(found.next().saturating_sub(1)),

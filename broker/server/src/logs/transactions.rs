@@ -212,11 +212,11 @@ impl TransactionShard {
     }
 
     /// Reads the coordinator's state, which may be stale.
-    pub(crate) fn look<T>(&self, look: impl FnOnce(&Coordinator) -> T) -> T {
+    pub(crate) fn with_state<T>(&self, look: impl FnOnce(&Coordinator) -> T) -> T {
         look(&self.lock().core)
     }
 
-    /// Like [`Self::look`], but fails unless this broker still leads the shard afterwards.
+    /// Like [`Self::with_state`], but fails unless this broker still leads the shard afterwards.
     pub(crate) async fn read<T>(&self, look: impl FnOnce(&Coordinator) -> T) -> Result<T, Failure> {
         let (found, stream) = {
             let machine = self.lock();

@@ -104,7 +104,7 @@ impl Members {
 
     /// Lists each member with its shards and the milliseconds since its last call.
     pub(crate) fn list(&self) -> Vec<(MemberId, Vec<u32>, u64)> {
-        self.coordinator.look(|core| {
+        self.coordinator.with_state(|core| {
             let Some((_, GroupView::Consumer(group))) = core.view(&self.id) else {
                 return Vec::new();
             };

@@ -78,7 +78,7 @@ pub(super) async fn take(
         Step::Resume => {
             for (served, coordinator) in coordinators(shared).await? {
                 let end = note(backup, &served);
-                let is_quiet = coordinator.look(|core| core.is_quiet(backup.0));
+                let is_quiet = coordinator.with_state(|core| core.is_quiet(backup.0));
                 ends.extend(end.filter(|_| is_quiet == Some(true)));
                 coordinator.resume(backup);
             }
@@ -124,7 +124,7 @@ async fn pause(shared: &Arc<Shared>, backup: BackupId) -> Result<(), CopyFailed>
     coordinators.iter().for_each(|(_, it)| it.pause(backup));
     for (_, coordinator) in coordinators {
         let late = "a transaction could not finish in time, or another backup is starting";
-        let is_quiet = || coordinator.look(|core| core.is_quiet(backup.0));
+        let is_quiet = || coordinator.with_state(|core| core.is_quiet(backup.0));
         while !is_quiet().ok_or_else(|| failed(late))? {
             tokio::time::sleep(QUIET_POLL).await;
         }

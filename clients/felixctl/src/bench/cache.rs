@@ -97,7 +97,7 @@ async fn measure(
         "keys": args.keys,
         "payload_bytes": args.common.payload_bytes,
         "threads": args.common.threads,
-        "machine": Machine::look(),
+        "machine": Machine::detect(),
     });
     shown::put_all(&mut report, &measured.times);
     Ok(Report::one("felixctl.bench.cache/1", FIELDS, &report))

@@ -80,7 +80,7 @@ async fn measure(
         "in_flight": args.in_flight,
         "keys": args.keys,
         "threads": args.common.threads,
-        "machine": Machine::look(),
+        "machine": Machine::detect(),
     });
     shown::put_all(&mut report, &measured.times);
     Ok(Report::one("felixctl.bench.counter/1", FIELDS, &report))

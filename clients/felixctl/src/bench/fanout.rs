@@ -241,7 +241,7 @@ impl Shared {
             "payload_bytes": args.common.payload_bytes,
             "durable": args.durable,
             "threads": args.common.threads,
-            "machine": Machine::look(),
+            "machine": Machine::detect(),
         });
         shown::put_percentiles(&mut report, "delivered", &times);
         Report::one("felixctl.bench.fanout/1", FIELDS, &report)

@@ -89,7 +89,7 @@ async fn measure(
         "poll": args.poll,
         "payload_bytes": args.common.payload_bytes,
         "threads": args.common.threads,
-        "machine": Machine::look(),
+        "machine": Machine::detect(),
     });
     shown::put_percentiles(&mut report, "poll_and_ack", &measured.times);
     Ok(Report::one("felixctl.bench.group/1", FIELDS, &report))

@@ -179,7 +179,7 @@ impl Shared {
             "sync": (!args.memory).then_some(&args.sync),
             "shards": args.shards,
             "threads": args.common.threads,
-            "machine": Machine::look(),
+            "machine": Machine::detect(),
         });
         shown::put_percentiles(&mut report, "ack", &times);
         Report::one("felixctl.bench.ingest/1", FIELDS, &report)

@@ -224,7 +224,7 @@ impl Pace {
             "pacing": pacing,
             "durable": args.durable,
             "threads": args.common.threads,
-            "machine": Machine::look(),
+            "machine": Machine::detect(),
         });
         shown::put_percentiles(&mut report, "delivered", &self.delivered.percentiles());
         shown::put_percentiles(&mut report, "each", &each);

@@ -26,7 +26,7 @@ pub struct Machine {
 impl Machine {
     /// Reads this machine's details. Unknown fields are empty or zero.
     #[must_use]
-    pub fn look() -> Self {
+    pub fn detect() -> Self {
         let read = |file: &str| fs::read_to_string(file).unwrap_or_default();
         Self {
             cpu_model: cpu_model(&read("/proc/cpuinfo")),

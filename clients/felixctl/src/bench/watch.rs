@@ -71,7 +71,7 @@ async fn measure(
         "keys": args.keys,
         "payload_bytes": args.common.payload_bytes,
         "threads": args.common.threads,
-        "machine": Machine::look(),
+        "machine": Machine::detect(),
     });
     Ok(Report::one("felixctl.bench.watch/1", FIELDS, &report))
 }

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use clap::Args;
 use serde_json::json;
 
-use super::{Exit, load, printable, say, say_json};
+use super::{Exit, load, print_json, print_line, printable};
 use crate::config::{Input, Target, Topic};
 use crate::connect::Connector;
 use crate::failure::{Failure, Outcome};
@@ -122,7 +122,7 @@ impl Cutover {
             ..
         } = moved;
         if self.json {
-            return say_json(&json!({
+            return print_json(&json!({
                 "group": group, "partition": source.index,
                 "source_topic": &*source.topic, "source_offset": committed,
                 "topic": &*copy.topic, "previous_offset": before, "offset": after,
@@ -134,7 +134,7 @@ impl Cutover {
             (false, true) => "would move to",
             (false, false) => "moved to",
         };
-        say(&format!(
+        print_line(&format!(
             "{group}: {source} at {committed}: {verb} {copy} at {after}"
         ));
     }

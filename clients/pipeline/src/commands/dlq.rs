@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 
-use super::{Exit, load, say, say_json};
+use super::{Exit, load, print_json, print_line};
 use crate::config::{DeadLetters, Plan};
 use crate::connect::{Connector, secrets};
 use crate::dead_letter::{DeadLetter, resolved_by};
@@ -191,14 +191,14 @@ impl Command {
             ..
         } = letter;
         match self {
-            Self::Ls { json: true, .. } => say_json(letter),
+            Self::Ls { json: true, .. } => print_json(letter),
             Self::Ls { .. } => {
                 let note = letter.shortened.as_ref().map_or("", |_| "  shortened");
-                say(&format!(
+                print_line(&format!(
                     "{id}  {destination}  {stage}: {reason} ({code}){note}"
                 ));
             }
-            Self::Peek(_) => say_json(
+            Self::Peek(_) => print_json(
                 &serde_json::json!({ "letter": letter, "record": Sample::of(&letter.record) }),
             ),
             Self::Replay { change, .. } => match replay.replay(letter, change.dry_run).await {
@@ -207,7 +207,7 @@ impl Command {
                     letters.resolve(letter, change, "replayed", note).await?;
                 }
                 Err(failure) => {
-                    say(&format!("{id}  {destination}  still fails: {failure}"));
+                    print_line(&format!("{id}  {destination}  still fails: {failure}"));
                     return Ok(false);
                 }
             },
@@ -353,7 +353,7 @@ impl DeadLetterReader<'_> {
             )
             .await?;
         }
-        say(&format!(
+        print_line(&format!(
             "{}  {}  {}{action}{note}",
             letter.id,
             letter.destination,

@@ -127,7 +127,7 @@ async fn execute(command: Command) -> Result<(), Exit> {
         Command::Status { instance, json } => {
             let report = status::Report::gather(&instance.plan()?).await?;
             if json {
-                say_json(&report)
+                print_json(&report)
             } else {
                 report.print()
             }
@@ -223,11 +223,11 @@ fn show_problems(file: &Path, level: &str, problems: &[Problem]) {
 }
 
 /// Prints a line that may contain untrusted text.
-fn say(line: &str) {
+fn print_line(line: &str) {
     write_line(&printable(line));
 }
 
-fn say_json(value: &impl serde::Serialize) {
+fn print_json(value: &impl serde::Serialize) {
     write_line(&serde_json::to_string(value).unwrap_or_default());
 }
 

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use clap::Args;
 use futures_util::future::BoxFuture;
 
-use super::{Exit, invalid, load, parse, read, say, say_json, show_problems};
+use super::{Exit, invalid, load, parse, print_json, print_line, read, show_problems};
 use crate::config::file::{OnError, Test};
 use crate::config::{Input, Plan, Target, nearest, parse_yaml};
 use crate::connect::{Connector, secrets};
@@ -59,7 +59,7 @@ impl Check {
             Err(errors) => (errors.as_slice(), &[][..]),
         };
         if self.json {
-            say_json(&serde_json::json!({ "errors": errors, "warnings": warnings }));
+            print_json(&serde_json::json!({ "errors": errors, "warnings": warnings }));
         } else {
             show_problems(&self.file, "error", errors);
             show_problems(&self.file, "warning", warnings);
@@ -72,7 +72,7 @@ impl Check {
             return Err(Exit(3, String::new()));
         }
         if !self.json {
-            say(&format!(
+            print_line(&format!(
                 "{} is valid, with delivery {}",
                 plan.name,
                 plan.delivery.word()
@@ -131,7 +131,7 @@ pub(super) async fn test(plan: &Plan) -> Result<(), Exit> {
         let (.., outputs) =
             evaluate(plan, &evaluator, &test.input, &Given(test.caches.clone())).await?;
         let differences = differences(plan, test, &outputs);
-        say(&format!(
+        print_line(&format!(
             "{} {}",
             if differences.is_empty() {
                 "ok    "
@@ -142,10 +142,10 @@ pub(super) async fn test(plan: &Plan) -> Result<(), Exit> {
         ));
         differences
             .iter()
-            .for_each(|difference| say(&format!("  {difference}")));
+            .for_each(|difference| print_line(&format!("  {difference}")));
         failed += usize::from(!differences.is_empty());
     }
-    say(&format!(
+    print_line(&format!(
         "{} passed, {failed} failed",
         plan.tests.len() - failed
     ));
@@ -235,7 +235,7 @@ impl Explain {
             evaluate(&plan, &evaluator, &sample, &Given::default()).await?;
         let subject = Subject::new(&partition, &record);
         for (destination, output) in plan.destinations.iter().zip(&outputs) {
-            say(&destination.name);
+            print_line(&destination.name);
             let is_filtered = output.as_ref().is_ok_and(Vec::is_empty);
             explain_steps(&destination.transform, &evaluator, &subject, is_filtered);
             let on_error = output
@@ -248,7 +248,7 @@ impl Explain {
                 Some(OnError::Halt) => "halts at",
                 Some(OnError::Skip) => "skips",
             };
-            say(&format!("  {action} {}", describe(output)));
+            print_line(&format!("  {action} {}", describe(output)));
         }
         Ok(())
     }
@@ -267,7 +267,7 @@ fn explain_steps(
             |failure| failure.to_string(),
             |()| String::from_utf8_lossy(&json).into_owned(),
         );
-        say(&format!("  {step}: {} => {result}", expression.text.trim()));
+        print_line(&format!("  {step}: {} => {result}", expression.text.trim()));
     };
     evaluator.meter.within(transform.limits, || {
         let mut steps = transform.expressions();

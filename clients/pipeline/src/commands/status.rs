@@ -6,7 +6,7 @@ use felix_client::ListOptions;
 use reqwest::{Method, RequestBuilder, StatusCode};
 use serde::Serialize;
 
-use super::{Exit, access, say};
+use super::{Exit, access, print_line};
 use crate::config::Plan;
 use crate::connect::Connector;
 use crate::engine::jumps::{Warning, removed};
@@ -116,7 +116,7 @@ impl Report {
             .iter()
             .map(|row| row.topic.len() + 5)
             .fold(9, usize::max);
-        say(&format!(
+        print_line(&format!(
             "{:width$} {:>12} {:>12} {:>12}",
             "PARTITION", "COMMITTED", "END", "LAG"
         ));
@@ -130,7 +130,7 @@ impl Report {
             down,
         } in &self.partitions
         {
-            say(&format!(
+            print_line(&format!(
                 "{:width$} {:>12} {:>12} {:>12}",
                 format!("{topic}/{partition}"),
                 number(*committed),
@@ -138,25 +138,25 @@ impl Report {
                 number(*lag)
             ));
             if let Some(down) = down {
-                say(&format!("  down: {down}"));
+                print_line(&format!("  down: {down}"));
             }
             if let Some(committed) = committed.filter(|_| *lost > 0) {
-                say(&format!("  {}", removed(committed, committed + lost)));
+                print_line(&format!("  {}", removed(committed, committed + lost)));
             }
         }
         if self.instances.is_empty() {
-            say(
+            print_line(
                 "No instance reports its status. To get reports, add `admin` to the file or, if the pipeline uses Felix, create the cache `pipelines`.",
             );
         }
         for instance in &self.instances {
-            say(&format!(
+            print_line(&format!(
                 "instance {} has {} partitions",
                 instance.instance,
                 instance.partitions.len()
             ));
             if let Some(down) = &instance.source_down {
-                say(&format!(
+                print_line(&format!(
                     "  the source has been down for {}s: {} ({})",
                     down.seconds(),
                     down.reason,
@@ -171,7 +171,7 @@ impl Report {
                 ..
             } in &instance.warnings
             {
-                say(&format!(
+                print_line(&format!(
                     "  warning at {topic}/{partition}: {reason} ({code})"
                 ));
             }
@@ -182,7 +182,7 @@ impl Report {
                         || partition.to_string(),
                         |offset| partition.record_id(offset),
                     );
-                    say(&format!(
+                    print_line(&format!(
                         "  blocked at {at}: {}: {} ({})",
                         blocked.destination, blocked.reason, blocked.code
                     ));

@@ -15,7 +15,7 @@ use std::sync::{Arc, OnceLock};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::timeout;
 
-use self::policy::{Policy, Wanted};
+use self::policy::{Decision, Policy};
 use crate::clock::now_ms;
 use crate::flight::{Finally, Flight};
 use crate::limits::{TOKEN_RETRY_MS, TOKEN_TIMEOUT};
@@ -174,8 +174,8 @@ impl Refreshing {
     fn join_flight(self: &Arc<Self>) -> Joined {
         let mut state = self.lock();
         let fallback = match state.policy.wanted(now_ms()) {
-            Wanted::Use(token) => return Joined::Token(token),
-            Wanted::Fetch { fallback } => fallback,
+            Decision::Use(token) => return Joined::Token(token),
+            Decision::Fetch { fallback } => fallback,
         };
         if let Some(flight) = &state.flight {
             return Joined::Flight {

@@ -9,7 +9,7 @@ use crate::limits::TOKEN_RETRY_MS;
 
 /// How to answer a request for a token.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Wanted {
+pub(crate) enum Decision {
     /// Use the cached token.
     Use(Arc<str>),
     /// Ask the provider for a new token. If that fails, use `fallback`, if there is one.
@@ -37,16 +37,16 @@ struct Life {
 }
 
 impl Policy {
-    pub(crate) fn wanted(&self, now_ms: u64) -> Wanted {
+    pub(crate) fn wanted(&self, now_ms: u64) -> Decision {
         let Some(held) = &self.held else {
-            return Wanted::Fetch { fallback: None };
+            return Decision::Fetch { fallback: None };
         };
         match held.life {
-            Some(life) if now_ms >= life.expires_at => Wanted::Fetch { fallback: None },
-            Some(life) if now_ms >= life.refresh_at => Wanted::Fetch {
+            Some(life) if now_ms >= life.expires_at => Decision::Fetch { fallback: None },
+            Some(life) if now_ms >= life.refresh_at => Decision::Fetch {
                 fallback: Some(Arc::clone(&held.token)),
             },
-            _ => Wanted::Use(Arc::clone(&held.token)),
+            _ => Decision::Use(Arc::clone(&held.token)),
         }
     }
 
@@ -103,17 +103,17 @@ mod tests {
     #[test]
     fn a_token_is_fetched_on_first_use_and_again_after_two_thirds_of_its_life() {
         let mut policy = Policy::default();
-        assert_eq!(policy.wanted(0), Wanted::Fetch { fallback: None });
+        assert_eq!(policy.wanted(0), Decision::Fetch { fallback: None });
         let first = token(90);
         policy.fetched(Arc::clone(&first), 0);
-        assert_eq!(policy.wanted(59_999), Wanted::Use(Arc::clone(&first)));
+        assert_eq!(policy.wanted(59_999), Decision::Use(Arc::clone(&first)));
         assert_eq!(
             policy.wanted(60_000),
-            Wanted::Fetch {
+            Decision::Fetch {
                 fallback: Some(Arc::clone(&first))
             }
         );
-        assert_eq!(policy.wanted(90_000), Wanted::Fetch { fallback: None });
+        assert_eq!(policy.wanted(90_000), Decision::Fetch { fallback: None });
     }
 
     #[test]
@@ -121,9 +121,9 @@ mod tests {
         for opaque in ["opaque", "a.b", "a.%%%.c", "e30.e30.sig"] {
             let mut policy = Policy::default();
             policy.fetched(opaque.into(), 5);
-            assert_eq!(policy.wanted(u64::MAX), Wanted::Use(opaque.into()));
+            assert_eq!(policy.wanted(u64::MAX), Decision::Use(opaque.into()));
             policy.invalidate(opaque);
-            assert_eq!(policy.wanted(6), Wanted::Fetch { fallback: None });
+            assert_eq!(policy.wanted(6), Decision::Fetch { fallback: None });
         }
     }
 
@@ -133,15 +133,15 @@ mod tests {
         let held = token(90);
         policy.fetched(Arc::clone(&held), 0);
         policy.failed(60_000);
-        assert_eq!(policy.wanted(64_999), Wanted::Use(Arc::clone(&held)));
+        assert_eq!(policy.wanted(64_999), Decision::Use(Arc::clone(&held)));
         assert_eq!(
             policy.wanted(65_000),
-            Wanted::Fetch {
+            Decision::Fetch {
                 fallback: Some(Arc::clone(&held))
             }
         );
         policy.failed(89_000);
-        assert_eq!(policy.wanted(90_000), Wanted::Fetch { fallback: None });
+        assert_eq!(policy.wanted(90_000), Decision::Fetch { fallback: None });
     }
 
     #[test]
@@ -149,7 +149,7 @@ mod tests {
         let mut policy = Policy::default();
         policy.fetched("new".into(), 0);
         policy.invalidate("old");
-        assert_eq!(policy.wanted(1), Wanted::Use("new".into()));
+        assert_eq!(policy.wanted(1), Decision::Use("new".into()));
     }
 
     #[test]
@@ -157,6 +157,6 @@ mod tests {
         let mut policy = Policy::default();
         let far = token(u64::MAX);
         policy.fetched(Arc::clone(&far), 0);
-        assert_eq!(policy.wanted(u64::MAX), Wanted::Use(far));
+        assert_eq!(policy.wanted(u64::MAX), Decision::Use(far));
     }
 }

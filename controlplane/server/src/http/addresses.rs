@@ -24,7 +24,7 @@ pub(crate) async fn list(
         .bearer()
         .and_then(|token| claimed_tenant(token).ok())
     {
-        Some(tenant) if !app.knows(&credentials) => {
+        Some(tenant) if !app.accepts_token(&credentials) => {
             app.principal_of(&credentials, &tenant, Audience::Broker)?;
         }
         _ => drop(app.caller(&credentials)?),

@@ -12,7 +12,7 @@ use felix_model::BadName;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::bootstrap::{BOOTSTRAP_PATHS, knows_the_token};
+use super::bootstrap::{BOOTSTRAP_PATHS, has_bootstrap_token};
 use super::caller::Credentials;
 use super::error::Refusal;
 use crate::app::App;
@@ -30,7 +30,7 @@ impl FromRequest<App> for Raw {
         let announced = announced.and_then(|length| length.to_str().ok()?.parse::<usize>().ok());
         let limit = match announced {
             Some(length) if length <= STRANGERS_BODY_BYTES_MAX => STRANGERS_BODY_BYTES_MAX,
-            _ if knows(app, &parts) => BODY_BYTES_MAX,
+            _ if is_authenticated(app, &parts) => BODY_BYTES_MAX,
             _ => STRANGERS_BODY_BYTES_MAX,
         };
         // A broken connection also produces the "too large" error. That is harmless, because the client is gone.
@@ -53,10 +53,10 @@ impl FromRequest<App> for Raw {
 
 /// Whether the caller is authenticated and so may send a large body. Called only if the body's length is large or
 /// unknown. The bootstrap token counts only on bootstrap paths, so that the main API cannot be used to guess it.
-fn knows(app: &App, parts: &Parts) -> bool {
+fn is_authenticated(app: &App, parts: &Parts) -> bool {
     match parts.uri.path().starts_with(BOOTSTRAP_PATHS) {
-        true => knows_the_token(app, &parts.headers),
-        false => app.knows(&Credentials::of(parts)),
+        true => has_bootstrap_token(app, &parts.headers),
+        false => app.accepts_token(&Credentials::of(parts)),
     }
 }
 

@@ -97,13 +97,13 @@ fn counted<T>(
 }
 
 fn must_know_the_token(app: &App, headers: &HeaderMap) -> Result<(), Refusal> {
-    if knows_the_token(app, headers) {
+    if has_bootstrap_token(app, headers) {
         return Ok(());
     }
     Err(Refusal::unauthorized("this needs the bootstrap token"))
 }
 
-pub(super) fn knows_the_token(app: &App, headers: &HeaderMap) -> bool {
+pub(super) fn has_bootstrap_token(app: &App, headers: &HeaderMap) -> bool {
     let presented = headers
         .get(HEADER)
         .map_or(&b""[..], |value| value.as_bytes());

@@ -40,7 +40,7 @@ pub(crate) async fn register(
         with_disk(catalogue.cluster(), spec.node_id.as_str(), &spec.disk_id).ok_or_else(|| {
             Refusal::not_found("a broker with another disk has registered under this name")
         })?;
-    app.heartbeats.heard(broker.id);
+    app.heartbeats.record_heartbeat(broker.id);
     let stored = catalogue.cluster().progress(broker.id);
     Ok(Json(Registered {
         broker_id: broker.id,

@@ -205,7 +205,7 @@ impl App {
     }
 
     /// Whether the token is valid for some tenant. This does not update metrics or record the caller.
-    pub(crate) fn knows(&self, credentials: &Credentials) -> bool {
+    pub(crate) fn accepts_token(&self, credentials: &Credentials) -> bool {
         let known = credentials.presented().and_then(|token| {
             let tenant = claimed_tenant(token)?;
             self.verified(credentials, token, &tenant, Audience::ControlPlane)

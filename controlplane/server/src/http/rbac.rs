@@ -51,7 +51,7 @@ pub(crate) async fn policies(
             policy
                 .object
                 .parse()
-                .is_ok_and(|object: Object| sees(&caller, &object))
+                .is_ok_and(|object: Object| may_see(&caller, &object))
         })
         .map(|policy| {
             (
@@ -318,7 +318,7 @@ fn viewer(app: &App, credentials: &Credentials, tenant: &str) -> Result<Caller, 
     }
 }
 
-fn sees(caller: &Caller, object: &Object) -> bool {
+fn may_see(caller: &Caller, object: &Object) -> bool {
     caller.permissions().holds(Action::RbacView, object)
 }
 

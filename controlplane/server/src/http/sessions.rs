@@ -61,7 +61,7 @@ pub(crate) async fn list(
             None => Box::new(entry.sessions.iter()),
         };
     let sessions = sessions
-        .filter(|session| session.expires_at_ms > at && sees(&caller, &tenant, session))
+        .filter(|session| session.expires_at_ms > at && may_see(&caller, &tenant, session))
         .map(|session| (session.session_id.clone(), item(entry, session)));
     Ok(Json(window.cut(sessions)))
 }
@@ -81,7 +81,7 @@ pub(crate) async fn end(
         .tenant(&tenant)
         .and_then(|entry| entry.sessions.get(&session_id));
     // Another user's session gets the same 404 as a missing one.
-    if !session.is_some_and(|session| sees(&caller, &tenant, session)) {
+    if !session.is_some_and(|session| may_see(&caller, &tenant, session)) {
         return Err(Refusal::not_found(format!("no session `{session_id}`")));
     }
     let by = &caller.principal().subject;
@@ -131,7 +131,7 @@ fn manages(caller: &Caller, tenant: &str) -> bool {
     caller.may(Action::SessionManage, &Resource::Tenant(tenant))
 }
 
-fn sees(caller: &Caller, tenant: &str, session: &SessionRecord) -> bool {
+fn may_see(caller: &Caller, tenant: &str, session: &SessionRecord) -> bool {
     *caller.principal().subject == *session.principal_id || manages(caller, tenant)
 }
 

@@ -34,7 +34,7 @@ pub(crate) struct Heartbeats {
 }
 
 impl Heartbeats {
-    pub(crate) fn heard(&self, id: BrokerId) {
+    pub(crate) fn record_heartbeat(&self, id: BrokerId) {
         let mut round = self.round();
         round.heard.insert(id);
         round.closed.remove(&id);
@@ -49,7 +49,7 @@ impl Heartbeats {
                 self.0.round().closed.extend(self.1);
             }
         }
-        self.heard(id);
+        self.record_heartbeat(id);
         let mut on_close = OnClose(self, Some(id));
         wait.await;
         on_close.1.take();

@@ -10,10 +10,14 @@ use crate::scope::is_plain;
 use crate::session::effect::{Effect, Subscribe, tell, unsupported};
 use crate::session::fault::{Code, Fault};
 use crate::session::features::Feature;
-use crate::session::message::Wanted;
+use crate::session::message::SubscribeRequest;
 
 impl Session {
-    pub(super) fn subscribe_many(&mut self, wanted: Vec<Wanted>, now: Duration) -> Vec<Effect> {
+    pub(super) fn subscribe_many(
+        &mut self,
+        wanted: Vec<SubscribeRequest>,
+        now: Duration,
+    ) -> Vec<Effect> {
         if let Err(refusal) = self.needs(Feature::Resume, "subscribe with several streams", None) {
             return vec![refusal];
         }
@@ -33,7 +37,11 @@ impl Session {
         })
     }
 
-    pub(super) fn subscribe(&mut self, wanted: Wanted, now: Duration) -> Result<Effect, Effect> {
+    pub(super) fn subscribe(
+        &mut self,
+        wanted: SubscribeRequest,
+        now: Duration,
+    ) -> Result<Effect, Effect> {
         let about = |fault: Fault| {
             let fault = fault.stream(&wanted.stream);
             fault.subscription(wanted.slot.as_deref(), wanted.shard)

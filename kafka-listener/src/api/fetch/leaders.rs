@@ -10,7 +10,7 @@ use felix_client::raw::{FetchShard, FetchStream, FetchedShard, List, Pieces, Raw
 use futures_util::future::{join_all, select_all};
 
 use super::Fetched;
-use super::request::{Request, TopicPartition, Wanted};
+use super::request::{PartitionFetch, Request, TopicPartition};
 use crate::api::brokers::Route;
 use crate::api::{Ctx, too_long, transactions};
 use crate::limits::{FETCH_BYTES_MAX, SPLIT_FETCH_WAIT_MAX};
@@ -20,7 +20,7 @@ use crate::wire::codes::{NONE, NOT_LEADER_OR_FOLLOWER};
 /// The partitions of a fetch that one broker leads.
 struct Share<'a> {
     route: Route,
-    partitions: Vec<(&'a Wanted, &'a Topic)>,
+    partitions: Vec<(&'a PartitionFetch, &'a Topic)>,
     max_bytes: u32,
 }
 
@@ -28,7 +28,7 @@ struct Share<'a> {
 pub(super) async fn fetch(
     ctx: &Ctx,
     request: &Request,
-    found: &[(&Wanted, &Topic)],
+    found: &[(&PartitionFetch, &Topic)],
     wait: Duration,
 ) -> Vec<Fetched> {
     let (order, shares) = split(ctx, request, found);
@@ -76,7 +76,7 @@ pub(super) async fn fetch(
 fn split<'a>(
     ctx: &Ctx,
     request: &Request,
-    found: &[(&'a Wanted, &'a Topic)],
+    found: &[(&'a PartitionFetch, &'a Topic)],
 ) -> (Vec<Route>, Vec<Share<'a>>) {
     let routes = ctx.routes();
     let mut order = Vec::with_capacity(found.len());
@@ -181,7 +181,9 @@ fn results<'a>(
 }
 
 /// Builds the stream list of the broker call. Consecutive partitions of one topic share an entry.
-fn streams(found: &[(&Wanted, &Topic)]) -> Result<List<FetchStream>, Box<dyn std::error::Error>> {
+fn streams(
+    found: &[(&PartitionFetch, &Topic)],
+) -> Result<List<FetchStream>, Box<dyn std::error::Error>> {
     let epoch = |epoch: i32| u64::try_from(epoch).ok();
     let mut streams: Vec<(&Topic, Vec<FetchShard>)> = Vec::new();
     for (wanted, topic) in found {

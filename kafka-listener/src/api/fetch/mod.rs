@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use felix_client::raw::Pieces;
 
-use self::request::{Request, TopicKey, TopicPartition, Wanted};
+use self::request::{PartitionFetch, Request, TopicKey, TopicPartition};
 pub(crate) use self::sessions::FetchSessions;
 use super::{Answer, Call, Ctx, Head, Unreadable, answer_head, metadata, set_length, utf8};
 use crate::conn::Work;
@@ -90,7 +90,7 @@ async fn serve(ctx: &Ctx, head: &Head, mut request: Request) -> Answer {
         Arc::clone(&ctx.who.principal.subject),
     );
     let topics = known(ctx, &request.wanted).await;
-    let is_there = |wanted: &Wanted| find(ctx, &topics, &wanted.place).is_ok();
+    let is_there = |wanted: &PartitionFetch| find(ctx, &topics, &wanted.place).is_ok();
     let plan = match sessions.plan(&owner, &mut request, &is_there) {
         Ok(plan) => plan,
         Err(error) => return write(head, error, 0, &[]),
@@ -107,7 +107,7 @@ async fn serve(ctx: &Ctx, head: &Head, mut request: Request) -> Answer {
 }
 
 /// Returns the tenant's topics, and refreshes the catalogue first if a requested name is unknown.
-async fn known(ctx: &Ctx, wanted: &[Wanted]) -> Arc<Topics> {
+async fn known(ctx: &Ctx, wanted: &[PartitionFetch]) -> Arc<Topics> {
     let names = wanted.iter().filter_map(|one| match &one.place.topic {
         TopicKey::Name(name) => Some(utf8(name)),
         TopicKey::Id(_) => None,
@@ -116,12 +116,12 @@ async fn known(ctx: &Ctx, wanted: &[Wanted]) -> Arc<Topics> {
 }
 
 /// Fetches every partition and returns the results in the same order.
-async fn fetch(ctx: &Ctx, request: &Request, wanted: &[Wanted]) -> Vec<Fetched> {
+async fn fetch(ctx: &Ctx, request: &Request, wanted: &[PartitionFetch]) -> Vec<Fetched> {
     let topics = known(ctx, wanted).await;
     let mut all: Vec<Result<Arc<Topic>, i16>> = Vec::with_capacity(wanted.len());
     all.extend(wanted.iter().map(|one| look_up(ctx, &topics, one)));
     let found = wanted.iter().zip(&all);
-    let found: Vec<(&Wanted, &Topic)> = found
+    let found: Vec<(&PartitionFetch, &Topic)> = found
         .filter_map(|(wanted, topic)| Some((wanted, topic.as_deref().ok()?)))
         .collect();
     // If a partition already has an error, answer without waiting.
@@ -132,7 +132,7 @@ async fn fetch(ctx: &Ctx, request: &Request, wanted: &[Wanted]) -> Vec<Fetched> 
     };
     let fetched = leaders::fetch(ctx, request, &found, wait).await;
     let mut fetched = fetched.into_iter();
-    let one = |(wanted, topic): (&Wanted, &Result<Arc<Topic>, i16>)| match topic {
+    let one = |(wanted, topic): (&PartitionFetch, &Result<Arc<Topic>, i16>)| match topic {
         Err(error) => Fetched::empty(wanted.place.clone(), *error, -1),
         Ok(_) => fetched.next().unwrap_or_else(|| {
             Fetched::empty(wanted.place.clone(), UNKNOWN_TOPIC_OR_PARTITION, -1)
@@ -141,7 +141,7 @@ async fn fetch(ctx: &Ctx, request: &Request, wanted: &[Wanted]) -> Vec<Fetched> 
     wanted.iter().zip(&all).map(one).collect()
 }
 
-fn look_up(ctx: &Ctx, topics: &Topics, wanted: &Wanted) -> Result<Arc<Topic>, i16> {
+fn look_up(ctx: &Ctx, topics: &Topics, wanted: &PartitionFetch) -> Result<Arc<Topic>, i16> {
     let topic = find(ctx, topics, &wanted.place)?;
     if wanted.offset < 0 {
         return Err(OFFSET_OUT_OF_RANGE);

@@ -16,7 +16,7 @@ pub(super) struct Request {
     pub(super) committed: bool,
     pub(super) session_id: i32,
     pub(super) session_epoch: i32,
-    pub(super) wanted: Vec<Wanted>,
+    pub(super) wanted: Vec<PartitionFetch>,
     pub(super) forgotten: Vec<TopicPartition>,
 }
 
@@ -36,7 +36,7 @@ pub(crate) struct TopicPartition {
 
 /// The fetch offset and limits of one partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Wanted {
+pub(crate) struct PartitionFetch {
     pub(crate) place: TopicPartition,
     pub(crate) current_leader_epoch: i32,
     pub(crate) offset: i64,
@@ -101,7 +101,7 @@ fn read_topic(
     version: i16,
     flexible: bool,
     reader: &mut Reader,
-    wanted: &mut Vec<Wanted>,
+    wanted: &mut Vec<PartitionFetch>,
 ) -> Result<(), Malformed> {
     let topic = read_key(version, flexible, reader)?;
     let count = reader.count(flexible, 16)?;
@@ -117,7 +117,7 @@ fn read_topic(
         }
         let max_bytes = reader.i32()?;
         reader.skip_tags(flexible)?;
-        wanted.push(Wanted {
+        wanted.push(PartitionFetch {
             place: TopicPartition {
                 topic: topic.clone(),
                 partition,

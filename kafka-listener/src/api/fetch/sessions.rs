@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::Fetched;
-use super::request::{Request, TopicKey, TopicPartition, Wanted};
+use super::request::{PartitionFetch, Request, TopicKey, TopicPartition};
 use crate::limits::{
     FETCH_SESSION_IDLE, FETCH_SESSION_PARTITIONS_MAX, FETCH_SESSIONS_MAX,
     FETCH_SESSIONS_PARTITIONS_MAX, FETCH_SESSIONS_PARTITIONS_PER_TENANT_MAX,
@@ -47,7 +47,7 @@ struct Session {
 
 #[derive(Clone, Debug)]
 struct CachedPartition {
-    wanted: Wanted,
+    wanted: PartitionFetch,
     /// The high watermark, last stable offset and log start offset that the client last received.
     last_sent: Option<(i64, i64, i64)>,
     /// The partition's place in the fetch order. A partition that returned records moves to the back.
@@ -60,7 +60,7 @@ pub(super) struct Plan {
     /// The session id for the response, or 0 for no session.
     pub(super) session_id: i32,
     /// Every partition to fetch, in order.
-    pub(super) wanted: Vec<Wanted>,
+    pub(super) wanted: Vec<PartitionFetch>,
     /// Whether the response leaves out unchanged partitions.
     pub(super) incremental: bool,
 }
@@ -80,7 +80,7 @@ impl FetchSessions {
         &self,
         owner: &Owner,
         request: &mut Request,
-        is_there: &dyn Fn(&Wanted) -> bool,
+        is_there: &dyn Fn(&PartitionFetch) -> bool,
     ) -> Result<Plan, i16> {
         match request.session_epoch {
             SESSIONLESS => {
@@ -99,8 +99,8 @@ impl FetchSessions {
     fn begin(
         &self,
         owner: &Owner,
-        wanted: Vec<Wanted>,
-        is_there: &dyn Fn(&Wanted) -> bool,
+        wanted: Vec<PartitionFetch>,
+        is_there: &dyn Fn(&PartitionFetch) -> bool,
     ) -> Plan {
         let fits = (1..=FETCH_SESSION_PARTITIONS_MAX).contains(&wanted.len());
         if !fits || !wanted.iter().all(is_there) {
@@ -141,7 +141,7 @@ impl FetchSessions {
         owner: &Owner,
         epoch: i32,
         request: &mut Request,
-        is_there: &dyn Fn(&Wanted) -> bool,
+        is_there: &dyn Fn(&PartitionFetch) -> bool,
     ) -> Result<Plan, i16> {
         let mut sessions = self.sessions.lock();
         let before = sessions.get(&request.session_id);
@@ -230,7 +230,7 @@ impl FetchSessions {
 }
 
 impl Plan {
-    fn whole(session_id: i32, wanted: Vec<Wanted>) -> Self {
+    fn whole(session_id: i32, wanted: Vec<PartitionFetch>) -> Self {
         Self {
             session_id,
             wanted,
@@ -279,14 +279,14 @@ mod tests {
 
     use super::*;
 
-    const THERE: &dyn Fn(&Wanted) -> bool = &|_| true;
+    const THERE: &dyn Fn(&PartitionFetch) -> bool = &|_| true;
 
     fn owner(name: &str) -> Owner {
         ("t".into(), name.into())
     }
 
-    fn wanted(partition: i32, offset: i64) -> Wanted {
-        Wanted {
+    fn wanted(partition: i32, offset: i64) -> PartitionFetch {
+        PartitionFetch {
             place: TopicPartition {
                 topic: TopicKey::Name("t".into()),
                 partition,
@@ -298,7 +298,7 @@ mod tests {
         }
     }
 
-    fn request(session_id: i32, session_epoch: i32, wanted: Vec<Wanted>) -> Request {
+    fn request(session_id: i32, session_epoch: i32, wanted: Vec<PartitionFetch>) -> Request {
         Request {
             max_wait_ms: 0,
             min_bytes: 0,
@@ -390,7 +390,7 @@ mod tests {
     #[test]
     fn a_session_does_not_hold_unknown_partitions() {
         let (sessions, me) = (FetchSessions::default(), owner("me"));
-        let is_there = |wanted: &Wanted| wanted.place.partition < 2;
+        let is_there = |wanted: &PartitionFetch| wanted.place.partition < 2;
         let both = vec![wanted(0, 0), wanted(2, 0)];
         let plan = sessions
             .plan(&me, &mut request(0, 0, both), &is_there)

@@ -31,7 +31,7 @@ struct RequestTopic {
 }
 
 /// The committed offsets of one topic.
-struct Found {
+struct TopicOffsets {
     topic: TopicName,
     partitions: Vec<(i32, CommittedShard)>,
 }
@@ -126,7 +126,10 @@ async fn of_group(
     }
 }
 
-async fn look_up(ctx: &Ctx, question: Question) -> Result<Vec<Found>, (i16, Vec<RequestTopic>)> {
+async fn look_up(
+    ctx: &Ctx,
+    question: Question,
+) -> Result<Vec<TopicOffsets>, (i16, Vec<RequestTopic>)> {
     let names = question.topics.iter().flatten();
     let topics = ctx
         .topics_with(names.map(|asked| asked.topic.as_str()))
@@ -167,7 +170,7 @@ async fn look_up(ctx: &Ctx, question: Question) -> Result<Vec<Found>, (i16, Vec<
 }
 
 /// Rewinds each committed offset that lies in a truncated part of the log to the truncation point.
-async fn validate(ctx: &Ctx, topics: &Topics, found: &mut [Found]) {
+async fn validate(ctx: &Ctx, topics: &Topics, found: &mut [TopicOffsets]) {
     for found in found {
         if let Some(topic) = topics.named(found.topic.as_str()) {
             lost_tail::rewind_to_cut(ctx, topic, &mut found.partitions).await;
@@ -229,16 +232,20 @@ fn none(partition: i32, error: i16) -> CommittedShard {
     }
 }
 
-fn failed(asked: RequestTopic, error: i16) -> Found {
+fn failed(asked: RequestTopic, error: i16) -> TopicOffsets {
     let partitions = asked.partitions.iter();
-    Found {
+    TopicOffsets {
         partitions: partitions.map(|one| (*one, none(*one, error))).collect(),
         topic: asked.topic,
     }
 }
 
 /// Returns the committed offset of each requested partition.
-fn pick(topics: &Topics, asked: Vec<RequestTopic>, committed: &KafkaCommitted) -> Vec<Found> {
+fn pick(
+    topics: &Topics,
+    asked: Vec<RequestTopic>,
+    committed: &KafkaCommitted,
+) -> Vec<TopicOffsets> {
     let by_topic = committed.streams.iter().filter_map(|stream| {
         let topic = topics.of_stream(stream.namespace.as_str(), stream.stream.as_str())?;
         let shards = stream.shards.iter().map(|shard| (shard.shard, shard));
@@ -253,7 +260,7 @@ fn pick(topics: &Topics, asked: Vec<RequestTopic>, committed: &KafkaCommitted) -
             let found = of_topic.and_then(|shards| shards.get(&shard?).cloned());
             (*partition, found.unwrap_or_else(|| none(*partition, NONE)))
         });
-        Found {
+        TopicOffsets {
             partitions: partitions.collect(),
             topic: asked.topic,
         }
@@ -262,14 +269,14 @@ fn pick(topics: &Topics, asked: Vec<RequestTopic>, committed: &KafkaCommitted) -
 }
 
 /// Returns all of the group's committed offsets in topics that the client may see.
-fn every(ctx: &Ctx, topics: &Topics, committed: &KafkaCommitted) -> Vec<Found> {
+fn every(ctx: &Ctx, topics: &Topics, committed: &KafkaCommitted) -> Vec<TopicOffsets> {
     let found = committed.streams.iter().filter_map(|stream| {
         let topic = topics
             .of_stream(stream.namespace.as_str(), stream.stream.as_str())
             .filter(|topic| ctx.who.may_see(&topic.stream))?;
         let shards = stream.shards.iter();
         let shards = shards.filter(|shard| shard.offset >= 0 || shard.error != NONE);
-        Some(Found {
+        Some(TopicOffsets {
             topic: TopicName(text(&topic.name)),
             partitions: shards
                 .map(|shard| (i32::try_from(shard.shard).unwrap_or(i32::MAX), shard))
@@ -279,7 +286,7 @@ fn every(ctx: &Ctx, topics: &Topics, committed: &KafkaCommitted) -> Vec<Found> {
     found.collect()
 }
 
-fn old_form(head: &Head, found: Found) -> OffsetFetchResponseTopic {
+fn old_form(head: &Head, found: TopicOffsets) -> OffsetFetchResponseTopic {
     let partitions = found.partitions.into_iter().map(|(index, shard)| {
         let mut shown = OffsetFetchResponsePartition::default()
             .with_partition_index(index)
@@ -296,7 +303,7 @@ fn old_form(head: &Head, found: Found) -> OffsetFetchResponseTopic {
         .with_name(found.topic)
 }
 
-fn new_form(found: Found) -> OffsetFetchResponseTopics {
+fn new_form(found: TopicOffsets) -> OffsetFetchResponseTopics {
     let partitions = found.partitions.into_iter().map(|(index, shard)| {
         OffsetFetchResponsePartitions::default()
             .with_partition_index(index)

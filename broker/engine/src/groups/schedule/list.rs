@@ -84,7 +84,7 @@ impl Listing {
             let (due, order) = item.rank;
             let read = found.remove(&want(order));
             let is_gone = read == Some(Found::Nothing);
-            let (stored_id, record) = read.and_then(log::scheduled).unzip();
+            let (stored_id, record) = read.and_then(log::read_schedule).unzip();
             let Some(id) = item.id.or(stored_id) else {
                 missing = Some(Offset(order));
                 if is_gone {

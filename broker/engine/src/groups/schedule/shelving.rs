@@ -181,7 +181,7 @@ impl Schedules {
             let Some((slot, found)) = slot.zip(found.remove(&job.at())) else {
                 continue;
             };
-            let Some((id, record)) = log::scheduled(found) else {
+            let Some((id, record)) = log::read_schedule(found) else {
                 if self.shelved.unreadable.is_empty() {
                     self.shelved.retry_at = core.wall().plus(limits::FIRE_AGAIN_MS);
                 }

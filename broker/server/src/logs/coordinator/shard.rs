@@ -203,7 +203,7 @@ impl CoordinatorShard {
     }
 
     /// Calls `look` with the current state of the groups.
-    pub(crate) fn look<T>(&self, look: impl FnOnce(&Coordinator) -> T) -> T {
+    pub(crate) fn with_state<T>(&self, look: impl FnOnce(&Coordinator) -> T) -> T {
         look(&self.lock().core)
     }
 

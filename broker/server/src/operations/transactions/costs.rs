@@ -48,10 +48,10 @@ pub(crate) fn charge(
         |core: &Coordinator| core.record(id).is_some_and(|it| it.transaction.is_some());
     let none = BTreeSet::new();
     let (records, participants) = match call {
-        Call::Init { .. } if !coordinator.look(has_transaction) => (1, &none),
+        Call::Init { .. } if !coordinator.with_state(has_transaction) => (1, &none),
         Call::Add { participants, .. } => (2, participants),
         Call::End { stamp, .. } if !writes.is_empty() => {
-            let added = coordinator.look(|core| namespaces(core, id, *stamp));
+            let added = coordinator.with_state(|core| namespaces(core, id, *stamp));
             let charged = added.map(|added| charge_commit(client, id, &added, writes));
             return Ok(charged.unwrap_or_default());
         }

@@ -119,7 +119,7 @@ pub(crate) fn measure(shared: &Shared) {
     let coordinators = shared.transactions.open();
     let open = coordinators
         .iter()
-        .map(|it| it.look(|core| core.unfinished().count()));
+        .map(|it| it.with_state(|core| core.unfinished().count()));
     let metrics = &shared.metrics;
     metrics
         .transactions_open

@@ -105,7 +105,7 @@ async fn welcome(Shared(state): Shared<AppState>) -> Html<String> {
          nothing else to see.",
         state.issuer
     );
-    Html(pages::says("Felix development sign-in", &text))
+    Html(pages::message_page("Felix development sign-in", &text))
 }
 
 async fn style() -> impl IntoResponse {
@@ -305,7 +305,7 @@ async fn end_session(
         desk.end(&hint.sid);
     }
     let Some(back) = asked.post_logout_redirect_uri.as_deref() else {
-        return Html(pages::says(
+        return Html(pages::message_page(
             "You are signed out",
             "You may close this page.",
         ))
@@ -334,7 +334,7 @@ fn token_error(error: &str, description: &str) -> Response {
 }
 
 fn refused(text: &str) -> Response {
-    let page = pages::says("Sign-in failed", text);
+    let page = pages::message_page("Sign-in failed", text);
     (StatusCode::BAD_REQUEST, Html(page)).into_response()
 }
 

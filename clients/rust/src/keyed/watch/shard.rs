@@ -171,7 +171,7 @@ impl Follow {
                 Ended::Again => {}
                 Ended::Deleted | Ended::WatcherGone => return,
                 Ended::Failed(failed) => {
-                    self.say(ShardEvent::Failed(failed)).await;
+                    self.emit(ShardEvent::Failed(failed)).await;
                     return;
                 }
             }
@@ -188,7 +188,7 @@ impl Follow {
         let resume = started.resume_offset;
         place.log = started.log;
         if let Some(reset) = started.reset {
-            self.say_reset(reset).await;
+            self.emit_reset(reset).await;
         }
         if started.resnapshot && counts && place.from != WatchFrom::Retained {
             // Restart as a watch of the current values. The broker then reports their count, so the client knows where
@@ -203,23 +203,23 @@ impl Follow {
         };
         let shard = self.shard;
         let outdated = std::mem::take(&mut place.outdated) || started.resnapshot;
-        if outdated && !self.say(ShardEvent::Resnapshot { shard }).await {
+        if outdated && !self.emit(ShardEvent::Resnapshot { shard }).await {
             return Ended::WatcherGone;
         }
         if place.from == WatchFrom::Now {
             place.from = WatchFrom::Offset(resume);
         }
         if matches!(phase, Phase::Live) {
-            self.say_live(place).await;
+            self.emit_live(place).await;
         }
         loop {
             if let Phase::Retained { left: 0, resume } = phase {
                 place.from = WatchFrom::Offset(resume);
                 place.outdated = false;
                 phase = Phase::Live;
-                self.say_live(place).await;
+                self.emit_live(place).await;
                 let told = std::mem::replace(&mut place.told_caught_up, true);
-                if !told && !self.say(ShardEvent::CaughtUp { shard }).await {
+                if !told && !self.emit(ShardEvent::CaughtUp { shard }).await {
                     return Ended::WatcherGone;
                 }
             }
@@ -240,7 +240,7 @@ impl Follow {
             };
             let next = event.offset.saturating_add(1);
             if !self
-                .say(ShardEvent::Change(self.change(event, retained)))
+                .emit(ShardEvent::Change(self.change(event, retained)))
                 .await
             {
                 return Ended::WatcherGone;
@@ -264,20 +264,20 @@ impl Follow {
         }
     }
 
-    async fn say(&self, told: ShardEvent) -> bool {
+    async fn emit(&self, told: ShardEvent) -> bool {
         self.tell.send(told).await.is_ok()
     }
 
-    async fn say_live(&self, place: &Progress) {
+    async fn emit_live(&self, place: &Progress) {
         if let (Some(log), WatchFrom::Offset(offset)) = (place.log, place.from) {
             let (shard, position) = (self.shard, LogPosition { log, offset });
-            self.say(ShardEvent::Live { shard, position }).await;
+            self.emit(ShardEvent::Live { shard, position }).await;
         }
     }
 
-    async fn say_reset(&self, LogReset { cause, .. }: LogReset) {
+    async fn emit_reset(&self, LogReset { cause, .. }: LogReset) {
         let shard = self.shard;
-        self.say(ShardEvent::Reset { shard, cause }).await;
+        self.emit(ShardEvent::Reset { shard, cause }).await;
         if cause == ResetCause::Recreated
             && shard == 0
             && matches!(self.what, WatchedKeys::Prefix(_))
@@ -286,7 +286,7 @@ impl Follow {
                 Ok(shards) => ShardEvent::Shards(shards),
                 Err(failed) => ShardEvent::Failed(failed.into()),
             };
-            self.say(told).await;
+            self.emit(told).await;
         }
     }
 

@@ -48,7 +48,7 @@ pub(super) async fn describe(client: &Client, groups: &List<Text>, caller: Calle
         let found = coordinator(client, &group, Action::KafkaDescribe).await;
         described.push(match found {
             Ok((group_id, group_shard)) => {
-                group_shard.look(|core| classic(&group_id, core.view(&group_id).as_ref()))
+                group_shard.with_state(|core| classic(&group_id, core.view(&group_id).as_ref()))
             }
             Err(failure) => no_group(group, RawError::of(&failure.into())),
         });
@@ -114,7 +114,7 @@ pub(super) async fn describe_consumers(client: &Client, groups: &List<Text>, cal
                     may_in(client, &group_id, name, PositionUse::Describe)
                 };
                 group_shard
-                    .look(|core| consumer(&group_id, core.view(&group_id).as_ref(), &may_see))
+                    .with_state(|core| consumer(&group_id, core.view(&group_id).as_ref(), &may_see))
             }
             Err(failure) => no_consumers(group, RawError::of(&failure.into())),
         });
@@ -207,7 +207,7 @@ pub(super) async fn list_groups(client: &Client, ask: &KafkaList, caller: Caller
             Err(failure) if failure.code() == Some(felix_wire::Code::NotLeader) => continue,
             Err(failure) => return caller.fail(failure),
         };
-        group_shard.look(|core| {
+        group_shard.with_state(|core| {
             for (group, protocol_type, view) in core.groups(&tenant) {
                 let kind = match view {
                     GroupView::Classic(_) => "classic",

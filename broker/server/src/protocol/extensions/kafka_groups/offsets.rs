@@ -184,7 +184,7 @@ pub(super) async fn fetch(
         member: ask.member.as_ref().map_or("", Text::as_str).into(),
         instance: None,
     };
-    if let Err(why) = group_shard.look(|core| core.may_ask(&group_id, &who, ask.epoch)) {
+    if let Err(why) = group_shard.with_state(|core| core.may_ask(&group_id, &who, ask.epoch)) {
         let error = not_committed(&why).number();
         let streams = List::default();
         caller.answer(Ok(WireReply::KafkaOffsets(KafkaCommitted {
@@ -209,7 +209,7 @@ pub(super) async fn fetch(
                     PositionUse::Describe,
                 )
                 .await;
-                streams.push(group_shard.look(|core| {
+                streams.push(group_shard.with_state(|core| {
                     committed(&of, found, core.positions(&group_id), &unstable(core))
                 }));
             }
@@ -217,7 +217,7 @@ pub(super) async fn fetch(
         }
         None => {
             let (held, unstable) =
-                group_shard.look(|core| (core.positions(&group_id).cloned(), unstable(core)));
+                group_shard.with_state(|core| (core.positions(&group_id).cloned(), unstable(core)));
             everything(client, &group_id, &held.unwrap_or_default(), &unstable)
         }
     };
@@ -322,7 +322,7 @@ pub(super) async fn forget(
     ask: &KafkaForget,
     caller: Caller,
 ) {
-    let read = group_shard.look(|core| subscribed(core.view(&group_id).as_ref()));
+    let read = group_shard.with_state(|core| subscribed(core.view(&group_id).as_ref()));
     let (mut errors, mut partitions) = (Vec::new(), Vec::new());
     for stream in ask.streams.iter() {
         let found = numbered(

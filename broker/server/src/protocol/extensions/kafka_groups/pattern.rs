@@ -32,7 +32,7 @@ pub(super) fn resolve(
 ) -> Result<Option<(Pattern, u64)>, ConsumerHeld> {
     let version = topics.version();
     let stale = || {
-        group_shard.look(|core| {
+        group_shard.with_state(|core| {
             let (_, GroupView::Consumer(group)) = core.view(group_id)? else {
                 return None;
             };

@@ -11,7 +11,7 @@ use crate::limits::FRAME_BYTES_MAX;
 
 /// The listener's memory budget for requests, in bytes.
 #[derive(Debug)]
-pub(crate) struct Rooms {
+pub(crate) struct Budgets {
     all: Arc<Semaphore>,
     /// The limit for one tenant. It is half the total, so that one tenant cannot starve the others, but it is never
     /// less than the largest request.
@@ -21,7 +21,7 @@ pub(crate) struct Rooms {
 
 /// The budgets that one connection's requests draw from.
 #[derive(Clone, Debug)]
-pub(crate) struct Room {
+pub(crate) struct Budget {
     /// The tenant's budget. `None` before login, when requests are small and the connection has a short timeout.
     own: Option<Arc<Semaphore>>,
     all: Arc<Semaphore>,
@@ -29,12 +29,12 @@ pub(crate) struct Room {
 
 /// The memory reserved for one request. Dropping it releases the memory.
 #[derive(Debug)]
-pub(crate) struct Taken {
+pub(crate) struct Reservation {
     _own: Option<OwnedSemaphorePermit>,
     _all: OwnedSemaphorePermit,
 }
 
-impl Rooms {
+impl Budgets {
     pub(crate) fn new(bytes: usize) -> Self {
         Self {
             all: Arc::new(Semaphore::new(bytes)),
@@ -49,41 +49,41 @@ impl Rooms {
     }
 
     /// The budget for a connection that has not logged in.
-    pub(crate) fn unauthenticated(&self) -> Room {
-        Room {
+    pub(crate) fn unauthenticated(&self) -> Budget {
+        Budget {
             own: None,
             all: Arc::clone(&self.all),
         }
     }
 
     /// The budget for a tenant's connections.
-    pub(crate) fn of(&self, tenant: &TenantId) -> Room {
+    pub(crate) fn of(&self, tenant: &TenantId) -> Budget {
         let mut tenants = self.tenants.lock();
         let known = tenants.get(tenant).and_then(Weak::upgrade);
         let own = known.unwrap_or_else(|| {
             // A tenant's budget lives only as long as its connections and reservations.
-            tenants.retain(|_, room| room.strong_count() > 0);
-            let room = Arc::new(Semaphore::new(self.share));
-            tenants.insert(tenant.clone(), Arc::downgrade(&room));
-            room
+            tenants.retain(|_, budget| budget.strong_count() > 0);
+            let budget = Arc::new(Semaphore::new(self.share));
+            tenants.insert(tenant.clone(), Arc::downgrade(&budget));
+            budget
         });
-        Room {
+        Budget {
             own: Some(own),
             all: Arc::clone(&self.all),
         }
     }
 }
 
-impl Room {
+impl Budget {
     /// Reserves memory if it is available now.
-    pub(crate) fn try_take(&self, bytes: usize) -> Option<Taken> {
+    pub(crate) fn try_take(&self, bytes: usize) -> Option<Reservation> {
         let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
-        let take = |room: &Arc<Semaphore>| Arc::clone(room).try_acquire_many_owned(bytes).ok();
+        let take = |budget: &Arc<Semaphore>| Arc::clone(budget).try_acquire_many_owned(bytes).ok();
         let own = self.own.as_ref().map(take);
         if matches!(own, Some(None)) {
             return None;
         }
-        Some(Taken {
+        Some(Reservation {
             _own: own.flatten(),
             _all: take(&self.all)?,
         })
@@ -91,14 +91,14 @@ impl Room {
 
     /// Waits for memory and reserves it. Reserves from the tenant's budget first, so that a tenant at its limit holds
     /// none of the shared budget while it waits.
-    pub(crate) async fn take(self, bytes: usize) -> Option<Taken> {
+    pub(crate) async fn take(self, bytes: usize) -> Option<Reservation> {
         let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
         // Neither semaphore is ever closed, so this always returns `Some`.
         let own = match self.own {
             Some(own) => Some(own.acquire_many_owned(bytes).await.ok()?),
             None => None,
         };
-        Some(Taken {
+        Some(Reservation {
             _own: own,
             _all: self.all.acquire_many_owned(bytes).await.ok()?,
         })
@@ -117,15 +117,15 @@ mod tests {
 
     #[tokio::test]
     async fn one_tenant_gets_at_most_half_of_the_memory() {
-        let rooms = Rooms::new(2 * HALF);
-        let (one, again) = (rooms.of(&tenant("one")), rooms.of(&tenant("one")));
-        let other = rooms.of(&tenant("other"));
+        let budgets = Budgets::new(2 * HALF);
+        let (one, again) = (budgets.of(&tenant("one")), budgets.of(&tenant("one")));
+        let other = budgets.of(&tenant("other"));
         let held = one.try_take(HALF).unwrap();
         assert!(again.try_take(1).is_none());
         let waiting = tokio::spawn(again.take(1));
         // A tenant that waits for its own budget does not block another tenant.
         let whole = other.try_take(HALF).unwrap();
-        assert_eq!(rooms.free(), 0);
+        assert_eq!(budgets.free(), 0);
         drop(whole);
         drop(held);
         assert!(waiting.await.unwrap().is_some());
@@ -133,8 +133,8 @@ mod tests {
 
     #[test]
     fn a_failed_reservation_does_not_use_the_tenants_budget() {
-        let rooms = Rooms::new(HALF);
-        let (one, other) = (rooms.of(&tenant("one")), rooms.of(&tenant("other")));
+        let budgets = Budgets::new(HALF);
+        let (one, other) = (budgets.of(&tenant("one")), budgets.of(&tenant("other")));
         let held = one.try_take(HALF).unwrap();
         assert!(other.try_take(1).is_none());
         drop(held);
@@ -143,9 +143,9 @@ mod tests {
 
     #[test]
     fn a_tenant_without_connections_is_forgotten() {
-        let rooms = Rooms::new(HALF);
-        drop(rooms.of(&tenant("one")));
-        let _other = rooms.of(&tenant("other"));
-        assert_eq!(rooms.tenants.lock().len(), 1);
+        let budgets = Budgets::new(HALF);
+        drop(budgets.of(&tenant("one")));
+        let _other = budgets.of(&tenant("other"));
+        assert_eq!(budgets.tenants.lock().len(), 1);
     }
 }
