@@ -10,7 +10,7 @@ use indicatif::HumanBytes;
 
 use crate::history::{OBJECTS_AT_ONCE, read_objects, verify_copy};
 use crate::location::{self, Encryption};
-use crate::manifest::{Kind, MANIFEST, MANIFEST_BYTES_MAX, Manifest, Part, Summary};
+use crate::manifest::{Kind, MANIFEST, MANIFEST_BYTES_MAX, Manifest, Part, Summary, TREE_MANIFEST};
 use crate::parts::{Parts, unreadable};
 use crate::{Failure, Scratch, archive};
 
@@ -39,6 +39,11 @@ impl Backup {
         let parts = Parts::new(Box::pin(location::open_backup(from)).await?, keys);
         let found = manifest(&parts).await;
         if matches!(found, Err(Failure::Damaged(_))) {
+            let is_plain =
+                |it: &Path| it.join(TREE_MANIFEST).exists() && !it.join(MANIFEST).exists();
+            if location::directory(from).is_some_and(is_plain) {
+                return Err(other_kind(Kind::Node));
+            }
             location::refuse_parent(from).await?;
         }
         let mut manifest = found?;
@@ -85,17 +90,24 @@ impl Backup {
         self.parts.begin(reading(part.bytes));
         let unpacked = unpack_part(&self.parts, part, self.manifest.format, room).await;
         self.parts.end();
-        Ok(unpacked?.directory)
+        let explain =
+            |failure: Failure| failure.on_full_disk(room, "nothing was restored; free space");
+        Ok(unpacked.map_err(explain)?.directory)
     }
 
     pub(crate) fn must_be(&self, kind: Kind) -> Result<(), Failure> {
         if self.manifest.kind == kind {
             return Ok(());
         }
-        let command = self.manifest.kind.restored_by();
-        let why = format!("this is another kind of backup; restore it with `{command}`");
-        Err(Failure::Invalid(why))
+        Err(other_kind(self.manifest.kind))
     }
+}
+
+fn other_kind(found: Kind) -> Failure {
+    let command = found.restored_by();
+    Failure::Invalid(format!(
+        "this is another kind of backup; restore it with `{command}`"
+    ))
 }
 
 impl Summary {
@@ -161,7 +173,9 @@ pub(crate) async fn check_part(
     (part, format, kind): (&Part, u64, Kind),
     room: &Path,
 ) -> Result<Unpacked, Failure> {
-    let unpacked = unpack_part(parts, part, format, room).await?;
+    let advice = "checking a backup needs room there for twice its largest part";
+    let unpacked = unpack_part(parts, part, format, room).await;
+    let unpacked = unpacked.map_err(|failure| failure.on_full_disk(room, advice))?;
     // A ledger's file is not a log. Its own checksum was checked before it was packed.
     if kind != Kind::Ledger {
         check_logs(part, unpacked.directory.path(), None).await?;

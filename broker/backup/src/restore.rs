@@ -82,8 +82,9 @@ impl Backup {
         let mut in_use = IN_USE.iter().map(|name| directory.join(name));
         if let Some(path) = in_use.find(|path| path.exists()) {
             return Err(Failure::NotEmpty(format!(
-                "{} exists; a backup is restored only on a new host",
-                path.display()
+                "{} exists; a backup is restored only on a new host. If you need nothing on this one, stop it and empty {}",
+                path.display(),
+                directory.display()
             )));
         }
         let store = NewStore::open(self, history, share.number == 1).await?;
@@ -106,7 +107,9 @@ impl Backup {
         let outcome = Box::pin(outcome).await;
         self.parts.end();
         fs::remove_dir_all(&scratch)?;
-        outcome.map_err(|failure| explain_full_disk(failure, directory))
+        let advice =
+            "nothing was restored; free space, or divide the backup among more hosts with --share";
+        outcome.map_err(|failure| failure.on_full_disk(directory, advice))
     }
 
     async fn unpack_share(
@@ -176,21 +179,6 @@ impl Backup {
             history: claim(Some(&store)).await?,
         }))
     }
-}
-
-/// Says which disk is full and what to do. Other failures are returned as they are.
-pub(crate) fn explain_full_disk(failure: Failure, directory: &Path) -> Failure {
-    use io::ErrorKind::{QuotaExceeded, StorageFull};
-    if let Failure::Io(error) = &failure
-        && matches!(error.kind(), StorageFull | QuotaExceeded)
-    {
-        let advice = format!(
-            "the disk of {} is full, and nothing was restored; free space, or divide the backup among more hosts with --share",
-            directory.display()
-        );
-        return io::Error::new(error.kind(), advice).into();
-    }
-    failure
 }
 
 async fn claim(store: Option<&NewStore<'_>>) -> Result<Option<(String, String)>, Failure> {

@@ -352,10 +352,10 @@ fn the_fuzz_target_gets_past_the_checksums() {
 }
 
 #[test]
-fn a_restore_on_a_full_disk_names_the_directory_and_the_way_out() {
+fn a_full_disk_error_names_the_directory_and_the_way_out() {
     let explain = |kind| {
         let failure = Failure::Io(std::io::Error::from(kind));
-        crate::restore::explain_full_disk(failure, Path::new("/var/lib/felix"))
+        failure.on_full_disk(Path::new("/var/lib/felix"), "use --share")
     };
     let full = explain(std::io::ErrorKind::StorageFull);
     assert_eq!(full.code(), "io_failed");

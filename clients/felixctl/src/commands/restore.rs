@@ -142,6 +142,9 @@ fn manifest(from: &Path) -> Result<Manifest, Failure> {
         } else {
             Exit::Failed
         };
+        if missing && !from.exists() {
+            return Failure::new(exit, format!("{} does not exist", from.display()));
+        }
         Failure::new(exit, format!("{}: {error}", file.display()))
             .with_hint("a backup without this file is incomplete; `felixctl backup ls` shows the backups in a directory")
     })?;

@@ -46,6 +46,16 @@ fn a_backup_of_a_running_node_is_restored_and_serves() {
 }
 
 #[test]
+fn a_wrong_command_or_path_is_not_reported_as_a_bad_backup() {
+    let node = Node::start(tempfile::tempdir().expect("a home"), &[]);
+    node.sh("backup copy").ok();
+    node.sh("cluster restore copy --data-dir data")
+        .says(2, &["restore it with `felixctl restore`"]);
+    node.sh("backup verify cpy")
+        .says(3, &["cpy does not exist"]);
+}
+
+#[test]
 fn a_damaged_backup_is_not_restored() {
     let node = Node::start(tempfile::tempdir().expect("a home"), &[]);
     node.ok(&["pub", "orders", "a value that will be damaged"]);
