@@ -127,13 +127,6 @@ impl Streams<'_> {
                 "records are limited to {limit} bytes, because a record must fit in one frame when it is delivered"
             ));
         }
-        let retained = stream.pointer("/retention/max_size_bytes");
-        if let Some(bytes @ 1..RETENTION_BYTES_PLAUSIBLE) = retained.and_then(Value::as_u64) {
-            self.app.output.warn(&format!(
-                "the retention size is only {bytes} bytes, so older records are soon deleted; if you meant more, give \
-                 a unit, as in `--retention-size 10GiB`"
-            ));
-        }
         warn_of_unused_copies(self.app.output, &stream);
         flatten(&mut stream);
         if is_brief {
@@ -152,6 +145,23 @@ impl Streams<'_> {
         }
         let report = Report::one("felixctl.stream.info/1", INFO_FIELDS, &stream);
         Ok(self.app.output.report(&report)?)
+    }
+
+    /// Warns of retention sizes that probably lack their unit.
+    fn warn_of_small_sizes(&self, stream: &Value) {
+        for (field, flag) in [
+            ("/retention/max_size_bytes", "--retention-size"),
+            ("/local_retention/max_size_bytes", "--local-retention-size"),
+        ] {
+            if let Some(bytes @ 1..RETENTION_BYTES_PLAUSIBLE) =
+                stream.pointer(field).and_then(Value::as_u64)
+            {
+                self.app.output.warn(&format!(
+                    "{flag} is only {bytes} bytes, so records soon leave the disk; if you meant more, use a larger \
+                     unit, as in `{flag} 10GiB`"
+                ));
+            }
+        }
     }
 
     async fn create(&self, create: &StreamCreate) -> Result<(), Failure> {
@@ -173,6 +183,7 @@ impl Streams<'_> {
                 "records without a key all go to shard 0; to use every shard, run `felixctl stream set {name} --spread-keyless`"
             ));
         }
+        self.warn_of_small_sizes(&stream);
         self.show(stream, self.app.output.is_brief())
     }
 
@@ -188,6 +199,14 @@ impl Streams<'_> {
                 set.stream
             ));
         }
+        if body.get("local_retention").is_some()
+            && changed.get("history") != Some(&Value::Bool(true))
+        {
+            self.app
+                .output
+                .warn("local retention has no effect until you turn on --history");
+        }
+        self.warn_of_small_sizes(&changed);
         self.show(changed, false)
     }
 }

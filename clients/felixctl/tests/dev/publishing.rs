@@ -222,7 +222,9 @@ fn surprising_input_gets_a_warning_or_an_error() {
     node.sh("stream create s --retention-size 1.000")
         .says(2, &["whole number"]);
     node.sh("stream create s --retention-size 10")
-        .says(0, &["only 10 bytes", "give a unit"]);
+        .says(0, &["only 10 bytes", "a larger unit"]);
+    node.sh("stream set s --local-retention-size 20")
+        .says(0, &["only 20 bytes", "until you turn on --history"]);
     assert_eq!(
         node.sh("pub orders").ok(),
         "No input; nothing was published.\n"
