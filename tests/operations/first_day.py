@@ -53,7 +53,7 @@ def test_the_guide_leads_to_a_quorum_publish_and_replaces_a_lost_host(network):
 def test_the_guides_restore_a_backup_and_connect_a_laptop_and_an_operator(network):
     def commands_of(guide):
         text = (ROOT / "docs/guides" / guide).read_text().replace(" /backup/", f" {network.scratch}/backup/")
-        return re.findall(r"^(?:one# )?(felixctl .*)$", text, re.MULTILINE)
+        return re.findall(r"^(?:one# )?(felixctl .*)$", text.replace(" && ", "\n"), re.MULTILINE)
 
     backup, _to_s3, *restore = commands_of("backup.md")
     [two] = network.cluster("two")
@@ -69,6 +69,18 @@ def test_the_guides_restore_a_backup_and_connect_a_laptop_and_an_operator(networ
     assert open_console(laptop, console_output)()["brokers"]
     for process, _ in running:
         process.kill()
+
+
+def test_doctor_names_the_silent_hosts_when_the_majority_is_lost(network):
+    one, two, three = network.cluster("one", "two", "three")
+    two.kill()
+    three.kill()
+
+    def silent():
+        return {found["check"] for found in one.findings() if "restore a backup" in found["advice"]}
+
+    until("both names", lambda: silent() == {"broker two", "broker three"})
+    assert "voters" not in one.attempt(f"felixctl cluster backup {network.scratch}/backup").stderr
 
 
 def test_a_bad_join_changes_nothing(network):

@@ -102,14 +102,8 @@ pub(super) async fn run(app: &App, wait: bool) -> Result<(), Failure> {
 
 async fn check_all(app: &App, settings: &Settings) -> Vec<Finding> {
     let mut findings = Findings::default();
-    let ready = async {
-        let api = app.controlplane(settings).await?;
-        api.call(routes::ready()).await.map(|_| api)
-    };
-    let advice = "check the context, and that most members are running (`systemctl status felix`, or `kubectl get pods` on Kubernetes)";
-    let api = findings.expect("control plane", ready.await, advice);
+    let api = check_control_plane(app, settings, &mut findings).await;
     if let Some(api) = &api {
-        findings.add(Status::Ok, "control plane", "it accepts writes", "");
         let checked = check_cluster(app, settings, api, &mut findings).await;
         findings.expect(
             "cluster",
@@ -128,6 +122,67 @@ async fn check_all(app: &App, settings: &Settings) -> Vec<Finding> {
     findings.0
 }
 
+/// Returns the control plane's API if it accepts writes.
+async fn check_control_plane(
+    app: &App,
+    settings: &Settings,
+    findings: &mut Findings,
+) -> Option<Api> {
+    let advice = "check that most members are running (`systemctl status felix`, or `kubectl get pods` on Kubernetes); if the host in this context is down, use another member";
+    let api = findings.expect("control plane", app.controlplane(settings).await, advice)?;
+    let ready = api.call(routes::ready()).await;
+    let is_reached = matches!(&ready, Err(failure) if failure.code.as_deref() == Some("not_ready"));
+    if findings.expect("control plane", ready, advice).is_some() {
+        findings.add(Status::Ok, "control plane", "it accepts writes", "");
+        return Some(api);
+    }
+    if is_reached {
+        let named = name_silent_hosts(app, settings, &api, findings).await;
+        findings.expect("hosts", named, advice);
+    }
+    None
+}
+
+/// Asks each host directly. Without a majority, the control plane cannot mark a broker as down.
+async fn name_silent_hosts(
+    app: &App,
+    settings: &Settings,
+    api: &Api,
+    findings: &mut Findings,
+) -> Result<(), Failure> {
+    if !has_hosts(settings)? {
+        return Ok(());
+    }
+    for broker in api.all(routes::brokers()).await? {
+        let Some(url) = url_of_host(&broker).filter(|_| !has_left(&broker)) else {
+            continue;
+        };
+        let host = host_api(app, settings, &url).await?;
+        if let Err(failure) = host.call(routes::host_status()).await {
+            let check = format!("broker {}", text(&broker, "/node/node_id"));
+            let advice = "start it; if most members are permanently lost, restore a backup";
+            findings.add(Status::Problem, &check, failure.message, advice);
+        }
+    }
+    Ok(())
+}
+
+/// Hosts always serve the control plane over HTTPS, so a cluster with an `http` address has no `felix-host`.
+fn has_hosts(settings: &Settings) -> Result<bool, Failure> {
+    Ok(settings.controlplane_url()?.starts_with("https://"))
+}
+
+fn has_left(broker: &Value) -> bool {
+    text(broker, "/node/status/lifecycle") == "left"
+}
+
+fn url_of_host(broker: &Value) -> Option<String> {
+    let kafka = broker
+        .pointer("/node/spec/kafka_addr")
+        .and_then(Value::as_str);
+    host_url(text(broker, "/node/spec/client_addr"), kafka)
+}
+
 async fn check_cluster(
     app: &App,
     settings: &Settings,
@@ -141,8 +196,7 @@ async fn check_cluster(
         return Ok(());
     }
     retention::check_brokers(&brokers, findings);
-    // Hosts always serve the control plane over HTTPS, so a cluster with an `http` address has no `felix-host`.
-    let has_hosts = settings.controlplane_url()?.starts_with("https://");
+    let has_hosts = has_hosts(settings)?;
     let mut hosts = BTreeMap::new();
     for broker in &brokers {
         let (name, endpoint) = (
@@ -150,7 +204,7 @@ async fn check_cluster(
             text(broker, "/node/spec/client_addr"),
         );
         let check = format!("broker {name}");
-        if text(broker, "/node/status/lifecycle") == "left" {
+        if has_left(broker) {
             shards::check_broker(&check, broker, findings);
             continue;
         }
@@ -172,10 +226,7 @@ async fn check_cluster(
         }
         findings.add(Status::Ok, &check, format!("it is live at {endpoint}"), "");
         shards::check_broker(&check, broker, findings);
-        let kafka = broker
-            .pointer("/node/spec/kafka_addr")
-            .and_then(Value::as_str);
-        let Some(url) = host_url(endpoint, kafka).filter(|_| has_hosts) else {
+        let Some(url) = url_of_host(broker).filter(|_| has_hosts) else {
             continue;
         };
         let api = host_api(app, settings, &url).await?;
@@ -186,8 +237,10 @@ async fn check_cluster(
                 hosts.insert(name, status);
             }
             Err(failure) => {
-                let advice = "if it runs felix-host, open TCP port 8445; joins and backups need it";
-                findings.add(Status::Warning, &check, failure.message, advice);
+                let advice = format!(
+                    "if it runs felix-host, open the TCP port of {url}; joins and backups need it"
+                );
+                findings.add(Status::Warning, &check, failure.message, &advice);
             }
         }
     }

@@ -199,7 +199,7 @@ impl Source {
                     "the service account's key is for tenant {}, not {tenant}",
                     key.tenant
                 ))
-                .with_hint("an operator's key works in every tenant until it is removed; to save the current key, run `felixctl cluster connect` on a member"),
+                .with_hint("check the tenant's name with `felixctl tenant ls`; if it is right, an operator can save a current key with `felixctl cluster connect` on a member"),
                 false => failure,
             }
         })

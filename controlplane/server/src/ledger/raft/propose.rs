@@ -237,6 +237,9 @@ impl Core {
     pub(crate) async fn read_index_here(&self) -> Result<Option<LogId>, Refused> {
         match timeout(TRY, self.raft.get_read_log_id()).await {
             Ok(Ok((index, _))) => Ok(index),
+            Ok(Err(RaftError::APIError(CheckIsLeaderError::QuorumNotEnough(_)))) => Err(
+                Refused::unknown("most members do not answer; start those that are down"),
+            ),
             Ok(Err(RaftError::APIError(CheckIsLeaderError::ForwardToLeader(to)))) => {
                 let leader = to.leader_id;
                 Err(Refused::NotLeader { leader })
