@@ -43,8 +43,6 @@ async function whiteboard() {
   };
   await shown(ann, 'whiteboard');
   const small = { viewport: { width: 390, height: 844 }, hasTouch: true, isMobile: true };
-  const phone = await arrives('grace', { ...small, deviceScaleFactor: 2 });
-  await shown(phone, 'whiteboard-phone');
   const dark = await arrives('grace', { colorScheme: 'dark' });
   await dark.click('#history');
   await dark.waitForFunction((wanted) => Number(document.querySelector('#slider').max) >= wanted, plan.length);
