@@ -98,13 +98,13 @@ impl Failure {
     /// If a disk is full, names `directory` and adds the advice. Other failures are returned as they are.
     pub(crate) fn on_full_disk(self, directory: &std::path::Path, advice: &str) -> Self {
         use std::io::ErrorKind::{QuotaExceeded, StorageFull};
-        match self {
-            Self::Io(error) if matches!(error.kind(), StorageFull | QuotaExceeded) => {
-                let why = format!("the disk of {} is full; {advice}", directory.display());
-                std::io::Error::new(error.kind(), why).into()
-            }
-            other => other,
+        if let Self::Io(error) = &self
+            && matches!(error.kind(), StorageFull | QuotaExceeded)
+        {
+            let why = format!("the disk of {} is full; {advice}", directory.display());
+            return std::io::Error::new(error.kind(), why).into();
         }
+        self
     }
 
     /// The exit status, as `felixctl` defines it.
