@@ -239,14 +239,22 @@ def test_the_console_shows_the_shards_and_kafka_groups_of_every_broker(cluster):
         with urllib.request.urlopen(request) as page:
             return json.load(page)
 
-    # The first broker begins with all coordinators, and hands them to the others when it stops.
-    cluster.stop("dev")
-    cluster.start("dev")
+    # The first broker begins with all coordinators, and hands them over when it stops. They may all go to one broker.
+    groups = [f"group-{number:02}" for number in range(30)]
+    holders = {"dev"}
+    for round_ in range(5):
+        (holder,) = holders
+        cluster.stop(holder)
+        cluster.start(holder)
+        # Wait until the cluster serves again.
+        topic(cluster, f"probe-{round_}")
+        holders = {coordinator(cluster, group) for group in groups}
+        if len(holders) > 1:
+            break
+    assert len(holders) > 1
     connection = topic(cluster, "ledger", "--shards", "6").wire
     partitions = [served(Partition(connection, "ledger", index)) for index in range(6)]
     ends = [one.produce(protocol.batch([(IN_2020, b"value")] * 5))["offset"] + 5 for one in partitions]
-    groups = [f"group-{number:02}" for number in range(30)]
-    assert len({coordinator(cluster, group) for group in groups}) > 1
     for group, partition in itertools.product(groups, partitions):
         until(lambda: partition.commit(Member(group), 1)["error"], "the commit")  # noqa: B023 (called at once)
 
