@@ -204,10 +204,18 @@ PAGES: dict[str, list[Step]] = {
         Save("broker_ca", "kafka.toml"),
         Shell("felix-kafka --config kafka.toml &\nawait_ready http://127.0.0.1:8082/ready"),
         Run("kcat", prints=("hello\n",)),
+        Run("--broker-admin-url"),
+        Shell("felixctl backup verify /backup/single"),
         Run("credential.json"),
         Shell("""kill $broker; wait $broker; sed -i s/node.token\\"/node-1.token\\"/ broker.toml
-          echo 'node_refresh_token_file = "/etc/felix/node-1.refresh"' >>broker.toml"""),
+          echo 'node_refresh_token_file = "/etc/felix/node-1.refresh"' >>broker.toml
+          echo 'peer_listen = "127.0.0.1:8099"' >>broker.toml"""),
         START_BROKER,
+        Run("cluster backup"),
+        Shell("""felixctl backup verify /backup/monday
+          if felixctl --tenant operators --controlplane-token-file /etc/felix/node.token \\
+            cluster backup /backup/refused 2>refusal; then exit 1; fi
+          grep -F backup.create refusal"""),
         Run("revoke principal", {"node:node-1": "node:node-1 --yes"}),
         NotRun(FRAGMENT, "raft_node_id", "postgres://"),
     ],
