@@ -10,6 +10,7 @@ from __future__ import annotations
 import argparse
 import dataclasses
 import random
+import struct
 from collections import Counter
 from collections.abc import Callable, Iterator
 
@@ -20,6 +21,7 @@ import robot
 from clients.rows import until
 from harness import start
 from protocol import Member, Partition, Response
+from robot import array, blob, text
 
 Step = tuple[str, object, Response]
 
@@ -104,6 +106,12 @@ INTENDED = [
         {"error", "offset"},
         lambda kafka, felix: (kafka["error"], felix["error"]) == (0, 45),
         "A duplicate is acknowledged only in its own transaction. kafkajs reuses a sequence after an abort.",
+    ),
+    Difference(
+        "static join with other topics",
+        {"generation", "leads", "members"},
+        lambda kafka, felix: felix["generation"] == kafka["generation"] + 1,
+        "A static member that returns with other topics causes a rebalance. Kafka leaves the new topics unread.",
     ),
 ]
 
@@ -232,6 +240,21 @@ class Session:
         return request, caller, requests[request]()
 
 
+def static_restarts(wire: robot.Wire) -> Iterator[Step]:
+    """A static leader restarts three times: unchanged, with other user data, and with another topic."""
+    group, instance = text("static"), text("pod")
+    for topic, user_data in [("a", b""), ("a", b""), ("a", b"changed"), ("b", b"changed")]:
+        protocols = array(text("range") + blob(b"\0\0" + array(text(topic)) + blob(user_data)))
+        join = group + struct.pack(">ii", 600_000, 600_000) + text("") + instance + text("consumer") + protocols
+        reader = protocol.Reader(wire.ask(protocol.JOIN_GROUP, 5, join)).skip(4)
+        found = reader.fields(error="h", generation="i", protocol="text", leader="text", id="text", members="i")
+        member = Member("static", found["generation"], found.pop("id"))
+        found["leads"] = found.pop("leader") == member.id
+        yield "static join" if topic == "a" else "static join with other topics", user_data, found
+        sync = member.named() + instance + array(text(member.id) + blob(b"partitions"))
+        yield "static sync", topic, protocol.Reader(wire.ask(protocol.SYNC_GROUP, 3, sync)).skip(4).fields(error="h")
+
+
 def compare(kafka: Iterator[Step], felix: Iterator[Step], seen: Counter[str]) -> str | None:
     """Describes the first difference that is not intended, and counts the intended ones."""
     for number, ((request, asked, theirs), (_, _, ours)) in enumerate(zip(kafka, felix, strict=True)):
@@ -262,6 +285,7 @@ def main() -> int:
     ):
         brokers = (kafka, theirs), (felix, ours)
         runs = {"fixed cases": [transactions.fixed_cases(*broker) for broker in brokers]}
+        runs["static restarts"] = [static_restarts(wire) for _, wire in brokers]
         for seed in range(options.first, options.first + options.seeds):
             runs[f"seed {seed}"] = [Session(wire, seed).steps(options.steps) for _, wire in brokers]
         for seed in range(options.first, options.first + min(options.seeds, TRANSACTION_SEEDS_MAX)):

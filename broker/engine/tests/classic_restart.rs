@@ -138,6 +138,7 @@ impl Broker {
             client: Client::default(),
             fresh: member.into(),
             id_required: false,
+            can_skip_assignment: true,
             session_ms: SESSION_MS,
             rebalance_ms: SESSION_MS,
             protocol_type: "consumer".into(),

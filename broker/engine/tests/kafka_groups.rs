@@ -274,6 +274,7 @@ fn join(coordinator: &mut Coordinator, log: &mut Vec<Change>, now: u64, fresh: &
         client: felix_engine::membership::Client::default(),
         fresh: fresh.into(),
         id_required: false,
+        can_skip_assignment: true,
         session_ms: 1_000,
         rebalance_ms: 1_000,
         protocol_type: "consumer".into(),

@@ -443,6 +443,7 @@ fn join(id: u64, assignor: &str, owned: &BTreeSet<u32>) -> ClassicJoin {
         client: Client::default(),
         fresh: who(id).member,
         id_required: false,
+        can_skip_assignment: true,
         session_ms: 1_000,
         rebalance_ms: 500,
         protocol_type: "consumer".into(),

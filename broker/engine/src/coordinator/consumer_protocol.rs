@@ -17,9 +17,6 @@ use super::consumer::{Topic, TopicName};
 use super::member_record::{put_count, put_text};
 use crate::membership::Protocol;
 
-/// The protocol type of a group of consumers.
-pub(super) const CONSUMERS: &str = "consumer";
-
 /// Finds the stream that Kafka clients know by a topic's name.
 pub type FindTopic<'a> = &'a dyn Fn(&str) -> Option<(TopicName, Topic)>;
 

@@ -10,14 +10,15 @@ use super::consumer::{
     Beat, Consumer, HeartbeatRefused, MemberAssignment, NativeAssignment, NativeCall,
     NativeRequest, Topic, TopicName,
 };
-use super::consumer_protocol::{CONSUMERS, FindTopic};
+use super::consumer_protocol::FindTopic;
 use super::group::{
     Group, GroupEffect, GroupId, GroupOptions, GroupView, Kind, Members, Position, Version,
 };
 use super::pending::Pending;
 use crate::input::Ticket;
 use crate::membership::{
-    ClassicAnswer, ClassicEffect, ClassicGroup, ClassicInput, MemberId, MembershipRefused,
+    CONSUMERS, ClassicAnswer, ClassicEffect, ClassicGroup, ClassicInput, MemberId,
+    MembershipRefused,
 };
 
 /// The groups of one shard.

@@ -8,10 +8,10 @@ use felix_model::TimeMs;
 use super::assign::Partition;
 use super::change::{Change, GroupRecord};
 use super::consumer::{Consumer, ConsumerOptions, ConsumerState, MemberRecord};
-use super::consumer_protocol::CONSUMERS;
 use crate::input::Ticket;
 use crate::membership::{
-    ClassicAnswer, ClassicGroup, ClassicOptions, ClassicState, MemberId, MembershipRefused,
+    CONSUMERS, ClassicAnswer, ClassicGroup, ClassicOptions, ClassicState, MemberId,
+    MembershipRefused,
 };
 
 /// A group's committed offset in one shard.

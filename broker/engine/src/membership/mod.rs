@@ -18,6 +18,9 @@ pub use classic::{
     Protocol, Who,
 };
 
+/// The protocol type of a group of consumers.
+pub(crate) const CONSUMERS: &str = "consumer";
+
 /// Identifies a member within its group. A native member chooses its own id. A classic Kafka member gets its id from
 /// the broker.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -135,6 +135,7 @@ pub(crate) fn again(member: &str, protocols: &[&str]) -> ClassicJoin {
         client: felix_engine::membership::Client::default(),
         fresh: "unused".into(),
         id_required: false,
+        can_skip_assignment: true,
         session_ms: 10_000,
         rebalance_ms: 30_000,
         protocol_type: "consumer".into(),
@@ -408,12 +409,52 @@ fn a_static_member_returns_without_a_rebalance_and_its_old_id_is_fenced() {
     assert_eq!(group.beat(instance("a-1", "pod-1"), 1), fenced);
     let (syncs, effects) = group.sync(instance("a-2", "pod-1"), 1, &[]);
     assert_eq!(synced_in(&at_once(syncs, &effects)), "0");
-    // Changed metadata starts a rebalance.
+    // Another protocol starts a rebalance.
     let (anew, effects) = group.join(ClassicJoin {
         who: instance("", "pod-1"),
         ..newcomer("a-3", &["other"])
     });
     assert_eq!(joined_in(&at_once(anew, &effects)).generation, 2);
+}
+
+/// The answer to a static leader that first joined with the topics `a` and `b`, and now returns with `metadata`.
+fn return_of_static_leader(metadata: &'static [u8], can_skip_assignment: bool) -> Joined {
+    let mut group = Group::new(OPTIONS);
+    let join = |fresh: &str, metadata| ClassicJoin {
+        who: instance("", "pod-1"),
+        can_skip_assignment,
+        protocols: vec![Protocol {
+            name: "range".into(),
+            metadata: Bytes::from_static(metadata),
+        }],
+        ..newcomer(fresh, &[])
+    };
+    group.join(join("a-1", b"\0\0\0\0\0\x02\0\x01a\0\x01b\0\0\0\x03old"));
+    group.sync(instance("a-1", "pod-1"), 1, &[("a-1", "0")]);
+    let (ticket, effects) = group.join(join("a-2", metadata));
+    joined_in(&at_once(ticket, &effects)).clone()
+}
+
+/// The topics `b` and `a`, without user data.
+const SAME_TOPICS: &[u8] = b"\0\0\0\0\0\x02\0\x01b\0\x01a\0\0\0\0";
+
+#[test]
+fn a_static_member_causes_a_rebalance_only_if_it_returns_with_other_topics() {
+    assert_eq!(return_of_static_leader(SAME_TOPICS, true).generation, 1);
+    let other_topics = b"\0\0\0\0\0\x02\0\x01a\0\x01c\0\0\0\x03old";
+    assert_eq!(return_of_static_leader(other_topics, true).generation, 2);
+    let cut_short = b"\0\0\x7f\xff\xff\xff\0\x09a";
+    assert_eq!(return_of_static_leader(cut_short, true).generation, 2);
+}
+
+#[test]
+fn a_static_leader_that_cannot_skip_the_assignment_is_not_told_that_it_leads() {
+    let joined = return_of_static_leader(SAME_TOPICS, false);
+    assert_eq!(
+        (joined.generation, joined.member, joined.leader),
+        (1, "a-2".into(), "a-1".into())
+    );
+    assert!(joined.members.is_empty() && !joined.skip_assignment);
 }
 
 #[test]

@@ -11,11 +11,12 @@ use bytes::Bytes;
 use felix_model::TimeMs;
 
 use super::super::assign::Partition;
-use super::super::consumer_protocol::{Assignment, CONSUMERS, FindTopic, Subscription};
+use super::super::consumer_protocol::{Assignment, FindTopic, Subscription};
 use super::{Consumer, ConsumerOptions, Member, MemberRecord};
 use crate::membership::{
-    ClassicAnswer, ClassicGroup, ClassicInput, ClassicJoin, ClassicOptions, ClassicSnapshot,
-    ClassicSync, Client, Joined, MemberId, MemberSnapshot, MembershipRefused, Protocol, Who,
+    CONSUMERS, ClassicAnswer, ClassicGroup, ClassicInput, ClassicJoin, ClassicOptions,
+    ClassicSnapshot, ClassicSync, Client, Joined, MemberId, MemberSnapshot, MembershipRefused,
+    Protocol, Who,
 };
 
 /// The assignors that come with Kafka's clients. They need no user data in an assignment, so the broker's assignor can

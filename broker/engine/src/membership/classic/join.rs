@@ -1,9 +1,11 @@
 //! Admits members, and handles a join in each state of the group.
 
-use bytes::Bytes;
+use std::collections::BTreeSet;
+
+use bytes::{Buf, Bytes};
 use felix_model::TimeMs;
 
-use super::super::{MemberId, MembershipRefused};
+use super::super::{CONSUMERS, MemberId, MembershipRefused};
 use super::types::{
     ClassicAnswer, ClassicEffect, ClassicJoin, ClassicState, Joined, JoinedMember, Protocol, Who,
 };
@@ -160,7 +162,9 @@ impl ClassicGroup {
         self.prepare(now, effects);
     }
 
-    /// Replaces a static member that has returned under a new member id.
+    /// Replaces a static member that has returned under a new member id. A stable group rebalances only if the member
+    /// has other topics, or changes the choice of protocol. The rest of its metadata, such as the partitions that it
+    /// owns, is expected to differ after a restart.
     fn replace(
         &mut self,
         now: TimeMs,
@@ -188,7 +192,8 @@ impl ClassicGroup {
             join.protocols,
         );
         member.expires = now.plus(join.session_ms);
-        let same = member.metadata(chosen.as_ref()) == metadata;
+        let has_new_topics = join.protocol_type.as_str() == CONSUMERS
+            && topics(&member.metadata(chosen.as_ref())) != topics(&metadata);
         if let Some(instance) = &member.instance {
             self.instances.insert(instance.clone(), id.clone());
         }
@@ -197,8 +202,16 @@ impl ClassicGroup {
         if leads {
             self.leader = Some(id.clone());
         }
-        if self.state == ClassicState::Stable && same && self.vote() == chosen {
-            return self.answer_join_of(&id, ticket, leads, effects);
+        if self.state == ClassicState::Stable && !has_new_topics && self.vote() == chosen {
+            let mut joined = self.joined(&id);
+            if leads && join.can_skip_assignment {
+                joined.skip_assignment = true;
+            } else if leads {
+                // An older client that is told it leads would assign again, and may then ask for a rebalance.
+                joined.leader = before.clone();
+                joined.members.clear();
+            }
+            return answer(ticket, Ok(ClassicAnswer::Joined(joined)), effects);
         }
         if let Some(member) = self.members.get_mut(&id) {
             member.joining = Some(ticket);
@@ -212,32 +225,25 @@ impl ClassicGroup {
         ticket: Ticket,
         effects: &mut Vec<ClassicEffect>,
     ) {
-        self.answer_join_of(id, ticket, false, effects);
+        answer(ticket, Ok(ClassicAnswer::Joined(self.joined(id))), effects);
     }
 
-    fn answer_join_of(
-        &self,
-        id: &MemberId,
-        ticket: Ticket,
-        skip_assignment: bool,
-        effects: &mut Vec<ClassicEffect>,
-    ) {
+    fn joined(&self, id: &MemberId) -> Joined {
         let leader = self.leader.clone().unwrap_or_else(|| id.clone());
         let members = if leader == *id {
             self.joined_members()
         } else {
             Vec::new()
         };
-        let joined = Joined {
+        Joined {
             member: id.clone(),
             generation: self.generation,
             protocol_type: self.protocol_type.clone(),
             protocol: self.protocol.clone(),
             leader,
             members,
-            skip_assignment,
-        };
-        answer(ticket, Ok(ClassicAnswer::Joined(joined)), effects);
+            skip_assignment: false,
+        }
     }
 
     fn joined_members(&self) -> Vec<JoinedMember> {
@@ -258,4 +264,15 @@ fn update(member: &mut Member, session_ms: u64, rebalance_ms: u64, protocols: Ve
     member.session_ms = session_ms;
     member.rebalance_ms = rebalance_ms;
     member.protocols = protocols;
+}
+
+/// The topics in a consumer's metadata, which begins with a version and a list of their names.
+fn topics(metadata: &[u8]) -> Option<BTreeSet<&[u8]>> {
+    let mut rest = metadata.get(size_of::<i16>()..)?;
+    let count = rest.try_get_i32().ok()?;
+    let names = (0..count).map(|_| {
+        let length = rest.try_get_u16().ok()?;
+        rest.split_off(..usize::from(length))
+    });
+    names.collect()
 }

@@ -67,7 +67,7 @@ pub struct Client {
 pub struct Protocol {
     /// The protocol's name, such as `range` or `cooperative-sticky`.
     pub name: MemberId,
-    /// The member's metadata, which this module does not decode.
+    /// The member's metadata. This module decodes only a consumer's topics from it.
     pub metadata: Bytes,
 }
 
@@ -82,6 +82,8 @@ pub struct ClassicJoin {
     pub fresh: MemberId,
     /// Whether a new member must first be told its id and then join again with that id.
     pub id_required: bool,
+    /// Whether the member understands [`Joined::skip_assignment`].
+    pub can_skip_assignment: bool,
     /// The session timeout, in milliseconds.
     pub session_ms: u64,
     /// How long it may take to join again, in milliseconds.

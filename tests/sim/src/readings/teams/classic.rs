@@ -83,6 +83,7 @@ impl Teams {
             client: felix_engine::membership::Client::default(),
             fresh: format!("c{at}-{}", self.next_member).as_str().into(),
             id_required: false,
+            can_skip_assignment: true,
             session_ms: SESSION_MS,
             rebalance_ms: SESSION_MS,
             protocol_type: "consumer".into(),

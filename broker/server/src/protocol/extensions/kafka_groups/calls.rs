@@ -259,6 +259,7 @@ fn join(client: &Client, group: &Group, ask: &KafkaJoin, caller: Caller) {
         },
         fresh: fresh.into(),
         id_required: ask.id_first,
+        can_skip_assignment: ask.reads_skip,
         session_ms: ask.session_ms.into(),
         rebalance_ms: ask.rebalance_ms.into(),
         protocol_type: ask.protocol_type.as_str().into(),
