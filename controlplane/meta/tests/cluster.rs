@@ -121,6 +121,19 @@ fn old_shards_wait_for_the_broker_with_their_data_and_then_grow() {
 }
 
 #[test]
+fn a_standalone_brokers_data_cannot_join_a_cluster_that_another_broker_founded() {
+    let mut world = World::new(2);
+    let with_data = |n| BrokerSpec {
+        standalone_data: true,
+        ..broker(n)
+    };
+    let refusal = felix_meta::ClusterConflict::ForeignData(broker(3).node_id);
+    assert_eq!(world.register(with_data(3)), Err(refusal.into()));
+    world.register(with_data(2)).unwrap();
+    world.register(broker(3)).unwrap();
+}
+
+#[test]
 fn requests_of_another_leader_or_generation_change_nothing() {
     let mut world = World::new(3);
     world.create("s", 1, 1).unwrap();

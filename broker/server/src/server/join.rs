@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::path::Path;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -109,6 +110,21 @@ pub(super) async fn join(
         requests,
         stalled,
     }))
+}
+
+/// Stops a standalone broker from serving once other brokers have formed a cluster. Its shards are theirs from then on,
+/// so nobody could read the records that it would acknowledge.
+pub(super) async fn retire_when_cluster_forms(shared: Arc<Shared>) {
+    let mut catalogue = shared.names.follower().watch();
+    let formed = catalogue.wait_for(|it| it.cluster().is_formed());
+    if formed.await.is_ok() {
+        tracing::error!(
+            "other brokers have formed a cluster, so this standalone broker serves nothing more; restart it with peer_listen, and with an empty data directory if it holds records"
+        );
+        shared.draining.store(true, Ordering::Relaxed);
+        shared.leaving.cancel();
+        shared.connections.close_all(b"replaced by a cluster");
+    }
 }
 
 /// The share of a divided backup that was restored into the data directory. It is forgotten once the broker has joined

@@ -221,6 +221,8 @@ async fn launch(config: Config, embedding: Embedding) -> Result<Running, StartRe
         );
         running.until_stopped(isolation::shed_clients(Arc::clone(&running.shared)));
         running.until_stopped(tunnel::accept(Arc::clone(&running.service)));
+    } else {
+        running.until_stopped(join::retire_when_cluster_forms(Arc::clone(&running.shared)));
     }
     if let Some(credential) = credential {
         let metrics = Arc::clone(&running.shared.metrics);

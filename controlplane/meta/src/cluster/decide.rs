@@ -145,6 +145,11 @@ pub enum ClusterConflict {
     /// The brokers with these shares of a backup have not registered.
     #[error("the cluster waits for the shares {0:?} of its backup; restore and start them")]
     AwaitsShares(Vec<u32>),
+    /// A new broker has logs that it wrote before it joined.
+    #[error(
+        "broker `{0}` holds records from its time as a standalone broker, but another broker founded this cluster; move its data directory away and keep it, then start the broker with an empty one"
+    )]
+    ForeignData(NodeId),
 }
 
 impl ClusterConflict {
@@ -163,6 +168,7 @@ impl ClusterConflict {
             Self::NotMoving => "not_moving",
             Self::Recovering => "recovering",
             Self::WrongShare(_) | Self::AwaitsShares(_) => "wrong_share",
+            Self::ForeignData(_) => "foreign_data",
             Self::NotRestored => "not_restored",
             Self::NotFinalized(_) => "feature_not_enabled",
             Self::BrokerTooOld(_) => "feature_missing",

@@ -24,6 +24,7 @@ impl Catalogue {
             return Err(ClusterConflict::BrokerTooOld(feature.clone()).into());
         }
         let id = self.cluster.id_for(registration)?;
+        self.cluster.check_origin_of_data(registration)?;
         let mode = self
             .cluster
             .broker(id)
@@ -61,6 +62,20 @@ impl Catalogue {
 }
 
 impl Cluster {
+    /// Refuses a newcomer whose logs are not this cluster's. Every unreplicated log begins in generation 0, so
+    /// replication would take its records for a copy of the leader's. A broker that was a member before either has a
+    /// known name or remembers its id.
+    fn check_origin_of_data(&self, registration: &Registration) -> Result<(), ClusterConflict> {
+        let spec = &registration.spec;
+        let is_newcomer =
+            registration.broker_id.is_none() && self.broker_named(spec.node_id.as_str()).is_none();
+        let has_own_data = spec.standalone_data && spec.restored_share.is_none();
+        match self.is_formed() && is_newcomer && has_own_data {
+            true => Err(ClusterConflict::ForeignData(spec.node_id.clone())),
+            false => Ok(()),
+        }
+    }
+
     /// The id that this name and disk had before, or a new one.
     fn id_for(&self, registration: &Registration) -> Result<BrokerId, Refused> {
         let spec = &registration.spec;
