@@ -44,8 +44,13 @@ pub struct Options {
     #[command(flatten)]
     pub encryption: Encryption,
     /// Write a dated backup below the location, and once it is verified delete all but the newest N there
-    #[arg(long, value_name = "N")]
+    #[arg(long, value_name = "N", value_parser = number_to_keep)]
     pub keep: Option<NonZeroUsize>,
+}
+
+fn number_to_keep(text: &str) -> Result<NonZeroUsize, &'static str> {
+    text.parse()
+        .map_err(|_| "give the number of backups to keep, which is at least 1")
 }
 
 impl Encryption {

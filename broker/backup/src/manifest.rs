@@ -199,8 +199,12 @@ impl Manifest {
             (Some(summary), _) => {
                 let key = summary.key.unwrap_or_default();
                 if !keys.ids().contains(&key) {
+                    let given = match keys.current() {
+                        Some(_) => format!(", but the key file has only {}", keys.ids().join(", ")),
+                        None => String::new(),
+                    };
                     let why = format!(
-                        "the backup is encrypted with the key {key:?}; give --key-file with a file that has this key"
+                        "the backup is encrypted with the key {key:?}{given}; give --key-file with a file that has this key"
                     );
                     return Err(StoreError::new(ErrorKind::WrongKey, why).into());
                 }

@@ -19,17 +19,22 @@ pub(crate) struct Newest<'a> {
     pub(crate) unchecked: Option<&'a Objects>,
 }
 
-/// Fails if a dated backup of this kind is encrypted, because one without a key would replace it.
-pub(crate) async fn refuse_encrypted(parent: &str, kind: Kind) -> Result<(), Failure> {
+/// Fails unless `keys` can open the newest encrypted backup of this kind. Otherwise a forgotten or overwritten key file
+/// would replace the backups whose key the operator has kept safe.
+pub(crate) async fn require_last_key(parent: &str, kind: Kind, keys: &Keys) -> Result<(), Failure> {
     let store = location::open(parent)?;
-    for name in store.folders("").await? {
-        if location::is_dated(&name)
-            && let Some(Ok(summary)) = location::describe(&store.child(&name)).await?
+    for name in store.folders("").await?.iter().rev() {
+        if location::is_dated(name)
+            && let Some(Ok(summary)) = location::describe(&store.child(name)).await?
             && summary.kind == kind
-            && summary.key.is_some()
+            && let Some(key) = summary.key
         {
+            if keys.ids().contains(&key) {
+                break;
+            }
             return Err(Failure::Invalid(format!(
-                "the backups in {parent} are encrypted; give --key-file, or name another location"
+                "the backups in {parent} are encrypted with the key {key}; give --key-file with a file that has this \
+                 key on any line, or name another location"
             )));
         }
     }

@@ -45,6 +45,11 @@ impl Backup {
                 return Err(other_kind(Kind::Node));
             }
             location::refuse_parent(from).await?;
+            if parts.store.is_empty().await? {
+                return Err(Failure::Invalid(format!(
+                    "there is nothing at {from}; `felixctl backup ls LOCATION` prints the full name of each backup"
+                )));
+            }
         }
         let mut manifest = found?;
         if let Some(history) = &mut manifest.history {

@@ -249,6 +249,35 @@ async fn keep_without_a_key_is_refused_among_encrypted_backups() {
 }
 
 #[tokio::test]
+async fn keep_accepts_a_new_key_only_beside_that_of_the_last_backup() {
+    let home = tempfile::tempdir().unwrap();
+    let options = Options {
+        encryption: key(home.path(), "1"),
+        keep: NonZeroUsize::new(2),
+    };
+    let (to, file) = (home.path().join("backups"), &options.encryption.key_file);
+    let set_keys = |digits: &[&str]| {
+        let lines: String = digits.iter().map(|it| it.repeat(64) + "\n").collect();
+        fs::write(file.as_ref().unwrap(), lines).unwrap();
+    };
+    write(&to, &options, SECRET).await;
+    set_keys(&["2"]);
+    let begun = Writer::begin(to.to_str().unwrap(), Kind::Cluster, &options).await;
+    assert!(matches!(begun, Err(Failure::Invalid(why)) if why.contains("on any line")));
+    set_keys(&["2", "1"]);
+    write(&to, &options, SECRET).await;
+    set_keys(&["2"]);
+    write(&to, &options, SECRET).await;
+}
+
+#[tokio::test]
+async fn an_empty_location_is_not_taken_for_a_damaged_backup() {
+    let home = tempfile::tempdir().unwrap();
+    let opened = Backup::open(home.path().to_str().unwrap(), &Encryption::default()).await;
+    assert!(matches!(opened, Err(Failure::Invalid(why)) if why.contains("there is nothing at")));
+}
+
+#[tokio::test]
 async fn a_manifest_is_not_taken_for_a_damaged_backup() {
     let home = tempfile::tempdir().unwrap();
     let location = write(home.path(), &Options::default(), SECRET).await;

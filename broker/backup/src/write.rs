@@ -13,7 +13,7 @@ use crate::manifest::{
     CHUNKED_PARTS, History, Kind, MANIFEST, Manifest, Part, Source, Summary, WHOLE_PARTS,
 };
 use crate::parts::{CHUNK_BYTES, Parts};
-use crate::prune::{Newest, prune, refuse_encrypted};
+use crate::prune::{Newest, prune, require_last_key};
 use crate::read::check_part;
 use crate::{Failure, Scratch};
 
@@ -57,8 +57,8 @@ impl Writer {
                 "{to} is itself a backup; give --keep a location of its own"
             )));
         }
-        if options.keep.is_some() && keys.current().is_none() {
-            Box::pin(refuse_encrypted(&to, kind)).await?;
+        if options.keep.is_some() {
+            Box::pin(require_last_key(&to, kind, &keys)).await?;
         }
         let began_at_ms = felix_process::unix_ms();
         let name = location::dated_name(began_at_ms);

@@ -64,6 +64,11 @@ struct Cloud<S> {
 }
 
 pub(super) fn open(scheme: &str, bucket: &str) -> Result<Arc<dyn Backend>> {
+    if matches!(scheme, "http" | "https") {
+        return Err(StoreError::invalid(
+            "give the location as s3://BUCKET/PREFIX, and put the store's address in AWS_ENDPOINT",
+        ));
+    }
     let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "-._".contains(letter);
     if bucket.is_empty() || !bucket.chars().all(is_plain) {
         return Err(StoreError::invalid(format!(
@@ -260,6 +265,11 @@ fn explain(bucket: &str, key: &str, text: &str) -> StoreError {
         if text.contains("incorrectly configured region") {
             return StoreError::invalid(format!("the bucket {bucket} is elsewhere; {REGION}"));
         }
+        if text.contains("InvalidContentType") {
+            return StoreError::unavailable(
+                "it does not answer in TLS; check the scheme and port of its endpoint (AWS_ENDPOINT)",
+            );
+        }
         return StoreError::unavailable(text.chars().take(300).collect::<String>());
     };
     let code = between("<Code>", "</Code>").unwrap_or_default();
@@ -292,6 +302,19 @@ fn explain(bucket: &str, key: &str, text: &str) -> StoreError {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_store_without_tls_is_named_as_such() {
+        let text = rustls::Error::InvalidMessage(rustls::InvalidMessage::InvalidContentType);
+        let error = explain("b", "k", &text.to_string());
+        assert!(error.to_string().contains("does not answer in TLS"));
+    }
+
+    #[test]
+    fn an_address_in_place_of_a_location_points_to_the_endpoint_setting() {
+        let error = open("http", "127.0.0.1:8333").err().unwrap();
+        assert!(error.to_string().contains("AWS_ENDPOINT"));
+    }
 
     #[test]
     fn only_the_stores_own_answer_makes_an_object_missing() {

@@ -30,6 +30,8 @@ pub(crate) const ADMIN_KEY: &str = "admin.key";
 pub(crate) const PEERS: &str = "peers.json";
 /// The directory in which `felixctl cluster restore` leaves a backup for `init` to use.
 pub(crate) const RESTORED: &str = "restored";
+/// The directory in which `felixctl cluster restore` works. It remains only if the restore was interrupted.
+pub(crate) const RESTORING: &str = "restoring";
 /// Holds each shard while it is sent to a backup.
 pub(crate) const STAGING: &str = "staging";
 /// `run` holds this lock while it runs, and `READY_LOCK` while it serves.

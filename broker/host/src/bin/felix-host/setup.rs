@@ -157,6 +157,7 @@ pub(crate) async fn apply(
     let _lock = begin(home, if has_share { &[] } else { &forbidden })?;
     let ca = client::fetch_authority(&member, token).await?;
     let key = KeyPair::generate()?;
+    let given_name = host.name.clone();
     let application = Application {
         token: token.to_text(),
         name: host.name.map_or_else(machine_name, Ok)?,
@@ -167,6 +168,12 @@ pub(crate) async fn apply(
     let request = client::trusting(&ca)?.post(member.url(port::HOST, "/v1/join"));
     let grant: Grant = client::call(request.json(&application)).await?;
     drop(socket);
+    if let Some(given) = given_name.filter(|given| *given != grant.name) {
+        let name = &grant.name;
+        println!(
+            "Warning: this host replaces {name} and takes its name, so --name {given} is not used."
+        );
+    }
     let terms = grant.terms.unwrap_or_else(|| Terms::first(ca));
     home.write(home::KEY, &key.serialize_pem())?;
     terms.save(home, &grant.certificate)?;
@@ -205,8 +212,8 @@ pub(crate) async fn apply(
     Ok(settings)
 }
 
-/// Takes the setup lock. Fails if another setup is running, if the host is already set up, or if the directory holds
-/// any of `forbidden`.
+/// Takes the setup lock. Fails if another setup is running, if the host is already set up, if a restore has not
+/// finished, or if the directory holds any of `forbidden`.
 pub(crate) fn begin(home: &Home, forbidden: &[&str]) -> Result<File, Failure> {
     let busy = || {
         Failure::conflict(
@@ -222,6 +229,14 @@ pub(crate) fn begin(home: &Home, forbidden: &[&str]) -> Result<File, Failure> {
             home.path("").display()
         );
         return Err(Failure::conflict("already_set_up", message));
+    }
+    let scratch = home.path(home::RESTORING);
+    if scratch.exists() && !home.path(home::RESTORED).exists() {
+        let message = format!(
+            "a restore on this host has not finished; run it again, or delete {} to go on without the backup",
+            scratch.display()
+        );
+        return Err(Failure::conflict("restore_interrupted", message));
     }
     match forbidden
         .iter()
