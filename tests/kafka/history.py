@@ -39,9 +39,20 @@ class Cluster(Machine):
         self.store, self.variables = directory / "store", {"FELIX_HISTORY_KEY_FILE": str(directory / "keys")}
         super().__init__(directory)
 
+    def home(self) -> dict[str, str]:
+        return {"XDG_CONFIG_HOME": f"{self.directory}/config"}
+
     def attempt(self, *arguments: str) -> subprocess.CompletedProcess:
-        home = {"XDG_CONFIG_HOME": f"{self.directory}/config"}
-        return subprocess.run([f"{sys.argv[1]}/felixctl", *arguments], env=home, text=True, capture_output=True)
+        return subprocess.run([f"{sys.argv[1]}/felixctl", *arguments], env=self.home(), text=True, capture_output=True)
+
+    def warns(self, words: str, *arguments: str) -> None:
+        """Runs felixctl until it has printed these words on standard error."""
+        log = self.directory / "warnings"
+        with log.open("w") as file, subprocess.Popen([f"{sys.argv[1]}/felixctl", *arguments], env=self.home(), stderr=file) as run:
+            try:
+                until(lambda: words in log.read_text())
+            finally:
+                run.kill()
 
     def items(self, *arguments: str) -> list[dict]:
         return json.loads(self.attempt(*arguments, "--json").stdout)["items"]
@@ -142,6 +153,8 @@ def while_the_store_hangs_fetches_and_lookups_by_time_fail_and_skip_nothing(clus
         # This fetch does not wait for its own read to fail.
         assert log.fetch(offset)["error"] == STORAGE_ERROR
         assert log.list_offsets(EARLIEST)["offset"] <= offset
+        for command in ("read", "sub"):
+            cluster.warns(f"history of {log.topic}: the store fails", command, log.topic, "--from", "earliest")
     finally:
         aside.replace(piece)
     try:

@@ -80,6 +80,7 @@ def test_doctor_names_the_silent_hosts_when_the_majority_is_lost(network):
         return {found["check"] for found in one.findings() if "restore a backup" in found["advice"]}
 
     until("both names", lambda: silent() == {"broker two", "broker three"})
+    assert "may be out of date" in one.attempt("felixctl broker ls").stderr
     assert "voters" not in one.attempt(f"felixctl cluster backup {network.scratch}/backup").stderr
 
 
@@ -102,6 +103,10 @@ def test_a_bad_join_changes_nothing(network):
 
     before = state()
     three.refused(join[:-5] + ("B" if join[-5] == "A" else "A") + join[-4:], 4, "bad_join_token")
+    (three.dir / "restoring").mkdir()
+    for command in (join, f"felixctl cluster init --address {three.address}"):
+        three.refused(command, 7, "restore_interrupted")
+    (three.dir / "restoring").rmdir()
     three.refused(expired, 4, "bad_join_token")
     three.refused(join.split("fsk_")[0] + admin_key, 4, "bad_join_token")
     three.refused(join[:-9], 2, "not a join token")

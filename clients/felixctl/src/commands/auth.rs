@@ -89,7 +89,7 @@ fn request(action: &str, object: &str) -> Result<Permission, Failure> {
         })?;
     let object: Object = object.parse().map_err(|bad: felix_auth::BadObject| {
         Failure::usage(format!("{object:?} is not an object: {bad}"))
-            .with_hint("for example stream:dev/default/orders or cache:dev/default/config")
+            .with_hint("for example stream:TENANT/default/orders or cache:TENANT/default/config")
     })?;
     Permission::new(action, object).map_err(|bad| Failure::usage(bad.to_string()))
 }

@@ -333,6 +333,10 @@ const LISTED: &[Field] = &[
 
 async fn list(app: &App, location: &str) -> Result<(), Failure> {
     let found = felix_backup::list(location).await?;
+    if found.is_empty() {
+        app.output
+            .note(&format!("there are no backups in {location}"));
+    }
     let rows = found.iter().map(|it| row(&it.location, &it.summary));
     Ok(app
         .output

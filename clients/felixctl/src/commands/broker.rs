@@ -42,14 +42,15 @@ pub(super) async fn run(app: &App, command: BrokerCommand) -> Result<(), Failure
                 LIST_FIELDS,
                 brokers.iter().map(row),
             ))?;
+            super::doctor::warn_if_stale(app, &api).await;
             if brokers.is_empty() {
                 app.output.say(
                     "A standalone broker is not listed. `felixctl dev --nodes 3` starts a cluster.",
                 )?;
             } else if brokers.iter().any(waits_for_data) {
                 app.output.say(
-                    "No shard is assigned until the broker that holds the existing streams joins. \
-                     If there is none, run `felixctl broker adopt NAME`.",
+                    "No shard is assigned until the broker that holds the existing streams joins: \
+                     restart it with `peer_listen` set. If no broker holds any records, run `felixctl broker adopt NAME`.",
                 )?;
             }
         }
@@ -76,7 +77,8 @@ pub(super) async fn run(app: &App, command: BrokerCommand) -> Result<(), Failure
             )?;
             api.call(routes::remove_broker(&name)).await?;
             app.output.say(&format!(
-                "Broker {name} is removed. Once `felixctl shard ls` no longer lists it, stop it and delete its data."
+                "Broker {name} is removed. Once `felixctl shard ls` no longer lists it, stop it and delete its data. \
+                 If its host is a member of the control plane, then also run `felixctl controlplane members rm` and invite a new host."
             ))?;
         }
         BrokerCommand::Adopt { name, yes } => {

@@ -169,7 +169,7 @@ pub(crate) fn failure(error: &Error) -> Failure {
         ("certificate_required" | "certificate_refused", _) => failure.with_hint(CERTIFICATE_HINT),
         ("unauthenticated" | "revoked", _) => failure.with_hint(
             "`felixctl whoami` shows the token's claims; `felixctl login` signs you in again. Removing a rule revokes \
-             its holders' tokens: an account needs some right to get a new one, and `felixctl dev` needs a restart",
+             its holders' tokens: an account must be enabled and have some right to get a new one, and `felixctl dev` needs a restart",
         ),
         ("overloaded", _) if failure.message.contains("quota_exceeded") => {
             failure.with_hint("a quota is used up; see `felixctl quota --help`")

@@ -16,7 +16,7 @@ use super::App;
 use super::backup::now_ms;
 use super::cluster::host_api;
 use crate::api::Api;
-use crate::exit::Failure;
+use crate::exit::{Exit, Failure};
 use crate::output::{Field, Report, counted, escape_line};
 use crate::settings::Settings;
 
@@ -61,7 +61,9 @@ impl Findings {
     /// `advice` if it has none.
     fn expect<T>(&mut self, check: &str, outcome: Result<T, Failure>, advice: &str) -> Option<T> {
         let note = |failure: Failure| {
-            let hint = failure.hint.filter(|hint| !hint.contains("felixctl dev"));
+            // The hint for a lost answer is about a write, and `doctor` writes nothing.
+            let is_apt = failure.exit != Exit::OutcomeUnknown;
+            let hint = (failure.hint).filter(|hint| is_apt && !hint.contains("felixctl dev"));
             self.add(
                 Status::Problem,
                 check,
@@ -102,16 +104,26 @@ pub(super) async fn run(app: &App, wait: bool) -> Result<(), Failure> {
 
 async fn check_all(app: &App, settings: &Settings) -> Vec<Finding> {
     let mut findings = Findings::default();
-    let api = check_control_plane(app, settings, &mut findings).await;
-    if let Some(api) = &api {
-        let checked = check_cluster(app, settings, api, &mut findings).await;
+    let mut api = check_control_plane(app, settings, &mut findings).await;
+    if let Some(found) = &api {
+        let checked = check_cluster(app, settings, found, &mut findings).await;
         findings.expect(
             "cluster",
             checked,
             "use a context with node.view on the cluster",
         );
+        // A leader needs a moment to notice that it has lost its majority. Its answers were then out of date.
+        if is_without_majority(found).await {
+            findings = Findings::default();
+            api = Box::pin(check_control_plane(app, settings, &mut findings)).await;
+        }
     }
-    let advice = "check that the broker runs and that its port is open for UDP or TCP";
+    let advice = match api {
+        Some(_) => "check that the broker runs and that its port is open for UDP or TCP",
+        None => {
+            "repair the control plane first; then check that the broker runs and that its port is open"
+        }
+    };
     let connected = super::connect::connect(app, settings).await;
     if let Some(client) = findings.expect("clients", connected, advice) {
         findings.add(Status::Ok, "clients", "a broker accepts this context", "");
@@ -120,6 +132,24 @@ async fn check_all(app: &App, settings: &Settings) -> Vec<Finding> {
         }
     }
     findings.0
+}
+
+async fn is_without_majority(api: &Api) -> bool {
+    let ready = api.call(routes::ready()).await;
+    ready.is_err_and(|failure| is_not_ready(&failure))
+}
+
+fn is_not_ready(failure: &Failure) -> bool {
+    failure.code.as_deref() == Some("not_ready")
+}
+
+/// Warns if a listing came from a control plane that cannot keep it current.
+pub(super) async fn warn_if_stale(app: &App, api: &Api) {
+    if is_without_majority(api).await {
+        app.output.warn(
+            "the control plane accepts no writes, so this list may be out of date; `felixctl doctor` asks each host",
+        );
+    }
 }
 
 /// Returns the control plane's API if it accepts writes.
@@ -131,7 +161,7 @@ async fn check_control_plane(
     let advice = "check that most members are running (`systemctl status felix`, or `kubectl get pods` on Kubernetes); if the host in this context is down, use another member";
     let api = findings.expect("control plane", app.controlplane(settings).await, advice)?;
     let ready = api.call(routes::ready()).await;
-    let is_reached = matches!(&ready, Err(failure) if failure.code.as_deref() == Some("not_ready"));
+    let is_reached = ready.as_ref().is_err_and(is_not_ready);
     if findings.expect("control plane", ready, advice).is_some() {
         findings.add(Status::Ok, "control plane", "it accepts writes", "");
         return Some(api);
@@ -249,16 +279,33 @@ async fn check_cluster(
         .next()
         .is_some_and(|first| versions.any(|other| other != first))
     {
+        let each = hosts
+            .iter()
+            .map(|(name, status)| format!("{name} {}", text(status, "/version")));
         findings.add(
             Status::Warning,
             "versions",
-            "the hosts run different releases",
+            format!(
+                "the hosts run different releases: {}",
+                Vec::from_iter(each).join(", ")
+            ),
             "finish the upgrade",
         );
     }
     check_installation(&hosts, findings);
     if !hosts.is_empty() {
-        check_members(&api.items(routes::members()).await?, &hosts, findings);
+        let members = api.items(routes::members()).await?;
+        // The host of a removed broker may still be a member.
+        for broker in brokers.iter().filter(|it| has_left(it)) {
+            if !absent_members(&members, &hosts).is_empty()
+                && let Some(url) = url_of_host(broker)
+                && let host = host_api(app, settings, &url).await?
+                && let Ok(status) = host.call(routes::host_status()).await
+            {
+                hosts.insert(text(broker, "/node/node_id"), status);
+            }
+        }
+        check_members(&members, &hosts, findings);
     }
     let assignments = super::shard::settled(routes::assignments());
     shards::check_shards(&api.all(assignments).await?, brokers.len(), findings);
@@ -314,22 +361,25 @@ fn check_installation(hosts: &BTreeMap<&str, Value>, findings: &mut Findings) {
     }
 }
 
-fn check_members(members: &[Value], hosts: &BTreeMap<&str, Value>, findings: &mut Findings) {
-    let runs = |member: &&Value| {
-        hosts
-            .values()
-            .any(|host| host.get("member") == member.get("member"))
+/// Describes the members that do not vote, or whose host did not answer.
+fn absent_members(members: &[Value], hosts: &BTreeMap<&str, Value>) -> Vec<String> {
+    let is_absent = |member: &&Value| {
+        let is_its_host = |host: &Value| host.get("member") == member.get("member");
+        text(member, "/role") != "voter" || !hosts.values().any(is_its_host)
     };
-    let voters = members
-        .iter()
-        .filter(|member| text(member, "/role") == "voter")
-        .filter(runs)
-        .count();
+    let describe = |member: &Value| {
+        let id = member.get("member").unwrap_or_default();
+        format!("member {id} at {}", text(member, "/address"))
+    };
+    members.iter().filter(is_absent).map(describe).collect()
+}
+
+fn check_members(members: &[Value], hosts: &BTreeMap<&str, Value>, findings: &mut Findings) {
+    let absent = absent_members(members, hosts);
+    let voters = members.len() - absent.len();
+    let repair = format!("start or replace the host of {}", absent.join(", and of "));
     let (status, advice) = match members.len() {
-        all if voters < all => (
-            Status::Problem,
-            "start or replace the host; see `felixctl controlplane members ls`",
-        ),
+        all if voters < all => (Status::Problem, repair.as_str()),
         0..3 => (
             Status::Warning,
             "three members are needed to survive a failure; run `felixctl cluster invite`",

@@ -28,8 +28,8 @@ use crate::settings::Settings;
 /// The most damaged objects that a broker lists for one shard.
 const LISTED_MAX: usize = 100;
 
-/// How often a worker asks whether its stream's history is damaged.
-const DAMAGE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// How often a reader or worker asks whether its stream's history can be read.
+const PROBLEM_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 const UNUSABLE_HINT: &str = "check the mount or the bucket. If the store has moved or has another `owner`, run `felixctl history resume --store URL`. If it is gone for good, add --start-over";
 
@@ -132,29 +132,43 @@ pub(super) async fn explain(
     failure
 }
 
-/// Warns of each damaged object of a stream, until the returned `JoinSet` is dropped. A worker waits there silently. The
-/// checks end if the stream has no history, or a broker does not answer them.
-pub(super) fn report_damage(output: Output, raw: RawStream, count: u32) -> JoinSet<()> {
-    let mut task = JoinSet::new();
-    task.spawn(async move {
-        let mut reported = BTreeSet::new();
-        loop {
-            tokio::time::sleep(DAMAGE_CHECK_INTERVAL).await;
-            let found = shards(&raw, count).await.unwrap_or_default();
-            if found.iter().all(|shard| shard.uploaded_end == 0) {
-                return;
-            }
-            let damaged = found.iter().filter(|shard| !shard.damaged.is_empty());
-            for problem in damaged.filter_map(problem) {
-                if reported.insert(problem.clone()) {
-                    output.warn(&format!(
-                        "{problem}, and workers wait there; see `felixctl doctor`"
-                    ));
+/// Warns of a failing store and of each damaged object, because readers wait there silently. The checks of a stream end
+/// if it has no history or a broker does not answer them, and when the returned `JoinSet` is dropped.
+pub(super) fn report_problems<'a>(
+    output: Output,
+    client: &Client,
+    settings: &Settings,
+    streams: impl IntoIterator<Item = &'a str>,
+) -> Result<JoinSet<()>, Failure> {
+    let mut tasks = JoinSet::new();
+    for stream in streams {
+        let raw = client.raw().stream(settings.namespace(), stream)?;
+        let (client, stream) = (client.clone(), stream.to_owned());
+        tasks.spawn(async move {
+            // Holds the names of the damaged objects, and `None` for the store itself.
+            let mut reported = BTreeSet::new();
+            loop {
+                tokio::time::sleep(PROBLEM_CHECK_INTERVAL).await;
+                let count = client.stream_shards(&stream).await.map_or(0, |it| it.shards);
+                let found = shards(&raw, count).await.unwrap_or_default();
+                if found.iter().all(|shard| shard.uploaded_end == 0) {
+                    return;
+                }
+                for shard in &found {
+                    let object = shard.damaged.iter().next().map(|it| it.to_string());
+                    if (object.is_some() || shard.error.is_some())
+                        && reported.insert(object)
+                        && let Some(problem) = problem(shard)
+                    {
+                        output.warn(&format!(
+                            "history of {stream}: {problem}, so readers of old records wait; see `felixctl doctor`"
+                        ));
+                    }
                 }
             }
-        }
-    });
-    task
+        });
+    }
+    Ok(tasks)
 }
 
 pub(super) async fn overview(api: &Api) -> Result<HistoryOverview, Failure> {
@@ -236,8 +250,13 @@ impl History<'_> {
                 "readers stop at the lost records until you run `felixctl history verify` and `felixctl history skip`"
             }
             (Some(fault), None) => return Err(Failure::failed(fault).with_hint(UNUSABLE_HINT)),
-            (None, _) => {
-                name_store(&api, self.client, url).await?;
+            (None, start_over) => {
+                let named = name_store(&api, self.client, url).await;
+                named.map_err(|failure| match start_over {
+                    Some(_) => failure
+                        .with_hint("--start-over has no effect while the current store works"),
+                    None => failure,
+                })?;
                 "turn it on with `felixctl stream set STREAM --history`"
             }
         };

@@ -32,6 +32,7 @@ pub(super) async fn run(app: &App, command: ControlPlaneCommand) -> Result<(), F
     match command {
         MembersCommand::Ls => {
             let all = api.items(routes::members()).await?;
+            super::doctor::warn_if_stale(app, &api).await;
             let report = Report::list("felixctl.controlplane.members.ls/1", FIELDS, all);
             Ok(app.output.report(&report)?)
         }

@@ -5,7 +5,7 @@ mod moves;
 use felix_controlplane_client::routes;
 use serde_json::{Value, json};
 
-pub(super) use self::moves::wait_until;
+pub(super) use self::moves::{Obstacle, wait_until};
 use super::App;
 use crate::api::Api;
 use crate::cli::{ShardCommand, ShardName};

@@ -79,8 +79,9 @@ pub(super) async fn run(app: &App, command: StreamCommand) -> Result<(), Failure
         StreamCommand::Rm { stream, yes } => {
             let found = streams.find(&stream).await?;
             let shards = found.get("shards").and_then(Value::as_u64).unwrap_or(1);
+            let shards = counted(shards, "shard");
             let what = format!(
-                "stream {stream} ({shards} shards) and every record in it, with its groups, waiting jobs and schedules"
+                "stream {stream} ({shards}) and every record in it, with its groups, waiting jobs and schedules"
             );
             confirm::destroy(&what, &stream, yes.into())?;
             streams.all.delete(&stream).await?;
@@ -147,18 +148,32 @@ impl Streams<'_> {
         Ok(self.app.output.report(&report)?)
     }
 
-    /// Warns of retention sizes that probably lack their unit.
-    fn warn_of_small_sizes(&self, stream: &Value) {
-        for (field, flag) in [
-            ("/retention/max_size_bytes", "--retention-size"),
-            ("/local_retention/max_size_bytes", "--local-retention-size"),
+    /// Warns of retention sizes that probably lack their unit, and of limits that were probably swapped.
+    fn warn_of_odd_retention(&self, stream: &Value) {
+        let limit = |kind: &str, name: &str| stream.get(kind)?.get(name)?.as_u64();
+        for (kind, flag) in [
+            ("retention", "--retention-size"),
+            ("local_retention", "--local-retention-size"),
         ] {
-            if let Some(bytes @ 1..RETENTION_BYTES_PLAUSIBLE) =
-                stream.pointer(field).and_then(Value::as_u64)
-            {
+            if let Some(bytes @ 1..RETENTION_BYTES_PLAUSIBLE) = limit(kind, "max_size_bytes") {
                 self.app.output.warn(&format!(
-                    "{flag} is only {bytes} bytes, so records soon leave the disk; if you meant more, use a larger \
-                     unit, as in `{flag} 10GiB`"
+                    "{flag} is only {bytes} bytes; if you meant more, use a larger unit, as in `{flag} 10GiB`"
+                ));
+            }
+        }
+        for (name, flag, local_flag) in [
+            ("max_age_seconds", "--retention-age", "--local-retention"),
+            (
+                "max_size_bytes",
+                "--retention-size",
+                "--local-retention-size",
+            ),
+        ] {
+            let limits = limit("retention", name).zip(limit("local_retention", name));
+            if limits.is_some_and(|(whole, local)| whole < local) {
+                self.app.output.warn(&format!(
+                    "{flag} is less than {local_flag}, and deletes records from both the disks and the history; if \
+                     you swapped them, correct that now with `felixctl stream set`"
                 ));
             }
         }
@@ -183,7 +198,7 @@ impl Streams<'_> {
                 "records without a key all go to shard 0; to use every shard, run `felixctl stream set {name} --spread-keyless`"
             ));
         }
-        self.warn_of_small_sizes(&stream);
+        self.warn_of_odd_retention(&stream);
         self.show(stream, self.app.output.is_brief())
     }
 
@@ -199,6 +214,15 @@ impl Streams<'_> {
                 set.stream
             ));
         }
+        let age = |stream: &Value| stream.pointer("/retention/max_age_seconds")?.as_u64();
+        if let Some(seconds) = age(&changed)
+            && age(&found).is_none_or(|before| seconds < before)
+        {
+            self.app.output.warn(&format!(
+                "records older than {} will now be deleted; if you did not mean that, set --retention-age again at once",
+                counted(seconds, "second")
+            ));
+        }
         if body.get("local_retention").is_some()
             && changed.get("history") != Some(&Value::Bool(true))
         {
@@ -206,7 +230,7 @@ impl Streams<'_> {
                 .output
                 .warn("local retention has no effect until you turn on --history");
         }
-        self.warn_of_small_sizes(&changed);
+        self.warn_of_odd_retention(&changed);
         self.show(changed, false)
     }
 }

@@ -54,6 +54,10 @@ impl Subscriptions {
         Ok(Self(readers))
     }
 
+    pub(super) fn streams(&self) -> BTreeSet<&str> {
+        self.0.iter().map(|(stream, _)| stream.as_str()).collect()
+    }
+
     /// Waits for the next signal from any stream, and returns it with the stream's name, its reader and the shard.
     pub(super) async fn next(&mut self) -> Result<Option<(&str, &Reader, u32, Signal)>, Failure> {
         let mut waiting: Vec<_> = self

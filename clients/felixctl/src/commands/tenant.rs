@@ -37,6 +37,10 @@ pub(super) async fn run(app: &App, command: TenantCommand) -> Result<(), Failure
                 create.tenant_id,
                 created.outcome()
             ))?;
+            app.output.note(&format!(
+                "its streams and caches need a namespace: `felixctl --tenant {} namespace create default`",
+                create.tenant_id
+            ));
             Ok(app
                 .output
                 .report(&Report::one("felixctl.tenant.info/1", FIELDS, &tenant))?)

@@ -196,10 +196,16 @@ impl Source {
                 key.tenant != *tenant && key.tenant != felix_meta::installation::TENANT;
             match failure.exit == Exit::Refused && is_foreign {
                 true => Failure::usage(format!(
-                    "the service account's key is for tenant {}, not {tenant}",
+                    "there is no tenant {tenant}, or this key of tenant {} does not work in it",
                     key.tenant
                 ))
-                .with_hint("check the tenant's name with `felixctl tenant ls`; if it is right, an operator can save a current key with `felixctl cluster connect` on a member"),
+                .with_hint(match self.holder {
+                    Holder::CredentialsFile(_) => "leave out --tenant and FELIX_AUTH_TENANT, or use a credentials file of that tenant",
+                    Holder::Person | Holder::ServiceAccount(_) => "check the tenant's name with `felixctl tenant ls`; if it is right, an operator can save a current key with `felixctl cluster connect` on a member",
+                }),
+                false if failure.exit == Exit::Refused && failure.hint.is_none() => failure.with_hint(
+                    "check that the account is enabled and has a role, and that its key has neither expired nor been removed",
+                ),
                 false => failure,
             }
         })

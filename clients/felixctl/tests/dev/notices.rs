@@ -136,6 +136,46 @@ fn seeking_a_misspelt_group_says_that_it_is_created() {
 }
 
 #[test]
+fn a_policy_for_a_misspelt_group_says_that_it_is_created() {
+    let node = Node::ephemeral();
+    node.sh("group create orders billing").ok();
+    assert_eq!(
+        node.sh("group policy orders billing --attempts 3").stderr,
+        ""
+    );
+    node.sh("group policy orders biling --attempts 3")
+        .says(0, &["is now created", "did you mean billing?"]);
+}
+
+#[test]
+fn a_grant_or_revocation_that_cannot_work_gets_a_warning() {
+    let node = Node::ephemeral();
+    node.sh("service-account create app --credentials app.felix")
+        .ok();
+    let policy = "rbac policy add role:r stream:dev/default/orders";
+    assert_eq!(node.sh(&format!("{policy} stream.publish")).stderr, "");
+    assert_eq!(node.sh("rbac grouping add sa:app role:r").stderr, "");
+    for (command, warning) in [
+        (&*format!("{policy} cache.read"), "allows nothing"),
+        ("rbac grouping add app role:r", "principal is sa:app"),
+        ("rbac grouping add sa:ap role:r", "no principal sa:ap;"),
+        ("rbac grouping add role:r sa:app", "not a role"),
+        ("revoke principal app --yes", "principal is sa:app"),
+    ] {
+        node.sh(command).says(0, &[warning]);
+    }
+    node.sh("rbac policy add role:r stream:dve/default/orders stream.publish")
+        .says(4, &["the object is in tenant dve"]);
+}
+
+#[test]
+fn a_retention_quota_says_that_it_deletes_records() {
+    Node::ephemeral()
+        .sh("quota set --stream-retention-bytes 10")
+        .says(0, &["every shard of the tenant", "will be deleted"]);
+}
+
+#[test]
 fn copies_of_in_memory_data_get_a_warning() {
     let node = Node::steady_cluster();
     for kind in ["stream", "cache"] {

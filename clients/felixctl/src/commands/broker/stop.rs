@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use crate::api::Api;
 use crate::cli::CanStop;
 use crate::commands::App;
-use crate::commands::shard::{list, text, wait_until};
+use crate::commands::shard::{Obstacle, list, text, wait_until};
 use crate::exit::{Exit, Failure};
 use crate::output::{Field, Report, counted};
 
@@ -48,8 +48,9 @@ pub(super) async fn drain(app: &App, api: &Api, name: &str, wait: bool) -> Resul
         ))?);
     }
     let is_known = std::sync::atomic::AtomicBool::new(true);
+    let stuck = Obstacle::default();
     wait_until(app, api, async |_| {
-        if let Some(left) = shards_left(api, name).await? {
+        if let Some(left) = shards_left(api, name, &stuck).await? {
             return Ok(Some(left));
         }
         let found = match obstacles(api, name).await {
@@ -62,7 +63,7 @@ pub(super) async fn drain(app: &App, api: &Api, name: &str, wait: bool) -> Resul
             Some(obstacle) if is_lasting(obstacle) => Err(refusal(name, &found)),
             Some(obstacle) => Ok(Some(waiting(obstacle))),
             // The check took a few seconds, so make sure that the drain was not cancelled meanwhile.
-            None => shards_left(api, name).await,
+            None => shards_left(api, name, &stuck).await,
         }
     })
     .await?;
@@ -85,7 +86,11 @@ pub(super) async fn drain(app: &App, api: &Api, name: &str, wait: bool) -> Resul
 }
 
 /// A progress line about the shards that are still on a draining broker.
-async fn shards_left(api: &Api, name: &str) -> Result<Option<String>, Failure> {
+async fn shards_left(
+    api: &Api,
+    name: &str,
+    obstacle: &Obstacle,
+) -> Result<Option<String>, Failure> {
     let broker = api.call(routes::broker(name).linearizable()).await?;
     if broker
         .pointer("/node/status/lifecycle")
@@ -96,14 +101,15 @@ async fn shards_left(api: &Api, name: &str) -> Result<Option<String>, Failure> {
         )));
     }
     let left = number(&broker, "/placement/moves_left");
-    Ok((left > 0).then(|| match broker.pointer("/placement/stuck/0") {
-        Some(stuck) => format!(
+    let stuck = broker.pointer("/placement/stuck/0").map(|stuck| {
+        format!(
             "Shards left on {name}: {left}. The drain is stuck, because {}: {}. `felixctl broker restore {name}` cancels it",
             text(stuck, "reason"),
             text(stuck, "advice")
-        ),
-        None => format!("Shards left on {name}: {left}"),
-    }))
+        )
+    });
+    let stuck = obstacle.if_lasting(stuck, std::time::Instant::now());
+    Ok((left > 0).then(|| stuck.unwrap_or_else(|| format!("Shards left on {name}: {left}"))))
 }
 
 async fn obstacles(api: &Api, name: &str) -> Result<Vec<Value>, Failure> {

@@ -55,7 +55,9 @@ fn check_broker(broker: &HistoryChecked, findings: &mut Findings) {
     let name = &broker.broker;
     let mut backlog = format!("{} waits for upload", show_size(broker.waiting_bytes));
     if let Some(seconds) = broker.seconds_left {
-        backlog += &format!(", and its disk is full in {}", show_time_left(seconds));
+        let left = show_time_left(seconds);
+        backlog +=
+            &format!("; at the recent rate of all writes to its disk, that is full in {left}");
     }
     // The error of a damaged shard says nothing about the store. That shard gets a finding of its own.
     let failing = broker.troubled.iter().find_map(|shard| {

@@ -60,14 +60,13 @@ pub(super) async fn run(app: &App, args: &GroupConsume) -> Result<(), Failure> {
     let mut removals = Removals::new(app.output, &open.client, &args.stream);
     removals.learn_incarnation(open.settings.namespace()).await;
     let outages = outages::report(app.output, &open.client);
-    let raw = open.client.raw();
-    let raw = raw.stream(open.settings.namespace(), &args.stream)?;
-    let damage = history::report_damage(app.output, raw, group.shards().await.unwrap_or(0));
+    let streams = [args.stream.as_str()];
+    let problems = history::report_problems(app.output, &open.client, &open.settings, streams)?;
     let worked = match &args.exec {
         Some(command) => run_jobs(app, args, command, &mut worker, &mut signals, removals).await,
         None => print_jobs(app, args, &mut worker, &mut signals, removals).await,
     };
-    drop((outages, damage));
+    drop((outages, problems));
     tokio::select! {
         () = worker.close() => open.client.close().await,
         _ = signals.next() => {}

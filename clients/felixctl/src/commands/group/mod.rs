@@ -301,16 +301,20 @@ async fn seek(app: &App, args: &GroupOf, to: Start, how: &str) -> Result<(), Fai
         }));
     }
     if let Some(unknown) = unknown {
-        let guess = unknown.did_you_mean.first();
-        let guess = guess.map_or_else(String::new, |name| format!("; did you mean {name}?"));
-        app.output.warn(&format!(
-            "group {} did not exist, and is now created{guess}",
-            args.group
-        ));
+        warn_of_creation(app, &args.group, &unknown);
     }
     open.client.close().await;
     let report = Report::list("felixctl.group.position/1", FIELDS, rows);
     Ok(app.output.report(&report)?)
+}
+
+/// `unknown` is the result of [`Open::unknown_group`], from before the command created the group.
+fn warn_of_creation(app: &App, group: &str, unknown: &Failure) {
+    let guess = unknown.did_you_mean.first();
+    let guess = guess.map_or_else(String::new, |name| format!("; did you mean {name}?"));
+    app.output.warn(&format!(
+        "group {group} did not exist, and is now created{guess}"
+    ));
 }
 
 async fn delete(app: &App, args: &GroupOf, yes: bool) -> Result<(), Failure> {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use felix_client::RetryPolicy;
 use serde_json::json;
 
-use super::Open;
+use super::{Open, warn_of_creation};
 use crate::cli::GroupPolicy;
 use crate::commands::App;
 use crate::exit::Failure;
@@ -21,11 +21,10 @@ pub(super) async fn run(app: &App, args: &GroupPolicy) -> Result<(), Failure> {
     let shards = open.shards(app, &args.stream, None).await?;
     let mut policy = group.retry_policy(0).await?;
     let changed = changed(policy.unwrap_or_default(), args)?;
-    if changed.is_none()
-        && let Some(unknown) = open.unknown_group(app, &args.stream, &args.group).await?
-    {
-        return Err(unknown);
-    }
+    let unknown = match open.unknown_group(app, &args.stream, &args.group).await? {
+        Some(unknown) if changed.is_none() => return Err(unknown),
+        unknown => unknown,
+    };
     for shard in shards {
         if changed.is_some() || args.reset {
             policy = changed;
@@ -43,6 +42,9 @@ pub(super) async fn run(app: &App, args: &GroupPolicy) -> Result<(), Failure> {
                 "shard {shard} has a different policy; set the policy again"
             ));
         }
+    }
+    if let Some(unknown) = unknown {
+        warn_of_creation(app, &args.group, &unknown);
     }
     open.client.close().await;
     Ok(app.output.report(&report(&args.group, policy))?)

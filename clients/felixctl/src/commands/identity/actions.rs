@@ -65,7 +65,7 @@ fn roles() -> Vec<(&'static str, Vec<Action>)> {
     roles
 }
 
-fn objects(action: Action) -> &'static [&'static str] {
+pub(super) fn objects(action: Action) -> &'static [&'static str] {
     match action.name().split('.').next().unwrap_or_default() {
         _ if action.takes_keys() => &[CACHE, KEY],
         "cache" => &[CACHE],

@@ -2,12 +2,15 @@
 
 use std::collections::BTreeSet;
 
+use felix_auth::{Action, Object};
 use felix_controlplane_client::routes::TenantRoutes;
 use felix_model::close_matches;
 use serde_json::Value;
 
+use super::actions::objects;
 use super::text;
 use crate::api::Api;
+use crate::exit::Exit;
 use crate::output::Output;
 use crate::parse::show_size;
 use crate::settings::TOKEN_BYTES_MAX;
@@ -54,6 +57,39 @@ pub(super) async fn check_role(output: Output, api: &Api, tenant: &TenantRoutes,
                 permissions.len(), show_size(bytes), show_size(TOKEN_BYTES_MAX),
             ));
         }
+    }
+}
+
+/// Warns if `id` was meant to name a service account, but does not. Other principals are not known in advance.
+pub(super) async fn check_principal(output: Output, api: &Api, tenant: &TenantRoutes, id: &str) {
+    let name = id.strip_prefix("sa:");
+    let account = api.call(tenant.account(name.unwrap_or(id))).await;
+    match (name, account) {
+        (Some(_), Err(failure)) if failure.exit == Exit::NotFound => output.warn(&format!(
+            "this tenant has no principal {id}; check the spelling"
+        )),
+        (None, Ok(_)) => output.warn(&format!(
+            "this does not apply to the service account {id}, whose principal is sa:{id}"
+        )),
+        _ => {}
+    }
+}
+
+/// Warns of a rule on a stream or a cache whose action is never checked against one.
+pub(super) fn check_object(output: Output, action: Action, object: &Object) {
+    let kind = if matches!(object, Object::Stream { .. }) {
+        "stream:"
+    } else if matches!(object, Object::Cache { .. }) {
+        "cache:"
+    } else {
+        return;
+    };
+    let fitting = objects(action);
+    if !fitting.iter().any(|it| it.starts_with(kind)) {
+        output.warn(&format!(
+            "this rule allows nothing, because {action} applies to {}",
+            fitting.join(" or ")
+        ));
     }
 }
 

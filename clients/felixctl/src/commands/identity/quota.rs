@@ -38,6 +38,7 @@ pub(in crate::commands) async fn run(app: &App, command: QuotaCommand) -> Result
         }
         QuotaCommand::Set(set) => {
             let given = given(&set)?;
+            let retention = given.get("stream_retention_bytes").and_then(Value::as_u64);
             let mut limits = held(api.all(routes.quotas()).await?, &set.scope);
             limits.extend(given);
             let route = match (&set.scope.of_namespace, &set.scope.of_principal) {
@@ -46,6 +47,14 @@ pub(in crate::commands) async fn run(app: &App, command: QuotaCommand) -> Result
                 (None, None) => routes.set_quota(&limits),
             };
             api.call(route).await?;
+            if let Some(bytes) = retention {
+                app.output.warn(&format!(
+                    "every shard of {} now keeps only about {}, and its older records will be deleted; if you did not \
+                     mean that, set the limit again at once",
+                    name_of(&set.scope),
+                    parse::show_size(bytes)
+                ));
+            }
             if let Some(principal) = &set.scope.of_principal {
                 check_principal(app, &api, &routes, principal).await;
             }

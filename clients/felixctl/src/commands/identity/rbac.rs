@@ -5,7 +5,7 @@ use felix_meta::{Grouping, Policy};
 use felix_model::close_matches;
 use serde_json::Value;
 
-use super::grant_check::check_role;
+use super::grant_check::{check_object, check_principal, check_role};
 use super::roles::Roles;
 use super::{tenant, text};
 use crate::cli::{GroupingCommand, GroupingRule, PolicyCommand, PolicyRule, RbacCommand};
@@ -40,10 +40,19 @@ async fn policy(app: &App, command: PolicyCommand) -> Result<(), Failure> {
                 .report(&Report::list("felixctl.rbac.policy.ls/1", POLICY, rules))?)
         }
         PolicyCommand::Add(rule) => {
-            check(&rule)?;
+            let Permission { action, object } = check(&rule)?;
             let (api, routes) = tenant(app).await?;
-            api.call(routes.add_policy(&policy_body(&rule))).await?;
+            let tenant = app.settings()?.tenant()?.to_owned();
+            let added = api.call(routes.add_policy(&policy_body(&rule))).await;
+            added.map_err(|failure| match object.tenant() {
+                Some(other) if other != tenant => failure.with_hint(format!(
+                    "the object is in tenant {other}, but the rule would be added to tenant {tenant}"
+                )),
+                _ => failure,
+            })?;
             check_role(app.output, &api, &routes, &rule.subject).await;
+            check_principal(app.output, &api, &routes, &rule.subject).await;
+            check_object(app.output, action, &object);
             let PolicyRule {
                 subject,
                 object,
@@ -88,6 +97,12 @@ async fn grouping(app: &App, command: GroupingCommand) -> Result<(), Failure> {
             api.call(routes.add_grouping(&grouping_body(&rule))).await?;
             check_role(app.output, &api, &routes, &rule.role).await;
             let GroupingRule { user, role } = rule;
+            check_principal(app.output, &api, &routes, &user).await;
+            if role.starts_with("sa:") {
+                app.output.warn(&format!(
+                    "{role} is a service account, not a role; the principal comes first, and then its role"
+                ));
+            }
             Ok(app
                 .output
                 .say(&format!("{user} has {role}, starting with the next token"))?)
@@ -123,7 +138,7 @@ fn grouping_body(rule: &GroupingRule) -> Grouping {
 }
 
 /// Validates a rule before it is sent, so that the error can suggest the right spelling.
-fn check(rule: &PolicyRule) -> Result<(), Failure> {
+fn check(rule: &PolicyRule) -> Result<Permission, Failure> {
     let action: Action = rule
         .action
         .parse()
@@ -133,11 +148,9 @@ fn check(rule: &PolicyRule) -> Result<(), Failure> {
         })?;
     let object: Object = rule.object.parse().map_err(|bad: felix_auth::BadObject| {
         Failure::usage(format!("{:?} is not an object: {bad}", rule.object))
-            .with_hint("for example stream:dev/default/orders or stream:dev/default/room.*")
+            .with_hint("for example stream:TENANT/default/orders or stream:TENANT/default/room.*")
     })?;
-    Permission::new(action, object)
-        .map(drop)
-        .map_err(|bad| Failure::usage(bad.to_string()))
+    Permission::new(action, object).map_err(|bad| Failure::usage(bad.to_string()))
 }
 
 #[cfg(test)]

@@ -3,13 +3,14 @@
 use felix_meta::http::RevocationSpec;
 use felix_model::RevokedKind;
 
+use super::grant_check::check_principal;
 use super::roles::Roles;
 use super::{show_ms, tenant, text};
 use crate::cli::{Revoke, SessionCommand};
 use crate::commands::App;
 use crate::commands::collection::pick;
 use crate::confirm;
-use crate::exit::{Exit, Failure};
+use crate::exit::Failure;
 use crate::output::{Field, Report};
 
 const FIELDS: &[Field] = &[
@@ -59,22 +60,15 @@ pub(in crate::commands) async fn revoke(app: &App, command: &Revoke) -> Result<(
     let what = format!("every token of {kind} {} issued until now", command.id);
     confirm::destroy(&what, &command.id, command.yes.into())?;
     // The tokens of a deleted account or role can still be revoked, so an unknown name is not an error.
-    let is_unknown = match (command.kind, command.id.strip_prefix("sa:")) {
-        (RevokedKind::Principal, Some(name)) => {
-            let account = api.call(routes.account(name)).await;
-            account.is_err_and(|failure| failure.exit == Exit::NotFound)
-        }
-        (RevokedKind::Role, _) => {
-            let roles = Roles::read(&api, &routes).await;
-            roles.is_ok_and(|roles| roles.check(&command.id).is_err())
-        }
-        _ => false,
-    };
-    if is_unknown {
-        let id = &command.id;
-        app.output.warn(&format!(
-            "this tenant has no {kind} {id}; check the spelling"
-        ));
+    let id = &command.id;
+    if command.kind == RevokedKind::Principal {
+        check_principal(app.output, &api, &routes, id).await;
+    } else if command.kind == RevokedKind::Role
+        && let Ok(roles) = Roles::read(&api, &routes).await
+        && roles.check(id).is_err()
+    {
+        app.output
+            .warn(&format!("this tenant has no role {id}; check the spelling"));
     }
     let spec = RevocationSpec {
         kind: command.kind,

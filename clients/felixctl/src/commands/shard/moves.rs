@@ -1,8 +1,9 @@
 //! Starts, lists and cancels moves of shards, and waits for them.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use felix_controlplane_client::routes;
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use super::{full_name, list, resource, shards_of, text};
@@ -14,6 +15,29 @@ use crate::output::{Field, Report};
 use crate::settings::Settings;
 
 const POLL: Duration = Duration::from_millis(250);
+
+/// A copy is briefly silent whenever its leader changes, so a shorter obstacle is not reported.
+const STUCK_AFTER: Duration = Duration::from_secs(5);
+
+/// The obstacle that a move or a drain has met, and since when.
+#[derive(Default)]
+pub(in crate::commands) struct Obstacle(Mutex<Option<(String, Instant)>>);
+
+impl Obstacle {
+    /// Returns the obstacle's description once it has been the same for [`STUCK_AFTER`].
+    pub(in crate::commands) fn if_lasting(
+        &self,
+        found: Option<String>,
+        now: Instant,
+    ) -> Option<String> {
+        let mut seen = self.0.lock();
+        if seen.as_ref().map(|(it, _)| it) != found.as_ref() {
+            *seen = found.map(|it| (it, now));
+        }
+        let (description, since) = seen.as_ref()?;
+        (now.duration_since(*since) >= STUCK_AFTER).then(|| description.clone())
+    }
+}
 
 const FIELDS: &[Field] = &[
     Field::plain("stream"),
@@ -114,10 +138,12 @@ pub(super) async fn wait_for(app: &App, api: &Api, started: &Value) -> Result<()
         )
     };
     let wanted = started.get("assignment").map(key);
+    let obstacle = Obstacle::default();
     wait_until(app, api, async |moves| {
         let mut items = list(moves, "items").iter();
         let own = items.find(|item| Some(key(item)) == wanted);
-        Ok(own.map(|item| stuck(item).unwrap_or_else(|| "Moving".to_owned())))
+        let stuck = obstacle.if_lasting(own.and_then(stuck), Instant::now());
+        Ok(own.map(|_| stuck.unwrap_or_else(|| "Moving".to_owned())))
     })
     .await
 }
@@ -223,4 +249,23 @@ fn row(item: &Value) -> Value {
         }
     }
     row
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_obstacle_is_reported_only_once_it_has_lasted() {
+        let (obstacle, began) = (Obstacle::default(), Instant::now());
+        let look = |found: Option<&str>, seconds| {
+            let now = began + Duration::from_secs(seconds);
+            obstacle.if_lasting(found.map(str::to_owned), now)
+        };
+        assert_eq!(look(Some("silent"), 0), None);
+        assert_eq!(look(None, 4), None);
+        assert_eq!(look(Some("silent"), 6), None);
+        assert_eq!(look(Some("silent"), 11).as_deref(), Some("silent"));
+        assert_eq!(look(Some("full"), 12), None);
+    }
 }
