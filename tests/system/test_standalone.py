@@ -36,6 +36,7 @@ def test_a_standalone_broker_stops_serving_and_cannot_join_with_its_data(program
         (home / "logs").mkdir()
         with running(home / "logs", command, {}) as other:
             wait_for(other, lambda: is_ready(admin))
+            assert "the broker that holds the existing streams" in felixctl("doctor").stdout
             adopted = felixctl("broker", "adopt", "node-2", "--yes")
             assert adopted.returncode == 0, adopted.stderr
             until(lambda: "serves nothing more" not in (home / "felix-broker.log").read_text(), "the broker to notice")

@@ -119,7 +119,9 @@ async fn check_all(app: &App, settings: &Settings) -> Vec<Finding> {
         }
     }
     let advice = match api {
-        Some(_) => "check that the broker runs and that its port is open for UDP or TCP",
+        Some(_) => {
+            "check that this context has a token for brokers, that the broker runs, and that its port is open for UDP or TCP"
+        }
         None => {
             "repair the control plane first; then check that the broker runs and that its port is open"
         }

@@ -74,7 +74,7 @@ pub(super) fn check_shards(shards: &[Value], brokers: usize, findings: &mut Find
             _ => note(Status::Problem, SHARDS, state, reason, advice),
         }
     }
-    if groups.iter().all(|group| group.check != SHARDS) {
+    if !shards.is_empty() && groups.iter().all(|group| group.check != SHARDS) {
         let detail = format!(
             "all {} shards are served and have all their copies",
             shards.len()
@@ -122,10 +122,16 @@ pub(super) fn check_broker(check: &str, broker: &Value, findings: &mut Findings)
         let detail = format!("its disk has {} free", show_size(free));
         findings.add(Status::Warning, check, detail, FREE_SPACE);
     }
-    if items("/placement/reasons").is_some_and(|it| it.contains(&"waiting_for_shares".into())) {
+    let has_reason =
+        |reason: &str| items("/placement/reasons").is_some_and(|it| it.contains(&reason.into()));
+    if has_reason("waiting_for_shares") {
         let detail = "it serves nothing until every share of the restored backup has joined";
-        let advice =
-            "run `felixctl cluster restore --share` on the remaining machines, and start them";
+        let advice = "run `felixctl cluster restore --share` on the remaining machines; then join them, or start their brokers";
+        findings.add(Status::Problem, check, detail, advice);
+    } else if has_reason("waiting_for_data") {
+        let detail =
+            "it serves nothing until the broker that holds the existing streams has joined";
+        let advice = "restart that broker with `peer_listen` set; if no broker holds any records, run `felixctl broker adopt NAME`";
         findings.add(Status::Problem, check, detail, advice);
     }
     for directory in items("/node/status/set_aside").into_iter().flatten() {

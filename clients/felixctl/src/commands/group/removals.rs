@@ -73,7 +73,7 @@ impl<'a> Removals<'a> {
             Err(ReadFailed::TooOld { oldest, .. }) => {
                 let lost = counted(oldest.min(record.offset).saturating_sub(from), "record");
                 self.output.warn(&format!(
-                    "shard {shard}: retention or a purge removed up to {lost} before the group received them"
+                    "shard {shard}: retention or a purge removed up to {lost} before the group received them, and any older jobs that were unfinished"
                 ));
             }
             Err(failed) => self.may_ask = failed.code() != "forbidden",
