@@ -113,9 +113,10 @@ async fn check_all(app: &App, settings: &Settings) -> Vec<Finding> {
             "use a context with node.view on the cluster",
         );
         // A leader needs a moment to notice that it has lost its majority. Its answers were then out of date.
-        if is_without_majority(found).await {
-            findings = Findings::default();
-            api = Box::pin(check_control_plane(app, settings, &mut findings)).await;
+        let mut later = Findings::default();
+        let again = Box::pin(check_control_plane(app, settings, &mut later)).await;
+        if again.is_none() {
+            (findings, api) = (later, None);
         }
     }
     let advice = match api {
@@ -136,18 +137,14 @@ async fn check_all(app: &App, settings: &Settings) -> Vec<Finding> {
     findings.0
 }
 
-async fn is_without_majority(api: &Api) -> bool {
-    let ready = api.call(routes::ready()).await;
-    ready.is_err_and(|failure| is_not_ready(&failure))
-}
-
 fn is_not_ready(failure: &Failure) -> bool {
     failure.code.as_deref() == Some("not_ready")
 }
 
 /// Warns if a listing came from a control plane that cannot keep it current.
 pub(super) async fn warn_if_stale(app: &App, api: &Api) {
-    if is_without_majority(api).await {
+    let ready = api.call(routes::ready()).await;
+    if ready.as_ref().is_err_and(is_not_ready) {
         app.output.warn(
             "the control plane accepts no writes, so this list may be out of date; `felixctl doctor` asks each host",
         );
