@@ -139,10 +139,12 @@ pub(super) fn report_problems<'a>(
     client: &Client,
     settings: &Settings,
     streams: impl IntoIterator<Item = &'a str>,
-) -> Result<JoinSet<()>, Failure> {
+) -> JoinSet<()> {
     let mut tasks = JoinSet::new();
     for stream in streams {
-        let raw = client.raw().stream(settings.namespace(), stream)?;
+        let Ok(raw) = client.raw().stream(settings.namespace(), stream) else {
+            continue;
+        };
         let (client, stream) = (client.clone(), stream.to_owned());
         tasks.spawn(async move {
             // Holds the names of the damaged objects, and `None` for the store itself.
@@ -168,7 +170,7 @@ pub(super) fn report_problems<'a>(
             }
         });
     }
-    Ok(tasks)
+    tasks
 }
 
 pub(super) async fn overview(api: &Api) -> Result<HistoryOverview, Failure> {

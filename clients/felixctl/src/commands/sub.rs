@@ -35,7 +35,7 @@ pub(super) async fn follow(app: &App, args: &Sub) -> Result<(), Failure> {
     }
     let outages = outages::report(app.output, &client);
     let streams = subscriptions.streams();
-    let problems = history::report_problems(app.output, &client, &settings, streams)?;
+    let problems = history::report_problems(app.output, &client, &settings, streams);
     while let Some((stream, reader, shard, signal)) = subscriptions.next().await? {
         stream.clone_into(&mut printer.stream);
         report_signal(shard, &signal);
@@ -60,7 +60,7 @@ pub(super) async fn read(app: &App, args: &Read) -> Result<(), Failure> {
     let policy = ReconnectPolicy::default().give_up_after(app.timeout());
     let client = connect_with(app, &settings, policy).await?;
     let (ends, held) = bounds(app, &settings, &client, args).await?;
-    let _problems = history::report_problems(app.output, &client, &settings, [&*args.stream])?;
+    let _problems = history::report_problems(app.output, &client, &settings, [&*args.stream]);
     // Read the shards one at a time, so that the output order is always the same.
     let mut printer = Printer::new(app, &args.stream, &args.show);
     if progress::output_is_file() {

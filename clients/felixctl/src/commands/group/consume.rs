@@ -61,7 +61,7 @@ pub(super) async fn run(app: &App, args: &GroupConsume) -> Result<(), Failure> {
     removals.learn_incarnation(open.settings.namespace()).await;
     let outages = outages::report(app.output, &open.client);
     let streams = [args.stream.as_str()];
-    let problems = history::report_problems(app.output, &open.client, &open.settings, streams)?;
+    let problems = history::report_problems(app.output, &open.client, &open.settings, streams);
     let worked = match &args.exec {
         Some(command) => run_jobs(app, args, command, &mut worker, &mut signals, removals).await,
         None => print_jobs(app, args, &mut worker, &mut signals, removals).await,

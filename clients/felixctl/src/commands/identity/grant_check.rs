@@ -63,6 +63,9 @@ pub(super) async fn check_role(output: Output, api: &Api, tenant: &TenantRoutes,
 /// Warns if `id` was meant to name a service account, but does not. Other principals are not known in advance.
 pub(super) async fn check_principal(output: Output, api: &Api, tenant: &TenantRoutes, id: &str) {
     let name = id.strip_prefix("sa:");
+    if name.is_none() && id.contains(':') {
+        return;
+    }
     let account = api.call(tenant.account(name.unwrap_or(id))).await;
     match (name, account) {
         (Some(_), Err(failure)) if failure.exit == Exit::NotFound => output.warn(&format!(
