@@ -89,8 +89,8 @@ impl Teams {
             protocol_type: "consumer".into(),
             protocols: vec![Protocol {
                 name: "range".into(),
-                // New metadata, so that the coordinator does not treat the rejoin as a retry.
-                metadata: Bytes::from(self.next_member.to_be_bytes().to_vec()),
+                // A subscription to one new topic, so that every join starts a rebalance, even a static member's.
+                metadata: Bytes::from(format!("\0\0\0\0\0\x01\0\x08{:08}", self.next_member)),
             }],
         };
         self.classic[at].state = State::Waits;
