@@ -6,6 +6,7 @@ python tests/kafka/history.py DIRECTORY_OF_OUR_PROGRAMS [PART_OF_A_NAME]
 from __future__ import annotations
 
 import contextlib
+import glob
 import json
 import os
 import pathlib
@@ -72,7 +73,8 @@ class Cluster(Machine):
         self.felixctl("shard", "move", log.topic, "--shard", "0", "--to", successor, "--wait", stderr=subprocess.DEVNULL)
 
     def objects(self, log: Partition, kind: str) -> list[pathlib.Path]:
-        return list(self.store.glob(f"dev/default/{log.topic}@*/0/*.{kind}"))
+        # Unlike Path.glob, this tolerates a directory that a broker removes meanwhile.
+        return [self.store / name for name in glob.glob(f"dev/default/{log.topic}@*/0/*.{kind}", root_dir=self.store)]
 
 
 def upload(log: Partition, value: bytes, time: int) -> int:
