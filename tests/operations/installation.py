@@ -103,7 +103,7 @@ def check_that_a_tenant_reaches_nothing_outside(host, hosts):
     assert "member-1" not in [row["name"] for row in host.items(f"{tenant_admin} service-account ls")]
     for line in ("broker ls", "cluster invite", "rbac policy add sa:owner cluster:* node.view"):
         host.refused(f"{tenant_admin} {line}", 4, "")
-    host.refused(f"{tenant_admin} --tenant felix-system service-account key add member-1", 2, "not felix-system")
+    host.refused(f"{tenant_admin} --tenant felix-system service-account key add member-1", 2, "does not work in it")
     forged = host.log.with_name("forged.key")
     host.run(f"{tenant_admin} service-account create join-x --expires-in 1h --out {forged}")
     body = JOIN | {"token": f"felix1.0.{forged.read_text().strip()}"}
