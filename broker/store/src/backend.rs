@@ -3,6 +3,7 @@
 mod cloud;
 mod connector;
 mod directory;
+mod signing;
 mod uploads;
 
 use std::ops::Range;
@@ -12,6 +13,7 @@ use bytes::Bytes;
 use futures_util::stream::BoxStream;
 
 use crate::error::Result;
+use crate::pace::Pace;
 
 pub(crate) use directory::create as create_directory;
 
@@ -65,10 +67,10 @@ pub(crate) trait Backend: Send + Sync + 'static {
 }
 
 /// Opens a location, and returns its prefix.
-pub(crate) fn open(location: &str) -> Result<(Arc<dyn Backend>, &str)> {
+pub(crate) fn open<'a>(location: &'a str, pace: &Pace) -> Result<(Arc<dyn Backend>, &'a str)> {
     let Some((scheme, path)) = location.split_once("://") else {
         return Ok((Arc::new(directory::Directory::new(location)?), ""));
     };
     let (bucket, prefix) = path.split_once('/').unwrap_or((path, ""));
-    Ok((cloud::open(scheme, bucket)?, prefix))
+    Ok((cloud::open(scheme, bucket, pace)?, prefix))
 }

@@ -106,6 +106,13 @@ impl PieceBuilder {
         })
     }
 
+    /// Builds in the memory of an earlier piece, whose bytes are discarded. Call it before the first [`Self::push`].
+    #[must_use]
+    pub fn reusing(self, mut bytes: Vec<u8>) -> Self {
+        bytes.clear();
+        Self { bytes, ..self }
+    }
+
     /// Whether the piece has no batch yet.
     pub fn is_empty(&self) -> bool {
         self.batch_bytes == 0
@@ -191,7 +198,6 @@ impl PieceBuilder {
             bytes.put_u64(range.end.0);
         }
         self.cipher.seal(&self.name, MAGIC, &mut bytes, start)?;
-        bytes.shrink_to_fit();
         let times = self.blocks.iter().map(|block| block.max_time);
         Ok(BuiltPiece {
             bytes: bytes.into(),

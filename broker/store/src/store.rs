@@ -12,6 +12,7 @@ use crate::backend::{self, Backend, Listed, Listing, Page};
 use crate::envelope::OVERHEAD;
 use crate::error::{ErrorKind, Result, StoreError};
 use crate::keys::Keys;
+use crate::pace::Pace;
 use crate::piece::{Footer, PieceRef};
 use crate::retry::{self, Limits};
 
@@ -36,6 +37,7 @@ pub struct Store {
     /// Empty, or ends with a slash.
     prefix: Arc<str>,
     keys: Keys,
+    pace: Pace,
     patience: Duration,
     report: Option<fn(&StoreError)>,
     /// Limits the requests that repeat one that still runs.
@@ -61,10 +63,15 @@ pub struct StoreStats {
 impl Store {
     /// Opens a directory, `s3://BUCKET/PREFIX`, `gs://BUCKET/PREFIX` or `az://CONTAINER/PREFIX`. It sends no request.
     pub fn open(location: &str) -> Result<Self> {
-        let (backend, prefix) = backend::open(location)?;
+        let pace = Pace::default();
+        let (backend, prefix) = backend::open(location, &pace)?;
         let store = Self::over(backend, location);
         let prefix = store.folder(prefix)?.into();
-        Ok(Self { prefix, ..store })
+        Ok(Self {
+            prefix,
+            pace,
+            ..store
+        })
     }
 
     /// Like [`Self::open`], but first creates a missing directory, which only its owner can enter.
@@ -81,6 +88,7 @@ impl Store {
             location: location.into(),
             prefix: "".into(),
             keys: Keys::default(),
+            pace: Pace::default(),
             patience: PATIENCE,
             report: None,
             resends: None,
@@ -130,6 +138,11 @@ impl Store {
     /// The keys of sealed objects and pieces.
     pub fn keys(&self) -> &Keys {
         &self.keys
+    }
+
+    /// The rate limit of uploads, which this store shares with its clones.
+    pub fn pace(&self) -> &Pace {
+        &self.pace
     }
 
     /// The location, as it was given.

@@ -45,6 +45,14 @@ impl Default for RoundLimits {
     }
 }
 
+impl RoundLimits {
+    /// The time from one round's start to the next, for a stream with this local retention.
+    #[must_use]
+    pub fn interval_ms(&self, local_retention_ms: u64) -> u64 {
+        self.pause_ms.min(local_retention_ms.max(PAUSE_MIN_MS))
+    }
+}
+
 /// The state of the log from which the planner decides on a round.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LogView {
@@ -220,9 +228,7 @@ impl Planner {
         } else if is_urgent {
             PAUSE_MIN_MS
         } else {
-            limits
-                .pause_ms
-                .min(log.local_retention_ms.max(PAUSE_MIN_MS))
+            limits.interval_ms(log.local_retention_ms)
         };
         self.last_began.is_none_or(|since| has_passed(since, pause))
     }

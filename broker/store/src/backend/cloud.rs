@@ -14,9 +14,11 @@ use object_store::path::Path;
 use object_store::{GetOptions, GetRange, ObjectStore, ObjectStoreExt as _, RetryConfig};
 
 use super::connector::{Connector, Misconfigured};
+use super::signing::PacedCrypto;
 use super::uploads::UploadThreads;
 use super::{Backend, Body, Listed, Listing, Page};
 use crate::error::{ErrorKind, Result, StoreError};
+use crate::pace::Pace;
 
 /// Sets of variables that each name a source of credentials. Without one, `object_store` would ask the cloud's instance
 /// metadata service, and a forgotten key would look like a store that is down.
@@ -63,7 +65,7 @@ struct Cloud<S> {
     bucket: Arc<str>,
 }
 
-pub(super) fn open(scheme: &str, bucket: &str) -> Result<Arc<dyn Backend>> {
+pub(super) fn open(scheme: &str, bucket: &str, pace: &Pace) -> Result<Arc<dyn Backend>> {
     if matches!(scheme, "http" | "https") {
         return Err(StoreError::invalid(
             "give the location as s3://BUCKET/PREFIX, and put the store's address in AWS_ENDPOINT",
@@ -80,6 +82,7 @@ pub(super) fn open(scheme: &str, bucket: &str) -> Result<Arc<dyn Backend>> {
         max_retries: 0,
         ..RetryConfig::default()
     };
+    let connector = Connector(pace.clone());
     match scheme {
         "s3" => {
             require(AWS)?;
@@ -87,19 +90,20 @@ pub(super) fn open(scheme: &str, bucket: &str) -> Result<Arc<dyn Backend>> {
             check_s3(&builder)?;
             // Not every store has the call that deletes many objects, and we delete one at a time.
             let builder = builder.with_disable_bulk_delete(true).with_retry(once);
-            let builder = builder.with_http_connector(Connector);
+            let builder = builder.with_http_connector(connector);
+            let builder = builder.with_crypto_provider(Arc::new(PacedCrypto(pace.clone())));
             wrap(bucket, || builder.clone().build())
         }
         "gs" => {
             require(GOOGLE)?;
             let builder = GoogleCloudStorageBuilder::from_env().with_bucket_name(bucket);
-            let builder = builder.with_retry(once).with_http_connector(Connector);
+            let builder = builder.with_retry(once).with_http_connector(connector);
             wrap(bucket, || builder.clone().build())
         }
         "az" => {
             require(AZURE)?;
             let builder = MicrosoftAzureBuilder::from_env().with_container_name(bucket);
-            let builder = builder.with_retry(once).with_http_connector(Connector);
+            let builder = builder.with_retry(once).with_http_connector(connector);
             wrap(bucket, || builder.clone().build())
         }
         _ => Err(StoreError::invalid(format!(
@@ -312,7 +316,9 @@ mod tests {
 
     #[test]
     fn an_address_in_place_of_a_location_points_to_the_endpoint_setting() {
-        let error = open("http", "127.0.0.1:8333").err().unwrap();
+        let error = open("http", "127.0.0.1:8333", &Pace::default())
+            .err()
+            .unwrap();
         assert!(error.to_string().contains("AWS_ENDPOINT"));
     }
 

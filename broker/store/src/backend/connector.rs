@@ -3,12 +3,17 @@
 use std::error::Error;
 use std::time::Duration;
 
-use http_body_util::BodyExt as _;
+use bytes::Bytes;
+use futures_util::{TryStreamExt as _, stream};
+use http_body::Frame;
+use http_body_util::{BodyExt as _, StreamBody};
 use object_store::client::{
-    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse,
-    HttpResponseBody, HttpService,
+    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpRequestBody,
+    HttpResponse, HttpResponseBody, HttpService,
 };
 use object_store::{ClientConfigKey as Key, ClientOptions};
+
+use crate::pace::{Pace, STEP_BYTES};
 
 type Failure = Box<dyn Error + Send + Sync>;
 
@@ -21,14 +26,17 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(300);
 pub(super) struct Misconfigured;
 
 #[derive(Debug)]
-pub(super) struct Connector;
+pub(super) struct Connector(pub(super) Pace);
 
 impl HttpConnector for Connector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
         let store = "HTTP";
         let client =
             client(options).map_err(|source| object_store::Error::Generic { store, source })?;
-        Ok(HttpClient::new(Service(client)))
+        Ok(HttpClient::new(Service {
+            client,
+            pace: self.0.clone(),
+        }))
     }
 }
 
@@ -96,19 +104,41 @@ fn client(options: &ClientOptions) -> Result<reqwest::Client, Failure> {
 }
 
 #[derive(Debug)]
-struct Service(reqwest::Client);
+struct Service {
+    client: reqwest::Client,
+    pace: Pace,
+}
 
 #[async_trait::async_trait]
 impl HttpService for Service {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let request = request
-            .map(reqwest::Body::wrap)
+            .map(|body| paced(body, self.pace.clone()))
             .try_into()
             .map_err(classify)?;
-        let response =
-            http::Response::<reqwest::Body>::from(self.0.execute(request).await.map_err(classify)?);
+        let response = self.client.execute(request).await.map_err(classify)?;
+        let response = http::Response::<reqwest::Body>::from(response);
         Ok(response.map(|body| HttpResponseBody::new(body.map_err(classify))))
     }
+}
+
+/// Sends a large body in steps. `object_store` has already put its length into the request's headers.
+fn paced(body: HttpRequestBody, pace: Pace) -> reqwest::Body {
+    if !pace.applies_to(body.content_length()) {
+        return reqwest::Body::wrap(body);
+    }
+    let split = move |part: Bytes| {
+        stream::unfold((part, pace.clone()), |(mut rest, pace)| async move {
+            if rest.is_empty() {
+                return None;
+            }
+            let step = rest.split_to(rest.len().min(STEP_BYTES));
+            pace.wait(step.len()).await;
+            Some((Ok::<_, HttpError>(Frame::data(step)), (rest, pace)))
+        })
+    };
+    let frames = body.into_data_stream().map_ok(split).try_flatten();
+    reqwest::Body::wrap(StreamBody::new(frames))
 }
 
 fn classify(error: reqwest::Error) -> HttpError {
@@ -116,4 +146,21 @@ fn classify(error: reqwest::Error) -> HttpError {
         return HttpError::new(HttpErrorKind::Unknown, Misconfigured);
     }
     HttpError::new(HttpErrorKind::Interrupted, error.without_url())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_paced_body_arrives_whole_in_short_steps() {
+        let sent: Vec<u8> = (0..=250).cycle().take(2 * STEP_BYTES + 7).collect();
+        let pace = Pace::default();
+        pace.set(Some(1 << 20));
+        let steps = paced(sent.clone().into(), pace).into_data_stream();
+        let steps: Vec<Bytes> = steps.try_collect().await.unwrap();
+        let sizes: Vec<_> = steps.iter().map(Bytes::len).collect();
+        assert_eq!(sizes, [STEP_BYTES, STEP_BYTES, 7]);
+        assert_eq!(steps.concat(), sent);
+    }
 }

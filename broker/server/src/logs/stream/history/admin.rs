@@ -266,6 +266,7 @@ impl Streams {
         };
         // Work in a separate task, so that a client that disconnects cannot cancel a round halfway.
         let skipping = tokio::spawn(Box::pin(async move {
+            let _hurry = job.streams.common.uploads.hurry();
             let mut worker = job.remote.worker.lock().await;
             let skipped = job.skip(&mut worker).await;
             // The next turn plans from the log's record, whether or not the skip is in it.
@@ -284,6 +285,7 @@ impl Streams {
             return Ok(());
         };
         let resuming = tokio::spawn(async move {
+            let _hurry = job.streams.common.uploads.hurry();
             let mut worker = job.remote.worker.lock().await;
             let pause = DeletionPause {
                 is_paused: false,

@@ -4,6 +4,7 @@
 //! the disk has every record. Outside this module, only reads and retention see the local start.
 
 mod admin;
+mod budget;
 mod objects;
 mod rewind;
 mod stamp;
@@ -19,9 +20,9 @@ use felix_journal::RetentionPolicy;
 use felix_model::{Incarnation, Offset, ShardIndex, StreamId, TimeMs};
 use parking_lot::Mutex;
 
+pub(super) use self::budget::Uploads;
 pub(super) use self::objects::Stored;
 use self::stamp::Stamp;
-pub(super) use self::upload::Uploads;
 use self::worker::Worker;
 use super::StreamSpec;
 use super::shard::StreamActor;

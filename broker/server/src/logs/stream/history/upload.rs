@@ -7,8 +7,7 @@ use bytes::Bytes;
 use felix_engine::remote::{Finished, GenerationStart, NewPiece, ObjectName, PIECE_BYTES, Upload};
 use felix_engine::replica::StartRecord;
 use felix_model::{BatchHeader, Generation, Offset};
-use felix_store::{Keys, PieceBuilder};
-use tokio::sync::Semaphore;
+use felix_store::{PieceBuilder, Store};
 use tokio_util::sync::CancellationToken;
 
 use super::worker::Job;
@@ -17,25 +16,12 @@ use crate::logs::object_store::OpenStore;
 use crate::logs::stream::aborts::AbortLookup;
 use crate::logs::stream::read::blocking;
 
-/// The most pieces that one broker builds and sends at a time, which bounds their memory.
-const PIECES_AT_ONCE: usize = 8;
-
 /// A round ends after this many bytes, so that a backlog leaves the disk in steps.
 const ROUND_BYTES: u64 = 64 * PIECE_BYTES;
 const ROUND_BYTES_ON_LOW_DISK: u64 = 4 * PIECE_BYTES;
 
-/// Bytes read from the log at a time.
-const PAGE_BYTES: usize = 1 << 20;
-
-/// Limits the pieces that all shards of a broker upload at a time.
-#[derive(Debug)]
-pub(crate) struct Uploads(Arc<Semaphore>);
-
-impl Default for Uploads {
-    fn default() -> Self {
-        Self(Arc::new(Semaphore::new(PIECES_AT_ONCE)))
-    }
-}
+/// Bytes read from the log at a time. A larger step would keep publishes from the core for longer.
+const PAGE_BYTES: usize = 128 << 10;
 
 /// A piece that is ready to be sent.
 struct Built {
@@ -92,14 +78,14 @@ impl Job {
         };
         let (mut puts, mut result) = (Vec::new(), Ok(()));
         while !offsets.is_empty() && bytes_left > 0 {
-            let turns = Arc::clone(&self.streams.common.uploads.0);
-            let turn = turns.acquire_owned().await?;
+            let (turn, buffer) = self.streams.common.uploads.begin_piece().await?;
             if failed.is_cancelled() {
                 break;
             }
             let name = upload.piece_name(random()?.to_be_bytes());
-            let (job, keys, rest) = (self.clone(), open.store.keys().clone(), offsets.clone());
-            let built = match blocking(move || job.build((&keys, name), rest, generation)).await? {
+            let (job, store, rest) = (self.clone(), open.store.clone(), offsets.clone());
+            let building = blocking(move || job.build(&store, name, buffer, rest, generation));
+            let built = match building.await? {
                 Ok(Some(built)) => built,
                 Ok(None) => break,
                 Err(error) => {
@@ -112,7 +98,7 @@ impl Job {
             generation = generation.max(built.generations.last().map(|it| it.generation));
             let (open, failed, path) = (Arc::clone(open), failed.clone(), self.remote.path(name));
             puts.push(tokio::spawn(async move {
-                let mut put = open.store.put(&path, built.bytes).await;
+                let mut put = open.store.put(&path, built.bytes.clone()).await;
                 // A directory may be unmounted and mounted again within one round, so check after each piece.
                 if put.is_ok() {
                     put = open.check_owner().await;
@@ -120,7 +106,7 @@ impl Job {
                 if put.is_err() {
                     failed.cancel();
                 }
-                drop(turn);
+                turn.finish(built.bytes);
                 put.map(|()| (built.piece, built.generations))
             }));
         }
@@ -140,15 +126,17 @@ impl Job {
     /// Builds a piece from the first batches in `offsets`. Returns `None` if there are none. Blocking.
     fn build(
         &self,
-        (keys, name): (&Keys, ObjectName),
+        store: &Store,
+        name: ObjectName,
+        buffer: Vec<u8>,
         mut offsets: Range<Offset>,
         mut generation: Option<Generation>,
     ) -> Result<Option<Built>, RecoveryError> {
-        self.check_open()?;
-        let mut builder = PieceBuilder::new(keys, &self.remote.path(name))?;
+        let mut builder = PieceBuilder::new(store.keys(), &self.remote.path(name))?.reusing(buffer);
         let mut lookup = AbortLookup::for_log(self.actor(), &self.log);
         let (log, mut generations) = (self.log.reader(), Vec::new());
         'pages: while !offsets.is_empty() {
+            self.check_open()?;
             let page = log.read(offsets.start, PAGE_BYTES, offsets.end)?;
             for batch in &page.batches {
                 if !builder.has_room(batch.len()) {
@@ -173,6 +161,8 @@ impl Job {
                 return Err(format!("the log cannot be read past offset {}", page.next).into());
             }
             offsets.start = page.next;
+            let bytes = page.batches.iter().map(Bytes::len).sum();
+            store.pace().wait_blocking(bytes);
         }
         if builder.is_empty() {
             return Ok(None);

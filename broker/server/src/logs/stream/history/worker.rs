@@ -13,6 +13,7 @@ use felix_model::{Offset, TimeMs};
 use tokio::sync::{OwnedMutexGuard, oneshot};
 use tokio::task::JoinSet;
 
+use super::budget::Backlog;
 use super::{HistoryStatus, Remote};
 use crate::clock::now;
 use crate::logs::log::{Log, RecoveryError};
@@ -72,13 +73,18 @@ impl Streams {
         // Look for losses after finding the shards, so that a loss is known before its shard deletes anything.
         let store = self.store.as_ref().filter(|_| !shards.is_empty());
         let losses = store.map(|store| store.list_losses()).unwrap_or_default();
-        let mut statuses = Vec::new();
-        for served in shards {
-            if let Some(job) = Job::new(self, &served, &losses) {
-                statuses.push(served.2.history_status());
-                if let Ok(worker) = Arc::clone(&job.remote.worker).try_lock_owned() {
-                    self.runtime.spawn(Box::pin(job.run(worker)));
-                }
+        let jobs = shards.iter().filter_map(|it| Job::new(self, it, &losses));
+        let jobs: Vec<_> = jobs.collect();
+        let statuses: Vec<_> = jobs.iter().map(|it| it.actor().history_status()).collect();
+        if let Some(open) = store.and_then(|store| store.remote.writer().ok()) {
+            let backlogs = jobs.iter().zip(&statuses);
+            let backlogs = backlogs.filter_map(|(job, status)| job.backlog(status));
+            open.store.pace().set(self.common.uploads.rate(backlogs));
+        }
+        self.common.uploads.free_buffers_if_idle();
+        for job in jobs {
+            if let Ok(worker) = Arc::clone(&job.remote.worker).try_lock_owned() {
+                self.runtime.spawn(Box::pin(job.run(worker)));
             }
         }
         let sum = |of: fn(&HistoryStatus) -> u64| as_gauge(statuses.iter().map(of).sum());
@@ -113,6 +119,16 @@ impl Job {
 
     pub(super) fn actor(&self) -> &Arc<StreamActor> {
         &self.served.2
+    }
+
+    /// Returns `None` if the stream's history is turned off.
+    fn backlog(&self, status: &HistoryStatus) -> Option<Backlog> {
+        let local = self.served.0.spec().local_retention?;
+        Some(Backlog {
+            bytes: status.waiting_bytes,
+            local_retention_ms: local.max_age_ms.unwrap_or(u64::MAX),
+            is_urgent: self.log.space.is_low() || status.start > status.uploaded_end,
+        })
     }
 
     pub(super) fn check_open(&self) -> Result<(), RecoveryError> {
@@ -153,7 +169,7 @@ impl Job {
                 Ok(false) if !worker.is_tidy && self.is_waiting() => {}
                 Ok(_) => self.show(None),
             }
-            if is_done {
+            if is_done || self.streams.common.uploads.is_hurried() {
                 return;
             }
         }

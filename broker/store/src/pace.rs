@@ -1,0 +1,108 @@
+//! Spreads the CPU time of uploads, so that they do not delay publishes.
+//!
+//! Building, hashing and sending a piece keeps a core busy for tens of milliseconds. Linux lets a running thread finish
+//! its time slice first, so each thread that a publish wakes on that core would wait for milliseconds. Uploads therefore
+//! work in short steps, and sleep between them.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+/// How many bytes to hash or send in one step. Hashing them takes about 0.2 ms.
+pub(crate) const STEP_BYTES: usize = 64 << 10;
+
+/// Each byte is counted when it is put into a piece, when it is hashed, and when it is sent.
+const PASSES: u64 = 3;
+
+/// How much lost time later steps may make up for. Timers fire late, and would otherwise lower the rate.
+const CATCH_UP: Duration = Duration::from_millis(2);
+
+/// The rate that all uploads to a store share. By default there is no limit.
+#[derive(Clone, Debug, Default)]
+pub struct Pace(Arc<Mutex<Schedule>>);
+
+#[derive(Debug, Default)]
+struct Schedule {
+    bytes_per_second: Option<u64>,
+    /// When the next step may begin.
+    next: Option<Instant>,
+}
+
+impl Pace {
+    /// Sets or removes the limit, also for uploads that have begun. Stores that need no hash may exceed it.
+    pub fn set(&self, bytes_per_second: Option<u64>) {
+        self.0.lock().bytes_per_second = bytes_per_second;
+    }
+
+    /// Sleeps until a step of this size may begin. Blocking.
+    pub fn wait_blocking(&self, bytes: usize) {
+        std::thread::sleep(self.reserve(bytes, Instant::now()));
+    }
+
+    pub(crate) async fn wait(&self, bytes: usize) {
+        let delay = self.reserve(bytes, Instant::now());
+        if !delay.is_zero() {
+            tokio::time::sleep(delay).await;
+        }
+    }
+
+    /// Whether work on this many bytes must be split into steps.
+    pub(crate) fn applies_to(&self, bytes: usize) -> bool {
+        bytes > STEP_BYTES && self.0.lock().bytes_per_second.is_some()
+    }
+
+    /// Reserves the time for a step, and returns how long the step must wait.
+    fn reserve(&self, bytes: usize, now: Instant) -> Duration {
+        let mut schedule = self.0.lock();
+        let Some(rate) = schedule.bytes_per_second else {
+            return Duration::ZERO;
+        };
+        let earliest = now.checked_sub(CATCH_UP).unwrap_or(now);
+        let begins = schedule.next.map_or(now, |next| next.max(earliest));
+        let nanos = bytes as u64 * 1_000_000_000 / rate.max(1).saturating_mul(PASSES);
+        schedule.next = Some(begins + Duration::from_nanos(nanos));
+        begins.saturating_duration_since(now)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// At the rate of [`limited`], a step of this size takes a millisecond.
+    const STEP: usize = 3_000;
+
+    fn limited() -> Pace {
+        let pace = Pace::default();
+        pace.set(Some(1_000_000));
+        pace
+    }
+
+    fn delays_ms<const N: usize>(pace: &Pace, now: Instant) -> [u128; N] {
+        [(); N].map(|()| pace.reserve(STEP, now).as_millis())
+    }
+
+    #[test]
+    fn uploads_share_one_rate() {
+        let (pace, now) = (limited(), Instant::now());
+        assert_eq!(delays_ms(&pace.clone(), now), [0, 1]);
+        assert_eq!(delays_ms(&pace, now), [2, 3]);
+    }
+
+    #[test]
+    fn an_idle_time_allows_no_long_burst() {
+        let (pace, now) = (limited(), Instant::now());
+        assert_eq!(delays_ms(&pace, now), [0]);
+        let later = now + Duration::from_secs(60);
+        assert_eq!(delays_ms(&pace, later), [0, 0, 0, 1, 2]);
+    }
+
+    #[test]
+    fn removing_the_limit_ends_the_waits_at_once() {
+        let (pace, now) = (limited(), Instant::now());
+        assert_eq!(delays_ms(&pace, now), [0, 1, 2]);
+        pace.set(None);
+        assert_eq!(delays_ms(&pace, now), [0, 0]);
+    }
+}
