@@ -178,6 +178,18 @@ def unsettled_shards(cluster: Cluster) -> list[tuple[int, str]]:
     return [(shard["shard"], shard["state"]) for shard in shards if shard["state"] != "ok"]
 
 
+def test_the_store_accepts_a_paced_upload(cluster: Cluster, store: Proxy) -> None:
+    """Uploads are paced only while the disks have room. The store checks the length and the hash of each piece."""
+    (cluster.home / "record").write_bytes(record(0, 0))
+    cluster.run("stream", "create", "paced", "--history")
+    with store.failing(share=0.1):
+        cluster.run("pub", "paced", "--file", str(cluster.home / "record"), "--count", "400")
+        status = ("history", "status", "paced", "--json")
+        until(lambda: not json.loads(cluster.run(*status))["items"][0]["uploaded_end"], "the upload")
+    cluster.run("history", "verify", "paced")
+    cluster.run("stream", "rm", "paced", "--yes")
+
+
 def test_every_record_reads_back_from_a_faulty_store(cluster: Cluster, store: Proxy, megabytes: int) -> None:
     each = megabytes * 1_000_000 // RECORD_BYTES // SHARDS
     # The local retention is six hours, so only the low disk makes records leave it.
@@ -217,6 +229,7 @@ def main() -> None:
         store = cleanup.enter_context(faulty_store(home))
         try:
             use_store(cluster, store, options.disk_mib)
+            test_the_store_accepts_a_paced_upload(cluster, store)
             test_every_record_reads_back_from_a_faulty_store(cluster, store, options.megabytes)
         except BaseException:
             keep_logs(home)
@@ -224,7 +237,7 @@ def main() -> None:
                 with contextlib.suppress(subprocess.TimeoutExpired):
                     subprocess.run([cluster.felixctl, *command], env=cluster.environment, timeout=60, check=False)
             raise
-    print("1 passed, 0 failed")
+    print("2 passed, 0 failed")
 
 
 if __name__ == "__main__":

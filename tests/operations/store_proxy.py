@@ -21,6 +21,8 @@ CURL += ["--header", "x-amz-content-sha256: UNSIGNED-PAYLOAD"]
 # Each request waits this long, and then moves this many bytes a second.
 DELAY, DOWN, UP = 0.030, 90e6, 45e6
 CHUNK = 256 << 10
+# Copies are sent in larger chunks, so that the proxy takes less CPU time from the programs that it measures.
+COPY_CHUNK = 1 << 20
 FAULTS = ["refuse", "throttle", "hang", "lose", "break", "late"]
 
 
@@ -141,7 +143,7 @@ class Handler(http.server.BaseHTTPRequestHandler):
         if fault == "late":
             self.connection.shutdown(socket.SHUT_RDWR)
             over.wait()
-        if self.server.copies and self.path.endswith(".piece") and not fault:
+        if self.server.copies and self.path.endswith((".piece", "/owner")) and not fault:
             copy = self.server.copies / self.path.rpartition("/")[2]
             if self.command == "PUT":
                 copy.write_bytes(body)
@@ -188,8 +190,8 @@ class Handler(http.server.BaseHTTPRequestHandler):
         self.end_headers()
         began = time.monotonic()
         with copy.open("rb") as file:
-            for sent in range(0, length, CHUNK):
-                size = min(CHUNK, length - sent)
+            for sent in range(0, length, COPY_CHUNK):
+                size = min(COPY_CHUNK, length - sent)
                 sleep_until(began + (sent + size) / DOWN)
                 if os.sendfile(self.connection.fileno(), file.fileno(), first + sent, size) < size:
                     raise ConnectionError("the reader has left")
