@@ -13,6 +13,10 @@ const PIECES_AT_ONCE: usize = 8;
 /// The lowest rate limit, in bytes a second. It takes about a tenth of a core.
 const RATE_MIN: u64 = 16 << 20;
 
+/// There is no rate limit while more than this share of the disk's free space waits for upload. `felixctl doctor` warns
+/// at a quarter.
+const FREE_SPACE_DIVISOR: u64 = 8;
+
 /// The limits that all shards of a broker share.
 #[derive(Debug)]
 pub(crate) struct Uploads {
@@ -78,16 +82,22 @@ impl Uploads {
 
     /// The bytes a second at which each backlog is uploaded in two thirds of the time between its rounds. The rate grows
     /// with the backlog, so the limit never makes uploads fall behind. `None` means no limit.
-    pub(super) fn rate(&self, backlogs: impl Iterator<Item = Backlog>) -> Option<u64> {
-        let (limits, mut rate) = (RoundLimits::default(), 0_u64);
+    pub(super) fn rate(
+        &self,
+        backlogs: impl Iterator<Item = Backlog>,
+        free_bytes: u64,
+    ) -> Option<u64> {
+        let (limits, mut rate, mut waiting) = (RoundLimits::default(), 0_u64, 0_u64);
         for backlog in backlogs {
             if backlog.is_urgent && backlog.bytes >= limits.small_piece_bytes {
                 return None;
             }
             let within_ms = limits.interval_ms(backlog.local_retention_ms) * 2 / 3;
             rate = rate.saturating_add(backlog.bytes.saturating_mul(1000) / within_ms);
+            waiting = waiting.saturating_add(backlog.bytes);
         }
-        (!self.is_hurried()).then_some(rate.max(RATE_MIN))
+        let has_room = waiting <= free_bytes / FREE_SPACE_DIVISOR;
+        (has_room && !self.is_hurried()).then_some(rate.max(RATE_MIN))
     }
 }
 
@@ -104,6 +114,7 @@ impl Turn {
 mod tests {
     use super::*;
 
+    const FREE_BYTES: u64 = 40_000_000_000;
     const SIX_HOURS: Backlog = Backlog {
         bytes: 2_000_000_000,
         local_retention_ms: 6 * 3_600_000,
@@ -111,7 +122,7 @@ mod tests {
     };
 
     fn rate(backlogs: &[Backlog]) -> Option<u64> {
-        Uploads::default().rate(backlogs.iter().copied())
+        Uploads::default().rate(backlogs.iter().copied(), FREE_BYTES)
     }
 
     #[test]
@@ -137,12 +148,21 @@ mod tests {
     }
 
     #[test]
+    fn backlogs_that_together_strain_the_disk_remove_the_limit() {
+        assert_eq!(rate(&[SIX_HOURS; 2]), Some(100_000_000));
+        assert_eq!(rate(&[SIX_HOURS; 3]), None);
+    }
+
+    #[test]
     fn a_waiting_operator_removes_the_limit() {
         let uploads = Uploads::default();
         let hurry = uploads.hurry();
-        assert_eq!(uploads.rate([SIX_HOURS].into_iter()), None);
+        assert_eq!(uploads.rate([SIX_HOURS].into_iter(), FREE_BYTES), None);
         drop(hurry);
-        assert_eq!(uploads.rate([SIX_HOURS].into_iter()), Some(50_000_000));
+        assert_eq!(
+            uploads.rate([SIX_HOURS].into_iter(), FREE_BYTES),
+            Some(50_000_000)
+        );
     }
 
     #[tokio::test]

@@ -76,10 +76,13 @@ impl Streams {
         let jobs = shards.iter().filter_map(|it| Job::new(self, it, &losses));
         let jobs: Vec<_> = jobs.collect();
         let statuses: Vec<_> = jobs.iter().map(|it| it.actor().history_status()).collect();
-        if let Some(open) = store.and_then(|store| store.remote.writer().ok()) {
+        if let Some(first) = jobs.first()
+            && let Ok(open) = first.remote.store.remote.writer()
+        {
             let backlogs = jobs.iter().zip(&statuses);
             let backlogs = backlogs.filter_map(|(job, status)| job.backlog(status));
-            open.store.pace().set(self.common.uploads.rate(backlogs));
+            let rate = self.common.uploads.rate(backlogs, first.log.space.free());
+            open.store.pace().set(rate);
         }
         self.common.uploads.free_buffers_if_idle();
         for job in jobs {
