@@ -179,7 +179,7 @@ def unsettled_shards(cluster: Cluster) -> list[tuple[int, str]]:
 
 
 def test_the_store_accepts_a_paced_upload(cluster: Cluster, store: Proxy) -> None:
-    """Uploads are paced only while the disks have room. The store checks the length and the hash of each piece."""
+    """Uploads are paced only while the disks have much room. The store checks the length and the hash of each piece."""
     (cluster.home / "record").write_bytes(record(0, 0))
     cluster.run("stream", "create", "paced", "--history")
     with store.failing(share=0.1):

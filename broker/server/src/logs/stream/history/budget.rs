@@ -10,6 +10,10 @@ use tokio::sync::{AcquireError, OwnedSemaphorePermit, Semaphore};
 /// The most pieces that one broker builds and sends at a time, which bounds their memory.
 const PIECES_AT_ONCE: usize = 8;
 
+/// The capacity of a piece's buffer. glibc may keep a freed allocation of up to 32 MiB for each thread, but returns a
+/// larger one to the system. Pages that are never written take no memory.
+const BUFFER_BYTES: usize = 33 << 20;
+
 /// The lowest rate limit, in bytes a second. It takes about a tenth of a core.
 const RATE_MIN: u64 = 16 << 20;
 
@@ -37,8 +41,9 @@ pub(super) struct Turn {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Backlog {
     pub(super) bytes: u64,
+    /// Zero on a low disk, which keeps no uploaded records.
     pub(super) local_retention_ms: u64,
-    /// Whether the disk is low, or retention has overtaken the uploads.
+    /// Whether a disk is full, or retention has overtaken the uploads.
     pub(super) is_urgent: bool,
 }
 
@@ -59,7 +64,9 @@ impl Uploads {
             _permit: Arc::clone(&self.turns).acquire_owned().await?,
             buffers: Arc::clone(&self.buffers),
         };
-        Ok((turn, self.buffers.lock().pop().unwrap_or_default()))
+        let spare = self.buffers.lock().pop();
+        let buffer = spare.unwrap_or_else(|| Vec::with_capacity(BUFFER_BYTES));
+        Ok((turn, buffer))
     }
 
     /// Blocking.
@@ -178,6 +185,7 @@ mod tests {
         turn.finish(buffer.into());
         drop(running);
         uploads.free_buffers_if_idle();
-        assert_eq!(uploads.begin_piece().await.unwrap().1.capacity(), 0);
+        let (_, buffer) = uploads.begin_piece().await.unwrap();
+        assert_eq!(buffer.capacity(), BUFFER_BYTES);
     }
 }

@@ -127,10 +127,14 @@ impl Job {
     /// Returns `None` if the stream's history is turned off.
     fn backlog(&self, status: &HistoryStatus) -> Option<Backlog> {
         let local = self.served.0.spec().local_retention?;
+        let space = &self.log.space;
         Some(Backlog {
             bytes: status.waiting_bytes,
-            local_retention_ms: local.max_age_ms.unwrap_or(u64::MAX),
-            is_urgent: self.log.space.is_low() || status.start > status.uploaded_end,
+            local_retention_ms: match space.is_low() {
+                true => 0,
+                false => local.max_age_ms.unwrap_or(u64::MAX),
+            },
+            is_urgent: space.is_any_full() || status.start > status.uploaded_end,
         })
     }
 
