@@ -86,8 +86,8 @@ mod tests {
     #[test]
     fn uploads_share_one_rate() {
         let (pace, now) = (limited(), Instant::now());
-        assert_eq!(delays_ms(&pace.clone(), now), [0, 1]);
-        assert_eq!(delays_ms(&pace, now), [2, 3]);
+        let uploads = [pace.clone(), pace];
+        assert_eq!(uploads.map(|it| delays_ms(&it, now)), [[0, 1], [2, 3]]);
     }
 
     #[test]
