@@ -83,8 +83,8 @@ class Proxy(http.server.ThreadingHTTPServer):
         self.store_pid = store_pid
         self.environment = KEYS | {"AWS_ENDPOINT": self.endpoint, "AWS_ALLOW_HTTP": "true"}
         self.requests: list[Request] = []
-        # If this is set, the proxy keeps a copy of each new piece in that directory, and serves downloads from it. That
-        # takes almost none of this machine's CPU time, like a store on another machine.
+        # If this is set, the proxy keeps a copy of each new piece and of `owner` there, and serves downloads from it.
+        # That takes almost none of this machine's CPU time, like a store on another machine.
         self.copies: Path | None = None
         # If this is set, the proxy confirms each new piece without storing it, for the same reason.
         self.discards = False
