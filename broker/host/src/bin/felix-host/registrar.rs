@@ -10,9 +10,10 @@ use felix_meta::{
     ServiceAccountRecord, ServiceKey,
 };
 use felix_model::{NodeId, TenantId, TimeMs};
+use reqwest::StatusCode;
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpStream;
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::accounts::{member_account, member_number, new_key, now};
 use crate::address::{Address, port};
@@ -26,6 +27,8 @@ use crate::token::{JoinToken, fingerprint};
 const MEMBERS: usize = 3;
 const INVITATION_DAYS_MAX: u32 = 7;
 const CALL_BACK_TIME: Duration = Duration::from_secs(5);
+const REMOVAL_RETRY_TIME: Duration = Duration::from_secs(10);
+const REMOVAL_RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// The kind of host that an invitation admits. It is stored as the display name of the invitation's account.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -325,16 +328,28 @@ impl Member {
     /// Removes a lost host from the control plane, and revokes its broker's credential.
     async fn expel(&self, name: &NodeId, member: Option<u64>) -> Result<(), Failure> {
         if let Some(number) = member {
-            let path = format!("/v1/controlplane/members/{number}");
-            let request = self.http.delete(self.settings.address.control_plane(&path));
-            match send(request.bearer_auth(self.token()?)).await {
-                Err(failure) if failure.status != reqwest::StatusCode::NOT_FOUND => {
-                    return Err(failure);
-                }
-                Ok(_) | Err(_) => {}
-            }
+            self.remove_member(number).await?;
         }
         self.revoke_broker(name).await
+    }
+
+    /// Waits out another membership change or an election, because the joining host's invitation is already spent.
+    async fn remove_member(&self, number: u64) -> Result<(), Failure> {
+        let path = format!("/v1/controlplane/members/{number}");
+        let deadline = Instant::now() + REMOVAL_RETRY_TIME;
+        loop {
+            let request = self.http.delete(self.settings.address.control_plane(&path));
+            let Err(failure) = send(request.bearer_auth(self.token()?)).await else {
+                return Ok(());
+            };
+            match failure.status {
+                StatusCode::NOT_FOUND => return Ok(()),
+                StatusCode::SERVICE_UNAVAILABLE if Instant::now() < deadline => {
+                    sleep(REMOVAL_RETRY_PAUSE).await;
+                }
+                _ => return Err(failure),
+            }
+        }
     }
 
     /// Revokes a broker's sessions in both the installation's tenant and the applications' tenant. A broker that was
