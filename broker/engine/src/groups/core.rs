@@ -41,6 +41,7 @@ pub(super) enum Timer {
     Rest(GroupId, u64),
     Rate(GroupId),
     Share(GroupId),
+    Schedules,
 }
 
 /// Which records a poll takes.

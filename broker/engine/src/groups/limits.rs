@@ -137,7 +137,7 @@ pub const FIRING_MAX: usize = 512;
 /// No further scheduled record is appended while this many bytes of them are in flight.
 pub const FIRING_BYTES_MAX: u64 = 4 << 20;
 
-/// The pause before a refused append of a scheduled record is retried, in milliseconds.
+/// The pause before a refused append or a failed read of a scheduled record is retried, in milliseconds.
 pub const FIRE_AGAIN_MS: u64 = 1_000;
 
 /// The most records in one group that may wait for an earlier record with the same key. At the limit, the group stops

@@ -489,6 +489,7 @@ impl Groups {
                         group.rested(&mut self.core, offset);
                     }
                 }
+                Timer::Schedules => self.schedules.is_backing_off = false,
             }
         }
         self.schedules.fire(&mut self.core);

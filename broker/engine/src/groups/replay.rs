@@ -164,11 +164,12 @@ impl Replay {
             core.group_log
                 .push_shard(moment.now, &state, &mut core.effects);
         }
+        // Nothing may fire until every doubt is settled, or later records would pass those that were not appended.
         for doubt in groups.schedules.in_doubt() {
             if appended.contains(&doubt.id) {
-                groups.schedules.appended(core, doubt.id, Ok(()));
+                groups.schedules.finish_append(core, doubt.id);
             } else {
-                groups.schedules.not_found(&doubt.id);
+                groups.schedules.make_pending(&doubt.id);
             }
         }
         for (name, mut fold) in self.folds {

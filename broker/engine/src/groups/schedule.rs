@@ -28,7 +28,7 @@ use self::recurring::{RUN_HEADER, Recurring};
 pub(super) use self::shelf::ShelvedRecords;
 use self::shelf::{Job, Rank};
 use self::shelving::Shelved;
-use super::core::{Core, Reading};
+use super::core::{Core, Reading, Timer};
 use super::cron::Cron;
 use super::io::{Effect, Found, LogKind, Want};
 use super::limits;
@@ -45,6 +45,8 @@ pub const SCHEDULE_HEADER: &[u8] = b"s";
 pub(super) struct Schedules {
     /// Whether appends are paused because the stream is full.
     pub(super) is_paused: bool,
+    /// Whether appends wait for `Timer::Schedules`, because the stream has refused one.
+    pub(super) is_backing_off: bool,
     by_id: BTreeMap<ScheduleId, Schedule>,
     /// The pending schedules of `by_id`, in the order in which they will be appended: by due time, then by `group_log`.
     due: BTreeSet<(TimeMs, u64, ScheduleId)>,
@@ -146,7 +148,7 @@ impl Schedules {
         if !self.is_loaded() {
             return (!shelved.is_reading).then_some(shelved.retry_at);
         }
-        if self.firing.is_full() {
+        if self.firing.is_full() || self.is_backing_off {
             return None;
         }
         let next = match self.if_first(shelved.waiting.first(&shelved.unreadable)) {
@@ -269,7 +271,7 @@ impl Schedules {
         self.shelved.expire(core);
         let shelved = self.shelved.waiting.first(&self.shelved.unreadable);
         let mut unread = Vec::new();
-        while !self.is_paused && !self.firing.is_full() {
+        while !self.is_paused && !self.is_backing_off && !self.firing.is_full() {
             if let Some((due, _)) = self.if_first(shelved) {
                 if due <= core.wall() {
                     self.fetch(core);
@@ -351,7 +353,11 @@ impl Schedules {
         let recurring = schedule.recurring.as_ref();
         match record.and_then(|record| dated(record, id, core.wall(), recurring).ok()) {
             Some(batch) => schedule.progress.batch = Some(batch),
-            None => self.again(core, id),
+            // Later records pass it, because it may be damaged for good.
+            None => {
+                self.firing.unsent.retain(|unsent| unsent != id);
+                self.wait_until(id, core.wall().plus(limits::FIRE_AGAIN_MS));
+            }
         }
     }
 
@@ -380,26 +386,39 @@ impl Schedules {
     ) {
         match outcome {
             Ok(()) => {
-                if let Some(due) = self.next_run(&id) {
-                    self.commit(core, id.clone(), &Planned::Advanced { due });
-                    self.wait_until(&id, due.max(core.wall().plus(limits::RUN_PAUSE_MS)));
-                } else {
-                    let at = core.now();
-                    self.commit(core, id, &Planned::Fired { at });
-                    self.shelve_fired(core);
-                }
+                self.finish_append(core, id);
                 self.fire(core);
             }
             // The groups are reopened after this failure, and recovery then looks for the record.
             Err(AppendRefused::OutcomeUnknown) => {}
-            Err(_) => self.again(core, &id),
+            Err(_) => self.back_off(core, &id),
         }
     }
 
-    /// Tries an append again a little later.
-    fn again(&mut self, core: &Core, id: &ScheduleId) {
-        self.firing.unsent.retain(|unsent| unsent != id);
-        self.wait_until(id, core.wall().plus(limits::FIRE_AGAIN_MS));
+    /// Logs that a schedule's record is in the stream.
+    pub(super) fn finish_append(&mut self, core: &mut Core, id: ScheduleId) {
+        if let Some(due) = self.next_run(&id) {
+            self.commit(core, id.clone(), &Planned::Advanced { due });
+            self.wait_until(&id, due.max(core.wall().plus(limits::RUN_PAUSE_MS)));
+        } else {
+            let at = core.now();
+            self.commit(core, id, &Planned::Fired { at });
+            self.shelve_fired(core);
+        }
+    }
+
+    /// Puts a refused schedule back in its place, with those that have not been sent, and pauses all appends. Later
+    /// records would otherwise pass it.
+    fn back_off(&mut self, core: &mut Core, refused: &ScheduleId) {
+        self.make_pending(refused);
+        for id in std::mem::take(&mut self.firing.unsent) {
+            self.make_pending(&id);
+        }
+        core.reads
+            .retain(|_, read| !matches!(read, Reading::Schedule(ScheduleRead::Firing(_))));
+        if !std::mem::replace(&mut self.is_backing_off, true) {
+            core.set_timer(core.now().plus(limits::FIRE_AGAIN_MS), Timer::Schedules);
+        }
     }
 
     fn commit(&mut self, core: &mut Core, id: ScheduleId, planned: &Planned) {
@@ -534,13 +553,9 @@ impl Schedules {
     }
 
     /// Makes a schedule due again, because its record is not in the stream.
-    pub(super) fn not_found(&mut self, id: &ScheduleId) {
-        if let Some(schedule) = self.by_id.get_mut(id) {
-            schedule.data_end = None;
-            schedule.progress = Progress::default();
-            self.firing.remove(id);
-            self.due
-                .insert((schedule.due, schedule.group_log, id.clone()));
+    pub(super) fn make_pending(&mut self, id: &ScheduleId) {
+        if let Some(schedule) = self.by_id.get(id) {
+            self.wait_until(id, schedule.due);
         }
     }
 

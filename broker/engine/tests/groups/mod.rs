@@ -10,6 +10,7 @@
 mod bounds;
 mod random;
 mod retained;
+mod schedule_order;
 mod scripts;
 mod sharing;
 mod shelves;

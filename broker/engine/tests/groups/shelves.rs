@@ -37,7 +37,7 @@ fn batch(value: &[u8]) -> Bytes {
 }
 
 /// Schedules a record whose id and value are `number`.
-fn add(number: u64, due: u64) -> GroupRequest {
+pub(super) fn add(number: u64, due: u64) -> GroupRequest {
     GroupRequest::Schedule {
         id: id(number),
         due: TimeMs(due),
@@ -49,7 +49,7 @@ fn number(text: &[u8]) -> u64 {
     std::str::from_utf8(text).unwrap().parse().unwrap()
 }
 
-fn appended(world: &World) -> Vec<u64> {
+pub(super) fn appended(world: &World) -> Vec<u64> {
     let records = world.records();
     records.map(|it| number(&it.value.unwrap())).collect()
 }

@@ -9,7 +9,7 @@ use felix_engine::groups::{
     Input, Item, LogKind, Moment, Poll, Replay, ScheduleId, Settle, Ticket, Verb, Want,
     schedule_of,
 };
-use felix_engine::{Batch, CommitWhen};
+use felix_engine::{AppendRefused, Batch, CommitWhen};
 use felix_model::transaction::{Control, IdHash, ProducerEpoch, Stamp, Step};
 use felix_model::{
     BatchBuilder, BatchOptions, Generation, Offset, ProducerId, Record, Records, ShardIndex,
@@ -39,6 +39,8 @@ pub(crate) struct World {
     pub(crate) inbox: VecDeque<Input>,
     pub(crate) answers: Vec<(Ticket, Answer)>,
     pub(crate) reads_fail: bool,
+    /// The stream refuses scheduled records once its end has reached this offset.
+    pub(crate) full_at: Option<u64>,
     /// The stream's end at recovery, if records have been appended since.
     pub(crate) cut: Option<Offset>,
     tickets: u64,
@@ -68,6 +70,7 @@ impl World {
             inbox: VecDeque::new(),
             answers: Vec::new(),
             reads_fail: false,
+            full_at: None,
             cut: None,
             tickets: 0,
         }
@@ -213,6 +216,10 @@ impl World {
                     .map(|want| (want, self.find(want)))
                     .collect();
                 self.inbox.push_back(Input::Read { read, found });
+            }
+            Effect::Append { id, .. } if self.full_at.is_some_and(|end| self.tail >= end) => {
+                let outcome = Err(AppendRefused::StorageFull);
+                self.inbox.push_back(Input::Appended { id, outcome });
             }
             Effect::Append { id, mut batch } => {
                 patch(&mut batch, Offset(self.tail), Generation(0));

@@ -1,11 +1,12 @@
-//! Single and recurring schedules under a wall clock that jumps. The stream must get each record and each run exactly once.
+//! Single and recurring schedules under a wall clock that jumps. The stream must get each record and each run
+//! exactly once, and in order.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use felix_engine::groups::{
-    Answer, Cron, Effect, GroupOptions, GroupRequest, Groups, Input, Keeping, Moment, ReadId,
-    Replay, ScheduleId, Ticket, Want, limits, schedule_of,
+    Answer, Cron, Effect, Found, GroupOptions, GroupRequest, Groups, Input, Keeping, Moment,
+    ReadId, Replay, ScheduleId, Ticket, Want, limits, schedule_of,
 };
 use felix_engine::{self as engine, AckWhen, Append, CommitWhen, Draft, ProducerTable, Shard};
 use felix_journal::LogReader;
@@ -41,6 +42,8 @@ pub(super) struct Schedules {
     /// By number, which is also the value of the record.
     schedules: BTreeMap<u64, Schedule>,
     asked: BTreeMap<Ticket, u64>,
+    /// The number of schedules at the last failed read. Any of those may have been unreadable, and passed by later ones.
+    passable: u64,
 }
 
 struct Serving {
@@ -58,6 +61,8 @@ struct Serving {
 struct Schedule {
     due: TimeMs,
     state: State,
+    /// The single schedules that were confirmed before this one was sent, and are due no later.
+    follows: Vec<u64>,
 }
 
 /// The client's view of a schedule.
@@ -207,7 +212,8 @@ impl Reading for Schedules {
             machine.tally.delivered += 1;
             fired.entry(number_of(&record)).or_default().push(record);
         }
-        for (number, Schedule { due, state }) in &self.schedules {
+        self.check_order(machine, &fired);
+        for (number, Schedule { due, state, .. }) in &self.schedules {
             let records = fired.remove(&Some(*number)).unwrap_or_default();
             if *number == RECURRING {
                 let next = serving.groups.next_schedule().unwrap_or_default();
@@ -228,11 +234,34 @@ impl Reading for Schedules {
 }
 
 impl Schedules {
+    fn check_order(&self, machine: &mut Machine, fired: &BTreeMap<Option<u64>, Vec<Record>>) {
+        let offset = |number: u64| Some(fired.get(&Some(number))?.first()?.offset);
+        for (number, schedule) in &self.schedules {
+            let Some(own) = offset(*number) else {
+                continue;
+            };
+            let mut earlier = schedule.follows.iter().filter(|it| **it >= self.passable);
+            let passed = earlier.find(|it| offset(**it) > Some(own));
+            machine
+                .findings
+                .expect(passed.is_none(), Check::Schedule, || {
+                    format!("schedule {number} fired before {passed:?}, which was due earlier")
+                });
+        }
+    }
+
     fn add(&mut self, machine: &mut Machine) {
         let number = self.schedules.len() as u64;
         let due = machine.now.plus(self.ahead_ms + machine.random.below(300));
-        let state = State::Unanswered;
-        self.schedules.insert(number, Schedule { due, state });
+        let earlier = (self.schedules.iter())
+            .filter(|(number, it)| **number != RECURRING && it.state == State::Scheduled)
+            .filter(|(_, it)| it.due <= due);
+        let schedule = Schedule {
+            due,
+            state: State::Unanswered,
+            follows: earlier.map(|(number, _)| *number).collect(),
+        };
+        self.schedules.insert(number, schedule);
         self.send(machine, number, due);
     }
 
@@ -313,7 +342,10 @@ impl Schedules {
         };
         if let Answer::Scheduled { due, .. } = answer {
             machine.tally.acked += 1;
-            (schedule.due, schedule.state) = (*due, State::Scheduled);
+            schedule.state = State::Scheduled;
+            if number == Some(RECURRING) {
+                schedule.due = *due;
+            }
         } else if let Answer::Cancelled { existed } = answer {
             schedule.state = if *existed {
                 State::Cancelled
@@ -328,7 +360,11 @@ impl Schedules {
             && let Some((read, wants)) = serving.reads.pop_front()
         {
             let find = |want| (want, found(&serving.data, &serving.group_log, want));
-            let found = wants.into_iter().map(find).collect();
+            let found: Vec<_> = wants.into_iter().map(find).collect();
+            if found.iter().any(|(_, it)| matches!(it, Found::Unreadable)) {
+                machine.transcript.say(format_args!("a read failed"));
+                self.passable = self.schedules.len() as u64;
+            }
             self.tell(machine, Input::Read { read, found });
         }
     }
