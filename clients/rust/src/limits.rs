@@ -12,8 +12,8 @@ pub(crate) const KEEP_ALIVE: Duration = Duration::from_millis(2_000);
 pub(crate) const DATAGRAM_BYTES_MIN: u16 = 1_200;
 
 /// Largest datagram sent or accepted. Ten datagrams of this size fit in one segmentation offload (GSO) send of 65,535
-/// bytes. Larger datagrams were no faster in measurements.
-pub(crate) const DATAGRAM_BYTES_MAX: u16 = 4_096;
+/// bytes. Two fit in `quinn`'s first congestion window of 12,000 bytes; a single one would be acknowledged 25 ms late.
+pub(crate) const DATAGRAM_BYTES_MAX: u16 = 5_900;
 
 /// How long datagrams stay small after QUIC suspects an MTU black hole. It is short because the cause is usually
 /// ordinary loss, and small datagrams slow down bulk transfers.

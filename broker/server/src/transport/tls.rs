@@ -117,8 +117,9 @@ impl Configs {
     }
 }
 
-/// The largest datagram on loopback. `quinn` puts up to ten datagrams in one segmented send, which must fit 64 KiB.
-const LOOPBACK_MTU: u16 = 4096;
+/// The largest datagram on loopback. `quinn` puts up to ten datagrams in one segmented send, which must fit 64 KiB. Two
+/// must also fit its first congestion window of 12,000 bytes, because a single one is acknowledged 25 ms late.
+const LOOPBACK_MTU: u16 = 5900;
 
 fn transport(loopback: bool, send_window: u64) -> TransportConfig {
     let mut config = TransportConfig::default();
@@ -147,7 +148,7 @@ fn transport(loopback: bool, send_window: u64) -> TransportConfig {
 /// Endpoint settings: accept larger datagrams than the default of 1472 bytes.
 pub(crate) fn endpoint_config() -> EndpointConfig {
     let mut config = EndpointConfig::default();
-    // This is twice the largest datagram that the broker sends. A higher value would enlarge the receive buffers. The
+    // This is above the largest datagram that the broker sends. A higher value would enlarge the receive buffers. The
     // call cannot fail, because the value is within 1200..=65527.
     let _ = config.max_udp_payload_size(8192);
     config
