@@ -31,9 +31,12 @@ HOUR = 3600
 SINGLE_NODE, CLUSTER = RELEASES[:2]
 # The programs of the second release made this backup of the first one's data.
 BACKUP = CLUSTER.folder / "backup.tar.gz"
-# These two hold the logs and the ledger of the second release's data.tar.gz, packed in that release's formats. Its
-# programs wrote the contents, but did not pack them. The files, tar headers and manifest follow its writers' source.
+# They made these two of their own data.tar.gz: `felixctl cluster backup` on three hosts that held its logs and its
+# ledger, and `felix-controlplane backup`.
 CLUSTER_BACKUP, LEDGER_BACKUP = CLUSTER.folder / "cluster-backup.tar.gz", CLUSTER.folder / "ledger-backup.gz"
+# Only that cluster's backup has the accounts of its hosts and their invitations.
+HOST_ACCOUNTS = ["join-13dff69d5e7561cd212619863fb2a95a", "join-72d24c4ab7a3e653fb8b9108bf222706"]
+HOST_ACCOUNTS += ["member-1", "member-2", "member-3"]
 # The row that each command prints about the stream `jobs`.
 WORK_QUEUE = {
     "group dead-letters ls jobs mailer": {"offset": 2, "value": "bad", "reason": "exit status 3: no such address"},
@@ -110,8 +113,10 @@ def has_one_row(rows: list[dict[str, Any]], fields: dict[str, Any]) -> bool:
     return [{name: row.get(name) for name in fields} for row in rows] == [fields]
 
 
-def differences(client: Client, release: Release) -> list[str]:
+def differences(client: Client, release: Release, has_hosts: bool = False) -> list[str]:
     expected = (release.folder / "data.txt").read_text().splitlines()
+    if has_hosts:
+        expected[expected.index("== accounts ['robot']")] = f"== accounts {[*HOST_ACCOUNTS, 'robot']}"
     return list(difflib.unified_diff(expected, list(read_everything(client)), "released", "now", n=0, lineterm=""))
 
 
@@ -144,7 +149,7 @@ def differences_after_restore(backup: Path, now: float, release: Release = SINGL
     with node.scratch() as directory:
         run("felixctl", *command, backup, f"--data-dir={directory}/node")
         with serving(directory / "node", now, nodes) as client:
-            return differences(client, release)
+            return differences(client, release, has_hosts=release == CLUSTER)
 
 
 def ledger_differences(directory: Path) -> list[str]:
