@@ -11,7 +11,7 @@ use felix_journal::repair::{self, RepairRefused};
 use felix_journal::{
     Damage, DamageKind, Disk, Log, LogOptions, OpenRefused, ReadRefused, Recovered, SimDisk,
 };
-use felix_model::Offset;
+use felix_model::{BatchBuilder, BatchOptions, Generation, Offset, patch};
 
 /// A cleanly closed log of forty single-record batches in small segments.
 fn sealed() -> SimDisk {
@@ -68,6 +68,27 @@ fn lost_durable_bytes_are_reported_when_the_file_ends_at_a_batch_boundary() {
         again.lost_durable_bytes, 0,
         "the loss must be reported only once"
     );
+}
+
+/// The record of a schedule holds a whole batch, whose offset is 0.
+#[test]
+fn a_batch_inside_a_torn_first_batch_is_not_taken_for_the_next_one() {
+    let mut builder = BatchBuilder::new(BatchOptions::default());
+    builder.push(0, None, Some(&batch(0, 1)), &[]).unwrap();
+    let mut outer = builder.finish().unwrap();
+    patch(&mut outer, Offset(0), Generation(1));
+    let torn = outer.len() as u64 - 1;
+
+    let disk = SimDisk::new(1);
+    let (mut log, _) = open(&disk, small());
+    log.append(&[outer.freeze()]).unwrap();
+    drop(log);
+    let file = segments(&disk, &dir()).remove(0);
+    disk.open(&file).unwrap().set_len(torn).unwrap();
+
+    let (_, recovered) = try_open(&disk, small()).unwrap();
+    assert_eq!(recovered.end, Offset(0));
+    assert_eq!(recovered.truncated_bytes, torn);
 }
 
 /// Flips every bit of every file. The log is refused, loses a torn tail, or is unaffected. It never returns bad data.

@@ -199,6 +199,11 @@ pub(crate) fn valid_after(
     end: u64,
 ) -> io::Result<Option<u64>> {
     let mut buffer = vec![0; CHUNK_BYTES + HEADER_BYTES];
+    // If the bad batch has the expected offset, the next one has a higher offset. A batch with the same offset is only
+    // part of a record's value.
+    let read = read_full(file, &mut buffer, position)?;
+    let bad = BatchHeader::parse(buffer.get(..read).unwrap_or_default());
+    let expected = expected + u64::from(bad.is_ok_and(|bad| bad.base().0 == expected));
     let mut at = position + 1;
     while at + HEADER_BYTES as u64 <= end {
         let read = read_full(file, &mut buffer, at)?;
