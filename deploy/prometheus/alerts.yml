@@ -63,6 +63,12 @@ groups:
         annotations:
           summary: "readers of {{ $value }} shards stop at a missing or damaged object"
           action: "Find it with `felixctl doctor`. Put it back, or give up its records with `felixctl history skip`."
+      - alert: FelixHistoryStoreLosesObjects
+        expr: increase(felix_history_repaired_objects_total[1h]) > 0
+        labels: { severity: warn }
+        annotations:
+          summary: "{{ $labels.instance }} wrote objects again that the history store had lost"
+          action: "Look for a lifecycle rule or a program that deletes from the prefix, and run `felixctl history verify`."
       - alert: FelixHistoryDeletionPaused
         expr: felix_history_shards_paused > 0
         for: 1h

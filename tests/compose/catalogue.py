@@ -128,6 +128,7 @@ def test_each_alert_of_history_fires_on_its_fault_and_none_while_uploads_keep_up
         ("NotUploaded", {"history_shards_failing": "1x70"}),
         ("BacklogFillsDisk", {"history_waiting_bytes": "0+1e8x70", "storage_free_bytes": "1e10-1e8x70"}),
         ("Damaged", {"history_shards_damaged": "1x70"}),
+        ("StoreLosesObjects", {"history_repaired_objects_total": "0x40 1x30"}),
         ("DeletionPaused", {"history_shards_paused": "1x70"}),
     ]
     firing, tests = 'count by (alertname) (ALERTS{alertname=~"FelixHistory.*", alertstate="firing"})', []

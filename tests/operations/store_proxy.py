@@ -23,6 +23,8 @@ DELAY, DOWN, UP = 0.030, 90e6, 45e6
 CHUNK = 256 << 10
 # Copies are sent in larger chunks, so that the proxy takes less CPU time from the programs that it measures.
 COPY_CHUNK = 1 << 20
+# A broker reads this much of a piece's end to find its footer.
+TAIL = 64 << 10
 FAULTS = ["refuse", "throttle", "hang", "lose", "break", "late"]
 
 
@@ -86,7 +88,7 @@ class Proxy(http.server.ThreadingHTTPServer):
         # If this is set, the proxy keeps a copy of each new piece and of `owner` there, and serves downloads from it.
         # That takes almost none of this machine's CPU time, like a store on another machine.
         self.copies: Path | None = None
-        # If this is set, the proxy confirms each new piece without storing it, for the same reason.
+        # If this is set, the proxy confirms each new piece but keeps only its end in `copies`, for the same reason.
         self.discards = False
         # The faults, the share of requests that meet one, and an event that ends the hangs.
         self.trouble = ([""], 0.0, threading.Event())
@@ -198,12 +200,16 @@ class Handler(http.server.BaseHTTPRequestHandler):
 
     def discard(self, began: float, length: int) -> None:
         buffer, received = bytearray(CHUNK), 0
-        while received < length:
+        while received < length - TAIL:
             sleep_until(began + received / UP)
-            size = self.rfile.readinto(memoryview(buffer)[: length - received])
+            size = self.rfile.readinto(memoryview(buffer)[: length - TAIL - received])
             if not size:
                 raise ConnectionError("the writer has left")
             received += size
+        assert self.server.copies
+        with (self.server.copies / self.path.rpartition("/")[2]).open("wb") as copy:
+            copy.seek(received)
+            copy.write(self.rfile.read(length - received))
         self.send_response_only(200)
         self.send_header("ETag", '"discarded"')
         self.send_header("Content-Length", "0")

@@ -259,6 +259,74 @@ fn readers_stop_at_lost_offsets_until_an_operator_skips_them() {
 }
 
 #[test]
+fn a_lost_piece_is_replaced_together_with_its_section() {
+    let mut leader = Leader::with_pieces();
+    let log = LogView {
+        start: Offset(5),
+        local_start: Offset(5),
+        waiting_since: None,
+        ..waiting(2 * HOUR, 50)
+    };
+    let before = leader.planner.manifest().clone();
+    let pieces = before.pieces_from(Offset(0), &leader.sections).flatten();
+    let lost: Vec<_> = pieces.cloned().collect();
+    leader.planner.request_round();
+    let mut upload = leader.planner.begin(&log, &leader.sections).unwrap();
+    // The replacement for the third piece is too short.
+    for (index, end) in [(0, 10), (2, 29), (4, 50)] {
+        let piece = NewPiece {
+            name: upload.piece_name([index as u8; 16]),
+            end: Offset(end),
+            bytes: MIB,
+            largest_time: None,
+            last_append: log.now,
+        };
+        upload.replace_piece(lost[index].name, piece);
+    }
+    let round = upload.finish(&leader.sections, || [9; 16]);
+    leader.sections.extend(round.sections);
+
+    let after = round.manifest.pieces_from(Offset(0), &leader.sections);
+    let after = after.map(|it| it.unwrap()).map(|it| {
+        let offsets = it.offsets.start.0..it.offsets.end.0;
+        (it.name.round.number, offsets, it.last_append.0)
+    });
+    let expected = [
+        (2, 5..10, 10),
+        (1, 10..20, 20),
+        (1, 20..30, 30),
+        (1, 30..40, 40),
+        (2, 40..50, 50),
+    ];
+    assert_eq!(after.collect::<Vec<_>>(), expected);
+    assert_eq!(
+        (round.record.end, round.record.bytes),
+        (Offset(50), 8 * MIB)
+    );
+    // The first name is the old manifest's.
+    let replaced = [lost[4].name, lost[0].name, before.sections[0].name];
+    assert_eq!(round.dropped[1..], replaced);
+}
+
+#[test]
+fn a_piece_is_built_again_only_if_the_disk_has_all_its_retained_offsets() {
+    for (start, local_start, first) in [
+        (0, 10, Some(10)),
+        (0, 11, None),
+        (15, 15, Some(15)),
+        (20, 0, None),
+    ] {
+        let log = LogView {
+            start: Offset(start),
+            local_start: Offset(local_start),
+            ..LogView::default()
+        };
+        let expected = first.map(|first| Offset(first)..Offset(20));
+        assert_eq!(log.on_disk(&(Offset(10)..Offset(20))), expected);
+    }
+}
+
+#[test]
 fn a_deleted_manifest_is_rebuilt_without_the_records_of_later_rounds() {
     let mut leader = Leader::with_pieces();
     let record = leader.round(&waiting(2 * HOUR, 55), 1).unwrap().record;

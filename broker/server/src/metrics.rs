@@ -132,6 +132,8 @@ felix_process::metrics! {
         "Shards that delete nothing from the history store after a loss, until an operator resumes them.";
     history_uploaded_bytes = "counter" "felix_history_uploaded_bytes_total"
         "Bytes of pieces that the history store has confirmed.";
+    history_repaired_objects = "counter" "felix_history_repaired_objects_total"
+        "Objects that the history store had lost, and that this broker wrote again.";
     history_rounds = "counter" "felix_history_rounds_total"
         "Rounds of uploads that were committed.";
     history_round_failures = "counter" "felix_history_round_failures_total"

@@ -405,6 +405,13 @@ fn block_key(piece: &PieceRef, block: &Block) -> Key {
     }
 }
 
+impl Store {
+    /// Checks that a piece exists, with its size and an intact footer. It does not download the blocks.
+    pub async fn check_footer(&self, piece: &PieceRef) -> Result<()> {
+        download_footer(self, piece).await?.check(piece)
+    }
+}
+
 async fn download_footer(store: &Store, piece: &PieceRef) -> Result<Footer> {
     let (name, size) = (&piece.name, piece.bytes);
     let download_tail = |bytes: u64| async move {

@@ -127,11 +127,14 @@ async fn a_read_from_the_cache_does_not_hide_a_missing_piece() -> Outcome {
 }
 
 #[tokio::test]
-async fn the_records_of_a_missing_piece_stay_on_disk_until_it_is_skipped() -> Outcome {
+async fn a_missing_piece_that_cannot_be_built_again_keeps_the_disk_until_it_is_skipped() -> Outcome
+{
     let home = home()?;
     let node = start_with_store(&home).await?;
     home.ok(&["stream", "create", "s", "--history"]).await?;
     let client = node.client().await?;
+    // Compaction may thin out a log with entity state, so no piece is built from its uploaded records.
+    (home.ok(&["commit", "s", "o", "new", "--put", "status=new"])).await?;
     // A round begins once a whole piece waits.
     for _ in 0..175 {
         publish_filler(&client).await?;

@@ -20,6 +20,7 @@ mod failover;
 mod groups;
 mod handshakes;
 mod history_loss;
+mod history_repair;
 mod history_store;
 mod holding;
 mod issuers;

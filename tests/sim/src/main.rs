@@ -217,8 +217,14 @@ fn main() -> ExitCode {
         }
         Command::History { seeds, seed, print } => {
             let seeds = (seed..=u64::MAX).take(if print { 1 } else { seeds });
-            let plans =
-                seeds.flat_map(|seed| [remote::Plan::of(seed), remote::Plan::with_loss(seed)]);
+            let plans = seeds.flat_map(|seed| {
+                [
+                    remote::Plan::of,
+                    remote::Plan::with_loss,
+                    remote::Plan::with_lost_pieces,
+                ]
+                .map(|plan| plan(seed))
+            });
             keep_history(plans.map(|plan| remote::Plan {
                 is_printed: print,
                 ..plan

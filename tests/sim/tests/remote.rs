@@ -62,6 +62,34 @@ fn a_wrongly_rebuilt_manifest_is_caught() {
 }
 
 #[test]
+fn a_piece_that_vanishes_while_its_records_are_on_disk_loses_none() {
+    let mut repairs = 0;
+    for seed in 1..=30 {
+        let outcome = run(Plan::with_lost_pieces(seed));
+        assert_eq!(outcome.violation, None, "seed {seed}");
+        repairs += outcome.tally.get("repairs").unwrap_or(&0);
+    }
+    assert_ne!(repairs, 0);
+}
+
+#[test]
+fn a_missing_check_or_repair_is_caught() {
+    for (twin, check) in [
+        (Twin::DropsLocalUnchecked, Check::Read),
+        (Twin::SkipsRepairs, Check::Live),
+    ] {
+        let is_caught = |seed| {
+            let plan = Plan {
+                twin: Some(twin),
+                ..Plan::with_lost_pieces(seed)
+            };
+            run(plan).violation.is_some_and(|it| it.check == check)
+        };
+        assert!((1..=30).any(is_caught), "{twin:?} was not caught");
+    }
+}
+
+#[test]
 fn a_seed_has_one_outcome() {
     assert_eq!(run(Plan::of(1)), run(Plan::of(1)));
     assert_ne!(run(Plan::of(1)), run(Plan::of(2)));

@@ -1,6 +1,6 @@
 //! The manifest, which lists a log's objects, and the lookups in it.
 //!
-//! A section is never rewritten. It may therefore list pieces that have expired or were skipped, and every lookup
+//! A section never changes. It may therefore list pieces that have expired or were skipped, and every lookup
 //! leaves those out.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,5 +1,6 @@
 //! Decides when a leader starts a round of uploads, and what the round covers.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -73,6 +74,15 @@ pub struct LogView {
     pub local_retention_ms: u64,
     /// Whether the disk needs space now.
     pub is_disk_low: bool,
+}
+
+impl LogView {
+    /// The part of `offsets` that readers can still get, if the disk has all of it.
+    #[must_use]
+    pub fn on_disk(&self, offsets: &Range<Offset>) -> Option<Range<Offset>> {
+        let retained = offsets.start.max(self.start)..offsets.end;
+        (self.local_start <= retained.start && !retained.is_empty()).then_some(retained)
+    }
 }
 
 /// Plans the rounds of one leader. It is dropped when the leadership ends, because the next leader may delete the
@@ -164,6 +174,7 @@ impl Planner {
             previous_name: self.record.map(|record| record.manifest),
             remaining: self.to_upload(&manifest, log),
             manifest,
+            replacements: BTreeMap::new(),
             section_pieces: self.limits.section_pieces.max(1),
         })
     }

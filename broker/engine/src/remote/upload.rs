@@ -1,5 +1,6 @@
 //! Builds the manifest of one round from the current manifest and the round's own pieces.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -19,10 +20,12 @@ pub struct Upload {
     pub(super) manifest: Manifest,
     /// The offsets that are still to be uploaded.
     pub(super) remaining: Range<Offset>,
+    /// The pieces that were uploaded again, by the names of the lost ones.
+    pub(super) replacements: BTreeMap<ObjectName, NewPiece>,
     pub(super) section_pieces: usize,
 }
 
-/// A piece that the store has confirmed. It begins where the one before it ended. The fields are those of [`Span`].
+/// A piece that the store has confirmed. The fields are those of [`Span`].
 #[derive(Clone, Copy, Debug)]
 pub struct NewPiece {
     /// A name from [`Upload::piece_name`].
@@ -65,7 +68,7 @@ impl Upload {
         self.name(ObjectKind::Piece, random)
     }
 
-    /// Adds the next piece.
+    /// Adds the next piece, which begins where the one before it ended.
     ///
     /// # Errors
     /// The piece is not of this round, or does not extend the uploaded end within [`Self::remaining`]. Nothing changes.
@@ -89,6 +92,15 @@ impl Upload {
         Ok(())
     }
 
+    /// Lists `piece` in place of one that the store has lost. It must hold what [`super::LogView::on_disk`] returned for
+    /// the lost piece's offsets. It is left out if it ends elsewhere or is of another round, or if the lost piece is no
+    /// longer needed.
+    pub fn replace_piece(&mut self, lost: ObjectName, piece: NewPiece) {
+        if piece.name.round == self.round {
+            self.replacements.insert(lost, piece);
+        }
+    }
+
     /// Adds a start record that one of the pieces holds. Repeats are ignored.
     pub fn add_generation(&mut self, start: GenerationStart) {
         let known = &mut self.manifest.generations;
@@ -105,8 +117,11 @@ impl Upload {
     /// Completes the manifest. `random` must return a new value each time.
     pub fn finish(mut self, sections: &Sections, mut random: impl FnMut() -> [u8; 16]) -> Finished {
         self.drop_unneeded();
-        let dropped = self.dropped(sections);
-        let bytes = self.manifest.bytes_from(self.manifest.start, sections);
+        let mut dropped = self.dropped(sections);
+        let mut new_sections = self.apply_replacements(sections, &mut dropped, &mut random);
+        let mut known = sections.clone();
+        known.extend(new_sections.clone());
+        let bytes = self.manifest.bytes_from(self.manifest.start, &known);
         let record = RemoteRecord {
             manifest: self.name(ObjectKind::Manifest, random()),
             start: self.manifest.start,
@@ -116,8 +131,9 @@ impl Upload {
             listed_end: Offset::ZERO,
             pause: DeletionPause::default(),
         };
+        new_sections.extend(std::iter::from_fn(|| self.cut_section(&mut random)));
         Finished {
-            sections: std::iter::from_fn(|| self.cut_section(&mut random)).collect(),
+            sections: new_sections,
             is_short: !self.remaining.is_empty(),
             manifest: Arc::new(self.manifest),
             record,
@@ -166,6 +182,53 @@ impl Upload {
             .collect()
     }
 
+    /// Puts the replacements into the manifest, and adds what they replace to `dropped`. A section that lists a lost piece
+    /// is replaced too. Returns those new sections.
+    fn apply_replacements(
+        &mut self,
+        sections: &Sections,
+        dropped: &mut Vec<ObjectName>,
+        mut random: impl FnMut() -> [u8; 16],
+    ) -> Sections {
+        let mut pieces = std::mem::take(&mut self.manifest.pieces);
+        dropped.extend(self.replace_in(&mut pieces));
+        self.manifest.pieces = pieces;
+
+        let (mut spans, mut new) = (self.manifest.sections.clone(), Sections::new());
+        for span in &mut spans {
+            let is_lost = |piece: &Span| self.replacements.contains_key(&piece.name);
+            let section = sections.get(&span.name);
+            let Some(section) = section.filter(|it| it.pieces.iter().any(is_lost)) else {
+                continue;
+            };
+            let mut pieces = section.pieces.clone();
+            let replaced = self.replace_in(&mut pieces);
+            let name = self.name(ObjectKind::Section, random());
+            if let Some(next) = section_span(name, &pieces).filter(|_| !replaced.is_empty()) {
+                dropped.extend(replaced);
+                dropped.push(std::mem::replace(span, next).name);
+                new.insert(name, Arc::new(Section { pieces }));
+            }
+        }
+        self.manifest.sections = spans;
+        new
+    }
+
+    /// Returns the names of the pieces that it replaced.
+    fn replace_in(&self, pieces: &mut [Span]) -> Vec<ObjectName> {
+        let replace = |span: &mut Span| {
+            let piece = self.replacements.get(&span.name)?;
+            if piece.end != span.offsets.end || !self.manifest.needs(span) {
+                return None;
+            }
+            // The append time stays, or retention would keep the records for longer.
+            span.offsets.start = span.offsets.start.max(self.manifest.start);
+            (span.bytes, span.largest_time) = (piece.bytes, piece.largest_time);
+            Some(std::mem::replace(&mut span.name, piece.name))
+        };
+        pieces.iter_mut().filter_map(replace).collect()
+    }
+
     /// Moves the oldest pieces to a new section. The last piece stays, so that it can be replaced.
     fn cut_section(
         &mut self,
@@ -176,13 +239,18 @@ impl Upload {
         }
         let name = self.name(ObjectKind::Section, random());
         let pieces: Vec<Span> = self.manifest.pieces.drain(..self.section_pieces).collect();
-        self.manifest.sections.push(Span {
-            name,
-            offsets: pieces.first()?.offsets.start..pieces.last()?.offsets.end,
-            bytes: total_bytes(pieces.iter()),
-            largest_time: pieces.iter().filter_map(|piece| piece.largest_time).max(),
-            last_append: pieces.iter().map(|piece| piece.last_append).max()?,
-        });
+        self.manifest.sections.push(section_span(name, &pieces)?);
         Some((name, Arc::new(Section { pieces })))
     }
+}
+
+/// Describes a section for its manifest. Returns `None` if it has no pieces.
+fn section_span(name: ObjectName, pieces: &[Span]) -> Option<Span> {
+    Some(Span {
+        name,
+        offsets: pieces.first()?.offsets.start..pieces.last()?.offsets.end,
+        bytes: total_bytes(pieces.iter()),
+        largest_time: pieces.iter().filter_map(|piece| piece.largest_time).max(),
+        last_append: pieces.iter().map(|piece| piece.last_append).max()?,
+    })
 }

@@ -449,7 +449,7 @@ impl History<'_> {
         let message = format!("found {}", counted(faulty, "missing or damaged object"));
         Err(Failure::failed(message)
             .with_code("history_damaged")
-            .with_hint("put them back from a backup (or their key, if it is forgotten), or see `felixctl history skip --help`"))
+            .with_hint("verify again in a minute, because leaders upload again what they still have. Put the rest back from a backup (or their key, if it is forgotten), or see `felixctl history skip --help`"))
     }
 
     async fn verify_shard(
@@ -500,7 +500,7 @@ impl History<'_> {
         confirm::destroy(&what, stream, asking)?;
         let skipped = raw.skip_history(shard).await?.skipped;
         if skipped.is_empty() {
-            let text = "nothing was skipped, because the objects can be read again";
+            let text = "nothing was skipped, because the objects can be read again, or are being uploaded again from the disk";
             self.app.output.note(text);
         }
         let rows =

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use felix_engine::remote::{ObjectName, Place};
+use felix_engine::remote::{ObjectName, Place, Span};
 use felix_model::Offset;
 
 use super::world::World;
@@ -13,7 +13,7 @@ pub enum Check {
     /// Every retained offset reads as it was committed, from disk or from the store. After a loss, a read may fail
     /// instead if its object was deleted or replaced before.
     Read,
-    /// Once the faults end, every record is uploaded and rounds stop. A loss does not stop the uploads.
+    /// Once the faults end, every record is uploaded, every lost piece is replaced, and rounds stop. A loss does not stop the uploads.
     Live,
     /// No orphan outlasts a round and a listing.
     Orphans,
@@ -61,6 +61,11 @@ pub(super) fn reads(world: &World) -> Result<(), Violation> {
             }
             _ => None,
         };
+        let has_vanished =
+            matches!(&place, Ok(Place::Piece(it, _)) if world.vanished.contains(&it.name));
+        if has_vanished && offset >= log.local_start {
+            continue;
+        }
         if read.is_none() && loss.is_some_and(|it| it.explains(offset, &place, log, store)) {
             continue;
         }
@@ -88,6 +93,11 @@ pub(super) fn at_rest(world: &World) -> Result<(), Violation> {
             Check::Live,
             format!("records wait above {}", record.end),
         ));
+    }
+    let is_on_disk = |it: &Span| it.offsets.start.max(log.start) >= log.local_start;
+    if let Some(piece) = world.lost_pieces().into_iter().find(is_on_disk) {
+        let detail = format!("{} was not uploaded again", piece.name);
+        return Err(broken(Check::Live, detail));
     }
     let read = store.read_manifest(&record.manifest);
     // Nothing is known to be an orphan while a section is missing.

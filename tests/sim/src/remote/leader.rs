@@ -1,10 +1,11 @@
 //! Runs a leader's rounds, retention and listings, as the broker's shell does.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use felix_engine::remote::{
-    Finished, Garbage, LogView, Manifest, NewPiece, ObjectKind, Planner, RemoteRecord, RoundLimits,
-    Sections, Upload,
+    Finished, Garbage, LogView, Manifest, NewPiece, ObjectKind, ObjectName, Planner, RemoteRecord,
+    RoundLimits, Sections, Upload,
 };
 use felix_model::{Generation, Offset, TimeMs};
 
@@ -81,7 +82,16 @@ impl Leader {
             self.view = view(self.planner.manifest(), world);
         }
         self.view.now = world.now;
-        if let Some(upload) = self.planner.begin(&self.view, &self.sections) {
+        let lost = self.lost_pieces(world);
+        if !lost.is_empty() {
+            self.planner.request_round();
+        }
+        if let Some(mut upload) = self.planner.begin(&self.view, &self.sections) {
+            for (name, offsets) in lost {
+                let piece = self.put_piece(&upload, offsets, &mut 0, world);
+                upload.replace_piece(name, piece);
+                world.count("repairs");
+            }
             self.uploading = Some(self.upload(upload, world));
         }
     }
@@ -97,6 +107,8 @@ impl Leader {
 
     /// Raises the local start and, at times, the start.
     pub(super) fn retain(&self, world: &mut World) {
+        let first_lost = world.lost_pieces().first().map(|it| it.offsets.start);
+        let first_lost = first_lost.filter(|_| !world.is(Twin::DropsLocalUnchecked));
         let (manifest, log) = (self.planner.manifest(), &mut world.log);
         if self.appended.is_none() {
             return;
@@ -127,7 +139,9 @@ impl Leader {
             .as_ref()
             .filter(|_| world.plan.twin == Some(Twin::DropsLocalEarly));
         let uploaded = early.map_or(manifest.end, |round| round.record.end);
-        let wanted = Offset(uploaded.0.saturating_sub(world.random.below(4)));
+        // Repairs in sections need a disk that keeps many pieces.
+        let kept = if world.plan.loses_pieces { 8 } else { 0 } + world.random.below(4);
+        let wanted = Offset(uploaded.0.saturating_sub(kept)).min(first_lost.unwrap_or(Offset::MAX));
         log.local_start = log.local_start.max(log.start).max(wanted);
     }
 
@@ -163,6 +177,40 @@ impl Leader {
         }
     }
 
+    /// The names and offsets of the pieces that the store has lost, and that the disk has.
+    fn lost_pieces(&self, world: &World) -> Vec<(ObjectName, Range<Offset>)> {
+        let pieces = self
+            .planner
+            .manifest()
+            .pieces_from(self.view.start, &self.sections);
+        pieces
+            .flatten()
+            .filter(|it| world.vanished.contains(&it.name) && !world.is(Twin::SkipsRepairs))
+            .filter_map(|it| Some((it.name, self.view.on_disk(&it.offsets)?)))
+            .collect()
+    }
+
+    fn put_piece(
+        &self,
+        upload: &Upload,
+        offsets: Range<Offset>,
+        names: &mut u64,
+        world: &mut World,
+    ) -> NewPiece {
+        let piece = NewPiece {
+            name: upload.piece_name(world.random_name(names)),
+            end: offsets.end,
+            bytes: offsets.end.since(offsets.start),
+            largest_time: None,
+            last_append: world.now,
+        };
+        let offsets = (offsets.start.0..offsets.end.0).map(Offset);
+        let batches = offsets.filter_map(|offset| Some((offset, world.log.get(offset)?.id)));
+        let object = Object::Piece(batches.collect());
+        world.store.put(self.id, piece.name, object);
+        piece
+    }
+
     fn upload(&self, mut upload: Upload, world: &mut World) -> Finished {
         let mut names = 0;
         let mut reused = Vec::new();
@@ -172,18 +220,7 @@ impl Leader {
                 .start
                 .plus(world.random.between(1, LIMITS.piece_bytes));
             let end = wanted.min(remaining.end);
-            let piece = NewPiece {
-                name: upload.piece_name(world.random_name(&mut names)),
-                end,
-                bytes: end.since(remaining.start),
-                largest_time: None,
-                last_append: world.now,
-            };
-            let offsets = (remaining.start.0..end.0).map(Offset);
-            let batches = offsets.filter_map(|offset| Some((offset, world.log.get(offset)?.id)));
-            world
-                .store
-                .put(self.id, piece.name, Object::Piece(batches.collect()));
+            let piece = self.put_piece(&upload, remaining.start..end, &mut names, world);
             if upload.add_piece(piece).is_err() {
                 break;
             }

@@ -5,7 +5,7 @@
 //! leader extends. A failover keeps any prefix of the writes in flight, and the deposed leader goes on using the store.
 //! A power cut loses what was not flushed. The store delays requests, refuses them, loses answers, and carries out
 //! requests long after their sender has given up. An accepted loss takes the log's tail, with committed history
-//! records.
+//! records. The store may also lose a piece whose records are still on disk.
 
 mod check;
 mod leader;
@@ -26,6 +26,8 @@ pub struct Plan {
     pub seed: u64,
     /// Whether the log loses its tail once.
     pub has_loss: bool,
+    /// Whether pieces vanish from the store.
+    pub loses_pieces: bool,
     /// A deliberate defect.
     pub twin: Option<Twin>,
     /// Whether to print every step.
@@ -39,6 +41,7 @@ impl Plan {
         Self {
             seed,
             has_loss: false,
+            loses_pieces: false,
             twin: None,
             is_printed: false,
         }
@@ -49,6 +52,16 @@ impl Plan {
     pub const fn with_loss(seed: u64) -> Self {
         Self {
             has_loss: true,
+            ..Self::of(seed)
+        }
+    }
+
+    /// The run of a seed in which pieces vanish from the store. With an even seed, the log loses its tail too.
+    #[must_use]
+    pub const fn with_lost_pieces(seed: u64) -> Self {
+        Self {
+            has_loss: seed.is_multiple_of(2),
+            loses_pieces: true,
             ..Self::of(seed)
         }
     }
@@ -73,6 +86,10 @@ pub enum Twin {
     KeepsOldUploads,
     /// Local retention uses the end of a round that is not committed.
     DropsLocalEarly,
+    /// Local retention does not check that the store still has the pieces.
+    DropsLocalUnchecked,
+    /// A lost piece is not uploaded again.
+    SkipsRepairs,
     /// The objects that a round drops are deleted before its commit.
     DeletesBeforeCommit,
     /// A listing deletes objects of later rounds too.

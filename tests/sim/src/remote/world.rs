@@ -1,9 +1,9 @@
 //! Picks the events of a run.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use felix_engine::remote::{Manifest, ObjectName, Sections};
+use felix_engine::remote::{Manifest, ObjectName, Sections, Span};
 use felix_model::{Generation, Offset, TimeMs};
 
 use super::check::{self, Check, Violation};
@@ -27,6 +27,8 @@ pub(super) struct World {
     pub(super) loss: Option<Loss>,
     /// The first piece that was ever uploaded for each range. Only a twin uses it.
     pub(super) uploads: BTreeMap<(Offset, Offset), ObjectName>,
+    /// The pieces that the store has lost.
+    pub(super) vanished: BTreeSet<ObjectName>,
     generation: Generation,
     tally: BTreeMap<&'static str, u64>,
 }
@@ -42,6 +44,7 @@ pub fn run(plan: Plan) -> Outcome {
         store: Store::default(),
         loss: None,
         uploads: BTreeMap::new(),
+        vanished: BTreeSet::new(),
         generation: Generation(1),
         tally: BTreeMap::new(),
     };
@@ -67,6 +70,27 @@ impl World {
             Some(_) => self.store.read_remains(name),
             None => self.store.read_manifest(name),
         }
+    }
+
+    /// The pieces of the current manifest that readers need.
+    pub(super) fn pieces(&self) -> Vec<Span> {
+        let record = self.log.records().last();
+        let Some((manifest, sections)) = record.and_then(|it| self.read_manifest(&it.manifest))
+        else {
+            return Vec::new();
+        };
+        let pieces = manifest.pieces_from(self.log.start, &sections);
+        pieces.flatten().cloned().collect()
+    }
+
+    /// Those of [`Self::pieces`] that the store has lost.
+    pub(super) fn lost_pieces(&self) -> Vec<Span> {
+        if self.vanished.is_empty() {
+            return Vec::new();
+        }
+        let mut pieces = self.pieces();
+        pieces.retain(|piece| self.vanished.contains(&piece.name));
+        pieces
     }
 
     pub(super) fn count(&mut self, event: &'static str) {
@@ -141,6 +165,9 @@ impl World {
         for _ in 0..count {
             self.now = self.now.plus(self.random.below(500));
             self.step(leaders);
+            if self.plan.loses_pieces && self.random.percent(3) {
+                self.lose_piece();
+            }
             check::reads(self)?;
         }
         Ok(())
@@ -157,6 +184,17 @@ impl World {
             (92..96, Some(leader)) => leader.sweep(self),
             (96, Some(leader)) => leader.fail(self),
             _ => self.replace_leader(leaders),
+        }
+    }
+
+    /// Removes a piece that local retention has not reached from the store.
+    fn lose_piece(&mut self) {
+        let mut pieces = self.pieces();
+        pieces.retain(|it| it.offsets.start.max(self.log.start) >= self.log.local_start);
+        if let Some(piece) = pieces.get(self.random.index(pieces.len())) {
+            self.store.objects.remove(&piece.name);
+            self.vanished.insert(piece.name);
+            self.count("lost pieces");
         }
     }
 

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use felix_engine::remote::{
-    DeletionPause, MANIFEST_BYTES_MAX, Manifest, ObjectKind, Place, Planner, RemoteRecord,
-    RoundLimits, Span,
+    DeletionPause, MANIFEST_BYTES_MAX, Manifest, ObjectKind, Planner, RemoteRecord, RoundLimits,
+    Span,
 };
 use felix_model::Offset;
 use felix_store::PieceRef;
@@ -57,7 +57,7 @@ impl Remote {
     }
 
     /// Checks a damaged object again. A manifest or section that is still in memory is written again.
-    async fn mend(&self, record: RemoteRecord, damage: &Damage) -> Result<(), Miss> {
+    pub(super) async fn mend(&self, record: RemoteRecord, damage: &Damage) -> Result<(), Miss> {
         let Some(name) = damage.object else {
             return Err(Miss::gap(damage.offsets.clone()));
         };
@@ -233,17 +233,11 @@ async fn verify_next(
     record: RemoteRecord,
     from: Offset,
 ) -> Result<Option<Offset>, Miss> {
-    let manifest = remote.manifest(record).await?;
-    let next = remote.ask(&manifest, |known| manifest.locate(from, known));
-    match next.await? {
-        Place::Piece(span, _) => {
-            remote.verify(Damage::of(&span)).await?;
-            Ok(Some(span.offsets.end))
-        }
-        Place::Lost(offsets) => Err(Miss::gap(offsets)),
-        Place::Local(_) => Ok(None),
-        Place::Expired => Err(Miss::expired()),
-    }
+    let Some(span) = remote.next_piece(record, from).await? else {
+        return Ok(None);
+    };
+    remote.verify(Damage::of(&span)).await?;
+    Ok(Some(span.offsets.end))
 }
 
 /// Turns a lost object into `None`, so that verification continues. [`StreamActor::in_store`] has recorded the loss.
@@ -256,7 +250,7 @@ fn pass_over_loss<T>(result: Result<T, ReadFailed>) -> Result<Option<T>, ReadFai
 
 impl Streams {
     /// Gives up the objects that were found missing or damaged and still are, so that readers pass over them. Returns
-    /// their offsets.
+    /// their offsets. A piece that can be uploaded again is not given up.
     pub(crate) async fn skip_history(
         self: &Arc<Self>,
         served: &Served<StreamSpec>,
@@ -316,7 +310,12 @@ impl Job {
         };
         let (mut lost, mut pause) = (Vec::new(), self.pause());
         let (mut manifest, start) = (None, actor.marks().start);
+        let job = self.clone();
+        let view = blocking(move || job.view()).await?;
         for damage in remote.damage(start, &record) {
+            if !worker.repairs.has_failed() && damage.on_disk(&view).is_some() {
+                continue;
+            }
             let Err(miss) = remote.mend(record, &damage).await else {
                 continue;
             };

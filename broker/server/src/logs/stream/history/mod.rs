@@ -5,7 +5,9 @@
 
 mod admin;
 mod budget;
+mod local_retention;
 mod objects;
+mod repair;
 mod rewind;
 mod stamp;
 mod upload;
@@ -198,11 +200,14 @@ impl Remote {
     fn damage(&self, start: Offset, record: &RemoteRecord) -> Vec<Damage> {
         let mut state = self.state.lock();
         let State {
-            damage, manifest, ..
+            damage,
+            manifest,
+            sections,
+            ..
         } = &mut *state;
         let current = manifest.as_ref().filter(|it| it.0 == record.manifest);
-        damage
-            .retain(|it| it.offsets.end > start && it.is_listed(record, current.map(|it| &*it.1)));
+        let current = current.map(|it| &*it.1);
+        damage.retain(|it| it.offsets.end > start && it.is_listed(record, current, sections));
         damage.clone()
     }
 }

@@ -83,14 +83,27 @@ impl Damage {
     }
 
     /// Whether the log still depends on the object. `manifest` is the one that `record` names, if it is loaded.
-    pub(super) fn is_listed(&self, record: &RemoteRecord, manifest: Option<&Manifest>) -> bool {
+    pub(super) fn is_listed(
+        &self,
+        record: &RemoteRecord,
+        manifest: Option<&Manifest>,
+        sections: &Sections,
+    ) -> bool {
         let Range { start, end } = self.offsets;
         match (self.object, manifest) {
             (Some(name), _) if name.kind == ObjectKind::Manifest => name == record.manifest,
             (object, Some(manifest)) => {
                 let covers = |it: &Range<Offset>| it.start <= start && end <= it.end;
-                let replaces = |it: &Span| it.offsets.start == start && Some(it.name) != object;
-                !manifest.skipped.iter().any(covers) && !manifest.pieces.iter().any(replaces)
+                let is_replaced = match object {
+                    Some(name) if name.kind == ObjectKind::Section => {
+                        manifest.sections.iter().all(|it| it.name != name)
+                    }
+                    _ => matches!(
+                        manifest.locate(start.max(manifest.start), sections),
+                        Ok(Place::Piece(piece, from)) if from < end && Some(piece.name) != object
+                    ),
+                };
+                !manifest.skipped.iter().any(covers) && !is_replaced
             }
             (_, None) => true,
         }
@@ -126,7 +139,7 @@ impl Remote {
             tracing::error!(
                 object,
                 why,
-                "records are missing from the history store, and readers stop there; restore the object, or give it up with `felixctl history skip`"
+                "records are missing from the history store; unless they can be uploaded again from the disk, readers stop there until you restore the object, or give it up with `felixctl history skip`"
             );
             known.push(damage);
         }
@@ -134,7 +147,7 @@ impl Remote {
 
     /// Notes that a read succeeded. That clears no damage, because it may have come from the cache, or from an intact
     /// block of a damaged piece.
-    fn note_read(&self) {
+    pub(super) fn note_read(&self) {
         self.state.lock().read_error = None;
     }
 
@@ -220,6 +233,22 @@ impl Remote {
                 Err(NeedsSection(name)) => name,
             };
             self.section(manifest, name).await?;
+        }
+    }
+
+    /// The first piece that ends above `from`, or `None` at the uploaded end.
+    pub(super) async fn next_piece(
+        &self,
+        record: RemoteRecord,
+        from: Offset,
+    ) -> Result<Option<Span>, Miss> {
+        let manifest = self.manifest(record).await?;
+        let next = self.ask(&manifest, |known| manifest.locate(from, known));
+        match next.await? {
+            Place::Piece(span, _) => Ok(Some(span)),
+            Place::Lost(offsets) => Err(Miss::gap(offsets)),
+            Place::Local(_) => Ok(None),
+            Place::Expired => Err(Miss::expired()),
         }
     }
 

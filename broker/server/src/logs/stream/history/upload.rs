@@ -10,6 +10,7 @@ use felix_model::{BatchHeader, Generation, Offset};
 use felix_store::{PieceBuilder, Store};
 use tokio_util::sync::CancellationToken;
 
+use super::repair::LostPiece;
 use super::worker::Job;
 use crate::logs::log::RecoveryError;
 use crate::logs::object_store::OpenStore;
@@ -62,6 +63,41 @@ impl Job {
         }
         open.check_owner().await?;
         Ok(finished)
+    }
+
+    /// Uploads the records of a lost piece under a new name. If the disk cannot be read, the piece stays lost and the
+    /// round goes on.
+    pub(super) async fn upload_again(
+        &self,
+        open: &OpenStore,
+        upload: &mut Upload,
+        lost: &LostPiece,
+    ) -> Result<(), RecoveryError> {
+        open.check_owner().await?;
+        let (turn, buffer) = self.streams.common.uploads.begin_piece().await?;
+        let name = upload.piece_name(random()?.to_be_bytes());
+        let (job, store, offsets) = (self.clone(), open.store.clone(), lost.offsets.clone());
+        let building = blocking(move || job.build(&store, name, buffer, offsets, None));
+        let built = building.await?.and_then(|built| {
+            let whole = built.filter(|it| it.piece.end == lost.offsets.end);
+            whole.ok_or_else(|| "the records on disk end at another offset".into())
+        });
+        let built = match built {
+            Ok(built) => built,
+            Err(error) => {
+                let piece = self.remote.path(lost.name);
+                tracing::error!(piece, %error, "cannot build a lost piece again from the disk");
+                return Ok(());
+            }
+        };
+        let path = self.remote.path(name);
+        open.store.put(&path, built.bytes.clone()).await?;
+        open.check_owner().await?;
+        turn.finish(built.bytes);
+        upload.replace_piece(lost.name, built.piece);
+        let uploaded = &self.remote.metrics.history_uploaded_bytes;
+        uploaded.increment(built.piece.bytes);
+        Ok(())
     }
 
     /// Builds pieces one after the other, and sends several at a time.

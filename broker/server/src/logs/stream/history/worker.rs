@@ -1,4 +1,4 @@
-//! Runs the history of each shard that this broker leads: rounds, local retention and deletion from the store.
+//! Runs the history of each shard that this broker leads: rounds, and deletion from the store.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -8,12 +8,13 @@ use felix_engine::remote::{
     DeletionPause, Garbage, LogView, Manifest, ObjectName, Planner, RemoteRecord, RoundLimits,
 };
 use felix_engine::{AppendRefused, Draft};
+use felix_model::Offset;
 use felix_model::batch::checksum;
-use felix_model::{Offset, TimeMs};
 use tokio::sync::{OwnedMutexGuard, oneshot};
 use tokio::task::JoinSet;
 
 use super::budget::Backlog;
+use super::repair::Repairs;
 use super::{HistoryStatus, Remote};
 use crate::clock::now;
 use crate::logs::log::{Log, RecoveryError};
@@ -30,7 +31,8 @@ use crate::metrics::as_gauge;
 const LIST_EVERY: Duration = Duration::from_secs(24 * 3600);
 const LIST_RETRY: Duration = Duration::from_secs(60);
 
-/// How long after a take-over the first listing begins. It finds what the last leader had no time to delete.
+/// How long after a take-over or a repair the next listing begins. It finds what the last leader had no time to delete,
+/// and what else the store has lost.
 const LIST_FIRST_AFTER: Duration = Duration::from_secs(5);
 
 /// The most objects that a shard deletes between two rounds.
@@ -53,13 +55,14 @@ pub(super) struct Worker {
     store: Option<(String, String)>,
     /// Whether the last round committed and left no orphans. An earlier leader may have left some.
     is_tidy: bool,
+    pub(super) repairs: Repairs,
 }
 
 /// One turn of work on a shard.
 #[derive(Clone)]
 pub(super) struct Job {
     pub(super) streams: Arc<Streams>,
-    served: Served<StreamSpec>,
+    pub(super) served: Served<StreamSpec>,
     pub(super) remote: Arc<Remote>,
     pub(super) log: Log,
     /// A checksum of this broker's noted losses in the shard, or zero.
@@ -155,22 +158,21 @@ impl Job {
             // After a loss, the store may lack records below the uploaded end. A new planner finds that out.
             let is_doubtful =
                 worker.is_rebuilt || (worker.planner.is_none() && self.pause().is_paused);
-            let freeing = move || {
-                if !is_doubtful {
-                    job.release_records()?;
-                }
-                // Free the disk even if nothing more is released, because a segment may have been busy in the last turn.
-                free(job.actor())
+            let released = match is_doubtful {
+                true => Ok(()),
+                false => Box::pin(self.apply_local_retention(&mut worker.repairs)).await,
             };
-            let released = blocking(freeing).await;
-            let released = released.unwrap_or_else(|error| Err(error.into()));
+            // Free the disk even if nothing more is released, because a segment may have been busy in the last turn.
+            let freed = blocking(move || free(job.actor())).await;
+            let freed = freed.unwrap_or_else(|error| Err(error.into()));
+            Box::pin(self.repair_lists(&mut worker.repairs)).await;
             let uploaded = self.record_pause_and_upload(&mut worker).await;
             let is_done = !matches!(uploaded, Ok(true));
             let deleted = self.delete(&mut worker).await;
             if self.actor().is_closed() {
                 return;
             }
-            match released.and(deleted).and(uploaded) {
+            match released.and(freed).and(deleted).and(uploaded) {
                 Err(error) => self.show(Some(error.to_string())),
                 // The planner may be pausing after a failed round, whose error then stays.
                 Ok(false) if !worker.is_tidy && self.is_waiting() => {}
@@ -246,6 +248,10 @@ impl Job {
         self.load_expiring_sections().await;
         let job = self.clone();
         let view = blocking(move || job.view()).await?;
+        let lost = self.lost_pieces(&worker.repairs, &view);
+        if !lost.is_empty() {
+            planner.request_round();
+        }
         let begun = planner.begin(&view, &remote.state.lock().sections);
         let Some(mut upload) = begun else {
             return Ok(false);
@@ -262,6 +268,9 @@ impl Job {
             let headers = blocking(move || job.trim_headers(start)).await?;
             if headers.is_some() || start > previous.start {
                 upload.set_trim_headers(headers.unwrap_or_default());
+            }
+            for piece in &lost {
+                self.upload_again(&open, &mut upload, piece).await?;
             }
             let generation = previous.generations.last().map(|it| it.generation);
             let finished = self.upload(&open, upload, generation).await?;
@@ -283,6 +292,13 @@ impl Job {
         worker.is_rebuilt = false;
         remote.keep_manifest(finished.record.manifest, &finished.manifest);
         remote.metrics.history_rounds.increment(1);
+        if !lost.is_empty() {
+            // Without the new sections, the pieces that they replace would still count as damaged.
+            remote.state.lock().sections.extend(finished.sections);
+            self.note_repairs(&mut worker.repairs, &lost);
+            // The store may have lost more.
+            worker.list_at = Some(Instant::now() + LIST_FIRST_AFTER);
+        }
         self.renew_stamp().await;
         let dropped = finished.dropped.iter().map(|name| remote.path(*name));
         worker.garbage.extend(dropped);
@@ -357,7 +373,7 @@ impl Job {
     }
 
     /// Blocking.
-    fn view(&self) -> LogView {
+    pub(super) fn view(&self) -> LogView {
         let (actor, log) = (self.actor(), self.log.reader());
         // Retention raises the start before it frees the disk, so look at the disk first.
         let mut local_start = log.start();
@@ -416,46 +432,6 @@ impl Job {
                 Err(refused) => return Err(refused.into()),
             }
         }
-    }
-
-    /// Applies local retention. It never passes the uploaded end of the committed record. Blocking.
-    fn release_records(&self) -> Result<(), RecoveryError> {
-        let (actor, released) = (self.actor(), self.remote.state.lock().released);
-        let record = actor.history_record().filter(|it| it.end > released);
-        let Some((record, limits)) = record.zip(self.served.0.spec().local_retention) else {
-            return Ok(());
-        };
-        let (mut end, now) = (record.end, now());
-        if !self.log.space.is_low() {
-            let by_log = self.log.first_retained(limits, now, actor.marks().stable)?;
-            let by_record = limits.max_age_ms.map_or(Offset::ZERO, |age| {
-                actor.retained(|it| it.appended_before(TimeMs(now.0.saturating_sub(age))))
-            });
-            end = end.min(by_log.max(by_record));
-        }
-        // The disk may have the last copy of a damaged object's records. Keep them until it is put back or skipped.
-        let on_disk = actor.first_on_disk();
-        for damage in self.remote.damage(actor.marks().start, &record) {
-            if damage.offsets.end > on_disk {
-                end = end.min(damage.offsets.start);
-            }
-        }
-        if end <= released {
-            return Ok(());
-        }
-        if self.log.is_held() {
-            // A disk can stay low for months, so a backup gives way only if it keeps much of the remaining space.
-            let space = &self.log.space;
-            if !space.is_low() || self.log.reader().bytes_below(end) < space.free() / 4 {
-                return Ok(());
-            }
-            self.remote.store.holds.release_all();
-        }
-        if actor.has_commits() {
-            self.streams.record_keys(&self.served, end)?;
-        }
-        self.remote.state.lock().released = end;
-        Ok(())
     }
 
     /// Has the prefix listed at once if an operator has named another store, which may lack objects.

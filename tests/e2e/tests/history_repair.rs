@@ -1,0 +1,93 @@
+//! An object that the history store loses is written again while the leader still has its contents.
+
+use std::fs;
+
+use felix_client::Client;
+use felix_e2e::cluster::{Outcome, until};
+
+use crate::history_store::{
+    check_readers, filler, home, objects, publish_filler, start_cluster, start_node,
+    start_with_store, wait_for, wait_until_deleted, wait_until_off_disk,
+};
+use crate::transactions::Producer;
+
+/// This many fillers are more than a piece, and so start a round.
+const FILLERS: usize = 175;
+
+#[tokio::test]
+async fn pieces_that_vanish_unnoticed_are_uploaded_again_before_their_records_leave_the_disk()
+-> Outcome {
+    let mut cluster = start_cluster("stream create s --history").await?;
+    let leader = cluster.in_sync("s").await?;
+    let client = cluster.client((leader + 1) % 3).await?;
+    let mut aborting = Producer::init(&client, "aborting", 60_000).await?;
+    aborting.write_to("s", "aborted").await?;
+    aborting.end(false).await?;
+    let last = upload_fillers(&client).await?;
+    let store = cluster.home.path().join("store");
+    let lost = objects(&store, "piece")?;
+    for piece in &lost {
+        fs::remove_file(piece)?;
+    }
+
+    cluster.run("stream set s --local-retention 1s").await?;
+    let shard = wait_until_off_disk(&client, last).await?;
+    assert!(shard.damaged.is_empty(), "{shard:?}");
+    assert!(objects(&store, "piece")?.is_disjoint(&lost));
+    let broker = cluster.brokers.get_mut(leader).ok_or("no leader")?;
+    broker.kill().await?;
+    check_readers(&client, &[filler().as_str(); FILLERS]).await
+}
+
+#[tokio::test]
+async fn a_damaged_piece_that_is_on_disk_is_replaced_and_never_skipped() -> Outcome {
+    let home = home()?;
+    let node = start_with_store(&home).await?;
+    home.ok(&["stream", "create", "s", "--history"]).await?;
+    let client = node.client().await?;
+    let last = upload_fillers(&client).await?;
+    let damaged = objects(&home.path().join("store"), "piece")?;
+    for piece in &damaged {
+        let mut bytes = fs::read(piece)?;
+        *bytes.first_mut().ok_or("an empty piece")? ^= 1;
+        fs::write(piece, bytes)?;
+    }
+
+    // The repair may come before `verify` reports, so its status is not checked.
+    home.felixctl(&["history", "verify", "s"]).await?;
+    let raw = client.raw().stream("default", "s")?;
+    assert!(raw.skip_history(0).await?.skipped.is_empty());
+    wait_until_deleted(&damaged).await?;
+    (home.ok(&["stream", "set", "s", "--local-retention", "1s"])).await?;
+    wait_until_off_disk(&client, last).await?;
+    home.ok(&["history", "verify", "s"]).await?;
+    assert!(home.payloads("s").await? == vec![filler(); FILLERS]);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_missing_manifest_is_written_again_from_memory() -> Outcome {
+    let (home, node, store) = start_node().await?;
+    let client = node.client().await?;
+    wait_until_off_disk(&client, publish_filler(&client).await?).await?;
+    let manifest = objects(&store, "manifest")?.pop_last();
+    let manifest = manifest.ok_or("no manifest")?;
+    fs::remove_file(&manifest)?;
+    home.felixctl(&["history", "verify", "s"]).await?;
+    until(async || Ok(fs::metadata(&manifest)?)).await?;
+    node.kill().await?;
+
+    let _node = start_with_store(&home).await?;
+    assert!(home.payloads("s").await? == [filler()]);
+    Ok(())
+}
+
+/// Publishes until a round has committed, and returns the last offset. The records stay on disk.
+async fn upload_fillers(client: &Client) -> Outcome<u64> {
+    let mut last = 0;
+    for _ in 0..FILLERS {
+        last = publish_filler(client).await?;
+    }
+    wait_for(client, |shard| shard.uploaded_end > 0).await?;
+    Ok(last)
+}
