@@ -19,14 +19,18 @@ fn home() -> Home {
 }
 
 /// A small in-memory file system, which is unmounted on drop.
-struct SmallDisk(PathBuf);
+pub(crate) struct SmallDisk(PathBuf);
 
 impl SmallDisk {
-    /// Prints a notice and returns `None` if mounting is not allowed.
     fn mount(at: &Path) -> Option<Self> {
+        Self::mount_with_size(at, "24m")
+    }
+
+    /// Prints a notice and returns `None` if mounting is not allowed.
+    pub(crate) fn mount_with_size(at: &Path, size: &str) -> Option<Self> {
         std::fs::create_dir_all(at).unwrap();
         let mounted = Command::new("mount")
-            .args(["-t", "tmpfs", "-o", "size=24m", "tmpfs"])
+            .args(["-t", "tmpfs", "-o", &format!("size={size}"), "tmpfs"])
             .arg(at)
             .status();
         if mounted.is_ok_and(|status| status.success()) {

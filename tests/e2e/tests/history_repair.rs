@@ -1,10 +1,12 @@
 //! An object that the history store loses is written again while the leader still has its contents.
 
-use std::fs;
+use std::fs::{self, File};
+use std::io::Write as _;
 
 use felix_client::Client;
 use felix_e2e::cluster::{Outcome, until};
 
+use crate::disk::SmallDisk;
 use crate::history_store::{
     check_readers, filler, home, objects, publish_filler, start_cluster, start_node,
     start_with_store, wait_for, wait_until_deleted, wait_until_off_disk,
@@ -15,7 +17,7 @@ use crate::transactions::Producer;
 const FILLERS: usize = 175;
 
 #[tokio::test]
-async fn pieces_that_vanish_unnoticed_are_uploaded_again_before_their_records_leave_the_disk()
+async fn objects_that_vanish_unnoticed_are_written_again_before_their_records_leave_the_disk()
 -> Outcome {
     let mut cluster = start_cluster("stream create s --history").await?;
     let leader = cluster.in_sync("s").await?;
@@ -26,8 +28,8 @@ async fn pieces_that_vanish_unnoticed_are_uploaded_again_before_their_records_le
     let last = upload_fillers(&client).await?;
     let store = cluster.home.path().join("store");
     let lost = objects(&store, "piece")?;
-    for piece in &lost {
-        fs::remove_file(piece)?;
+    for object in lost.union(&objects(&store, "manifest")?) {
+        fs::remove_file(object)?;
     }
 
     cluster.run("stream set s --local-retention 1s").await?;
@@ -37,6 +39,35 @@ async fn pieces_that_vanish_unnoticed_are_uploaded_again_before_their_records_le
     let broker = cluster.brokers.get_mut(leader).ok_or("no leader")?;
     broker.kill().await?;
     check_readers(&client, &[filler().as_str(); FILLERS]).await
+}
+
+#[tokio::test]
+async fn a_disk_that_becomes_low_frees_no_lost_piece() -> Outcome {
+    let home = home()?;
+    let broker = home.data().join("broker");
+    let Some(_disk) = SmallDisk::mount_with_size(&broker, "256m") else {
+        return Ok(());
+    };
+    let node = start_with_store(&home).await?;
+    home.ok(&["stream", "create", "s"]).await?;
+    let client = node.client().await?;
+    let mut last = 0;
+    for _ in 0..2 * FILLERS {
+        last = publish_filler(&client).await?;
+    }
+    home.ok(&["stream", "set", "s", "--history"]).await?;
+    wait_for(&client, |shard| shard.uploaded_end > last).await?;
+    for piece in objects(&home.path().join("store"), "piece")? {
+        fs::remove_file(piece)?;
+    }
+
+    let mut other = File::create(broker.join("other"))?;
+    while other.write_all(&vec![0; 1 << 20]).is_ok() {}
+    other.set_len(other.metadata()?.len() - (20 << 20))?;
+    wait_until_off_disk(&client, last - 10).await?;
+    home.ok(&["history", "verify", "s"]).await?;
+    assert!(home.payloads("s").await? == vec![filler(); 2 * FILLERS]);
+    Ok(())
 }
 
 #[tokio::test]

@@ -101,6 +101,12 @@ impl Upload {
         }
     }
 
+    /// Whether a lost piece was uploaded again.
+    #[must_use]
+    pub fn has_replacements(&self) -> bool {
+        !self.replacements.is_empty()
+    }
+
     /// Adds a start record that one of the pieces holds. Repeats are ignored.
     pub fn add_generation(&mut self, start: GenerationStart) {
         let known = &mut self.manifest.generations;

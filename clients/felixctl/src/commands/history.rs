@@ -449,7 +449,7 @@ impl History<'_> {
         let message = format!("found {}", counted(faulty, "missing or damaged object"));
         Err(Failure::failed(message)
             .with_code("history_damaged")
-            .with_hint("verify again in a minute, because leaders upload again what they still have. Put the rest back from a backup (or their key, if it is forgotten), or see `felixctl history skip --help`"))
+            .with_hint("verify again in a minute, because a lost piece is uploaded again if its records are on disk. Put the rest back from a backup (or their key, if it is forgotten), or see `felixctl history skip --help`"))
     }
 
     async fn verify_shard(
@@ -493,7 +493,7 @@ impl History<'_> {
         }
         if status.local_start < status.uploaded_end {
             what += &format!(
-                ". Those from offset {} on are still on disk, so export them first with `felixctl read`",
+                ". Those from offset {} on are still on disk. The leader keeps those that it can upload again; export the rest first with `felixctl read`",
                 status.local_start
             );
         }

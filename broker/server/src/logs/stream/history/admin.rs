@@ -35,7 +35,7 @@ pub(crate) struct HistoryObjects {
 
 impl Remote {
     /// Downloads an object and checks it, without the read cache.
-    async fn verify(&self, object: Damage) -> Result<(), Miss> {
+    pub(super) async fn verify(&self, object: Damage) -> Result<(), Miss> {
         let Some(name) = object.object else {
             return Ok(());
         };
@@ -70,8 +70,10 @@ impl Remote {
             }
         };
         let (open, path) = (self.store.remote.writer()?, self.path(name));
+        self.check_owner().await?;
         let written = open.store.put_sealed(&path, &bytes).await;
         written.map_err(|error| error.to_string())?;
+        self.check_owner().await?;
         self.note_intact(name);
         Ok(())
     }
@@ -210,7 +212,7 @@ impl StreamActor {
     }
 
     /// The end of the damaged piece, section or gap that holds `offset`.
-    fn end_of_damage(&self, offset: Offset) -> Option<Offset> {
+    pub(super) fn end_of_damage(&self, offset: Offset) -> Option<Offset> {
         let remote = self.remote()?;
         let state = remote.state.lock();
         let holding = state
@@ -313,7 +315,7 @@ impl Job {
         let job = self.clone();
         let view = blocking(move || job.view()).await?;
         for damage in remote.damage(start, &record) {
-            if !worker.repairs.has_failed() && damage.on_disk(&view).is_some() {
+            if worker.repairs.can_replace(&damage, &view) {
                 continue;
             }
             let Err(miss) = remote.mend(record, &damage).await else {

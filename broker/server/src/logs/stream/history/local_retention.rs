@@ -1,34 +1,63 @@
-//! Decides which uploaded records may leave the disk.
+//! Decides which uploaded records may leave the disk, and first checks that the store still has them.
 
+use std::sync::Arc;
+
+use felix_engine::remote::RemoteRecord;
 use felix_model::{Offset, TimeMs};
 
-use super::repair::Repairs;
+use super::objects::Miss;
 use super::worker::Job;
+use super::{Damage, Remote};
 use crate::clock::now;
 use crate::logs::log::RecoveryError;
-use crate::logs::stream::read::blocking;
+use crate::logs::stream::read::{ReadFailed, blocking};
+
+/// The most pieces that one turn checks. Uploads wait meanwhile.
+const CHECKS_AT_ONCE: usize = 64;
 
 impl Job {
-    /// Releases the records that local retention has reached, once the store has confirmed that it still has them. A low
-    /// disk does not wait for that, because publishes must go on while the store is down.
-    pub(super) async fn apply_local_retention(
-        &self,
-        repairs: &mut Repairs,
-    ) -> Result<(), RecoveryError> {
-        let released = self.remote.state.lock().released;
-        let job = self.clone();
-        let mut end = blocking(move || job.local_retention_end(released)).await??;
-        if end > released && !self.log.space.is_low() {
-            if self.log.is_held() {
-                return Ok(());
-            }
-            end = self.check_pieces(repairs, end).await?;
+    /// Releases the pieces that local retention has passed. A piece leaves the disk whole, so that it can be uploaded
+    /// again until then.
+    pub(super) async fn apply_local_retention(&self) -> Result<(), RecoveryError> {
+        let (job, released) = (self.clone(), self.remote.state.lock().released);
+        let due = blocking(move || job.local_retention_end(released)).await??;
+        if due <= released {
+            return Ok(());
         }
+        let from = released.max(self.actor().first_on_disk()).min(due);
+        let end = match self.check_pieces(from, due).await {
+            Ok(end) => end,
+            // Publishes must go on while the store is down.
+            Err(_) if self.log.space.is_low() => self.before_damage(due),
+            Err(failed) => return Err(failed.into()),
+        };
         if end <= released {
             return Ok(());
         }
         let job = self.clone();
-        blocking(move || job.release(end)).await?
+        blocking(move || job.release(end, due)).await?
+    }
+
+    /// Checks the pieces from `from` on that end by `due`, and returns the offset up to which the store has them. It goes
+    /// on after a lost piece, so that one round can replace several.
+    async fn check_pieces(&self, mut from: Offset, due: Offset) -> Result<Offset, ReadFailed> {
+        let (actor, mut first_lost) = (self.actor(), None);
+        for _ in 0..CHECKS_AT_ONCE {
+            if from >= due {
+                break;
+            }
+            let checking = actor.in_store(move |remote, it| check_next(remote, it, from, due));
+            from = match checking.await {
+                Ok(Some(end)) => end,
+                Ok(None) => break,
+                Err(ReadFailed::Lost { offset }) => {
+                    first_lost.get_or_insert(from);
+                    actor.end_of_damage(offset).unwrap_or(due)
+                }
+                Err(failed) => return Err(failed),
+            };
+        }
+        Ok(first_lost.unwrap_or(from))
     }
 
     /// The end of the records that the disk need not keep. It never passes the uploaded end of the committed record.
@@ -47,22 +76,31 @@ impl Job {
             });
             end = end.min(by_log.max(by_record));
         }
-        // The disk may have the last copy of a damaged object's records.
-        let on_disk = actor.first_on_disk();
-        for damage in self.damage() {
-            if damage.offsets.end > on_disk {
-                end = end.min(damage.offsets.start);
-            }
-        }
-        Ok(end)
+        end = self.before_damage(end);
+        Ok(match self.is_kept_for_backup(end) {
+            true => released,
+            false => end,
+        })
     }
 
-    /// Lets the records below `end` leave the disk, unless a backup holds them. Blocking.
-    fn release(&self, end: Offset) -> Result<(), RecoveryError> {
+    /// A disk can stay low for months, so a backup gives way only if it keeps much of the remaining space. Blocking.
+    fn is_kept_for_backup(&self, end: Offset) -> bool {
+        let (log, space) = (&self.log, &self.log.space);
+        log.is_held() && (!space.is_low() || log.reader().bytes_below(end) < space.free() / 4)
+    }
+
+    /// Lowers `end` to the first damaged object whose records may have their last copy on disk.
+    fn before_damage(&self, end: Offset) -> Offset {
+        let (on_disk, damage) = (self.actor().first_on_disk(), self.damage());
+        let kept = damage.iter().filter(|it| it.offsets.end > on_disk);
+        kept.map(|it| it.offsets.start).fold(end, Offset::min)
+    }
+
+    /// Lets the records below `end` leave the disk. Those below `due` will follow. Blocking.
+    fn release(&self, end: Offset, due: Offset) -> Result<(), RecoveryError> {
         if self.log.is_held() {
-            // A disk can stay low for months, so a backup gives way only if it keeps much of the remaining space.
-            let space = &self.log.space;
-            if !space.is_low() || self.log.reader().bytes_below(end) < space.free() / 4 {
+            // The backup may have begun during the check.
+            if self.is_kept_for_backup(due) {
                 return Ok(());
             }
             self.remote.store.holds.release_all();
@@ -73,4 +111,34 @@ impl Job {
         self.remote.state.lock().released = end;
         Ok(())
     }
+}
+
+/// Checks the footer of the first piece that ends above `from`, and the manifest and the section that list it. Returns
+/// the piece's end, or `None` if that is above `due`.
+async fn check_next(
+    remote: Arc<Remote>,
+    record: RemoteRecord,
+    from: Offset,
+    due: Offset,
+) -> Result<Option<Offset>, Miss> {
+    let Some(span) = remote.next_piece(record, from).await? else {
+        // An operator has skipped the remaining offsets.
+        return Ok(Some(due));
+    };
+    if span.offsets.end > due {
+        return Ok(None);
+    }
+    let (open, piece) = (remote.store.remote.reader()?, remote.piece(&span));
+    let (footer, manifest) = tokio::join!(
+        open.store.check_footer(&piece),
+        remote.verify(Damage::of_manifest(&record))
+    );
+    manifest?;
+    footer.map_err(|error| remote.miss(&error, Damage::of(&span)))?;
+    let manifest = remote.manifest(record).await?;
+    let mut sections = manifest.sections.iter();
+    if let Some(section) = sections.find(|it| it.offsets.contains(&span.offsets.start)) {
+        remote.verify(Damage::of(section)).await?;
+    }
+    Ok(Some(span.offsets.end))
 }

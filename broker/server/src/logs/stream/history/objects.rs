@@ -147,7 +147,7 @@ impl Remote {
 
     /// Notes that a read succeeded. That clears no damage, because it may have come from the cache, or from an intact
     /// block of a damaged piece.
-    pub(super) fn note_read(&self) {
+    fn note_read(&self) {
         self.state.lock().read_error = None;
     }
 
@@ -171,7 +171,7 @@ impl Remote {
     }
 
     /// Fails unless the store's `owner` can be read now, and is this cluster's.
-    async fn check_owner(&self) -> Result<(), String> {
+    pub(super) async fn check_owner(&self) -> Result<(), String> {
         let open = self.store.remote.reader()?;
         open.check_owner().await.map_err(|error| error.to_string())
     }

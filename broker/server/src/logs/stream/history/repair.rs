@@ -1,33 +1,35 @@
-//! Finds objects that the store has lost while the leader still has their contents, and writes them again.
+//! Writes objects again that the store has lost, while the leader still has their contents.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use felix_engine::remote::{LogView, ObjectKind, ObjectName, RemoteRecord};
+use felix_engine::remote::{LogView, ObjectKind, ObjectName, Upload};
 use felix_model::Offset;
 
-use super::objects::Miss;
+use super::Damage;
 use super::worker::Job;
-use super::{Damage, Remote};
-use crate::logs::stream::read::ReadFailed;
+use crate::logs::log::RecoveryError;
+use crate::logs::object_store::OpenStore;
 
-/// The most pieces that one turn checks, and that one round uploads again. New records wait meanwhile.
-const CHECKS_AT_ONCE: usize = 64;
-const REPAIRS_AT_ONCE: usize = 4;
+/// The most pieces that one round uploads again. It uploads as many new ones, so repairs keep up with publishes.
+const PIECES_AT_ONCE: usize = 64;
 
-/// The pause after an object could not be written again.
+/// The pause before the same records are written again. A store that loses every upload would otherwise cause a busy loop.
 const RETRY_AFTER: Duration = Duration::from_secs(60);
 
-/// The progress of a shard's checks and repairs.
+/// A shard's recent repairs.
 #[derive(Default)]
 pub(super) struct Repairs {
-    /// The pieces below this offset were found in the store when local retention reached them.
-    checked: Offset,
-    /// When to upload lost pieces again, if the last attempt failed.
-    retry_pieces_at: Option<Instant>,
-    /// The same for manifests and sections.
-    retry_lists_at: Option<Instant>,
+    /// By the piece's end offset, which its replacement shares.
+    pieces: BTreeMap<Offset, Attempt>,
+    /// When a manifest or a section last could not be written again.
+    rewrite_failed_at: Option<Instant>,
+}
+
+struct Attempt {
+    at: Instant,
+    is_unreadable: bool,
 }
 
 /// A piece that the store has lost, and whose records are on disk.
@@ -36,73 +38,64 @@ pub(super) struct LostPiece {
     pub(super) offsets: Range<Offset>,
 }
 
-impl Repairs {
-    /// Whether a round has committed without a piece that it should have uploaded again.
-    pub(super) fn has_failed(&self) -> bool {
-        self.retry_pieces_at.is_some()
-    }
-}
-
-impl Damage {
-    /// Returns `None` unless this is a piece that can be built again from the disk.
-    pub(super) fn on_disk(&self, log: &LogView) -> Option<LostPiece> {
-        Some(LostPiece {
-            name: self.object.filter(|name| name.kind == ObjectKind::Piece)?,
-            offsets: log.on_disk(&self.offsets)?,
+impl LostPiece {
+    fn of(damage: &Damage, log: &LogView) -> Option<Self> {
+        Some(Self {
+            name: damage.object.filter(|it| it.kind == ObjectKind::Piece)?,
+            offsets: log.on_disk(&damage.offsets)?,
         })
     }
 }
 
-impl Job {
-    /// Checks that the store still has the pieces below `end`, before their records leave the disk. Returns the offset
-    /// up to which they may leave. A piece that is lost is reported as damaged.
-    pub(super) async fn check_pieces(
-        &self,
-        repairs: &mut Repairs,
-        end: Offset,
-    ) -> Result<Offset, ReadFailed> {
-        let actor = self.actor();
-        for _ in 0..CHECKS_AT_ONCE {
-            let from = repairs.checked.max(actor.first_on_disk());
-            if from >= end {
-                return Ok(end);
-            }
-            let checking = actor.in_store(move |remote, record| check_next(remote, record, from));
-            match checking.await {
-                Ok(next) => repairs.checked = next.unwrap_or(end),
-                Err(ReadFailed::Lost { .. }) => return Ok(from),
-                Err(failed) => return Err(failed),
-            }
-        }
-        Ok(repairs.checked.min(end))
+impl Repairs {
+    /// Whether this is a piece that a round will upload again.
+    pub(super) fn can_replace(&self, damage: &Damage, log: &LogView) -> bool {
+        let attempt = self.pieces.get(&damage.offsets.end);
+        LostPiece::of(damage, log).is_some() && attempt.is_none_or(|it| !it.is_unreadable)
     }
 
     /// The pieces that the next round should upload again.
-    pub(super) fn lost_pieces(&self, repairs: &Repairs, log: &LogView) -> Vec<LostPiece> {
-        if is_ahead(repairs.retry_pieces_at) {
-            return Vec::new();
-        }
-        let damage = self.damage();
-        let lost = damage.iter().filter_map(|it| it.on_disk(log));
-        lost.take(REPAIRS_AT_ONCE).collect()
+    pub(super) fn due(&mut self, damage: &[Damage], log: &LogView) -> Vec<LostPiece> {
+        let is_recent = |it: &Attempt| it.at.elapsed() < RETRY_AFTER;
+        (self.pieces).retain(|end, it| is_recent(it) || (it.is_unreadable && *end > log.start));
+        let lost = damage.iter().filter_map(|it| LostPiece::of(it, log));
+        lost.filter(|it| !self.pieces.get(&it.offsets.end).is_some_and(is_recent))
+            .take(PIECES_AT_ONCE)
+            .collect()
     }
+}
 
-    /// Reports which of `lost` the round that just committed has replaced.
-    pub(super) fn note_repairs(&self, repairs: &mut Repairs, lost: &[LostPiece]) {
-        let damage = self.damage();
-        repairs.retry_pieces_at = None;
+impl Job {
+    /// Uploads lost pieces again, and returns the names of those that `upload` now replaces. It fails only if the store
+    /// took none, so that the round keeps what the store has confirmed.
+    pub(super) async fn replace_pieces(
+        &self,
+        open: &OpenStore,
+        upload: &mut Upload,
+        lost: Vec<LostPiece>,
+        repairs: &mut Repairs,
+    ) -> Result<Vec<ObjectName>, RecoveryError> {
+        let _hurry = (!lost.is_empty()).then(|| self.streams.common.uploads.hurry());
+        let mut replaced = Vec::new();
         for piece in lost {
-            match damage.iter().any(|it| it.object == Some(piece.name)) {
-                true => repairs.retry_pieces_at = Some(Instant::now() + RETRY_AFTER),
-                false => self.report_repair(piece.name),
-            }
+            let is_replaced = match self.upload_again(open, upload, &piece).await {
+                Ok(is_replaced) => is_replaced,
+                Err(error) if replaced.is_empty() => return Err(error),
+                Err(_) => break,
+            };
+            replaced.extend(is_replaced.then_some(piece.name));
+            // A trim may have removed the first records during the attempt. The next one then begins after them.
+            let is_unreadable = !is_replaced && self.actor().first_on_disk() <= piece.offsets.start;
+            let at = Instant::now();
+            (repairs.pieces).insert(piece.offsets.end, Attempt { at, is_unreadable });
         }
+        Ok(replaced)
     }
 
     /// Writes a lost manifest or section again, if it is still in memory. Otherwise it stays reported as damaged.
-    pub(super) async fn repair_lists(&self, repairs: &mut Repairs) {
-        let record = self.actor().history_record();
-        let Some(record) = record.filter(|_| !is_ahead(repairs.retry_lists_at)) else {
+    pub(super) async fn rewrite_manifest_and_sections(&self, repairs: &mut Repairs) {
+        let is_due = (repairs.rewrite_failed_at).is_none_or(|at| at.elapsed() >= RETRY_AFTER);
+        let Some(record) = self.actor().history_record().filter(|_| is_due) else {
             return;
         };
         for damage in self.damage() {
@@ -111,41 +104,16 @@ impl Job {
             };
             match self.remote.mend(record, &damage).await {
                 Ok(()) => self.report_repair(name),
-                Err(_) => repairs.retry_lists_at = Some(Instant::now() + RETRY_AFTER),
+                Err(_) => repairs.rewrite_failed_at = Some(Instant::now()),
             }
         }
     }
 
-    pub(super) fn damage(&self) -> Vec<Damage> {
-        let (start, record) = (self.actor().marks().start, self.actor().history_record());
-        record.map_or_else(Vec::new, |record| self.remote.damage(start, &record))
-    }
-
-    fn report_repair(&self, name: ObjectName) {
+    pub(super) fn report_repair(&self, name: ObjectName) {
         tracing::warn!(
             object = self.remote.path(name),
             "wrote an object again that the history store had lost; find out why, and run `felixctl history verify`"
         );
         self.remote.metrics.history_repaired_objects.increment(1);
     }
-}
-
-fn is_ahead(time: Option<Instant>) -> bool {
-    time.is_some_and(|time| Instant::now() < time)
-}
-
-/// Checks the footer of the first piece that ends above `from`, and returns the piece's end.
-async fn check_next(
-    remote: Arc<Remote>,
-    record: RemoteRecord,
-    from: Offset,
-) -> Result<Option<Offset>, Miss> {
-    let Some(span) = remote.next_piece(record, from).await? else {
-        return Ok(None);
-    };
-    let (open, piece) = (remote.store.remote.reader()?, remote.piece(&span));
-    let checked = open.store.check_footer(&piece).await;
-    checked.map_err(|error| remote.miss(&error, Damage::of(&span)))?;
-    remote.note_read();
-    Ok(Some(span.offsets.end))
 }

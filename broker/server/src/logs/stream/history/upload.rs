@@ -43,7 +43,7 @@ impl Job {
         let first = upload.remaining().start;
         let sent = self.upload_pieces(open, &mut upload, generation).await;
         // Keep what the store has confirmed. The next round starts with the rest.
-        if upload.remaining().start == first {
+        if upload.remaining().start == first && !upload.has_replacements() {
             sent?;
         }
         let (sections, mut counter) = (self.remote.state.lock().sections.clone(), random()?);
@@ -65,14 +65,13 @@ impl Job {
         Ok(finished)
     }
 
-    /// Uploads the records of a lost piece under a new name. If the disk cannot be read, the piece stays lost and the
-    /// round goes on.
+    /// Uploads the records of a lost piece under a new name. Returns `false` if they cannot be read from the disk.
     pub(super) async fn upload_again(
         &self,
         open: &OpenStore,
         upload: &mut Upload,
         lost: &LostPiece,
-    ) -> Result<(), RecoveryError> {
+    ) -> Result<bool, RecoveryError> {
         open.check_owner().await?;
         let (turn, buffer) = self.streams.common.uploads.begin_piece().await?;
         let name = upload.piece_name(random()?.to_be_bytes());
@@ -87,7 +86,7 @@ impl Job {
             Err(error) => {
                 let piece = self.remote.path(lost.name);
                 tracing::error!(piece, %error, "cannot build a lost piece again from the disk");
-                return Ok(());
+                return Ok(false);
             }
         };
         let path = self.remote.path(name);
@@ -97,7 +96,7 @@ impl Job {
         upload.replace_piece(lost.name, built.piece);
         let uploaded = &self.remote.metrics.history_uploaded_bytes;
         uploaded.increment(built.piece.bytes);
-        Ok(())
+        Ok(true)
     }
 
     /// Builds pieces one after the other, and sends several at a time.

@@ -15,7 +15,7 @@ use tokio::task::JoinSet;
 
 use super::budget::Backlog;
 use super::repair::Repairs;
-use super::{HistoryStatus, Remote};
+use super::{Damage, HistoryStatus, Remote};
 use crate::clock::now;
 use crate::logs::log::{Log, RecoveryError};
 use crate::logs::registry::Served;
@@ -141,6 +141,12 @@ impl Job {
         })
     }
 
+    /// The objects that are known to be missing or damaged.
+    pub(super) fn damage(&self) -> Vec<Damage> {
+        let (start, record) = (self.actor().marks().start, self.actor().history_record());
+        record.map_or_else(Vec::new, |record| self.remote.damage(start, &record))
+    }
+
     pub(super) fn check_open(&self) -> Result<(), RecoveryError> {
         match self.actor().is_closed() {
             true => Err("the shard has closed".into()),
@@ -160,12 +166,12 @@ impl Job {
                 worker.is_rebuilt || (worker.planner.is_none() && self.pause().is_paused);
             let released = match is_doubtful {
                 true => Ok(()),
-                false => Box::pin(self.apply_local_retention(&mut worker.repairs)).await,
+                false => Box::pin(self.apply_local_retention()).await,
             };
             // Free the disk even if nothing more is released, because a segment may have been busy in the last turn.
             let freed = blocking(move || free(job.actor())).await;
             let freed = freed.unwrap_or_else(|error| Err(error.into()));
-            Box::pin(self.repair_lists(&mut worker.repairs)).await;
+            Box::pin(self.rewrite_manifest_and_sections(&mut worker.repairs)).await;
             let uploaded = self.record_pause_and_upload(&mut worker).await;
             let is_done = !matches!(uploaded, Ok(true));
             let deleted = self.delete(&mut worker).await;
@@ -248,7 +254,7 @@ impl Job {
         self.load_expiring_sections().await;
         let job = self.clone();
         let view = blocking(move || job.view()).await?;
-        let lost = self.lost_pieces(&worker.repairs, &view);
+        let lost = worker.repairs.due(&self.damage(), &view);
         if !lost.is_empty() {
             planner.request_round();
         }
@@ -269,18 +275,17 @@ impl Job {
             if headers.is_some() || start > previous.start {
                 upload.set_trim_headers(headers.unwrap_or_default());
             }
-            for piece in &lost {
-                self.upload_again(&open, &mut upload, piece).await?;
-            }
+            let replacing = self.replace_pieces(&open, &mut upload, lost, &mut worker.repairs);
+            let replaced = Box::pin(replacing).await?;
             let generation = previous.generations.last().map(|it| it.generation);
             let finished = self.upload(&open, upload, generation).await?;
             self.append(finished.record, pause).await?;
-            Ok::<_, RecoveryError>(finished)
+            Ok::<_, RecoveryError>((finished, replaced))
         };
         // If the record's outcome is unknown, the shard is closing or takes no more appends. This planner then commits
         // nothing more, so it cannot forget that record.
-        let finished = match committing.await {
-            Ok(finished) => finished,
+        let (finished, replaced) = match committing.await {
+            Ok(committed) => committed,
             Err(error) => {
                 planner.abandon(now());
                 worker.is_tidy = false;
@@ -292,10 +297,12 @@ impl Job {
         worker.is_rebuilt = false;
         remote.keep_manifest(finished.record.manifest, &finished.manifest);
         remote.metrics.history_rounds.increment(1);
-        if !lost.is_empty() {
+        if !replaced.is_empty() {
             // Without the new sections, the pieces that they replace would still count as damaged.
             remote.state.lock().sections.extend(finished.sections);
-            self.note_repairs(&mut worker.repairs, &lost);
+            for name in replaced {
+                self.report_repair(name);
+            }
             // The store may have lost more.
             worker.list_at = Some(Instant::now() + LIST_FIRST_AFTER);
         }
