@@ -124,8 +124,10 @@ def a_missing_object_stops_readers_until_an_operator_skips_it(cluster: Cluster) 
     lost = upload(log, b"lost", 1000)
     (piece,) = cluster.objects(log, "piece")
     kept = upload(log, b"kept", 2000)
-    piece.unlink()
     cluster.move_leader(log)
+    # A leader that still had the record would upload it again.
+    until(lambda: log.list_offsets(EARLIEST_LOCAL)["offset"] > kept)
+    piece.unlink()
     until(lambda: log.fetch(lost)["error"] == STORAGE_ERROR)
     assert log.list_offsets(EARLIEST)["offset"] <= lost and log.list_offsets(1000)["error"] == STORAGE_ERROR
     assert "history skip" in cluster.finding(piece.name)["advice"]
@@ -142,14 +144,15 @@ def while_the_store_hangs_fetches_and_lookups_by_time_fail_and_skip_nothing(clus
     log = cluster.topic()
     offset = upload(log, b"old", 1000)
     (piece,) = cluster.objects(log, "piece")
+    cluster.move_leader(log)
+    # The new leader may still have the record, and would keep it while the store hangs.
+    until(lambda: log.list_offsets(EARLIEST_LOCAL)["offset"] > offset)
     aside, pipe = cluster.directory / "piece", cluster.directory / "pipe"
     os.mkfifo(pipe)
     piece.rename(aside)
     # Opening a pipe blocks until it has a writer.
     piece.symlink_to(pipe)
     try:
-        cluster.move_leader(log)
-        until(lambda: log.list_offsets(EARLIEST_LOCAL)["offset"] > offset)
         log.wire.socket.settimeout(PATIENCE)
         assert log.list_offsets(1000)["error"] == STORAGE_ERROR
         # This fetch does not wait for its own read to fail.

@@ -141,7 +141,7 @@ fn with_advice(error: StoreError) -> StoreError {
     if error.kind() != ErrorKind::Damaged {
         return error;
     }
-    let advice = "run `felixctl history verify`, then put the object back or skip it";
+    let advice = "run `felixctl history verify` now, so that it is uploaded again if its records are still on disk; otherwise put it back or skip it";
     StoreError::new(error.kind(), format!("{error}; {advice}"))
 }
 

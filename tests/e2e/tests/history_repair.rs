@@ -4,6 +4,7 @@ use std::fs::{self, File};
 use std::io::Write as _;
 
 use felix_client::Client;
+use felix_e2e::Home;
 use felix_e2e::cluster::{Outcome, until};
 
 use crate::disk::SmallDisk;
@@ -15,6 +16,7 @@ use crate::transactions::Producer;
 
 /// This many fillers are more than a piece, and so start a round.
 const FILLERS: usize = 175;
+const FILLERS_IN_PIECE: u64 = 167;
 
 #[tokio::test]
 async fn objects_that_vanish_unnoticed_are_written_again_before_their_records_leave_the_disk()
@@ -49,14 +51,8 @@ async fn a_disk_that_becomes_low_frees_no_lost_piece() -> Outcome {
         return Ok(());
     };
     let node = start_with_store(&home).await?;
-    home.ok(&["stream", "create", "s"]).await?;
     let client = node.client().await?;
-    let mut last = 0;
-    for _ in 0..2 * FILLERS {
-        last = publish_filler(&client).await?;
-    }
-    home.ok(&["stream", "set", "s", "--history"]).await?;
-    wait_for(&client, |shard| shard.uploaded_end > last).await?;
+    let last = upload_three_pieces(&home, &client).await?;
     for piece in objects(&home.path().join("store"), "piece")? {
         fs::remove_file(piece)?;
     }
@@ -64,7 +60,7 @@ async fn a_disk_that_becomes_low_frees_no_lost_piece() -> Outcome {
     let mut other = File::create(broker.join("other"))?;
     while other.write_all(&vec![0; 1 << 20]).is_ok() {}
     other.set_len(other.metadata()?.len() - (20 << 20))?;
-    wait_until_off_disk(&client, last - 10).await?;
+    wait_until_off_disk(&client, last).await?;
     home.ok(&["history", "verify", "s"]).await?;
     assert!(home.payloads("s").await? == vec![filler(); 2 * FILLERS]);
     Ok(())
@@ -111,6 +107,44 @@ async fn a_missing_manifest_is_written_again_from_memory() -> Outcome {
     let _node = start_with_store(&home).await?;
     assert!(home.payloads("s").await? == [filler()]);
     Ok(())
+}
+
+#[tokio::test]
+async fn skipping_a_lost_manifest_gives_up_only_the_whole_pieces_that_left_the_disk() -> Outcome {
+    let home = home()?;
+    let node = start_with_store(&home).await?;
+    let client = node.client().await?;
+    let last = upload_three_pieces(&home, &client).await?;
+    // This size ends in the middle of the second piece.
+    (home.ok(&["stream", "set", "s", "--local-retention-size", "8MiB"])).await?;
+    let local_start = wait_until_off_disk(&client, 0).await?.local_start;
+    assert_eq!(local_start, FILLERS_IN_PIECE);
+    node.kill().await?;
+    for manifest in objects(&home.path().join("store"), "manifest")? {
+        fs::remove_file(manifest)?;
+    }
+
+    let node = start_with_store(&home).await?;
+    let client = node.client().await?;
+    wait_for(&client, |shard| !shard.damaged.is_empty()).await?;
+    home.ok(&["history", "skip", "s", "--yes"]).await?;
+    (home.ok(&["stream", "set", "s", "--local-retention", "1s"])).await?;
+    wait_until_off_disk(&client, last).await?;
+    let kept = 2 * FILLERS - usize::try_from(local_start)?;
+    assert!(home.payloads("s").await? == vec![filler(); kept]);
+    Ok(())
+}
+
+/// Creates the stream, and returns its last offset. The records stay on disk.
+async fn upload_three_pieces(home: &Home, client: &Client) -> Outcome<u64> {
+    home.ok(&["stream", "create", "s"]).await?;
+    let mut last = 0;
+    for _ in 0..2 * FILLERS {
+        last = publish_filler(client).await?;
+    }
+    home.ok(&["stream", "set", "s", "--history"]).await?;
+    wait_for(client, |shard| shard.uploaded_end > last).await?;
+    Ok(last)
 }
 
 /// Publishes until a round has committed, and returns the last offset. The records stay on disk.

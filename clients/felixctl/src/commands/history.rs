@@ -244,7 +244,7 @@ impl History<'_> {
         let next = match (self.check_named_store(&api).await?, start_over) {
             (Some(fault), Some(asking)) => {
                 let what = format!(
-                    "the current store from the cluster ({fault}). Every record of every stream that is only in that store is lost. Uploaded records that are still on disk are not uploaded again, so export them with `felixctl read` before you skip them"
+                    "the current store from the cluster ({fault}). Every record of every stream that is only in that store is lost. Leaders upload again the pieces that are still on disk, except in streams with commits; export those with `felixctl read` first"
                 );
                 confirm::destroy(&what, url, asking)?;
                 let owner = ask_for_owner(self.client, url, false).await;
@@ -489,7 +489,7 @@ impl History<'_> {
             what += ", and the other objects that `felixctl history verify` lists";
         }
         if what.contains(".manifest (") {
-            what += ". Without the manifest, that is all of the shard's history, even if its pieces are intact";
+            what += ". Without the manifest, that is all of the shard's history that has left the disk, even if its pieces are intact";
         }
         if status.local_start < status.uploaded_end {
             what += &format!(
@@ -500,7 +500,7 @@ impl History<'_> {
         confirm::destroy(&what, stream, asking)?;
         let skipped = raw.skip_history(shard).await?.skipped;
         if skipped.is_empty() {
-            let text = "nothing was skipped, because the objects can be read again, or are being uploaded again from the disk";
+            let text = "nothing was skipped, because the objects can be read again, or their records are uploaded again from the disk";
             self.app.output.note(text);
         }
         let rows =

@@ -325,7 +325,11 @@ impl Job {
             pause.is_paused |= miss.damage.ok_or(miss.why)?.key.is_some();
             let kind = damage.object.map(|name| name.kind);
             if kind == Some(ObjectKind::Manifest) {
-                manifest = Some(Arc::new(Manifest::instead_of(&record)));
+                let on_disk = view.local_start.max(remote.state.lock().released);
+                let mut empty = Manifest::instead_of(&record);
+                // The uploaded end goes back, so that the records on disk are uploaded again.
+                empty.end = empty.end.min(on_disk.max(empty.start));
+                manifest = Some(Arc::new(empty));
             }
             // The pieces of a lost manifest or section may be intact, and an operator may want to recover them.
             pause.is_paused |= matches!(kind, Some(ObjectKind::Manifest | ObjectKind::Section));
@@ -335,7 +339,10 @@ impl Job {
             return Ok(lost);
         }
         let manifest = match manifest {
-            Some(empty) => empty,
+            Some(empty) => {
+                lost = Vec::from_iter(Some(empty.start..empty.end).filter(|it| !it.is_empty()));
+                empty
+            }
             None => actor.uploaded_manifest().await?,
         };
         let committed = Some((record, manifest));
@@ -343,9 +350,10 @@ impl Job {
         for offsets in &lost {
             planner.skip(offsets.clone());
         }
+        planner.request_round();
         worker.planner = Some(planner);
         Box::pin(self.round(worker, pause)).await?;
-        tracing::warn!(shard = remote.prefix, offsets = ?lost, "an operator gave up records that the history store lacks");
+        tracing::warn!(shard = remote.prefix, offsets = ?lost, "an operator gave up objects that the history store lacks");
         Ok(lost)
     }
 }
