@@ -5,6 +5,7 @@
 
 mod admin;
 mod budget;
+mod deletion;
 mod local_retention;
 mod objects;
 mod repair;

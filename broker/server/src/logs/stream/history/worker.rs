@@ -1,19 +1,17 @@
-//! Runs the history of each shard that this broker leads: rounds, and deletion from the store.
+//! Runs the history of each shard that this broker leads: local retention, rounds and deletion, in turns.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use felix_engine::remote::{
-    DeletionPause, Garbage, LogView, Manifest, ObjectName, Planner, RemoteRecord, RoundLimits,
-};
+use felix_engine::remote::{DeletionPause, LogView, Manifest, Planner, RemoteRecord, RoundLimits};
 use felix_engine::{AppendRefused, Draft};
 use felix_model::Offset;
 use felix_model::batch::checksum;
 use tokio::sync::{OwnedMutexGuard, oneshot};
-use tokio::task::JoinSet;
 
 use super::budget::Backlog;
+use super::deletion::LIST_FIRST_AFTER;
 use super::repair::Repairs;
 use super::{Damage, HistoryStatus, Remote};
 use crate::clock::now;
@@ -27,17 +25,6 @@ use crate::logs::stream::shard::{Reply, StreamActor};
 use crate::logs::stream::{StreamSpec, Streams, log_start};
 use crate::metrics::as_gauge;
 
-/// How often a shard's prefix is listed for orphans, and the pause after a listing that failed.
-const LIST_EVERY: Duration = Duration::from_secs(24 * 3600);
-const LIST_RETRY: Duration = Duration::from_secs(60);
-
-/// How long after a take-over or a repair the next listing begins. It finds what the last leader had no time to delete,
-/// and what else the store has lost.
-const LIST_FIRST_AFTER: Duration = Duration::from_secs(5);
-
-/// The most objects that a shard deletes between two rounds.
-const DELETES_AT_ONCE: usize = 64;
-
 /// The pause before a history record is offered again to a shard with too many bytes in flight.
 const BUSY_RETRY: Duration = Duration::from_millis(5);
 
@@ -48,11 +35,11 @@ pub(super) struct Worker {
     /// Whether the planner's manifest was rebuilt after a loss, and no round has committed since.
     is_rebuilt: bool,
     /// The objects that a committed manifest does not need, by their full names.
-    garbage: BTreeSet<String>,
+    pub(super) garbage: BTreeSet<String>,
     /// When to list the shard's prefix. `None` until the first turn has passed.
     pub(super) list_at: Option<Instant>,
     /// The location and the owner of the store in the last turn that could use one.
-    store: Option<(String, String)>,
+    pub(super) store: Option<(String, String)>,
     /// Whether the last round committed and left no orphans. An earlier leader may have left some.
     is_tidy: bool,
     pub(super) repairs: Repairs,
@@ -439,84 +426,6 @@ impl Job {
                 Err(refused) => return Err(refused.into()),
             }
         }
-    }
-
-    /// Has the prefix listed at once if an operator has named another store, which may lack objects.
-    fn notice_new_store(&self, worker: &mut Worker) {
-        let Ok(open) = self.remote.store.remote.writer() else {
-            return;
-        };
-        let store = Some((open.store.location().to_owned(), open.owner.clone()));
-        if worker.store != store {
-            worker.store = store;
-            worker.garbage.clear();
-            worker.list_at = worker.list_at.map(|_| Instant::now());
-        }
-    }
-
-    /// Deletes some of the objects that a committed manifest does not need.
-    async fn delete(&self, worker: &mut Worker) -> Result<(), RecoveryError> {
-        self.notice_new_store(worker);
-        if self.pause().is_paused {
-            // The listing that follows the pause finds them again.
-            worker.garbage.clear();
-            return Ok(());
-        }
-        let now = Instant::now();
-        let list_at = *worker.list_at.get_or_insert(now + LIST_FIRST_AFTER);
-        if list_at <= now && self.actor().history_record().is_some() {
-            worker.list_at = Some(now + LIST_RETRY);
-            worker.garbage.extend(Box::pin(self.find_orphans()).await?);
-            worker.list_at = Some(now + LIST_EVERY);
-        }
-        // A backup notes the log's end only after it takes its hold, so it never needs an object that was already
-        // garbage.
-        if worker.garbage.is_empty() || self.remote.store.holds.is_held() {
-            return Ok(());
-        }
-        let (open, mut deletes) = (self.remote.store.remote.writer()?, JoinSet::new());
-        for name in worker.garbage.iter().take(DELETES_AT_ONCE) {
-            let (open, name) = (Arc::clone(&open), name.clone());
-            deletes.spawn(async move {
-                let deleted = open.store.delete(&name).await;
-                deleted.map(|()| name)
-            });
-        }
-        while let Some(deleted) = deletes.join_next().await {
-            worker.garbage.remove(&deleted??);
-            self.remote.metrics.history_deleted_objects.increment(1);
-        }
-        Ok(())
-    }
-
-    /// Lists the shard's prefix. Fails unless the manifest and all its sections can be read. Finds none while a needed
-    /// object is missing, because an orphan may then hold the only copy of its records.
-    async fn find_orphans(&self) -> Result<Vec<String>, RecoveryError> {
-        let loading = self.actor().in_store(|remote, record| async move {
-            let manifest = remote.manifest(record).await?;
-            let name = record.manifest;
-            let asking = remote.ask(&manifest, |known| Garbage::new(name, &manifest, known));
-            asking.await
-        });
-        let garbage = loading.await?;
-        let open = self.remote.store.remote.writer()?;
-        let listed = open.store.list(&self.remote.prefix).await?;
-        let whole = listed.iter().filter(|it| !it.is_unfinished);
-        let names: BTreeSet<String> = whole.map(|it| it.name.clone()).collect();
-        if !Box::pin(self.actor().has_all_objects(&names)).await? {
-            return Ok(Vec::new());
-        }
-        let prefix = format!("{}/", self.remote.prefix);
-        let orphans = listed.into_iter().filter(|it| {
-            // The name of an unfinished write is the object's name, `#` and a suffix.
-            let name = it
-                .name
-                .strip_prefix(&prefix)
-                .and_then(|it| it.split('#').next());
-            name.and_then(ObjectName::parse)
-                .is_some_and(|name| garbage.contains(&name))
-        });
-        Ok(orphans.map(|it| it.name).collect())
     }
 }
 
