@@ -118,7 +118,7 @@ async fn skipping_a_lost_manifest_gives_up_only_the_whole_pieces_that_left_the_d
     // This size ends in the middle of the second piece.
     (home.ok(&["stream", "set", "s", "--local-retention-size", "8MiB"])).await?;
     let local_start = wait_until_off_disk(&client, 0).await?.local_start;
-    assert_eq!(local_start, FILLERS_IN_PIECE);
+    assert_eq!(local_start, 2 * FILLERS_IN_PIECE);
     node.kill().await?;
     for manifest in objects(&home.path().join("store"), "manifest")? {
         fs::remove_file(manifest)?;

@@ -449,7 +449,7 @@ impl History<'_> {
         let message = format!("found {}", counted(faulty, "missing or damaged object"));
         Err(Failure::failed(message)
             .with_code("history_damaged")
-            .with_hint("verify again in a minute, because a lost piece is uploaded again if its records are on disk. Put the rest back from a backup (or their key, if it is forgotten), or see `felixctl history skip --help`"))
+            .with_hint("a piece whose records are on disk is uploaded again within a minute. Put other objects back from a backup (or their key, if it is forgotten), or see `felixctl history skip --help`"))
     }
 
     async fn verify_shard(
@@ -502,6 +502,11 @@ impl History<'_> {
         if skipped.is_empty() {
             let text = "nothing was skipped, because the objects can be read again, or their records are uploaded again from the disk";
             self.app.output.note(text);
+        }
+        if raw.history(shard).await.is_ok_and(|it| it.paused != 0) {
+            self.app.output.note(&format!(
+                "deletion from the store is paused; copy what you need, and run `felixctl history resume {stream}`"
+            ));
         }
         let rows =
             (skipped.iter()).map(|it| json!({"skipped_from": it.start, "continues_at": it.end}));

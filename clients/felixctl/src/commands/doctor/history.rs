@@ -92,7 +92,12 @@ fn check_shard(shard: &ShardHistory, findings: &mut Findings) {
     let stream = format!("{name} --tenant {tenant} --namespace {namespace}");
     let (subject, index) = (&shard.stream, shard.shard);
     if let Some(problem) = problem(shard).filter(|_| !shard.damaged.is_empty()) {
-        let mut detail = format!("readers of shard {index} of {subject} stop, because {problem}");
+        let mut detail = match shard.local_start > shard.start {
+            true => format!("readers of shard {index} of {subject} stop, because {problem}"),
+            false => format!(
+                "shard {index} of {subject} keeps its records on disk, because {problem}; a lost piece is usually uploaded again within a minute"
+            ),
+        };
         if let Some(error) = &shard.error {
             detail += &format!("; the shard also reports: {error}");
         }

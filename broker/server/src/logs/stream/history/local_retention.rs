@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use felix_engine::remote::RemoteRecord;
+use felix_journal::RetentionPolicy;
 use felix_model::{Offset, TimeMs};
 
 use super::objects::Miss;
@@ -15,35 +16,43 @@ use crate::logs::stream::read::{ReadFailed, blocking};
 /// The most pieces that one turn checks. Uploads wait meanwhile.
 const CHECKS_AT_ONCE: usize = 64;
 
+/// The records that the disk need not keep.
+#[derive(Clone, Copy, Default)]
+struct Due {
+    end: Offset,
+    /// The records below this offset exceed the size limit. Their piece leaves even if it ends above `end`.
+    excess_end: Offset,
+}
+
 impl Job {
     /// Releases the pieces that local retention has passed. A piece leaves the disk whole, so that it can be uploaded
     /// again until then.
     pub(super) async fn apply_local_retention(&self) -> Result<(), RecoveryError> {
         let (job, released) = (self.clone(), self.remote.state.lock().released);
-        let due = blocking(move || job.local_retention_end(released)).await??;
-        if due <= released {
+        let due = blocking(move || job.due(released)).await??;
+        if due.end <= released {
             return Ok(());
         }
-        let from = released.max(self.actor().first_on_disk()).min(due);
+        let from = released.max(self.actor().first_on_disk()).min(due.end);
         let end = match self.check_pieces(from, due).await {
             Ok(end) => end,
             // Publishes must go on while the store is down.
-            Err(_) if self.log.space.is_low() => self.before_damage(due),
+            Err(_) if self.log.space.is_low() => self.before_damage(due.end),
             Err(failed) => return Err(failed.into()),
         };
         if end <= released {
             return Ok(());
         }
         let job = self.clone();
-        blocking(move || job.release(end, due)).await?
+        blocking(move || job.release(end, due.end)).await?
     }
 
-    /// Checks the pieces from `from` on that end by `due`, and returns the offset up to which the store has them. It goes
+    /// Checks the pieces from `from` on that are due, and returns the offset up to which the store has them. It goes
     /// on after a lost piece, so that one round can replace several.
-    async fn check_pieces(&self, mut from: Offset, due: Offset) -> Result<Offset, ReadFailed> {
+    async fn check_pieces(&self, mut from: Offset, due: Due) -> Result<Offset, ReadFailed> {
         let (actor, mut first_lost) = (self.actor(), None);
         for _ in 0..CHECKS_AT_ONCE {
-            if from >= due {
+            if from >= due.end {
                 break;
             }
             let checking = actor.in_store(move |remote, it| check_next(remote, it, from, due));
@@ -52,7 +61,7 @@ impl Job {
                 Ok(None) => break,
                 Err(ReadFailed::Lost { offset }) => {
                     first_lost.get_or_insert(from);
-                    actor.end_of_damage(offset).unwrap_or(due)
+                    actor.end_of_damage(offset).unwrap_or(due.end)
                 }
                 Err(failed) => return Err(failed),
             };
@@ -60,17 +69,24 @@ impl Job {
         Ok(first_lost.unwrap_or(from))
     }
 
-    /// The end of the records that the disk need not keep. It never passes the uploaded end of the committed record.
-    /// Blocking.
-    fn local_retention_end(&self, released: Offset) -> Result<Offset, RecoveryError> {
+    /// The result never passes the uploaded end of the committed record. Blocking.
+    fn due(&self, released: Offset) -> Result<Due, RecoveryError> {
         let actor = self.actor();
         let record = actor.history_record().filter(|it| it.end > released);
         let Some((record, limits)) = record.zip(self.served.0.spec().local_retention) else {
-            return Ok(released);
+            return Ok(Due::default());
         };
-        let (mut end, now) = (record.end, now());
+        let (mut end, mut excess_end, now) = (record.end, Offset::ZERO, now());
         if !self.log.space.is_low() {
-            let by_log = self.log.first_retained(limits, now, actor.marks().stable)?;
+            let first_retained =
+                |limits| self.log.first_retained(limits, now, actor.marks().stable);
+            if limits.max_bytes.is_some() {
+                excess_end = first_retained(RetentionPolicy {
+                    max_age_ms: None,
+                    ..limits
+                })?;
+            }
+            let by_log = first_retained(limits)?;
             let by_record = limits.max_age_ms.map_or(Offset::ZERO, |age| {
                 actor.retained(|it| it.appended_before(TimeMs(now.0.saturating_sub(age))))
             });
@@ -78,8 +94,8 @@ impl Job {
         }
         end = self.before_damage(end);
         Ok(match self.is_kept_for_backup(end) {
-            true => released,
-            false => end,
+            true => Due::default(),
+            false => Due { end, excess_end },
         })
     }
 
@@ -114,18 +130,18 @@ impl Job {
 }
 
 /// Checks the footer of the first piece that ends above `from`, and the manifest and the section that list it. Returns
-/// the piece's end, or `None` if that is above `due`.
+/// the piece's end, or `None` if it is not due.
 async fn check_next(
     remote: Arc<Remote>,
     record: RemoteRecord,
     from: Offset,
-    due: Offset,
+    due: Due,
 ) -> Result<Option<Offset>, Miss> {
     let Some(span) = remote.next_piece(record, from).await? else {
         // An operator has skipped the remaining offsets.
-        return Ok(Some(due));
+        return Ok(Some(due.end));
     };
-    if span.offsets.end > due {
+    if span.offsets.end > due.end && from >= due.excess_end {
         return Ok(None);
     }
     let (open, piece) = (remote.store.remote.reader()?, remote.piece(&span));
