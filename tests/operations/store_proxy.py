@@ -10,6 +10,7 @@ import socket
 import subprocess
 import threading
 import time
+import urllib.parse
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -90,6 +91,8 @@ class Proxy(http.server.ThreadingHTTPServer):
         self.copies: Path | None = None
         # If this is set, the proxy confirms each new piece but keeps only its end in `copies`, for the same reason.
         self.discards = False
+        # The sizes of those pieces, by their keys. Listings show them, or a broker would upload them again.
+        self.discarded: dict[str, int] = {}
         # The faults, the share of requests that meet one, and an event that ends the hangs.
         self.trouble = ([""], 0.0, threading.Event())
 
@@ -132,6 +135,10 @@ class Handler(http.server.BaseHTTPRequestHandler):
         length = int(self.headers.get("Content-Length", 0))
         if self.server.discards and self.command == "PUT" and self.path.endswith(".piece"):
             return self.discard(began + DELAY, length)
+        if self.server.discards and "list-type=" in self.path:
+            return self.list_discarded()
+        if self.command == "DELETE":
+            self.server.discarded.pop(self.key(), None)
         body = self.rfile.read(length)
         self.close_connection |= fault in ("hang", "lose", "break", "late") or len(body) < length
         if len(body) < length:
@@ -210,13 +217,25 @@ class Handler(http.server.BaseHTTPRequestHandler):
         with (self.server.copies / self.path.rpartition("/")[2]).open("wb") as copy:
             copy.seek(received)
             copy.write(self.rfile.read(length - received))
+        self.server.discarded[self.key()] = length
         self.send_response_only(200)
         self.send_header("ETag", '"discarded"')
         self.send_header("Content-Length", "0")
         self.end_headers()
 
+    def key(self) -> str:
+        return urllib.parse.unquote(self.path).removeprefix(f"/{BUCKET}/")
+
+    def list_discarded(self) -> None:
+        prefix = urllib.parse.parse_qs(self.path.partition("?")[2]).get("prefix", [""])[0]
+        entry = "<Contents><Key>{}</Key><Size>{}</Size><LastModified>2026-01-01T00:00:00Z</LastModified></Contents>"
+        entries = [entry.format(key, size) for key, size in self.server.discarded.copy().items() if key.startswith(prefix)]
+        self.answer(200, f"<ListBucketResult>{''.join(entries)}</ListBucketResult>".encode())
+
     def refuse(self, status: int, code: str) -> None:
-        body = f"<Error><Code>{code}</Code></Error>".encode()
+        self.answer(status, f"<Error><Code>{code}</Code></Error>".encode())
+
+    def answer(self, status: int, body: bytes) -> None:
         self.send_response_only(status)
         self.send_header("Content-Length", str(len(body)))
         self.end_headers()
