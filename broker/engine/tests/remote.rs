@@ -281,7 +281,10 @@ fn a_lost_piece_is_replaced_together_with_its_section() {
             largest_time: None,
             last_append: log.now,
         };
-        upload.replace_piece(lost[index].name, piece);
+        let name = lost[index].name;
+        let of_earlier_round = NewPiece { name, ..piece };
+        assert!(upload.replace_piece(name, of_earlier_round).is_err());
+        upload.replace_piece(name, piece).unwrap();
     }
     let round = upload.finish(&leader.sections, || [9; 16]);
     leader.sections.extend(round.sections);

@@ -2,6 +2,7 @@
 
 use std::fs::{self, File};
 use std::io::Write as _;
+use std::path::Path;
 
 use felix_client::Client;
 use felix_e2e::Home;
@@ -57,11 +58,60 @@ async fn a_disk_that_becomes_low_frees_no_lost_piece() -> Outcome {
         fs::remove_file(piece)?;
     }
 
-    let mut other = File::create(broker.join("other"))?;
-    while other.write_all(&vec![0; 1 << 20]).is_ok() {}
-    other.set_len(other.metadata()?.len() - (20 << 20))?;
+    make_low(&broker)?;
     wait_until_off_disk(&client, last).await?;
     home.ok(&["history", "verify", "s"]).await?;
+    assert!(home.payloads("s").await? == vec![filler(); 2 * FILLERS]);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_low_disk_frees_no_lost_piece_while_the_store_is_briefly_away() -> Outcome {
+    let home = home()?;
+    let broker = home.data().join("broker");
+    let Some(_disk) = SmallDisk::mount_with_size(&broker, "256m") else {
+        return Ok(());
+    };
+    let node = start_with_store(&home).await?;
+    let client = node.client().await?;
+    let last = upload_three_pieces(&home, &client).await?;
+    let (store, away) = (home.path().join("store"), home.path().join("away"));
+    fs::rename(&store, &away)?;
+    for piece in objects(&away, "piece")? {
+        fs::remove_file(piece)?;
+    }
+
+    make_low(&broker)?;
+    let failures = async || node.metric("felix_history_read_failures_total").await;
+    until(async || {
+        Ok((failures().await? >= 1.0)
+            .then_some(())
+            .ok_or("no check has failed")?)
+    })
+    .await?;
+    fs::rename(&away, &store)?;
+    wait_until_off_disk(&client, last).await?;
+    home.ok(&["history", "verify", "s"]).await?;
+    assert!(home.payloads("s").await? == vec![filler(); 2 * FILLERS]);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_low_disk_is_freed_while_the_store_stays_away() -> Outcome {
+    let home = home()?;
+    let broker = home.data().join("broker");
+    let Some(_disk) = SmallDisk::mount_with_size(&broker, "256m") else {
+        return Ok(());
+    };
+    let node = start_with_store(&home).await?;
+    let client = node.client().await?;
+    let last = upload_three_pieces(&home, &client).await?;
+    let (store, away) = (home.path().join("store"), home.path().join("away"));
+    fs::rename(&store, &away)?;
+
+    make_low(&broker)?;
+    wait_until_off_disk(&client, last).await?;
+    fs::rename(&away, &store)?;
     assert!(home.payloads("s").await? == vec![filler(); 2 * FILLERS]);
     Ok(())
 }
@@ -133,6 +183,13 @@ async fn skipping_a_lost_manifest_gives_up_only_the_whole_pieces_that_left_the_d
     let kept = 2 * FILLERS - usize::try_from(local_start)?;
     assert!(home.payloads("s").await? == vec![filler(); kept]);
     Ok(())
+}
+
+/// Leaves 20 MiB free on the disk at `mount`, which is low but not full.
+fn make_low(mount: &Path) -> Outcome {
+    let mut other = File::create(mount.join("other"))?;
+    while other.write_all(&vec![0; 1 << 20]).is_ok() {}
+    Ok(other.set_len(other.metadata()?.len() - (20 << 20))?)
 }
 
 /// Creates the stream, and returns its last offset. The records stay on disk.

@@ -93,12 +93,17 @@ impl Upload {
     }
 
     /// Lists `piece` in place of one that the store has lost. It must hold what [`super::LogView::on_disk`] returned for
-    /// the lost piece's offsets. It is left out if it ends elsewhere or is of another round, or if the lost piece is no
-    /// longer needed.
-    pub fn replace_piece(&mut self, lost: ObjectName, piece: NewPiece) {
-        if piece.name.round == self.round {
-            self.replacements.insert(lost, piece);
+    /// the lost piece's offsets. [`Self::finish`] leaves it out if it ends elsewhere, or if the lost piece is no longer
+    /// needed.
+    ///
+    /// # Errors
+    /// The piece is not of this round. Nothing changes.
+    pub fn replace_piece(&mut self, lost: ObjectName, piece: NewPiece) -> Result<(), NewPiece> {
+        if piece.name.round != self.round {
+            return Err(piece);
         }
+        self.replacements.insert(lost, piece);
+        Ok(())
     }
 
     /// Whether a lost piece was uploaded again.

@@ -244,7 +244,7 @@ impl History<'_> {
         let next = match (self.check_named_store(&api).await?, start_over) {
             (Some(fault), Some(asking)) => {
                 let what = format!(
-                    "the current store from the cluster ({fault}). Every record of every stream that is only in that store is lost. Leaders upload again the pieces that are still on disk, except in streams with commits; export those with `felixctl read` first"
+                    "the current store from the cluster ({fault}). Every record of every stream that is only in that store is lost. Leaders upload again the pieces that are still on disk, except in streams that have commits or were compacted; export those with `felixctl read` first"
                 );
                 confirm::destroy(&what, url, asking)?;
                 let owner = ask_for_owner(self.client, url, false).await;
@@ -449,7 +449,7 @@ impl History<'_> {
         let message = format!("found {}", counted(faulty, "missing or damaged object"));
         Err(Failure::failed(message)
             .with_code("history_damaged")
-            .with_hint("a piece whose records are on disk is uploaded again within a minute. Put other objects back from a backup (or their key, if it is forgotten), or see `felixctl history skip --help`"))
+            .with_hint("a piece whose records are on disk is uploaded again within a minute, unless its shard has commits or was compacted. Put other objects back from a backup (or their key, if it is forgotten), or see `felixctl history skip --help`"))
     }
 
     async fn verify_shard(

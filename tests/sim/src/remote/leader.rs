@@ -89,8 +89,9 @@ impl Leader {
         if let Some(mut upload) = self.planner.begin(&self.view, &self.sections) {
             for (name, offsets) in lost {
                 let piece = self.put_piece(&upload, offsets, &mut 0, world);
-                upload.replace_piece(name, piece);
-                world.count("repairs");
+                if upload.replace_piece(name, piece).is_ok() {
+                    world.count("repairs");
+                }
             }
             self.uploading = Some(self.upload(upload, world));
         }

@@ -1,13 +1,14 @@
 //! Decides which uploaded records may leave the disk, and first checks that the store still has them.
 
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use felix_engine::remote::RemoteRecord;
 use felix_journal::RetentionPolicy;
 use felix_model::{Offset, TimeMs};
 
 use super::objects::Miss;
-use super::worker::Job;
+use super::worker::{Job, Worker};
 use super::{Damage, Remote};
 use crate::clock::now;
 use crate::logs::log::RecoveryError;
@@ -15,6 +16,10 @@ use crate::logs::stream::read::{ReadFailed, blocking};
 
 /// The most pieces that one turn checks. Uploads wait meanwhile.
 const CHECKS_AT_ONCE: usize = 64;
+
+/// How long checks must keep failing before a low disk is freed without them. They also fail for a moment while the
+/// store is up: after a restart, or when a trim overtakes one.
+const OUTAGE_MIN: Duration = Duration::from_secs(15);
 
 /// The records that the disk need not keep.
 #[derive(Clone, Copy, Default)]
@@ -27,7 +32,11 @@ struct Due {
 impl Job {
     /// Releases the pieces that local retention has passed. A piece leaves the disk whole, so that it can be uploaded
     /// again until then.
-    pub(super) async fn apply_local_retention(&self) -> Result<(), RecoveryError> {
+    pub(super) async fn apply_local_retention(
+        &self,
+        worker: &mut Worker,
+    ) -> Result<(), RecoveryError> {
+        let failing_since = worker.checks_failing_since.take();
         let (job, released) = (self.clone(), self.remote.state.lock().released);
         let due = blocking(move || job.due(released)).await??;
         if due.end <= released {
@@ -36,10 +45,23 @@ impl Job {
         let from = released.max(self.actor().first_on_disk()).min(due.end);
         let end = match self.check_pieces(from, due).await {
             Ok(end) => end,
-            // Publishes must go on while the store is down.
-            Err(_) if self.log.space.is_low() => self.before_damage(due.end),
-            Err(failed) => return Err(failed.into()),
+            Err(failed) => {
+                let since = failing_since.unwrap_or_else(Instant::now);
+                worker.checks_failing_since = Some(since);
+                // Publishes must go on while the store is down.
+                if !self.log.space.is_low() || since.elapsed() < OUTAGE_MIN {
+                    return Err(failed.into());
+                }
+                tracing::warn!(
+                    shard = self.remote.prefix,
+                    error = %failed,
+                    "the disk is low, so uploaded records leave it although the history store cannot be checked; run `felixctl history verify` once it is back"
+                );
+                due.end
+            }
         };
+        // A reader or `verify` may have found damage that the footers do not show.
+        let end = self.before_damage(end);
         if end <= released {
             return Ok(());
         }

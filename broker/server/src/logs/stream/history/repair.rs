@@ -15,7 +15,7 @@ use crate::logs::object_store::OpenStore;
 /// The most pieces that one round uploads again. It uploads as many new ones, so repairs keep up with publishes.
 const PIECES_AT_ONCE: usize = 64;
 
-/// The pause before the same records are written again. A store that loses every upload would otherwise cause a busy loop.
+/// The pause before the same contents are written again. A store that loses every upload would otherwise cause a busy loop.
 const RETRY_AFTER: Duration = Duration::from_secs(60);
 
 /// A shard's recent repairs.
@@ -23,8 +23,8 @@ const RETRY_AFTER: Duration = Duration::from_secs(60);
 pub(super) struct Repairs {
     /// By the piece's end offset, which its replacement shares.
     pieces: BTreeMap<Offset, Attempt>,
-    /// When a manifest or a section last could not be written again.
-    rewrite_failed_at: Option<Instant>,
+    /// When each manifest or section was last written again, or could not be.
+    rewrites: BTreeMap<ObjectName, Instant>,
 }
 
 struct Attempt {
@@ -63,6 +63,14 @@ impl Repairs {
             .take(PIECES_AT_ONCE)
             .collect()
     }
+
+    /// Notes an attempt to write a manifest or a section again. Returns `false` if the last attempt is too recent.
+    fn begin_rewrite(&mut self, name: ObjectName, now: Instant) -> bool {
+        (self.rewrites).retain(|_, at| now.duration_since(*at) < RETRY_AFTER);
+        let is_due = !self.rewrites.contains_key(&name);
+        self.rewrites.entry(name).or_insert(now);
+        is_due
+    }
 }
 
 impl Job {
@@ -81,7 +89,11 @@ impl Job {
             let is_replaced = match self.upload_again(open, upload, &piece).await {
                 Ok(is_replaced) => is_replaced,
                 Err(error) if replaced.is_empty() => return Err(error),
-                Err(_) => break,
+                Err(error) => {
+                    let piece = self.remote.path(piece.name);
+                    tracing::warn!(piece, %error, "cannot upload a lost piece again; the next round retries");
+                    break;
+                }
             };
             replaced.extend(is_replaced.then_some(piece.name));
             // A trim may have removed the first records during the attempt. The next one then begins after them.
@@ -94,17 +106,17 @@ impl Job {
 
     /// Writes a lost manifest or section again, if it is still in memory. Otherwise it stays reported as damaged.
     pub(super) async fn rewrite_manifest_and_sections(&self, repairs: &mut Repairs) {
-        let is_due = (repairs.rewrite_failed_at).is_none_or(|at| at.elapsed() >= RETRY_AFTER);
-        let Some(record) = self.actor().history_record().filter(|_| is_due) else {
+        let Some(record) = self.actor().history_record() else {
             return;
         };
         for damage in self.damage() {
             let Some(name) = damage.object.filter(|it| it.kind != ObjectKind::Piece) else {
                 continue;
             };
-            match self.remote.mend(record, &damage).await {
-                Ok(()) => self.report_repair(name),
-                Err(_) => repairs.rewrite_failed_at = Some(Instant::now()),
+            if repairs.begin_rewrite(name, Instant::now())
+                && self.remote.mend(record, &damage).await.is_ok()
+            {
+                self.report_repair(name);
             }
         }
     }
@@ -115,5 +127,23 @@ impl Job {
             "wrote an object again that the history store had lost; find out why, and run `felixctl history verify`"
         );
         self.remote.metrics.history_repaired_objects.increment(1);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_manifest_or_section_is_written_again_at_most_once_a_minute() {
+        let name = |kind| ObjectName::parse(&format!("1-1-{:032x}.{kind}", 7)).unwrap();
+        let (mut repairs, start) = (Repairs::default(), Instant::now());
+        let mut begins =
+            |kind, seconds| repairs.begin_rewrite(name(kind), start + Duration::from_secs(seconds));
+        assert!(begins("manifest", 0));
+        assert!(begins("section", 1));
+        assert!(!begins("manifest", 59));
+        assert!(begins("manifest", 60));
+        assert!(!begins("section", 60));
     }
 }

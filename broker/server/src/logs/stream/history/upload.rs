@@ -93,7 +93,8 @@ impl Job {
         open.store.put(&path, built.bytes.clone()).await?;
         open.check_owner().await?;
         turn.finish(built.bytes);
-        upload.replace_piece(lost.name, built.piece);
+        let replaced = upload.replace_piece(lost.name, built.piece);
+        replaced.map_err(|piece| format!("{} is of another round", piece.name))?;
         let uploaded = &self.remote.metrics.history_uploaded_bytes;
         uploaded.increment(built.piece.bytes);
         Ok(true)

@@ -43,6 +43,8 @@ pub(super) struct Worker {
     /// Whether the last round committed and left no orphans. An earlier leader may have left some.
     is_tidy: bool,
     pub(super) repairs: Repairs,
+    /// Since when every turn has failed to check the pieces that are due to leave the disk.
+    pub(super) checks_failing_since: Option<Instant>,
 }
 
 /// One turn of work on a shard.
@@ -153,7 +155,7 @@ impl Job {
                 worker.is_rebuilt || (worker.planner.is_none() && self.pause().is_paused);
             let released = match is_doubtful {
                 true => Ok(()),
-                false => Box::pin(self.apply_local_retention()).await,
+                false => Box::pin(self.apply_local_retention(&mut worker)).await,
             };
             // Free the disk even if nothing more is released, because a segment may have been busy in the last turn.
             let freed = blocking(move || free(job.actor())).await;
@@ -283,10 +285,10 @@ impl Job {
         planner.commit(&finished);
         worker.is_rebuilt = false;
         remote.keep_manifest(finished.record.manifest, &finished.manifest);
+        // Only a section that is in memory can be written again, or shows that a damaged piece was replaced.
+        remote.state.lock().sections.extend(finished.sections);
         remote.metrics.history_rounds.increment(1);
         if !replaced.is_empty() {
-            // Without the new sections, the pieces that they replace would still count as damaged.
-            remote.state.lock().sections.extend(finished.sections);
             for name in replaced {
                 self.report_repair(name);
             }
