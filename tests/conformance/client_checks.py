@@ -1,0 +1,85 @@
+"""The helpers that the checks of the published Python package share."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+
+import felix
+
+from node import Node
+
+TENANT, NAMESPACE = "dev", "default"
+EVENT_SECONDS = 20.0
+
+
+class Checks(list[Callable[[Node], None]]):
+    def add(self, function: Callable[[Node], None]) -> Callable[[Node], None]:
+        self.append(function)
+        return function
+
+
+def client_of(node: Node, token: str | None = None, tenant: str = TENANT, **options) -> felix.Client:
+    return felix.Client(
+        node.brokers,
+        tenant_id=tenant,
+        token=token or node.token,
+        server_name=node.server_name,
+        ca_file=node.ca_file,
+        **options,
+    )
+
+
+async def async_client_of(node: Node, token: str | None = None, tenant: str = TENANT) -> felix.AsyncClient:
+    return await felix.AsyncClient.connect(
+        node.brokers,
+        tenant_id=tenant,
+        token=token or node.token,
+        server_name=node.server_name,
+        ca_file=node.ca_file,
+    )
+
+
+def refused(kind: type[felix.FelixError], code: str | None, action: Callable[[], object]) -> felix.FelixError:
+    """The action must raise exactly this class, with this code when one is given."""
+    try:
+        outcome = action()
+    except felix.FelixError as error:
+        assert type(error) is kind, f"{type(error).__name__}({error}) is not {kind.__name__}"
+        assert code is None or error.code == code, f"code {error.code!r} is not {code!r}: {error}"
+        return error
+    raise AssertionError(f"not refused, but answered {outcome!r}")
+
+
+def events(subscription, count: int) -> list[felix.Event]:
+    found = []
+    for _ in range(count):
+        event = subscription.next_event(timeout=EVENT_SECONDS)
+        assert event is not None, f"ended after {len(found)} of {count} events"
+        found.append(event)
+    return found
+
+
+def payloads(subscription, count: int) -> list[bytes]:
+    return [event.payload for event in events(subscription, count)]
+
+
+def hashed_shard(key: bytes, shards: int) -> int:
+    """The protocol's key hash with modulo routing, written down a second time."""
+    word = 0xFFFF_FFFF_FFFF_FFFF
+    value = 0xCBF2_9CE4_8422_2325
+    for byte in key:
+        value = (value ^ byte) * 0x0000_0100_0000_01B3 & word
+    for shift, factor in ((30, 0xBF58_476D_1CE4_E5B9), (27, 0x94D0_49BB_1331_11EB)):
+        value = (value ^ value >> shift) * factor & word
+    return (value ^ value >> 31) % shards
+
+
+def until(attempt: Callable[[], object], seconds: float = 75.0):
+    """Repeats an attempt until it gives something, no longer than this."""
+    deadline = time.monotonic() + seconds
+    while time.monotonic() < deadline:
+        found = attempt()
+        if found is not None:
+            return found
+    raise AssertionError(f"nothing after {seconds} s")
