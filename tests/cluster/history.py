@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Gives three brokers far more than their disks hold, and reads it all back, while brokers are killed and the store fails.
 
-As root, with curl and SeaweedFS's weed.
+As root, with curl, openssl and SeaweedFS's weed.
 """
 
 import argparse
@@ -27,7 +27,7 @@ from brokers import PATIENCE_SECONDS, Cluster, until
 
 sys.path.append(str(Path(__file__).resolve().parents[1] / "operations"))
 from failure_logs import keep_logs  # noqa: E402
-from store_proxy import BUCKET, Proxy, faulty_store  # noqa: E402
+from store_proxy import BUCKET, CURL, Proxy, Request, faulty_store  # noqa: E402
 
 CLONE_NEWNS = 0x20000
 STREAM, SHARDS, RECORD_BYTES = "events", 3, 50_000
@@ -178,16 +178,48 @@ def unsettled_shards(cluster: Cluster) -> list[tuple[int, str]]:
     return [(shard["shard"], shard["state"]) for shard in shards if shard["state"] != "ok"]
 
 
-def test_the_store_accepts_a_paced_upload(cluster: Cluster, store: Proxy) -> None:
-    """Uploads are paced only while the disks have much room. The store checks the length and the hash of each piece."""
+def switch_to_tls(cluster: Cluster, store: Proxy) -> None:
+    cluster.environment |= store.tls_environment
+    for name in cluster.nodes:
+        with cluster.fault("stop", name):
+            pass
+
+
+def status(cluster: Cluster, stream: str) -> dict:
+    return json.loads(cluster.run("history", "status", stream, "--json"))["items"][0]
+
+
+@contextlib.contextmanager
+def uploaded_stream(cluster: Cluster, stream: str) -> Iterator[None]:
+    """A stream with 400 records, of which at least a piece is uploaded. All are still on disk."""
     (cluster.home / "record").write_bytes(record(0, 0))
-    cluster.run("stream", "create", "paced", "--history")
-    with store.failing(share=0.1):
-        cluster.run("pub", "paced", "--file", str(cluster.home / "record"), "--count", "400")
-        status = ("history", "status", "paced", "--json")
-        until(lambda: not json.loads(cluster.run(*status))["items"][0]["uploaded_end"], "the upload")
-    cluster.run("history", "verify", "paced")
-    cluster.run("stream", "rm", "paced", "--yes")
+    cluster.run("stream", "create", stream, "--history")
+    cluster.run("pub", stream, "--file", str(cluster.home / "record"), "--count", "400")
+    until(lambda: not status(cluster, stream)["uploaded_end"], "the upload")
+    yield
+    cluster.run("stream", "rm", stream, "--yes")
+
+
+def uploads(store: Proxy, stream: str) -> list[Request]:
+    return [it for it in store.requests if it.method == "PUT" and f"/{stream}" in it.path and it.path.endswith(".piece")]
+
+
+def test_a_paced_upload_arrives_whole_with_its_checksum(cluster: Cluster, store: Proxy, checksum: str) -> None:
+    """Uploads are paced only while the disks have much room. SeaweedFS ignores the checksum, so `verify` checks the piece."""
+    with contextlib.ExitStack() as cleanup:
+        with store.failing(share=0.1):
+            cleanup.enter_context(uploaded_stream(cluster, checksum))
+        cluster.run("history", "verify", checksum)
+    assert {it.checksum for it in uploads(store, checksum)} == {checksum}
+
+
+def test_a_piece_that_the_store_loses_is_uploaded_again(cluster: Cluster, store: Proxy) -> None:
+    with uploaded_stream(cluster, "lost"):
+        for upload in uploads(store, "lost"):
+            subprocess.run([*CURL, "-X", "DELETE", store.endpoint + upload.path], check=True)
+        cluster.run("stream", "set", "lost", "--local-retention", "1s")
+        until(lambda: not status(cluster, "lost")["local_start"], "the records to leave the disk")
+        assert cluster.run("read", "lost").encode().splitlines() == [record(0, 0)] * 400
 
 
 def test_every_record_reads_back_from_a_faulty_store(cluster: Cluster, store: Proxy, megabytes: int) -> None:
@@ -229,7 +261,10 @@ def main() -> None:
         store = cleanup.enter_context(faulty_store(home))
         try:
             use_store(cluster, store, options.disk_mib)
-            test_the_store_accepts_a_paced_upload(cluster, store)
+            test_a_paced_upload_arrives_whole_with_its_checksum(cluster, store, "sha256")
+            switch_to_tls(cluster, store)
+            test_a_paced_upload_arrives_whole_with_its_checksum(cluster, store, "crc64nvme")
+            test_a_piece_that_the_store_loses_is_uploaded_again(cluster, store)
             test_every_record_reads_back_from_a_faulty_store(cluster, store, options.megabytes)
         except BaseException:
             keep_logs(home)
@@ -237,7 +272,7 @@ def main() -> None:
                 with contextlib.suppress(subprocess.TimeoutExpired):
                     subprocess.run([cluster.felixctl, *command], env=cluster.environment, timeout=60, check=False)
             raise
-    print("2 passed, 0 failed")
+    print("4 passed, 0 failed")
 
 
 if __name__ == "__main__":

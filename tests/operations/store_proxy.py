@@ -3,10 +3,10 @@
 import contextlib
 import http.client
 import http.server
-import os
 import random
 import shutil
 import socket
+import ssl
 import subprocess
 import threading
 import time
@@ -26,6 +26,8 @@ CHUNK = 256 << 10
 COPY_CHUNK = 1 << 20
 # A broker reads this much of a piece's end to find its footer.
 TAIL = 64 << 10
+# The first byte that a TLS client sends.
+TLS_HANDSHAKE = b"\x16"
 FAULTS = ["refuse", "throttle", "hang", "lose", "break", "late"]
 
 
@@ -67,24 +69,40 @@ def seaweedfs(scratch: Path) -> Iterator[tuple[int, int]]:
         server.wait()
 
 
+def self_signed(scratch: Path, address: str) -> tuple[Path, Path]:
+    """Returns a certificate and its key."""
+    certificate, key = scratch / "proxy.crt", scratch / "proxy.key"
+    command = ["openssl", "req", "-x509", "-newkey", "ed25519", "-nodes", "-subj", "/CN=proxy", "-out", certificate]
+    command += ["-keyout", key, "-addext", f"subjectAltName=IP:{address}", "-addext", "basicConstraints=CA:FALSE"]
+    subprocess.run(command, check=True, capture_output=True)
+    return certificate, key
+
+
 @dataclass(frozen=True)
 class Request:
     method: str
     path: str
     range: str
     fault: str
+    # What lets the store check the body: "sha256", "crc64nvme", or nothing.
+    checksum: str
 
 
 class Proxy(http.server.ThreadingHTTPServer):
-    """Forwards requests unchanged, so that their signatures hold."""
+    """Forwards requests unchanged, so that their signatures hold. Its port serves both HTTP and HTTPS."""
 
     request_queue_size = 1024
 
-    def __init__(self, upstream: int, store_pid: int, address: str) -> None:
+    def __init__(self, upstream: int, store_pid: int, address: str, scratch: Path) -> None:
         super().__init__((address, 0), Handler)
         self.upstream, self.endpoint = upstream, f"http://{address}:{self.server_port}"
         self.store_pid = store_pid
         self.environment = KEYS | {"AWS_ENDPOINT": self.endpoint, "AWS_ALLOW_HTTP": "true"}
+        certificate, key = self_signed(scratch, address)
+        self.tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        self.tls.load_cert_chain(certificate, key)
+        secure = {"AWS_ENDPOINT": f"https://{address}:{self.server_port}", "SSL_CERT_FILE": str(certificate)}
+        self.tls_environment = KEYS | secure
         self.requests: list[Request] = []
         # If this is set, the proxy keeps a copy of each new piece and of `owner` there, and serves downloads from it.
         # That takes almost none of this machine's CPU time, like a store on another machine.
@@ -123,6 +141,16 @@ class Handler(http.server.BaseHTTPRequestHandler):
     disable_nagle_algorithm = True
     server: Proxy
 
+    def setup(self) -> None:
+        if self.request.recv(1, socket.MSG_PEEK) == TLS_HANDSHAKE:
+            self.request = self.server.tls.wrap_socket(self.request, server_side=True, do_handshake_on_connect=False)
+        super().setup()
+
+    def finish(self) -> None:
+        super().finish()
+        # The server would close only the socket that it accepted.
+        self.request.close()
+
     def handle(self) -> None:
         with contextlib.suppress(OSError, http.client.HTTPException):
             super().handle()
@@ -131,7 +159,7 @@ class Handler(http.server.BaseHTTPRequestHandler):
         began = time.monotonic()
         faults, share, over = self.server.trouble
         fault = random.choice(faults) if random.random() < share else ""
-        self.server.requests.append(Request(self.command, self.path, self.headers.get("Range", ""), fault))
+        self.server.requests.append(Request(self.command, self.path, self.headers.get("Range", ""), fault, self.checksum()))
         length = int(self.headers.get("Content-Length", 0))
         if self.server.discards and self.command == "PUT" and self.path.endswith(".piece"):
             return self.discard(began + DELAY, length)
@@ -202,7 +230,7 @@ class Handler(http.server.BaseHTTPRequestHandler):
             for sent in range(0, length, COPY_CHUNK):
                 size = min(COPY_CHUNK, length - sent)
                 sleep_until(began + (sent + size) / DOWN)
-                if os.sendfile(self.connection.fileno(), file.fileno(), first + sent, size) < size:
+                if self.connection.sendfile(file, first + sent, size) < size:
                     raise ConnectionError("the reader has left")
 
     def discard(self, began: float, length: int) -> None:
@@ -222,6 +250,11 @@ class Handler(http.server.BaseHTTPRequestHandler):
         self.send_header("ETag", '"discarded"')
         self.send_header("Content-Length", "0")
         self.end_headers()
+
+    def checksum(self) -> str:
+        if self.headers.get("x-amz-content-sha256") != "UNSIGNED-PAYLOAD":
+            return "sha256"
+        return "crc64nvme" if "x-amz-checksum-crc64nvme" in self.headers else ""
 
     def key(self) -> str:
         return urllib.parse.unquote(self.path).removeprefix(f"/{BUCKET}/")
@@ -248,8 +281,8 @@ def sleep_until(moment: float) -> None:
 
 @contextlib.contextmanager
 def faulty_store(scratch: Path, address: str = "127.0.0.1") -> Iterator[Proxy]:
-    """Runs SeaweedFS and the proxy. A program reaches s3://felix/ with the proxy's `environment`."""
-    with seaweedfs(scratch) as (port, pid), Proxy(port, pid, address) as proxy:
+    """Runs SeaweedFS and the proxy. A program reaches s3://felix/ with the proxy's `environment` or `tls_environment`."""
+    with seaweedfs(scratch) as (port, pid), Proxy(port, pid, address, scratch) as proxy:
         threading.Thread(target=proxy.serve_forever, daemon=True).start()
         try:
             yield proxy

@@ -15,8 +15,6 @@ use futures_util::stream::BoxStream;
 use crate::error::Result;
 use crate::pace::Pace;
 
-pub(crate) use directory::create as create_directory;
-
 /// An object in a listing.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Listed {
@@ -35,6 +33,15 @@ pub(crate) enum Listing {
     /// One object is enough.
     AnyObject,
     Folders,
+}
+
+/// How S3 checks an upload, unless the `AWS_*` settings choose.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum UploadCheck {
+    /// Every store supports this.
+    Sha256,
+    /// A CRC64 takes far less CPU time. It detects damage but not tampering, so SHA-256 is still used without TLS.
+    CrcOverTls,
 }
 
 #[derive(Debug, Default)]
@@ -67,10 +74,21 @@ pub(crate) trait Backend: Send + Sync + 'static {
 }
 
 /// Opens a location, and returns its prefix.
-pub(crate) fn open<'a>(location: &'a str, pace: &Pace) -> Result<(Arc<dyn Backend>, &'a str)> {
+pub(crate) fn open<'a>(
+    location: &'a str,
+    pace: &Pace,
+    check: UploadCheck,
+) -> Result<(Arc<dyn Backend>, &'a str)> {
     let Some((scheme, path)) = location.split_once("://") else {
         return Ok((Arc::new(directory::Directory::new(location)?), ""));
     };
     let (bucket, prefix) = path.split_once('/').unwrap_or((path, ""));
-    Ok((cloud::open(scheme, bucket, pace)?, prefix))
+    Ok((cloud::open(scheme, bucket, pace, check)?, prefix))
+}
+
+pub(crate) fn create_if_directory(location: &str) -> Result<()> {
+    match location.contains("://") {
+        true => Ok(()),
+        false => directory::create(location),
+    }
 }

@@ -12,9 +12,6 @@ use parking_lot::Mutex;
 /// How many bytes to hash or send in one step. Hashing them takes about 0.2 ms.
 pub(crate) const STEP_BYTES: usize = 64 << 10;
 
-/// Each byte is counted when it is put into a piece, when it is hashed, and when it is sent.
-const PASSES: u64 = 3;
-
 /// How much lost time later steps may make up for. Timers fire late, and would otherwise lower the rate.
 const CATCH_UP: Duration = Duration::from_millis(2);
 
@@ -25,14 +22,20 @@ pub struct Pace(Arc<Mutex<Schedule>>);
 #[derive(Debug, Default)]
 struct Schedule {
     bytes_per_second: Option<u64>,
+    omits_hashing: bool,
     /// When the next step may begin.
     next: Option<Instant>,
 }
 
 impl Pace {
-    /// Sets or removes the limit, also for uploads that have begun. Stores that need no hash may exceed it.
+    /// Sets or removes the limit, also for uploads that have begun. Stores other than S3 may exceed it.
     pub fn set(&self, bytes_per_second: Option<u64>) {
         self.0.lock().bytes_per_second = bytes_per_second;
+    }
+
+    /// Notes that uploads are not hashed, which leaves more time for their other steps.
+    pub(crate) fn omit_hashing(&self) {
+        self.0.lock().omits_hashing = true;
     }
 
     /// Sleeps until a step of this size may begin. Blocking.
@@ -60,7 +63,9 @@ impl Pace {
         };
         let earliest = now.checked_sub(CATCH_UP).unwrap_or(now);
         let begins = schedule.next.map_or(now, |next| next.max(earliest));
-        let nanos = bytes as u64 * 1_000_000_000 / rate.max(1).saturating_mul(PASSES);
+        // Each byte is counted when it is put into a piece, when it is hashed, and when it is sent.
+        let passes = if schedule.omits_hashing { 2 } else { 3 };
+        let nanos = bytes as u64 * 1_000_000_000 / rate.max(1).saturating_mul(passes);
         schedule.next = Some(begins + Duration::from_nanos(nanos));
         begins.saturating_duration_since(now)
     }
@@ -88,6 +93,13 @@ mod tests {
         let (pace, now) = (limited(), Instant::now());
         let uploads = [pace.clone(), pace];
         assert_eq!(uploads.map(|it| delays_ms(&it, now)), [[0, 1], [2, 3]]);
+    }
+
+    #[test]
+    fn uploads_without_a_hash_keep_the_same_rate() {
+        let (pace, now) = (limited(), Instant::now());
+        pace.omit_hashing();
+        assert_eq!(delays_ms(&pace, now), [0, 1, 3, 4, 6]);
     }
 
     #[test]

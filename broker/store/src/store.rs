@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::Semaphore;
 
-use crate::backend::{self, Backend, Listed, Listing, Page};
+use crate::backend::{self, Backend, Listed, Listing, Page, UploadCheck};
 use crate::envelope::OVERHEAD;
 use crate::error::{ErrorKind, Result, StoreError};
 use crate::keys::Keys;
@@ -63,8 +63,18 @@ pub struct StoreStats {
 impl Store {
     /// Opens a directory, `s3://BUCKET/PREFIX`, `gs://BUCKET/PREFIX` or `az://CONTAINER/PREFIX`. It sends no request.
     pub fn open(location: &str) -> Result<Self> {
+        Self::open_with(location, UploadCheck::Sha256)
+    }
+
+    /// Like [`Self::open`], for a broker's history. Over TLS, S3 then checks uploads with a CRC64 instead of SHA-256, whose
+    /// CPU time would delay publishes.
+    pub fn open_history(location: &str) -> Result<Self> {
+        Self::open_with(location, UploadCheck::CrcOverTls)
+    }
+
+    fn open_with(location: &str, check: UploadCheck) -> Result<Self> {
         let pace = Pace::default();
-        let (backend, prefix) = backend::open(location, &pace)?;
+        let (backend, prefix) = backend::open(location, &pace, check)?;
         let store = Self::over(backend, location);
         let prefix = store.folder(prefix)?.into();
         Ok(Self {
@@ -76,10 +86,14 @@ impl Store {
 
     /// Like [`Self::open`], but first creates a missing directory, which only its owner can enter.
     pub fn create(location: &str) -> Result<Self> {
-        if !location.contains("://") {
-            backend::create_directory(location)?;
-        }
+        backend::create_if_directory(location)?;
         Self::open(location)
+    }
+
+    /// Like [`Self::open_history`], but first creates a missing directory as [`Self::create`] does.
+    pub fn create_history(location: &str) -> Result<Self> {
+        backend::create_if_directory(location)?;
+        Self::open_history(location)
     }
 
     pub(crate) fn over(backend: Arc<dyn Backend>, location: &str) -> Self {

@@ -21,7 +21,7 @@ pub(crate) async fn claim(catalogue: &Catalogue, url: &str) -> Result<String, Fa
     }
     let claiming = async {
         let owner = felix_store::random_id()?;
-        Store::create(url)?.claim(&owner).await?;
+        Store::create_history(url)?.claim(&owner).await?;
         Ok(owner)
     };
     claiming.await.map_err(|error| refusal(&error))
@@ -39,7 +39,7 @@ async fn is_named_store_lost(catalogue: &Catalogue) -> bool {
 pub(crate) async fn owner(url: &str) -> Result<String, Failure> {
     let invalid = |message: String| Failure::new(Code::InvalidRequest, message);
     HistoryStore::check_url(url).map_err(|error| invalid(error.to_string()))?;
-    let found = async { Store::open(url)?.owner().await }.await;
+    let found = async { Store::open_history(url)?.owner().await }.await;
     found.map_err(|error| refusal(&error))?.ok_or_else(|| {
         invalid(format!(
             "{url} has no `owner`; check the URL and the mount. If only that object was deleted, write a new id into it and run `felixctl history resume --store {url}`"

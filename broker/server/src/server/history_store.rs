@@ -81,7 +81,7 @@ async fn follow(shared: &Shared, remote: &ObjectStore, api: &Api, keys: &Keys) {
 }
 
 fn open(shared: &Shared, named: &HistoryStore, keys: &Keys) -> Result<Arc<OpenStore>, String> {
-    let store = Store::open(&named.url).map_err(|error| error.to_string())?;
+    let store = Store::open_history(&named.url).map_err(|error| error.to_string())?;
     let store = store.with_keys(keys.clone());
     let reader = Reader::new(store.clone(), shared.config.history_cache_bytes);
     Ok(Arc::new(OpenStore {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _};
-use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, Checksum};
 use object_store::azure::MicrosoftAzureBuilder;
 use object_store::gcp::GoogleCloudStorageBuilder;
 use object_store::list::{PaginatedListOptions, PaginatedListStore};
@@ -16,7 +16,7 @@ use object_store::{GetOptions, GetRange, ObjectStore, ObjectStoreExt as _, Retry
 use super::connector::{Connector, Misconfigured};
 use super::signing::PacedCrypto;
 use super::uploads::UploadThreads;
-use super::{Backend, Body, Listed, Listing, Page};
+use super::{Backend, Body, Listed, Listing, Page, UploadCheck};
 use crate::error::{ErrorKind, Result, StoreError};
 use crate::pace::Pace;
 
@@ -65,7 +65,12 @@ struct Cloud<S> {
     bucket: Arc<str>,
 }
 
-pub(super) fn open(scheme: &str, bucket: &str, pace: &Pace) -> Result<Arc<dyn Backend>> {
+pub(super) fn open(
+    scheme: &str,
+    bucket: &str,
+    pace: &Pace,
+    check: UploadCheck,
+) -> Result<Arc<dyn Backend>> {
     if matches!(scheme, "http" | "https") {
         return Err(StoreError::invalid(
             "give the location as s3://BUCKET/PREFIX, and put the store's address in AWS_ENDPOINT",
@@ -86,8 +91,15 @@ pub(super) fn open(scheme: &str, bucket: &str, pace: &Pace) -> Result<Arc<dyn Ba
     match scheme {
         "s3" => {
             require(AWS)?;
-            let builder = AmazonS3Builder::from_env().with_bucket_name(bucket);
+            let mut builder = AmazonS3Builder::from_env().with_bucket_name(bucket);
             check_s3(&builder)?;
+            let is_chosen = (["AWS_UNSIGNED_PAYLOAD", "AWS_CHECKSUM_ALGORITHM"].iter())
+                .any(|name| std::env::var_os(name).is_some());
+            if check == UploadCheck::CrcOverTls && uses_tls(&builder) && !is_chosen {
+                builder = builder.with_unsigned_payload(true);
+                builder = builder.with_checksum_algorithm(Checksum::CRC64NVME);
+                pace.omit_hashing();
+            }
             // Not every store has the call that deletes many objects, and we delete one at a time.
             let builder = builder.with_disable_bulk_delete(true).with_retry(once);
             let builder = builder.with_http_connector(connector);
@@ -159,6 +171,12 @@ fn check_s3(builder: &AmazonS3Builder) -> Result<()> {
         return Err(StoreError::invalid(format!("{name} {problem}")));
     }
     Ok(())
+}
+
+fn uses_tls(builder: &AmazonS3Builder) -> bool {
+    let endpoint = (builder.get_config_value(&AmazonS3ConfigKey::S3Endpoint))
+        .or_else(|| builder.get_config_value(&AmazonS3ConfigKey::Endpoint));
+    endpoint.is_none_or(|url| url.to_ascii_lowercase().starts_with("https://"))
 }
 
 fn wrap<S: ObjectStore + PaginatedListStore>(
@@ -295,6 +313,13 @@ fn explain(bucket: &str, key: &str, text: &str) -> StoreError {
             "the access key is refused; let it read, write, list and delete in the bucket {bucket}"
         )),
         (416, _) => StoreError::damaged(key, "it is shorter than it was"),
+        (_, "NotImplemented" | "InvalidArgument" | "InvalidRequest")
+            if text.contains("x-amz-checksum") =>
+        {
+            StoreError::invalid(format!(
+                "the store does not support the upload's checksum ({answer}); set AWS_UNSIGNED_PAYLOAD=false, and unset AWS_CHECKSUM_ALGORITHM"
+            ))
+        }
         (404 | 408 | 409 | 429 | 499.., _)
         | (_, "RequestTimeout" | "IncompleteBody" | "BadDigest") => {
             StoreError::unavailable(format!("it answered {answer}"))
@@ -316,10 +341,32 @@ mod tests {
 
     #[test]
     fn an_address_in_place_of_a_location_points_to_the_endpoint_setting() {
-        let error = open("http", "127.0.0.1:8333", &Pace::default())
-            .err()
-            .unwrap();
+        let error = open(
+            "http",
+            "127.0.0.1:8333",
+            &Pace::default(),
+            UploadCheck::Sha256,
+        )
+        .err()
+        .unwrap();
         assert!(error.to_string().contains("AWS_ENDPOINT"));
+    }
+
+    #[test]
+    fn only_an_http_endpoint_lacks_tls() {
+        let aws = AmazonS3Builder::new();
+        let https = aws.clone().with_endpoint("https://store.example");
+        assert!(uses_tls(&aws) && uses_tls(&https));
+        assert!(!uses_tls(&aws.with_endpoint("HTTP://store.example")));
+        let key = AmazonS3ConfigKey::S3Endpoint;
+        assert!(!uses_tls(&https.with_config(key, "http://store.example")));
+    }
+
+    #[test]
+    fn a_store_that_refuses_checksums_points_to_the_setting() {
+        let body = "<Code>InvalidArgument</Code><Message>Unsupported header 'x-amz-checksum-crc64nvme'</Message>";
+        let error = explain("b", "k", &format!("status code: 400 Bad Request: {body}"));
+        assert!(error.to_string().contains("AWS_UNSIGNED_PAYLOAD=false"));
     }
 
     #[test]
