@@ -106,6 +106,13 @@ class Cluster:
         until(lambda: broker.poll() is None and not self.output(name), f"{name} to start")
         assert broker.poll() is None, f"{name} did not start"
 
+    def restart_with(self, environment: dict[str, str]) -> None:
+        """Adds variables, and restarts one broker after the other."""
+        self.environment |= environment
+        for name in self.nodes:
+            with self.fault("stop", name):
+                pass
+
     @contextlib.contextmanager
     def fault(self, kind: str, name: str) -> Iterator[None]:
         """The fault lasts as long as the block."""

@@ -178,13 +178,6 @@ def unsettled_shards(cluster: Cluster) -> list[tuple[int, str]]:
     return [(shard["shard"], shard["state"]) for shard in shards if shard["state"] != "ok"]
 
 
-def switch_to_tls(cluster: Cluster, store: Proxy) -> None:
-    cluster.environment |= store.tls_environment
-    for name in cluster.nodes:
-        with cluster.fault("stop", name):
-            pass
-
-
 def status(cluster: Cluster, stream: str) -> dict:
     return json.loads(cluster.run("history", "status", stream, "--json"))["items"][0]
 
@@ -262,7 +255,7 @@ def main() -> None:
         try:
             use_store(cluster, store, options.disk_mib)
             test_a_paced_upload_arrives_whole_with_its_checksum(cluster, store, "sha256")
-            switch_to_tls(cluster, store)
+            cluster.restart_with(store.tls_environment)
             test_a_paced_upload_arrives_whole_with_its_checksum(cluster, store, "crc64nvme")
             test_a_piece_that_the_store_loses_is_uploaded_again(cluster, store)
             test_every_record_reads_back_from_a_faulty_store(cluster, store, options.megabytes)

@@ -3,6 +3,7 @@
 import contextlib
 import http.client
 import http.server
+import os
 import random
 import shutil
 import socket
@@ -234,6 +235,8 @@ class Handler(http.server.BaseHTTPRequestHandler):
                     raise ConnectionError("the reader has left")
 
     def discard(self, began: float, length: int) -> None:
+        # Decrypting is the store's work, and must not keep a broker from a core. This affects only the calling thread.
+        os.sched_setscheduler(0, os.SCHED_IDLE, os.sched_param(0))
         buffer, received = bytearray(CHUNK), 0
         while received < length - TAIL:
             sleep_until(began + received / UP)
