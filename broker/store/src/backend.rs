@@ -38,7 +38,7 @@ pub(crate) enum Listing {
 /// How S3 checks an upload, unless the `AWS_*` settings choose.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum UploadCheck {
-    /// Every store supports this.
+    /// Every store accepts this.
     Sha256,
     /// A CRC64 takes far less CPU time. It detects damage but not tampering, so SHA-256 is still used without TLS.
     CrcOverTls,
@@ -86,9 +86,13 @@ pub(crate) fn open<'a>(
     Ok((cloud::open(scheme, bucket, pace, check)?, prefix))
 }
 
+pub(crate) fn is_directory(location: &str) -> bool {
+    !location.contains("://")
+}
+
 pub(crate) fn create_if_directory(location: &str) -> Result<()> {
-    match location.contains("://") {
-        true => Ok(()),
-        false => directory::create(location),
+    match is_directory(location) {
+        true => directory::create(location),
+        false => Ok(()),
     }
 }

@@ -324,6 +324,16 @@ impl Store {
         ))
     }
 
+    /// Whether the objects of the owner `id` are out of reach. A bucket that answers without that owner has lost them,
+    /// but a directory may just be unmounted.
+    pub async fn is_down(&self, id: &str) -> bool {
+        use ErrorKind::{Missing, NoLocation, OtherOwner};
+        self.check_owner(id).await.is_err_and(|error| {
+            backend::is_directory(&self.location)
+                || !matches!(error.kind(), Missing | NoLocation | OtherOwner)
+        })
+    }
+
     /// The backend's name for an object.
     pub(crate) fn key(&self, name: &str) -> Result<String> {
         checked(format!("{}{name}", self.prefix))

@@ -58,10 +58,15 @@ async fn after_an_accepted_loss_older_history_is_read_and_nothing_is_deleted_unt
         }
     })
     .await?;
+    let away = store.with_extension("away");
+    fs::rename(&store, &away)?;
     cluster.run("shard promote s --accept-loss").await?;
 
     let client = until(async || cluster.client(survivor).await).await?;
     wait_for(&client, |shard| shard.paused != 0).await?;
+    let too_early = refusal(&cluster.home, &["history", "resume", "s", "--yes"]).await?;
+    assert!(too_early.contains("deletion stays paused"), "{too_early}");
+    fs::rename(&away, &store)?;
     wait_until_off_disk(&client, publish_filler(&client).await?).await?;
     assert!(!lost.is_empty() && lost.iter().all(|piece| piece.exists()));
     let raw = client.raw().stream("default", "s")?;
@@ -107,6 +112,22 @@ async fn a_missing_piece_stops_readers_until_an_operator_skips_it() -> Outcome {
     home.ok(&["history", "skip", "s", "--yes"]).await?;
     assert_eq!(home.payloads("s").await?, ["new"]);
     home.ok(&["history", "verify", "s"]).await?;
+    Ok(())
+}
+
+#[tokio::test]
+async fn skip_is_refused_while_the_store_is_away() -> Outcome {
+    let (home, node, store) = start_node().await?;
+    let client = node.client().await?;
+    wait_until_off_disk(&client, publish_filler(&client).await?).await?;
+    for piece in objects(&store, "piece")? {
+        fs::remove_file(piece)?;
+    }
+    refusal(&home, &["history", "verify", "s"]).await?;
+
+    fs::rename(&store, store.with_extension("away"))?;
+    let why = refusal(&home, &["history", "skip", "s", "--yes"]).await?;
+    assert!(why.contains("there is no directory"), "{why}");
     Ok(())
 }
 

@@ -2,16 +2,17 @@
 
 use std::fs::{self, File};
 use std::io::Write as _;
-use std::path::Path;
+use std::os::unix::fs::symlink;
+use std::path::{Path, PathBuf};
 
 use felix_client::Client;
-use felix_e2e::Home;
 use felix_e2e::cluster::{Outcome, until};
+use felix_e2e::{Home, Node};
 
 use crate::disk::SmallDisk;
 use crate::history_store::{
-    check_readers, filler, home, objects, publish_filler, start_cluster, start_node,
-    start_with_store, wait_for, wait_until_deleted, wait_until_off_disk,
+    check_readers, filler, home, objects, publish_filler, start_cluster, start_cluster_in,
+    start_node, start_with_store, wait_for, wait_until_deleted, wait_until_off_disk,
 };
 use crate::transactions::Producer;
 
@@ -45,74 +46,122 @@ async fn objects_that_vanish_unnoticed_are_written_again_before_their_records_le
 }
 
 #[tokio::test]
-async fn a_disk_that_becomes_low_frees_no_lost_piece() -> Outcome {
+async fn three_disks_that_become_low_free_no_lost_piece() -> Outcome {
     let home = home()?;
-    let broker = home.data().join("broker");
-    let Some(_disk) = SmallDisk::mount_with_size(&broker, "256m") else {
+    let Some(disk) = SmallDisk::mount_with_size(&home.data(), "768m") else {
         return Ok(());
     };
-    let node = start_with_store(&home).await?;
-    let client = node.client().await?;
-    let last = upload_three_pieces(&home, &client).await?;
-    for piece in objects(&home.path().join("store"), "piece")? {
-        fs::remove_file(piece)?;
-    }
+    let mut cluster = start_cluster_in(home).await?;
+    // Unmount before the cluster removes its directory.
+    let _disk = disk;
+    let client = cluster.client(0).await?;
+    let last = upload_three_pieces(&cluster.home, &client).await?;
+    let leader = cluster.in_sync("s").await?;
+    let client = cluster.client((leader + 1) % 3).await?;
+    remove_pieces(&cluster.home.path().join("store"))?;
 
-    make_low(&broker)?;
+    make_low(&cluster.home.data())?;
     wait_until_off_disk(&client, last).await?;
-    home.ok(&["history", "verify", "s"]).await?;
-    assert!(home.payloads("s").await? == vec![filler(); 2 * FILLERS]);
-    Ok(())
+    fs::remove_file(cluster.home.data().join("other"))?;
+    let broker = cluster.brokers.get_mut(leader).ok_or("no leader")?;
+    broker.kill().await?;
+    check_readers(&client, &[filler().as_str(); 2 * FILLERS]).await
 }
 
 #[tokio::test]
 async fn a_low_disk_frees_no_lost_piece_while_the_store_is_briefly_away() -> Outcome {
-    let home = home()?;
-    let broker = home.data().join("broker");
-    let Some(_disk) = SmallDisk::mount_with_size(&broker, "256m") else {
+    let Some(uploaded) = Uploaded::on_small_disk().await? else {
         return Ok(());
     };
-    let node = start_with_store(&home).await?;
-    let client = node.client().await?;
-    let last = upload_three_pieces(&home, &client).await?;
-    let (store, away) = (home.path().join("store"), home.path().join("away"));
+    let (store, away) = (uploaded.path("store"), uploaded.path("away"));
     fs::rename(&store, &away)?;
-    for piece in objects(&away, "piece")? {
-        fs::remove_file(piece)?;
-    }
+    remove_pieces(&away)?;
 
-    make_low(&broker)?;
-    let failures = async || node.metric("felix_history_read_failures_total").await;
-    until(async || {
-        Ok((failures().await? >= 1.0)
-            .then_some(())
-            .ok_or("no check has failed")?)
-    })
-    .await?;
+    uploaded.make_low()?;
+    uploaded.wait_for_failed_checks(1).await?;
     fs::rename(&away, &store)?;
-    wait_until_off_disk(&client, last).await?;
-    home.ok(&["history", "verify", "s"]).await?;
-    assert!(home.payloads("s").await? == vec![filler(); 2 * FILLERS]);
-    Ok(())
+    uploaded.wait_until_off_disk().await?;
+    uploaded.check_records().await
 }
 
 #[tokio::test]
 async fn a_low_disk_is_freed_while_the_store_stays_away() -> Outcome {
-    let home = home()?;
-    let broker = home.data().join("broker");
-    let Some(_disk) = SmallDisk::mount_with_size(&broker, "256m") else {
+    let Some(uploaded) = Uploaded::on_small_disk().await? else {
         return Ok(());
     };
-    let node = start_with_store(&home).await?;
-    let client = node.client().await?;
-    let last = upload_three_pieces(&home, &client).await?;
-    let (store, away) = (home.path().join("store"), home.path().join("away"));
+    let (store, away) = (uploaded.path("store"), uploaded.path("away"));
     fs::rename(&store, &away)?;
 
-    make_low(&broker)?;
-    wait_until_off_disk(&client, last).await?;
+    uploaded.make_low()?;
+    uploaded.wait_until_off_disk().await?;
     fs::rename(&away, &store)?;
-    assert!(home.payloads("s").await? == vec![filler(); 2 * FILLERS]);
+    uploaded.check_records().await
+}
+
+#[tokio::test]
+async fn a_low_disk_frees_no_unreadable_piece_while_the_store_is_up() -> Outcome {
+    let Some(uploaded) = Uploaded::on_small_disk().await? else {
+        return Ok(());
+    };
+    let piece = objects(&uploaded.path("store"), "piece")?.pop_first();
+    let piece = piece.ok_or("no piece")?;
+    // Opening this link fails, but not with "no such file".
+    let link = uploaded.path("link");
+    symlink(uploaded.path("store/owner/file"), &link)?;
+    fs::rename(link, &piece)?;
+
+    uploaded.make_low()?;
+    // Checks are a second apart, and 15 s of failures count as an outage.
+    uploaded.wait_for_failed_checks(20).await?;
+    let name = piece.file_name().and_then(|it| it.to_str());
+    let report = String::from_utf8(uploaded.home.felixctl(&["doctor"]).await?.stdout)?;
+    assert!(report.contains(name.ok_or("no name")?), "{report}");
+    assert!(
+        report.contains("make it readable, or delete it"),
+        "{report}"
+    );
+    fs::remove_file(piece)?;
+    uploaded.wait_until_off_disk().await?;
+    uploaded.check_records().await
+}
+
+#[tokio::test]
+async fn a_broker_that_lacks_an_unused_key_reports_a_lost_piece_and_keeps_its_records() -> Outcome {
+    let home = home()?;
+    let (keys, [old, new]) = (home.path().join("keys"), ["a", "b"].map(|it| it.repeat(64)));
+    fs::write(&keys, &old)?;
+    let home = home.variable("FELIX_HISTORY_KEY_FILE", keys.to_str().ok_or("not text")?);
+    let node = start_with_store(&home).await?;
+    upload_three_pieces(&home, &node.client().await?).await?;
+    node.kill().await?;
+    fs::write(&keys, format!("{new}\n{old}"))?;
+    let node = start_with_store(&home).await?;
+    home.ok(&[
+        "stream",
+        "create",
+        "other",
+        "--history",
+        "--local-retention",
+        "1s",
+    ])
+    .await?;
+    let client = node.client().await?;
+    client
+        .publish("other", "encrypted with the new key")
+        .await?;
+    until(async || {
+        let shard = client.raw().stream("default", "other")?.history(0).await?;
+        Ok((shard.uploaded_end > 0).then_some(()).ok_or("no upload")?)
+    })
+    .await?;
+    node.kill().await?;
+
+    fs::write(&keys, old)?;
+    remove_pieces(&home.path().join("store"))?;
+    let node = start_with_store(&home).await?;
+    (home.ok(&["stream", "set", "s", "--local-retention", "1s"])).await?;
+    let shard = wait_for(&node.client().await?, |it| !it.damaged.is_empty()).await?;
+    assert_eq!(shard.local_start, 0);
     Ok(())
 }
 
@@ -185,7 +234,74 @@ async fn skipping_a_lost_manifest_gives_up_only_the_whole_pieces_that_left_the_d
     Ok(())
 }
 
-/// Leaves 20 MiB free on the disk at `mount`, which is low but not full.
+/// One broker whose stream `s` has three pieces in the store, and all its records on a small disk.
+struct Uploaded {
+    client: Client,
+    node: Node,
+    last: u64,
+    _disk: SmallDisk,
+    home: Home,
+}
+
+impl Uploaded {
+    /// Returns `None` if no disk can be mounted.
+    async fn on_small_disk() -> Outcome<Option<Self>> {
+        let home = home()?;
+        let Some(disk) = SmallDisk::mount_with_size(&home.data().join("broker"), "256m") else {
+            return Ok(None);
+        };
+        let node = start_with_store(&home).await?;
+        let client = node.client().await?;
+        let last = upload_three_pieces(&home, &client).await?;
+        Ok(Some(Self {
+            client,
+            node,
+            last,
+            _disk: disk,
+            home,
+        }))
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.home.path().join(name)
+    }
+
+    fn make_low(&self) -> Outcome {
+        make_low(&self.home.data().join("broker"))
+    }
+
+    async fn wait_for_failed_checks(&self, count: u8) -> Outcome {
+        until(async || {
+            let failed = self
+                .node
+                .metric("felix_history_read_failures_total")
+                .await?;
+            match failed >= count.into() {
+                true => Ok(()),
+                false => Err(format!("only {failed} checks have failed").into()),
+            }
+        })
+        .await
+    }
+
+    async fn wait_until_off_disk(&self) -> Outcome {
+        wait_until_off_disk(&self.client, self.last).await.map(drop)
+    }
+
+    async fn check_records(&self) -> Outcome {
+        assert!(self.home.payloads("s").await? == vec![filler(); 2 * FILLERS]);
+        self.home.ok(&["history", "verify", "s"]).await?;
+        Ok(())
+    }
+}
+
+fn remove_pieces(store: &Path) -> Outcome {
+    Ok(objects(store, "piece")?
+        .iter()
+        .try_for_each(fs::remove_file)?)
+}
+
+/// Leaves 20 MiB free on the disk at `mount`. That is too little for new records, but enough for history records.
 fn make_low(mount: &Path) -> Outcome {
     let mut other = File::create(mount.join("other"))?;
     while other.write_all(&vec![0; 1 << 20]).is_ok() {}

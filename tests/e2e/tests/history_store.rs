@@ -133,6 +133,28 @@ async fn an_unmounted_store_gets_no_upload_stops_no_publish_and_makes_no_reader_
 }
 
 #[tokio::test]
+async fn an_error_of_the_store_is_no_longer_reported_once_it_is_back() -> Outcome {
+    let home = home()?;
+    let node = start_with_store(&home).await?;
+    home.ok(&["stream", "create", "s", "--history"]).await?;
+    node.client()
+        .await?
+        .publish("s", "waits for an hour")
+        .await?;
+    node.kill().await?;
+    let (store, away) = (home.path().join("store"), home.path().join("away"));
+    fs::rename(&store, &away)?;
+
+    let node = home.start().await?;
+    let client = node.client().await?;
+    wait_for(&client, |shard| shard.error.is_some()).await?;
+    fs::rename(&away, &store)?;
+    let shard = wait_for(&client, |shard| shard.error.is_none()).await?;
+    assert_ne!(shard.waiting_bytes, 0);
+    Ok(())
+}
+
+#[tokio::test]
 async fn a_new_leader_finishes_a_deletion_without_further_writes() -> Outcome {
     let mut cluster = start_cluster(CREATE).await?;
     let leader = cluster.in_sync("s").await?;
@@ -251,12 +273,18 @@ pub(crate) fn home() -> Outcome<Home> {
 }
 
 pub(crate) async fn start_cluster(create: &str) -> Outcome<Cluster> {
-    let cluster = Cluster::start(home()?).await?;
+    let cluster = start_cluster_in(home()?).await?;
+    cluster.run(create).await?;
+    Ok(cluster)
+}
+
+/// Starts three brokers that have a store.
+pub(crate) async fn start_cluster_in(home: Home) -> Outcome<Cluster> {
+    let cluster = Cluster::start(home).await?;
     let store = cluster.home.path().join("store");
     fs::create_dir(&store)?;
     let store = store.to_str().ok_or("not text")?;
     cluster.home.ok(&["history", "set", store]).await?;
-    cluster.run(create).await?;
     Ok(cluster)
 }
 

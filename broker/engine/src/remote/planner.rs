@@ -141,6 +141,12 @@ impl Planner {
         &self.manifest
     }
 
+    /// Whether the last round failed.
+    #[must_use]
+    pub fn has_failed(&self) -> bool {
+        self.failures.is_some()
+    }
+
     /// Gives up a range of offsets. It takes effect when the next round commits, and that round starts at once.
     pub fn skip(&mut self, offsets: Range<Offset>) {
         self.skips.push(offsets);

@@ -42,7 +42,7 @@ pub(crate) async fn owner(url: &str) -> Result<String, Failure> {
     let found = async { Store::open_history(url)?.owner().await }.await;
     found.map_err(|error| refusal(&error))?.ok_or_else(|| {
         invalid(format!(
-            "{url} has no `owner`; check the URL and the mount. If only that object was deleted, write a new id into it and run `felixctl history resume --store {url}`"
+            "{url} has no `owner`; check the URL and the mount. If every other object is there, write a new id into it and run `felixctl history resume --store {url}`"
         ))
     })
 }
@@ -50,7 +50,7 @@ pub(crate) async fn owner(url: &str) -> Result<String, Failure> {
 fn refusal(error: &StoreError) -> Failure {
     let mut message = error.to_string();
     if matches!(error.kind(), ErrorKind::OtherOwner) {
-        message += ". If this cluster wrote it, run `felixctl history resume --store URL`";
+        message += ". If this cluster wrote it, run `felixctl history resume --store URL` while a broker is up. `felixctl dev` must then run without `--history`";
     }
     Failure::new(Code::InvalidRequest, message).with_reason(error.code())
 }

@@ -198,10 +198,12 @@ impl Job {
         // Only a backup that noted its ends keeps the leader from deleting those objects.
         let why = "history is in use; back up with this release's felix-backup, which supports it";
         let noted = self.noted.as_ref().ok_or_else(|| start_over(why))?;
-        let listing = served.2.history_objects(Offset(copied.end));
+        let listing = served
+            .2
+            .history_objects(Offset(copied.start)..Offset(copied.end));
         let found = tokio::runtime::Handle::current().block_on(listing);
         let found = found.map_err(|failure| match failure.reason() {
-            // The hold has ended, and a later round has deleted the manifest.
+            // The hold has ended, and the manifest or the record that names it is gone.
             Some("history_damaged") => start_over(&failure.message),
             Some("store_unavailable") => store_outage(&failure.message),
             _ => failed(failure.message),
@@ -307,7 +309,7 @@ pub(super) async fn load_history(
     };
     let spec = stream_spec(&shared.names.catalogue(), id, &shared.config);
     let (_, _, actor) = lead(&shared.shards, spec, shard).await?;
-    match Box::pin(actor.history_objects(Offset::MAX)).await {
+    match Box::pin(actor.history_objects(Offset::ZERO..Offset::MAX)).await {
         Err(failure) if failure.reason() == Some("store_unavailable") => {
             Err(store_outage(&failure.message))
         }

@@ -1,12 +1,13 @@
 //! Retries, downloads, the owner and directories.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use super::faulty::{Fault, faulty};
+use super::faulty::{Fault, Faulty, faulty};
 use crate::{BACKUP_PATIENCE, ErrorKind, Store};
 
 fn pattern(bytes: usize) -> Bytes {
@@ -106,6 +107,17 @@ async fn a_directory_keeps_objects_and_is_empty_once_they_are_deleted() {
     }
     assert!(store.is_empty().await.unwrap());
     assert!(store.folders("").await.unwrap().is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_bucket_that_lost_its_owner_is_not_down_but_a_directory_may_be_unmounted() {
+    let (backend, directory) = faulty();
+    let bucket = Store::over(Arc::<Faulty>::clone(&backend), "s3://bucket");
+    assert!(directory.is_down("us").await && !bucket.is_down("us").await);
+    bucket.claim("us").await.unwrap();
+    assert!(!directory.is_down("us").await && !bucket.is_down("them").await);
+    backend.fail(Fault::Refuse, 1000);
+    assert!(bucket.is_down("us").await);
 }
 
 #[tokio::test]

@@ -310,7 +310,7 @@ impl History<'_> {
         let api = self.api().await?;
         api.call(routes::forget_history_key(key)).await?;
         Ok(self.app.output.say(&format!(
-            "brokers may now upload without the key {key}; `felixctl history verify` finds the records that need it. A broker with no key file uploads unencrypted"
+            "brokers may now upload without the key {key}, unless one still encrypts with it and so adds it again; `felixctl history verify` finds the records that need it. A broker with no key file uploads unencrypted"
         ))?)
     }
 

@@ -15,7 +15,9 @@ const CHECK: &str = "history";
 /// A shard may hold back one piece of this size while uploads keep up.
 const PIECE_BYTES: u64 = 16 * 1024 * 1024;
 
-const REPAIR_STORE: &str = "repair the store or the broker's access to it; publishes are refused once the disk is full. If only its `owner` object was deleted, write a new id into it and run `felixctl history resume --store URL`. If the store is gone for good, run `felixctl history set URL --start-over`";
+const REPAIR_STORE: &str = "repair the store or the broker's access to it; publishes are refused once the disk is full. If it has every object except `owner`, write a new id into it and run `felixctl history resume --store URL`. If the store is gone for good, run `felixctl history set URL --start-over`";
+
+const REPAIR_OBJECT: &str = "if the error names an object, make it readable, or delete it and run `felixctl history verify`; otherwise repair the broker's access to the store. Publishes are refused once the disk is full";
 
 const RETURN_KEY: &str = "add the key to the broker's `history_key_file`, and restart the broker; publishes are refused once the disk is full";
 
@@ -65,11 +67,14 @@ fn check_broker(broker: &HistoryChecked, findings: &mut Findings) {
         shard.error.filter(|_| is_intact)
     });
     if let Some(fault) = broker.fault.as_ref().or(failing.as_ref()) {
-        let detail = format!("{name} cannot use the store: {fault}; {backlog}");
-        let advice = match detail.contains("history key") {
-            true => RETURN_KEY,
-            false => REPAIR_STORE,
+        let (what, mut advice) = match broker.fault {
+            Some(_) => ("cannot use the store", REPAIR_STORE),
+            None => ("reaches the store, but a shard has failed", REPAIR_OBJECT),
         };
+        let detail = format!("{name} {what}: {fault}; {backlog}");
+        if detail.contains("history key") {
+            advice = RETURN_KEY;
+        }
         findings.add(Status::Problem, CHECK, detail, advice);
     } else if broker.waiting_bytes > (broker.free_bytes / 4).max(broker.shards * PIECE_BYTES) {
         let detail = format!("{name} uploads too slowly: {backlog}");

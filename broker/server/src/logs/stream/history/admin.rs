@@ -1,4 +1,4 @@
-//! Lists, verifies and skips a shard's objects, and resumes its deletions, for operators and backups.
+//! Verifies and skips a shard's objects, and resumes its deletions, for operators.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -16,7 +16,7 @@ use felix_wire::error::{Code, Failure, Retry};
 use super::objects::Miss;
 use super::worker::{Job, Worker};
 use super::{Damage, Remote};
-use crate::logs::log::{RecoveryError, replay_all};
+use crate::logs::log::RecoveryError;
 use crate::logs::registry::Served;
 use crate::logs::stream::read::{ReadFailed, blocking};
 use crate::logs::stream::shard::StreamActor;
@@ -24,14 +24,6 @@ use crate::logs::stream::{StreamSpec, Streams};
 
 /// The most pieces that one call verifies, so that the call ends long before a client gives up on it.
 const VERIFIED_AT_ONCE: usize = 16;
-
-/// The objects that one history record depends on, by their names below the store's location.
-#[derive(Debug)]
-pub(crate) struct HistoryObjects {
-    pub(crate) manifest: String,
-    pub(crate) sections: Vec<String>,
-    pub(crate) pieces: Vec<PieceRef>,
-}
 
 impl Remote {
     /// Downloads an object and checks it, without the read cache.
@@ -51,7 +43,7 @@ impl Remote {
             let reading = open.store.get_sealed(&path, MANIFEST_BYTES_MAX as u64);
             reading.await.map(drop)
         };
-        checked.map_err(|error| self.miss(&error, object))?;
+        checked.map_err(|error| Miss::of(&error, object))?;
         self.note_intact(name);
         Ok(())
     }
@@ -80,45 +72,6 @@ impl Remote {
 }
 
 impl StreamActor {
-    /// The objects that the newest history record below `end` depends on. `None` if there is no such record.
-    pub(crate) async fn history_objects(
-        &self,
-        end: Offset,
-    ) -> Result<Option<HistoryObjects>, Failure> {
-        let newest = self.newest_history_record();
-        let (Some((at, mut record)), Some(remote), Some(log)) = (newest, self.remote(), self.log())
-        else {
-            return Ok(None);
-        };
-        if at >= end {
-            let scan = move || {
-                let (log, mut last) = (log.reader(), None);
-                let scanned = replay_all(&log, log.start()..end, |batch| {
-                    last = RemoteRecord::parse(batch).or(last);
-                    Ok(())
-                });
-                scanned.map(|()| last)
-            };
-            let scanned = blocking(scan).await.map_err(ReadFailed::into_failure)?;
-            let Some(earlier) = scanned.map_err(failed)? else {
-                return Ok(None);
-            };
-            record = earlier;
-        }
-        let manifest = Box::pin(remote.manifest(record)).await.map_err(missed)?;
-        let listing = remote.ask(&manifest, |known| {
-            let pieces = manifest.pieces_from(manifest.start, known);
-            pieces.map(|span| span.map(|it| remote.piece(it))).collect()
-        });
-        let pieces: Vec<PieceRef> = Box::pin(listing).await.map_err(missed)?;
-        let sections = manifest.sections.iter().filter(|span| manifest.needs(span));
-        Ok(Some(HistoryObjects {
-            manifest: remote.path(record.manifest),
-            sections: sections.map(|span| remote.path(span.name)).collect(),
-            pieces,
-        }))
-    }
-
     /// Downloads and checks the first few objects from `from` on, which is zero in the first call. Returns the number of
     /// intact pieces, the damaged objects, and where to go on.
     pub(crate) async fn verify_history(
@@ -269,7 +222,9 @@ impl Streams {
             worker.planner = None;
             skipped
         }));
-        skipping.await.map_err(failed)?.map_err(failed)
+        // The store was already retried, and the client would silently repeat the call for minutes.
+        let skipped = skipping.await.map_err(failed)?;
+        skipped.map_err(|error| failed(error).with_retry(Retry::Fatal))
     }
 
     /// Lets a shard delete from the store again after a loss.
@@ -283,17 +238,9 @@ impl Streams {
         let resuming = tokio::spawn(async move {
             let _hurry = job.streams.common.uploads.hurry();
             let mut worker = job.remote.worker.lock().await;
-            let pause = DeletionPause {
-                is_paused: false,
-                ..job.pause()
-            };
-            worker.list_at = Some(Instant::now());
-            match job.actor().history_record().filter(|it| it.pause != pause) {
-                Some(record) => job.append(record, pause).await,
-                None => Ok(()),
-            }
+            Box::pin(job.resume(&mut worker)).await
         });
-        resuming.await.map_err(failed)?.map_err(failed)
+        resuming.await.map_err(failed)?
     }
 
     async fn job(self: &Arc<Self>, served: &Served<StreamSpec>) -> Result<Option<Job>, Failure> {
@@ -305,6 +252,29 @@ impl Streams {
 }
 
 impl Job {
+    async fn resume(&self, worker: &mut Worker) -> Result<(), Failure> {
+        // Only a paused shard rebuilds a manifest that was deleted in the lost part of its log.
+        if self.actor().history_record().is_some() && self.is_doubtful(worker) {
+            let round = Box::pin(self.round(worker, self.pause())).await;
+            if round.is_err() || self.is_doubtful(worker) {
+                let why = round.map_or_else(|it| it.to_string(), |_| "an upload has failed".into());
+                let message = format!(
+                    "deletion stays paused until the shard has checked its history; fix this, and try again: {why}"
+                );
+                return Err(failed(message).with_retry(Retry::Fatal));
+            }
+        }
+        let pause = DeletionPause {
+            is_paused: false,
+            ..self.pause()
+        };
+        worker.list_at = Some(Instant::now());
+        match self.actor().history_record().filter(|it| it.pause != pause) {
+            Some(record) => self.append(record, pause).await.map_err(failed),
+            None => Ok(()),
+        }
+    }
+
     async fn skip(&self, worker: &mut Worker) -> Result<Vec<Range<Offset>>, RecoveryError> {
         let (actor, remote) = (self.actor(), &self.remote);
         let Some(record) = actor.history_record() else {
@@ -321,6 +291,7 @@ impl Job {
             let Err(miss) = remote.mend(record, &damage).await else {
                 continue;
             };
+            remote.check_owner().await?;
             // A lost key may turn up again.
             pause.is_paused |= miss.damage.ok_or(miss.why)?.key.is_some();
             let kind = damage.object.map(|name| name.kind);
@@ -353,26 +324,12 @@ impl Job {
         planner.request_round();
         worker.planner = Some(planner);
         Box::pin(self.round(worker, pause)).await?;
+        remote.state.lock().read_error = None;
         tracing::warn!(shard = remote.prefix, offsets = ?lost, "an operator gave up objects that the history store lacks");
         Ok(lost)
     }
 }
 
-fn failed(error: impl std::fmt::Display) -> Failure {
+pub(super) fn failed(error: impl std::fmt::Display) -> Failure {
     Failure::new(Code::Storage, error.to_string()).with_retry(Retry::Retry)
-}
-
-fn missed(
-    Miss {
-        why,
-        damage,
-        is_outage,
-    }: Miss,
-) -> Failure {
-    match damage.map(|it| it.key) {
-        Some(Some(_)) => failed(format!("{why}, as the broker's `history_key_file`")),
-        Some(None) => failed(why).with_reason("history_damaged"),
-        None if is_outage => failed(why).with_reason("store_unavailable"),
-        None => failed(why),
-    }
 }

@@ -17,8 +17,7 @@ use crate::logs::stream::read::{ReadFailed, blocking};
 /// The most pieces that one turn checks. Uploads wait meanwhile.
 const CHECKS_AT_ONCE: usize = 64;
 
-/// How long checks must keep failing before a low disk is freed without them. They also fail for a moment while the
-/// store is up: after a restart, or when a trim overtakes one.
+/// How long checks must keep failing before a low disk is freed without them. A shorter outage is waited out.
 const OUTAGE_MIN: Duration = Duration::from_secs(15);
 
 /// The records that the disk need not keep.
@@ -42,23 +41,19 @@ impl Job {
         if due.end <= released {
             return Ok(());
         }
-        let from = released.max(self.actor().first_on_disk()).min(due.end);
-        let end = match self.check_pieces(from, due).await {
-            Ok(end) => end,
-            Err(failed) => {
-                let since = failing_since.unwrap_or_else(Instant::now);
-                worker.checks_failing_since = Some(since);
-                // Publishes must go on while the store is down.
-                if !self.log.space.is_low() || since.elapsed() < OUTAGE_MIN {
-                    return Err(failed.into());
-                }
-                tracing::warn!(
-                    shard = self.remote.prefix,
-                    error = %failed,
-                    "the disk is low, so uploaded records leave it although the history store cannot be checked; run `felixctl history verify` once it is back"
-                );
-                due.end
-            }
+        worker.checks_failing_since = failing_since;
+        let end = if self.must_free_unchecked(failing_since).await {
+            tracing::warn!(
+                shard = self.remote.prefix,
+                "the disk is low, so uploaded records leave it although the history store is down; run `felixctl history verify` once it is back"
+            );
+            due.end
+        } else {
+            let from = released.max(self.actor().first_on_disk()).min(due.end);
+            let checked = self.check_pieces(from, due).await;
+            let since = failing_since.unwrap_or_else(Instant::now);
+            worker.checks_failing_since = checked.is_err().then_some(since);
+            checked?
         };
         // A reader or `verify` may have found damage that the footers do not show.
         let end = self.before_damage(end);
@@ -67,6 +62,18 @@ impl Job {
         }
         let job = self.clone();
         blocking(move || job.release(end, due.end)).await?
+    }
+
+    /// Publishes must go on while the store is down. If it is up and a check keeps failing, the disk may have the only
+    /// readable copy.
+    async fn must_free_unchecked(&self, failing_since: Option<Instant>) -> bool {
+        if !self.log.space.is_low() || failing_since.is_none_or(|it| it.elapsed() < OUTAGE_MIN) {
+            return false;
+        }
+        match self.remote.store.remote.reader() {
+            Ok(open) => Box::pin(open.store.is_down(&open.owner)).await,
+            Err(_) => true,
+        }
     }
 
     /// Checks the pieces from `from` on that are due, and returns the offset up to which the store has them. It goes
@@ -172,7 +179,7 @@ async fn check_next(
         remote.verify(Damage::of_manifest(&record))
     );
     manifest?;
-    footer.map_err(|error| remote.miss(&error, Damage::of(&span)))?;
+    footer.map_err(|error| Miss::of(&error, Damage::of(&span)))?;
     let manifest = remote.manifest(record).await?;
     let mut sections = manifest.sections.iter();
     if let Some(section) = sections.find(|it| it.offsets.contains(&span.offsets.start)) {

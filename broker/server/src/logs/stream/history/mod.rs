@@ -4,6 +4,7 @@
 //! the disk has every record. Outside this module, only reads and retention see the local start.
 
 mod admin;
+mod backup;
 mod budget;
 mod deletion;
 mod local_retention;

@@ -35,6 +35,21 @@ pub(in crate::logs::stream) struct Miss {
 }
 
 impl Miss {
+    /// Classifies an error from reading `object`. An unmounted directory lacks every object, so check the store's owner
+    /// before acting on the damage.
+    pub(super) fn of(error: &StoreError, object: Damage) -> Self {
+        let is_gone = matches!(error.kind(), ErrorKind::Missing | ErrorKind::Damaged);
+        let (key, mut why) = (error.missing_key(), error.to_string());
+        if let Some(name) = object.object.filter(|it| !why.contains(&it.to_string())) {
+            why = format!("cannot read {name}: {why}");
+        }
+        Self {
+            why,
+            damage: (is_gone || key.is_some()).then_some(Damage { key, ..object }),
+            is_outage: error.kind() == ErrorKind::Unavailable,
+        }
+    }
+
     pub(super) fn gap(offsets: Range<Offset>) -> Self {
         Self {
             why: "these offsets left the disk without an upload".to_owned(),
@@ -111,21 +126,6 @@ impl Damage {
 }
 
 impl Remote {
-    /// Classifies an error from reading `object`.
-    pub(super) fn miss(&self, error: &StoreError, object: Damage) -> Miss {
-        // An object that another cluster's store lacks is not lost.
-        let is_gone = matches!(error.kind(), ErrorKind::Missing | ErrorKind::Damaged);
-        if is_gone && let Err(why) = self.store.remote.writer() {
-            return why.into();
-        }
-        let key = error.missing_key();
-        Miss {
-            why: error.to_string(),
-            damage: (is_gone || key.is_some()).then_some(Damage { key, ..object }),
-            is_outage: error.kind() == ErrorKind::Unavailable,
-        }
-    }
-
     fn note_unavailable(&self, why: String) -> ReadFailed {
         self.metrics.history_read_failures.increment(1);
         self.state.lock().read_error = Some((why.clone(), Instant::now()));
@@ -194,7 +194,7 @@ impl Remote {
         let (open, path) = (self.open()?, self.path(record.manifest));
         let decode: fn(&[u8]) -> Option<Manifest> = |bytes| Manifest::decode(bytes).ok();
         let loaded = open.reader.decoded(&self.tenant, &path, decode).await;
-        let manifest = loaded.map_err(|error| self.miss(&error, Damage::of_manifest(&record)))?;
+        let manifest = loaded.map_err(|error| Miss::of(&error, Damage::of_manifest(&record)))?;
         self.note_read();
         self.keep_manifest(record.manifest, &manifest);
         Ok(manifest)
@@ -214,7 +214,7 @@ impl Remote {
         let span = listed.ok_or_else(|| format!("the manifest does not list {path}"))?;
         let decode: fn(&[u8]) -> Option<Section> = |bytes| Section::decode(bytes).ok();
         let loaded = open.reader.decoded(&self.tenant, &path, decode).await;
-        let section = loaded.map_err(|error| self.miss(&error, Damage::of(span)))?;
+        let section = loaded.map_err(|error| Miss::of(&error, Damage::of(span)))?;
         self.note_read();
         let kept = Arc::clone(&section);
         self.state.lock().sections.insert(name, kept);
@@ -279,7 +279,7 @@ impl Remote {
         }
         let open = self.open()?;
         let read = open.reader.read(&self.tenant, &pieces, from, max_bytes);
-        let page = (read.await).map_err(|error| self.miss(&error, Damage::of(&span)))?;
+        let page = (read.await).map_err(|error| Miss::of(&error, Damage::of(&span)))?;
         self.note_read();
         let aborted = page.batches.iter().filter(|batch| batch.is_aborted);
         let bases = aborted.filter_map(|batch| Some(BatchHeader::parse(&batch.bytes).ok()?.base()));
@@ -316,7 +316,7 @@ impl Remote {
             let (open, piece) = (self.open()?, self.piece(&span));
             let finding =
                 (open.reader).offset_for_time(&self.tenant, &piece, scope, time, offsets.clone());
-            match (finding.await).map_err(|error| self.miss(&error, Damage::of(&span)))? {
+            match (finding.await).map_err(|error| Miss::of(&error, Damage::of(&span)))? {
                 None => offsets.start = span.offsets.end,
                 found => return Ok(found),
             }
@@ -343,7 +343,7 @@ impl Remote {
         while let Some(span) = later.pop().filter(|span| span.largest_time > Some(time)) {
             let (open, piece) = (self.open()?, self.piece(&span));
             let finding = (open.reader).max_time(&self.tenant, &piece, scope, offsets.clone());
-            let found = (finding.await).map_err(|error| self.miss(&error, Damage::of(&span)))?;
+            let found = (finding.await).map_err(|error| Miss::of(&error, Damage::of(&span)))?;
             time = time.max(found);
         }
         Ok(time)

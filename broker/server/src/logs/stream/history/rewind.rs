@@ -60,7 +60,7 @@ impl Remote {
         while let Some(name) = names.pop() {
             let path = self.path(name);
             let reading = open.store.get_sealed(&path, MANIFEST_BYTES_MAX as u64);
-            let read = (reading.await).map_err(|it| self.miss(&it, Damage::of_manifest(&record)));
+            let read = (reading.await).map_err(|it| Miss::of(&it, Damage::of_manifest(&record)));
             let Some(bytes) = unless_gone(read)? else {
                 continue;
             };
@@ -93,7 +93,7 @@ impl Remote {
         }
         let piece = self.piece(last);
         let checked = Box::pin(open.store.verify_piece(&piece)).await;
-        if unless_gone(checked.map_err(|it| self.miss(&it, Damage::of(last))))?.is_some() {
+        if unless_gone(checked.map_err(|it| Miss::of(&it, Damage::of(last))))?.is_some() {
             return Ok(None);
         }
         tracing::warn!(

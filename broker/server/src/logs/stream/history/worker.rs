@@ -150,10 +150,7 @@ impl Job {
         }
         loop {
             let job = self.clone();
-            // After a loss, the store may lack records below the uploaded end. A new planner finds that out.
-            let is_doubtful =
-                worker.is_rebuilt || (worker.planner.is_none() && self.pause().is_paused);
-            let released = match is_doubtful {
+            let released = match self.is_doubtful(&worker) {
                 true => Ok(()),
                 false => Box::pin(self.apply_local_retention(&mut worker)).await,
             };
@@ -167,16 +164,23 @@ impl Job {
             if self.actor().is_closed() {
                 return;
             }
+            let has_failed = worker.planner.as_ref().is_some_and(Planner::has_failed);
             match released.and(freed).and(deleted).and(uploaded) {
                 Err(error) => self.show(Some(error.to_string())),
                 // The planner may be pausing after a failed round, whose error then stays.
-                Ok(false) if !worker.is_tidy && self.is_waiting() => {}
+                Ok(false) if has_failed && self.is_waiting() => {}
                 Ok(_) => self.show(None),
             }
             if is_done || self.streams.common.uploads.is_hurried() {
                 return;
             }
         }
+    }
+
+    /// After a loss, the log may name objects that the store lacks. A new planner finds that out, and its first round
+    /// corrects it.
+    pub(super) fn is_doubtful(&self, worker: &Worker) -> bool {
+        worker.is_rebuilt || (worker.planner.is_none() && self.pause().is_paused)
     }
 
     fn is_waiting(&self) -> bool {
