@@ -220,7 +220,7 @@ class Instance:
 
     def stop(self) -> None:
         self.process.send_signal(signal.SIGTERM)
-        assert self.process.wait(SECONDS) == 0
+        assert self.process.wait(SECONDS) == 0, f"the instance ended with {self.process.returncode}"
 
 
 def environment_of(node: Node) -> dict[str, str]:

@@ -266,7 +266,7 @@ fn append(file: Option<&mut File>, text: &[u8]) -> io::Result<()> {
             .is_err_and(|error| error.kind() == io::ErrorKind::BrokenPipe)
         {
             // The reader has closed the pipe. Exit with the shell's status for SIGPIPE.
-            std::process::exit(141);
+            crate::exit(141);
         }
         return written;
     };

@@ -41,6 +41,12 @@ pub mod webhook;
 
 pub use self::expression::json::{remove as remove_field, set as set_field};
 
+/// Ends the process without the C libraries' exit handlers. OpenSSL's handler frees locks that librdkafka's threads
+/// still use, which crashes the process.
+fn exit(code: i32) -> ! {
+    signal_hook::low_level::exit(code)
+}
+
 fn now_ms() -> i64 {
     jiff::Timestamp::now().as_millisecond()
 }

@@ -115,7 +115,7 @@ pub fn main() -> ! {
     if !message.is_empty() {
         eprintln!("error: {}", printable(&message));
     }
-    std::process::exit(code)
+    crate::exit(code)
 }
 
 async fn execute(command: Command) -> Result<(), Exit> {
@@ -233,7 +233,7 @@ fn print_json(value: &impl serde::Serialize) {
 
 fn write_line(line: &str) {
     if writeln!(std::io::stdout(), "{line}").is_err() {
-        std::process::exit(141);
+        crate::exit(141);
     }
 }
 

@@ -150,6 +150,20 @@ fn check_has_an_exit_code_for_each_verdict() {
     assert_eq!(folder.run(&["check"], b"").code, 2);
 }
 
+/// OpenSSL's handler would crash librdkafka's threads, but only in about one of 200 stops.
+#[cfg(all(target_os = "linux", target_env = "gnu"))]
+#[test]
+fn the_program_ends_without_running_exit_handlers() {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_felix-pipeline"));
+    let output = command.arg("schema").env("LD_DEBUG", "files").output();
+    let output = output.unwrap();
+    assert!(output.status.success());
+    assert!(output.stdout.ends_with(b"}\n"));
+    let loader_log = String::from_utf8_lossy(&output.stderr);
+    assert!(loader_log.contains("calling init"), "{loader_log}");
+    assert!(!loader_log.contains("calling fini"), "{loader_log}");
+}
+
 #[test]
 fn files_saved_on_windows_work() {
     let folder = Folder::with(
