@@ -7,6 +7,7 @@ mod cache_transactions;
 mod caches;
 mod certificates;
 mod claim_transactions;
+mod commit_recovery;
 mod commits;
 mod compaction;
 mod counters;

@@ -1,6 +1,8 @@
 //! Tests the crate against the vectors under `tests/vectors/wire`.
 
 #[cfg(test)]
+mod ask_samples;
+#[cfg(test)]
 mod document;
 #[cfg(test)]
 mod edges;
@@ -22,6 +24,8 @@ mod properties;
 mod raw;
 #[cfg(test)]
 mod raw_samples;
+#[cfg(test)]
+mod reply_samples;
 #[cfg(test)]
 mod requests;
 #[cfg(test)]

@@ -82,7 +82,7 @@ fn a_call_is_refused_where_only_the_other_extension_was_granted() {
             Extension::Requests,
         ),
         (
-            call(crate::samples::asks(&Parts::least()).remove(0)),
+            call(crate::ask_samples::asks(&Parts::least()).remove(0)),
             Extension::Raw,
         ),
     ] {

@@ -9,8 +9,9 @@ use felix_wire::limits::PAYLOAD_BYTES_MAX;
 use felix_wire::{Code, Names};
 use proptest::prelude::*;
 
-use crate::samples::{self, Parts};
+use crate::samples::Parts;
 use crate::support::{Content, hex, read, rows, to_hex};
+use crate::{ask_samples, reply_samples};
 
 pub(crate) fn names() -> Names {
     Names::new("t1", "default", "demo").unwrap()
@@ -48,10 +49,10 @@ pub(crate) fn words(kind: CallKind) -> String {
 fn written() -> Vec<(String, Bytes)> {
     let mut frames = Vec::new();
     for (what, parts) in [("least", Parts::least()), ("most", Parts::most())] {
-        for ask in samples::asks(&parts) {
+        for ask in ask_samples::asks(&parts) {
             frames.push((format!("{}, {what}", words(ask.kind())), call(ask)));
         }
-        for answer in samples::replies(&parts) {
+        for answer in reply_samples::replies(&parts) {
             let name = format!("{}, answered, {what}", words(answer.kind()));
             frames.push((name, reply(&answer)));
         }
@@ -101,8 +102,11 @@ fn there_is_a_sample_of_every_call_and_of_every_reply() {
     let all: Vec<_> = all
         .filter(|kind| kind.extension() == Extension::Requests)
         .collect();
-    let asked: Vec<_> = samples::asks(&parts).iter().map(Ask::kind).collect();
-    let answered: Vec<_> = samples::replies(&parts).iter().map(Reply::kind).collect();
+    let asked: Vec<_> = ask_samples::asks(&parts).iter().map(Ask::kind).collect();
+    let answered: Vec<_> = reply_samples::replies(&parts)
+        .iter()
+        .map(Reply::kind)
+        .collect();
     assert_eq!(asked, all);
     assert_eq!(answered, all);
 }
@@ -123,7 +127,7 @@ fn the_kind_of_a_reply_is_that_of_its_call_with_one_bit_set() {
 
 #[test]
 fn a_call_encodes_its_names_like_a_publish() {
-    let frame = call(samples::asks(&Parts::least()).remove(0));
+    let frame = call(ask_samples::asks(&Parts::least()).remove(0));
     let names = names();
     assert!(frame[20..].starts_with(names.raw()));
     assert_eq!(names.raw(), &b"\0\x02t1\0\x07default\0\x04demo"[..]);
@@ -134,7 +138,7 @@ fn a_call_encodes_its_names_like_a_publish() {
 #[test]
 fn bytes_after_the_last_field_are_refused() {
     for frame in [
-        call(samples::asks(&Parts::least()).remove(0)),
+        call(ask_samples::asks(&Parts::least()).remove(0)),
         reply(&Reply::CounterGet(CounterValue {
             value: None,
             repeated: false,
@@ -152,7 +156,7 @@ fn bytes_after_the_last_field_are_refused() {
 #[test]
 fn a_frame_that_is_too_long_for_a_peer_is_not_written() {
     let mut frame = BytesMut::from(&b"before"[..]);
-    let ask = samples::asks(&Parts {
+    let ask = ask_samples::asks(&Parts {
         value: vec![0; PAYLOAD_BYTES_MAX],
         ..Parts::least()
     })
@@ -167,7 +171,7 @@ fn a_frame_that_is_too_long_for_a_peer_is_not_written() {
 
 #[test]
 fn a_text_that_is_not_utf_8_is_refused() {
-    let frame = call(samples::asks(&Parts::least()).remove(0));
+    let frame = call(ask_samples::asks(&Parts::least()).remove(0));
     let mut broken = BytesMut::from(&frame[..]);
     // The last byte is the one-byte key.
     let last = broken.len() - 1;
@@ -177,7 +181,7 @@ fn a_text_that_is_not_utf_8_is_refused() {
 
 #[test]
 fn a_list_can_be_iterated_repeatedly() {
-    let Reply::CacheList(listed) = samples::replies(&Parts::most()).remove(4) else {
+    let Reply::CacheList(listed) = reply_samples::replies(&Parts::most()).remove(4) else {
         panic!("no list")
     };
     let once: Vec<Listed> = listed.entries.iter().collect();
@@ -201,7 +205,7 @@ fn a_failed_condition_reports_the_current_version_or_offset() {
 #[test]
 fn a_reply_to_another_kind_of_call_is_rejected() {
     use felix_wire::extension::requests::Asks as _;
-    let polled = samples::replies(&Parts::most()).remove(12);
+    let polled = reply_samples::replies(&Parts::most()).remove(12);
     assert!(GroupPoll::reply(polled.clone()).is_some());
     assert!(felix_wire::extension::requests::GroupAck::reply(polled).is_none());
 }
@@ -228,7 +232,7 @@ pub(crate) fn parts() -> impl Strategy<Value = Parts> {
 proptest! {
     #[test]
     fn calls_and_replies_are_read_as_they_were_written(parts in parts(), correlation: u64) {
-        for ask in samples::asks(&parts) {
+        for ask in ask_samples::asks(&parts) {
             let call = Call { names: names(), ask };
             let mut frame = BytesMut::new();
             call.encode_into(correlation, &mut frame).unwrap();
@@ -238,7 +242,7 @@ proptest! {
             };
             prop_assert_eq!(read, call);
         }
-        for reply in samples::replies(&parts) {
+        for reply in reply_samples::replies(&parts) {
             let mut frame = BytesMut::new();
             reply.encode_into(correlation, &mut frame).unwrap();
             let Ok(Content::Answer(Answer::Reply(read))) = read(&frame) else {
