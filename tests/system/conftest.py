@@ -8,6 +8,7 @@ import os
 from pathlib import Path
 
 import pytest
+from dev_node import Node
 from system import System
 
 
@@ -26,6 +27,12 @@ def start(programs, tmp_path):
 @pytest.fixture
 def cluster(start):
     return start()
+
+
+@pytest.fixture
+def node(programs, tmp_path):
+    with contextlib.ExitStack() as cleanup:
+        yield Node(programs, tmp_path, cleanup)
 
 
 def pytest_terminal_summary(terminalreporter):

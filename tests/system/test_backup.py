@@ -1,6 +1,5 @@
 """Backups of a single node: they restore, they are checked, and their positions lie within their records."""
 
-import contextlib
 import http.server
 import json
 import os
@@ -9,69 +8,15 @@ import subprocess
 import threading
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
-from types import SimpleNamespace
 
 import confluent_kafka as kafka
 import pytest
 from brokers import PATIENCE_SECONDS, until
 from open_transactions import begin, producer_of
-from protocol import Member, Partition, batch
-from robot import Wire
+from protocol import Member, batch
 from system import private_mounts
 
 READERS = Member("readers")
-
-
-class Node:
-    """`felixctl dev` on the data directory `home/data`."""
-
-    def __init__(self, programs, home, cleanup):
-        self.felixctl, self.home, self.cleanup = programs / "felixctl", home, cleanup
-        self.data, self.backup = home / "data", home / "backup"
-        self.start()
-
-    def start(self, *options):
-        ready = self.home / "ready.json"
-        ready.unlink(missing_ok=True)
-        command = [self.felixctl, "dev", "--data-dir", self.data, "--port-base", "0", "--ready-file", ready, *options]
-        with open(self.home / "node.log", "a") as log:
-            self.process = subprocess.Popen(command, env={"HOME": self.home}, stdout=log, stderr=log)
-        self.cleanup.callback(self.process.wait)
-        self.cleanup.callback(self.process.kill)
-        until(lambda: self.process.poll() is None and not ready.exists(), "the node to start")
-        self.ready = SimpleNamespace(**json.loads(ready.read_text()))
-
-    def stop(self):
-        self.process.terminate()
-        self.process.wait(PATIENCE_SECONDS)
-
-    def attempt(self, line, stdin=""):
-        command = [self.felixctl, *line.split(), "--timeout", "60s"]
-        return subprocess.run(
-            command, env={"HOME": self.home}, input=stdin, capture_output=True, text=True, check=False
-        )
-
-    def run(self, line, stdin=""):
-        done = self.attempt(line, stdin)
-        assert done.returncode == 0, f"{line}: {done.stderr}"
-        return done.stdout
-
-    def topic(self, name):
-        wire = self.cleanup.enter_context(Wire(self.ready))
-        wire.socket.settimeout(PATIENCE_SECONDS)
-        return Partition(wire, name)
-
-    def restart_from_backup(self):
-        self.stop()
-        shutil.rmtree(self.data)
-        self.run(f"restore {self.backup} --data-dir {self.data}")
-        self.start()
-
-
-@pytest.fixture
-def node(programs, tmp_path):
-    with contextlib.ExitStack() as cleanup:
-        yield Node(programs, tmp_path, cleanup)
 
 
 def flip(file, position):
@@ -166,6 +111,8 @@ def test_history_is_restored_into_a_new_store_and_a_gap_only_if_the_loss_is_acce
     shutil.rmtree(node.data)
     restore = f"restore --data-dir {node.data} --history-store {node.home}"
     assert node.attempt(f"{restore}/history {thin}").returncode == 7
+    assert node.attempt(f"{restore}/history {thin} --dry-run").returncode == 7
+    assert "another kind" in node.attempt(f"cluster restore {thin} --dry-run").stderr
     shutil.rmtree(node.home / "history")
     assert "history_lost" in node.attempt(f"{restore}/lossy {thin}").stderr
 
@@ -274,26 +221,6 @@ def test_the_catalogue_alone_is_backed_up_with_a_key_and_a_number_to_keep(node, 
     node.run(f"backup verify {kept['location']} --key-file {key}")
     assert kept["key"] in control_plane(restored, "restore", kept["location"]).stderr
     assert control_plane(restored, "restore", kept["location"], f"--key-file={key}").returncode == 0
-
-
-def test_a_cluster_without_hosts_is_restored_in_shares(node):
-    node.stop()
-    node.start("--nodes", "2")
-    records = [json.dumps({"key": str(number), "value": str(number)}) for number in range(40)]
-    node.run("stream create sharded --shards 4")
-    node.run("pub sharded --ndjson", "\n".join(records))
-    reader = node.run(f"token mint --data-dir {node.data} --permission stream.subscribe:stream:dev/default/*").strip()
-    assert node.attempt(f"cluster backup {node.backup} --controlplane-token {reader}").returncode == 4
-    node.run(f"cluster backup {node.backup}")
-    node.stop()
-    shutil.rmtree(node.data)
-    node.run(f"cluster restore {node.backup} --share 1/3 --data-dir {node.data}")
-    for number in (2, 3):
-        node.run(f"cluster restore {node.backup} --share {number}/3 --data-dir {node.home}/share")
-        (node.home / "share/broker").rename(node.data / f"broker-{number}")
-    assert all(len(list(it.glob("streams/dev/*/sharded@*/*"))) < 4 for it in node.data.glob("broker*"))
-    node.start("--nodes", "3")
-    assert sorted(map(int, node.run("read sharded").split())) == list(range(40))
 
 
 def test_a_node_with_a_damaged_identity_is_restored_onto_a_new_volume(node):

@@ -23,7 +23,7 @@ use tokio::sync::Mutex;
 const SHARDS_AT_ONCE: usize = 4;
 /// The most attempts at copying the shards before the backup fails.
 const ATTEMPTS: u32 = 3;
-/// How long to keep retrying a shard whose copy fails, for example while its leader changes.
+/// How long to keep retrying a shard or the control plane, for example while a leader changes.
 const RETRY_TIME: Duration = Duration::from_secs(60);
 const TOKEN_CACHE_TIME: Duration = Duration::from_secs(20);
 const CONNECT_TIME: Duration = Duration::from_secs(5);
@@ -74,7 +74,7 @@ pub(crate) async fn run(
     without_history: bool,
 ) -> Result<(String, usize, Summary), Failure> {
     let mut cluster = Cluster::new(connection, without_history)?;
-    let catalogue = cluster.catalogue().await?;
+    let catalogue = cluster.try_catalogue().await?;
     if !catalogue.cluster().is_formed() {
         return Err(Failure::Invalid(
             "this is not a cluster; `felixctl backup` copies a single node".into(),
@@ -176,7 +176,7 @@ impl<'a> Cluster<'a> {
         } else {
             self.copy_in_order(backup).await?
         };
-        parts.push(self.copy_ledger(backup).await?);
+        parts.push(retrying(|| Box::pin(self.copy_ledger(backup))).await?);
         if history_source(&self.catalogue().await?).as_ref() != backup.history_source() {
             return Err(Failure::StartOver("the history store changed".into()));
         }
@@ -266,7 +266,7 @@ impl<'a> Cluster<'a> {
                 )));
             }
             tokio::time::sleep(Duration::from_secs(1)).await;
-            newer = self.catalogue().await.ok().or(newer);
+            newer = self.try_catalogue().await.ok().or(newer);
         }
     }
 
@@ -274,7 +274,7 @@ impl<'a> Cluster<'a> {
     async fn copy_ledger(&self, backup: &Writer) -> Result<Part, Failure> {
         let mut requests = Vec::new();
         if self.has_hosts {
-            let catalogue = self.catalogue().await?;
+            let catalogue = self.try_catalogue().await?;
             for host in catalogue.cluster().brokers().filter(|it| it.is_live()) {
                 requests.push(self.request(host, "ledger", &json!({})).await?);
             }
@@ -327,6 +327,10 @@ impl<'a> Cluster<'a> {
     }
 
     async fn catalogue(&self) -> Result<Catalogue, Failure> {
+        retrying(|| self.try_catalogue()).await
+    }
+
+    async fn try_catalogue(&self) -> Result<Catalogue, Failure> {
         match self
             .api
             .with_token(TokenSource::fixed(&self.token().await?))
@@ -373,6 +377,24 @@ impl<'a> Cluster<'a> {
             Some(5 | 6) => Err(Failure::Unavailable(text(&output.stderr))),
             _ => Err(Failure::Refused(text(&output.stderr))),
         }
+    }
+}
+
+/// Repeats a call while the control plane is unavailable, so that its restart does not waste hours of copying.
+async fn retrying<T, F: Future<Output = Result<T, Failure>>>(
+    call: impl Fn() -> F,
+) -> Result<T, Failure> {
+    let mut deadline: Option<Instant> = None;
+    loop {
+        match call().await {
+            Err(Failure::Unavailable(why)) if deadline.is_none() => {
+                eprintln!("warning: the control plane is unavailable: {why}; retrying");
+                deadline = Some(Instant::now() + RETRY_TIME);
+            }
+            Err(Failure::Unavailable(_)) if Some(Instant::now()) < deadline => {}
+            outcome => return outcome,
+        }
+        tokio::time::sleep(Duration::from_secs(1)).await;
     }
 }
 

@@ -214,7 +214,8 @@ pub(crate) struct NewStore<'a> {
 
 impl<'a> NewStore<'a> {
     /// Opens the new store, if the backup needs one. The store must hold only objects of this backup. It must have no
-    /// owner, unless the catalogue is restored on another host, which may already have claimed the store.
+    /// owner, unless the catalogue is restored on another host, which may already have claimed the store. This changes
+    /// nothing.
     pub(crate) async fn open(
         backup: &'a Backup,
         target: &HistoryTarget,
@@ -240,11 +241,13 @@ impl<'a> NewStore<'a> {
         if Path::new(&url) != Path::new(&history.source.url) {
             history.source.check_outside(&url)?;
         }
-        let store = location::create(&url)?;
-        let listed = store.list("").await?.into_iter();
-        let whole = listed.filter(|object| !object.is_unfinished);
+        let store = location::open(&url)?;
+        let (listed, owner) = match location::directory(&url).is_some_and(|it| !it.exists()) {
+            true => (Vec::new(), None),
+            false => (store.list("").await?, store.owner().await?),
+        };
+        let whole = listed.into_iter().filter(|object| !object.is_unfinished);
         let present: BTreeSet<_> = whole.map(|it| it.name).collect();
-        let owner = store.owner().await?;
         let is_ours = |name: &String| name == OWNER || history.objects.contains_key(name);
         if owner.is_some_and(|owner| has_catalogue || owner == history.source.owner)
             || !present.iter().all(is_ours)
@@ -261,6 +264,16 @@ impl<'a> NewStore<'a> {
             present,
             accept_loss: target.accept_loss,
         }))
+    }
+
+    /// Creates the store's directory if it is missing. Returns the topmost directory that it created.
+    pub(crate) fn create(&self) -> Result<Option<&Path>, Failure> {
+        let ancestors = location::directory(&self.url)
+            .into_iter()
+            .flat_map(Path::ancestors);
+        let topmost = ancestors.take_while(|it| !it.exists()).last();
+        location::create(&self.url)?;
+        Ok(topmost)
     }
 
     /// Copies the objects of the shards below `root`, and removes their lists.
@@ -317,19 +330,17 @@ impl<'a> NewStore<'a> {
             Some(Some(part)) if part.bytes <= OBJECT_BYTES_MAX => {
                 let (mut bytes, format) = (Vec::new(), self.backup.manifest.format);
                 Box::pin(parts.read(part, format, &mut bytes)).await?;
-                // One damaged piece must not prevent the restore of everything else.
-                if let Err(error) = check(&parts.keys, name, &bytes) {
-                    eprintln!("warning: {error}; it is restored as it is, and readers stop at it");
-                }
                 Bytes::from(bytes)
             }
             Some(None) if object.remote_end.is_some() => {
                 let old = location::open(&self.history.source.url)?;
-                match fetch(&old, name, &parts.keys).await {
-                    Ok(Some(bytes)) => bytes,
-                    Ok(None) => return Ok(Some(object)),
+                match old.get(name, OBJECT_BYTES_MAX).await {
+                    Ok(bytes) => bytes,
                     Err(error)
-                        if matches!(error.kind(), ErrorKind::Damaged | ErrorKind::NoLocation) =>
+                        if matches!(
+                            error.kind(),
+                            ErrorKind::Missing | ErrorKind::Damaged | ErrorKind::NoLocation
+                        ) =>
                     {
                         return Ok(Some(object));
                     }
@@ -338,6 +349,10 @@ impl<'a> NewStore<'a> {
             }
             Some(_) | None => return Err(Failure::Damaged(format!("the backup lacks {name}"))),
         };
+        // One damaged piece must not prevent the restore of everything else.
+        if let Err(error) = check(&parts.keys, name, &bytes) {
+            eprintln!("warning: {error}; it is restored as it is, and readers stop at it");
+        }
         parts.name_history_key(name, &bytes);
         self.store.put(name, bytes).await?;
         Ok(None)

@@ -6,7 +6,9 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
-use felix_backup::{Backup, Encryption, Failure, HistoryTarget, Layout, Options, ShareOf};
+use felix_backup::{Backup, Encryption, Failure, HistoryTarget, Kind, Layout, Options, ShareOf};
+
+const SOUND: &str = "The backup is sound";
 
 /// Backs up a running Felix cluster, and restores it.
 #[derive(Debug, Parser)]
@@ -47,6 +49,9 @@ enum Command {
         /// The directory of a new host
         #[arg(long)]
         dir: PathBuf,
+        /// Only check the backup, and the history store if one is named
+        #[arg(long)]
+        dry_run: bool,
         /// Unpack it for `felix-broker` and `felix-controlplane` instead
         #[arg(long)]
         separate_programs: bool,
@@ -89,16 +94,24 @@ async fn execute(cli: Cli) -> Result<(), Failure> {
         Command::Verify { from, encryption } => {
             let backup = Backup::open(&from, &encryption).await?;
             backup.verify().await?;
-            (
-                from,
-                backup.shards(),
-                backup.summary(),
-                "The backup is sound",
-            )
+            (from, backup.shards(), backup.summary(), SOUND)
+        }
+        Command::Restore {
+            from,
+            dry_run: true,
+            share,
+            encryption,
+            history,
+            ..
+        } => {
+            let backup = Backup::open(&from, &encryption).await?;
+            backup.rehearse(Kind::Cluster, share, &history).await?;
+            (from, backup.shards(), backup.summary(), SOUND)
         }
         Command::Restore {
             from,
             dir,
+            dry_run: false,
             separate_programs,
             share,
             encryption,

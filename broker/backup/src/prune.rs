@@ -1,5 +1,6 @@
 //! Decides which older backups `--keep` deletes. A backup that may hold the only good copy of some history stays.
 
+use std::fs::File;
 use std::num::NonZeroUsize;
 
 use felix_store::{ErrorKind, Keys, Store};
@@ -41,6 +42,26 @@ pub(crate) async fn require_last_key(parent: &str, kind: Kind, keys: &Keys) -> R
     Ok(())
 }
 
+/// Deletes the dated backups of one kind that failed or were killed, because they may take the room that the next one
+/// needs. A running backup locks its directory. An object store has no locks, so there they wait for [`prune`].
+pub(crate) async fn delete_abandoned(parent: &str, kind: Kind) -> Result<(), Failure> {
+    if location::directory(parent).is_none() {
+        return Ok(());
+    }
+    let store = location::open(parent)?;
+    for name in store.folders("").await? {
+        let (child, place) = (store.child(&name), location::below(parent, &name));
+        if location::is_dated(&name)
+            && let Ok(lock) = File::open(&place)
+            && lock.try_lock().is_ok()
+            && matches!(location::describe(&child).await?, Some(Err(why)) if why == UNFINISHED)
+        {
+            location::delete_unfinished(&child, &place, kind).await?;
+        }
+    }
+    Ok(())
+}
+
 /// Deletes the dated backups of one kind that are unfinished or not among the newest `keep`. Only backups older than
 /// `newest` are considered, so a clock that was once ahead cannot cause the newest backup to be deleted.
 pub(crate) async fn prune(
@@ -67,7 +88,7 @@ pub(crate) async fn prune(
             }
             Some(Ok(_)) | None => continue,
         };
-        if summary.cluster.is_some() && summary.cluster != newest.summary.cluster {
+        if summary.cluster != newest.summary.cluster {
             eprintln!("warning: {place} is left alone: it is a backup of another cluster");
             continue;
         }

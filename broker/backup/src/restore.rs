@@ -5,7 +5,7 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
-use std::fs::{self, File};
+use std::fs::{self, File, TryLockError};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _, lchown};
 use std::path::{Path, PathBuf};
@@ -15,6 +15,7 @@ use felix_journal::data_dir::RESTORED_SHARE;
 use felix_journal::{RealDisk, durable};
 use felix_meta::backup::{HISTORY_LIST, RESTORE_PLAN, RestorePlan};
 use felix_meta::{ResourceId, Share, Shares};
+use felix_store::OWNER;
 use serde::Serialize;
 use sha2::{Digest as _, Sha256};
 
@@ -51,6 +52,14 @@ pub struct ShareOf {
     pub count: u32,
 }
 
+impl ShareOf {
+    /// The whole backup.
+    pub const ALL: Self = Self {
+        number: 1,
+        count: 1,
+    };
+}
+
 impl FromStr for ShareOf {
     type Err = String;
 
@@ -79,17 +88,17 @@ impl Backup {
         history: &HistoryTarget,
     ) -> Result<(), Failure> {
         self.must_be(Kind::Cluster)?;
-        let mut in_use = IN_USE.iter().map(|name| directory.join(name));
-        if let Some(path) = in_use.find(|path| path.exists()) {
-            return Err(Failure::NotEmpty(format!(
-                "{} exists; a backup is restored only on a new host. If you need nothing on this one, stop it and empty {}",
-                path.display(),
-                directory.display()
-            )));
-        }
+        must_be_unused(directory)?;
         let store = NewStore::open(self, history, share.number == 1).await?;
         let mut private = fs::DirBuilder::new();
         private.recursive(true).mode(0o700).create(directory)?;
+        let _lock = lock(directory)?;
+        let owner = directory.metadata()?;
+        if let Some(store) = &store
+            && let Some(created) = store.create()?
+        {
+            give_to(created, &owner)?;
+        }
         // Remove any scratch directory that an interrupted restore left behind.
         let scratch = directory.join("restoring");
         if scratch.exists() {
@@ -97,12 +106,26 @@ impl Backup {
         }
         private.create(scratch.join(RESTORED))?;
         let outcome = async {
-            self.unpack_share(&scratch, share, store.as_ref()).await?;
-            let owner = directory.metadata()?;
-            if let Some(path) = store.as_ref().and_then(|it| location::directory(&it.url)) {
+            let (restored, store) = (scratch.join(RESTORED), store.as_ref());
+            let shares = self.unpack_share(&scratch, share, store).await?;
+            // This can take long, so it comes before the claim, after which the restore cannot be repeated.
+            let store_directory = store.and_then(|it| location::directory(&it.url));
+            for path in store_directory.into_iter().chain([restored.as_path()]) {
                 give_to(path, &owner)?;
             }
-            Ok::<_, Failure>(move_into_place(&scratch, (directory, layout), &owner)?)
+            if share.number == 1 {
+                let plan = RestorePlan {
+                    is_cluster: true,
+                    shares,
+                    history: claim(store).await?,
+                };
+                write_plan(&restored, &plan)?;
+                let mark = store_directory.map(|it| it.join(OWNER));
+                for path in mark.into_iter().chain([restored.join(RESTORE_PLAN)]) {
+                    give_to(&path, &owner)?;
+                }
+            }
+            Ok::<_, Failure>(move_into_place(&scratch, (directory, layout))?)
         };
         let outcome = Box::pin(outcome).await;
         self.parts.end();
@@ -112,12 +135,13 @@ impl Backup {
         outcome.map_err(|failure| failure.on_full_disk(directory, advice))
     }
 
+    /// Returns where the shards are, if there are several shares.
     async fn unpack_share(
         &self,
         scratch: &Path,
         share: ShareOf,
         store: Option<&NewStore<'_>>,
-    ) -> Result<(), Failure> {
+    ) -> Result<Option<Shares>, Failure> {
         let (to, format) = (scratch.join(RESTORED), self.manifest.format);
         let (shared_out, holders) = share_out(&self.manifest.parts, share.count);
         let own = shared_out.iter().filter(|(_, it)| *it == share.number);
@@ -143,15 +167,24 @@ impl Backup {
             number: share.number,
         });
         write_json(&to.join(RESTORED_SHARE), &own)?;
-        if share.number == 1 {
-            let plan = RestorePlan {
-                is_cluster: true,
-                shares: own.map(|_| Shares::new(restore, share.count, holders)),
-                history: claim(store).await?,
-            };
-            write_json(&to.join(RESTORE_PLAN), &plan)?;
+        Ok(own.map(|_| Shares::new(restore, share.count, holders)))
+    }
+
+    /// Checks the backup as a restore of this share would, and the new history store if one is named. Writes nothing.
+    ///
+    /// # Errors
+    /// The backup is of another kind or is damaged, the store is not empty, or a store fails.
+    pub async fn rehearse(
+        &self,
+        kind: Kind,
+        share: ShareOf,
+        history: &HistoryTarget,
+    ) -> Result<(), Failure> {
+        self.must_be(kind)?;
+        if history.history_store.is_some() {
+            NewStore::open(self, history, share.number == 1).await?;
         }
-        Ok(())
+        self.verify().await
     }
 
     /// Copies the history of a node that was restored into `root`. Returns what its control plane must do at its first
@@ -172,6 +205,7 @@ impl Backup {
         let Some(store) = NewStore::open(self, target, true).await? else {
             return Ok(None);
         };
+        store.create()?;
         Box::pin(store.fill(root, &lists)).await?;
         Ok(Some(RestorePlan {
             is_cluster: false,
@@ -179,6 +213,32 @@ impl Backup {
             history: claim(Some(&store)).await?,
         }))
     }
+}
+
+fn must_be_unused(directory: &Path) -> Result<(), Failure> {
+    let mut in_use = IN_USE.iter().map(|name| directory.join(name));
+    match in_use.find(|path| path.exists()) {
+        Some(path) => Err(Failure::NotEmpty(format!(
+            "{} exists; a backup is restored only on a new host. If you need nothing on this one, stop it and empty {}",
+            path.display(),
+            directory.display()
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// Keeps other restores out of `directory` until the result is dropped, if its file system has locks.
+fn lock(directory: &Path) -> Result<File, Failure> {
+    let lock = File::open(directory)?;
+    if matches!(lock.try_lock(), Err(TryLockError::WouldBlock)) {
+        return Err(Failure::NotEmpty(format!(
+            "another restore is writing to {}; wait for it, or stop it first",
+            directory.display()
+        )));
+    }
+    // Another restore may have ended just before the lock was taken.
+    must_be_unused(directory)?;
+    Ok(lock)
 }
 
 async fn claim(store: Option<&NewStore<'_>>) -> Result<Option<(String, String)>, Failure> {
@@ -235,13 +295,8 @@ fn shard_of(part: &Part) -> Option<(ResourceId, usize)> {
     Some((resource.to_owned().try_into().ok()?, index))
 }
 
-fn move_into_place(
-    scratch: &Path,
-    (directory, layout): (&Path, Layout),
-    owner: &fs::Metadata,
-) -> io::Result<()> {
+fn move_into_place(scratch: &Path, (directory, layout): (&Path, Layout)) -> io::Result<()> {
     let restored = scratch.join(RESTORED);
-    give_to(&restored, owner)?;
     if layout == Layout::Host {
         fs::rename(&restored, directory.join(RESTORED))?;
         return File::open(directory)?.sync_all();
@@ -269,7 +324,11 @@ fn give_to(path: &Path, owner: &fs::Metadata) -> io::Result<()> {
     }
     if path.symlink_metadata()?.is_dir() {
         for entry in fs::read_dir(path)? {
-            give_to(&entry?.path(), owner)?;
+            match give_to(&entry?.path(), owner) {
+                // The restore of another share has renamed its temporary file in the history store.
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                given => given?,
+            }
         }
     }
     lchown(path, Some(owner.uid()), Some(owner.gid()))

@@ -1,6 +1,8 @@
 //! Writes and reads backups in directories, and fuzzes the parsers of manifests, parts and archives.
 
 mod entry;
+mod keep;
+mod restore;
 
 use std::fs;
 use std::num::NonZeroUsize;
@@ -131,44 +133,6 @@ async fn a_data_directory_is_not_mistaken_for_an_unfinished_backup() {
     assert!(matches!(begun, Err(Failure::NotEmpty(_))) && file.exists());
 }
 
-#[tokio::test]
-async fn old_backups_go_only_after_a_newer_one_is_verified() {
-    let home = tempfile::tempdir().unwrap();
-    let older = [
-        "by-hand",
-        "felix-2001-01-01T00-00-00.000Z",
-        "felix-2002-01-01T00-00-00.000Z",
-    ];
-    for name in older {
-        write(&home.path().join(name), &Options::default(), SECRET).await;
-    }
-    let options = Options {
-        keep: NonZeroUsize::new(2),
-        ..Options::default()
-    };
-    let complete = async || {
-        let found = crate::list(home.path().to_str().unwrap()).await.unwrap();
-        let complete = found.into_iter().filter(|it| it.summary.is_ok());
-        Vec::from_iter(complete.map(|it| it.location))
-    };
-    let before = complete().await;
-    let (writer, part) = begin(home.path(), &options, SECRET).await;
-    fs::write(Path::new(writer.location()).join("ledger.tar"), "damaged").unwrap();
-    let finished = writer.finish(vec![part]).await;
-    assert!(
-        matches!(finished, Err(Failure::CheckFailed(_))),
-        "{finished:?}"
-    );
-    assert_eq!(complete().await, before);
-
-    let newest = write(home.path(), &options, SECRET).await;
-    assert_eq!(
-        complete().await,
-        [before[0].clone(), before[2].clone(), newest]
-    );
-    assert!(!home.path().join(older[1]).exists());
-}
-
 /// Writes a backup with `--keep 1` whose history is the one piece in `home/store`.
 async fn write_with_history(home: &Path, leave_out: bool) -> String {
     let source = crate::Source {
@@ -202,27 +166,6 @@ fn put_piece(home: &Path, content: &[u8]) {
 }
 
 #[tokio::test]
-async fn keep_spares_a_backup_whose_piece_has_since_changed_in_the_store() {
-    let home = tempfile::tempdir().unwrap();
-    put_piece(home.path(), b"intact");
-    let first = write_with_history(home.path(), false).await;
-    let second = write_with_history(home.path(), false).await;
-    put_piece(home.path(), b"damaged");
-    write_with_history(home.path(), false).await;
-    assert!(!Path::new(&first).exists() && Path::new(&second).exists());
-}
-
-#[tokio::test]
-async fn keep_spares_the_last_backup_that_has_the_history() {
-    let home = tempfile::tempdir().unwrap();
-    put_piece(home.path(), b"intact");
-    let full = write_with_history(home.path(), false).await;
-    let thin = write_with_history(home.path(), true).await;
-    write_with_history(home.path(), true).await;
-    assert!(Path::new(&full).exists() && !Path::new(&thin).exists());
-}
-
-#[tokio::test]
 async fn with_the_brokers_key_verify_checks_the_pieces() {
     let home = tempfile::tempdir().unwrap();
     put_piece(home.path(), b"damaged");
@@ -232,42 +175,6 @@ async fn with_the_brokers_key_verify_checks_the_pieces() {
     let both = format!("{}\n{}\n", "1".repeat(64), "2".repeat(64));
     fs::write(encryption.key_file.as_ref().unwrap(), both).unwrap();
     assert_eq!(verify(&location, &encryption).await, Err("damaged_backup"));
-}
-
-#[tokio::test]
-async fn keep_without_a_key_is_refused_among_encrypted_backups() {
-    let home = tempfile::tempdir().unwrap();
-    let mut options = Options {
-        encryption: key(home.path(), "1"),
-        keep: NonZeroUsize::new(1),
-    };
-    let to = home.path().join("backups");
-    write(&to, &options, SECRET).await;
-    options.encryption = Encryption::default();
-    let begun = Writer::begin(to.to_str().unwrap(), Kind::Cluster, &options).await;
-    assert!(matches!(begun, Err(Failure::Invalid(_))));
-}
-
-#[tokio::test]
-async fn keep_accepts_a_new_key_only_beside_that_of_the_last_backup() {
-    let home = tempfile::tempdir().unwrap();
-    let options = Options {
-        encryption: key(home.path(), "1"),
-        keep: NonZeroUsize::new(2),
-    };
-    let (to, file) = (home.path().join("backups"), &options.encryption.key_file);
-    let set_keys = |digits: &[&str]| {
-        let lines: String = digits.iter().map(|it| it.repeat(64) + "\n").collect();
-        fs::write(file.as_ref().unwrap(), lines).unwrap();
-    };
-    write(&to, &options, SECRET).await;
-    set_keys(&["2"]);
-    let begun = Writer::begin(to.to_str().unwrap(), Kind::Cluster, &options).await;
-    assert!(matches!(begun, Err(Failure::Invalid(why)) if why.contains("on any line")));
-    set_keys(&["2", "1"]);
-    write(&to, &options, SECRET).await;
-    set_keys(&["2"]);
-    write(&to, &options, SECRET).await;
 }
 
 #[tokio::test]
@@ -284,39 +191,6 @@ async fn a_manifest_is_not_taken_for_a_damaged_backup() {
     let manifest = format!("{location}/{}", crate::MANIFEST);
     let opened = Backup::open(&manifest, &Encryption::default()).await;
     assert!(matches!(opened, Err(Failure::Invalid(why)) if why.ends_with(&location)));
-}
-
-#[tokio::test]
-async fn keep_leaves_the_backups_of_another_cluster_alone() {
-    let home = tempfile::tempdir().unwrap();
-    let options = Options {
-        keep: NonZeroUsize::new(1),
-        ..Options::default()
-    };
-    let mut remain = Vec::new();
-    for cluster in ["lost", "reinstalled", "reinstalled"] {
-        let (mut writer, part) = begin(home.path(), &options, SECRET).await;
-        writer.set_cluster(Some(cluster));
-        remain.push(writer.location().to_owned());
-        writer.finish(vec![part]).await.unwrap();
-    }
-    let remain = Vec::from_iter(remain.iter().map(|it| Path::new(it).exists()));
-    assert_eq!(remain, [true, false, true]);
-}
-
-#[tokio::test]
-async fn keep_leaves_a_running_backup_of_another_kind_alone() {
-    let home = tempfile::tempdir().unwrap();
-    let to = home.path().join("felix-2001-01-01T00-00-00.000Z");
-    let plain = Options::default();
-    let running = Writer::begin(to.to_str().unwrap(), Kind::Ledger, &plain);
-    let running = running.await.unwrap();
-    let options = Options {
-        keep: NonZeroUsize::new(1),
-        ..Options::default()
-    };
-    write(home.path(), &options, SECRET).await;
-    running.check_claim().await.unwrap();
 }
 
 #[tokio::test]

@@ -1,5 +1,6 @@
 //! Writes a backup: claims its location, stores its parts, reads them back, and then writes the manifest.
 
+use std::fs::File;
 use std::io::{self, Read as _};
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
@@ -13,7 +14,7 @@ use crate::manifest::{
     CHUNKED_PARTS, History, Kind, MANIFEST, Manifest, Part, Source, Summary, WHOLE_PARTS,
 };
 use crate::parts::{CHUNK_BYTES, Parts};
-use crate::prune::{Newest, prune, require_last_key};
+use crate::prune::{Newest, delete_abandoned, prune, require_last_key};
 use crate::read::check_part;
 use crate::{Failure, Scratch};
 
@@ -33,6 +34,8 @@ pub struct Writer {
     is_reused: bool,
     history: Option<History>,
     needs_new_format: bool,
+    /// A shared lock on the backup's directory, which tells a later run that this one is alive.
+    _lock: Option<File>,
 }
 
 impl Writer {
@@ -59,6 +62,7 @@ impl Writer {
         }
         if options.keep.is_some() {
             Box::pin(require_last_key(&to, kind, &keys)).await?;
+            Box::pin(delete_abandoned(&to, kind)).await?;
         }
         let began_at_ms = felix_process::unix_ms();
         let name = location::dated_name(began_at_ms);
@@ -67,6 +71,9 @@ impl Writer {
             None => to.clone(),
         };
         let store = location::create(&location)?;
+        let lock = location::directory(&location).map(File::open).transpose()?;
+        // If the file system cannot lock it, no later run can lock and delete it either.
+        let lock = lock.filter(|lock| lock.lock_shared().is_ok());
         let id = format!("{}{}", location::id_prefix(kind), felix_store::random_id()?);
         let next_part = location::claim(&store, &location, &id).await?;
         Ok(Self {
@@ -81,6 +88,7 @@ impl Writer {
             next_part: AtomicUsize::new(next_part),
             is_reused: next_part > 0,
             history: None,
+            _lock: lock,
         })
     }
 

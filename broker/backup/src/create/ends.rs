@@ -110,7 +110,7 @@ impl Cluster<'_> {
         for step in NOTING {
             noted.extend(everywhere(step).await?);
         }
-        let later = self.catalogue().await?;
+        let later = self.try_catalogue().await?;
         let ends = confirmed(noted, &everywhere(Step::Confirm).await?);
         with_ends(&later, ends).map(|shards| (later, shards))
     }

@@ -88,23 +88,20 @@ pub(super) async fn run(app: &App, command: ClusterCommand) -> Result<(), Failur
             host,
         } => {
             let mut program = launch::find("felix-backup")?;
-            program.envs(encryption.key_file.map(|file| (BACKUP_KEY, file)));
-            if dry_run {
-                program.arg("verify");
-            } else {
-                program
-                    .arg("restore")
-                    .args(data_dir.is_some().then_some("--separate-programs"))
-                    .args(share.map(|share| format!("--share={share}")))
-                    .args(
-                        history
-                            .history_store
-                            .map(|url| format!("--history-store={url}")),
-                    )
-                    .args(history.accept_loss.then_some("--accept-loss"))
-                    .arg("--dir")
-                    .arg(data_dir.unwrap_or(host.dir));
-            }
+            program
+                .arg("restore")
+                .args(dry_run.then_some("--dry-run"))
+                .args(data_dir.is_some().then_some("--separate-programs"))
+                .args(share.map(|share| format!("--share={share}")))
+                .args(
+                    history
+                        .history_store
+                        .map(|url| format!("--history-store={url}")),
+                )
+                .args(history.accept_loss.then_some("--accept-loss"))
+                .arg("--dir")
+                .arg(data_dir.unwrap_or(host.dir))
+                .envs(encryption.key_file.map(|file| (BACKUP_KEY, file)));
             Err(launch::replace_process(
                 program.args(json).args(["--", &from]),
             ))

@@ -5,7 +5,7 @@ use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
-use felix_backup::{Backup, Encryption, Kind, Summary};
+use felix_backup::{Backup, Encryption, Kind, ShareOf, Summary};
 use felix_journal::backup::tree::{self, Contents};
 use felix_journal::data_dir::{cache_log_dir, log_dir};
 use felix_journal::{Disk, RealDisk};
@@ -77,7 +77,11 @@ async fn restore_into(
         .map_err(|failure| failure.with_hint("nothing was restored"))?;
     drop(unpacked);
     match packed {
-        Some(backup) if restore.dry_run => backup.verify().await?,
+        Some(backup) if restore.dry_run => {
+            backup
+                .rehearse(Kind::Node, ShareOf::ALL, &restore.history)
+                .await?;
+        }
         Some(backup) => {
             let plan = backup.restore_history(scratch, contents.files.keys(), &restore.history);
             if let Some(plan) = plan.await? {

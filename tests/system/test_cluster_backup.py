@@ -1,0 +1,85 @@
+"""Backups of a cluster that has no `felix-host`."""
+
+import http.server
+import json
+import os
+import shutil
+import threading
+import urllib.request
+
+import pytest
+
+SERVICE_USER = 1234
+
+
+def test_a_cluster_without_hosts_is_restored_in_shares(node):
+    node.stop()
+    node.start("--nodes", "2")
+    records = [json.dumps({"key": str(number), "value": str(number)}) for number in range(40)]
+    node.run("stream create sharded --shards 4")
+    node.run("pub sharded --ndjson", "\n".join(records))
+    reader = node.run(f"token mint --data-dir {node.data} --permission stream.subscribe:stream:dev/default/*").strip()
+    assert node.attempt(f"cluster backup {node.backup} --controlplane-token {reader}").returncode == 4
+    node.run(f"cluster backup {node.backup}")
+    node.stop()
+    shutil.rmtree(node.data)
+    node.run(f"cluster restore {node.backup} --share 1/3 --data-dir {node.data}")
+    for number in (2, 3):
+        node.run(f"cluster restore {node.backup} --share {number}/3 --data-dir {node.home}/share")
+        (node.home / "share/broker").rename(node.data / f"broker-{number}")
+    assert all(len(list(it.glob("streams/dev/*/sharded@*/*"))) < 4 for it in node.data.glob("broker*"))
+    node.start("--nodes", "3")
+    assert sorted(map(int, node.run("read sharded").split())) == list(range(40))
+
+
+def test_a_backup_outlasts_a_short_outage_of_the_control_plane_at_its_end(node):
+    refused = set()
+
+    class Restarting(http.server.BaseHTTPRequestHandler):
+        """Refuses the first request for the ledger, and after it the first for the catalogue."""
+
+        def forward(self):
+            if self.path not in refused and (refused or self.path.endswith("/backup/archive")):
+                refused.add(self.path)
+                return self.send_error(503)
+            headers = {"Authorization": self.headers["Authorization"]}
+            request = urllib.request.Request(node.ready.controlplane_url + self.path, headers=headers, method=self.command)
+            with urllib.request.urlopen(request) as response:
+                body = response.read()
+            self.send_response(200)
+            self.end_headers()
+            self.wfile.write(body)
+
+        do_GET = do_POST = forward
+
+    node.stop()
+    node.start("--nodes", "3")
+    with http.server.HTTPServer(("127.0.0.1", 0), Restarting) as proxy:
+        threading.Thread(target=proxy.serve_forever, daemon=True).start()
+        node.cleanup.callback(proxy.shutdown)
+        through = f"--controlplane-url http://127.0.0.1:{proxy.server_port} --controlplane-token {node.ready.controlplane_token}"
+        node.run(f"cluster backup {node.backup} {through}")
+    assert len(refused) == 2
+    node.run(f"backup verify {node.backup}")
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can give files to another user")
+def test_a_rehearsal_changes_nothing_and_root_then_restores_for_the_service(node):
+    node.stop()
+    node.start("--nodes", "3")
+    node.run(f"history set {node.home}/history")
+    node.run(f"cluster backup {node.backup}")
+    host, volume = node.home / "host", node.home / "volume"
+    for directory in (host, volume):
+        directory.mkdir()
+    os.chown(host, SERVICE_USER, SERVICE_USER)
+    restore = f"cluster restore {node.backup} --data-dir {host} --history-store"
+
+    assert node.attempt(f"{restore} {node.home}/history --dry-run").returncode == 7
+    assert node.attempt(f"{restore} {volume}/new/history --dry-run --share 4/3").returncode == 2
+    node.run(f"{restore} {volume}/new/history --dry-run")
+    assert not [*host.iterdir(), *volume.iterdir()]
+
+    node.run(f"{restore} {volume}/new/history")
+    assert (volume / "new/history/owner").exists() and volume.stat().st_uid == 0
+    assert {path.stat().st_uid for path in [*host.rglob("*"), *volume.rglob("*")]} == {SERVICE_USER}
