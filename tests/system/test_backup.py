@@ -206,6 +206,23 @@ def test_a_killed_backup_or_restore_can_be_repeated_and_leaves_nothing_behind(no
     assert sorted(entry.name for entry in volume.iterdir()) == ["broker", "controlplane"]
 
 
+def test_keep_makes_room_on_a_disk_that_a_killed_backup_has_filled(node):
+    node.backup.mkdir()
+    private_mounts()
+    subprocess.run(["mount", "-t", "tmpfs", "-o", "size=16m", "tmpfs", node.backup], check=True)
+    node.cleanup.callback(subprocess.run, ["umount", "--lazy", node.backup], check=True)
+    killed = node.backup / "felix-2001-01-01T00-00-00.000Z"
+    killed.mkdir()
+    (killed / "unfinished").write_text("Node 1")
+    with pytest.raises(OSError):
+        (killed / "files.tar").write_bytes(bytes(16 << 20))
+    node.stop()
+    # Only a node that starts after the mount sees it.
+    node.start()
+    node.run(f"backup {node.backup} --keep 1")
+    assert not killed.exists()
+
+
 def test_the_catalogue_alone_is_backed_up_with_a_key_and_a_number_to_keep(node, programs):
     def control_plane(data, *words):
         command = [programs / "felix-controlplane", f"--data-dir={data}", *words]

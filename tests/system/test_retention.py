@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 from brokers import until
-from test_backup import Node
+from dev_node import Node
 
 MIB = 1 << 20
 DAY = 24 * 3600

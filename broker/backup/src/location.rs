@@ -351,7 +351,14 @@ pub(crate) async fn delete_unfinished(
 ) -> Result<(), Failure> {
     let mark = find(store, UNFINISHED).await?.unwrap_or_default();
     if mark.starts_with(DELETED) || mark.starts_with(id_prefix(kind).as_bytes()) {
-        delete(store, location).await?;
+        match delete(store, location).await {
+            // A full disk has no room for the new mark.
+            Err(Failure::Store(error)) if error.kind() == ErrorKind::Denied => {
+                clear(store, location).await?;
+                delete(store, location).await?;
+            }
+            deleted => deleted?,
+        }
     }
     Ok(())
 }
