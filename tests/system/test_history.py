@@ -13,7 +13,8 @@ import urllib.request
 
 import pytest
 from brokers import PATIENCE_SECONDS, until
-from test_backup import Node, history_of, publish_history
+from dev_node import Node
+from test_backup import history_of, publish_history
 from test_space import DISK_MIB, MIB, Standalone, fill_with_records, records
 
 
@@ -116,7 +117,9 @@ def test_full_disks_drop_no_record_while_the_store_is_down_and_empty_once_it_is_
     cluster.run("stream", "create", "events", "--history")
     store.rename(away)
     stored = fill_with_records(cluster, "events")
-    assert "waits for upload" in cluster.attempt("doctor", timeout="60s").stdout
+    until(lambda: "first repair the history store" not in cluster.attempt("doctor", timeout="60s").stdout, "the advice")
+    report = cluster.attempt("doctor", timeout="60s").stdout
+    assert "waits for upload" in report and "--retention-size" not in report, report
 
     away.rename(store)
     until(lambda: not cluster.json("history", "status", "events")["items"][0]["local_start"], "the disks to empty")

@@ -99,11 +99,13 @@ async fn a_low_disk_is_freed_while_the_store_stays_away() -> Outcome {
 }
 
 #[tokio::test]
-async fn a_low_disk_frees_no_unreadable_piece_while_the_store_is_up() -> Outcome {
+async fn a_low_disk_frees_the_pieces_before_an_unreadable_one_but_never_that_one() -> Outcome {
     let Some(uploaded) = Uploaded::on_small_disk().await? else {
         return Ok(());
     };
-    let piece = objects(&uploaded.path("store"), "piece")?.pop_first();
+    // The last piece is the smallest.
+    let pieces = objects(&uploaded.path("store"), "piece")?.into_iter();
+    let piece = pieces.min_by_key(|it| it.metadata().map(|it| it.len()).ok());
     let piece = piece.ok_or("no piece")?;
     // Opening this link fails, but not with "no such file".
     let link = uploaded.path("link");
@@ -116,10 +118,13 @@ async fn a_low_disk_frees_no_unreadable_piece_while_the_store_is_up() -> Outcome
     let name = piece.file_name().and_then(|it| it.to_str());
     let report = String::from_utf8(uploaded.home.felixctl(&["doctor"]).await?.stdout)?;
     assert!(report.contains(name.ok_or("no name")?), "{report}");
-    assert!(
-        report.contains("make it readable, or delete it"),
-        "{report}"
-    );
+    assert!(report.contains("move that object out"), "{report}");
+    wait_for(&uploaded.client, |shard| shard.local_start > 0).await?;
+
+    let (store, away) = (uploaded.path("store"), uploaded.path("away"));
+    fs::rename(&store, &away)?;
+    uploaded.wait_for_failed_checks(3).await?;
+    fs::rename(&away, &store)?;
     fs::remove_file(piece)?;
     uploaded.wait_until_off_disk().await?;
     uploaded.check_records().await
@@ -270,12 +275,12 @@ impl Uploaded {
         make_low(&self.home.data().join("broker"))
     }
 
+    /// Waits for this many more failures.
     async fn wait_for_failed_checks(&self, count: u8) -> Outcome {
+        let failures = async || self.node.metric("felix_history_read_failures_total").await;
+        let before = failures().await?;
         until(async || {
-            let failed = self
-                .node
-                .metric("felix_history_read_failures_total")
-                .await?;
+            let failed = failures().await? - before;
             match failed >= count.into() {
                 true => Ok(()),
                 false => Err(format!("only {failed} checks have failed").into()),

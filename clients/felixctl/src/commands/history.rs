@@ -211,7 +211,7 @@ pub(super) async fn shards(raw: &RawStream, count: u32) -> Result<Vec<ShardHisto
 /// Describes a shard's worst problem.
 pub(super) fn problem(shard: &ShardHistory) -> Option<String> {
     match (shard.damaged.iter().next(), &shard.error) {
-        (Some(object), _) => Some(format!("{object} is missing or unreadable")),
+        (Some(object), _) => Some(format!("{object} is missing or damaged")),
         (None, Some(error)) => Some(format!("the store fails: {error}")),
         (None, None) => (shard.paused != 0).then(|| "deletion is paused".to_owned()),
     }

@@ -3,6 +3,7 @@
 use felix_client::Client;
 use felix_client::raw::{HistoryChecked, ShardHistory};
 
+use super::shards::FREE_SPACE;
 use super::{Findings, Status};
 use crate::api::Api;
 use crate::commands::history::{check_brokers, overview, problem, show_time_left};
@@ -17,9 +18,11 @@ const PIECE_BYTES: u64 = 16 * 1024 * 1024;
 
 const REPAIR_STORE: &str = "repair the store or the broker's access to it; publishes are refused once the disk is full. If it has every object except `owner`, write a new id into it and run `felixctl history resume --store URL`. If the store is gone for good, run `felixctl history set URL --start-over`";
 
-const REPAIR_OBJECT: &str = "if the error names an object, make it readable, or delete it and run `felixctl history verify`; otherwise repair the broker's access to the store. Publishes are refused once the disk is full";
+const REPAIR_OBJECT: &str = "if the error lasts, repair the broker's access to the store or to the named object. As a last resort, move that object out of the store and run `felixctl history verify`; its records are then unreadable unless they are still on disk. Publishes are refused once the disk is full";
 
 const RETURN_KEY: &str = "add the key to the broker's `history_key_file`, and restart the broker; publishes are refused once the disk is full";
+
+const UPLOAD_FIRST: &str = "first repair the history store, because uploads free the disk and a lower retention deletes records; or grow the disk";
 
 /// Adds no finding if no store is named.
 pub(super) async fn check(api: &Api, client: &Client, findings: &mut Findings) {
@@ -37,6 +40,15 @@ pub(super) async fn check(api: &Api, client: &Client, findings: &mut Findings) {
     let before = findings.0.len();
     for broker in &brokers {
         check_broker(broker, findings);
+    }
+    if brokers
+        .iter()
+        .any(|it| it.fault.is_some() && it.waiting_bytes > 0)
+    {
+        let advice = findings.0.iter_mut().filter_map(|it| it.advice.as_mut());
+        for advice in advice.filter(|it| *it == FREE_SPACE) {
+            UPLOAD_FIRST.clone_into(advice);
+        }
     }
     if findings.0.len() == before {
         let sum = |bytes: fn(&HistoryChecked) -> u64| show_size(brokers.iter().map(bytes).sum());

@@ -17,7 +17,8 @@ const MOVES: &str = "moves";
 const STREAMS_NAMED_MAX: usize = 5;
 const DISK_FREE_PERCENT_MIN: u64 = 10;
 
-const FREE_SPACE: &str = "grow the disk, or run `felixctl stream set STREAM --retention-size SIZE`";
+pub(super) const FREE_SPACE: &str =
+    "grow the disk, or run `felixctl stream set STREAM --retention-size SIZE`";
 
 /// Shards that share a finding.
 struct Group<'a> {

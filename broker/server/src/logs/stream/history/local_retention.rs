@@ -17,8 +17,32 @@ use crate::logs::stream::read::{ReadFailed, blocking};
 /// The most pieces that one turn checks. Uploads wait meanwhile.
 const CHECKS_AT_ONCE: usize = 64;
 
-/// How long checks must keep failing before a low disk is freed without them. A shorter outage is waited out.
+/// How long the store must be down before a low disk is freed without checks. A shorter outage is waited out.
 const OUTAGE_MIN: Duration = Duration::from_secs(15);
+
+/// Why every turn fails to check the pieces that are due to leave the disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Failing {
+    /// The store has been down since then.
+    Store(Instant),
+    /// An object has been unreadable since then, although the store was up.
+    Object(Instant),
+}
+
+impl Failing {
+    /// The state after another failed check. An outage does not hide an object that was long unreadable before it,
+    /// because the disk may have its only readable copy.
+    fn after(earlier: Option<Self>, is_store_down: bool, now: Instant) -> Self {
+        match (earlier, is_store_down) {
+            (Some(Self::Store(since)), true) => Self::Store(since),
+            (Some(Self::Object(since)), _) if !is_store_down || now >= since + OUTAGE_MIN => {
+                Self::Object(since)
+            }
+            (_, true) => Self::Store(now),
+            (_, false) => Self::Object(now),
+        }
+    }
+}
 
 /// The records that the disk need not keep.
 #[derive(Clone, Copy, Default)]
@@ -35,14 +59,14 @@ impl Job {
         &self,
         worker: &mut Worker,
     ) -> Result<(), RecoveryError> {
-        let failing_since = worker.checks_failing_since.take();
+        let failing = worker.failing_checks.take();
         let (job, released) = (self.clone(), self.remote.state.lock().released);
         let due = blocking(move || job.due(released)).await??;
         if due.end <= released {
             return Ok(());
         }
-        worker.checks_failing_since = failing_since;
-        let end = if self.must_free_unchecked(failing_since).await {
+        let end = if self.must_free_unchecked(failing).await {
+            worker.failing_checks = failing;
             tracing::warn!(
                 shard = self.remote.prefix,
                 "the disk is low, so uploaded records leave it although the history store is down; run `felixctl history verify` once it is back"
@@ -51,8 +75,11 @@ impl Job {
         } else {
             let from = released.max(self.actor().first_on_disk()).min(due.end);
             let checked = self.check_pieces(from, due).await;
-            let since = failing_since.unwrap_or_else(Instant::now);
-            worker.checks_failing_since = checked.is_err().then_some(since);
+            if checked.is_err() {
+                let now = Instant::now();
+                worker.failing_checks =
+                    Some(Failing::after(failing, self.is_store_down().await, now));
+            }
             checked?
         };
         // A reader or `verify` may have found damage that the footers do not show.
@@ -64,12 +91,14 @@ impl Job {
         blocking(move || job.release(end, due.end)).await?
     }
 
-    /// Publishes must go on while the store is down. If it is up and a check keeps failing, the disk may have the only
-    /// readable copy.
-    async fn must_free_unchecked(&self, failing_since: Option<Instant>) -> bool {
-        if !self.log.space.is_low() || failing_since.is_none_or(|it| it.elapsed() < OUTAGE_MIN) {
-            return false;
-        }
+    /// Publishes must go on while the store is down.
+    async fn must_free_unchecked(&self, failing: Option<Failing>) -> bool {
+        self.log.space.is_low()
+            && matches!(failing, Some(Failing::Store(since)) if since.elapsed() >= OUTAGE_MIN)
+            && self.is_store_down().await
+    }
+
+    async fn is_store_down(&self) -> bool {
         match self.remote.store.remote.reader() {
             Ok(open) => Box::pin(open.store.is_down(&open.owner)).await,
             Err(_) => true,
@@ -79,7 +108,7 @@ impl Job {
     /// Checks the pieces from `from` on that are due, and returns the offset up to which the store has them. It goes
     /// on after a lost piece, so that one round can replace several.
     async fn check_pieces(&self, mut from: Offset, due: Due) -> Result<Offset, ReadFailed> {
-        let (actor, mut first_lost) = (self.actor(), None);
+        let (actor, start, mut first_lost) = (self.actor(), from, None);
         for _ in 0..CHECKS_AT_ONCE {
             if from >= due.end {
                 break;
@@ -92,6 +121,8 @@ impl Job {
                     first_lost.get_or_insert(from);
                     actor.end_of_damage(offset).unwrap_or(due.end)
                 }
+                // Let the checked pieces go. The next turn begins with this one, and reports its failure.
+                Err(_) if first_lost.is_none() && from > start => break,
                 Err(failed) => return Err(failed),
             };
         }
@@ -186,4 +217,37 @@ async fn check_next(
         remote.verify(Damage::of(section)).await?;
     }
     Ok(Some(span.offsets.end))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each check has its second, and whether the store is down then.
+    fn after_checks(start: Instant, checks: &[(u64, bool)]) -> Option<Failing> {
+        checks.iter().fold(None, |earlier, (second, is_down)| {
+            Some(Failing::after(
+                earlier,
+                *is_down,
+                start + Duration::from_secs(*second),
+            ))
+        })
+    }
+
+    #[test]
+    fn an_outage_counts_from_the_last_time_that_the_store_went_down() {
+        let start = Instant::now();
+        let failing = after_checks(start, &[(0, true), (20, false), (21, true), (40, true)]);
+        assert_eq!(
+            failing,
+            Some(Failing::Store(start + Duration::from_secs(21)))
+        );
+    }
+
+    #[test]
+    fn an_outage_does_not_hide_an_unreadable_object() {
+        let start = Instant::now();
+        let failing = after_checks(start, &[(0, false), (20, false), (21, true), (90, true)]);
+        assert_eq!(failing, Some(Failing::Object(start)));
+    }
 }

@@ -12,6 +12,7 @@ use tokio::sync::{OwnedMutexGuard, oneshot};
 
 use super::budget::Backlog;
 use super::deletion::LIST_FIRST_AFTER;
+use super::local_retention::Failing;
 use super::repair::Repairs;
 use super::{Damage, HistoryStatus, Remote};
 use crate::clock::now;
@@ -43,8 +44,7 @@ pub(super) struct Worker {
     /// Whether the last round committed and left no orphans. An earlier leader may have left some.
     is_tidy: bool,
     pub(super) repairs: Repairs,
-    /// Since when every turn has failed to check the pieces that are due to leave the disk.
-    pub(super) checks_failing_since: Option<Instant>,
+    pub(super) failing_checks: Option<Failing>,
 }
 
 /// One turn of work on a shard.
