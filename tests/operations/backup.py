@@ -192,6 +192,30 @@ def test_three_hosts_under_load_restore_into_one_and_damage_is_refused(network):
     await_copies(four)
 
 
+def test_three_hosts_join_a_restored_cluster_only_with_the_right_shares(network):
+    [one] = network.cluster("one")
+    place, store = network.scratch / "backup", network.scratch / "restored"
+    for line in (f"history set {network.scratch}/history", "stream create orders --shards 3", "pub orders kept"):
+        one.run(f"felixctl {line}")
+    one.run(f"felixctl cluster backup {place}")
+    one.lose()
+    two, three, spare = map(network.add, ("two", "three", "four"))
+    restore = f"felixctl cluster restore {place} --history-store {store}"
+    two.run(f"{restore} --share 1/2")
+    three.run(f"{restore} --share 2/3")
+    network.cluster("two")
+    two.refused(f"felixctl cluster backup {network.scratch}/early", 5, "waits for the shares [2]")
+
+    join = two.run("felixctl cluster invite")
+    spare.start().refused(join, 7, "has no share")
+    three.refused(join, 7, "does not wait for it")
+    shutil.rmtree(three.dir / "restored")
+    three.run(f"{restore}/ --share 2/2")
+    three.start().run(join)
+    spare.run(two.run("felixctl cluster invite"))
+    until("the record", lambda: spare.attempt("felixctl read orders").stdout == "kept\n")
+
+
 def test_one_host_restores_from_s3_into_three(network):
     [one] = network.cluster("one")
     fill(one)

@@ -4,10 +4,13 @@ import http.server
 import json
 import os
 import shutil
+import subprocess
 import threading
+import time
 import urllib.request
 
 import pytest
+from brokers import PATIENCE_SECONDS
 
 SERVICE_USER = 1234
 
@@ -61,6 +64,22 @@ def test_a_backup_outlasts_a_short_outage_of_the_control_plane_at_its_end(node):
         node.run(f"cluster backup {node.backup} {through}")
     assert len(refused) == 2
     node.run(f"backup verify {node.backup}")
+
+
+def test_a_backup_turns_to_the_next_leader_when_one_freezes_in_the_middle_of_a_shard(cluster):
+    cluster.run("stream", "create", "large")
+    cluster.publish("large", ["x" * 100_000] * 500)
+    leader, backup = cluster.leader("large"), cluster.home / "backup"
+    with subprocess.Popen([cluster.felixctl, "cluster", "backup", backup], env=cluster.environment) as running:
+        try:
+            while running.poll() is None and not any(backup.glob("*.000001")):
+                time.sleep(0.001)
+            with cluster.fault("pause", leader):
+                assert running.wait(PATIENCE_SECONDS) == 0
+        finally:
+            running.kill()
+    assert sum(chunk.stat().st_size for chunk in backup.glob("shard-*")) > 50_000_000
+    cluster.run("backup", "verify", backup)
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can give files to another user")

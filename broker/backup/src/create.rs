@@ -4,6 +4,7 @@
 //! history needs more steps, which are in `ends.rs`. The ledger is copied last, so it lists every stream that was copied. Then everything
 //! is read back and checked.
 
+mod copy;
 mod ends;
 
 use std::path::{Path, PathBuf};
@@ -11,16 +12,14 @@ use std::time::{Duration, Instant};
 
 use felix_backup::{Failure, Kind, Options, Part, Source, Summary, Writer};
 use felix_controlplane_client::{Api, CallFailed, TokenSource, Trust};
-use felix_meta::backup::{ALPN, ShardEnd, Turn};
+use felix_meta::backup::{ALPN, Turn};
 use felix_meta::installation::host_url;
 use felix_meta::{BrokerRecord, Catalogue, ResourceId};
 use felix_model::ShardIndex;
 use felix_process::tls;
-use futures_util::{StreamExt as _, TryStreamExt as _};
 use serde_json::{Value, json};
 use tokio::sync::Mutex;
 
-const SHARDS_AT_ONCE: usize = 4;
 /// The most attempts at copying the shards before the backup fails.
 const ATTEMPTS: u32 = 3;
 /// How long to keep retrying a shard or the control plane, for example while a leader changes.
@@ -75,6 +74,12 @@ pub(crate) async fn run(
 ) -> Result<(String, usize, Summary), Failure> {
     let mut cluster = Cluster::new(connection, without_history)?;
     let catalogue = cluster.try_catalogue().await?;
+    let missing = catalogue.cluster().missing_shares();
+    if !missing.is_empty() {
+        return Err(Failure::Unavailable(format!(
+            "the cluster still waits for the shares {missing:?} of the backup that it is restored from"
+        )));
+    }
     if !catalogue.cluster().is_formed() {
         return Err(Failure::Invalid(
             "this is not a cluster; `felixctl backup` copies a single node".into(),
@@ -128,7 +133,7 @@ impl Connection {
             .tls_backend_preconfigured(config)
             .no_proxy()
             .connect_timeout(CONNECT_TIME)
-            // A broker sends nothing while it copies a large shard, so only keepalives can detect a dead one.
+            // A broker sends nothing while it copies a large shard, so keepalives and `unless_down` detect a dead one.
             .tcp_keepalive(Duration::from_secs(15))
             .read_timeout(Duration::from_secs(6 * 3600)))
     }
@@ -194,105 +199,6 @@ impl<'a> Cluster<'a> {
             parts.extend(self.copy_shards(&catalogue, shards, backup).await?);
         }
         Ok(parts)
-    }
-
-    /// Copies shards. A shard that is paired with a `ShardEnd` is copied only up to that end.
-    async fn copy_shards(
-        &self,
-        catalogue: &Catalogue,
-        shards: Vec<(Shard, Option<ShardEnd>)>,
-        backup: &Writer,
-    ) -> Result<Vec<Part>, Failure> {
-        let copies = futures_util::stream::iter(shards).map(|(shard, until)| async move {
-            self.copy_shard(catalogue, (&shard, until), backup).await
-        });
-        let copied: Vec<Option<Part>> = copies
-            .buffer_unordered(SHARDS_AT_ONCE)
-            .try_collect()
-            .await?;
-        Ok(copied.into_iter().flatten().collect())
-    }
-
-    /// Copies one shard from its leader. Returns `None` if its stream or cache was deleted meanwhile.
-    async fn copy_shard(
-        &self,
-        first: &Catalogue,
-        ((resource, index), until): (&Shard, Option<ShardEnd>),
-        backup: &Writer,
-    ) -> Result<Option<Part>, Failure> {
-        let holds = format!("{resource}/{index}");
-        // Omit `until` when it is not needed, because hosts of older releases reject unknown fields.
-        let body = match until {
-            Some(until) => json!({ "resource": resource, "shard": index, "until": until }),
-            None => json!({ "resource": resource, "shard": index }),
-        };
-        let (mut newer, mut deadline) = (None, None);
-        loop {
-            let cluster = newer.as_ref().unwrap_or(first).cluster();
-            let Some(assignment) = cluster.assignment(resource, *index) else {
-                return Ok(None);
-            };
-            let leader = cluster.broker(assignment.leader).ok_or_else(|| {
-                Failure::Unavailable(format!(
-                    "the backup is incomplete: no broker leads {holds}; run `felixctl doctor`"
-                ))
-            })?;
-            let copying = async {
-                let request = self.request(leader, "shard", &body).await?;
-                download(request, backup, Some(holds.clone())).await
-            };
-            let why = match Box::pin(copying).await {
-                Ok(part) => return Ok(Some(part)),
-                Err(Failure::Unavailable(why)) => why,
-                Err(Failure::StartOver(why)) => {
-                    return Err(Failure::StartOver(format!("{holds}: {why}")));
-                }
-                Err(failure) => return Err(failure),
-            };
-            let name = &leader.spec.node_id;
-            if deadline.is_none() {
-                eprintln!("warning: {name} cannot send {holds}: {why}; retrying");
-            }
-            // The leader may need a manifest from the history store. Time in which that store is down does not count.
-            let failed_at = Instant::now();
-            if let Some(source) = history_source(first) {
-                Box::pin(source.wait_until_available()).await?;
-            }
-            let give_up_at: &mut Instant = deadline.get_or_insert(failed_at + RETRY_TIME);
-            *give_up_at += failed_at.elapsed();
-            if *give_up_at < Instant::now() {
-                return Err(Failure::Unavailable(format!(
-                    "the backup is incomplete: {name} cannot send {holds}: {why}"
-                )));
-            }
-            tokio::time::sleep(Duration::from_secs(1)).await;
-            newer = self.try_catalogue().await.ok().or(newer);
-        }
-    }
-
-    /// Any member of the control plane can send the ledger.
-    async fn copy_ledger(&self, backup: &Writer) -> Result<Part, Failure> {
-        let mut requests = Vec::new();
-        if self.has_hosts {
-            let catalogue = self.try_catalogue().await?;
-            for host in catalogue.cluster().brokers().filter(|it| it.is_live()) {
-                requests.push(self.request(host, "ledger", &json!({})).await?);
-            }
-        } else {
-            for url in self.connection.controlplane_url.split(',') {
-                let url = url.trim().trim_end_matches('/');
-                let request = self.http.post(format!("{url}/v1/system/backup/archive"));
-                requests.push(request.bearer_auth(self.token().await?));
-            }
-        }
-        let mut failure = Failure::Unavailable("no host is live".into());
-        for request in requests {
-            match Box::pin(download(request, backup, None)).await {
-                Err(next @ Failure::Unavailable(_)) => failure = next,
-                outcome => return outcome,
-            }
-        }
-        Err(failure)
     }
 
     async fn request(
@@ -396,20 +302,6 @@ async fn retrying<T, F: Future<Output = Result<T, Failure>>>(
         }
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
-}
-
-/// Stores the archive that a request returns.
-async fn download(
-    request: reqwest::RequestBuilder,
-    backup: &Writer,
-    shard: Option<String>,
-) -> Result<Part, Failure> {
-    let chunks =
-        futures_util::stream::try_unfold(send(request).await?, |mut response| async move {
-            let chunk = response.chunk().await.map_err(unavailable)?;
-            Ok::<_, Failure>(chunk.map(|chunk| (chunk, response)))
-        });
-    backup.add(shard, chunks).await
 }
 
 fn history_source(catalogue: &Catalogue) -> Option<Source> {

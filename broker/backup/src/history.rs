@@ -11,6 +11,7 @@ use felix_meta::backup::{HistoryList, HistoryObject};
 use felix_store::{ErrorKind, Keys, OBJECT_BYTES_MAX, OWNER, Store, StoreError};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
+use crate::location::resolved;
 use crate::manifest::{CHUNKED_PARTS, History, Objects, Part, Source};
 use crate::parts::{CHUNK_BYTES, Parts};
 use crate::{Backup, Failure, Writer, location};
@@ -32,13 +33,37 @@ pub struct HistoryTarget {
     pub accept_loss: bool,
 }
 
+impl HistoryTarget {
+    /// Checks that the store neither contains the restore's `directory` nor lies in a part of it that Felix uses.
+    ///
+    /// # Errors
+    /// [`Failure::Invalid`].
+    pub fn check_apart_from(&self, directory: &Path) -> Result<(), Failure> {
+        let Some(url) = &self.history_store else {
+            return Ok(());
+        };
+        let (store, root) = (
+            resolved(location::absolute(url)?),
+            resolved(std::path::absolute(directory)?),
+        );
+        let mut used = ["broker", "controlplane", "restored", "restoring"].into_iter();
+        if root.starts_with(&store) || used.any(|name| store.starts_with(root.join(name))) {
+            return Err(Failure::Invalid(format!(
+                "the history store {url} overlaps the data in {}; give it a place of its own",
+                directory.display()
+            )));
+        }
+        Ok(())
+    }
+}
+
 impl Source {
     /// Checks that a location is not inside this store, where `felixctl doctor` would advise deleting it.
     ///
     /// # Errors
     /// [`Failure::Invalid`].
     pub fn check_outside(&self, place: &str) -> Result<(), Failure> {
-        if Path::new(&location::absolute(place)?).starts_with(&self.url) {
+        if resolved(location::absolute(place)?).starts_with(resolved(&self.url)) {
             return Err(Failure::Invalid(format!(
                 "{place} is inside the history store {}; name a location outside it",
                 self.url
@@ -223,7 +248,7 @@ impl<'a> NewStore<'a> {
     ) -> Result<Option<Self>, Failure> {
         let (history, url) = match (&backup.manifest.history, &target.history_store) {
             (None, None) => return Ok(None),
-            (Some(history), Some(url)) => (history, location::absolute(url)?),
+            (Some(history), Some(url)) => (history, location::for_writing(url)?),
             (None, Some(_)) => {
                 let why = "this backup has no history store; leave out --history-store";
                 return Err(Failure::Invalid(why.into()));
@@ -235,10 +260,12 @@ impl<'a> NewStore<'a> {
                 )));
             }
         };
+        // The shares of a restore must agree on the store's name.
+        let url = url.trim_end_matches('/').to_owned();
         felix_meta::HistoryStore::check_url(&url)
             .map_err(|invalid| Failure::Invalid(invalid.to_string()))?;
         // The old store's own place will do once it is empty.
-        if Path::new(&url) != Path::new(&history.source.url) {
+        if resolved(&url) != resolved(&history.source.url) {
             history.source.check_outside(&url)?;
         }
         let store = location::open(&url)?;
@@ -249,9 +276,10 @@ impl<'a> NewStore<'a> {
         let whole = listed.into_iter().filter(|object| !object.is_unfinished);
         let present: BTreeSet<_> = whole.map(|it| it.name).collect();
         let is_ours = |name: &String| name == OWNER || history.objects.contains_key(name);
-        if owner.is_some_and(|owner| has_catalogue || owner == history.source.owner)
-            || !present.iter().all(is_ours)
-        {
+        if owner.is_some_and(|owner| has_catalogue || owner == history.source.owner) {
+            return Err(already_owned(&url));
+        }
+        if !present.iter().all(is_ours) {
             return Err(Failure::NotEmpty(format!(
                 "{url} is not empty; a restored cluster needs an empty prefix for its history. A failed restore of another backup may have left objects there"
             )));
@@ -360,10 +388,19 @@ impl<'a> NewStore<'a> {
 
     /// Gives the store a new owner. Call it last, because a store with an owner cannot be restored into again.
     pub(crate) async fn claim(&self) -> Result<Source, Failure> {
+        if self.store.owner().await?.is_some() {
+            return Err(already_owned(&self.url));
+        }
         let owner = felix_store::random_id()?;
         self.store.put(OWNER, owner.clone().into()).await?;
         self.store.check_owner(&owner).await?;
         let url = self.url.clone();
         Ok(Source { url, owner })
     }
+}
+
+fn already_owned(url: &str) -> Failure {
+    Failure::NotEmpty(format!(
+        "{url} is not empty: it belongs to a cluster, or to another restore that has finished; name an empty prefix for the history"
+    ))
 }

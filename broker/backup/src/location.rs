@@ -275,6 +275,25 @@ pub(crate) fn absolute(location: &str) -> Result<String, Failure> {
     }
 }
 
+/// Like [`absolute`], but refuses a name that would create a directory by mistake.
+pub(crate) fn for_writing(location: &str) -> Result<String, Failure> {
+    if location.starts_with("~/") || location.contains(char::is_control) {
+        return Err(Failure::Invalid(format!(
+            "{location:?} has a control character, or a ~ that no shell expanded; give the full path"
+        )));
+    }
+    absolute(location)
+}
+
+/// Follows the symbolic links in an absolute path, so that locations can be compared. A URL stays as it is.
+pub(crate) fn resolved(location: impl AsRef<Path>) -> PathBuf {
+    let path = location.as_ref();
+    let mut ancestors = path.ancestors().filter(|it| it.is_absolute());
+    let found =
+        ancestors.find_map(|it| Some(it.canonicalize().ok()?.join(path.strip_prefix(it).ok()?)));
+    found.unwrap_or_else(|| path.to_owned())
+}
+
 pub(crate) fn directory(location: &str) -> Option<&Path> {
     (!location.contains("://")).then(|| Path::new(location))
 }

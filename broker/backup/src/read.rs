@@ -178,7 +178,7 @@ pub(crate) async fn check_part(
     (part, format, kind): (&Part, u64, Kind),
     room: &Path,
 ) -> Result<Unpacked, Failure> {
-    let advice = "checking a backup needs room there for twice its largest part";
+    let advice = "checking a backup needs room there for twice its largest part; TMPDIR chooses the temporary directory";
     let unpacked = unpack_part(parts, part, format, room).await;
     let unpacked = unpacked.map_err(|failure| failure.on_full_disk(room, advice))?;
     // A ledger's file is not a log. Its own checksum was checked before it was packed.

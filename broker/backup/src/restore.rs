@@ -89,6 +89,7 @@ impl Backup {
     ) -> Result<(), Failure> {
         self.must_be(Kind::Cluster)?;
         must_be_unused(directory)?;
+        history.check_apart_from(directory)?;
         let store = NewStore::open(self, history, share.number == 1).await?;
         let mut private = fs::DirBuilder::new();
         private.recursive(true).mode(0o700).create(directory)?;

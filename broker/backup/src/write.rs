@@ -49,12 +49,7 @@ impl Writer {
                 "the commands are `felixctl backup ls` and `felixctl backup verify`; to write a backup into a directory named {to}, give ./{to}"
             )));
         }
-        if to.starts_with("~/") || to.contains(char::is_control) {
-            return Err(Failure::Invalid(format!(
-                "{to:?} has a control character, or a ~ that no shell expanded; give the full path"
-            )));
-        }
-        let (to, keys) = (location::absolute(to)?, options.encryption.keys()?);
+        let (to, keys) = (location::for_writing(to)?, options.encryption.keys()?);
         if options.keep.is_some() && location::describe(&location::create(&to)?).await?.is_some() {
             return Err(Failure::NotEmpty(format!(
                 "{to} is itself a backup; give --keep a location of its own"

@@ -4,20 +4,28 @@ use std::fs::{self, File};
 use std::path::Path;
 
 use super::{key, put_piece, write_with_history};
+use crate::history::NewStore;
 use crate::{Backup, Failure, HistoryTarget, Layout, ShareOf};
 
 /// Restores into `home/host` and `home/new`, with the keys of the backup and of the brokers.
 async fn restore(home: &Path, location: &str) -> Result<(), Failure> {
+    let (backup, history) = (open(home, location).await, target(&home.join("new")));
+    let host = home.join("host");
+    Box::pin(backup.restore_cluster((&host, Layout::Host), ShareOf::ALL, &history)).await
+}
+
+fn target(store: &Path) -> HistoryTarget {
+    HistoryTarget {
+        history_store: Some(store.display().to_string()),
+        accept_loss: false,
+    }
+}
+
+async fn open(home: &Path, location: &str) -> Backup {
     let encryption = key(home, "1");
     let both = format!("{}\n{}\n", "1".repeat(64), "2".repeat(64));
     fs::write(encryption.key_file.as_ref().unwrap(), both).unwrap();
-    let backup = Backup::open(location, &encryption).await.unwrap();
-    let history = HistoryTarget {
-        history_store: Some(home.join("new").display().to_string()),
-        accept_loss: false,
-    };
-    let host = home.join("host");
-    Box::pin(backup.restore_cluster((&host, Layout::Host), ShareOf::ALL, &history)).await
+    Backup::open(location, &encryption).await.unwrap()
 }
 
 #[tokio::test]
@@ -45,4 +53,38 @@ async fn a_damaged_piece_in_the_old_store_is_restored_as_it_is() {
     restore(home.path(), &location).await.unwrap();
     let piece = |store: &str| fs::read(home.path().join(store).join("a.piece")).unwrap();
     assert_eq!(piece("new"), piece("store"));
+}
+
+#[tokio::test]
+async fn only_the_first_of_two_restores_into_one_store_gets_it() {
+    let home = tempfile::tempdir().unwrap();
+    put_piece(home.path(), b"piece");
+    let location = write_with_history(home.path(), false).await;
+    let (backup, history) = (
+        open(home.path(), &location).await,
+        target(&home.path().join("new")),
+    );
+    let slower = NewStore::open(&backup, &history, true).await.unwrap();
+    restore(home.path(), &location).await.unwrap();
+    let claimed = slower.unwrap().claim().await;
+    assert!(matches!(claimed, Err(Failure::NotEmpty(_))));
+}
+
+#[tokio::test]
+async fn a_store_that_overlaps_other_data_is_refused_before_anything_is_written() {
+    let home = tempfile::tempdir().unwrap();
+    put_piece(home.path(), b"piece");
+    let location = write_with_history(home.path(), false).await;
+    let (backup, host) = (open(home.path(), &location).await, home.path().join("host"));
+    std::os::unix::fs::symlink("store", home.path().join("link")).unwrap();
+    for store in ["host", "host/broker", "link/new", "new\r"] {
+        let history = target(&home.path().join(store));
+        let restoring = backup.restore_cluster((&host, Layout::Programs), ShareOf::ALL, &history);
+        let refused = Box::pin(restoring).await;
+        assert!(
+            matches!(refused, Err(Failure::Invalid(_))),
+            "{store}: {refused:?}"
+        );
+        assert!(!host.exists());
+    }
 }

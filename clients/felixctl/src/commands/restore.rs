@@ -33,6 +33,7 @@ pub(super) async fn run(app: &App, restore: &Restore) -> Result<(), Failure> {
     if packed.is_none() {
         manifest(Path::new(&restore.from))?;
     }
+    restore.history.check_apart_from(&restore.data_dir)?;
     // Copy into a scratch directory, and move it into place only after everything is verified. A dry run skips the
     // move.
     let scratch = scratch(&restore.data_dir)?;

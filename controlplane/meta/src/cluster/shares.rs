@@ -57,15 +57,38 @@ impl Shares {
 }
 
 impl Cluster {
+    fn awaited_shares(&self) -> Option<&Shares> {
+        self.shares.as_ref().filter(|_| !self.is_formed())
+    }
+
     /// The numbers of the shares that the cluster still waits for.
     #[must_use]
     pub fn missing_shares(&self) -> Vec<u32> {
-        let Some(shares) = self.shares.as_ref().filter(|_| !self.is_formed()) else {
+        let Some(shares) = self.awaited_shares() else {
             return Vec::new();
         };
         let is_there = |id| self.holders().any(|broker| broker.id == id);
         let is_missing = |number: &u32| !shares.broker(*number).is_some_and(is_there);
         (1..=shares.count).filter(is_missing).collect()
+    }
+
+    /// Checks that the cluster waits for the share of a new broker.
+    ///
+    /// # Errors
+    /// [`ClusterConflict::WrongShare`].
+    pub fn check_share(&self, share: &Share) -> Result<(), ClusterConflict> {
+        let fits = self.awaited_shares().is_some_and(|shares| {
+            let is_taken = shares
+                .broker(share.number)
+                .is_some_and(|id| self.is_live(id));
+            shares.restore == share.restore
+                && (1..=shares.count).contains(&share.number)
+                && !is_taken
+        });
+        match fits {
+            true => Ok(()),
+            false => Err(ClusterConflict::WrongShare(share.number)),
+        }
     }
 
     /// Checks the share of a broker that registers. If the cluster waits for shares, returns whether all are there.
@@ -74,22 +97,13 @@ impl Cluster {
         broker: &BrokerRecord,
     ) -> Result<Option<bool>, ClusterConflict> {
         let share = broker.spec.restored_share.as_ref();
-        let awaited = self.shares.as_ref().filter(|_| !self.is_formed());
         if let Some(share) = share.filter(|_| self.broker(broker.id).is_none()) {
-            let fits = awaited.is_some_and(|shares| {
-                let is_taken = shares
-                    .broker(share.number)
-                    .is_some_and(|id| self.is_live(id));
-                shares.restore == share.restore
-                    && (1..=shares.count).contains(&share.number)
-                    && !is_taken
-            });
-            if !fits {
-                return Err(ClusterConflict::WrongShare(share.number));
-            }
+            self.check_share(share)?;
         }
         let is_own = |number: &u32| share.is_some_and(|share| share.number == *number);
-        Ok(awaited.map(|_| self.missing_shares().iter().all(is_own)))
+        Ok(self
+            .awaited_shares()
+            .map(|_| self.missing_shares().iter().all(is_own)))
     }
 
     /// The broker on which a shard was restored, if the backup was divided.

@@ -7,7 +7,7 @@ use felix_meta::http::TokenAnswer;
 use felix_meta::installation::{INVITATION_PREFIX, MEMBER_PREFIX, NODE_PREFIX};
 use felix_meta::{
     Catalogue, CertificateAuthority, CertificateCommand, Command, RevokedKind,
-    ServiceAccountRecord, ServiceKey,
+    ServiceAccountRecord, ServiceKey, Share,
 };
 use felix_model::{NodeId, TenantId, TimeMs};
 use reqwest::StatusCode;
@@ -69,6 +69,9 @@ pub(crate) struct Application {
     /// Asks the member to test `address` by connecting to it. The joining host listens there during the request.
     #[serde(default)]
     pub(crate) call_back: bool,
+    /// The share of a backup that was restored on the host.
+    #[serde(default)]
+    pub(crate) share: Option<Share>,
 }
 
 /// The certificate and credentials that an admitted host receives.
@@ -201,6 +204,7 @@ impl Member {
         let (purpose, address) = (Purpose::of(invitation), &application.address);
         let name = self.name_for(&catalogue, &purpose, application.name)?;
         self.check_address(&catalogue, &name, address)?;
+        check_share(&catalogue, application.share.as_ref())?;
         if application.call_back {
             check_reachable(address).await?;
         }
@@ -406,6 +410,23 @@ impl Member {
             "cannot create a service account for the new member",
         ))
     }
+}
+
+/// Refuses a host that would have to be emptied again. By then it would be a member, and its loss could cost the control
+/// plane its majority.
+fn check_share(catalogue: &Catalogue, share: Option<&Share>) -> Result<(), Failure> {
+    let cluster = catalogue.cluster();
+    let why = match (share, cluster.missing_shares().as_slice()) {
+        (None, []) => return Ok(()),
+        (None, missing) => format!(
+            "this host has no share of the backup, and the cluster still waits for the shares {missing:?}; restore one here, or join this host after them"
+        ),
+        (Some(share), _) => match cluster.check_share(share) {
+            Ok(()) => return Ok(()),
+            Err(conflict) => format!("{conflict}. Empty this host's directory first"),
+        },
+    };
+    Err(Failure::conflict("wrong_share", why))
 }
 
 async fn check_reachable(address: &Address) -> Result<(), Failure> {

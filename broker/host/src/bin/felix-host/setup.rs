@@ -10,7 +10,7 @@ use felix_journal::data_dir::RESTORED_SHARE;
 use felix_journal::{DataDir, RealDisk};
 use felix_meta::backup::{RESTORE_PLAN, RestorePlan};
 use felix_meta::http::InitializeSpec;
-use felix_meta::{Command, NamespaceSpec, installation};
+use felix_meta::{Command, NamespaceSpec, Share, installation};
 use felix_model::{NodeId, TenantId};
 use rcgen::KeyPair;
 use tokio::net::TcpListener;
@@ -164,6 +164,7 @@ pub(crate) async fn apply(
         address: host.address.map_or_else(|| address_towards(&member), Ok)?,
         public_key: PublicKey::of(&key),
         call_back: socket.is_some(),
+        share: restored_share(home)?,
     };
     let request = client::trusting(&ca)?.post(member.url(port::HOST, "/v1/join"));
     let grant: Grant = client::call(request.json(&application)).await?;
@@ -257,6 +258,15 @@ fn has_catalogue(home: &Home) -> bool {
     restored.exists() || home.path(home::CONTROL_PLANE).exists()
 }
 
+/// An interrupted setup may already have moved the share to the broker's directory.
+fn restored_share(home: &Home) -> Result<Option<Share>, Failure> {
+    let files = [home::RESTORED, home::BROKER].map(|it| format!("{it}/{RESTORED_SHARE}"));
+    match files.iter().find(|file| home.path(file).exists()) {
+        Some(file) => home.read_json(file),
+        None => Ok(None),
+    }
+}
+
 /// Moves a restored backup into place. It can be repeated after a crash.
 fn adopt_backup(home: &Home, name: &NodeId) -> Result<(), Failure> {
     let (restored, broker) = (home.path(home::RESTORED), home.path(home::BROKER));
@@ -345,6 +355,11 @@ async fn await_start(home: &Home, settings: &Settings) -> Result<(), Failure> {
         return Ok(());
     }
     while home.try_lock(home::READY_LOCK)?.is_some() {
+        if home.try_lock(home::RUNNING_LOCK)?.is_some() {
+            return Err(Failure::unavailable(format!(
+                "host {name} is set up but has stopped; see `journalctl -u felix`"
+            )));
+        }
         if began.elapsed() > START_TIME {
             return Err(Failure::unavailable(format!(
                 "host {name} is set up but is not ready yet; see `journalctl -u felix`"
