@@ -95,6 +95,7 @@ def test_a_rehearsal_changes_nothing_and_root_then_restores_for_the_service(node
     restore = f"cluster restore {node.backup} --data-dir {host} --history-store"
 
     assert node.attempt(f"{restore} {node.home}/history --dry-run").returncode == 7
+    assert node.attempt(f"{restore} {host} --dry-run").returncode == 2
     assert node.attempt(f"{restore} {volume}/new/history --dry-run --share 4/3").returncode == 2
     node.run(f"{restore} {volume}/new/history --dry-run")
     assert not [*host.iterdir(), *volume.iterdir()]

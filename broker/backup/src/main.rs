@@ -98,6 +98,7 @@ async fn execute(cli: Cli) -> Result<(), Failure> {
         }
         Command::Restore {
             from,
+            dir,
             dry_run: true,
             share,
             encryption,
@@ -105,6 +106,7 @@ async fn execute(cli: Cli) -> Result<(), Failure> {
             ..
         } => {
             let backup = Backup::open(&from, &encryption).await?;
+            history.check_apart_from(&dir)?;
             backup.rehearse(Kind::Cluster, share, &history).await?;
             (from, backup.shards(), backup.summary(), SOUND)
         }

@@ -25,19 +25,21 @@ const OUTAGE_MIN: Duration = Duration::from_secs(15);
 pub(super) enum Failing {
     /// The store has been down since then.
     Store(Instant),
-    /// An object has been unreadable since then, although the store was up.
+    /// An object has failed since then, although the store was up.
     Object(Instant),
+    /// An object has failed for [`OUTAGE_MIN`] while the store was up. A later outage does not change this, because the
+    /// disk may have its only readable copy.
+    Unreadable,
 }
 
 impl Failing {
-    /// The state after another failed check. An outage does not hide an object that was long unreadable before it,
-    /// because the disk may have its only readable copy.
+    /// The state after another failed check.
     fn after(earlier: Option<Self>, is_store_down: bool, now: Instant) -> Self {
         match (earlier, is_store_down) {
-            (Some(Self::Store(since)), true) => Self::Store(since),
-            (Some(Self::Object(since)), _) if !is_store_down || now >= since + OUTAGE_MIN => {
-                Self::Object(since)
-            }
+            (Some(Self::Object(since)), false) if now >= since + OUTAGE_MIN => Self::Unreadable,
+            (Some(same @ Self::Unreadable), _)
+            | (Some(same @ Self::Object(_)), false)
+            | (Some(same @ Self::Store(_)), true) => same,
             (_, true) => Self::Store(now),
             (_, false) => Self::Object(now),
         }
@@ -237,7 +239,7 @@ mod tests {
     #[test]
     fn an_outage_counts_from_the_last_time_that_the_store_went_down() {
         let start = Instant::now();
-        let failing = after_checks(start, &[(0, true), (20, false), (21, true), (40, true)]);
+        let failing = after_checks(start, &[(0, true), (1, false), (21, true), (40, true)]);
         assert_eq!(
             failing,
             Some(Failing::Store(start + Duration::from_secs(21)))
@@ -248,6 +250,6 @@ mod tests {
     fn an_outage_does_not_hide_an_unreadable_object() {
         let start = Instant::now();
         let failing = after_checks(start, &[(0, false), (20, false), (21, true), (90, true)]);
-        assert_eq!(failing, Some(Failing::Object(start)));
+        assert_eq!(failing, Some(Failing::Unreadable));
     }
 }
