@@ -93,6 +93,19 @@ def test_every_kind_of_data_is_restored(node):
     assert [json.loads(line)["value"] for line in polled] == ["c", "d"]
 
 
+def test_a_history_store_is_refused_for_a_backup_that_has_none(node):
+    node.run(f"backup {node.backup}")
+    refused = node.attempt(f"restore {node.backup} --data-dir {node.home}/new --history-store {node.home}/store")
+    assert refused.returncode == 2 and "leave out --history-store" in refused.stderr
+    assert not (node.home / "new").exists()
+
+
+def test_verify_calls_an_interrupted_backup_incomplete(node):
+    node.backup.mkdir()
+    (node.backup / "unfinished").write_text("cluster-1")
+    assert f"{node.backup} is incomplete" in node.attempt(f"backup verify {node.backup}").stderr
+
+
 def test_history_is_restored_into_a_new_store_and_a_gap_only_if_the_loss_is_accepted(node):
     old = "old" * 40_000 + "\n"
     node.run(f"history set {node.home}/history")

@@ -11,6 +11,7 @@ import urllib.request
 
 import pytest
 from brokers import PATIENCE_SECONDS
+from system import private_mounts
 
 SERVICE_USER = 1234
 
@@ -80,6 +81,31 @@ def test_a_backup_turns_to_the_next_leader_when_one_freezes_in_the_middle_of_a_s
             running.kill()
     assert sum(chunk.stat().st_size for chunk in backup.glob("shard-*")) > 50_000_000
     cluster.run("backup", "verify", backup)
+
+
+def test_a_dry_run_warns_of_everything_that_would_stop_the_restore(cluster):
+    backup, small = cluster.home / "backup", cluster.home / "small"
+    cluster.run("history", "set", cluster.home / "history")
+    cluster.run("stream", "create", "large")
+    cluster.publish("large", ["x" * 100_000] * 30)
+    cluster.run("cluster", "backup", backup)
+    private_mounts()
+    small.mkdir()
+    subprocess.run(["mount", "-t", "tmpfs", "-o", "size=4m", "tmpfs", small], check=True)
+    cluster.cleanup.callback(subprocess.run, ["umount", "--lazy", small], check=True)
+    store = ["--history-store", cluster.home / "new"]
+
+    def warnings(directory, *options):
+        done = cluster.attempt("cluster", "restore", backup, "--dry-run", "--data-dir", directory, *options)
+        assert done.returncode == 0, done.stderr
+        return done.stderr
+
+    assert "give --history-store" in warnings(cluster.home / "host")
+    assert "has 4.00 MiB free" in warnings(small / "host", *store)
+    assert "is full" in cluster.attempt("cluster", "restore", backup, "--data-dir", small / "host", *store).stderr
+    assert "warning" not in warnings(cluster.home / "host", *store)
+    (cluster.home / "host/broker").mkdir(parents=True)
+    assert "host/broker exists" in warnings(cluster.home / "host", *store)
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can give files to another user")

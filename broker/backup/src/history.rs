@@ -33,30 +33,6 @@ pub struct HistoryTarget {
     pub accept_loss: bool,
 }
 
-impl HistoryTarget {
-    /// Checks that the store neither contains the restore's `directory` nor lies in a part of it that Felix uses.
-    ///
-    /// # Errors
-    /// [`Failure::Invalid`].
-    pub fn check_apart_from(&self, directory: &Path) -> Result<(), Failure> {
-        let Some(url) = &self.history_store else {
-            return Ok(());
-        };
-        let (store, root) = (
-            resolved(location::absolute(url)?),
-            resolved(std::path::absolute(directory)?),
-        );
-        let mut used = ["broker", "controlplane", "restored", "restoring"].into_iter();
-        if root.starts_with(&store) || used.any(|name| store.starts_with(root.join(name))) {
-            return Err(Failure::Invalid(format!(
-                "the history store {url} overlaps the data in {}; give it a place of its own",
-                directory.display()
-            )));
-        }
-        Ok(())
-    }
-}
-
 impl Source {
     /// Checks that a location is not inside this store, where `felixctl doctor` would advise deleting it.
     ///
@@ -253,12 +229,7 @@ impl<'a> NewStore<'a> {
                 let why = "this backup has no history store; leave out --history-store";
                 return Err(Failure::Invalid(why.into()));
             }
-            (Some(history), None) => {
-                return Err(Failure::Invalid(format!(
-                    "this backup kept history in {}, which two clusters cannot share; give --history-store with an empty prefix",
-                    history.source.url
-                )));
-            }
+            (Some(history), None) => return Err(needs_store(history)),
         };
         // The shares of a restore must agree on the store's name.
         let url = url.trim_end_matches('/').to_owned();
@@ -397,6 +368,13 @@ impl<'a> NewStore<'a> {
         let url = self.url.clone();
         Ok(Source { url, owner })
     }
+}
+
+pub(crate) fn needs_store(history: &History) -> Failure {
+    Failure::Invalid(format!(
+        "this backup kept history in {}, which two clusters cannot share; give --history-store with an empty prefix",
+        history.source.url
+    ))
 }
 
 fn already_owned(url: &str) -> Failure {

@@ -10,6 +10,7 @@
 extern crate self as felix_backup;
 
 mod archive;
+mod dry_run;
 mod history;
 mod ledger_file;
 mod location;
@@ -28,10 +29,10 @@ use felix_store::{ErrorKind, StoreError};
 pub use felix_store::BACKUP_PATIENCE;
 pub use history::HistoryTarget;
 pub use ledger_file::{LEDGER_MAGIC, LEDGER_PARTIAL, verify_ledger_file};
-pub use location::{Encryption, Listed, Options, list, refuse_parent, refuse_part};
+pub use location::{Encryption, Listed, Options, UNFINISHED, list, refuse_parent, refuse_part};
 pub use manifest::{Kind, MANIFEST, Part, Source, Summary, TREE_MANIFEST};
 pub use read::Backup;
-pub use restore::{Layout, ShareOf, write_plan};
+pub use restore::{Layout, NODE_SCRATCH, ShareOf, write_plan};
 pub use scratch::Scratch;
 pub use write::Writer;
 

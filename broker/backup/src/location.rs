@@ -16,7 +16,7 @@ use crate::{Failure, ledger_file};
 
 /// The object that marks an unfinished backup. It holds the id of the run that writes it. Only a location with
 /// this mark is ever cleared, because a node's backup looks like a data directory.
-pub(crate) const UNFINISHED: &str = "unfinished";
+pub const UNFINISHED: &str = "unfinished";
 /// The contents of the [`UNFINISHED`] mark while a backup is being deleted.
 const DELETED: &[u8] = b"deleted";
 /// The subdirectory for temporary files.

@@ -106,8 +106,7 @@ async fn execute(cli: Cli) -> Result<(), Failure> {
             ..
         } => {
             let backup = Backup::open(&from, &encryption).await?;
-            history.check_apart_from(&dir)?;
-            backup.rehearse(Kind::Cluster, share, &history).await?;
+            backup.dry_run(Kind::Cluster, &dir, share, &history).await?;
             (from, backup.shards(), backup.summary(), SOUND)
         }
         Command::Restore {

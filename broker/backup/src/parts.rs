@@ -6,14 +6,13 @@
 use std::collections::BTreeSet;
 use std::io::Write;
 use std::pin::pin;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use felix_store::{ErrorKind, Keys, Store, StoreError};
 use futures_util::{Stream, StreamExt as _, TryStreamExt as _, stream};
-use indicatif::{HumanBytes, ProgressBar, ProgressFinish, ProgressStyle};
+use indicatif::{HumanBytes, ProgressBar, ProgressFinish, ProgressStyle, WeakProgressBar};
 use sha2::{Digest as _, Sha256};
 use tokio::sync::Semaphore;
 
@@ -26,7 +25,7 @@ pub(crate) const CHUNK_BYTES: usize = 8 << 20;
 const STORED_BYTES_MAX: u64 = CHUNK_BYTES as u64 + 4096;
 const CHUNKS_AT_ONCE: usize = 4;
 /// How often progress is printed if standard error is not a terminal.
-const LINE_SECONDS: u64 = 30;
+const LINE_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The parts at one location.
 #[derive(Debug)]
@@ -36,7 +35,6 @@ pub(crate) struct Parts {
     /// Limits the uploads of all parts together. On a slow link, more would only time out.
     uploads: Arc<Semaphore>,
     bar: ProgressBar,
-    lines: AtomicU64,
     /// The brokers' keys that the user has been told of.
     named_keys: Mutex<BTreeSet<String>>,
 }
@@ -46,12 +44,14 @@ impl Parts {
         let style = ProgressStyle::with_template("{spinner} {msg}: {bytes} {bytes_per_sec}");
         let style = style.unwrap_or_else(|_| ProgressStyle::default_spinner());
         let bar = ProgressBar::no_length().with_style(style);
+        if bar.is_hidden() {
+            tokio::spawn(print_lines(bar.downgrade()));
+        }
         Self {
             store,
             keys,
             uploads: Arc::new(Semaphore::new(CHUNKS_AT_ONCE)),
             bar: bar.with_finish(ProgressFinish::AndClear),
-            lines: AtomicU64::new(0),
             named_keys: Mutex::default(),
         }
     }
@@ -59,7 +59,7 @@ impl Parts {
     /// Names the next phase of the work, and starts counting its bytes.
     pub(crate) fn begin(&self, phase: String) {
         self.bar.set_message(phase);
-        self.bar.set_position(0);
+        self.bar.reset();
         self.bar.enable_steady_tick(Duration::from_millis(200));
     }
 
@@ -89,11 +89,6 @@ impl Parts {
 
     fn count(&self, bytes: usize) {
         self.bar.inc(bytes as u64);
-        let line = self.bar.elapsed().as_secs() / LINE_SECONDS;
-        if self.bar.is_hidden() && self.lines.fetch_max(line, Ordering::Relaxed) < line {
-            let done = HumanBytes(self.bar.position());
-            eprintln!("{}: {done} so far", self.bar.message());
-        }
     }
 
     pub(crate) async fn write(
@@ -228,5 +223,16 @@ fn chunk_name(object: &str, index: u64) -> String {
     match index {
         0 => object.to_owned(),
         _ => format!("{object}.{index:06}"),
+    }
+}
+
+/// Prints the progress until the bar is dropped, even while no bytes move.
+async fn print_lines(bar: WeakProgressBar) {
+    loop {
+        tokio::time::sleep(LINE_INTERVAL).await;
+        let Some(bar) = bar.upgrade() else { return };
+        if !bar.is_finished() && !bar.message().is_empty() {
+            eprintln!("{}: {} so far", bar.message(), HumanBytes(bar.position()));
+        }
     }
 }

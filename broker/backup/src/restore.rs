@@ -20,12 +20,17 @@ use serde::Serialize;
 use sha2::{Digest as _, Sha256};
 
 use crate::history::{HistoryTarget, NewStore};
+use crate::location::resolved;
 use crate::manifest::{Kind, Part, hex};
 use crate::read::{check_logs, reading, unpack_part};
 use crate::{Backup, Failure, archive, location};
 
 /// The directory in which `felix-host` looks for a backup.
 const RESTORED: &str = "restored";
+/// The directory into which a cluster's backup is unpacked first.
+const SCRATCH: &str = "restoring";
+/// The directory into which a node's backup is unpacked first.
+pub const NODE_SCRATCH: &str = ".restoring";
 const BROKER: &str = "broker";
 const CONTROL_PLANE: &str = "controlplane";
 /// A directory with any of these is in use, or belongs to an earlier restore.
@@ -76,6 +81,30 @@ impl FromStr for ShareOf {
     }
 }
 
+impl HistoryTarget {
+    /// Checks that the store neither contains the restore's `directory` nor lies in a part of it that Felix uses.
+    ///
+    /// # Errors
+    /// [`Failure::Invalid`].
+    pub fn check_apart_from(&self, directory: &Path) -> Result<(), Failure> {
+        let Some(url) = &self.history_store else {
+            return Ok(());
+        };
+        let (store, root) = (
+            resolved(location::absolute(url)?),
+            resolved(std::path::absolute(directory)?),
+        );
+        let mut used = [BROKER, CONTROL_PLANE, RESTORED, SCRATCH, NODE_SCRATCH].into_iter();
+        if root.starts_with(&store) || used.any(|name| store.starts_with(root.join(name))) {
+            return Err(Failure::Invalid(format!(
+                "the history store {url} overlaps the data in {}; give it a place of its own",
+                directory.display()
+            )));
+        }
+        Ok(())
+    }
+}
+
 impl Backup {
     /// Restores one share of a cluster's backup into the directory of a new machine.
     ///
@@ -101,7 +130,7 @@ impl Backup {
             give_to(created, &owner)?;
         }
         // Remove any scratch directory that an interrupted restore left behind.
-        let scratch = directory.join("restoring");
+        let scratch = directory.join(SCRATCH);
         if scratch.exists() {
             fs::remove_dir_all(&scratch)?;
         }
@@ -171,23 +200,6 @@ impl Backup {
         Ok(own.map(|_| Shares::new(restore, share.count, holders)))
     }
 
-    /// Checks the backup as a restore of this share would, and the new history store if one is named. Writes nothing.
-    ///
-    /// # Errors
-    /// The backup is of another kind or is damaged, the store is not empty, or a store fails.
-    pub async fn rehearse(
-        &self,
-        kind: Kind,
-        share: ShareOf,
-        history: &HistoryTarget,
-    ) -> Result<(), Failure> {
-        self.must_be(kind)?;
-        if history.history_store.is_some() {
-            NewStore::open(self, history, share.number == 1).await?;
-        }
-        self.verify().await
-    }
-
     /// Copies the history of a node that was restored into `root`. Returns what its control plane must do at its first
     /// start, if anything.
     ///
@@ -207,7 +219,9 @@ impl Backup {
             return Ok(None);
         };
         store.create()?;
+        self.parts.begin("copying the history".into());
         Box::pin(store.fill(root, &lists)).await?;
+        self.parts.end();
         Ok(Some(RestorePlan {
             is_cluster: false,
             shares: None,
@@ -216,7 +230,7 @@ impl Backup {
     }
 }
 
-fn must_be_unused(directory: &Path) -> Result<(), Failure> {
+pub(crate) fn must_be_unused(directory: &Path) -> Result<(), Failure> {
     let mut in_use = IN_USE.iter().map(|name| directory.join(name));
     match in_use.find(|path| path.exists()) {
         Some(path) => Err(Failure::NotEmpty(format!(

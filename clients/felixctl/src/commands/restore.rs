@@ -32,6 +32,10 @@ pub(super) async fn run(app: &App, restore: &Restore) -> Result<(), Failure> {
     let packed = open_packed(&restore.from, &restore.encryption).await?;
     if packed.is_none() {
         manifest(Path::new(&restore.from))?;
+        if restore.history.history_store.is_some() {
+            let why = "this backup has no history store; leave out --history-store";
+            return Err(Failure::usage(why));
+        }
     }
     restore.history.check_apart_from(&restore.data_dir)?;
     // Copy into a scratch directory, and move it into place only after everything is verified. A dry run skips the
@@ -80,7 +84,12 @@ async fn restore_into(
     match packed {
         Some(backup) if restore.dry_run => {
             backup
-                .rehearse(Kind::Node, ShareOf::ALL, &restore.history)
+                .dry_run(
+                    Kind::Node,
+                    &restore.data_dir,
+                    ShareOf::ALL,
+                    &restore.history,
+                )
                 .await?;
         }
         Some(backup) => {
@@ -149,6 +158,10 @@ fn manifest(from: &Path) -> Result<Manifest, Failure> {
         };
         if missing && !from.exists() {
             return Failure::new(exit, format!("{} does not exist", from.display()));
+        }
+        if missing && from.join(felix_backup::UNFINISHED).exists() {
+            return Failure::new(exit, format!("{} is incomplete", from.display()))
+                .with_hint("the backup is still running, or was interrupted; take it again, or use an older one");
         }
         Failure::new(exit, format!("{}: {error}", file.display()))
             .with_hint("a backup without this file is incomplete; `felixctl backup ls` shows the backups in a directory")
@@ -236,7 +249,7 @@ fn must_be_empty(directory: &Path) -> Result<(), Failure> {
 fn scratch(data_dir: &Path) -> Result<PathBuf, Failure> {
     let data_dir = std::path::absolute(data_dir)?;
     if data_dir.exists() {
-        return Ok(data_dir.join(".restoring"));
+        return Ok(data_dir.join(felix_backup::NODE_SCRATCH));
     }
     match data_dir.file_name() {
         Some(name) => Ok(data_dir.with_file_name(format!(".{}.restoring", name.to_string_lossy()))),

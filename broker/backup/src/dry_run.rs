@@ -1,0 +1,68 @@
+//! Checks a restore without writing anything.
+//!
+//! A dry run also serves to check a backup on a machine that will never restore it. So an obstacle on this machine, or a
+//! missing `--history-store`, is only a warning.
+
+use std::path::Path;
+
+use felix_journal::{Disk as _, RealDisk};
+use indicatif::HumanBytes;
+
+use crate::history::{NewStore, needs_store};
+use crate::restore::{must_be_unused, share_out};
+use crate::{Backup, Failure, HistoryTarget, Kind, ShareOf};
+
+impl Backup {
+    /// Checks the backup as a restore of this share into `directory` would, and the new history store if one is named.
+    ///
+    /// # Errors
+    /// The backup is of another kind or is damaged, the store cannot be used, or a store fails.
+    pub async fn dry_run(
+        &self,
+        kind: Kind,
+        directory: &Path,
+        share: ShareOf,
+        history: &HistoryTarget,
+    ) -> Result<(), Failure> {
+        self.must_be(kind)?;
+        history.check_apart_from(directory)?;
+        let mut obstacles = Vec::new();
+        if history.history_store.is_some() {
+            NewStore::open(self, history, share.number == 1).await?;
+        } else {
+            obstacles.extend(self.manifest.history.as_ref().map(needs_store));
+        }
+        // A node's dry run has already unpacked the backup on that disk.
+        if kind == Kind::Cluster {
+            obstacles.extend(must_be_unused(directory).err());
+            obstacles.extend(self.check_space(directory, share).err());
+        }
+        self.verify().await?;
+        for obstacle in obstacles {
+            eprintln!("warning: the same command would fail without --dry-run: {obstacle}");
+        }
+        Ok(())
+    }
+
+    fn check_space(&self, directory: &Path, share: ShareOf) -> Result<(), Failure> {
+        let (shared_out, _) = share_out(&self.manifest.parts, share.count);
+        let (mut restored, mut needed) = (0_u64, 0);
+        for (part, _) in shared_out.iter().filter(|(_, it)| *it == share.number) {
+            restored = restored.saturating_add(part.bytes);
+            // A part is on the disk twice while it is checked.
+            needed = restored.saturating_add(part.bytes).max(needed);
+        }
+        let directory = std::path::absolute(directory)?;
+        let existing = directory.ancestors().find(|it| it.exists());
+        let free = RealDisk.space(existing.unwrap_or(&directory))?.available;
+        if needed <= free {
+            return Ok(());
+        }
+        Err(Failure::Invalid(format!(
+            "{} needs {}, and has {} free; free space, or divide the backup among more hosts with --share",
+            directory.display(),
+            HumanBytes(needed),
+            HumanBytes(free)
+        )))
+    }
+}
