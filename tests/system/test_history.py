@@ -78,6 +78,22 @@ def test_a_low_disk_ends_a_backups_hold_only_if_that_frees_much_of_it(alone):
     assert alone.read("events") == sent
 
 
+def test_a_followers_low_disk_is_freed_before_it_fills(cluster):
+    cluster.stop("dev-2")
+    cluster.mount_disk("dev-2", DISK_MIB)
+    cluster.start("dev-2")
+    cluster.run("history", "set", cluster.home / "store")
+    cluster.run("stream", "create", "events", "--history", "--replication", "3")
+    cluster.make_leader("dev", "events")
+    (cluster.data("dev-2") / "foreign").write_bytes(bytes(shutil.disk_usage(cluster.data("dev-2")).free - 16 * MIB))
+    sent = records(220)
+    cluster.publish("events", sent, *cluster.via("dev-3"))
+    until(lambda: not status(cluster)["local_start"], "the records to leave the leader's disk")
+    until(lambda: any(int(it.stem) == 0 for it in cluster.segments("dev-2", "events")), "the follower to free them")
+    assert "the disk is full" not in cluster.log("dev-2")
+    assert cluster.read("events", *cluster.via("dev-2")) == sent
+
+
 def test_the_local_size_limit_frees_the_disk_long_before_the_local_age(programs, tmp_path):
     with contextlib.ExitStack() as cleanup:
         node = Node(programs, tmp_path, cleanup)
@@ -87,6 +103,20 @@ def test_the_local_size_limit_frees_the_disk_long_before_the_local_age(programs,
         node.run("pub events --whole --count 34", "x" * 500_000)
         until(lambda: not history_of(node)["local_start"], "records to leave the disk")
         assert history_of(node)["start"] == 0
+
+
+def test_status_predicts_a_full_disk_only_while_uploads_fail(alone):
+    def broker():
+        return alone.json("history", "status")["items"][0]
+
+    (alone.home / "store").rename(alone.home / "away")
+    alone.publish("events", records(200))
+    until(lambda: broker()["disk_full_in_seconds"] is None or not broker()["problem"], "the prediction")
+    (alone.home / "away").rename(alone.home / "store")
+    until(lambda: broker()["problem"], "the store")
+    healthy = broker()
+    assert healthy["waiting_bytes"] > MIB
+    assert healthy["disk_full_in_seconds"] is None
 
 
 def test_stream_info_the_metrics_and_the_console_show_what_is_local_remote_and_waiting(alone):

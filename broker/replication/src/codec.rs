@@ -21,7 +21,9 @@ const REVISION_HEAD: [u8; 4] = 8_u32.to_be_bytes();
 
 /// How a frame with a [`DiskState`] begins: its length, and an empty log id.
 const DISK_HEAD: [u8; 8] = [0, 0, 0, 29, 0, 0, 0, 0];
-const DISK_FRAME_BYTES: usize = 33;
+
+/// How a frame with [`FreeSpace`] begins.
+const SPACE_HEAD: [u8; 8] = [0, 0, 0, 13, 0, 0, 0, 0];
 
 /// The disk state that one broker sends to another.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -35,6 +37,15 @@ pub struct DiskState {
     pub checked: u64,
     /// Whether the sender's disk is too full to accept new records.
     pub is_full: bool,
+}
+
+/// The free space that one broker reports to another, so that a leader uploads history before any copy's disk fills.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct FreeSpace {
+    /// The free bytes of the sender's disk.
+    pub bytes: u64,
+    /// Whether uploaded records should leave that disk now.
+    pub is_low: bool,
 }
 
 /// A peer sent bytes that are not a valid frame.
@@ -85,11 +96,28 @@ pub fn encode_disk_state(state: DiskState, out: &mut Vec<u8>) {
 
 /// Takes a [`DiskState`] frame off the front of `input`, if all of it is there. Call it after [`decode_revision`].
 pub fn decode_disk_state(input: &mut BytesMut) -> Option<DiskState> {
-    if !input.starts_with(&DISK_HEAD) || input.len() < DISK_FRAME_BYTES {
+    decode_fixed(DISK_HEAD, input)
+}
+
+/// Appends a frame that holds [`FreeSpace`].
+pub fn encode_free_space(space: FreeSpace, out: &mut Vec<u8>) {
+    out.put_slice(&SPACE_HEAD);
+    space.put(out);
+}
+
+/// Takes a [`FreeSpace`] frame off the front of `input`, if all of it is there. Call it after [`decode_revision`].
+pub fn decode_free_space(input: &mut BytesMut) -> Option<FreeSpace> {
+    decode_fixed(SPACE_HEAD, input)
+}
+
+/// Takes a frame of a fixed length, which is the first field of `head`.
+fn decode_fixed<T: Field>(head: [u8; 8], input: &mut BytesMut) -> Option<T> {
+    let frame_bytes = 4 + head.as_slice().get_u32() as usize;
+    if !input.starts_with(&head) || input.len() < frame_bytes {
         return None;
     }
-    let mut frame = input.split_to(DISK_FRAME_BYTES).freeze();
-    frame.advance(DISK_HEAD.len());
+    let mut frame = input.split_to(frame_bytes).freeze();
+    frame.advance(head.len());
     get(&mut frame)
 }
 
@@ -200,6 +228,7 @@ structs! {
     Sets { generation, leader, replicas, joining }
     Progress { value, jumps }
     DiskState { progress, remembered, checked, is_full }
+    FreeSpace { bytes, is_low }
 }
 
 variants! { Body: 0 => Down(body), 1 => Up(body), }

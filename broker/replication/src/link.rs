@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use crate::codec::DiskState;
+use crate::codec::{DiskState, FreeSpace};
 use crate::limits::READS_PER_PEER;
 use crate::options::Peer;
 
@@ -24,6 +24,8 @@ pub(crate) struct Link {
     pub(crate) announced: Mutex<Option<(u64, Instant)>>,
     /// The last disk state that the peer sent.
     pub(crate) disk: Mutex<DiskState>,
+    /// The free space that the peer last reported.
+    pub(crate) free_space: Mutex<Option<FreeSpace>>,
     pub(crate) filled: Notify,
     pub(crate) drained: Notify,
     /// Notified when the peer connects to this broker. The peer is then known to be up, so this broker dials it at
@@ -44,6 +46,7 @@ impl Link {
             heard: Mutex::new(Instant::now()),
             announced: Mutex::default(),
             disk: Mutex::default(),
+            free_space: Mutex::default(),
             filled: Notify::new(),
             drained: Notify::new(),
             seen: Notify::new(),

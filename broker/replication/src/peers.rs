@@ -20,11 +20,11 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::checksums;
-use crate::codec::{self, DiskState, PING_FRAME};
+use crate::codec::{self, DiskState, FreeSpace, PING_FRAME};
 use crate::context::Mailbox;
 use crate::limits::{
-    HANDSHAKES_MAX, PING, PROTOCOL_WITH_DISKS, PROTOCOL_WITH_REVISIONS, QUEUE_BYTES_BUSY,
-    QUEUE_BYTES_MAX, RETRY, SILENCE, SUSPECT,
+    HANDSHAKES_MAX, PING, PROTOCOL_WITH_DISKS, PROTOCOL_WITH_REVISIONS, PROTOCOL_WITH_SPACE,
+    QUEUE_BYTES_BUSY, QUEUE_BYTES_MAX, RETRY, SILENCE, SUSPECT,
 };
 use crate::link::Link;
 use crate::options::{LogId, Peer};
@@ -67,6 +67,7 @@ pub(crate) struct Peers {
     is_full: AtomicBool,
     /// Whether any peer has reported a full disk. Every write checks this, so it is an atomic and needs no lock.
     is_any_full: AtomicBool,
+    free_space: Mutex<Option<FreeSpace>>,
     promises: Arc<Promises>,
     /// This lock is held from the moment a restored disk is detected until the replicas have been told. Otherwise a
     /// replica could answer another peer's `Fence` (a new leader's first message) before it knows that it may have lost
@@ -100,6 +101,7 @@ impl Peers {
             revision: AtomicU64::default(),
             is_full: AtomicBool::default(),
             is_any_full: AtomicBool::default(),
+            free_space: Mutex::default(),
             promises,
             checking: Mutex::default(),
             sent: AtomicU64::default(),
@@ -172,6 +174,15 @@ impl Peers {
         if self.is_full.swap(is_full, Ordering::SeqCst) != is_full {
             self.send_announcements();
         }
+    }
+
+    /// Each peer gets the value with the next write or ping.
+    pub(crate) fn announce_free_space(&self, space: FreeSpace) {
+        *self.free_space.lock() = Some(space);
+    }
+
+    pub(crate) fn free_space(&self, id: MemberId) -> Option<FreeSpace> {
+        self.link(id).and_then(|link| *link.free_space.lock())
     }
 
     /// Tells all peers at once that this broker's catalogue revision or disk state has changed.
@@ -324,7 +335,7 @@ impl Peers {
         mut output: impl AsyncWrite + Unpin,
     ) -> io::Result<Infallible> {
         let mut frames = PING_FRAME.to_vec();
-        let mut sent_state = None;
+        let (mut sent_state, mut sent_space) = (None, None);
         loop {
             // The first write carries the disk state but no messages. A peer whose disk was restored therefore learns
             // of it before it can answer a `Fence` from a new leader.
@@ -333,6 +344,12 @@ impl Peers {
                 && sent_state.replace(state) != Some(state)
             {
                 codec::encode_disk_state(state, &mut frames);
+            }
+            if version >= PROTOCOL_WITH_SPACE
+                && let Some(space) = *self.free_space.lock()
+                && sent_space.replace(space) != Some(space)
+            {
+                codec::encode_free_space(space, &mut frames);
             }
             if version >= PROTOCOL_WITH_REVISIONS {
                 codec::encode_revision(self.revision.load(Ordering::SeqCst), &mut frames);
@@ -444,6 +461,10 @@ impl Peers {
                 }
                 if let Some(state) = codec::decode_disk_state(&mut buffer) {
                     self.on_disk_state(link, state);
+                    continue;
+                }
+                if let Some(space) = codec::decode_free_space(&mut buffer) {
+                    *link.free_space.lock() = Some(space);
                     continue;
                 }
                 let Some((log, message)) = codec::decode(&mut buffer).map_err(io::Error::other)?

@@ -16,6 +16,7 @@ use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, oneshot};
 
+use crate::codec::FreeSpace;
 use crate::compare::{self, Compared};
 use crate::context::{Assign, Command, Context, Mailbox, Running, blocking};
 use crate::leader::{Leader, NotLeading};
@@ -179,6 +180,17 @@ impl Replicas {
     #[must_use]
     pub fn is_full(&self, peer: MemberId) -> bool {
         self.context.peers.is_full(peer)
+    }
+
+    /// Tells all peers how much room this broker's disk has.
+    pub fn announce_free_space(&self, space: FreeSpace) {
+        self.context.peers.announce_free_space(space);
+    }
+
+    /// The free space that a peer last reported.
+    #[must_use]
+    pub fn free_space(&self, peer: MemberId) -> Option<FreeSpace> {
+        self.context.peers.free_space(peer)
     }
 
     /// The directories with acknowledged records that this broker had to cut from its logs. They stay until an operator

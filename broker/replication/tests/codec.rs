@@ -6,7 +6,8 @@ use felix_engine::replica::{
 };
 use felix_model::{Generation, Offset};
 use felix_replication::codec::{
-    DiskState, Malformed, decode, decode_disk_state, encode, encode_disk_state,
+    DiskState, FreeSpace, Malformed, decode, decode_disk_state, decode_free_space, encode,
+    encode_disk_state, encode_free_space,
 };
 
 use crate::cluster::{batch, log};
@@ -63,6 +64,22 @@ fn a_disk_state_has_a_fixed_encoding_and_decodes_only_when_complete() {
         input.extend([byte]);
     }
     assert_eq!(decode_disk_state(&mut input), Some(state));
+    assert!(input.is_empty());
+}
+
+#[test]
+fn free_space_has_a_fixed_encoding_and_decodes_only_when_complete() {
+    let (bytes, is_low, mut frame) = (7, true, Vec::new());
+    encode_free_space(FreeSpace { bytes, is_low }, &mut frame);
+    assert_eq!(frame, [0, 0, 0, 13, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 7, 1]);
+    let mut input = BytesMut::from(&frame[..16]);
+    assert_eq!(decode_free_space(&mut input), None);
+    assert_eq!(decode(&mut input), Ok(None));
+    input.extend([1]);
+    assert_eq!(
+        decode_free_space(&mut input),
+        Some(FreeSpace { bytes, is_low })
+    );
     assert!(input.is_empty());
 }
 

@@ -10,6 +10,7 @@ use felix_journal::{Room, data_dir};
 use felix_meta::{Assignment, BrokerId, Catalogue, DISK_RECOVERY, ResourceId};
 use felix_model::ShardIndex;
 use felix_replication::MemberId;
+use felix_replication::codec::FreeSpace;
 use metrics::Counter;
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -24,6 +25,9 @@ const SETTLE: Duration = Duration::from_millis(50);
 
 /// How often a broker with a full disk looks for shards to hand over.
 const HAND_OVER_EVERY: Duration = Duration::from_millis(500);
+
+/// How often the brokers of a cluster with history tell each other their free space.
+const ANNOUNCE_EVERY: Duration = Duration::from_millis(500);
 
 /// Decides whether a shard's disks have room for new records. It never blocks.
 #[derive(Debug)]
@@ -75,14 +79,33 @@ impl SpaceGate {
         self.room.is_full() || self.ask(any) == Some(true)
     }
 
-    /// Whether this disk is filling up, or any copy of the shard is on a full disk.
+    /// Whether any copy of the shard is on a disk that is filling up.
     pub(crate) fn is_low(&self) -> bool {
-        self.room.is_low() || self.is_any_full()
+        self.room.is_low() || self.is_any_full() || self.of_peers().iter().any(|it| it.is_low)
     }
 
     /// The free bytes of this broker's disk.
     pub(crate) fn free(&self) -> u64 {
         self.room.free()
+    }
+
+    /// The fewest free bytes on any disk with a copy of the shard.
+    pub(crate) fn least_free(&self) -> u64 {
+        let peers = self.of_peers().into_iter().map(|it| it.bytes);
+        peers.fold(self.room.free(), u64::min)
+    }
+
+    /// The free space of the shard's other copies that are connected, and have reported it.
+    fn of_peers(&self) -> Vec<FreeSpace> {
+        let reported = self.shard.as_ref().and_then(|(cluster, key)| {
+            let cluster = cluster.upgrade()?;
+            let catalogue = cluster.catalogue.current();
+            let members = key.assignment(&catalogue)?.members();
+            let peers = members.filter(|id| *id != cluster.me && cluster.reaches(*id));
+            let spaces = peers.filter_map(|id| cluster.replicas.free_space(MemberId(id.0)));
+            Some(spaces.collect())
+        });
+        reported.unwrap_or_default()
     }
 
     /// Whether the disk is so full that only group positions may be written.
@@ -186,7 +209,19 @@ impl Cluster {
                 sleep(HAND_OVER_EVERY).await;
             }
         };
-        tokio::join!(announce, hand_over);
+        tokio::join!(announce, hand_over, self.announce_free_space(room));
+    }
+
+    /// A store can be named only after `cluster finalize`, so the frame waits for that too.
+    async fn announce_free_space(&self, room: &Room) {
+        loop {
+            if self.catalogue.current().history_store().is_some() {
+                let (bytes, is_low) = (room.free(), room.is_low());
+                self.replicas
+                    .announce_free_space(FreeSpace { bytes, is_low });
+            }
+            sleep(ANNOUNCE_EVERY).await;
+        }
     }
 
     fn led_with_room_elsewhere(&self, room: &Room) -> Vec<ShardKey> {

@@ -217,6 +217,13 @@ pub(super) fn problem(shard: &ShardHistory) -> Option<String> {
     }
 }
 
+/// Whether more waits for upload than the broker's disk can safely hold.
+pub(super) fn is_behind(broker: &HistoryChecked) -> bool {
+    /// A shard may hold back one piece of this size while uploads keep up.
+    const PIECE_BYTES: u64 = 16 * 1024 * 1024;
+    broker.waiting_bytes > (broker.free_bytes / 4).max(broker.shards * PIECE_BYTES)
+}
+
 /// Formats the time until a disk is full, in whole minutes once it is long.
 pub(super) fn show_time_left(seconds: u64) -> String {
     let rounded = match seconds {
@@ -347,14 +354,17 @@ impl History<'_> {
                 let problem = problem(&shard)?;
                 Some(format!("{}/{}: {problem}", shard.stream, shard.shard))
             });
+            let problem = it.fault.as_ref().map(Text::to_string).or(of_shard);
+            // While uploads keep up, they free the disk before it fills.
+            let can_fill = problem.is_some() || is_behind(it);
             json!({
                 "broker": it.broker.as_str(),
                 "shards": it.shards,
                 "local_bytes": it.local_bytes,
                 "remote_bytes": it.remote_bytes,
                 "waiting_bytes": it.waiting_bytes,
-                "disk_full_in_seconds": it.seconds_left,
-                "problem": it.fault.as_ref().map(Text::to_string).or(of_shard),
+                "disk_full_in_seconds": it.seconds_left.filter(|_| can_fill),
+                "problem": problem,
                 "store": store.url,
                 "keys": keys,
                 "deleted_streams": overview.deleted_streams,

@@ -6,15 +6,12 @@ use felix_client::raw::{HistoryChecked, ShardHistory};
 use super::shards::FREE_SPACE;
 use super::{Findings, Status};
 use crate::api::Api;
-use crate::commands::history::{check_brokers, overview, problem, show_time_left};
+use crate::commands::history::{check_brokers, is_behind, overview, problem, show_time_left};
 use crate::exit::Exit;
 use crate::output::counted;
 use crate::parse::show_size;
 
 const CHECK: &str = "history";
-
-/// A shard may hold back one piece of this size while uploads keep up.
-const PIECE_BYTES: u64 = 16 * 1024 * 1024;
 
 const REPAIR_STORE: &str = "repair the store or the broker's access to it; publishes are refused once the disk is full. If it has every object except `owner`, write a new id into it and run `felixctl history resume --store URL`. If the store is gone for good, run `felixctl history set URL --start-over`";
 
@@ -88,7 +85,7 @@ fn check_broker(broker: &HistoryChecked, findings: &mut Findings) {
             advice = RETURN_KEY;
         }
         findings.add(Status::Problem, CHECK, detail, advice);
-    } else if broker.waiting_bytes > (broker.free_bytes / 4).max(broker.shards * PIECE_BYTES) {
+    } else if is_behind(broker) {
         let detail = format!("{name} uploads too slowly: {backlog}");
         let advice = "check the bandwidth to the store, or add brokers";
         findings.add(Status::Warning, CHECK, detail, advice);

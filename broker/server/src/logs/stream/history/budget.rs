@@ -103,9 +103,13 @@ impl Uploads {
             rate = rate.saturating_add(backlog.bytes.saturating_mul(1000) / within_ms);
             waiting = waiting.saturating_add(backlog.bytes);
         }
-        let has_room = waiting <= free_bytes / FREE_SPACE_DIVISOR;
-        (has_room && !self.is_hurried()).then_some(rate.max(RATE_MIN))
+        (has_room(waiting, free_bytes) && !self.is_hurried()).then_some(rate.max(RATE_MIN))
     }
+}
+
+/// Whether the disk has enough room that the waiting records can be uploaded slowly.
+pub(super) fn has_room(waiting_bytes: u64, free_bytes: u64) -> bool {
+    waiting_bytes <= free_bytes / FREE_SPACE_DIVISOR
 }
 
 impl Turn {

@@ -164,7 +164,7 @@ impl Job {
     /// A disk can stay low for months, so a backup gives way only if it keeps much of the remaining space. Blocking.
     fn is_kept_for_backup(&self, end: Offset) -> bool {
         let (log, space) = (&self.log, &self.log.space);
-        log.is_held() && (!space.is_low() || log.reader().bytes_below(end) < space.free() / 4)
+        log.is_held() && (!space.is_low() || log.reader().bytes_below(end) < space.least_free() / 4)
     }
 
     /// Lowers `end` to the first damaged object whose records may have their last copy on disk.

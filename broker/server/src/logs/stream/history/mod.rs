@@ -12,6 +12,7 @@ mod objects;
 mod repair;
 mod rewind;
 mod stamp;
+mod traffic;
 mod upload;
 mod worker;
 
@@ -27,6 +28,7 @@ use parking_lot::Mutex;
 pub(super) use self::budget::Uploads;
 pub(super) use self::objects::Stored;
 use self::stamp::Stamp;
+use self::traffic::Traffic;
 use self::worker::Worker;
 use super::StreamSpec;
 use super::shard::StreamActor;
@@ -64,6 +66,9 @@ struct State {
     released: Offset,
     /// The first offset that waits for an upload, and when it was appended.
     waiting_since: Option<(Offset, TimeMs)>,
+    traffic: Traffic,
+    /// Whether the disks have room for all shards' records to wait longer than their local retention.
+    has_room: bool,
     work_error: Option<String>,
     read_error: Option<(String, Instant)>,
     damage: Vec<Damage>,

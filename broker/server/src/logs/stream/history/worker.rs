@@ -10,7 +10,7 @@ use felix_model::Offset;
 use felix_model::batch::checksum;
 use tokio::sync::{OwnedMutexGuard, oneshot};
 
-use super::budget::Backlog;
+use super::budget::{Backlog, has_room};
 use super::deletion::LIST_FIRST_AFTER;
 use super::local_retention::Failing;
 use super::repair::Repairs;
@@ -68,12 +68,19 @@ impl Streams {
         let jobs = shards.iter().filter_map(|it| Job::new(self, it, &losses));
         let jobs: Vec<_> = jobs.collect();
         let statuses: Vec<_> = jobs.iter().map(|it| it.actor().history_status()).collect();
+        let waiting_bytes = statuses.iter().map(|it| it.waiting_bytes).sum();
+        let free_bytes = jobs.iter().map(|it| it.log.space.least_free()).min();
+        let free_bytes = free_bytes.unwrap_or_default();
+        for job in &jobs {
+            job.sample_traffic();
+            job.remote.state.lock().has_room = has_room(waiting_bytes, free_bytes);
+        }
         if let Some(first) = jobs.first()
             && let Ok(open) = first.remote.store.remote.writer()
         {
             let backlogs = jobs.iter().zip(&statuses);
             let backlogs = backlogs.filter_map(|(job, status)| job.backlog(status));
-            let rate = self.common.uploads.rate(backlogs, first.log.space.free());
+            let rate = self.common.uploads.rate(backlogs, free_bytes);
             open.store.pace().set(rate);
         }
         self.common.uploads.free_buffers_if_idle();
@@ -86,7 +93,7 @@ impl Streams {
         let metrics = &self.metrics;
         (metrics.history_local_bytes).set(sum(|it| it.local_bytes));
         (metrics.history_remote_bytes).set(sum(|it| it.remote_bytes));
-        (metrics.history_waiting_bytes).set(sum(|it| it.waiting_bytes));
+        (metrics.history_waiting_bytes).set(as_gauge(waiting_bytes));
         (metrics.history_failing).set(sum(|it| it.last_error.is_some().into()));
         (metrics.history_damaged).set(sum(|it| (!it.damaged.is_empty()).into()));
         (metrics.history_paused).set(sum(|it| it.is_paused.into()));
@@ -116,15 +123,34 @@ impl Job {
         &self.served.2
     }
 
+    /// Blocking.
+    fn sample_traffic(&self) {
+        let (log, earlier) = (self.log.reader(), self.remote.state.lock().traffic);
+        let bytes_from = |offset| log.bytes().saturating_sub(log.bytes_below(offset));
+        let traffic = earlier.sample(now(), log.end(), bytes_from);
+        self.remote.state.lock().traffic = traffic;
+    }
+
+    /// The local retention by which rounds are planned and paced. `None` if the stream's history is turned off.
+    fn planned_retention_ms(&self) -> Option<u64> {
+        let local = self.served.0.spec().local_retention?;
+        let age_ms = local.max_age_ms.unwrap_or(u64::MAX);
+        let state = self.remote.state.lock();
+        Some(match state.has_room {
+            true => state.traffic.planned_retention_ms(age_ms),
+            false => age_ms,
+        })
+    }
+
     /// Returns `None` if the stream's history is turned off.
     fn backlog(&self, status: &HistoryStatus) -> Option<Backlog> {
-        let local = self.served.0.spec().local_retention?;
+        let retention_ms = self.planned_retention_ms()?;
         let space = &self.log.space;
         Some(Backlog {
             bytes: status.waiting_bytes,
             local_retention_ms: match space.is_low() {
                 true => 0,
-                false => local.max_age_ms.unwrap_or(u64::MAX),
+                false => retention_ms,
             },
             is_urgent: space.is_any_full() || status.start > status.uploaded_end,
         })
@@ -382,7 +408,6 @@ impl Job {
             local_start = local_start.max(actor.history_record().map_or(Offset::ZERO, |it| it.end));
         }
         let (waiting, space) = (actor.waiting(&self.remote), &self.log.space);
-        let local = self.served.0.spec().local_retention;
         // A disk can stay low for months, and should not cause a tiny piece every second.
         let is_worthwhile = waiting.bytes >= RoundLimits::default().small_piece_bytes;
         LogView {
@@ -392,7 +417,7 @@ impl Job {
             stable_end: waiting.end,
             waiting_bytes: waiting.bytes,
             waiting_since: waiting.since,
-            local_retention_ms: local.and_then(|it| it.max_age_ms).unwrap_or(u64::MAX),
+            local_retention_ms: self.planned_retention_ms().unwrap_or(u64::MAX),
             is_disk_low: space.is_any_full() || (is_worthwhile && space.is_low()),
         }
     }
