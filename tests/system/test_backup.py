@@ -4,6 +4,7 @@ import http.server
 import json
 import os
 import shutil
+import signal
 import subprocess
 import threading
 import urllib.request
@@ -11,7 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import confluent_kafka as kafka
 import pytest
-from brokers import PATIENCE_SECONDS, until
+from brokers import PATIENCE_SECONDS, pause, until
 from open_transactions import begin, producer_of
 from protocol import Member, batch
 from system import private_mounts
@@ -98,6 +99,16 @@ def test_a_history_store_is_refused_for_a_backup_that_has_none(node):
     refused = node.attempt(f"restore {node.backup} --data-dir {node.home}/new --history-store {node.home}/store")
     assert refused.returncode == 2 and "leave out --history-store" in refused.stderr
     assert not (node.home / "new").exists()
+
+
+def test_a_backup_of_a_frozen_node_says_that_it_still_runs(node):
+    pause(node.process)
+    command = ["timeout", str(PATIENCE_SECONDS), node.felixctl, "backup", node.backup]
+    with subprocess.Popen(command, env={"HOME": node.home}, stderr=subprocess.PIPE, text=True) as backup:
+        line = backup.stderr.readline()
+        node.process.send_signal(signal.SIGCONT)
+        assert "still running after" in line
+        assert backup.wait() == 0
 
 
 def test_verify_calls_an_interrupted_backup_incomplete(node):

@@ -96,16 +96,34 @@ def test_a_dry_run_warns_of_everything_that_would_stop_the_restore(cluster):
     store = ["--history-store", cluster.home / "new"]
 
     def warnings(directory, *options):
-        done = cluster.attempt("cluster", "restore", backup, "--dry-run", "--data-dir", directory, *options)
+        done = cluster.attempt("cluster", "restore", backup, "--dry-run", "--json", "--data-dir", directory, *options)
         assert done.returncode == 0, done.stderr
+        assert len(json.loads(done.stdout)["warnings"]) == done.stderr.count("warning: ")
         return done.stderr
 
     assert "give --history-store" in warnings(cluster.home / "host")
     assert "has 4.00 MiB free" in warnings(small / "host", *store)
     assert "is full" in cluster.attempt("cluster", "restore", backup, "--data-dir", small / "host", *store).stderr
     assert "warning" not in warnings(cluster.home / "host", *store)
+    assert "Not a directory" in warnings(backup / "cluster-backup.json", *store)
+    subprocess.run(["mount", "-o", "remount,ro", small], check=True)
+    assert f"cannot write into {small}/new" in warnings(cluster.home / "host", "--history-store", small / "new")
     (cluster.home / "host/broker").mkdir(parents=True)
     assert "host/broker exists" in warnings(cluster.home / "host", *store)
+
+
+def test_a_host_that_is_restored_from_separate_programs_selects_their_tenant(cluster):
+    backup, host = cluster.home / "backup", cluster.home / "host"
+    cluster.run("cluster", "backup", backup)
+    cluster.run("cluster", "restore", backup, "--dir", host)
+    cluster.run("cluster", "init", "--dir", host, "--address", "127.0.0.1", "--name", "one")
+
+    def tenant():
+        return next(it["tenant"] for it in cluster.json("context", "ls")["items"] if it["name"] == "cluster-one")
+
+    assert tenant() == "dev"
+    cluster.run("cluster", "connect", "--dir", host, "--tenant", "other")
+    assert tenant() == "other"
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can give files to another user")

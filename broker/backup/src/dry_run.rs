@@ -7,13 +7,15 @@ use std::path::Path;
 
 use felix_journal::{Disk as _, RealDisk};
 use indicatif::HumanBytes;
+use rustix::fs::{Access, access};
 
 use crate::history::{NewStore, needs_store};
-use crate::restore::{must_be_unused, share_out};
-use crate::{Backup, Failure, HistoryTarget, Kind, ShareOf};
+use crate::restore::{cannot_write, must_be_unused, share_out};
+use crate::{Backup, Failure, HistoryTarget, Kind, ShareOf, location};
 
 impl Backup {
     /// Checks the backup as a restore of this share into `directory` would, and the new history store if one is named.
+    /// Prints the warnings, and also returns them.
     ///
     /// # Errors
     /// The backup is of another kind or is damaged, the store cannot be used, or a store fails.
@@ -23,28 +25,33 @@ impl Backup {
         directory: &Path,
         share: ShareOf,
         history: &HistoryTarget,
-    ) -> Result<(), Failure> {
+    ) -> Result<Vec<String>, Failure> {
         self.must_be(kind)?;
         history.check_apart_from(directory)?;
         let mut obstacles = Vec::new();
         if history.history_store.is_some() {
-            NewStore::open(self, history, share.number == 1).await?;
+            if let Some(store) = NewStore::open(self, history, share.number == 1).await?
+                && let Some(directory) = location::directory(&store.url)
+            {
+                obstacles.extend(check_room(directory, store.bytes_needed()).err());
+            }
         } else {
             obstacles.extend(self.manifest.history.as_ref().map(needs_store));
         }
         // A node's dry run has already unpacked the backup on that disk.
         if kind == Kind::Cluster {
             obstacles.extend(must_be_unused(directory).err());
-            obstacles.extend(self.check_space(directory, share).err());
+            obstacles.extend(check_room(directory, self.bytes_needed(share)).err());
         }
         self.verify().await?;
-        for obstacle in obstacles {
+        for obstacle in &obstacles {
             eprintln!("warning: the same command would fail without --dry-run: {obstacle}");
         }
-        Ok(())
+        Ok(obstacles.iter().map(Failure::to_string).collect())
     }
 
-    fn check_space(&self, directory: &Path, share: ShareOf) -> Result<(), Failure> {
+    /// The most disk space that the restore of a share takes.
+    fn bytes_needed(&self, share: ShareOf) -> u64 {
         let (shared_out, _) = share_out(&self.manifest.parts, share.count);
         let (mut restored, mut needed) = (0_u64, 0);
         for (part, _) in shared_out.iter().filter(|(_, it)| *it == share.number) {
@@ -52,17 +59,26 @@ impl Backup {
             // A part is on the disk twice while it is checked.
             needed = restored.saturating_add(part.bytes).max(needed);
         }
-        let directory = std::path::absolute(directory)?;
-        let existing = directory.ancestors().find(|it| it.exists());
-        let free = RealDisk.space(existing.unwrap_or(&directory))?.available;
-        if needed <= free {
-            return Ok(());
-        }
-        Err(Failure::Invalid(format!(
-            "{} needs {}, and has {} free; free space, or divide the backup among more hosts with --share",
-            directory.display(),
-            HumanBytes(needed),
-            HumanBytes(free)
-        )))
+        needed
     }
+}
+
+/// Checks that this many bytes can be written into a directory, which need not exist yet.
+fn check_room(directory: &Path, bytes: u64) -> Result<(), Failure> {
+    let directory = std::path::absolute(directory)?;
+    let existing = directory.ancestors().find(|it| it.exists());
+    let existing = existing.unwrap_or(&directory);
+    // The final dot makes this fail for a file.
+    let writable = access(existing.join("."), Access::WRITE_OK);
+    writable.map_err(|error| cannot_write(&directory, &error.into()))?;
+    let free = RealDisk.space(existing)?.available;
+    if bytes <= free {
+        return Ok(());
+    }
+    Err(Failure::Invalid(format!(
+        "{} needs {}, and has {} free; free space, or name a larger disk",
+        directory.display(),
+        HumanBytes(bytes),
+        HumanBytes(free)
+    )))
 }

@@ -94,7 +94,10 @@ impl Writer {
             .begin(format!("copying {} objects of history", needed.len()));
         let store = &location::open(&source.url)?;
         if !needed.is_empty() {
-            store.check_owner(&source.owner).await?;
+            store.check_owner(&source.owner).await.map_err(|error| {
+                let why = format!("cannot read the history store {}: {error}", source.url);
+                StoreError::new(error.kind(), why)
+            })?;
         }
         // Copy the manifests and the newest pieces first. If a full disk ends the brokers' hold, their next rounds
         // replace those objects.
@@ -239,6 +242,7 @@ impl<'a> NewStore<'a> {
         if resolved(&url) != resolved(&history.source.url) {
             history.source.check_outside(&url)?;
         }
+        backup.parts.begin("checking the new history store".into());
         let store = location::open(&url)?;
         let (listed, owner) = match location::directory(&url).is_some_and(|it| !it.exists()) {
             true => (Vec::new(), None),
@@ -263,6 +267,14 @@ impl<'a> NewStore<'a> {
             present,
             accept_loss: target.accept_loss,
         }))
+    }
+
+    /// The size of the backup's objects that the store lacks. The pieces that the backup left out have no known size.
+    pub(crate) fn bytes_needed(&self) -> u64 {
+        let objects = self.history.objects.iter();
+        let absent = objects.filter(|(name, _)| !self.present.contains(*name));
+        let sizes = absent.filter_map(|(_, part)| Some(part.as_ref()?.bytes));
+        sizes.fold(0, u64::saturating_add)
     }
 
     /// Creates the store's directory if it is missing. Returns the topmost directory that it created.

@@ -215,11 +215,11 @@ pub(crate) fn open(location: &str) -> Result<Store, Failure> {
 
 /// Makes a store wait out long failures, and say so on standard error.
 fn patient(store: Store) -> Store {
-    fn report(error: &StoreError) {
+    fn report(location: &str, error: &StoreError) {
         static PRINTED: AtomicU64 = AtomicU64::new(0);
         let line = felix_process::unix_ms() / DELAY_LINE_MS;
         if PRINTED.swap(line, Ordering::Relaxed) != line {
-            eprintln!("warning: {error}; still trying");
+            eprintln!("warning: {error}; still trying {location}");
         }
     }
     store

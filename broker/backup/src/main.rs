@@ -79,7 +79,7 @@ async fn main() -> ExitCode {
 }
 
 async fn execute(cli: Cli) -> Result<(), Failure> {
-    let mut restored_in = None;
+    let (mut restored_in, mut warnings) = (None, Vec::new());
     let (location, shards, summary, done) = match cli.command {
         Command::Create {
             to,
@@ -106,7 +106,7 @@ async fn execute(cli: Cli) -> Result<(), Failure> {
             ..
         } => {
             let backup = Backup::open(&from, &encryption).await?;
-            backup.dry_run(Kind::Cluster, &dir, share, &history).await?;
+            warnings = backup.dry_run(Kind::Cluster, &dir, share, &history).await?;
             (from, backup.shards(), backup.summary(), SOUND)
         }
         Command::Restore {
@@ -147,11 +147,13 @@ async fn execute(cli: Cli) -> Result<(), Failure> {
     };
     if let Some(warning) = summary.warning() {
         eprintln!("warning: {warning}");
+        warnings.push(warning);
     }
     if cli.json {
         let report = serde_json::json!({
             "schema": "felixctl.cluster.backup/1", "location": location, "shards": shards, "bytes": summary.bytes,
             "began_at_ms": summary.began_at_ms, "key": summary.key, "pieces_left_out": summary.pieces_left_out,
+            "warnings": warnings,
         });
         println!("{report}");
     } else {

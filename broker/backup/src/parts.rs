@@ -231,8 +231,11 @@ async fn print_lines(bar: WeakProgressBar) {
     loop {
         tokio::time::sleep(LINE_INTERVAL).await;
         let Some(bar) = bar.upgrade() else { return };
-        if !bar.is_finished() && !bar.message().is_empty() {
-            eprintln!("{}: {} so far", bar.message(), HumanBytes(bar.position()));
+        match bar.message().as_str() {
+            _ if bar.is_finished() => {}
+            // No phase has begun. A node may be copying itself, which counts no bytes here.
+            "" => eprintln!("still running after {} s", bar.elapsed().as_secs()),
+            phase => eprintln!("{phase}: {} so far", HumanBytes(bar.position())),
         }
     }
 }

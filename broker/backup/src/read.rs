@@ -77,7 +77,7 @@ impl Backup {
     /// # Errors
     /// [`Failure::Damaged`], or the store fails.
     pub async fn verify(&self) -> Result<(), Failure> {
-        let scratch = Scratch::new(&std::env::temp_dir())?;
+        let scratch = Scratch::in_temp_dir()?;
         let checked = verify(&self.parts, &self.manifest, scratch.path()).await;
         self.parts.end();
         checked.map(drop)

@@ -121,7 +121,8 @@ impl Backup {
         history.check_apart_from(directory)?;
         let store = NewStore::open(self, history, share.number == 1).await?;
         let mut private = fs::DirBuilder::new();
-        private.recursive(true).mode(0o700).create(directory)?;
+        let created = private.recursive(true).mode(0o700).create(directory);
+        created.map_err(|error| cannot_write(directory, &error))?;
         let _lock = lock(directory)?;
         let owner = directory.metadata()?;
         if let Some(store) = &store
@@ -134,7 +135,8 @@ impl Backup {
         if scratch.exists() {
             fs::remove_dir_all(&scratch)?;
         }
-        private.create(scratch.join(RESTORED))?;
+        let created = private.create(scratch.join(RESTORED));
+        created.map_err(|error| cannot_write(directory, &error))?;
         let outcome = async {
             let (restored, store) = (scratch.join(RESTORED), store.as_ref());
             let shares = self.unpack_share(&scratch, share, store).await?;
@@ -240,6 +242,14 @@ pub(crate) fn must_be_unused(directory: &Path) -> Result<(), Failure> {
         ))),
         None => Ok(()),
     }
+}
+
+pub(crate) fn cannot_write(directory: &Path, error: &io::Error) -> io::Error {
+    let why = format!(
+        "cannot write into {}: {error}; name a writable directory",
+        directory.display()
+    );
+    io::Error::new(error.kind(), why)
 }
 
 /// Keeps other restores out of `directory` until the result is dropped, if its file system has locks.

@@ -17,6 +17,14 @@ pub struct Scratch {
 }
 
 impl Scratch {
+    /// Makes one inside `TMPDIR`.
+    pub(crate) fn in_temp_dir() -> io::Result<Self> {
+        Self::new(&std::env::temp_dir()).map_err(|error| {
+            let why = format!("{error}; set TMPDIR to a writable directory");
+            io::Error::new(error.kind(), why)
+        })
+    }
+
     /// Makes one inside `room`, after removing the abandoned ones there.
     pub(crate) fn new(room: &Path) -> io::Result<Self> {
         for entry in fs::read_dir(room).into_iter().flatten().flatten() {

@@ -105,7 +105,7 @@ impl Writer {
                 std::fs::create_dir_all(root.join(SCRATCH))?;
                 Ok(Scratch::new(&root.join(SCRATCH))?)
             }
-            None => Ok(Scratch::new(&std::env::temp_dir())?),
+            None => Ok(Scratch::in_temp_dir()?),
         }
     }
 

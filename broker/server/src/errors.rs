@@ -112,7 +112,7 @@ pub(crate) fn not_appended(refused: AppendRefused) -> NotPublished {
         }
         AppendRefused::StorageFull => {
             let message = format!(
-                "{message}; run `felixctl doctor`, and then grow the disk, lower a stream's retention, or purge or delete one"
+                "{message}; run `felixctl doctor`, and repair the history store if it fails; otherwise grow the disk, lower a stream's retention, or purge or delete one"
             );
             return Failure::new(Code::Overloaded, message)
                 .with_reason("storage_full")

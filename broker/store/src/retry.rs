@@ -16,23 +16,26 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(5);
 /// A call that has taken this long is reported before each further request.
 const REPORTED_AFTER: Duration = Duration::from_secs(5);
 
+/// Takes a store's location and its error.
+pub(crate) type Report = fn(&str, &StoreError);
+
 /// How long one call waits.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Limits {
+pub(crate) struct Limits<'a> {
     /// A request without an answer is sent again after this time, which doubles with each request that still runs.
     pub(crate) resend: Duration,
     /// No request starts after this time.
     pub(crate) patience: Duration,
     /// The requests that still run then get this much longer.
     pub(crate) grace: Duration,
-    /// Is told why a slow call is being repeated.
-    pub(crate) report: Option<fn(&StoreError)>,
+    /// Is told why a slow call is being repeated, and gets this location.
+    pub(crate) report: Option<(Report, &'a str)>,
 }
 
 /// Runs attempts until one ends with anything but [`ErrorKind::Unavailable`]. A slow attempt goes on beside the next
 /// one, so each must be safe to repeat. Each attempt beside another takes a permit from `resends`, if that is given.
 pub(crate) async fn persist<T, F: Future<Output = Result<T>>>(
-    limits: Limits,
+    limits: Limits<'_>,
     failures: &AtomicU64,
     resends: Option<&Semaphore>,
     mut attempt: impl FnMut() -> F,
@@ -74,8 +77,10 @@ pub(crate) async fn persist<T, F: Future<Output = Result<T>>>(
                     failures.fetch_add(1, Ordering::Relaxed);
                     break;
                 }
-                if let Some(report) = limits.report.filter(|_| began.elapsed() >= REPORTED_AFTER) {
-                    report(&last_error.clone().unwrap_or_else(|| no_answer(began)));
+                if let Some((report, location)) = limits.report
+                    && began.elapsed() >= REPORTED_AFTER
+                {
+                    report(location, &last_error.clone().unwrap_or_else(|| no_answer(began)));
                 }
                 if let Some(resends) = resends.filter(|_| !running.is_empty()) {
                     let Ok(permit) = resends.try_acquire() else {

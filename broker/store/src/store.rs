@@ -14,7 +14,7 @@ use crate::error::{ErrorKind, Result, StoreError};
 use crate::keys::Keys;
 use crate::pace::Pace;
 use crate::piece::{Footer, PieceRef};
-use crate::retry::{self, Limits};
+use crate::retry::{self, Limits, Report};
 
 /// The largest object that is written. Each takes one request, so no multipart upload can be left unfinished.
 pub const OBJECT_BYTES_MAX: u64 = 64 << 20;
@@ -39,7 +39,7 @@ pub struct Store {
     keys: Keys,
     pace: Pace,
     patience: Duration,
-    report: Option<fn(&StoreError)>,
+    report: Option<Report>,
     /// Limits the requests that repeat one that still runs.
     resends: Option<Arc<Semaphore>>,
     counters: Arc<Counters>,
@@ -122,9 +122,9 @@ impl Store {
         Self { patience, ..self }
     }
 
-    /// Calls `report` whenever a call that has already taken 5 s is repeated.
+    /// Calls `report` with the location and the error whenever a call that has already taken 5 s is repeated.
     #[must_use]
-    pub fn with_delay_report(self, report: fn(&StoreError)) -> Self {
+    pub fn with_delay_report(self, report: Report) -> Self {
         let report = Some(report);
         Self { report, ..self }
     }
@@ -184,7 +184,7 @@ impl Store {
             resend: Duration::from_secs(4 + mebibytes),
             patience: self.patience.max(Duration::from_secs(5 + mebibytes)),
             grace: Duration::from_secs(4 * mebibytes),
-            report: self.report,
+            report: self.report.map(|report| (report, self.location())),
         };
         self.persist(limits, || self.request().put(&key, bytes.clone()))
             .await
@@ -354,16 +354,16 @@ impl Store {
         self.backend.as_ref()
     }
 
-    pub(crate) fn read_limits(&self) -> Limits {
+    pub(crate) fn read_limits(&self) -> Limits<'_> {
         Limits {
             resend: Duration::from_secs(1),
             patience: self.patience,
             grace: Duration::ZERO,
-            report: self.report,
+            report: self.report.map(|report| (report, self.location())),
         }
     }
 
-    fn call_limits(&self) -> Limits {
+    fn call_limits(&self) -> Limits<'_> {
         Limits {
             resend: Duration::from_secs(4),
             ..self.read_limits()
@@ -372,7 +372,7 @@ impl Store {
 
     pub(crate) async fn persist<T, F: Future<Output = Result<T>>>(
         &self,
-        limits: Limits,
+        limits: Limits<'_>,
         attempt: impl FnMut() -> F,
     ) -> Result<T> {
         let resends = self.resends.as_deref();

@@ -235,4 +235,4 @@ impl Remote {
 const NO_STORE: &str =
     "no store is named for history; an operator names one with `felixctl history set URL`";
 
-const IN_USE: &str = "streams have history in the current store, so no other can be named; delete those streams first, or adopt a moved store with `felixctl history resume --store URL`";
+const IN_USE: &str = "streams have history in the current store, so no other can be named; keep that store, which `felixctl history status` shows. Only if you have moved its objects, adopt their new place with `felixctl history resume --store URL`";

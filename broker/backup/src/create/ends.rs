@@ -36,6 +36,7 @@ impl Cluster<'_> {
         history: Option<Source>,
     ) -> Result<Vec<Part>, Failure> {
         let deadline = Instant::now() + RETRY_TIME;
+        let mut has_warned = false;
         loop {
             let (backup, catalogue) = (
                 BackupId(RandomState::new().hash_one(0)),
@@ -61,7 +62,11 @@ impl Cluster<'_> {
             self.ask(&hosts, backup, Step::Release).await;
             match noted {
                 Ok(copied) => return copied,
-                Err(Failure::Unavailable(_)) if Instant::now() < deadline => {}
+                Err(Failure::Unavailable(why)) if Instant::now() < deadline => {
+                    if !std::mem::replace(&mut has_warned, true) {
+                        eprintln!("warning: {why}; retrying");
+                    }
+                }
                 Err(Failure::Unavailable(why)) => {
                     let why = format!("the backup is incomplete: {why}; run `felixctl doctor`");
                     return Err(Failure::Unavailable(why));

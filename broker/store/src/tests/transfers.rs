@@ -30,7 +30,7 @@ async fn a_store_that_keeps_hanging_is_reported_while_the_call_waits() {
     static IS_REPORTED: AtomicBool = AtomicBool::new(false);
     let (backend, store) = faulty();
     let store = store.with_patience(BACKUP_PATIENCE);
-    let store = store.with_delay_report(|_| IS_REPORTED.store(true, Ordering::Relaxed));
+    let store = store.with_delay_report(|_, _| IS_REPORTED.store(true, Ordering::Relaxed));
     for (hangs, is_reported) in [(1, false), (3, true)] {
         backend.fail(Fault::Hang, hangs);
         store.put("part", pattern(10)).await.unwrap();

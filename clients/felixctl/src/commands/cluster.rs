@@ -62,7 +62,9 @@ pub(super) async fn run(app: &App, command: ClusterCommand) -> Result<(), Failur
         ClusterCommand::RotateCa { finish: true, .. } => certificates::finish_rotation(app).await,
         ClusterCommand::RotateCa { cancel: true, .. } => certificates::cancel_rotation(app).await,
         ClusterCommand::RotateCa { .. } => certificates::begin_rotation(app).await,
-        ClusterCommand::Connect(host) => save_context(app, &host.dir),
+        ClusterCommand::Connect(host) => {
+            save_context(app, &host.dir, app.global.connection.tenant.clone())
+        }
         ClusterCommand::Finalize { dry_run } => finalize::run(app, dry_run).await,
         ClusterCommand::Backup {
             to,
@@ -213,7 +215,7 @@ async fn set_up(app: &App, mut program: Command, host: &NewHost) -> Result<(), F
         return Err(Failure::new(exit.unwrap_or(Exit::Failed), message));
     }
     if dir.join(ADMIN_KEY).exists() {
-        save_context(app, dir)
+        save_context(app, dir, None)
     } else {
         Ok(())
     }
@@ -229,7 +231,7 @@ struct Host {
 
 /// Copies the host's administrator key next to the contexts file, and selects a context that uses it. The context
 /// refers to the host's `ca.pem` instead of a copy, because a rotation changes that file.
-fn save_context(app: &App, dir: &Path) -> Result<(), Failure> {
+fn save_context(app: &App, dir: &Path, tenant: Option<String>) -> Result<(), Failure> {
     let read = |name: &str| {
         crate::text::read(&dir.join(name), FILE_BYTES_MAX).map_err(|error| {
             Failure::failed(format!("{}: {error}", dir.join(name).display()))
@@ -254,7 +256,7 @@ fn save_context(app: &App, dir: &Path) -> Result<(), Failure> {
     let authority = std::path::absolute(dir.join("ca.pem"))?;
     let connection = Connection {
         brokers: Some(vec![format!("{name}:{port}")]),
-        tenant: Some(host.tenant),
+        tenant: tenant.or(Some(host.tenant)),
         service_account_key_file: Some(key_file.clone()),
         controlplane_url: Some(format!("https://{name}:{api_port}")),
         controlplane_ca_file: Some(authority.clone()),

@@ -93,13 +93,8 @@ pub(crate) async fn create(
     }
     // A backup of separate programs names no tenant.
     let tenant_file = format!("{}/{}", home::RESTORED, crate::archive::TENANT);
-    if home.path(&tenant_file).exists() {
-        settings.tenant = home.read_json(&tenant_file)?;
-        println!(
-            "The first tenant comes from the backup: {}.",
-            settings.tenant
-        );
-    }
+    let is_named = home.path(&tenant_file).exists();
+    let named = is_named.then(|| home.read_json(&tenant_file)).transpose()?;
     let mut terms = Terms::first(certificates::create_authority(home, String::new())?.pem);
     terms.names.extend(shared_names.iter().map(Name::to_string));
     let key = KeyPair::generate()?;
@@ -113,6 +108,12 @@ pub(crate) async fn create(
     terms.save(home, &certificate)?;
 
     let control_plane = start_private_control_plane(home).await?;
+    if restoring
+        && let Some(tenant) = named.or_else(|| restored_tenant(&control_plane, &settings.tenant))
+    {
+        println!("The first tenant comes from the backup: {tenant}.");
+        settings.tenant = tenant;
+    }
     let invitations = found(home, &settings, terms, &control_plane).await;
     control_plane.shutdown().await;
     let invitations = invitations?;
@@ -121,6 +122,14 @@ pub(crate) async fn create(
         fs::remove_dir_all(home.path(home::RESTORED))?;
     }
     Ok(invitations)
+}
+
+/// Picks a tenant of the restored catalogue, preferably `wanted`. In a new tenant, the restored data would look lost.
+fn restored_tenant(control_plane: &ControlPlane, wanted: &TenantId) -> Option<TenantId> {
+    let catalogue = control_plane.authority().catalogue();
+    let tenants = catalogue.tenants().map(|(id, _)| id);
+    let for_applications = tenants.filter(|id| id.as_str() != installation::TENANT);
+    for_applications.min_by_key(|id| *id != wanted).cloned()
 }
 
 pub(crate) async fn join(
