@@ -435,6 +435,8 @@ impl Peers {
         // Wait for the peer's first ping before reporting the connection. Until then the peer has no send queue, so it
         // would drop its replies to our messages.
         timeout(SILENCE, input.read_u32()).await??;
+        // The peer reports its free space anew on each connection, unless it now speaks an older version.
+        *link.free_space.lock() = None;
         self.inbox.connected(link.id);
         self.read_frames(link, input).await
     }

@@ -6,7 +6,9 @@ use std::sync::Arc;
 use felix_engine::replica::{Body, Downstream, Message, Upstream};
 use felix_journal::{SyncMode, durable};
 use felix_model::Generation;
-use felix_replication::codec::{DiskState, encode, encode_disk_state, encode_revision};
+use felix_replication::codec::{
+    DiskState, FreeSpace, encode, encode_disk_state, encode_free_space, encode_revision,
+};
 use felix_replication::{MemberId, PROTOCOL, Peer, Replicas, SERVICES};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -112,6 +114,18 @@ async fn revisions_and_the_state_of_a_disk_are_taken_from_every_registered_broke
             "{credential:?}"
         );
     }
+}
+
+#[tokio::test]
+async fn a_report_of_free_space_is_forgotten_when_the_peer_connects_again() {
+    let mut target = Target::start().await;
+    let (bytes, is_low, mut frame) = (7, true, Vec::new());
+    let space = FreeSpace { bytes, is_low };
+    encode_free_space(space, &mut frame);
+    target.send(Holder, frame).await.unwrap();
+    assert_eq!(target.replicas().free_space(Holder.id()), Some(space));
+    target.send(Holder, Vec::new()).await.unwrap();
+    assert_eq!(target.replicas().free_space(Holder.id()), None);
 }
 
 #[tokio::test]
