@@ -126,6 +126,16 @@ def test_a_host_that_is_restored_from_separate_programs_selects_their_tenant(clu
     assert tenant() == "other"
 
 
+def test_connect_does_not_save_the_tenant_of_the_environment(programs, tmp_path):
+    def run(*words, **variables):
+        return subprocess.check_output([programs / "felixctl", *words], env={"HOME": tmp_path, **variables})
+
+    (tmp_path / "host.json").write_text(json.dumps({"name": "one", "address": "127.0.0.1", "tenant": "shop"}))
+    (tmp_path / "admin.key").write_text("key")
+    run("cluster", "connect", "--dir", tmp_path, FELIX_AUTH_TENANT="other")
+    assert [it["tenant"] for it in json.loads(run("context", "ls", "--json"))["items"]] == ["shop"]
+
+
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can give files to another user")
 def test_a_rehearsal_changes_nothing_and_root_then_restores_for_the_service(node):
     node.stop()

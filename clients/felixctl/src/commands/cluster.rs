@@ -63,7 +63,9 @@ pub(super) async fn run(app: &App, command: ClusterCommand) -> Result<(), Failur
         ClusterCommand::RotateCa { cancel: true, .. } => certificates::cancel_rotation(app).await,
         ClusterCommand::RotateCa { .. } => certificates::begin_rotation(app).await,
         ClusterCommand::Connect(host) => {
-            save_context(app, &host.dir, app.global.connection.tenant.clone())
+            // The environment may name a tenant for another purpose, so only the flag is saved.
+            let flags = app.given.only_flags(&app.global.connection);
+            save_context(app, &host.dir, flags.tenant)
         }
         ClusterCommand::Finalize { dry_run } => finalize::run(app, dry_run).await,
         ClusterCommand::Backup {
