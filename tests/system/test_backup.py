@@ -161,6 +161,19 @@ def history_of(node):
     return json.loads(node.run("history status events --json"))["items"][0]
 
 
+@pytest.mark.parametrize("options", ["", "--keep 1"])
+def test_a_refused_backup_leaves_nothing_behind(node, options):
+    node.backup.mkdir()
+    for place in (node.backup, node.backup / "new/monday"):
+        refused = node.attempt(f"backup {place} {options} --controlplane-token wrong")
+        assert refused.returncode == 4, refused
+        assert not list(node.backup.iterdir())
+    node.run(f"history set {node.home}/history")
+    refused = node.attempt(f"backup {node.home}/history/new/monday {options}")
+    assert refused.returncode == 2 and "inside the history store" in refused.stderr, refused
+    assert not (node.home / "history/new").exists()
+
+
 def test_no_object_is_deleted_while_a_backup_holds_the_logs(node):
     def step(name):
         urllib.request.urlopen(f"{node.ready.broker_admin_url}/backup/step?backup=7&step={name}", data=b"").close()

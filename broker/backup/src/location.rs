@@ -261,6 +261,13 @@ pub(crate) fn create(location: &str) -> Result<Store, Failure> {
     Ok(patient(Store::create(&absolute(location)?)?))
 }
 
+/// The directories that [`create`] would make for an absolute location, each before its parent.
+pub(crate) fn missing_directories(location: &str) -> Vec<PathBuf> {
+    let ancestors = directory(location).into_iter().flat_map(Path::ancestors);
+    let missing = ancestors.take_while(|it| !it.exists());
+    missing.map(Path::to_path_buf).collect()
+}
+
 pub(crate) fn absolute(location: &str) -> Result<String, Failure> {
     let has_scheme = matches!(location.split_once(':'), Some(("s3" | "gs" | "az", _)));
     match directory(location) {

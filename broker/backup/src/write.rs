@@ -34,6 +34,8 @@ pub struct Writer {
     is_reused: bool,
     history: Option<History>,
     needs_new_format: bool,
+    /// The directories that this run has made, each before its parent.
+    created: Vec<PathBuf>,
     /// A shared lock on the backup's directory, which tells a later run that this one is alive.
     _lock: Option<File>,
 }
@@ -50,6 +52,7 @@ impl Writer {
             )));
         }
         let (to, keys) = (location::for_writing(to)?, options.encryption.keys()?);
+        let parents = location::missing_directories(&to);
         if options.keep.is_some() && location::describe(&location::create(&to)?).await?.is_some() {
             return Err(Failure::NotEmpty(format!(
                 "{to} is itself a backup; give --keep a location of its own"
@@ -65,6 +68,8 @@ impl Writer {
             Some(_) => location::below(&to, &name),
             None => to.clone(),
         };
+        let mut created = location::missing_directories(&location);
+        created.extend(parents);
         let store = location::create(&location)?;
         let lock = location::directory(&location).map(File::open).transpose()?;
         // If the file system cannot lock it, no later run can lock and delete it either.
@@ -83,6 +88,7 @@ impl Writer {
             next_part: AtomicUsize::new(next_part),
             is_reused: next_part > 0,
             history: None,
+            created,
             _lock: lock,
         })
     }
@@ -291,6 +297,21 @@ impl Writer {
             "another backup has taken {}; run one at a time",
             self.location
         )))
+    }
+
+    /// Deletes everything that this run has written, and the directories that it has made.
+    ///
+    /// # Errors
+    /// The store fails, or another backup has taken the location.
+    pub async fn discard(&self) -> Result<(), Failure> {
+        self.check_claim().await?;
+        location::clear(&self.parts.store, &self.location).await?;
+        self.release().await?;
+        for directory in &self.created {
+            // This fails if the directory holds other files, which must stay.
+            let _ = std::fs::remove_dir(directory);
+        }
+        Ok(())
     }
 
     /// Removes the mark of an unfinished backup. [`Self::finish`] calls this, so only a caller that writes its own

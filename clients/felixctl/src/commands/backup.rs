@@ -7,7 +7,7 @@ use std::fs;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use felix_backup::{BACKUP_PATIENCE, Kind, Scratch, Source, Summary, Writer};
+use felix_backup::{BACKUP_PATIENCE, Kind, Part, Scratch, Source, Summary, Writer};
 use felix_controlplane_client::routes::{self, Route};
 use felix_journal::backup::tree::Contents;
 use felix_meta::backup::RENEW_MS;
@@ -15,8 +15,8 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::{App, restore};
-use crate::api::Api;
+use super::{App, history, restore};
+use crate::api::{Api, UNREACHABLE_HINT};
 use crate::cli::{Backup, BackupCommand};
 use crate::contexts::write_private;
 use crate::exit::{Exit, Failure};
@@ -35,8 +35,8 @@ pub(super) const MANIFEST_BYTES_MAX: u64 = 64 << 20;
 pub(super) const BROKER: &str = "broker";
 /// The control plane's subdirectory, in a backup and in a data directory.
 pub(super) const CONTROLPLANE: &str = "controlplane";
-/// The code with which a broker of a cluster refuses to copy itself.
-const CLUSTERED: &str = "clustered";
+/// How long the control plane may take to name the history store.
+const LOOKUP_TIME: Duration = Duration::from_secs(5);
 /// The timeout for a backup request. It is long, because the time depends on the size of the data.
 const LONGEST: Duration = Duration::from_secs(24 * 3600);
 
@@ -146,39 +146,30 @@ async fn create(app: &App, backup: &Backup, to: &str) -> Result<(), Failure> {
         broker: Api::new(admin_url, None, &Tls::default(), LONGEST, "the broker")?,
         controlplane: app.controlplane_within(&settings, LONGEST).await?,
     };
-    let writer = Writer::begin(to, Kind::Node, &backup.options).await?;
+    Box::pin(node.check_outside_history(to)).await?;
+    let mut writer = Writer::begin(to, Kind::Node, &backup.options).await?;
     let location = writer.location().to_owned();
-    let plain = match backup.options.is_plain(to) {
-        true => Some(node.copy_into(Path::new(&location), false).await),
-        false => None,
-    };
+    let copied = Box::pin(node.write(app, &mut writer, backup)).await;
+    if copied.as_ref().is_err_and(is_refusal)
+        && let Err(failure) = Box::pin(writer.discard()).await
+    {
+        app.output
+            .warn(&format!("cannot remove {location}: {failure}"));
+    }
+    let (manifest, parts) = copied?;
     let mut bytes_with_history = None;
-    let manifest = match plain {
-        Some(Ok(manifest)) => {
-            writer.check_claim().await?;
-            write_manifest(Path::new(&location), &manifest)?;
-            writer.release().await?;
-            manifest
+    if let Some(parts) = parts {
+        let summary = Box::pin(writer.finish(parts)).await?;
+        if let Some(warning) = summary.warning() {
+            app.output.warn(&warning);
         }
-        Some(Err(failure)) if failure.code.as_deref() == Some(CLUSTERED) => {
-            // Nothing was written, so there is no unfinished backup.
-            writer.release().await?;
-            return Err(failure);
-        }
-        Some(Err(failure)) if failure.code.as_deref() != Some("history_in_use") => {
-            return Err(failure);
-        }
-        Some(Err(_)) | None => {
-            let (manifest, summary) =
-                Box::pin(node.pack(app, writer, backup.without_history)).await?;
-            if let Some(warning) = summary.warning() {
-                app.output.warn(&warning);
-            }
-            let has_history = manifest.broker.history.is_some() && !backup.without_history;
-            bytes_with_history = has_history.then_some(summary.bytes);
-            manifest
-        }
-    };
+        let has_history = manifest.broker.history.is_some() && !backup.without_history;
+        bytes_with_history = has_history.then_some(summary.bytes);
+    } else {
+        writer.check_claim().await?;
+        write_manifest(Path::new(&location), &manifest)?;
+        writer.release().await?;
+    }
     show(app, &location, &manifest, bytes_with_history)?;
     let mut command = format!("felixctl restore {location} --data-dir DIR");
     if let Some(file) = &backup.options.encryption.key_file {
@@ -190,7 +181,48 @@ async fn create(app: &App, backup: &Backup, to: &str) -> Result<(), Failure> {
     Ok(app.output.say(&format!("`{command}` restores it"))?)
 }
 
+/// Whether the request was refused or reached no server. The node then writes nothing more, so its files can be removed.
+fn is_refusal(failure: &Failure) -> bool {
+    matches!(failure.exit, Exit::Usage | Exit::NotFound | Exit::Refused)
+        || matches!(
+            failure.code.as_deref(),
+            Some("clustered" | "no_storage" | "bad_directory")
+        )
+        || failure.hint.as_deref() == Some(UNREACHABLE_HINT)
+}
+
 impl Node {
+    /// Refuses a location inside the history store before anything is written. A token for backups may lack the
+    /// permission to see the store, so the copy of the history checks again.
+    async fn check_outside_history(&self, to: &str) -> Result<(), Failure> {
+        let asking = tokio::time::timeout(LOOKUP_TIME, history::overview(&self.controlplane));
+        if let Ok(Ok(overview)) = Box::pin(asking).await
+            && let Some(store) = overview.store
+        {
+            let (url, owner) = (store.url, store.owner);
+            let source = Source { url, owner };
+            source.check_outside(to)?;
+        }
+        Ok(())
+    }
+
+    /// Writes everything but the manifest. Also returns the parts, unless the backup is a plain copy.
+    async fn write(
+        &self,
+        app: &App,
+        writer: &mut Writer,
+        backup: &Backup,
+    ) -> Result<(Manifest, Option<Vec<Part>>), Failure> {
+        if backup.options.is_plain(writer.location()) {
+            match self.copy_into(Path::new(writer.location()), false).await {
+                Err(failure) if failure.code.as_deref() == Some("history_in_use") => {}
+                copied => return Ok((copied?, None)),
+            }
+        }
+        let (manifest, parts) = Box::pin(self.pack(app, writer, backup.without_history)).await?;
+        Ok((manifest, Some(parts)))
+    }
+
     /// Has the node copy itself into a directory, and checks the copy.
     async fn copy_into(&self, to: &Path, copies_history: bool) -> Result<Manifest, Failure> {
         let bar = progress::bar("copying the shards", None, progress::Unit::Bytes);
@@ -263,14 +295,14 @@ impl Node {
     async fn pack(
         &self,
         app: &App,
-        mut writer: Writer,
+        writer: &mut Writer,
         without_history: bool,
-    ) -> Result<(Manifest, Summary), Failure> {
+    ) -> Result<(Manifest, Vec<Part>), Failure> {
         let hold = getrandom::u64().map_err(|error| Failure::failed(error.to_string()))?;
         let step = |step: &'static str| self.broker.call(routes::broker_backup_step(&hold, step));
         step("hold").await?;
         let packing = async {
-            let (scratch, manifest) = Box::pin(self.copy_into_scratch(app, &writer)).await?;
+            let (scratch, manifest) = Box::pin(self.copy_into_scratch(app, writer)).await?;
             write_manifest(scratch.path(), &manifest)?;
             let mut parts = vec![writer.add_directory(scratch.path()).await?];
             drop(scratch);
@@ -291,8 +323,7 @@ impl Node {
         };
         drop(packing);
         drop(step("release").await);
-        let (manifest, parts) = packed?;
-        Ok((manifest, writer.finish(parts).await?))
+        packed
     }
 }
 
@@ -365,7 +396,7 @@ async fn copy<T: DeserializeOwned>(api: &Api, route: Route<Value>) -> Result<T, 
                 exit: Exit::Unavailable,
                 ..failure
             })
-        } else if failure.hint.is_none() && failure.code.as_deref() != Some(CLUSTERED) {
+        } else if failure.hint.is_none() && !is_refusal(&failure) {
             unusable(failure)
         } else {
             failure
