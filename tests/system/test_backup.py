@@ -174,6 +174,12 @@ def test_a_refused_backup_leaves_nothing_behind(node, options):
     assert not (node.home / "history/new").exists()
 
 
+def test_a_backup_inside_the_data_directory_is_taken_with_a_warning(node):
+    for place, warns in ((node.backup, False), (node.data / "copy", True), (node.data / "broker/copy", True)):
+        done = node.attempt(f"backup {place}")
+        assert done.returncode == 0 and ("inside the data directory" in done.stderr) == warns, done
+
+
 def test_no_object_is_deleted_while_a_backup_holds_the_logs(node):
     def step(name):
         urllib.request.urlopen(f"{node.ready.broker_admin_url}/backup/step?backup=7&step={name}", data=b"").close()

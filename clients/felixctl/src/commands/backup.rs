@@ -4,7 +4,7 @@
 //! is packed into the one archive of a backup that `felix_backup` writes.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use felix_backup::{BACKUP_PATIENCE, Kind, Part, Scratch, Source, Summary, Writer};
@@ -170,6 +170,12 @@ async fn create(app: &App, backup: &Backup, to: &str) -> Result<(), Failure> {
         write_manifest(Path::new(&location), &manifest)?;
         writer.release().await?;
     }
+    if let Some(data_dir) = data_dir_around(&location) {
+        app.output.warn(&format!(
+            "{location} is inside the data directory {}, and would be lost with it; move the backup to another disk",
+            data_dir.display()
+        ));
+    }
     show(app, &location, &manifest, bytes_with_history)?;
     let mut command = format!("felixctl restore {location} --data-dir DIR");
     if let Some(file) = &backup.options.encryption.key_file {
@@ -179,6 +185,18 @@ async fn create(app: &App, backup: &Backup, to: &str) -> Result<(), Failure> {
         command += " --history-store NEW";
     }
     Ok(app.output.say(&format!("`{command}` restores it"))?)
+}
+
+/// The data directory of a node, a broker or a control plane that contains this location.
+fn data_dir_around(location: &str) -> Option<PathBuf> {
+    let is_server = |directory: &Path| directory.join("identity.json").exists();
+    let is_node = |it: &Path| is_server(&it.join(BROKER)) && it.join(CONTROLPLANE).is_dir();
+    let path = fs::canonicalize(location).ok()?;
+    // A plain backup looks like a node's data directory, except for its manifest.
+    let mut around = path.ancestors().filter(|it| !it.join(MANIFEST).exists());
+    around
+        .find(|it| is_server(it) || is_node(it))
+        .map(Path::to_path_buf)
 }
 
 /// Whether the request was refused or reached no server. The node then writes nothing more, so its files can be removed.
