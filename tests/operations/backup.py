@@ -364,7 +364,7 @@ def test_long_disaster_restores_everything_in_shares_from_a_faulty_store(network
         five.refused(f"felixctl cluster init --address {five.address}", 7, "share 1")
         say("starting two hosts")
         network.cluster("four")
-        assert any("every share" in found["detail"] for found in four.findings())
+        assert any("it waits for share 2" in found["detail"] for found in four.findings())
         five.start().run(four.run("felixctl cluster invite"))
         check(five, before)
         assert five.items("felixctl schedule ls orders") == schedules

@@ -266,6 +266,7 @@ fn item(app: &App, health: &ClusterHealth, broker: &BrokerRecord) -> Value {
             "eligible": reasons.is_empty(),
             "routable": broker.is_live(),
             "reasons": reasons,
+            "missing_shares": cluster.missing_shares(),
             "load": cluster.load(broker.id),
             "moves_left": if broker.mode == BrokerMode::Active { 0 } else { cluster.moves_left(broker.id) },
             "stuck": if broker.mode == BrokerMode::Active { Vec::new() } else { health.drain_obstacles(broker.id) },

@@ -3,7 +3,7 @@
 use felix_client::Client;
 use felix_client::raw::{HistoryChecked, ShardHistory};
 
-use super::shards::FREE_SPACE;
+use super::shards::{FREE_SPACE, awaits_shares};
 use super::{Findings, Status};
 use crate::api::Api;
 use crate::commands::history::{check_brokers, is_behind, overview, problem, show_time_left};
@@ -47,7 +47,8 @@ pub(super) async fn check(api: &Api, client: &Client, findings: &mut Findings) {
             UPLOAD_FIRST.clone_into(advice);
         }
     }
-    if findings.0.len() == before {
+    // The sizes come from the shards' leaders, and there are none while a share is missing.
+    if findings.0.len() == before && !awaits_shares(findings) {
         let sum = |bytes: fn(&HistoryChecked) -> u64| show_size(brokers.iter().map(bytes).sum());
         let (remote, waiting) = (sum(|it| it.remote_bytes), sum(|it| it.waiting_bytes));
         let (url, local) = (&store.url, sum(|it| it.local_bytes));

@@ -17,6 +17,8 @@ const MOVES: &str = "moves";
 const STREAMS_NAMED_MAX: usize = 5;
 const DISK_FREE_PERCENT_MIN: u64 = 10;
 
+const AWAITS_SHARES: &str = "it serves nothing until every share of the restored backup has joined";
+
 pub(super) const FREE_SPACE: &str =
     "grow the disk, or run `felixctl stream set STREAM --retention-size SIZE`";
 
@@ -126,7 +128,11 @@ pub(super) fn check_broker(check: &str, broker: &Value, findings: &mut Findings)
     let has_reason =
         |reason: &str| items("/placement/reasons").is_some_and(|it| it.contains(&reason.into()));
     if has_reason("waiting_for_shares") {
-        let detail = "it serves nothing until every share of the restored backup has joined";
+        let mut detail = AWAITS_SHARES.to_owned();
+        if let Some(missing) = items("/placement/missing_shares") {
+            let names: Vec<_> = missing.iter().map(|it| format!("share {it}")).collect();
+            detail += &format!("; it waits for {}", names.join(", "));
+        }
         let advice = "run `felixctl cluster restore --share` on the remaining machines; then join them, or start their brokers";
         findings.add(Status::Problem, check, detail, advice);
     } else if has_reason("waiting_for_data") {
@@ -152,6 +158,14 @@ pub(super) fn check_broker(check: &str, broker: &Value, findings: &mut Findings)
         );
         findings.add(Status::Problem, MOVES, detail, text(obstacle, "/advice"));
     }
+}
+
+/// Whether a broker was found waiting for a share of a restored backup.
+pub(super) fn awaits_shares(findings: &Findings) -> bool {
+    findings
+        .0
+        .iter()
+        .any(|it| it.detail.starts_with(AWAITS_SHARES))
 }
 
 fn check_losses(check: &str, losses: Option<&Value>, findings: &mut Findings) {
@@ -199,4 +213,25 @@ pub(super) async fn check_single_node(app: &App, settings: &Settings, findings: 
     }
     check_losses("losses", listing.get("losses"), findings);
     super::retention::check_logs(logs.map(Vec::as_slice).unwrap_or_default(), findings);
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn the_missing_shares_of_a_restore_are_named() {
+        let mut findings = Findings::default();
+        assert!(!awaits_shares(&findings));
+        let placement = json!({ "reasons": ["waiting_for_shares"], "missing_shares": [2, 4] });
+        check_broker(
+            "broker one",
+            &json!({ "placement": placement }),
+            &mut findings,
+        );
+        assert!(findings.0[0].detail.ends_with("waits for share 2, share 4"));
+        assert!(awaits_shares(&findings));
+    }
 }
