@@ -3,7 +3,7 @@
 use felix_client::Client;
 use felix_client::raw::{HistoryChecked, ShardHistory};
 
-use super::shards::{FREE_SPACE, awaits_shares};
+use super::shards::{FREE_SPACE, awaits_shares, has_full_disk};
 use super::{Findings, Status};
 use crate::api::Api;
 use crate::commands::history::{check_brokers, is_behind, overview, problem, show_time_left};
@@ -66,7 +66,9 @@ pub(super) async fn check(api: &Api, client: &Client, findings: &mut Findings) {
 fn check_broker(broker: &HistoryChecked, findings: &mut Findings) {
     let name = &broker.broker;
     let mut backlog = format!("{} waits for upload", show_size(broker.waiting_bytes));
-    if let Some(seconds) = broker.seconds_left {
+    if let Some(seconds) = broker.seconds_left
+        && !has_full_disk(name.as_str(), findings)
+    {
         let left = show_time_left(seconds);
         backlog +=
             &format!("; at the recent rate of all writes to its disk, that is full in {left}");
@@ -133,5 +135,36 @@ fn check_shard(shard: &ShardHistory, findings: &mut Findings) {
             "copy its objects if you want to keep them, then run `felixctl history resume {stream}`"
         );
         findings.add(Status::Warning, CHECK, detail, &advice);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::commands::doctor::shards;
+
+    #[test]
+    fn no_time_is_predicted_for_a_disk_that_is_already_full() {
+        let failing = HistoryChecked {
+            broker: "one".into(),
+            shards: 1,
+            local_bytes: 9,
+            remote_bytes: 0,
+            waiting_bytes: 9,
+            free_bytes: 1,
+            troubled: Default::default(),
+            unknown: Default::default(),
+            fault: Some("the store is down".into()),
+            seconds_left: Some(3),
+        };
+        let full = json!({ "node": { "status": { "disk_full": true } } });
+        for (check, predicts) in [("broker one", false), ("broker two", true)] {
+            let mut findings = Findings::default();
+            shards::check_broker(check, &full, &mut findings);
+            check_broker(&failing, &mut findings);
+            assert_eq!(findings.0[1].detail.contains("full in"), predicts);
+        }
     }
 }

@@ -17,6 +17,8 @@ const MOVES: &str = "moves";
 const STREAMS_NAMED_MAX: usize = 5;
 const DISK_FREE_PERCENT_MIN: u64 = 10;
 
+const DISK_FULL: &str = "its disk is full";
+const NODE_FULL: &str = "writes are refused for lack of space";
 const AWAITS_SHARES: &str = "it serves nothing until every share of the restored backup has joined";
 
 pub(super) const FREE_SPACE: &str =
@@ -116,11 +118,11 @@ pub(super) fn check_broker(check: &str, broker: &Value, findings: &mut Findings)
     // A broker reserves at most a quarter of its disk. So if it reports a full disk while a third is free, the cause is
     // something else, such as inodes or a quota.
     if is_full && free > total / 3 {
-        let detail = format!("its disk is full, although {} is free", show_size(free));
+        let detail = format!("{DISK_FULL}, although {} is free", show_size(free));
         let advice = "check its inodes with `df -i`, and its quota";
         findings.add(Status::Problem, check, detail, advice);
     } else if is_full {
-        findings.add(Status::Problem, check, "its disk is full", FREE_SPACE);
+        findings.add(Status::Problem, check, DISK_FULL, FREE_SPACE);
     } else if free < total / 100 * DISK_FREE_PERCENT_MIN {
         let detail = format!("its disk has {} free", show_size(free));
         findings.add(Status::Warning, check, detail, FREE_SPACE);
@@ -168,6 +170,15 @@ pub(super) fn awaits_shares(findings: &Findings) -> bool {
         .any(|it| it.detail.starts_with(AWAITS_SHARES))
 }
 
+/// Whether the disk of this broker, or of the single node, was found full.
+pub(super) fn has_full_disk(broker: &str, findings: &Findings) -> bool {
+    let check = format!("broker {broker}");
+    findings
+        .0
+        .iter()
+        .any(|it| it.detail == NODE_FULL || (it.check == check && it.detail.starts_with(DISK_FULL)))
+}
+
 fn check_losses(check: &str, losses: Option<&Value>, findings: &mut Findings) {
     for loss in losses.and_then(Value::as_array).into_iter().flatten() {
         let advice = "publish again what you need, or restore a backup; then delete losses.txt in the broker's data directory";
@@ -188,8 +199,7 @@ pub(super) async fn check_single_node(app: &App, settings: &Settings, findings: 
     };
     let before = findings.0.len();
     if listing.get("disk_full") == Some(&Value::Bool(true)) {
-        let detail = "writes are refused for lack of space";
-        findings.add(Status::Problem, SHARDS, detail, FREE_SPACE);
+        findings.add(Status::Problem, SHARDS, NODE_FULL, FREE_SPACE);
     }
     let logs = listing.get("shards").and_then(Value::as_array);
     for log in logs.into_iter().flatten() {
