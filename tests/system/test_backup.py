@@ -180,6 +180,16 @@ def test_a_backup_inside_the_data_directory_is_taken_with_a_warning(node):
         assert done.returncode == 0 and ("inside the data directory" in done.stderr) == warns, done
 
 
+def test_a_missing_piece_fails_a_backup_with_a_status_that_invites_no_retry(node):
+    node.run(f"history set {node.home}/history")
+    node.run("stream create events --history --local-retention 1s")
+    node.run("pub events", "old" * 40_000 + "\n")
+    until(lambda: not history_of(node)["local_start"], "the records to leave the disk")
+    only(node.home / "history", "**/*.piece").unlink()
+    failed = node.attempt(f"backup {node.backup}")
+    assert failed.returncode == 1 and "history_missing" in failed.stderr, failed
+
+
 def test_no_object_is_deleted_while_a_backup_holds_the_logs(node):
     def step(name):
         urllib.request.urlopen(f"{node.ready.broker_admin_url}/backup/step?backup=7&step={name}", data=b"").close()

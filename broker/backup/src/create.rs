@@ -98,6 +98,11 @@ pub(crate) async fn run(
                 eprintln!("starting over: {why}");
                 attempts += 1;
             }
+            // A leader whose hold has ended may have replaced the object.
+            Err(Failure::HistoryMissing(name)) if attempts < ATTEMPTS => {
+                eprintln!("starting over: {name} is missing from the history store");
+                attempts += 1;
+            }
             copied => break copied?,
         }
     };

@@ -109,9 +109,7 @@ impl Writer {
             }
             let fetched = fetch(store, &name, &self.parts.keys).await;
             let Some(bytes) = fetched.map_err(with_advice)? else {
-                return Err(Failure::StartOver(format!(
-                    "{name} is missing from the history store; run `felixctl history verify`"
-                )));
+                return Err(Failure::HistoryMissing(name));
             };
             self.parts.name_history_key(&name, &bytes);
             let names = (

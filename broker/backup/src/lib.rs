@@ -51,6 +51,11 @@ pub enum Failure {
     /// The shards copied so far would be inconsistent with the remaining shards.
     #[error("the backup is incomplete, and starting over did not help: {0}")]
     StartOver(String),
+    /// The history store lacks an object that a copied log needs.
+    #[error(
+        "the backup is incomplete: {0} is missing from the history store; run `felixctl history verify`, and then try again"
+    )]
+    HistoryMissing(String),
     /// The target holds something else.
     #[error("{0}")]
     NotEmpty(String),
@@ -89,6 +94,7 @@ impl Failure {
             Self::NotEmpty(_) => "not_empty",
             Self::Damaged(_) | Self::DamagedHistory(_) => "damaged_backup",
             Self::CheckFailed(_) => "check_failed",
+            Self::HistoryMissing(_) => "history_missing",
             Self::HistoryLost(_) => "history_lost",
             Self::Store(error) if error.kind() == ErrorKind::WrongKey => "wrong_key",
             Self::Store(_) => "store_failed",
@@ -116,6 +122,7 @@ impl Failure {
             | Self::DamagedHistory(_)
             | Self::CheckFailed(_)
             | Self::HistoryLost(_)
+            | Self::HistoryMissing(_)
             | Self::Store(_)
             | Self::Io(_) => 1,
             Self::Invalid(_) => 2,

@@ -206,7 +206,7 @@ impl Writer {
     /// the brokers still hold their logs. With `leave_out`, pieces that no copied log overlaps stay in that store.
     ///
     /// # Errors
-    /// [`Failure::StartOver`] if an object is gone.
+    /// [`Failure::HistoryMissing`] if an object is gone.
     pub async fn add_history(
         &mut self,
         archives: &mut [Part],
