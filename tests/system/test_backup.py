@@ -190,6 +190,15 @@ def test_a_missing_piece_fails_a_backup_with_a_status_that_invites_no_retry(node
     assert failed.returncode == 1 and "history_missing" in failed.stderr, failed
 
 
+def test_a_restore_reports_the_history_that_it_restored(node):
+    publish_history(node)
+    node.run(f"backup {node.backup}")
+    restore = f"restore {node.backup} --data-dir {node.home}/new --history-store {node.home}/store"
+    assert node.run(f"{restore} --dry-run").endswith("B of history\n")
+    report = node.run(restore)
+    assert f"of history, which is now in {node.home}/store" in report and "holds 0 B" not in report
+
+
 def test_no_object_is_deleted_while_a_backup_holds_the_logs(node):
     def step(name):
         urllib.request.urlopen(f"{node.ready.broker_admin_url}/backup/step?backup=7&step={name}", data=b"").close()

@@ -66,6 +66,12 @@ impl Backup {
         self.manifest.summary(self.parts.keys.current())
     }
 
+    /// The size of the history in the backup, without the pieces that it left out. `None` if it has no history store.
+    #[must_use]
+    pub fn history_bytes(&self) -> Option<u64> {
+        self.manifest.history.as_ref().map(|history| history.bytes)
+    }
+
     /// The number of shards in a backup of a cluster.
     #[must_use]
     pub const fn shards(&self) -> usize {

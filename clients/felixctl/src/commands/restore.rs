@@ -62,7 +62,11 @@ pub(super) async fn run(app: &App, restore: &Restore) -> Result<(), Failure> {
         remove(&scratch)?;
     }
     let (manifest, contents) = done?;
-    show(app, restore, &manifest, &contents)
+    show(app, restore, &manifest, &contents)?;
+    if let Some(line) = packed.and_then(|backup| describe_history(restore, &backup)) {
+        app.output.say(&line)?;
+    }
+    Ok(())
 }
 
 async fn restore_into(
@@ -312,6 +316,23 @@ fn show(
     Ok(app
         .output
         .report(&Report::one("felixctl.restore/1", FIELDS, &report))?)
+}
+
+/// Says how much history the backup holds, and where it went. `None` if it has no history store.
+fn describe_history(restore: &Restore, backup: &Backup) -> Option<String> {
+    let size = show_size(backup.history_bytes()?);
+    let mut line = format!(
+        "these figures count only the node's disk; the backup also holds {size} of history"
+    );
+    if let Some(store) = &restore.history.history_store
+        && !restore.dry_run
+    {
+        line += &format!(", which is now in {store}");
+        if backup.summary().pieces_left_out > 0 {
+            line += ", together with any older pieces that the old store still had";
+        }
+    }
+    Some(line)
 }
 
 #[cfg(test)]
