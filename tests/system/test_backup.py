@@ -5,6 +5,7 @@ import json
 import os
 import shutil
 import signal
+import socket
 import subprocess
 import threading
 import urllib.request
@@ -109,6 +110,24 @@ def test_a_backup_of_a_frozen_node_says_that_it_still_runs(node):
         node.process.send_signal(signal.SIGCONT)
         assert "still running after" in line
         assert backup.wait() == 0
+
+
+@pytest.mark.long
+def test_a_backup_shows_progress_while_its_store_hangs_from_the_start(node):
+    silent = node.cleanup.enter_context(socket.create_server(("127.0.0.1", 0)))
+    environment = {
+        "HOME": node.home,
+        "AWS_ENDPOINT": f"http://127.0.0.1:{silent.getsockname()[1]}",
+        "AWS_ALLOW_HTTP": "true",
+        "AWS_REGION": "us-east-1",
+        "AWS_ACCESS_KEY_ID": "test",
+        "AWS_SECRET_ACCESS_KEY": "test",
+    }
+    command = ["timeout", str(PATIENCE_SECONDS), node.felixctl, "backup", "s3://backups/monday"]
+    with subprocess.Popen(command, env=environment, stderr=subprocess.PIPE, text=True) as backup:
+        is_shown = any("preparing the location" in line for line in backup.stderr)
+        backup.terminate()
+    assert is_shown
 
 
 def test_verify_calls_an_interrupted_backup_incomplete(node):

@@ -26,6 +26,8 @@ const STORED_BYTES_MAX: u64 = CHUNK_BYTES as u64 + 4096;
 const CHUNKS_AT_ONCE: usize = 4;
 /// How often progress is printed if standard error is not a terminal.
 const LINE_INTERVAL: Duration = Duration::from_secs(30);
+/// How often progress is drawn on a terminal.
+pub(crate) const TICK: Duration = Duration::from_millis(200);
 
 /// The parts at one location.
 #[derive(Debug)]
@@ -41,17 +43,11 @@ pub(crate) struct Parts {
 
 impl Parts {
     pub(crate) fn new(store: Store, keys: Keys) -> Self {
-        let style = ProgressStyle::with_template("{spinner} {msg}: {bytes} {bytes_per_sec}");
-        let style = style.unwrap_or_else(|_| ProgressStyle::default_spinner());
-        let bar = ProgressBar::no_length().with_style(style);
-        if bar.is_hidden() {
-            tokio::spawn(print_lines(bar.downgrade()));
-        }
         Self {
             store,
             keys,
             uploads: Arc::new(Semaphore::new(CHUNKS_AT_ONCE)),
-            bar: bar.with_finish(ProgressFinish::AndClear),
+            bar: progress_bar(),
             named_keys: Mutex::default(),
         }
     }
@@ -60,7 +56,7 @@ impl Parts {
     pub(crate) fn begin(&self, phase: String) {
         self.bar.set_message(phase);
         self.bar.reset();
-        self.bar.enable_steady_tick(Duration::from_millis(200));
+        self.bar.enable_steady_tick(TICK);
     }
 
     pub(crate) fn end(&self) {
@@ -224,6 +220,17 @@ fn chunk_name(object: &str, index: u64) -> String {
         0 => object.to_owned(),
         _ => format!("{object}.{index:06}"),
     }
+}
+
+/// Makes a bar that shows progress until it is dropped. Without a terminal, it prints lines.
+pub(crate) fn progress_bar() -> ProgressBar {
+    let style = ProgressStyle::with_template("{spinner} {msg}: {bytes} {bytes_per_sec}");
+    let style = style.unwrap_or_else(|_| ProgressStyle::default_spinner());
+    let bar = ProgressBar::no_length().with_style(style);
+    if bar.is_hidden() {
+        tokio::spawn(print_lines(bar.downgrade()));
+    }
+    bar.with_finish(ProgressFinish::AndClear)
 }
 
 /// Prints the progress until the bar is dropped, even while no bytes move.

@@ -13,7 +13,7 @@ use crate::location::{self, Options, SCRATCH, UNFINISHED};
 use crate::manifest::{
     CHUNKED_PARTS, History, Kind, MANIFEST, Manifest, Part, Source, Summary, WHOLE_PARTS,
 };
-use crate::parts::{CHUNK_BYTES, Parts};
+use crate::parts::{CHUNK_BYTES, Parts, TICK, progress_bar};
 use crate::prune::{Newest, delete_abandoned, prune, require_last_key};
 use crate::read::check_part;
 use crate::{Failure, Scratch};
@@ -52,6 +52,8 @@ impl Writer {
             )));
         }
         let (to, keys) = (location::for_writing(to)?, options.encryption.keys()?);
+        let bar = progress_bar().with_message("preparing the location");
+        bar.enable_steady_tick(TICK);
         let parents = location::missing_directories(&to);
         if options.keep.is_some() && location::describe(&location::create(&to)?).await?.is_some() {
             return Err(Failure::NotEmpty(format!(
