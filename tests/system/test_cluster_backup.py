@@ -36,7 +36,7 @@ def test_a_cluster_without_hosts_is_restored_in_shares(node):
     assert sorted(map(int, node.run("read sharded").split())) == list(range(40))
 
 
-def test_a_backup_outlasts_a_short_outage_of_the_control_plane_at_its_end(node):
+def test_a_backup_outlasts_a_short_outage_of_the_control_plane_at_its_end_and_warns_without_advice(node):
     refused = set()
 
     class Restarting(http.server.BaseHTTPRequestHandler):
@@ -45,7 +45,9 @@ def test_a_backup_outlasts_a_short_outage_of_the_control_plane_at_its_end(node):
         def forward(self):
             if self.path not in refused and (refused or self.path.endswith("/backup/archive")):
                 refused.add(self.path)
-                return self.send_error(503)
+                self.send_response(503)
+                self.end_headers()
+                return self.wfile.write(json.dumps({"code": "unavailable", "message": "it restarts; ask another"}).encode())
             headers = {"Authorization": self.headers["Authorization"]}
             request = urllib.request.Request(node.ready.controlplane_url + self.path, headers=headers, method=self.command)
             with urllib.request.urlopen(request) as response:
@@ -62,7 +64,8 @@ def test_a_backup_outlasts_a_short_outage_of_the_control_plane_at_its_end(node):
         threading.Thread(target=proxy.serve_forever, daemon=True).start()
         node.cleanup.callback(proxy.shutdown)
         through = f"--controlplane-url http://127.0.0.1:{proxy.server_port} --controlplane-token {node.ready.controlplane_token}"
-        node.run(f"cluster backup {node.backup} {through}")
+        done = node.attempt(f"cluster backup {node.backup} {through}")
+    assert done.returncode == 0 and "it restarts; retrying" in done.stderr and "ask another" not in done.stderr, done
     assert len(refused) == 2
     node.run(f"backup verify {node.backup}")
 

@@ -299,7 +299,7 @@ async fn retrying<T, F: Future<Output = Result<T, Failure>>>(
     loop {
         match call().await {
             Err(Failure::Unavailable(why)) if deadline.is_none() => {
-                eprintln!("warning: the control plane is unavailable: {why}; retrying");
+                warn_of_retry(&format!("the control plane is unavailable: {why}"));
                 deadline = Some(Instant::now() + RETRY_TIME);
             }
             Err(Failure::Unavailable(_)) if Some(Instant::now()) < deadline => {}
@@ -307,6 +307,12 @@ async fn retrying<T, F: Future<Output = Result<T, Failure>>>(
         }
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
+}
+
+/// Prints only the cause of a failure. The advice after it is for a caller that does not retry.
+fn warn_of_retry(why: &str) {
+    let cause = why.split([';', '\n']).next().unwrap_or(why);
+    eprintln!("warning: {cause}; retrying");
 }
 
 fn history_source(catalogue: &Catalogue) -> Option<Source> {

@@ -9,7 +9,7 @@ use futures_util::{StreamExt as _, TryStreamExt as _};
 use serde_json::json;
 use tokio::sync::Mutex;
 
-use super::{Cluster, RETRY_TIME, Shard, history_source, send, unavailable};
+use super::{Cluster, RETRY_TIME, Shard, history_source, send, unavailable, warn_of_retry};
 
 const SHARDS_AT_ONCE: usize = 4;
 /// How often a long copy checks that its broker is still live.
@@ -74,7 +74,7 @@ impl Cluster<'_> {
             };
             let name = &leader.spec.node_id;
             if deadline.is_none() {
-                eprintln!("warning: {name} cannot send {holds}: {why}; retrying");
+                warn_of_retry(&format!("{name} cannot send {holds}: {why}"));
             }
             // The leader may need a manifest from the history store. Time in which that store is down does not count.
             let failed_at = Instant::now();

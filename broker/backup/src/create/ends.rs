@@ -12,7 +12,7 @@ use felix_meta::{BrokerRecord, Catalogue, TRANSACTIONS};
 use futures_util::future::{join_all, try_join_all};
 use serde_json::json;
 
-use super::{Cluster, RETRY_TIME, Shard, durable_shards, send, unavailable};
+use super::{Cluster, RETRY_TIME, Shard, durable_shards, send, unavailable, warn_of_retry};
 
 /// How long a host may take for a step. Steps that open every shard or wait for a compaction get `SURVEY_TIME` instead.
 const STEP_TIME: Duration = Duration::from_secs(5);
@@ -64,7 +64,7 @@ impl Cluster<'_> {
                 Ok(copied) => return copied,
                 Err(Failure::Unavailable(why)) if Instant::now() < deadline => {
                     if !std::mem::replace(&mut has_warned, true) {
-                        eprintln!("warning: {why}; retrying");
+                        warn_of_retry(&why);
                     }
                 }
                 Err(Failure::Unavailable(why)) => {
