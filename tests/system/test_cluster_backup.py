@@ -1,16 +1,20 @@
 """Backups of a cluster that has no `felix-host`."""
 
+import contextlib
 import http.server
 import json
 import os
+import select
 import shutil
+import socket
+import socketserver
 import subprocess
 import threading
 import time
 import urllib.request
 
 import pytest
-from brokers import PATIENCE_SECONDS
+from brokers import PATIENCE_SECONDS, pause
 from system import private_mounts
 
 SERVICE_USER = 1234
@@ -83,6 +87,67 @@ def test_a_backup_turns_to_the_next_leader_when_one_freezes_in_the_middle_of_a_s
         finally:
             running.kill()
     assert sum(chunk.stat().st_size for chunk in backup.glob("shard-*")) > 50_000_000
+    cluster.run("backup", "verify", backup)
+
+
+@pytest.mark.long
+def test_a_backup_with_history_goes_on_without_a_broker_that_has_just_frozen(cluster):
+    cluster.run("history", "set", cluster.home / "history")
+    cluster.run("stream", "create", "events", "--history")
+    cluster.publish("events", ["kept"])
+    leader, backup = cluster.leader("events"), cluster.home / "backup"
+    address = cluster.json("broker", "info", leader)["address"]
+    host, port = address.rsplit(":", 1)
+    noting, confirming, frozen = (threading.Event() for _ in range(3))
+
+    class Relay(socketserver.BaseRequestHandler):
+        """Freezes the leader once Confirm has its TLS handshake. Each step connects anew, and a handshake would time out."""
+
+        def handle(self):
+            noting.set()
+            is_confirm, has_answered = confirming.is_set(), False
+            with contextlib.suppress(ConnectionError), socket.create_connection((host, port)) as broker:
+                other = {broker: self.request, self.request: broker}
+                while True:
+                    sender = select.select(list(other), [], [])[0][0]
+                    if not (data := sender.recv(65536)):
+                        return
+                    if sender is broker:
+                        has_answered = True
+                    elif is_confirm and has_answered and not frozen.is_set():
+                        frozen.set()
+                        pause(cluster.brokers[leader])
+                    other[sender].sendall(data)
+
+    class ControlPlane(http.server.BaseHTTPRequestHandler):
+        """Puts the relay into the catalogue, which the backup also reads between the noting steps and Confirm."""
+
+        def forward(self):
+            if noting.is_set():
+                confirming.set()
+            headers = {"Authorization": self.headers["Authorization"]}
+            request = urllib.request.Request(cluster.ready["controlplane_url"] + self.path, headers=headers, method=self.command)
+            with urllib.request.urlopen(request) as response:
+                body = response.read()
+            if self.command == "GET":
+                body = body.replace(f'"{address}"'.encode(), f'"{host}:{relay_port}"'.encode())
+            self.send_response(200)
+            self.end_headers()
+            self.wfile.write(body)
+
+        do_GET = do_POST = forward
+
+    def serve(handler):
+        server = cluster.cleanup.enter_context(socketserver.ThreadingTCPServer(("127.0.0.1", 0), handler))
+        server.daemon_threads = True
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        cluster.cleanup.callback(server.shutdown)
+        return server.server_address[1]
+
+    relay_port = serve(Relay)
+    through = ["--controlplane-url", f"http://127.0.0.1:{serve(ControlPlane)}", "--controlplane-token", cluster.ready["controlplane_token"]]
+    running = cluster.spawn("backup", ["cluster", "backup", backup, *through])
+    assert running.wait(PATIENCE_SECONDS) == 0 and frozen.is_set(), cluster.log("backup")
     cluster.run("backup", "verify", backup)
 
 

@@ -12,7 +12,7 @@ use tokio::sync::Mutex;
 use super::{Cluster, RETRY_TIME, Shard, history_source, send, unavailable, warn_of_retry};
 
 const SHARDS_AT_ONCE: usize = 4;
-/// How often a long copy checks that its broker is still live.
+/// How often a long request checks that its broker is still live.
 const LIVENESS_INTERVAL: Duration = Duration::from_secs(10);
 
 impl Cluster<'_> {
@@ -126,12 +126,12 @@ impl Cluster<'_> {
         Err(failure)
     }
 
-    /// Gives up a copy once the control plane finds its broker down. A frozen process keeps its connections open.
-    async fn unless_down(
+    /// Gives up a request once the control plane finds its broker down. A frozen process keeps its connections open.
+    pub(super) async fn unless_down<T>(
         &self,
         broker: &BrokerRecord,
-        copy: impl Future<Output = Result<Part, Failure>>,
-    ) -> Result<Part, Failure> {
+        request: impl Future<Output = Result<T, Failure>>,
+    ) -> Result<T, Failure> {
         let down = async {
             loop {
                 tokio::time::sleep(LIVENESS_INTERVAL).await;
@@ -146,7 +146,7 @@ impl Cluster<'_> {
             }
         };
         tokio::select! {
-            copied = copy => copied,
+            answer = request => answer,
             failure = down => Err(failure),
         }
     }

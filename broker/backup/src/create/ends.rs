@@ -145,7 +145,8 @@ impl Cluster<'_> {
             let response = send(request.timeout(limit)).await?;
             response.json().await.map_err(unavailable)
         };
-        asking.await.map_err(|failure| {
+        let answer = self.unless_down(host, Box::pin(asking)).await;
+        answer.map_err(|failure| {
             let Failure::Unavailable(why) = failure else {
                 return failure;
             };
