@@ -14,6 +14,8 @@ use crate::output::{Field, Report};
 use crate::settings::Settings;
 use crate::trust::Tls;
 
+const HISTORY_LOSS: &str = " If no copy of the shard survives, any history that it has in the store becomes unreadable too, and only a backup brings it back.";
+
 const LOG_FIELDS: &[Field] = &[
     Field::plain("stream"),
     Field::plain("incarnation").wide(),
@@ -140,9 +142,16 @@ pub(super) async fn run(app: &App, command: ShardCommand) -> Result<(), Failure>
             return Ok(app.output.say("Moves are resumed.")?);
         }
         ShardCommand::Promote { shard, accept_loss } => {
+            let history = if shard.cache { "" } else { HISTORY_LOSS };
+            if !accept_loss {
+                let why = format!("This can lose acknowledged records.{history}");
+                return Err(Failure::usage(why).with_hint("Add --accept-loss to confirm."));
+            }
             let body = json!({ "resource": resource(&settings, &shard)?, "shard": shard.shard, "accept_loss": accept_loss });
             api().await?.call(routes::promote(&body)).await?;
-            app.output.say("The shard continues without its lost replicas. Records that only they held are gone.")?;
+            app.output.say(&format!(
+                "The shard continues without its lost replicas. Records that only they held are gone.{history}"
+            ))?;
             info(app, &settings, &shard).await?
         }
     };

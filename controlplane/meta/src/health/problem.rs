@@ -228,8 +228,15 @@ impl Subject<'_> {
         let [kind, tenant, namespace, name] = self.resource.parts();
         let cache = if kind == "cache" { " --cache" } else { "" };
         let index = self.index.0;
+        // This does not depend on the stream, because `doctor` shows one shard's advice for a whole group.
+        let history = match self.health.catalogue.history_store() {
+            Some(_) => {
+                ". If no copy of a shard survives, its history in the store becomes unreadable too, and only a backup brings it back"
+            }
+            None => "",
+        };
         format!(
-            "`felixctl shard promote {tenant}/{namespace}/{name} --shard {index}{cache} --accept-loss`"
+            "`felixctl shard promote {tenant}/{namespace}/{name} --shard {index}{cache} --accept-loss`{history}"
         )
     }
 }

@@ -1,0 +1,28 @@
+"""The tools tell an operator what a loss or a mistake means for history."""
+
+import shutil
+
+from brokers import until
+
+
+def test_doctor_and_promote_say_that_history_is_lost_with_the_last_copy(cluster):
+    warning = "unreadable too, and only a backup brings it back"
+    lose_only_copy(cluster, "one")
+    assert warning in cluster.attempt("doctor", "--json").stdout
+    refused = cluster.attempt("shard", "promote", "one")
+    assert refused.returncode == 2 and warning in refused.stderr and "--accept-loss" in refused.stderr
+
+    shutil.rmtree(cluster.data("dev-3"))
+    cluster.start("dev-3")
+    until(lambda: cluster.json("broker", "info", "dev-3")["state"] != "live", "the broker to return")
+    assert warning in cluster.run("shard", "promote", "one", "--accept-loss")
+
+
+def lose_only_copy(cluster, stream):
+    """Creates a stream with history on dev-3 alone, and kills that broker."""
+    cluster.run("history", "set", cluster.home / "history")
+    cluster.run("stream", "create", stream, "--history", "--replication", "1")
+    cluster.make_leader("dev-3", stream)
+    cluster.publish(stream, ["lost"])
+    cluster.kill("dev-3")
+    until(lambda: cluster.json("shard", "info", stream)["code"] != "no_majority", "the broker to be marked down")
