@@ -209,6 +209,15 @@ def test_nothing_inside_a_tenant_reaches_the_installation(network):
     check_that_a_tenant_reaches_nothing_outside(hosts[0], hosts)
 
 
+def test_connect_refuses_a_mistyped_tenant_and_keeps_the_context(network):
+    [one] = network.cluster("one")
+    before = one.items("felixctl context ls")
+    one.refused("felixctl cluster connect --tenant bad/name", 2, "invalid --tenant")
+    one.refused("felixctl cluster connect --tenant typo", 3, "the tenants are default")
+    assert one.items("felixctl context ls") == before
+    one.run("felixctl cluster connect --tenant default")
+
+
 def test_an_administrator_cannot_lock_everybody_out(network):
     [one] = network.cluster("one")
     one.refused("felixctl controlplane members rm 1 --yes", 7, "running host one")

@@ -190,7 +190,8 @@ def test_a_host_that_is_restored_from_separate_programs_selects_their_tenant(clu
         return next(it["tenant"] for it in cluster.json("context", "ls")["items"] if it["name"] == "cluster-one")
 
     assert tenant() == "dev"
-    cluster.run("cluster", "connect", "--dir", host, "--tenant", "other")
+    unchecked = cluster.attempt("cluster", "connect", "--dir", host, "--tenant", "other", timeout="1s")
+    assert unchecked.returncode == 0 and "cannot check that tenant other exists" in unchecked.stderr
     assert tenant() == "other"
 
 

@@ -13,17 +13,20 @@ use std::time::Duration;
 use felix_auth::Audience;
 use felix_controlplane_client::routes;
 use felix_meta::installation::{CLIENT_PORT, CONTROL_PLANE_PORT, HOST_PORT};
+use felix_model::TenantId;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+use super::collection::names;
 use super::credential::Tokens;
 use super::{App, launch};
 use crate::api::Api;
 use crate::cli::{ClusterCommand, Connection, NewHost};
 use crate::contexts::{Contexts, Taken, write_private};
+use crate::credentials::ServiceKey;
 use crate::exit::{Exit, Failure};
 use crate::output::{Field, Report};
-use crate::settings::Settings;
+use crate::settings::{Given, Settings};
 
 /// The file in a host's directory that holds the administrator key. Only members of the control plane have it.
 const ADMIN_KEY: &str = "admin.key";
@@ -65,7 +68,7 @@ pub(super) async fn run(app: &App, command: ClusterCommand) -> Result<(), Failur
         ClusterCommand::Connect(host) => {
             // The environment may name a tenant for another purpose, so only the flag is saved.
             let flags = app.given.only_flags(&app.global.connection);
-            save_context(app, &host.dir, flags.tenant)
+            Box::pin(save_context(app, &host.dir, flags.tenant)).await
         }
         ClusterCommand::Finalize { dry_run } => finalize::run(app, dry_run).await,
         ClusterCommand::Backup {
@@ -217,7 +220,7 @@ async fn set_up(app: &App, mut program: Command, host: &NewHost) -> Result<(), F
         return Err(Failure::new(exit.unwrap_or(Exit::Failed), message));
     }
     if dir.join(ADMIN_KEY).exists() {
-        save_context(app, dir, None)
+        Box::pin(save_context(app, dir, None)).await
     } else {
         Ok(())
     }
@@ -233,7 +236,7 @@ struct Host {
 
 /// Copies the host's administrator key next to the contexts file, and selects a context that uses it. The context
 /// refers to the host's `ca.pem` instead of a copy, because a rotation changes that file.
-fn save_context(app: &App, dir: &Path, tenant: Option<String>) -> Result<(), Failure> {
+async fn save_context(app: &App, dir: &Path, tenant: Option<String>) -> Result<(), Failure> {
     let read = |name: &str| {
         crate::text::read(&dir.join(name), FILE_BYTES_MAX).map_err(|error| {
             Failure::failed(format!("{}: {error}", dir.join(name).display()))
@@ -258,13 +261,16 @@ fn save_context(app: &App, dir: &Path, tenant: Option<String>) -> Result<(), Fai
     let authority = std::path::absolute(dir.join("ca.pem"))?;
     let connection = Connection {
         brokers: Some(vec![format!("{name}:{port}")]),
-        tenant: tenant.or(Some(host.tenant)),
+        tenant: tenant.clone().or(Some(host.tenant)),
         service_account_key_file: Some(key_file.clone()),
         controlplane_url: Some(format!("https://{name}:{api_port}")),
         controlplane_ca_file: Some(authority.clone()),
         ca_file: Some(authority),
         ..Connection::default()
     };
+    if let Some(tenant) = tenant {
+        check_tenant(app, dir, &connection, &tenant).await?;
+    }
     let mut contexts = Contexts::load(&file)?;
     // Call `add` before writing the key file. The file is named after the context, and `add` validates that name.
     contexts.add(&context, connection, Taken::Replace)?;
@@ -274,4 +280,48 @@ fn save_context(app: &App, dir: &Path, tenant: Option<String>) -> Result<(), Fai
     Ok(app.output.say(&format!(
         "Context {context} is selected. It administers the cluster."
     ))?)
+}
+
+/// Refuses an invalid or unknown tenant. Only warns if the cluster cannot be asked, because a repair needs a context.
+async fn check_tenant(
+    app: &App,
+    dir: &Path,
+    connection: &Connection,
+    tenant: &str,
+) -> Result<(), Failure> {
+    if let Err(error) = tenant.parse::<TenantId>() {
+        return Err(Failure::usage(format!("invalid --tenant: {error}")));
+    }
+    let tenants = match Box::pin(list_tenants(app, dir, connection.clone())).await {
+        Ok(tenants) => tenants,
+        Err(failure) => {
+            app.output.warn(&format!(
+                "cannot check that tenant {tenant} exists: {failure}"
+            ));
+            return Ok(());
+        }
+    };
+    let known: Vec<_> = names(&tenants, "tenant_id").collect();
+    if known.contains(&tenant) {
+        return Ok(());
+    }
+    let why = format!("there is no tenant {tenant}, so no context was changed");
+    let hint = format!("the tenants are {}", known.join(", "));
+    Err(Failure::new(Exit::NotFound, why).with_hint(hint))
+}
+
+/// Asks with the host's key in that key's own tenant, which is the only one known to exist.
+async fn list_tenants(
+    app: &App,
+    dir: &Path,
+    mut connection: Connection,
+) -> Result<Vec<Value>, Failure> {
+    let key_file = dir.join(ADMIN_KEY);
+    connection.tenant = Some(ServiceKey::read(&key_file)?.tenant);
+    connection.service_account_key_file = Some(key_file);
+    let mut contexts = Contexts::default();
+    contexts.add("host", connection, Taken::Replace)?;
+    let settings = Settings::resolve(&Given::default(), Connection::default(), &contexts, None)?;
+    let api = app.controlplane(&settings).await?;
+    api.all(routes::tenants()).await
 }
