@@ -195,6 +195,16 @@ def test_a_host_that_is_restored_from_separate_programs_selects_their_tenant(clu
     assert tenant() == "other"
 
 
+def test_init_warns_of_a_tenant_that_the_backup_lacks_and_lists_the_others(cluster):
+    backup, host = cluster.home / "backup", cluster.home / "host"
+    cluster.run("tenant", "create", "shop")
+    cluster.run("cluster", "backup", backup)
+    cluster.run("cluster", "restore", backup, "--dir", host)
+    said = cluster.run("cluster", "init", "--dir", host, "--address", "127.0.0.1", "--name", "one", "--tenant", "typo")
+    assert "--tenant typo is not used, because that tenant was not found" in said
+    assert "dev, shop" in said and "cluster connect --tenant" in said
+
+
 def test_connect_does_not_save_the_tenant_of_the_environment(programs, tmp_path):
     def run(*words, **variables):
         return subprocess.check_output([programs / "felixctl", *words], env={"HOME": tmp_path, **variables})

@@ -68,9 +68,9 @@ enum Command {
     Init {
         #[command(flatten)]
         host: setup::NewHost,
-        /// The first tenant, which is for applications
-        #[arg(long, default_value = "default")]
-        tenant: TenantId,
+        /// The first tenant, which is for applications [default: default, or one from a restored backup]
+        #[arg(long)]
+        tenant: Option<TenantId>,
         /// A DNS name or IP address for all hosts, such as a load balancer's; can be repeated
         #[arg(long, value_name = "NAME")]
         shared_name: Vec<Name>,

@@ -43,7 +43,7 @@ pub(crate) struct NewHost {
 pub(crate) async fn init(
     home: &Home,
     host: NewHost,
-    tenant: TenantId,
+    tenant: Option<TenantId>,
     shared_names: &[Name],
 ) -> Result<(), Failure> {
     if let Some(address) = host.address.as_ref().filter(|it| !it.is_local()) {
@@ -62,9 +62,13 @@ pub(crate) async fn init(
 pub(crate) async fn create(
     home: &Home,
     host: NewHost,
-    tenant: TenantId,
+    given_tenant: Option<TenantId>,
     shared_names: &[Name],
 ) -> Result<[String; 2], Failure> {
+    let tenant: TenantId = match &given_tenant {
+        Some(given) => given.clone(),
+        None => "default".parse().map_err(Failure::failed)?,
+    };
     if tenant.as_str() == installation::TENANT {
         let message = format!("the tenant {tenant} is reserved for hosts; give another --tenant");
         return Err(Failure::invalid(message));
@@ -108,11 +112,14 @@ pub(crate) async fn create(
     terms.save(home, &certificate)?;
 
     let control_plane = start_private_control_plane(home).await?;
-    if restoring
-        && let Some(tenant) = named.or_else(|| restored_tenant(&control_plane, &settings.tenant))
-    {
-        println!("The first tenant comes from the backup: {tenant}.");
-        settings.tenant = tenant;
+    if restoring {
+        let tenants = application_tenants(&control_plane);
+        // Pick one of the backup's tenants. In a new tenant, the restored data would look lost.
+        let preferred = tenants.iter().min_by_key(|id| **id != settings.tenant);
+        if let Some(tenant) = named.or_else(|| preferred.cloned()) {
+            report_tenant(&tenant, given_tenant.as_ref(), &tenants);
+            settings.tenant = tenant;
+        }
     }
     let invitations = found(home, &settings, terms, &control_plane).await;
     control_plane.shutdown().await;
@@ -124,12 +131,30 @@ pub(crate) async fn create(
     Ok(invitations)
 }
 
-/// Picks a tenant of the restored catalogue, preferably `wanted`. In a new tenant, the restored data would look lost.
-fn restored_tenant(control_plane: &ControlPlane, wanted: &TenantId) -> Option<TenantId> {
+fn application_tenants(control_plane: &ControlPlane) -> Vec<TenantId> {
     let catalogue = control_plane.authority().catalogue();
     let tenants = catalogue.tenants().map(|(id, _)| id);
     let for_applications = tenants.filter(|id| id.as_str() != installation::TENANT);
-    for_applications.min_by_key(|id| *id != wanted).cloned()
+    for_applications.cloned().collect()
+}
+
+/// Says which of a backup's tenants was chosen, and how to select another.
+fn report_tenant(chosen: &TenantId, given: Option<&TenantId>, tenants: &[TenantId]) {
+    if let Some(given) = given.filter(|given| *given != chosen) {
+        let why = match tenants.contains(given) {
+            true => "the backup names its first tenant",
+            false => "that tenant was not found in the backup",
+        };
+        println!("Warning: --tenant {given} is not used, because {why}.");
+    }
+    println!("The first tenant comes from the backup: {chosen}.");
+    if tenants.len() > 1 {
+        let names: Vec<_> = tenants.iter().map(TenantId::as_str).collect();
+        println!(
+            "The backup has the tenants {}. `felixctl cluster connect --tenant NAME` selects another.",
+            names.join(", ")
+        );
+    }
 }
 
 pub(crate) async fn join(

@@ -7,7 +7,6 @@
 
 use std::time::Duration;
 
-use felix_model::TenantId;
 use tokio::net::lookup_host;
 use tokio::time::sleep;
 
@@ -94,9 +93,8 @@ impl Pod {
             let _lock = setup::begin(home, &[home::BROKER])?;
             std::fs::remove_dir_all(ledger)?;
         }
-        let tenant: TenantId = "default".parse().map_err(Failure::failed)?;
         let names = &self.options.shared_name;
-        Box::pin(setup::create(home, self.new_host(), tenant, names)).await?;
+        Box::pin(setup::create(home, self.new_host(), None, names)).await?;
         std::fs::remove_file(home.path(FOUNDING))?;
         tracing::info!("founded a new cluster");
         Ok(())
