@@ -30,7 +30,7 @@ impl Backup {
         history.check_apart_from(directory)?;
         let mut obstacles = Vec::new();
         if history.history_store.is_some() {
-            if let Some(store) = NewStore::open(self, history, share.number == 1).await?
+            if let Some(store) = NewStore::open(self, history, share).await?
                 && let Some(directory) = location::directory(&store.url)
             {
                 obstacles.extend(check_room(directory, store.bytes_needed()).err());

@@ -14,7 +14,7 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use crate::location::resolved;
 use crate::manifest::{CHUNKED_PARTS, History, Objects, Part, Source};
 use crate::parts::{CHUNK_BYTES, Parts};
-use crate::{Backup, Failure, Writer, location};
+use crate::{Backup, Failure, ShareOf, Writer, location};
 
 pub(crate) const OBJECTS_AT_ONCE: usize = 4;
 /// The most bytes that a copied object adds to the list of history besides its name.
@@ -211,6 +211,7 @@ pub(crate) struct NewStore<'a> {
     pub(crate) url: String,
     /// The objects that an interrupted restore, or another host, has copied already.
     present: BTreeSet<String>,
+    share: ShareOf,
     accept_loss: bool,
 }
 
@@ -221,7 +222,7 @@ impl<'a> NewStore<'a> {
     pub(crate) async fn open(
         backup: &'a Backup,
         target: &HistoryTarget,
-        has_catalogue: bool,
+        share: ShareOf,
     ) -> Result<Option<Self>, Failure> {
         let (history, url) = match (&backup.manifest.history, &target.history_store) {
             (None, None) => return Ok(None),
@@ -249,8 +250,8 @@ impl<'a> NewStore<'a> {
         let whole = listed.into_iter().filter(|object| !object.is_unfinished);
         let present: BTreeSet<_> = whole.map(|it| it.name).collect();
         let is_ours = |name: &String| name == OWNER || history.objects.contains_key(name);
-        if owner.is_some_and(|owner| has_catalogue || owner == history.source.owner) {
-            return Err(already_owned(&url));
+        if owner.is_some_and(|owner| share.number == 1 || owner == history.source.owner) {
+            return Err(already_owned(&url, share));
         }
         if !present.iter().all(is_ours) {
             return Err(Failure::NotEmpty(format!(
@@ -263,6 +264,7 @@ impl<'a> NewStore<'a> {
             store,
             url,
             present,
+            share,
             accept_loss: target.accept_loss,
         }))
     }
@@ -370,7 +372,7 @@ impl<'a> NewStore<'a> {
     /// Gives the store a new owner. Call it last, because a store with an owner cannot be restored into again.
     pub(crate) async fn claim(&self) -> Result<Source, Failure> {
         if self.store.owner().await?.is_some() {
-            return Err(already_owned(&self.url));
+            return Err(already_owned(&self.url, self.share));
         }
         let owner = felix_store::random_id()?;
         self.store.put(OWNER, owner.clone().into()).await?;
@@ -387,8 +389,14 @@ pub(crate) fn needs_store(history: &History) -> Failure {
     ))
 }
 
-fn already_owned(url: &str) -> Failure {
+fn already_owned(url: &str, share: ShareOf) -> Failure {
+    let others = match share.count {
+        1 => "",
+        _ => {
+            ". All shares keep their history in one store, so with a new or emptied prefix, every share must be restored again"
+        }
+    };
     Failure::NotEmpty(format!(
-        "{url} is not empty: it belongs to a cluster, or to another restore that has finished; name an empty prefix for the history"
+        "{url} is not empty: it belongs to a cluster, or to another restore that has finished; name an empty prefix for the history{others}"
     ))
 }

@@ -119,7 +119,7 @@ impl Backup {
         self.must_be(Kind::Cluster)?;
         must_be_unused(directory)?;
         history.check_apart_from(directory)?;
-        let store = NewStore::open(self, history, share.number == 1).await?;
+        let store = NewStore::open(self, history, share).await?;
         let mut private = fs::DirBuilder::new();
         let created = private.recursive(true).mode(0o700).create(directory);
         created.map_err(|error| cannot_write(directory, &error))?;
@@ -217,7 +217,7 @@ impl Backup {
         for path in files.filter(|path| path.ends_with(HISTORY_LIST)) {
             lists.push((path.clone(), archive::read_list(&root.join(path))?));
         }
-        let Some(store) = NewStore::open(self, target, true).await? else {
+        let Some(store) = NewStore::open(self, target, ShareOf::ALL).await? else {
             return Ok(None);
         };
         store.create()?;

@@ -64,10 +64,27 @@ async fn only_the_first_of_two_restores_into_one_store_gets_it() {
         open(home.path(), &location).await,
         target(&home.path().join("new")),
     );
-    let slower = NewStore::open(&backup, &history, true).await.unwrap();
+    let slower = NewStore::open(&backup, &history, ShareOf::ALL)
+        .await
+        .unwrap();
     restore(home.path(), &location).await.unwrap();
     let claimed = slower.unwrap().claim().await;
     assert!(matches!(claimed, Err(Failure::NotEmpty(_))));
+}
+
+#[tokio::test]
+async fn repeating_the_first_share_says_that_every_share_must_be_restored_again() {
+    let home = tempfile::tempdir().unwrap();
+    put_piece(home.path(), b"piece");
+    let location = write_with_history(home.path(), false).await;
+    restore(home.path(), &location).await.unwrap();
+    let backup = open(home.path(), &location).await;
+    let history = target(&home.path().join("new"));
+    for count in [1, 2] {
+        let opened = NewStore::open(&backup, &history, ShareOf { number: 1, count }).await;
+        let why = opened.map(drop).unwrap_err().to_string();
+        assert_eq!(why.contains("every share must"), count > 1, "{why}");
+    }
 }
 
 #[tokio::test]
