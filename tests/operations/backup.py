@@ -208,7 +208,7 @@ def test_three_hosts_join_a_restored_cluster_only_with_the_right_shares(network)
 
     join = two.run("felixctl cluster invite")
     spare.start().refused(join, 7, "has no share")
-    three.refused(join, 7, "does not wait for it")
+    three.refused(join, 7, "the same count in --share and the same --history-store")
     shutil.rmtree(three.dir / "restored")
     three.run(f"{restore}/ --share 2/2")
     three.start().run(join)

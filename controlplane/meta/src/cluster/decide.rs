@@ -139,7 +139,7 @@ pub enum ClusterConflict {
     BrokerTooOld(String),
     /// The broker has a share of a backup that the cluster does not wait for.
     #[error(
-        "this broker has share {0} of a backup, and the cluster does not wait for it; restore each share once, from the same backup and with the same options"
+        "this broker's share {0} does not match the cluster's restore, or has joined already; restore each share once, from the same backup, with the same count in --share and the same --history-store"
     )]
     WrongShare(u32),
     /// The brokers with these shares of a backup have not registered.
