@@ -18,6 +18,13 @@ def test_doctor_and_promote_say_that_history_is_lost_with_the_last_copy(cluster)
     assert warning in cluster.run("shard", "promote", "one", "--accept-loss")
 
 
+def test_status_and_doctor_say_that_their_figures_leave_out_a_broker_that_is_down(cluster):
+    lose_only_copy(cluster, "one")
+    note = "leave out any shard whose leader is down: dev-3"
+    until(lambda: note not in cluster.attempt("history", "status").stderr, "status to name the broker")
+    until(lambda: note not in cluster.attempt("doctor", "--json").stdout, "doctor to name the broker")
+
+
 def lose_only_copy(cluster, stream):
     """Creates a stream with history on dev-3 alone, and kills that broker."""
     cluster.run("history", "set", cluster.home / "history")

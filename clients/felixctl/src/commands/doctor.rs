@@ -201,7 +201,7 @@ fn has_hosts(settings: &Settings) -> Result<bool, Failure> {
     Ok(settings.controlplane_url()?.starts_with("https://"))
 }
 
-fn has_left(broker: &Value) -> bool {
+pub(super) fn has_left(broker: &Value) -> bool {
     text(broker, "/node/status/lifecycle") == "left"
 }
 

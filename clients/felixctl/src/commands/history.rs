@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
 use super::connect::connect;
+use super::doctor::has_left;
 use super::reading::existing;
 use super::stream::show_bytes;
 use super::{App, Collection};
@@ -199,6 +200,20 @@ pub(super) async fn check_brokers(
     Ok(checked)
 }
 
+/// Names the brokers that [`check_brokers`] leaves out because they are down, if there are any.
+pub(super) async fn describe_left_out(api: &Api) -> Result<Option<String>, Failure> {
+    let brokers = api.all(routes::brokers()).await?;
+    let down = brokers.iter().filter(|it| {
+        !has_left(it) && it.pointer("/placement/routable") != Some(&Value::Bool(true))
+    });
+    let names: Vec<_> = down
+        .filter_map(|it| it.pointer("/node/node_id")?.as_str())
+        .collect();
+    let names = names.join(", ");
+    Ok((!names.is_empty())
+        .then(|| format!("the figures leave out any shard whose leader is down: {names}")))
+}
+
 /// Asks the leaders of a stream's first `count` shards where their records are.
 pub(super) async fn shards(raw: &RawStream, count: u32) -> Result<Vec<ShardHistory>, Failure> {
     let mut shards = Vec::new();
@@ -336,7 +351,8 @@ impl History<'_> {
             Field::plain("keys").wide(),
             Field::plain("deleted_streams").wide(),
         ];
-        let overview = overview(&self.api().await?).await?;
+        let api = self.api().await?;
+        let overview = overview(&api).await?;
         let Some(store) = overview.store else {
             return Err(
                 Failure::new(Exit::NotFound, "no store is named for history")
@@ -349,6 +365,9 @@ impl History<'_> {
             keys => format!("{}, encrypted with {}", store.url, keys.join(", ")),
         })?;
         let brokers = check_brokers(self.client, false).await?;
+        if let Some(left_out) = describe_left_out(&api).await? {
+            self.app.output.warn(&left_out);
+        }
         let rows = brokers.iter().map(|it| {
             let of_shard = it.troubled.iter().find_map(|shard| {
                 let problem = problem(&shard)?;

@@ -6,7 +6,9 @@ use felix_client::raw::{HistoryChecked, ShardHistory};
 use super::shards::{FREE_SPACE, awaits_shares, has_full_disk};
 use super::{Findings, Status};
 use crate::api::Api;
-use crate::commands::history::{check_brokers, is_behind, overview, problem, show_time_left};
+use crate::commands::history::{
+    check_brokers, describe_left_out, is_behind, overview, problem, show_time_left,
+};
 use crate::exit::Exit;
 use crate::output::counted;
 use crate::parse::show_size;
@@ -59,7 +61,18 @@ pub(super) async fn check(api: &Api, client: &Client, findings: &mut Findings) {
             let deleted = counted(overview.deleted_streams, "deleted stream");
             detail += &format!("; {deleted} still to remove");
         }
-        findings.add(Status::Ok, CHECK, detail, "");
+        // A failure to list the brokers is already reported for the cluster.
+        if let Ok(Some(left_out)) = describe_left_out(api).await {
+            let advice = "start or replace the brokers that are down";
+            findings.add(
+                Status::Warning,
+                CHECK,
+                format!("{detail}; {left_out}"),
+                advice,
+            );
+        } else {
+            findings.add(Status::Ok, CHECK, detail, "");
+        }
     }
 }
 
