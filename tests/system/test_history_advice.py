@@ -1,5 +1,6 @@
 """The tools tell an operator what a loss or a mistake means for history."""
 
+import json
 import shutil
 
 from brokers import until
@@ -23,6 +24,15 @@ def test_status_and_doctor_say_that_their_figures_leave_out_a_broker_that_is_dow
     note = "leave out any shard whose leader is down: dev-3"
     until(lambda: note not in cluster.attempt("history", "status").stderr, "status to name the broker")
     until(lambda: note not in cluster.attempt("doctor", "--json").stdout, "doctor to name the broker")
+
+
+def test_verify_names_a_shard_without_a_leader_and_checks_the_others(cluster):
+    lose_only_copy(cluster, "one")
+    cluster.run("stream", "create", "two", "--history", "--replication", "1")
+    cluster.publish("two", ["kept"])
+    done = cluster.attempt("history", "verify", "--json")
+    assert done.returncode != 0 and "cannot check shard 0 of one" in done.stderr
+    assert [it["stream"] for it in json.loads(done.stdout)["items"]] == ["two"]
 
 
 def lose_only_copy(cluster, stream):

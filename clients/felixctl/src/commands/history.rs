@@ -459,12 +459,24 @@ impl History<'_> {
             None => self.streams_with_history().await?,
         };
         let (mut rows, mut faulty) = (Vec::new(), 0);
+        let mut unchecked = Vec::new();
         for stream in streams {
-            let (raw, shards) = self.open(&stream).await?;
-            for shard in shards {
-                let (pieces, faults) = self.verify_shard(&raw, &shard).await?;
+            let raw = self.client.raw();
+            let raw = raw.stream(self.settings.namespace(), &stream)?;
+            for shard in 0..self.shard_count(&stream).await? {
+                let (pieces, faults) = match self.verify_shard(&raw, shard).await {
+                    Ok(checked) => checked,
+                    Err(failure) if failure.code.as_deref() == Some("forbidden") => {
+                        return Err(failure);
+                    }
+                    Err(failure) => {
+                        let text = format!("cannot check shard {shard} of {stream}: {failure}");
+                        self.app.output.warn(&text);
+                        unchecked.push(failure);
+                        continue;
+                    }
+                };
                 faulty += faults.len() as u64;
-                let shard = shard.shard;
                 rows.push(
                     json!({"stream": stream, "shard": shard, "pieces": pieces, "faults": faults}),
                 );
@@ -473,7 +485,12 @@ impl History<'_> {
         let report = Report::list("felixctl.history.verify/1", FIELDS, rows);
         self.app.output.report(&report)?;
         if faulty == 0 {
-            return Ok(());
+            let count = counted(unchecked.len() as u64, "shard");
+            let Some(mut failure) = unchecked.into_iter().next() else {
+                return Ok(());
+            };
+            failure.message = format!("{count} could not be checked: {failure}");
+            return Err(failure);
         }
         let message = format!("found {}", counted(faulty, "missing or damaged object"));
         Err(Failure::failed(message)
@@ -481,14 +498,25 @@ impl History<'_> {
             .with_hint("a piece whose records are on disk is uploaded again within a minute, unless its shard has commits or was compacted. Put other objects back from a backup (or their key, if it is forgotten), or see `felixctl history skip --help`"))
     }
 
+    /// Counts a stream's shards, even if their leaders are down.
+    async fn shard_count(&self, stream: &str) -> Result<u32, Failure> {
+        let width = self.client.stream_shards(stream).await;
+        match width.map_or(0, |it| it.shards) {
+            // `open` explains why the stream was not found.
+            0 => Ok(self.open(stream).await?.1.len() as u32),
+            count => Ok(count),
+        }
+    }
+
     async fn verify_shard(
         &self,
         raw: &RawStream,
-        of: &ShardHistory,
+        shard: u32,
     ) -> Result<(u64, Vec<String>), Failure> {
+        let of = raw.history(shard).await?;
         let (mut next, mut pieces, mut faults) = (Some(0), 0, Vec::new());
         while let Some(from) = next {
-            let (stream, shard, end) = (&of.stream, of.shard, of.uploaded_end);
+            let (stream, end) = (&of.stream, of.uploaded_end);
             if from > 0 {
                 let progress = format!("{stream}/{shard}: checked to offset {from} of {end}");
                 self.app.output.note(&progress);
