@@ -1,6 +1,7 @@
 """The tools tell an operator what a loss or a mistake means for history."""
 
 import json
+import os
 import shutil
 
 from brokers import until
@@ -33,6 +34,20 @@ def test_verify_names_a_shard_without_a_leader_and_checks_the_others(cluster):
     done = cluster.attempt("history", "verify", "--json")
     assert done.returncode != 0 and "cannot check shard 0 of one" in done.stderr
     assert [it["stream"] for it in json.loads(done.stdout)["items"]] == ["two"]
+
+
+def test_the_advice_for_checking_encrypted_history_in_a_backup_works(cluster):
+    brokers_key, both_keys = cluster.home / "history.key", cluster.home / "backup.key"
+    brokers_key.write_text(os.urandom(32).hex())
+    both_keys.write_text(f"{os.urandom(32).hex()}\n{brokers_key.read_text()}")
+    cluster.restart_with({"FELIX_HISTORY_KEY_FILE": str(brokers_key)})
+    cluster.run("history", "set", cluster.home / "history")
+    cluster.run("stream", "create", "events", "--history", "--local-retention", "1s")
+    cluster.publish("events", ["old" * 40_000])
+    until(lambda: not cluster.json("history", "status", "events")["items"][0]["local_start"], "the upload")
+    assert "taken with --key-file" in cluster.attempt("cluster", "backup", cluster.home / "plain").stderr
+    done = cluster.attempt("cluster", "backup", cluster.home / "sealed", "--key-file", both_keys)
+    assert done.returncode == 0 and "unchecked" not in done.stderr, done.stderr
 
 
 def lose_only_copy(cluster, stream):

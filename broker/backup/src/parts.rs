@@ -75,10 +75,12 @@ impl Parts {
         if named.insert(key.clone()) {
             let unchecked = match self.keys.ids().contains(&key) {
                 true => "",
-                false => ", and its contents are unchecked without that key",
+                false => {
+                    ". Its contents are unchecked: only a backup that was taken with --key-file can check them, with that key on a later line of the file. `felixctl history verify` checks them in a running cluster"
+                }
             };
             eprintln!(
-                "warning: history is encrypted with the brokers' key {key}{unchecked}; a restored cluster needs that key too"
+                "warning: history is encrypted with the brokers' key {key}; a restored cluster needs that key too{unchecked}"
             );
         }
     }
