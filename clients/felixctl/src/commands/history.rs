@@ -249,6 +249,19 @@ pub(super) fn show_time_left(seconds: u64) -> String {
     show_duration(Duration::from_secs(rounded))
 }
 
+/// Whether a shard's damage may include records from `offset` on. A broker describes each object as
+/// `NAME (offsets START up to END)`.
+fn may_reach(objects: &[String], offset: u64) -> bool {
+    let end = |object: &str| -> Option<u64> {
+        let (_, rest) = object.rsplit_once(" up to ")?;
+        rest.split([',', ')']).next()?.parse().ok()
+    };
+    objects.len() >= LISTED_MAX
+        || objects
+            .iter()
+            .any(|it| end(it).is_none_or(|end| end > offset))
+}
+
 struct History<'a> {
     app: &'a App,
     settings: &'a Settings,
@@ -548,7 +561,7 @@ impl History<'_> {
         if what.contains(".manifest (") {
             what += ". Without the manifest, that is all of the shard's history that has left the disk, even if its pieces are intact";
         }
-        if status.local_start < status.uploaded_end {
+        if status.local_start < status.uploaded_end && may_reach(&objects, status.local_start) {
             what += &format!(
                 ". Those from offset {} on are still on disk. The leader keeps those that it can upload again; export the rest first with `felixctl read`",
                 status.local_start
@@ -585,5 +598,22 @@ impl History<'_> {
         let count = counted(shards.len() as u64, "shard");
         let text = format!("resumed deletion on {count} of {stream}");
         Ok(self.app.output.say(&text)?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn skip_mentions_the_disk_only_if_it_may_have_lost_records() {
+        for (object, is_on_disk) in [
+            ("a.piece (offsets 0 up to 10)", false),
+            ("a.piece (offsets 0 up to 10, forgotten key k)", false),
+            ("a.piece (offsets 0 up to 11)", true),
+            ("a.piece", true),
+        ] {
+            assert_eq!(may_reach(&[object.to_owned()], 10), is_on_disk, "{object}");
+        }
     }
 }
