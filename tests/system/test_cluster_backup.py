@@ -151,6 +151,13 @@ def test_a_backup_with_history_goes_on_without_a_broker_that_has_just_frozen(clu
     cluster.run("backup", "verify", backup)
 
 
+def test_verify_names_the_manifest_that_a_cluster_backup_lacks(cluster):
+    manifest = cluster.home / "backup/cluster-backup.json"
+    cluster.run("cluster", "backup", manifest.parent)
+    manifest.unlink()
+    assert str(manifest) in cluster.attempt("backup", "verify", manifest.parent).stderr
+
+
 def test_a_dry_run_warns_of_everything_that_would_stop_the_restore(cluster):
     backup, small = cluster.home / "backup", cluster.home / "small"
     cluster.run("history", "set", cluster.home / "history")

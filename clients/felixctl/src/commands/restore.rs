@@ -167,7 +167,10 @@ fn manifest(from: &Path) -> Result<Manifest, Failure> {
             return Failure::new(exit, format!("{} is incomplete", from.display()))
                 .with_hint("the backup is still running, or was interrupted; take it again, or use an older one");
         }
-        Failure::new(exit, format!("{}: {error}", file.display()))
+        // Only the plain copy of a data directory has these subdirectories. Other backups have another manifest.
+        let is_packed = missing && !from.join(BROKER).exists() && !from.join(CONTROLPLANE).exists();
+        let name = if is_packed { felix_backup::MANIFEST } else { MANIFEST };
+        Failure::new(exit, format!("{}: {error}", from.join(name).display()))
             .with_hint("a backup without this file is incomplete; `felixctl backup ls` shows the backups in a directory")
     })?;
     let manifest: Manifest = serde_json::from_slice(&text)
