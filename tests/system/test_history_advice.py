@@ -50,6 +50,12 @@ def test_the_advice_for_checking_encrypted_history_in_a_backup_works(cluster):
     assert done.returncode == 0 and "unchecked" not in done.stderr, done.stderr
 
 
+def test_a_new_store_may_not_end_with_a_space(cluster):
+    refused = cluster.attempt("history", "set", cluster.home / "history ")
+    assert refused.returncode == 2 and "ends with a space" in refused.stderr
+    assert not (cluster.home / "history ").exists()
+
+
 def lose_only_copy(cluster, stream):
     """Creates a stream with history on dev-3 alone, and kills that broker."""
     cluster.run("history", "set", cluster.home / "history")

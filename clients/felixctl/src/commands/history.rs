@@ -78,6 +78,7 @@ pub(crate) async fn name_store(api: &Api, client: &Client, url: &str) -> Result<
     if named.is_some_and(|named| named.url == url) {
         return Ok(());
     }
+    check_new(url)?;
     let owner = ask_for_owner(client, url, false).await.map_err(refusal)?;
     record_store(api, url, owner, false).await
 }
@@ -86,6 +87,15 @@ fn checked(url: &str) -> Result<&str, Failure> {
     let url = url.trim_end_matches('/');
     HistoryStore::check_url(url).map_err(|error| Failure::usage(error.to_string()))?;
     Ok(url)
+}
+
+/// Refuses a likely typing mistake in the name of a new store. An existing store may keep such a name.
+fn check_new(url: &str) -> Result<(), Failure> {
+    if url.trim() == url {
+        return Ok(());
+    }
+    let why = format!("the store {url:?} begins or ends with a space; remove the space");
+    Err(Failure::usage(why))
 }
 
 /// Has a broker write a new `owner` into an empty store. With `adopt`, it reads the one that is there instead.
@@ -278,6 +288,7 @@ impl History<'_> {
         let (url, api) = (checked(url)?, self.api().await?);
         let next = match (self.check_named_store(&api).await?, start_over) {
             (Some(fault), Some(asking)) => {
+                check_new(url)?;
                 let what = format!(
                     "the current store from the cluster ({fault}). Every record of every stream that is only in that store is lost. Leaders upload again the pieces that are still on disk, except in streams that have commits or were compacted; export those with `felixctl read` first"
                 );
