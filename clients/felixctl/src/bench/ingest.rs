@@ -9,8 +9,10 @@ use bytes::Bytes;
 use felix_client::{Publisher, Receipt};
 use parking_lot::Mutex;
 use serde_json::json;
+use tokio::sync::{Notify, Semaphore, mpsc};
 use tokio::task::JoinSet;
 
+use super::schedule::{Schedule, time_for};
 use super::stream::{Kind, Stream};
 use super::{Machine, Times, connect, shown};
 use crate::cli::Ingest;
@@ -35,6 +37,7 @@ const FIELDS: &[Field] = &[
     Field::plain("connections"),
     Field::plain("in_flight"),
     Field::plain("batch"),
+    Field::plain("rate"),
     shown::bytes("payload_bytes"),
     Field::plain("durable"),
     Field::plain("sync"),
@@ -49,6 +52,8 @@ struct Shared {
     base: Instant,
     measuring: AtomicBool,
     stop: AtomicBool,
+    /// Wakes the publishers that wait for their next batch to be due.
+    stopped: Notify,
     records: AtomicU64,
     /// When the last acknowledgement came, in nanoseconds since `base`.
     last_ack: AtomicU64,
@@ -85,6 +90,7 @@ async fn measure(
         base: Instant::now(),
         measuring: AtomicBool::new(false),
         stop: AtomicBool::new(false),
+        stopped: Notify::new(),
         records: AtomicU64::new(0),
         last_ack: AtomicU64::new(0),
         longest_silence: AtomicU64::new(0),
@@ -107,7 +113,14 @@ async fn measure(
             in_flight: args.in_flight,
             shared: Arc::clone(&shared),
         };
-        publishers.spawn(work.run());
+        // At a steady rate, the publishers take turns.
+        let batches = |count: usize| time_for(count.saturating_mul(args.batch), args.rate);
+        match batches(number).zip(batches(args.publishers)) {
+            Some((delay, interval)) => {
+                publishers.spawn(work.run_steadily(Schedule::new(shared.base + delay, interval)))
+            }
+            None => publishers.spawn(work.run()),
+        };
     }
     let bar = progress::clock("measuring", args.common.warmup + args.common.duration);
     wait(args.common.warmup, &mut publishers).await?;
@@ -117,6 +130,7 @@ async fn measure(
     let records = shared.records.load(Ordering::Relaxed);
     shared.measuring.store(false, Ordering::Relaxed);
     shared.stop.store(true, Ordering::Relaxed);
+    shared.stopped.notify_waiters();
     bar.finish_and_clear();
     while let Some(ended) = publishers.join_next().await {
         ended.map_err(|error| Failure::failed(error.to_string()))??;
@@ -174,6 +188,7 @@ impl Shared {
             "connections": args.connections,
             "in_flight": args.in_flight,
             "batch": args.batch,
+            "rate": args.rate,
             "payload_bytes": args.common.payload_bytes,
             "durable": !args.memory,
             "sync": (!args.memory).then_some(&args.sync),
@@ -203,14 +218,7 @@ impl Work {
     async fn run(self) -> Result<(), Failure> {
         let mut sent: VecDeque<(Instant, Receipt)> = VecDeque::with_capacity(self.in_flight);
         while !self.shared.stop.load(Ordering::Relaxed) {
-            let at = Instant::now();
-            let receipt = if self.batch == 1 {
-                self.publisher.send(self.payload.clone()).await?
-            } else {
-                let batch = std::iter::repeat_n(self.payload.clone(), self.batch);
-                self.publisher.send_batch(batch).await?
-            };
-            sent.push_back((at, receipt));
+            sent.push_back((Instant::now(), self.send().await?));
             if sent.len() >= self.in_flight
                 && let Some((at, receipt)) = sent.pop_front()
             {
@@ -222,5 +230,41 @@ impl Work {
             receipt.await?;
         }
         Ok(())
+    }
+
+    /// Sends each batch when it is due, and times the acknowledgements meanwhile.
+    async fn run_steadily(self, mut schedule: Schedule) -> Result<(), Failure> {
+        let slots = Semaphore::new(self.in_flight.min(Semaphore::MAX_PERMITS));
+        let (sent, mut waiting) = mpsc::unbounded_channel();
+        let sending = async {
+            let mut stopped = std::pin::pin!(self.shared.stopped.notified());
+            while !self.shared.stop.load(Ordering::Relaxed) {
+                let due = tokio::select! {
+                    due = schedule.due() => due,
+                    () = &mut stopped => break,
+                };
+                // The receiver outlives this loop.
+                let _ = sent.send((due, slots.acquire().await, self.send().await?));
+            }
+            drop(sent);
+            Ok(())
+        };
+        let timing = async {
+            while let Some((due, _slot, receipt)) = waiting.recv().await {
+                receipt.await?;
+                self.shared.acknowledged(due, self.batch);
+            }
+            Ok(())
+        };
+        tokio::try_join!(sending, timing).map(drop)
+    }
+
+    async fn send(&self) -> Result<Receipt, Failure> {
+        Ok(if self.batch == 1 {
+            self.publisher.send(self.payload.clone()).await?
+        } else {
+            let batch = std::iter::repeat_n(self.payload.clone(), self.batch);
+            self.publisher.send_batch(batch).await?
+        })
     }
 }

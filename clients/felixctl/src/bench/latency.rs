@@ -14,6 +14,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::cache::payload;
+use super::schedule::{Schedule, time_for};
 use super::stream::{Kind, Stream};
 use super::{Machine, SILENCE_MAX, Times, connect, lost, reader, shown};
 use crate::cli::Latency;
@@ -103,7 +104,7 @@ async fn measure(
     let mut pace = Pace {
         publisher: writing.publisher(stream)?,
         payload: payload(args.common.payload_bytes),
-        interval: interval(args.rate),
+        interval: time_for(1, args.rate),
         sent: 0,
         shared: Arc::clone(&shared),
         delivered: Times::new(),
@@ -120,10 +121,6 @@ async fn measure(
     reading.close().await;
     writing.close().await;
     Ok(pace.report(args, pace.sent - sent_before, seconds))
-}
-
-fn interval(rate: u64) -> Option<Duration> {
-    (rate > 0).then(|| Duration::from_nanos(1_000_000_000 / rate.max(1)))
 }
 
 async fn receive(mut subscription: Subscription, shared: Arc<Shared>) -> Result<(), Failure> {
@@ -160,28 +157,15 @@ struct Pace {
 impl Pace {
     async fn run(&mut self, time: Duration) -> Result<(), Failure> {
         let began = Instant::now();
-        let mut next = began;
+        let mut schedule = self.interval.map(|it| Schedule::new(began, it));
         while began.elapsed() < time {
-            let due = self.due(&mut next).await;
+            let due = match &mut schedule {
+                Some(schedule) => schedule.due().await,
+                None => Instant::now(),
+            };
             self.one(due).await?;
         }
         Ok(())
-    }
-
-    /// Waits until the next record is due, and returns the time from which its latency is measured. If the previous
-    /// record made this record late, that delay counts as latency. If the benchmark's own timer fires late, that delay
-    /// does not count.
-    async fn due(&self, next: &mut Instant) -> Instant {
-        let Some(interval) = self.interval else {
-            return Instant::now();
-        };
-        let scheduled = *next;
-        *next += interval;
-        if Instant::now() > scheduled {
-            return scheduled;
-        }
-        tokio::time::sleep_until(scheduled.into()).await;
-        Instant::now()
     }
 
     async fn one(&mut self, due: Instant) -> Result<(), Failure> {

@@ -17,6 +17,7 @@ mod ingest;
 mod latency;
 mod machine;
 mod reader;
+mod schedule;
 mod shown;
 mod stream;
 mod times;

@@ -120,6 +120,9 @@ pub struct Ingest {
     /// Records in a batch
     #[arg(long, default_value_t = 1, value_name = "N")]
     pub batch: usize,
+    /// Publish this many records per second in all, and count time spent waiting to send as latency (0 = no limit)
+    #[arg(long, default_value_t = 0, value_name = "PER_SECOND")]
+    pub rate: u64,
     /// When the stream flushes to the disk
     #[arg(long, default_value = "on_commit", value_parser = ["on_commit", "periodic", "none"], value_name = "MODE")]
     pub sync: String,

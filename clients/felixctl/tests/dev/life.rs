@@ -90,6 +90,16 @@ fn a_measurement_counts_what_arrived_and_leaves_no_stream_behind() {
     assert_eq!(node.ok(&["stream", "ls", "-o", "name"]), "orders\n");
 }
 
+#[test]
+fn publishers_at_a_steady_rate_send_no_batch_before_it_is_due() {
+    let node = Node::ephemeral();
+    // The second publisher's turn comes after a thousand seconds.
+    let command = "bench ingest --stream orders --rate 1 --batch 1000 --publishers 2 --payload-bytes 16 --duration 200ms --warmup 50ms";
+    let report = node.json(&command.split(' ').collect::<Vec<_>>());
+    assert_eq!(report["rate"], 1);
+    assert_eq!(node.ok(&["read", "orders"]).lines().count(), 1000);
+}
+
 #[tokio::test]
 async fn a_measurement_opens_as_many_connections_as_it_reports() {
     let _ = rustls::crypto::ring::default_provider().install_default();
