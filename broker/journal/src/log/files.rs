@@ -102,7 +102,9 @@ impl OpenFiles {
 
     /// Removes a segment's file from the cache.
     pub(crate) fn forget(&self, id: u64) {
-        self.cache().slots.remove(&id);
+        let slot = self.cache().slots.remove(&id);
+        // Close the file after the lock is released. Closing a deleted file frees its blocks, which is slow.
+        drop(slot);
     }
 
     fn cache(&self) -> MutexGuard<'_, Cache> {
