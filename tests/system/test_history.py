@@ -94,6 +94,26 @@ def test_a_followers_low_disk_is_freed_before_it_fills(cluster):
     assert cluster.read("events", *cluster.via("dev-2")) == sent
 
 
+@pytest.mark.long
+def test_a_busy_shard_frees_every_disk_and_frees_the_rest_once_it_is_quiet(cluster):
+    def is_on_any_disk(offset):
+        return any(int(it.stem) <= offset for name in cluster.nodes for it in cluster.segments(name, "events"))
+
+    cluster.run("history", "set", cluster.home / "store")
+    cluster.run("stream", "create", "events", "--history", "--local-retention", "1s", "--replication", "3")
+    follower = cluster.via(cluster.others(cluster.leader("events"))[0])
+    load = "bench ingest --stream events --publishers 1 --in-flight 8 --rate 30 --payload-bytes 64000 --duration 10m"
+    publisher = cluster.spawn("publisher", [*load.split(), *follower])
+    until(lambda: is_on_any_disk(100) or status(cluster)["local_start"] <= 100, "the busy shard to free its disks")
+    assert publisher.poll() is None
+    publisher.kill()
+    publisher.wait()
+    last = cluster.json("pub", "events", "x" * 64_000)["last_offset"]
+    until(lambda: is_on_any_disk(last), "the quiet shard to free the rest")
+    assert set(cluster.read("events", "--format", "%V\\n", *follower)) == {"64000"}
+    cluster.run("history", "verify", "events")
+
+
 def test_the_local_size_limit_frees_the_disk_long_before_the_local_age(programs, tmp_path):
     with contextlib.ExitStack() as cleanup:
         node = Node(programs, tmp_path, cleanup)

@@ -429,6 +429,14 @@ impl LogReader {
         Offset(segments.last().map_or(0, |segment| segment.base))
     }
 
+    /// The first offset of the segment that holds `offset`. An offset below the log's start is returned as it is.
+    #[must_use]
+    pub fn segment_start(&self, offset: Offset) -> Offset {
+        let segments = self.shared.segments();
+        let holder = segments.iter().rfind(|segment| segment.base <= offset.0);
+        holder.map_or(offset, |segment| Offset(segment.base))
+    }
+
     /// Bytes of the segments that reach past [`LogReader::cleaned_to`].
     #[must_use]
     pub fn dirty_bytes(&self) -> u64 {

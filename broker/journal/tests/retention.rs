@@ -54,6 +54,18 @@ fn an_age_bound_that_is_set_after_a_restart_frees_the_old_part_of_a_segment() {
 }
 
 #[test]
+fn an_offset_is_rounded_down_to_the_start_of_its_segment() {
+    let mut log = reopen(&SimDisk::new(1));
+    for _ in 0..3 {
+        append(&mut log, 10);
+        log.close_segment().unwrap();
+    }
+    log.forget_before(Offset(10)).unwrap();
+    let starts = [5, 10, 19, 20, 30].map(|it| log.reader().segment_start(Offset(it)).0);
+    assert_eq!(starts, [5, 10, 10, 20, 30]);
+}
+
+#[test]
 fn a_lowered_size_bound_is_applied_safely_despite_a_crash_at_any_step() {
     for step in 0.. {
         let disk = SimDisk::new(1);

@@ -69,6 +69,8 @@ struct State {
     traffic: Traffic,
     /// Whether the disks have room for all shards' records to wait longer than their local retention.
     has_room: bool,
+    /// Whether released records stay on disk until their whole segment is released.
+    frees_whole_segments: bool,
     work_error: Option<String>,
     read_error: Option<(String, Instant)>,
     damage: Vec<Damage>,
@@ -265,9 +267,16 @@ impl StreamActor {
         let Some(((at, record), remote)) = self.newest_history_record().zip(self.remote()) else {
             return start;
         };
-        let unneeded = start.max(remote.state.lock().released);
+        let roomy_log = self.log().filter(|log| !log.space.is_low());
+        let state = remote.state.lock();
+        let (released, frees_whole_segments) = (state.released, state.frees_whole_segments);
+        drop(state);
+        let unneeded = start.max(match &roomy_log {
+            Some(log) if frees_whole_segments => log.reader().segment_start(released),
+            Some(_) | None => released,
+        });
         // Keep the history record until a round has dropped its pieces, or a new leader would not know of them.
-        match record.bytes > 0 && self.log().is_some_and(|log| !log.space.is_low()) {
+        match record.bytes > 0 && roomy_log.is_some() {
             true => unneeded.min(at),
             false => unneeded,
         }

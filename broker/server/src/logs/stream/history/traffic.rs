@@ -1,7 +1,10 @@
-//! Measures whether a shard is too busy for frequent rounds.
+//! Measures whether a shard is too busy for frequent rounds, and for copying segments.
 //!
 //! A round ends with a flush on every copy, and publishes wait for it. The faster a log grows, the more that flush has to
 //! write. So a short local retention brings rounds closer together only while the log grows slowly.
+//!
+//! Freeing part of a segment copies the rest of it on every broker. A busy shard will soon release that rest too, so it
+//! waits and frees the whole segment.
 
 use felix_engine::remote::RoundLimits;
 use felix_model::{Offset, TimeMs};
@@ -33,6 +36,10 @@ impl Traffic {
             sampled: Some((now, end)),
             is_quiet,
         }
+    }
+
+    pub(super) fn is_busy(self) -> bool {
+        !self.is_quiet
     }
 
     /// The local retention by which rounds are planned and paced.

@@ -71,9 +71,13 @@ impl Streams {
         let waiting_bytes = statuses.iter().map(|it| it.waiting_bytes).sum();
         let free_bytes = jobs.iter().map(|it| it.log.space.least_free()).min();
         let free_bytes = free_bytes.unwrap_or_default();
+        let local_bytes = statuses.iter().map(|it| it.local_bytes).sum();
         for job in &jobs {
             job.sample_traffic();
-            job.remote.state.lock().has_room = has_room(waiting_bytes, free_bytes);
+            let may_keep_more = !job.has_size_limit() && has_room(local_bytes, free_bytes);
+            let mut state = job.remote.state.lock();
+            state.has_room = has_room(waiting_bytes, free_bytes);
+            state.frees_whole_segments = may_keep_more && state.traffic.is_busy();
         }
         if let Some(first) = jobs.first()
             && let Ok(open) = first.remote.store.remote.writer()
@@ -91,7 +95,7 @@ impl Streams {
         }
         let sum = |of: fn(&HistoryStatus) -> u64| as_gauge(statuses.iter().map(of).sum());
         let metrics = &self.metrics;
-        (metrics.history_local_bytes).set(sum(|it| it.local_bytes));
+        (metrics.history_local_bytes).set(as_gauge(local_bytes));
         (metrics.history_remote_bytes).set(sum(|it| it.remote_bytes));
         (metrics.history_waiting_bytes).set(as_gauge(waiting_bytes));
         (metrics.history_failing).set(sum(|it| it.last_error.is_some().into()));
@@ -129,6 +133,11 @@ impl Job {
         let bytes_from = |offset| log.bytes().saturating_sub(log.bytes_below(offset));
         let traffic = earlier.sample(now(), log.end(), bytes_from);
         self.remote.state.lock().traffic = traffic;
+    }
+
+    fn has_size_limit(&self) -> bool {
+        let local = self.served.0.spec().local_retention;
+        local.is_some_and(|it| it.max_bytes.is_some())
     }
 
     /// The local retention by which rounds are planned and paced. `None` if the stream's history is turned off.
