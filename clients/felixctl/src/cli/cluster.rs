@@ -138,8 +138,8 @@ Examples:
         /// The shard.
         #[command(flatten)]
         shard: ShardName,
-        /// Accept that acknowledged records may be lost, and all history if no copy survives (required)
-        #[arg(long)]
+        /// Accept that acknowledged records may be lost, and all history if no copy survives
+        #[arg(long, required = true)]
         accept_loss: bool,
     },
 }

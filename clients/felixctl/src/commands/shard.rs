@@ -143,10 +143,6 @@ pub(super) async fn run(app: &App, command: ShardCommand) -> Result<(), Failure>
         }
         ShardCommand::Promote { shard, accept_loss } => {
             let history = if shard.cache { "" } else { HISTORY_LOSS };
-            if !accept_loss {
-                let why = format!("This can lose acknowledged records.{history}");
-                return Err(Failure::usage(why).with_hint("Add --accept-loss to confirm."));
-            }
             let body = json!({ "resource": resource(&settings, &shard)?, "shard": shard.shard, "accept_loss": accept_loss });
             api().await?.call(routes::promote(&body)).await?;
             app.output.say(&format!(
