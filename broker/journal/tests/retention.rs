@@ -54,6 +54,23 @@ fn an_age_bound_that_is_set_after_a_restart_frees_the_old_part_of_a_segment() {
 }
 
 #[test]
+fn freeing_the_front_of_a_segment_does_not_read_that_front() {
+    let disk = SimDisk::new(1);
+    let mut log = reopen(&disk);
+    for (records, second) in [(90, 0), (10, 100)] {
+        append(&mut log, records);
+        sweep(&mut log, NO_BOUND, second);
+    }
+    log.close_segment().unwrap();
+    // A read would stop at this damage.
+    let segment = dir().join("00000000000000000000.log");
+    disk.flip(&segment, 50_000, 0).unwrap();
+    assert_eq!(sweep(&mut log, MINUTE, 110), 90);
+    assert_eq!(log.start(), Offset(90));
+    assert_eq!(values(&log.reader(), log.start()), expected(90..100));
+}
+
+#[test]
 fn an_offset_is_rounded_down_to_the_start_of_its_segment() {
     let mut log = reopen(&SimDisk::new(1));
     for _ in 0..3 {

@@ -108,6 +108,19 @@ impl Segment {
         Scan::new(file, position, expected, self.bytes()).sparse(self.sparse)
     }
 
+    /// Starts a scan at an index entry. `None` if the entry does not match its batch.
+    pub(crate) fn scan_from<'file>(
+        &self,
+        file: &'file dyn DiskFile,
+        point: Point,
+    ) -> Option<Scan<'file>> {
+        let position = u64::from(point.position);
+        let header = read_header(file, position).ok()??;
+        let base = u64::try_from(header.base_offset).ok()?;
+        let last = header.next_offset().0.checked_sub(1)?;
+        (last == self.base + u64::from(point.last)).then(|| self.scan(file, position, base))
+    }
+
     /// Marks the segment as replaced. Call it before renaming another file to its path.
     pub(crate) fn set_replaced(&self) {
         self.replaced.store(true, Ordering::SeqCst);
@@ -261,19 +274,10 @@ impl Segment {
 
     /// Indexes the batches after the index's last entry. `None` if that entry is wrong.
     fn extend(&self, mut index: Index, file: &dyn DiskFile) -> Option<Index> {
-        let (position, expected) = match index.tail() {
-            None => (0, self.base),
-            Some(point) => {
-                let header = read_header(file, u64::from(point.position)).ok()??;
-                let base = u64::try_from(header.base_offset).ok()?;
-                let last = header.next_offset().0.checked_sub(1)?;
-                if last != self.base + u64::from(point.last) {
-                    return None;
-                }
-                (u64::from(point.position), base)
-            }
+        let mut scan = match index.tail() {
+            None => self.scan(file, 0, self.base),
+            Some(point) => self.scan_from(file, point)?,
         };
-        let mut scan = self.scan(file, position, expected);
         let known = index.tail().map(|point| point.last);
         while let Some(found) = scan.next().ok()? {
             let placed = self.placed(&found);

@@ -66,7 +66,10 @@ fn find_rest(
     file: &dyn DiskFile,
 ) -> Result<Option<(u64, End)>, DiskError> {
     let excess = sweep.excess(shared.bytes());
-    let mut scan = old.scan(file, 0, old.base);
+    // Skip the expired batches. On a follower they are often most of the segment, and reading them delays publishes.
+    let point = old.point_before(shared, sweep.expired.min(sweep.never_past));
+    let skipping = point.ok().flatten().and_then(|it| old.scan_from(file, it));
+    let mut scan = skipping.unwrap_or_else(|| old.scan(file, 0, old.base));
     let mut rest = None;
     loop {
         let found = match scan.next() {
