@@ -1,0 +1,198 @@
+//! Finds and skips damaged objects, and resumes deletion after a loss.
+
+use felix_client::raw::{HistoryVerify, RawStream};
+use serde_json::{Value, json};
+
+use super::{History, refusal};
+use crate::commands::Collection;
+use crate::confirm::{self, Asking};
+use crate::exit::{Exit, Failure};
+use crate::output::{Field, Report, counted};
+
+/// The most damaged objects that a broker lists for one shard.
+const LISTED_MAX: usize = 100;
+
+impl History<'_> {
+    async fn streams_with_history(&self) -> Result<Vec<String>, Failure> {
+        let all = Collection::open(self.app, self.settings, "stream").await?;
+        let mut streams = all.list().await?;
+        streams.retain(|it| it.get("may_have_history") == Some(&Value::Bool(true)));
+        let names = streams.iter().filter_map(|it| it.get("stream")?.as_str());
+        Ok(names.map(str::to_owned).collect())
+    }
+
+    pub(super) async fn verify(&self, stream: Option<String>) -> Result<(), Failure> {
+        const FIELDS: &[Field] = &[
+            Field::plain("stream"),
+            Field::plain("shard"),
+            Field::plain("pieces"),
+            Field::plain("faults"),
+        ];
+        let streams = match stream {
+            Some(stream) => vec![stream],
+            None => self.streams_with_history().await?,
+        };
+        let (mut rows, mut faulty) = (Vec::new(), 0);
+        let mut unchecked = Vec::new();
+        for stream in streams {
+            let raw = self.client.raw();
+            let raw = raw.stream(self.settings.namespace(), &stream)?;
+            for shard in 0..self.shard_count(&stream).await? {
+                let (pieces, faults) = match self.verify_shard(&raw, shard).await {
+                    Ok(checked) => checked,
+                    Err(failure) if failure.code.as_deref() == Some("forbidden") => {
+                        return Err(failure);
+                    }
+                    Err(failure) => {
+                        let text = format!("cannot check shard {shard} of {stream}: {failure}");
+                        self.app.output.warn(&text);
+                        unchecked.push(failure);
+                        continue;
+                    }
+                };
+                faulty += faults.len() as u64;
+                rows.push(
+                    json!({"stream": stream, "shard": shard, "pieces": pieces, "faults": faults}),
+                );
+            }
+        }
+        let report = Report::list("felixctl.history.verify/1", FIELDS, rows);
+        self.app.output.report(&report)?;
+        if faulty == 0 {
+            let count = counted(unchecked.len() as u64, "shard");
+            let Some(mut failure) = unchecked.into_iter().next() else {
+                return Ok(());
+            };
+            failure.message = format!("{count} could not be checked: {failure}");
+            return Err(failure);
+        }
+        let message = format!("found {}", counted(faulty, "missing or damaged object"));
+        Err(Failure::failed(message)
+            .with_code("history_damaged")
+            .with_hint("a piece whose records are on disk is uploaded again within a minute, unless its shard has commits or was compacted. Put other objects back from a backup (or their key, if it is forgotten), or see `felixctl history skip --help`"))
+    }
+
+    /// Counts a stream's shards, even if their leaders are down.
+    async fn shard_count(&self, stream: &str) -> Result<u32, Failure> {
+        let width = self.client.stream_shards(stream).await;
+        match width.map_or(0, |it| it.shards) {
+            // `open` explains why the stream was not found.
+            0 => Ok(self.open(stream).await?.1.len() as u32),
+            count => Ok(count),
+        }
+    }
+
+    async fn verify_shard(
+        &self,
+        raw: &RawStream,
+        shard: u32,
+    ) -> Result<(u64, Vec<String>), Failure> {
+        let of = raw.history(shard).await?;
+        let (mut next, mut pieces, mut faults) = (Some(0), 0, Vec::new());
+        while let Some(from) = next {
+            let (stream, end) = (&of.stream, of.uploaded_end);
+            if from > 0 {
+                let progress = format!("{stream}/{shard}: checked to offset {from} of {end}");
+                self.app.output.note(&progress);
+            }
+            let page = raw.verify_history(HistoryVerify { shard, from }).await?;
+            pieces += page.pieces;
+            faults.extend(page.faults.iter().map(|fault| fault.to_string()));
+            next = page.next;
+        }
+        Ok((pieces, faults))
+    }
+
+    pub(super) async fn skip(
+        &self,
+        stream: &str,
+        shard: u32,
+        asking: Asking,
+    ) -> Result<(), Failure> {
+        const FIELDS: &[Field] = &[Field::plain("skipped_from"), Field::plain("continues_at")];
+        let raw = self.client.raw();
+        let raw = raw.stream(self.settings.namespace(), stream)?;
+        let status = raw.history(shard).await.map_err(refusal)?;
+        let damaged = status.damaged;
+        if damaged.is_empty() {
+            let message = format!("shard {shard} of {stream} reports no damaged object");
+            return Err(Failure::new(Exit::NotFound, message)
+                .with_hint(format!("`felixctl history verify {stream}` looks for one")));
+        }
+        let objects = Vec::from_iter(damaged.iter().map(|object| object.to_string()));
+        let mut what = format!("the records that need {}", objects.join(", "));
+        if objects.len() >= LISTED_MAX {
+            what += ", and the other objects that `felixctl history verify` lists";
+        }
+        if what.contains(".manifest (") {
+            what += ". Without the manifest, that is all of the shard's history that has left the disk, even if its pieces are intact";
+        }
+        if status.local_start < status.uploaded_end && may_reach(&objects, status.local_start) {
+            what += &format!(
+                ". Those from offset {} on are still on disk. The leader keeps those that it can upload again; export the rest first with `felixctl read`",
+                status.local_start
+            );
+        }
+        confirm::destroy(&what, stream, asking)?;
+        let skipped = raw.skip_history(shard).await?.skipped;
+        if skipped.is_empty() {
+            let text = "nothing was skipped, because the objects can be read again, or their records are uploaded again from the disk";
+            self.app.output.note(text);
+        }
+        if raw.history(shard).await.is_ok_and(|it| it.paused != 0) {
+            self.app.output.note(&format!(
+                "deletion from the store is paused; copy what you need, and run `felixctl history resume {stream}`"
+            ));
+        }
+        let rows =
+            (skipped.iter()).map(|it| json!({"skipped_from": it.start, "continues_at": it.end}));
+        let report = Report::list("felixctl.history.skip/1", FIELDS, rows);
+        Ok(self.app.output.report(&report)?)
+    }
+
+    pub(super) async fn resume(&self, stream: &str, asking: Asking) -> Result<(), Failure> {
+        let (raw, mut shards) = self.open(stream).await?;
+        shards.retain(|it| it.paused != 0);
+        if !shards.is_empty() {
+            let what =
+                format!("objects of stream {stream} that may be the only copy of lost records");
+            confirm::destroy(&what, stream, asking)?;
+        }
+        for shard in &shards {
+            raw.resume_history(shard.shard).await?;
+        }
+        let count = counted(shards.len() as u64, "shard");
+        let text = format!("resumed deletion on {count} of {stream}");
+        Ok(self.app.output.say(&text)?)
+    }
+}
+
+/// Whether a shard's damage may include records from `offset` on. A broker describes each object as
+/// `NAME (offsets START up to END)`.
+fn may_reach(objects: &[String], offset: u64) -> bool {
+    let end = |object: &str| -> Option<u64> {
+        let (_, rest) = object.rsplit_once(" up to ")?;
+        rest.split([',', ')']).next()?.parse().ok()
+    };
+    objects.len() >= LISTED_MAX
+        || objects
+            .iter()
+            .any(|it| end(it).is_none_or(|end| end > offset))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn skip_mentions_the_disk_only_if_it_may_have_lost_records() {
+        for (object, is_on_disk) in [
+            ("a.piece (offsets 0 up to 10)", false),
+            ("a.piece (offsets 0 up to 10, forgotten key k)", false),
+            ("a.piece (offsets 0 up to 11)", true),
+            ("a.piece", true),
+        ] {
+            assert_eq!(may_reach(&[object.to_owned()], 10), is_on_disk, "{object}");
+        }
+    }
+}
