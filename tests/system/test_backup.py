@@ -209,6 +209,20 @@ def test_a_missing_piece_fails_a_backup_with_a_status_that_invites_no_retry(node
     assert failed.returncode == 1 and "history_missing" in failed.stderr, failed
 
 
+@pytest.mark.parametrize(("command", "options"), [("backup", []), ("cluster backup", ["--nodes", "3"])], ids=["node", "cluster"])
+def test_a_missing_manifest_fails_a_backup_like_a_missing_piece(node, command, options):
+    node.stop()
+    node.start(*options)
+    publish_history(node)
+    # A running leader has the manifest in memory.
+    node.stop()
+    only(node.home / "history", "**/*.manifest").unlink()
+    node.start(*options)
+    until(lambda: not history_of(node)["damaged"], "the leader to miss the manifest")
+    failed = node.attempt(f"{command} {node.backup}")
+    assert failed.returncode == 1 and "history_missing" in failed.stderr and ".manifest" in failed.stderr, failed
+
+
 def test_a_restore_reports_the_history_that_it_restored(node):
     publish_history(node)
     node.run(f"backup {node.backup}")

@@ -94,13 +94,9 @@ pub(crate) async fn run(
     let mut attempts = 1;
     let parts = loop {
         match Box::pin(cluster.copy_all(&mut backup)).await {
-            Err(Failure::StartOver(why)) if attempts < ATTEMPTS => {
+            // A leader whose hold has ended may have replaced a missing object.
+            Err(Failure::StartOver(why) | Failure::HistoryMissing(why)) if attempts < ATTEMPTS => {
                 eprintln!("starting over: {why}");
-                attempts += 1;
-            }
-            // A leader whose hold has ended may have replaced the object.
-            Err(Failure::HistoryMissing(name)) if attempts < ATTEMPTS => {
-                eprintln!("starting over: {name} is missing from the history store");
                 attempts += 1;
             }
             copied => break copied?,
@@ -369,6 +365,9 @@ async fn refusal(response: reqwest::Response) -> Failure {
     match status.as_u16() {
         403 => Failure::Refused(message),
         409 if body.get("code") == Some(&json!("start_over")) => Failure::StartOver(message),
+        409 if body.get("code") == Some(&json!("history_missing")) => {
+            Failure::HistoryMissing(message)
+        }
         _ => Failure::Unavailable(message),
     }
 }

@@ -109,7 +109,8 @@ impl Writer {
             }
             let fetched = fetch(store, &name, &self.parts.keys).await;
             let Some(bytes) = fetched.map_err(with_advice)? else {
-                return Err(Failure::HistoryMissing(name));
+                let why = format!("{name} is missing from the history store");
+                return Err(Failure::HistoryMissing(why));
             };
             self.parts.name_history_key(&name, &bytes);
             let names = (

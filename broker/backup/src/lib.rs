@@ -52,9 +52,7 @@ pub enum Failure {
     #[error("the backup is incomplete, and starting over did not help: {0}")]
     StartOver(String),
     /// The history store lacks an object that a copied log needs.
-    #[error(
-        "the backup is incomplete: {0} is missing from the history store; run `felixctl history verify`, and then try again"
-    )]
+    #[error("the backup is incomplete: {0}; run `felixctl history verify`, and then try again")]
     HistoryMissing(String),
     /// The target holds something else.
     #[error("{0}")]

@@ -70,6 +70,7 @@ impl BackupRefused {
             Self::Clustered => "clustered",
             Self::HistoryInUse => "history_in_use",
             Self::Copy { source, .. } if source.is_store_outage => "store_unavailable",
+            Self::Copy { source, .. } if source.is_history_missing => "history_missing",
             Self::Copy { .. } | Self::NotNoted(_) => "copy_failed",
             Self::Directory(_) => "bad_directory",
             Self::Interrupted => "interrupted",

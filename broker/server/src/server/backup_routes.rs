@@ -143,6 +143,7 @@ impl ShardCopier {
 
 fn not_copied(error: &CopyFailed) -> Response {
     let (status, code) = match error.must_start_over() {
+        true if error.is_history_missing => (StatusCode::CONFLICT, "history_missing"),
         true => (StatusCode::CONFLICT, "start_over"),
         false => (StatusCode::SERVICE_UNAVAILABLE, "unavailable"),
     };

@@ -45,6 +45,8 @@ pub struct CopyFailed {
     must_start_over: bool,
     /// Whether the copy failed only because the history store is unavailable.
     pub(super) is_store_outage: bool,
+    /// Whether the history store has lost a manifest or a section that the copy needs.
+    pub(super) is_history_missing: bool,
 }
 
 impl CopyFailed {
@@ -203,8 +205,13 @@ impl Job {
             .history_objects(Offset(copied.start)..Offset(copied.end));
         let found = tokio::runtime::Handle::current().block_on(listing);
         let found = found.map_err(|failure| match failure.reason() {
-            // The hold has ended, and the manifest or the record that names it is gone.
+            // The hold has ended, and the record that names the manifest is gone.
             Some("history_damaged") => start_over(&failure.message),
+            // If the hold has ended, a newer round may have replaced the object.
+            Some("history_missing") => CopyFailed {
+                is_history_missing: true,
+                ..start_over(&failure.message)
+            },
             Some("store_unavailable") => store_outage(&failure.message),
             _ => failed(failure.message),
         });
@@ -379,6 +386,7 @@ pub(super) fn failed(error: impl std::fmt::Display) -> CopyFailed {
         message: error.to_string(),
         must_start_over: false,
         is_store_outage: false,
+        is_history_missing: false,
     }
 }
 

@@ -414,6 +414,8 @@ async fn copy<T: DeserializeOwned>(api: &Api, route: Route<Value>) -> Result<T, 
                 exit: Exit::Unavailable,
                 ..failure
             })
+        } else if failure.code.as_deref() == Some("history_missing") {
+            Failure::from(felix_backup::Failure::HistoryMissing(failure.message))
         } else if failure.hint.is_none() && !is_refusal(&failure) {
             unusable(failure)
         } else {

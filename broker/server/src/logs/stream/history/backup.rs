@@ -97,7 +97,7 @@ fn missed(
 ) -> Failure {
     match damage.map(|it| it.key) {
         Some(Some(_)) => failed(format!("{why}, as the broker's `history_key_file`")),
-        Some(None) => failed(why).with_reason("history_damaged"),
+        Some(None) => failed(why).with_reason("history_missing"),
         None if is_outage => failed(why).with_reason("store_unavailable"),
         None => failed(why),
     }
