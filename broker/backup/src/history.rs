@@ -227,15 +227,20 @@ impl<'a> NewStore<'a> {
     ) -> Result<Option<Self>, Failure> {
         let (history, url) = match (&backup.manifest.history, &target.history_store) {
             (None, None) => return Ok(None),
-            (Some(history), Some(url)) => (history, location::for_writing(url)?),
+            (Some(history), Some(url)) => (history, url),
             (None, Some(_)) => {
                 let why = "this backup has no history store; leave out --history-store";
                 return Err(Failure::Invalid(why.into()));
             }
             (Some(history), None) => return Err(needs_store(history)),
         };
+        let given = url.trim_end_matches('/');
+        if given.trim() != given {
+            let why = format!("the store {url:?} begins or ends with a space; remove the space");
+            return Err(Failure::Invalid(why));
+        }
         // The shares of a restore must agree on the store's name.
-        let url = url.trim_end_matches('/').to_owned();
+        let url = location::for_writing(url)?.trim_end_matches('/').to_owned();
         felix_meta::HistoryStore::check_url(&url)
             .map_err(|invalid| Failure::Invalid(invalid.to_string()))?;
         // The old store's own place will do once it is empty.

@@ -94,7 +94,15 @@ async fn a_store_that_overlaps_other_data_is_refused_before_anything_is_written(
     let location = write_with_history(home.path(), false).await;
     let (backup, host) = (open(home.path(), &location).await, home.path().join("host"));
     std::os::unix::fs::symlink("store", home.path().join("link")).unwrap();
-    for store in ["host", "host/broker", "link/new", "new\r"] {
+    for store in [
+        "host",
+        "host/broker",
+        "link/new",
+        "new\r",
+        "n\rew",
+        "new ",
+        "new /",
+    ] {
         let history = target(&home.path().join(store));
         let restoring = backup.restore_cluster((&host, Layout::Programs), ShareOf::ALL, &history);
         let refused = Box::pin(restoring).await;
