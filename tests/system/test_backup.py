@@ -232,6 +232,15 @@ def test_a_restore_reports_the_history_that_it_restored(node):
     assert f"of history, which is now in {node.home}/store" in report and "holds 0 B" not in report
 
 
+def test_a_dry_run_lists_its_warnings_in_json(node):
+    publish_history(node)
+    node.run(f"backup {node.backup}")
+    dry_run = f"restore {node.backup} --data-dir {node.home}/new --dry-run --json"
+    (warning,) = json.loads(node.run(dry_run))["warnings"]
+    assert "give --history-store" in warning
+    assert json.loads(node.run(f"{dry_run} --history-store {node.home}/store"))["warnings"] == []
+
+
 def test_no_object_is_deleted_while_a_backup_holds_the_logs(node):
     def step(name):
         urllib.request.urlopen(f"{node.ready.broker_admin_url}/backup/step?backup=7&step={name}", data=b"").close()

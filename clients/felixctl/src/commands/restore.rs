@@ -61,19 +61,20 @@ pub(super) async fn run(app: &App, restore: &Restore) -> Result<(), Failure> {
     if restore.dry_run || done.is_err() {
         remove(&scratch)?;
     }
-    let (manifest, contents) = done?;
-    show(app, restore, &manifest, &contents)?;
+    let (manifest, contents, warnings) = done?;
+    show(app, restore, &manifest, &contents, &warnings)?;
     if let Some(line) = packed.and_then(|backup| describe_history(restore, &backup)) {
         app.output.say(&line)?;
     }
     Ok(())
 }
 
+/// Also returns the warnings of a dry run.
 async fn restore_into(
     scratch: &Path,
     restore: &Restore,
     packed: Option<&Backup>,
-) -> Result<(Manifest, Contents), Failure> {
+) -> Result<(Manifest, Contents, Vec<String>), Failure> {
     let unpacked = match packed {
         Some(backup) => Some(backup.unpack(Kind::Node, scratch).await?),
         None => None,
@@ -85,9 +86,10 @@ async fn restore_into(
     let contents = read(from, &manifest, Some(scratch))
         .map_err(|failure| failure.with_hint("nothing was restored"))?;
     drop(unpacked);
+    let mut warnings = Vec::new();
     match packed {
         Some(backup) if restore.dry_run => {
-            backup
+            warnings = backup
                 .dry_run(
                     Kind::Node,
                     &restore.data_dir,
@@ -107,7 +109,7 @@ async fn restore_into(
     if !restore.dry_run {
         move_into_place(scratch, &restore.data_dir)?;
     }
-    Ok((manifest, contents))
+    Ok((manifest, contents, warnings))
 }
 
 /// Reads a whole backup of any kind, and checks it.
@@ -297,6 +299,7 @@ fn show(
     restore: &Restore,
     manifest: &Manifest,
     contents: &Contents,
+    warnings: &[String],
 ) -> Result<(), Failure> {
     const FIELDS: &[Field] = &[
         Field::plain("directory"),
@@ -307,6 +310,10 @@ fn show(
             value.as_u64().map_or_else(|| "-".into(), show_size)
         }),
         Field::plain("restored"),
+        // Their text is already on standard error.
+        Field::shown("warnings", |value| {
+            value.as_array().map_or(0, Vec::len).to_string()
+        }),
     ];
     let report = json!({
         "directory": if restore.dry_run { Path::new(&restore.from) } else { restore.data_dir.as_path() },
@@ -315,6 +322,7 @@ fn show(
         "records": manifest.broker.records(),
         "bytes": contents.bytes,
         "restored": !restore.dry_run,
+        "warnings": warnings,
     });
     Ok(app
         .output
