@@ -14,6 +14,7 @@ import urllib.request
 import pytest
 from brokers import PATIENCE_SECONDS, until
 from dev_node import Node
+from open_transactions import begin, producer_of
 from test_backup import history_of, publish_history
 from test_space import DISK_MIB, MIB, Standalone, fill_with_records, records
 
@@ -123,6 +124,20 @@ def test_the_local_size_limit_frees_the_disk_long_before_the_local_age(programs,
         node.run("pub events --whole --count 34", "x" * 500_000)
         until(lambda: not history_of(node)["local_start"], "records to leave the disk")
         assert history_of(node)["start"] == 0
+
+
+def test_status_shows_no_end_below_the_uploaded_end(node):
+    node.run(f"history set {node.home}/store")
+    node.run("stream create events")
+    producer = producer_of(node.ready.kafka_bootstrap, "job")
+    begin(producer, "events", [("key", "committed")])
+    producer.commit_transaction(PATIENCE_SECONDS)
+    begin(producer, "events", [("key", "open")])
+    node.run("stream set events --history --local-retention 1s")
+    until(lambda: not history_of(node)["uploaded_end"], "the upload")
+    shard = history_of(node)
+    assert shard["end"] == shard["uploaded_end"] == 3, "the first transaction has a Begin, a record and a marker"
+    producer.abort_transaction(PATIENCE_SECONDS)
 
 
 def test_status_predicts_a_full_disk_only_while_uploads_fail(alone):
