@@ -19,6 +19,24 @@ def test_doctor_and_promote_say_that_history_is_lost_with_the_last_copy(cluster)
     assert warning in cluster.run("shard", "promote", "one", "--accept-loss")
 
 
+def test_a_shard_that_lost_its_last_copy_shows_its_paused_deletion_without_a_publish(cluster):
+    def is_paused():
+        return cluster.json("history", "status", "one")["items"][0]["deletion_paused"]
+
+    lose_only_copy(cluster, "one")
+    shutil.rmtree(cluster.data("dev-3"))
+    cluster.start("dev-3")
+    until(lambda: cluster.json("broker", "info", "dev-3")["state"] != "live", "the broker to return")
+    cluster.run("shard", "promote", "one", "--accept-loss")
+    until(lambda: "deletes nothing from the store" not in cluster.attempt("doctor", "--json").stdout, "the warning")
+    assert is_paused()
+    cluster.run("history", "resume", "one", "--yes")
+    assert not is_paused()
+    cluster.publish("one", ["new"])
+    assert cluster.read("one") == ["new"]
+    cluster.run("history", "verify", "one")
+
+
 def test_status_and_doctor_say_that_their_figures_leave_out_a_broker_that_is_down(cluster):
     lose_only_copy(cluster, "one")
     note = "leave out any shard whose leader is down: dev-3"

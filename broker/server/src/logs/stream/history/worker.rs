@@ -283,7 +283,8 @@ impl Job {
         let job = self.clone();
         let view = blocking(move || job.view()).await?;
         let lost = worker.repairs.due(&self.damage(), &view);
-        if !lost.is_empty() {
+        // Operators see and end a pause through the history record. A log that has none gets one from an empty round.
+        if !lost.is_empty() || (pause.is_paused && planner.record().is_none()) {
             planner.request_round();
         }
         let begun = planner.begin(&view, &remote.state.lock().sections);
