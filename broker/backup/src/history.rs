@@ -218,8 +218,7 @@ pub(crate) struct NewStore<'a> {
 
 impl<'a> NewStore<'a> {
     /// Opens the new store, if the backup needs one. The store must hold only objects of this backup. It must have no
-    /// owner, unless the catalogue is restored on another host, which may already have claimed the store. This changes
-    /// nothing.
+    /// owner, unless this is a later share and the first share of the same backup has claimed it. This changes nothing.
     pub(crate) async fn open(
         backup: &'a Backup,
         target: &HistoryTarget,
@@ -256,7 +255,10 @@ impl<'a> NewStore<'a> {
         let whole = listed.into_iter().filter(|object| !object.is_unfinished);
         let present: BTreeSet<_> = whole.map(|it| it.name).collect();
         let is_ours = |name: &String| name == OWNER || history.objects.contains_key(name);
-        if owner.is_some_and(|owner| share.number == 1 || owner == history.source.owner) {
+        let is_foreign = |owner: &str| {
+            owner == history.source.owner || !owner.starts_with(&owner_prefix(backup))
+        };
+        if owner.is_some_and(|owner| share.number == 1 || is_foreign(&owner)) {
             return Err(already_owned(&url, share));
         }
         if !present.iter().all(is_ours) {
@@ -380,12 +382,21 @@ impl<'a> NewStore<'a> {
         if self.store.owner().await?.is_some() {
             return Err(already_owned(&self.url, self.share));
         }
-        let owner = felix_store::random_id()?;
+        let owner = format!(
+            "{}{:.24}",
+            owner_prefix(self.backup),
+            felix_store::random_id()?
+        );
         self.store.put(OWNER, owner.clone().into()).await?;
         self.store.check_owner(&owner).await?;
         let url = self.url.clone();
         Ok(Source { url, owner })
     }
+}
+
+/// The first 8 of the 32 digits of a restored store's owner. They let a later share recognise another cluster's store.
+fn owner_prefix(backup: &Backup) -> String {
+    format!("{:.8}", backup.manifest.sha256)
 }
 
 pub(crate) fn needs_store(history: &History) -> Failure {

@@ -88,6 +88,22 @@ async fn repeating_the_first_share_says_that_every_share_must_be_restored_again(
 }
 
 #[tokio::test]
+async fn a_later_share_accepts_only_an_owner_from_the_same_backup() {
+    let home = tempfile::tempdir().unwrap();
+    put_piece(home.path(), b"piece");
+    let location = write_with_history(home.path(), false).await;
+    restore(home.path(), &location).await.unwrap();
+    let backup = open(home.path(), &location).await;
+    let history = target(&home.path().join("new"));
+    let second: ShareOf = "2/2".parse().unwrap();
+    assert!(NewStore::open(&backup, &history, second).await.is_ok());
+
+    fs::write(home.path().join("new/owner"), "1".repeat(32)).unwrap();
+    let refused = NewStore::open(&backup, &history, second).await;
+    assert!(matches!(refused, Err(Failure::NotEmpty(_))));
+}
+
+#[tokio::test]
 async fn a_store_that_overlaps_other_data_is_refused_before_anything_is_written() {
     let home = tempfile::tempdir().unwrap();
     put_piece(home.path(), b"piece");
