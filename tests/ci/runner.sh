@@ -82,12 +82,13 @@ take_over_build() {
   pwd >"$1/checkout"
 }
 
-# The lane 'first' runs alone. The others then run side by side.
+# The lane 'first' runs alone. The others then run side by side, except that 'later' follows 'cpu'.
 run_steps() {
   local lane
   run_lane first &
   wait
-  for lane in $(printf '%s\n' "${lane_of[@]}" | sort -u); do run_lane "$lane" & done
+  { run_lane cpu; run_lane later; } &
+  for lane in $(printf '%s\n' "${lane_of[@]}" | sort -u | grep -vxE 'cpu|later'); do run_lane "$lane" & done
   wait
 }
 

@@ -21,6 +21,8 @@ expect 'the totals of all lanes add up' 0 '4 passed, 0 failed, 0 skipped' \
   'step a quick first 1 "" true; step b quick web 1 "" echo "3 passed, 0 failed"; step c full web 1 "" false'
 expect 'a lane goes on after a failure' 1 '1 passed, 1 failed, 0 skipped' \
   'step a quick web 1 "" false; step b quick web 1 "" true'
+expect 'the later lane runs after a failure in the cpu lane' 1 '1 passed, 1 failed, 0 skipped' \
+  "step a quick later 1 '' test -e \$results/b.status; step b quick cpu 1 '' false"
 expect 'a crash after good totals fails' 1 '3 passed, 1 failed, 0 skipped' \
   'step a quick web 1 "" sh -c "echo 3 passed, 0 failed; exit 3"'
 expect 'the output ends with the failure' 1 $'== why a failed\nFAILED it\n\n0 passed, 1 failed, 0 skipped' \

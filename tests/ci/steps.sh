@@ -1,7 +1,8 @@
 # Lists the steps of tests/run.
 #
 # Steps of one lane run in order. The lane 'first' runs alone, then the others run side by side: 'clients' and 'web'
-# mostly wait for servers, and 'cpu' uses the time they leave. TOOLS names functions in tools.sh.
+# mostly wait for servers, and 'cpu' uses the time they leave. 'later' also waits for servers, and begins when 'cpu' ends.
+# TOOLS names functions in tools.sh.
 # shellcheck shell=bash
 
 bin=${FELIX_PROGRAMS:?}
@@ -57,16 +58,16 @@ step kafka-interop      full  clients  10 'programs python kafka' "$python" test
 step kafka-tools        full  clients  20 'programs kafka' "$kafka_python" tests/kafka/java_tools.py "$bin"
 step kafka-connect      full  clients  10 'programs kafka' "$kafka_python" tests/kafka/connect.py "$bin"
 step kafka-segments     full  clients  10 'programs python kafka' "$python" tests/kafka/dump_log_segments.py "$bin"
-step pipeline-native    full  clients  15 'programs kafka' "$kafka_python" tests/pipeline/native.py "$bin"
-step pipeline-hooks     full  clients  10 'programs kafka' "$kafka_python" tests/pipeline/destinations.py "$bin"
-step pipeline-replay    full  clients  10 'programs kafka' "$kafka_python" tests/pipeline/replay.py "$bin"
-step pipeline-changes   full  clients  10 'programs kafka' "$kafka_python" tests/pipeline/changes.py "$bin"
-step pipeline-schemas   full  clients  10 'programs kafka' "$kafka_python" tests/pipeline/schemas.py "$bin"
-step pipeline-brokers   full  clients  20 'programs kafka' "$kafka_python" tests/pipeline/production.py "$bin"
-step pipeline-sources   full  clients  15 'programs kafka' "$kafka_python" tests/pipeline/sources.py "$bin"
-step pipeline-cutover   full  clients  10 'programs kafka' "$kafka_python" tests/pipeline/cutover.py "$bin"
-step pipeline-txn       full  clients  15 'programs kafka' "$kafka_python" tests/pipeline/transactions.py "$bin"
-step pipeline-failover  full  clients  10 'programs kafka' "$kafka_python" tests/pipeline/failover.py "$bin"
+step pipeline-native    full  later    15 'programs kafka' "$kafka_python" tests/pipeline/native.py "$bin"
+step pipeline-hooks     full  later    10 'programs kafka' "$kafka_python" tests/pipeline/destinations.py "$bin"
+step pipeline-replay    full  later    10 'programs kafka' "$kafka_python" tests/pipeline/replay.py "$bin"
+step pipeline-changes   full  later    10 'programs kafka' "$kafka_python" tests/pipeline/changes.py "$bin"
+step pipeline-schemas   full  later    10 'programs kafka' "$kafka_python" tests/pipeline/schemas.py "$bin"
+step pipeline-brokers   full  later    20 'programs kafka' "$kafka_python" tests/pipeline/production.py "$bin"
+step pipeline-sources   full  later    15 'programs kafka' "$kafka_python" tests/pipeline/sources.py "$bin"
+step pipeline-cutover   full  later    10 'programs kafka' "$kafka_python" tests/pipeline/cutover.py "$bin"
+step pipeline-txn       full  later    15 'programs kafka' "$kafka_python" tests/pipeline/transactions.py "$bin"
+step pipeline-failover  full  later    10 'programs kafka' "$kafka_python" tests/pipeline/failover.py "$bin"
 step kills              full  clients  15 programs "$bin/felix-e2e" kills --count 30
 step cluster-faults     full  clients  20 'programs cluster identity chromium' "$cache/cluster-venv/bin/python" tests/cluster/faults.py "$bin" --faults 3
 step cluster-handover   full  clients  40 'programs cluster' "$cache/cluster-venv/bin/python" tests/cluster/handover.py "$bin"
@@ -83,12 +84,12 @@ step installation       full  clients  25 'programs hosts' python3 tests/operati
 step console-on-hosts   full  clients  15 'programs hosts' python3 tests/operations/console.py "$bin"
 step compose            full  clients  25 'programs python docker' "$python" tests/compose/quickstart.py "$bin"
 
-step python-client      quick web      15 'programs python' "$python" tests/conformance/pypi_client.py "$bin"
-step gateway            quick web      15 'programs python' "$python" tests/conformance/gateway.py "$bin"
-step gateway-one-broker full  web       5 'programs python' env FELIX_TEST_NODES=1 "$python" tests/conformance/gateway.py "$bin" \
+step python-client      quick later    15 'programs python' "$python" tests/conformance/pypi_client.py "$bin"
+step gateway            quick later    15 'programs python' "$python" tests/conformance/gateway.py "$bin"
+step gateway-one-broker full  later     5 'programs python' env FELIX_TEST_NODES=1 "$python" tests/conformance/gateway.py "$bin" \
   a_publish_is subscription_ a_watch_begins the_shared
 step typescript         quick web      10 typescript npm --prefix clients/typescript test
-step bindings           full  web      25 'programs python bindings faketime' "$cache/bindings-venv/bin/python" tests/clients/run.py "$bin"
+step bindings           full  later    25 'programs python bindings faketime' "$cache/bindings-venv/bin/python" tests/clients/run.py "$bin"
 step identity           full  web      20 'programs identity chromium nginx' node --test --test-concurrency=1 tests/identity/*.test.mjs
 step browsers           full  web      30 'programs identity typescript chromium firefox' node --test --test-concurrency=1 tests/browser/*.test.mjs
 
