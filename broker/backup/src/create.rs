@@ -43,7 +43,12 @@ pub(crate) struct Connection {
     #[arg(long, env = "FELIX_CLIENT_CERT_FILE", value_name = "FILE")]
     client_cert_file: Option<PathBuf>,
     /// Its private key
-    #[arg(long, env = "FELIX_CLIENT_KEY_FILE", value_name = "FILE")]
+    #[arg(
+        long,
+        env = "FELIX_CLIENT_KEY_FILE",
+        hide_env_values = true,
+        value_name = "FILE"
+    )]
     client_key_file: Option<PathBuf>,
     /// The name in the brokers' certificates, if it is not their address
     #[arg(long, env = "FELIX_SERVER_NAME", value_name = "NAME")]
@@ -319,7 +324,8 @@ fn history_source(catalogue: &Catalogue) -> Option<Source> {
 }
 
 fn read_pem(file: &Path) -> Result<Vec<u8>, Failure> {
-    tls::read_pem(file).map_err(|error| invalid(format!("{}: {error}", file.display())))
+    tls::read_pem(file)
+        .map_err(|error| invalid(format!("{}: {error}", felix_model::show_path(file))))
 }
 
 fn invalid(error: impl std::fmt::Display) -> Failure {

@@ -33,7 +33,12 @@ const DELAY_LINE_MS: u64 = 30_000;
 #[derive(Clone, Debug, Default, clap::Args)]
 pub struct Encryption {
     /// The backup's key, from `openssl rand -hex 32`; of several lines, the first encrypts and all decrypt
-    #[arg(long, env = "FELIX_BACKUP_KEY_FILE", value_name = "FILE")]
+    #[arg(
+        long,
+        env = "FELIX_BACKUP_KEY_FILE",
+        hide_env_values = true,
+        value_name = "FILE"
+    )]
     pub key_file: Option<PathBuf>,
 }
 

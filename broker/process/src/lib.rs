@@ -24,7 +24,10 @@ pub use lifecycle::{
     LogFormat, fail, log_filter, log_to_stderr, log_to_stderr_as, serve, stop_signal,
 };
 pub use private_file::write_private;
-pub use settings::{LoadRefused, defaults_and_file, flag, list, load, parse_toml, to_toml};
+pub use settings::{
+    LoadRefused, check_file_setting, check_file_settings, defaults_and_file, flag, list, load,
+    parse_toml, to_toml,
+};
 pub use size::{BadSize, show_size, size};
 pub use slots::{Slot, Slots, client_network};
 pub use time::{BadTime, is_zone_unknown, show_time, time, unix_ms, unix_time, zoned_time};

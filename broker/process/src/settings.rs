@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use figment::Figment;
 use figment::providers::{Env, Format, Serialized, Toml};
+use figment::value::Value;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize};
 
@@ -43,7 +44,38 @@ pub fn load<T: Default + Serialize + DeserializeOwned>(
         let env = Env::raw().only(&[variable]);
         figment = figment.merge(env.map(move |_| key.into()).split("."));
     }
-    Ok(figment.extract().map_err(Box::new)?)
+    let config: T = figment.extract().map_err(Box::new)?;
+    check_file_settings(&config).map_err(|why| Box::new(figment::Error::from(why)))?;
+    Ok(config)
+}
+
+/// Applies [`check_file_setting`] to every setting of a configuration.
+pub fn check_file_settings<T: Serialize>(config: &T) -> Result<(), String> {
+    check_value(
+        "",
+        &Value::serialize(config).map_err(|error| error.to_string())?,
+    )
+}
+
+fn check_value(name: &str, value: &Value) -> Result<(), String> {
+    if let Some(path) = value.as_str() {
+        return check_file_setting(name, Path::new(path));
+    }
+    let mut entries = value.as_dict().into_iter().flatten();
+    entries.try_for_each(|(name, value)| check_value(name, value))
+}
+
+/// Refuses a secret in a setting that names a file, before a message or a saved configuration can repeat it.
+pub fn check_file_setting(name: &str, value: &Path) -> Result<(), String> {
+    let is_file = ["_file", "tls_key", "client_key"]
+        .iter()
+        .any(|it| name.ends_with(it));
+    if is_file && felix_model::looks_like_secret(value) && !value.exists() {
+        return Err(format!(
+            "{name}: a file's name is needed, but this looks like a secret; save it in a file, and give that file's path"
+        ));
+    }
+    Ok(())
 }
 
 /// Loads only the defaults and the file, as [`load`] does, for a program that adds its own sources.

@@ -26,7 +26,8 @@ impl Keys {
     /// Reads a key file.
     pub fn load(path: &Path) -> Result<Self> {
         let failed = |why: &dyn fmt::Display| {
-            StoreError::invalid(format!("cannot use the key file {}: {why}", path.display()))
+            let path = felix_model::show_path(path);
+            StoreError::invalid(format!("cannot use the key file {path}: {why}"))
         };
         let mut text = String::new();
         File::open(path)

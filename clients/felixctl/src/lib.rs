@@ -31,6 +31,7 @@ pub mod trust;
 
 use std::ffi::OsString;
 use std::io::Write as _;
+use std::path::Path;
 use std::pin::Pin;
 
 use clap::FromArgMatches as _;
@@ -108,6 +109,15 @@ pub fn parse(args: Vec<OsString>) -> Result<(Cli, Given), clap::Error> {
     let matches = match cli::command().try_get_matches_from(&args) {
         Ok(matches) => matches,
         Err(error) if error.kind() == ErrorKind::UnknownArgument => {
+            // clap takes a PEM key for an option, and would quote it.
+            if args
+                .iter()
+                .any(|it| it.as_encoded_bytes().starts_with(b"-----BEGIN"))
+            {
+                return Err(invalid_value(
+                    "a file's name is needed, but a PEM file's contents were given",
+                ));
+            }
             return Err(cli::suggest_option(error, &cli::command(), &args));
         }
         // Build the help only after parsing fails, because a valid command line does not need it.
@@ -116,8 +126,26 @@ pub fn parse(args: Vec<OsString>) -> Result<(Cli, Given), clap::Error> {
             return Err(with_help.try_get_matches_from(args).err().unwrap_or(error));
         }
     };
+    check_file_options(&matches).map_err(|why| invalid_value(&why))?;
     let given = Given::from_matches(&matches);
     Ok((Cli::from_arg_matches(&matches)?, given))
+}
+
+/// Refuses a secret in place of a file's name, in any option of the command or its subcommands.
+fn check_file_options(matches: &clap::ArgMatches) -> Result<(), String> {
+    for name in matches.ids().map(clap::Id::as_str) {
+        let values = matches.try_get_raw(name).ok().flatten();
+        for value in values.into_iter().flatten() {
+            felix_process::check_file_setting(name, Path::new(value))?;
+        }
+    }
+    matches
+        .subcommand()
+        .map_or(Ok(()), |(_, below)| check_file_options(below))
+}
+
+fn invalid_value(why: &str) -> clap::Error {
+    clap::Error::raw(ErrorKind::InvalidValue, format!("{why}\n"))
 }
 
 fn report_usage(error: &clap::Error, json: bool) -> Exit {

@@ -281,5 +281,5 @@ fn append(file: Option<&mut File>, text: &[u8]) -> io::Result<()> {
 }
 
 pub(crate) fn unreadable(path: &Path, error: &io::Error) -> Failure {
-    Failure::rejected("io", format!("{}: {error}", path.display()))
+    Failure::rejected("io", format!("{}: {error}", felix_model::show_path(path)))
 }

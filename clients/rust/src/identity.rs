@@ -64,7 +64,7 @@ impl ClientIdentity {
 impl Files {
     fn read(&self) -> Result<Arc<CertifiedKey>, BadConfig> {
         let read = |file: &Path| {
-            std::fs::read(file).map_err(|error| unusable(&file.display().to_string(), &error))
+            std::fs::read(file).map_err(|error| unusable(&felix_model::show_path(file), &error))
         };
         let source_name = format!("{} and {}", self.chain.display(), self.key.display());
         certified(&read(&self.chain)?, &read(&self.key)?, &source_name)

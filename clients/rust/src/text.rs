@@ -7,15 +7,12 @@ use std::path::Path;
 /// The size limit for a configuration file. It matches `felixctl`'s limit for its contexts file.
 const FILE_BYTES_MAX: u64 = 4 << 20;
 
-/// The prefix of a service account's key. Error messages must never show a key.
-const KEY_PREFIX: &str = "fsk_";
-
 /// Reads UTF-8, or UTF-16 with a byte-order mark.
 pub(crate) fn read(path: &Path) -> Result<String, String> {
     let mut bytes = Vec::new();
     File::open(path)
         .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes))
-        .map_err(|error| match path.to_string_lossy().contains(KEY_PREFIX) {
+        .map_err(|error| match felix_model::looks_like_secret(path) {
             true => {
                 "a file's name is needed, but a key or the file's contents were given".to_owned()
             }

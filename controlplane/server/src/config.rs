@@ -364,6 +364,7 @@ impl Config {
             .merge(flags)
             .extract()
             .map_err(|error| ConfigRefused::Value(error.to_string()))?;
+        felix_process::check_file_settings(&config).map_err(ConfigRefused::Value)?;
         config.read_files()?;
         config.check()?;
         Ok(config)

@@ -80,6 +80,12 @@ impl History<'_> {
     }
 
     pub(super) async fn forget_key(&self, key: &str, asking: Asking) -> Result<(), Failure> {
+        if felix_model::looks_like_secret(std::path::Path::new(key)) {
+            return Err(Failure::usage(
+                "the key's name is needed, but this looks like the key itself",
+            )
+            .with_hint("`felixctl history status` shows the names"));
+        }
         let what = format!(
             "the key {key} from those that every broker must have. Without it, the records that it encrypted are lost, in the store and in backups. A broker with no key file then uploads unencrypted"
         );
