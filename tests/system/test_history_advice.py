@@ -5,6 +5,7 @@ import os
 import shutil
 
 from brokers import until
+from test_backup import history_of, publish_history
 
 
 def test_doctor_and_promote_say_that_history_is_lost_with_the_last_copy(cluster):
@@ -71,6 +72,21 @@ def test_a_new_store_may_not_end_with_a_space(cluster):
     refused = cluster.attempt("history", "set", cluster.home / "history ")
     assert refused.returncode == 2 and "ends with a space" in refused.stderr
     assert not (cluster.home / "history ").exists()
+
+
+def test_skip_advises_an_export_and_then_serves_no_skipped_record_from_memory(node):
+    piece = publish_history(node)
+    until(lambda: not history_of(node)["local_start"], "the record to leave the disk")
+    node.run("stream set events --local-retention 6h")
+    piece.unlink()
+    assert node.attempt("history verify events").returncode == 1
+    assert node.run("read events").split() == ["old"]
+    question = node.attempt("history skip events").stderr
+
+    node.run("history skip events --yes")
+    node.run("pub events new")
+    assert node.run("read events").split() == ["new"]
+    assert "first try to export" in question
 
 
 def lose_only_copy(cluster, stream):

@@ -150,6 +150,13 @@ impl Shard {
         self.producers.transactions.forget_compacted(offset);
     }
 
+    /// Drops a durable shard's batches below `end` from memory, so that readers get only what is stored.
+    pub fn evict_before(&mut self, end: Offset) {
+        if self.is_durable() {
+            self.window.trim(end);
+        }
+    }
+
     /// The oldest aborted transactions, if there are enough to fill a file and none of their batches is in memory.
     pub fn aborts_to_archive(&self) -> Option<AbortList> {
         self.transactions().aborts().next_list(self.window.start())

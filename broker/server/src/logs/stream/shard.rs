@@ -368,6 +368,11 @@ impl StreamActor {
         self.report(Input::Trimmed { start });
     }
 
+    /// See [`Shard::evict_before`].
+    pub(super) fn evict_before(&self, end: Offset) {
+        self.lock().core.evict_before(end);
+    }
+
     /// The shard's current offsets, and the batches starting at `from` if they are in memory.
     pub(crate) fn recent(&self, from: Offset, max_bytes: u64) -> (Marks, Option<Vec<Arc<Batch>>>) {
         let stream = self.lock();

@@ -123,7 +123,9 @@ fn check_shard(shard: &ShardHistory, findings: &mut Findings) {
     let (subject, index) = (&shard.stream, shard.shard);
     if let Some(problem) = problem(shard).filter(|_| !shard.damaged.is_empty()) {
         let mut detail = match shard.local_start > shard.start {
-            true => format!("readers of shard {index} of {subject} stop, because {problem}"),
+            true => format!(
+                "readers of shard {index} of {subject} stop unless its leader still has the records in memory, because {problem}"
+            ),
             false => format!(
                 "shard {index} of {subject} keeps its records on disk, because {problem}; a lost piece is usually uploaded again within a minute"
             ),
@@ -136,7 +138,7 @@ fn check_shard(shard: &ShardHistory, findings: &mut Findings) {
             false => "put the object back",
         };
         let advice = format!(
-            "{remedy} and run `felixctl history verify {stream}`, or give up its records with `felixctl history skip {stream} --shard {index}`"
+            "{remedy} and run `felixctl history verify {stream}`, or export what `felixctl read` still returns and give up its records with `felixctl history skip {stream} --shard {index}`"
         );
         findings.add(Status::Problem, CHECK, detail, &advice);
     }

@@ -133,6 +133,7 @@ impl History<'_> {
                 status.local_start
             );
         }
+        what += ". The leader may still serve some of them from memory until the skip, so first try to export them with `felixctl read`";
         confirm::destroy(&what, stream, asking)?;
         let skipped = raw.skip_history(shard).await?.skipped;
         if skipped.is_empty() {

@@ -324,6 +324,10 @@ impl Job {
         planner.request_round();
         worker.planner = Some(planner);
         Box::pin(self.round(worker, pause)).await?;
+        // Otherwise this leader would serve skipped records from memory, and the next leader would not.
+        for offsets in &lost {
+            actor.evict_before(offsets.end);
+        }
         remote.state.lock().read_error = None;
         tracing::warn!(shard = remote.prefix, offsets = ?lost, "an operator gave up objects that the history store lacks");
         Ok(lost)
