@@ -3,6 +3,7 @@
 import json
 import os
 import shutil
+import subprocess
 
 from brokers import until
 from test_backup import history_of, publish_history
@@ -87,6 +88,22 @@ def test_skip_advises_an_export_and_then_serves_no_skipped_record_from_memory(no
     node.run("pub events new")
     assert node.run("read events").split() == ["new"]
     assert "first try to export" in question
+
+
+def test_stream_ls_counts_every_stream_while_the_store_fails(node):
+    piece = publish_history(node)
+    until(lambda: not history_of(node)["local_start"], "the record to leave the disk")
+    node.run("pub orders one")
+    node.stop()
+    # A link to itself causes an error that counts as an outage.
+    piece.unlink()
+    piece.symlink_to(piece)
+    node.start()
+    command = [node.felixctl, "stream", "ls", "--json"]
+    done = subprocess.run(command, env={"HOME": node.home}, capture_output=True, text=True, check=True)
+    records = {it["stream"]: it.get("records") for it in json.loads(done.stdout)["items"]}
+    assert (records["events"], records["orders"]) == (1, 1), done
+    assert "the history of events" in done.stderr
 
 
 def lose_only_copy(cluster, stream):

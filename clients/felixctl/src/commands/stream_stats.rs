@@ -1,10 +1,12 @@
 //! Asks the brokers about a stream's contents and limits.
 
 use std::ops::Range;
+use std::time::Duration;
 
 use felix_client::raw::{DescribedStream, List, RawDescribe, ShardHistory, StreamName};
 use felix_client::{Client, PageLimits};
 use serde_json::{Map, Value};
+use tokio::time::{Instant, timeout_at};
 
 use super::connect::connect;
 use super::held::{Held, note_markers};
@@ -19,6 +21,9 @@ const RECORDS_MEANS: &str = "offsets from the oldest record to the newest, inclu
 
 /// The most shards to measure. Measuring opens each shard, so a longer list is shown without numbers.
 const SHARDS_MAX: u64 = 1024;
+
+/// The least time for finding a shard's last record if that is probably on disk, but may be in the history store.
+const DISK_WAIT_MIN: Duration = Duration::from_secs(1);
 
 /// The largest record that a stream accepts, if the broker reports it.
 pub(super) async fn record_bytes_max(
@@ -59,6 +64,8 @@ pub(super) async fn add_contents(app: &App, streams: &mut [Value]) {
             .output
             .note("Too many shards to count; `felixctl stream info` counts one stream.");
     }
+    // A history store that is down must leave time for the other streams.
+    let store_deadline = Instant::now() + app.timeout() / 2;
     let measured = async {
         let settings = app.settings()?;
         let client = connect(app, &settings).await?;
@@ -68,9 +75,16 @@ pub(super) async fn add_contents(app: &App, streams: &mut [Value]) {
                 let found = measure_history(app, &client, settings.namespace(), stream).await;
                 places = found.unwrap_or_default();
             }
-            if measure(&client, settings.namespace(), stream, &places)
-                .await
-                .is_some()
+            if measure(
+                app,
+                &client,
+                settings.namespace(),
+                stream,
+                &places,
+                store_deadline,
+            )
+            .await
+            .is_some()
             {
                 explain(app, &client, settings.namespace(), stream).await;
             }
@@ -92,10 +106,12 @@ pub(super) async fn add_contents(app: &App, streams: &mut [Value]) {
 /// Adds one stream's statistics. If a request is refused or a shard cannot answer, stops and keeps the statistics
 /// gathered so far. `places` describes the shards of a stream with history.
 async fn measure(
+    app: &App,
     client: &Client,
     namespace: &str,
     stream: &mut Map<String, Value>,
     places: &[ShardHistory],
+    store_deadline: Instant,
 ) -> Option<()> {
     let name = stream.get("stream")?.as_str()?.to_owned();
     let ask = describe(namespace, &name)?;
@@ -128,9 +144,22 @@ async fn measure(
             records += shard.high_watermark.saturating_sub(shard.start);
             continue;
         }
-        let last = tail::last_records(client, &name, (index, shard.high_watermark), 1)
-            .await
-            .ok()?;
+        let deadline = if local_start == shard.start {
+            Instant::now() + app.timeout()
+        } else if local_start < shard.high_watermark {
+            store_deadline.max(Instant::now() + DISK_WAIT_MIN)
+        } else {
+            store_deadline
+        };
+        let reading = tail::last_records(client, &name, (index, shard.high_watermark), 1);
+        let Ok(last) = timeout_at(deadline, reading).await else {
+            app.output.warn(&format!(
+                "the history of {name}: the store did not return the newest record of shard {index} in time; see `felixctl history status {name}`"
+            ));
+            records += shard.high_watermark.saturating_sub(shard.start);
+            continue;
+        };
+        let last = last.ok()?;
         let Some(&(last, micros)) = last.back() else {
             continue;
         };
