@@ -106,6 +106,17 @@ def test_stream_ls_counts_every_stream_while_the_store_fails(node):
     assert "the history of events" in done.stderr
 
 
+def test_naming_a_moved_store_advises_adopting_its_new_place(node):
+    old, new = node.home / "history", node.home / "moved"
+    publish_history(node)
+    old.rename(new)
+    old.mkdir(exist_ok=True)
+    refused = node.attempt(f"history set {new}")
+    assert refused.returncode == 1 and f"history resume --store {new}" in refused.stderr, refused
+    assert "write a new id" not in refused.stderr
+    node.run(f"history resume --store {new} --yes")
+
+
 def lose_only_copy(cluster, stream):
     """Creates a stream with history on dev-3 alone, and kills that broker."""
     cluster.run("history", "set", cluster.home / "history")

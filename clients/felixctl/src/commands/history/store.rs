@@ -28,7 +28,10 @@ impl History<'_> {
                 record_store(&api, url, owner.map_err(refusal)?, true).await?;
                 "readers stop at the lost records until you run `felixctl history verify` and `felixctl history skip`"
             }
-            (Some(fault), None) => return Err(Failure::failed(fault).with_hint(UNUSABLE_HINT)),
+            (Some(fault), None) => {
+                check_not_moved(&api, self.client, url).await?;
+                return Err(Failure::failed(fault).with_hint(UNUSABLE_HINT));
+            }
             (None, start_over) => {
                 let named = name_store(&api, self.client, url).await;
                 named.map_err(|failure| match start_over {
@@ -106,8 +109,26 @@ pub(crate) async fn name_store(api: &Api, client: &Client, url: &str) -> Result<
         return Ok(());
     }
     check_new(url)?;
-    let owner = ask_for_owner(client, url, false).await.map_err(refusal)?;
-    record_store(api, url, owner, false).await
+    let owner = ask_for_owner(client, url, false).await;
+    if owner.is_err() {
+        check_not_moved(api, client, url).await?;
+    }
+    record_store(api, url, owner.map_err(refusal)?, false).await
+}
+
+/// Fails if `url` is another place that has this cluster's `owner`. Such a store must be adopted instead.
+async fn check_not_moved(api: &Api, client: &Client, url: &str) -> Result<(), Failure> {
+    let Some(named) = overview(api).await?.store.filter(|it| it.url != url) else {
+        return Ok(());
+    };
+    let found = ask_for_owner(client, url, true).await;
+    if found.is_ok_and(|owner| owner == named.owner) {
+        return Err(Failure::failed(format!(
+            "{url} has this cluster's `owner`, but the cluster uses {}. If you moved every object, run `felixctl history resume --store {url}` while a broker is up. `felixctl dev` must then run without `--history`",
+            named.url
+        )));
+    }
+    Ok(())
 }
 
 fn checked(url: &str) -> Result<&str, Failure> {
