@@ -117,6 +117,17 @@ def test_naming_a_moved_store_advises_adopting_its_new_place(node):
     node.run(f"history resume --store {new} --yes")
 
 
+def test_a_shard_forgets_the_errors_of_a_store_that_was_replaced(node):
+    publish_history(node)
+    until(lambda: not history_of(node)["local_start"], "the record to leave the disk")
+    (node.home / "history").rename(node.home / "away")
+    assert node.attempt("history verify events").returncode != 0
+    assert "`owner`" in str(history_of(node))
+    node.run(f"history set {node.home}/history --start-over --yes")
+    until(lambda: "missing or damaged" not in node.attempt("doctor").stdout, "the shard to list the new store")
+    assert "`owner`" not in node.attempt("doctor").stdout
+
+
 def lose_only_copy(cluster, stream):
     """Creates a stream with history on dev-3 alone, and kills that broker."""
     cluster.run("history", "set", cluster.home / "history")

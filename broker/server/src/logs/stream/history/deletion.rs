@@ -29,6 +29,12 @@ impl Job {
         };
         let store = Some((open.store.location().to_owned(), open.owner.clone()));
         if worker.store != store {
+            if worker.store.is_some() {
+                // These errors describe the old store.
+                let mut state = self.remote.state.lock();
+                state.read_error = None;
+                state.work_error = None;
+            }
             worker.store = store;
             worker.garbage.clear();
             worker.list_at = worker.list_at.map(|_| Instant::now());
