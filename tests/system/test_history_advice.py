@@ -5,6 +5,7 @@ import os
 import shutil
 import subprocess
 
+import pytest
 from brokers import until
 from test_backup import history_of, publish_history
 
@@ -76,12 +77,11 @@ def test_a_new_store_may_not_end_with_a_space(cluster):
 
 
 def test_skip_advises_an_export_and_then_serves_no_skipped_record_from_memory(node):
-    piece = publish_history(node)
-    until(lambda: not history_of(node)["local_start"], "the record to leave the disk")
+    piece = store_one_record(node)
     node.run("stream set events --local-retention 6h")
     piece.unlink()
     assert node.attempt("history verify events").returncode == 1
-    assert node.run("read events").split() == ["old"]
+    assert node.run("read events").count("old") == 40_000
     question = node.attempt("history skip events").stderr
 
     node.run("history skip events --yes")
@@ -90,15 +90,17 @@ def test_skip_advises_an_export_and_then_serves_no_skipped_record_from_memory(no
     assert "first try to export" in question
 
 
+@pytest.mark.long
 def test_stream_ls_counts_every_stream_while_the_store_fails(node):
-    piece = publish_history(node)
-    until(lambda: not history_of(node)["local_start"], "the record to leave the disk")
+    piece = store_one_record(node)
     node.run("pub orders one")
     node.stop()
+    node.start()
+    node.run("history verify events")
+    until(lambda: history_of(node)["problem"], "the store")
     # A link to itself causes an error that counts as an outage.
     piece.unlink()
     piece.symlink_to(piece)
-    node.start()
     command = [node.felixctl, "stream", "ls", "--json"]
     done = subprocess.run(command, env={"HOME": node.home}, capture_output=True, text=True, check=True)
     records = {it["stream"]: it.get("records") for it in json.loads(done.stdout)["items"]}
@@ -118,14 +120,23 @@ def test_naming_a_moved_store_advises_adopting_its_new_place(node):
 
 
 def test_a_shard_forgets_the_errors_of_a_store_that_was_replaced(node):
-    publish_history(node)
-    until(lambda: not history_of(node)["local_start"], "the record to leave the disk")
+    store_one_record(node)
     (node.home / "history").rename(node.home / "away")
     assert node.attempt("history verify events").returncode != 0
-    assert "`owner`" in str(history_of(node))
+    assert "or mount it" in history_of(node)["problem"]
     node.run(f"history set {node.home}/history --start-over --yes")
-    until(lambda: "missing or damaged" not in node.attempt("doctor").stdout, "the shard to list the new store")
-    assert "`owner`" not in node.attempt("doctor").stdout
+    until(lambda: not history_of(node)["damaged"], "the shard to list the new store")
+    assert "or mount it" not in node.attempt("doctor").stdout
+
+
+def store_one_record(node):
+    """Returns the only piece in the store, once its record has left the disk."""
+    node.run(f"history set {node.home}/history")
+    node.run("stream create events --history --local-retention 1s")
+    node.run("pub events --whole", "old" * 40_000)
+    until(lambda: not history_of(node)["local_start"], "the record to leave the disk")
+    (piece,) = (node.home / "history").rglob("*.piece")
+    return piece
 
 
 def lose_only_copy(cluster, stream):
