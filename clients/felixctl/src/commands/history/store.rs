@@ -29,8 +29,10 @@ impl History<'_> {
                 "readers stop at the lost records until you run `felixctl history verify` and `felixctl history skip`"
             }
             (Some(fault), None) => {
-                check_not_moved(&api, self.client, url).await?;
-                return Err(Failure::failed(fault).with_hint(UNUSABLE_HINT));
+                return Err(match describe_move(&api, self.client, url).await? {
+                    Some(advice) => Failure::failed(advice),
+                    None => Failure::failed(fault).with_hint(UNUSABLE_HINT),
+                });
             }
             (None, start_over) => {
                 let named = name_store(&api, self.client, url).await;
@@ -109,26 +111,26 @@ pub(crate) async fn name_store(api: &Api, client: &Client, url: &str) -> Result<
         return Ok(());
     }
     check_new(url)?;
-    let owner = ask_for_owner(client, url, false).await;
-    if owner.is_err() {
-        check_not_moved(api, client, url).await?;
+    let mut owner = ask_for_owner(client, url, false).await.map_err(refusal);
+    if let Err(failure) = &mut owner
+        && let Ok(Some(advice)) = describe_move(api, client, url).await
+    {
+        failure.message = advice;
     }
-    record_store(api, url, owner.map_err(refusal)?, false).await
+    record_store(api, url, owner?, false).await
 }
 
-/// Fails if `url` is another place that has this cluster's `owner`. Such a store must be adopted instead.
-async fn check_not_moved(api: &Api, client: &Client, url: &str) -> Result<(), Failure> {
+/// Advises adopting `url`, if it is another place that has this cluster's `owner`.
+async fn describe_move(api: &Api, client: &Client, url: &str) -> Result<Option<String>, Failure> {
     let Some(named) = overview(api).await?.store.filter(|it| it.url != url) else {
-        return Ok(());
+        return Ok(None);
     };
     let found = ask_for_owner(client, url, true).await;
-    if found.is_ok_and(|owner| owner == named.owner) {
-        return Err(Failure::failed(format!(
-            "{url} has this cluster's `owner`, but the cluster uses {}. If you moved every object, run `felixctl history resume --store {url}` while a broker is up. `felixctl dev` must then run without `--history`",
-            named.url
-        )));
-    }
-    Ok(())
+    let advice = format!(
+        "{url} has this cluster's `owner`, but the cluster uses {}. If you moved every object, run `felixctl history resume --store {url}` while a broker is up. `felixctl dev` must then run without `--history`",
+        named.url
+    );
+    Ok(found.is_ok_and(|it| it == named.owner).then_some(advice))
 }
 
 fn checked(url: &str) -> Result<&str, Failure> {
