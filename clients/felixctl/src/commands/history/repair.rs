@@ -125,7 +125,7 @@ impl History<'_> {
             what += ", and the other objects that `felixctl history verify` lists";
         }
         if what.contains(".manifest (") {
-            what += ". Without the manifest, that is all of the shard's history that has left the disk, even if its pieces are intact";
+            what += ". Unless the leader can write the manifest again from memory, that is all of the shard's history that has left the disk, even if its pieces are intact";
         }
         if status.local_start < status.uploaded_end && may_reach(&objects, status.local_start) {
             what += &format!(
