@@ -6,7 +6,7 @@ import shutil
 import subprocess
 
 import pytest
-from brokers import until
+from brokers import PATIENCE_SECONDS, until
 from test_backup import history_of, publish_history
 
 
@@ -127,6 +127,16 @@ def test_a_shard_forgets_the_errors_of_a_store_that_was_replaced(node):
     node.run(f"history set {node.home}/history --start-over --yes")
     until(lambda: not history_of(node)["damaged"], "the shard to list the new store")
     assert "or mount it" not in node.attempt("doctor").stdout
+
+
+@pytest.mark.long
+def test_a_cluster_backup_names_a_stream_that_was_deleted_meanwhile(cluster):
+    lose_only_copy(cluster, "one")
+    backup = cluster.spawn("backup", ["cluster", "backup", str(cluster.home / "backup")])
+    until(lambda: "retrying" not in cluster.log("backup"), "the backup to wait for the shard")
+    cluster.run("stream", "rm", "one", "--yes")
+    assert backup.wait(PATIENCE_SECONDS) == 0
+    assert "/one was deleted during the backup" in cluster.log("backup")
 
 
 def store_one_record(node):

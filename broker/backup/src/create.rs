@@ -7,6 +7,7 @@
 mod copy;
 mod ends;
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -98,7 +99,7 @@ pub(crate) async fn run(
     backup.set_cluster(catalogue.cluster().id());
     let mut attempts = 1;
     let parts = loop {
-        match Box::pin(cluster.copy_all(&mut backup)).await {
+        match Box::pin(cluster.copy_all(&mut backup, &catalogue)).await {
             // A leader whose hold has ended may have replaced a missing object.
             Err(Failure::StartOver(why) | Failure::HistoryMissing(why)) if attempts < ATTEMPTS => {
                 eprintln!("starting over: {why}");
@@ -175,8 +176,8 @@ impl<'a> Cluster<'a> {
         false
     }
 
-    /// Copies every durable shard with its history, and then the ledger.
-    async fn copy_all(&self, backup: &mut Writer) -> Result<Vec<Part>, Failure> {
+    /// Copies every durable shard with its history, and then the ledger. `first` is the catalogue from before the first attempt.
+    async fn copy_all(&self, backup: &mut Writer, first: &Catalogue) -> Result<Vec<Part>, Failure> {
         let catalogue = self.catalogue().await?;
         let shards = durable_shards(&catalogue).count();
         backup.restart(format!("copying {shards} shards")).await?;
@@ -188,9 +189,11 @@ impl<'a> Cluster<'a> {
             self.copy_in_order(backup).await?
         };
         parts.push(retrying(|| Box::pin(self.copy_ledger(backup))).await?);
-        if history_source(&self.catalogue().await?).as_ref() != backup.history_source() {
+        let last = self.catalogue().await?;
+        if history_source(&last).as_ref() != backup.history_source() {
             return Err(Failure::StartOver("the history store changed".into()));
         }
+        warn_of_deletions(first, &last);
         Ok(parts)
     }
 
@@ -321,6 +324,15 @@ fn history_source(catalogue: &Catalogue) -> Option<Source> {
         url: store.url.clone(),
         owner: store.owner.clone(),
     })
+}
+
+fn warn_of_deletions(before: &Catalogue, after: &Catalogue) {
+    let names = |catalogue: &Catalogue| -> BTreeSet<ResourceId> {
+        durable_shards(catalogue).map(|it| it.0).collect()
+    };
+    for name in names(before).difference(&names(after)) {
+        eprintln!("warning: {name} was deleted during the backup, so a restore may lack it");
+    }
 }
 
 fn read_pem(file: &Path) -> Result<Vec<u8>, Failure> {
