@@ -139,6 +139,29 @@ def test_a_cluster_backup_names_a_stream_that_was_deleted_meanwhile(cluster):
     assert "/one was deleted during the backup" in cluster.log("backup")
 
 
+def test_verify_names_the_objects_of_a_forgotten_key_while_the_brokers_still_have_it(cluster):
+    def use_keys(*digits):
+        keys.write_text("\n".join(it * 64 for it in digits))
+        cluster.restart_with({"FELIX_HISTORY_KEY_FILE": str(keys)})
+
+    keys = cluster.home / "keys"
+    use_keys("a")
+    cluster.run("history", "set", cluster.home / "history")
+    cluster.run("stream", "create", "one", "--history", "--local-retention", "1s")
+    cluster.publish("one", ["old"])
+    until(lambda: not cluster.json("history", "status", "one")["items"][0]["uploaded_end"], "the upload")
+    old = cluster.run("history", "status").splitlines()[0].split()[-1]
+    use_keys("b", "a")
+    cluster.run("history", "verify", "one")
+
+    cluster.run("history", "forget-key", old, "--yes")
+    verify = ["history", "verify", "one", "--json", *cluster.via(cluster.others(cluster.leader("one"))[0])]
+    until(lambda: cluster.attempt(*verify).returncode != 1, "the leader to learn of it")
+    faults = cluster.attempt(*verify).stdout
+    assert all(f".{kind} (intact, but needs the forgotten key {old}" in faults for kind in ("piece", "manifest")), faults
+    assert cluster.read("one") == ["old"]
+
+
 def store_one_record(node):
     """Returns the only piece in the store, once its record has left the disk."""
     node.run(f"history set {node.home}/history")

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use tokio::sync::Semaphore;
 
 use crate::backend::{self, Backend, Listed, Listing, Page, UploadCheck};
-use crate::envelope::OVERHEAD;
+use crate::envelope::{OVERHEAD, key_of};
 use crate::error::{ErrorKind, Result, StoreError};
 use crate::keys::Keys;
 use crate::pace::Pace;
@@ -220,6 +220,13 @@ impl Store {
         self.keys.unseal(name, sealed)
     }
 
+    /// Downloads a sealed object and checks it. Returns the id of its key, if it is encrypted.
+    pub async fn verify_sealed(&self, name: &str, max_bytes: u64) -> Result<Option<String>> {
+        let sealed = self.get(name, max_bytes.saturating_add(OVERHEAD)).await?;
+        self.keys.unseal(name, &sealed)?;
+        key_of(name, &sealed)
+    }
+
     /// Deletes an object, if it exists.
     pub async fn delete(&self, name: &str) -> Result<()> {
         let key = self.key(name)?;
@@ -266,14 +273,15 @@ impl Store {
         }
     }
 
-    /// Downloads a piece and checks all of it.
-    pub async fn verify_piece(&self, piece: &PieceRef) -> Result<()> {
+    /// Downloads a piece and checks all of it. Returns the id of its key, if it is encrypted.
+    pub async fn verify_piece(&self, piece: &PieceRef) -> Result<Option<String>> {
         let object = self.get(&piece.name, OBJECT_BYTES_MAX).await?;
         let (keys, piece) = (self.keys.clone(), piece.clone());
-        let verify = move || -> Result<()> {
+        let verify = move || {
             let footer = Footer::parse(&keys, &piece.name, &object, piece.bytes)?;
             footer.check(&piece)?;
-            footer.verify(&object)
+            footer.verify(&object)?;
+            key_of(&piece.name, &object)
         };
         let verified = tokio::task::spawn_blocking(verify).await;
         verified.map_err(StoreError::unavailable)?

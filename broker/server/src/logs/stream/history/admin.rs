@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use felix_engine::remote::{
-    DeletionPause, MANIFEST_BYTES_MAX, Manifest, ObjectKind, Planner, RemoteRecord, RoundLimits,
-    Span,
+    DeletionPause, MANIFEST_BYTES_MAX, Manifest, ObjectKind, ObjectName, Planner, RemoteRecord,
+    RoundLimits, Span,
 };
 use felix_model::Offset;
 use felix_store::PieceRef;
@@ -25,11 +25,18 @@ use crate::logs::stream::{StreamSpec, Streams};
 /// The most pieces that one call verifies, so that the call ends long before a client gives up on it.
 const VERIFIED_AT_ONCE: usize = 16;
 
+/// An object that passed its check.
+pub(super) struct Intact {
+    name: ObjectName,
+    /// The key that it is encrypted with.
+    key: Option<String>,
+}
+
 impl Remote {
-    /// Downloads an object and checks it, without the read cache.
-    pub(super) async fn verify(&self, object: Damage) -> Result<(), Miss> {
+    /// Downloads an object and checks it, without the read cache. Returns `None` for a gap, which has no object.
+    pub(super) async fn verify(&self, object: Damage) -> Result<Option<Intact>, Miss> {
         let Some(name) = object.object else {
-            return Ok(());
+            return Ok(None);
         };
         let (open, path) = (self.store.remote.reader()?, self.path(name));
         let checked = if name.kind == ObjectKind::Piece {
@@ -38,14 +45,14 @@ impl Remote {
                 bytes: object.bytes,
                 offsets: object.offsets.clone(),
             };
-            open.store.verify_piece(&piece).await.map(drop)
+            open.store.verify_piece(&piece).await
         } else {
-            let reading = open.store.get_sealed(&path, MANIFEST_BYTES_MAX as u64);
-            reading.await.map(drop)
+            let reading = open.store.verify_sealed(&path, MANIFEST_BYTES_MAX as u64);
+            reading.await
         };
-        checked.map_err(|error| Miss::of(&error, object))?;
+        let key = checked.map_err(|error| Miss::of(&error, object))?;
         self.note_intact(name);
-        Ok(())
+        Ok(Some(Intact { name, key }))
     }
 
     /// Checks a damaged object again. A manifest or section that is still in memory is written again.
@@ -54,7 +61,7 @@ impl Remote {
             return Err(Miss::gap(damage.offsets.clone()));
         };
         let bytes = match name.kind {
-            ObjectKind::Piece => return self.verify(damage.clone()).await,
+            ObjectKind::Piece => return self.verify(damage.clone()).await.map(drop),
             ObjectKind::Manifest => self.manifest(record).await?.encode(),
             ObjectKind::Section => {
                 let manifest = self.manifest(record).await?;
@@ -73,10 +80,12 @@ impl Remote {
 
 impl StreamActor {
     /// Downloads and checks the first few objects from `from` on, which is zero in the first call. Returns the number of
-    /// intact pieces, the damaged objects, and where to go on.
+    /// intact pieces, the faults, and where to go on. An object whose key is forgotten is a fault even if this broker
+    /// still has the key, because the operator is about to remove it.
     pub(crate) async fn verify_history(
         &self,
         from: Offset,
+        is_forgotten: impl Fn(&String) -> bool,
     ) -> Result<(u64, Vec<String>, Option<Offset>), Failure> {
         let Some(remote) = self.remote().filter(|_| self.history_record().is_some()) else {
             return Ok((0, Vec::new(), None));
@@ -91,17 +100,32 @@ impl StreamActor {
         let mut damage = record.map_or_else(Vec::new, |record| remote.damage(start, &record));
         damage.retain(|it| it.offsets.end > from && next.is_none_or(|next| it.offsets.end <= next));
         let damaged = damage.iter().map(|it| remote.describe(it));
-        Ok((intact, damaged.collect(), next))
+        let forgotten = intact.iter().filter_map(|it| {
+            let key = it.key.as_ref().filter(|key| is_forgotten(key))?;
+            let path = remote.path(it.name);
+            Some(format!(
+                "{path} (intact, but needs the forgotten key {key}; keep it in every key file)"
+            ))
+        });
+        let pieces = intact.iter().filter(|it| it.name.kind == ObjectKind::Piece);
+        Ok((
+            pieces.count() as u64,
+            damaged.chain(forgotten).collect(),
+            next,
+        ))
     }
 
-    async fn verify_objects(&self, mut from: Offset) -> Result<(u64, Option<Offset>), ReadFailed> {
+    async fn verify_objects(
+        &self,
+        mut from: Offset,
+    ) -> Result<(Vec<Intact>, Option<Offset>), ReadFailed> {
+        let mut intact = Vec::new();
         if from == Offset::ZERO {
             let checking = self.in_store(|remote, record| async move {
                 remote.verify(Damage::of_manifest(&record)).await
             });
-            pass_over_loss(checking.await)?;
+            intact.extend(pass_over_loss(checking.await)?.flatten());
         }
-        let mut intact = 0;
         // Each step asks the newest manifest, because rounds go on meanwhile.
         for _ in 0..VERIFIED_AT_ONCE {
             from = from.max(self.marks().start);
@@ -111,7 +135,10 @@ impl StreamActor {
             };
             let checking = self.in_store(move |remote, record| verify_next(remote, record, from));
             match checking.await {
-                Ok(Some(end)) => (intact, from) = (intact + 1, end),
+                Ok(Some((piece, end))) => {
+                    intact.push(piece);
+                    from = end;
+                }
                 Ok(None) => return Ok((intact, None)),
                 Err(ReadFailed::Lost { offset }) => {
                     from = self.end_of_damage(offset).unwrap_or(listed.offsets.end);
@@ -125,7 +152,7 @@ impl StreamActor {
                     let section = Damage::of(&listed);
                     async move { remote.verify(section).await }
                 });
-                pass_over_loss(checking.await)?;
+                intact.extend(pass_over_loss(checking.await)?.flatten());
             }
         }
         Ok((intact, Some(from)))
@@ -182,17 +209,17 @@ fn next_span(manifest: &Manifest, from: Offset) -> Option<Span> {
     manifest.spans().find(is_next).cloned()
 }
 
-/// Checks the first piece that ends above `from`, and returns its end.
+/// Checks the first piece that ends above `from`, and returns it with its end.
 async fn verify_next(
     remote: Arc<Remote>,
     record: RemoteRecord,
     from: Offset,
-) -> Result<Option<Offset>, Miss> {
+) -> Result<Option<(Intact, Offset)>, Miss> {
     let Some(span) = remote.next_piece(record, from).await? else {
         return Ok(None);
     };
-    remote.verify(Damage::of(&span)).await?;
-    Ok(Some(span.offsets.end))
+    let piece = remote.verify(Damage::of(&span)).await?;
+    Ok(piece.map(|it| (it, span.offsets.end)))
 }
 
 /// Turns a lost object into `None`, so that verification continues. [`StreamActor::in_store`] has recorded the loss.

@@ -59,7 +59,7 @@ async fn reply(client: &Client, names: &Names, ask: Ask) -> Result<Reply, Failur
             }
             Ok(Reply::HistoryDescribe(HistoryDescribed { shard }))
         }
-        Ask::HistoryVerify(ask) => verify(&managed(ask.shard).await?, &ask).await,
+        Ask::HistoryVerify(ask) => verify(client, &managed(ask.shard).await?, &ask).await,
         Ask::HistorySkip(ask) => skip(client, &managed(ask.shard).await?).await,
         Ask::HistoryResume(ask) => {
             let served = managed(ask.shard).await?;
@@ -123,8 +123,18 @@ fn describe((handle, shard, actor): &Served<StreamSpec>) -> ShardHistory {
     }
 }
 
-async fn verify((_, _, actor): &Served<StreamSpec>, ask: &HistoryVerify) -> Result<Reply, Failure> {
-    let (pieces, faults, next) = actor.verify_history(Offset(ask.from)).await?;
+async fn verify(
+    client: &Client,
+    (_, _, actor): &Served<StreamSpec>,
+    ask: &HistoryVerify,
+) -> Result<Reply, Failure> {
+    let is_forgotten = |key: &String| {
+        let catalogue = client.shared.names.catalogue();
+        catalogue
+            .history_store()
+            .is_some_and(|it| !it.keys.contains(key))
+    };
+    let (pieces, faults, next) = actor.verify_history(Offset(ask.from), is_forgotten).await?;
     Ok(Reply::HistoryVerify(HistoryVerified {
         pieces,
         faults: list(faults.into_iter().map(Text::from))?,
