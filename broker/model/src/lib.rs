@@ -41,5 +41,5 @@ pub use recurrence::{MissedRuns, Recurrence, UnknownMissedRuns};
 pub use retry::{BadRetryPolicy, RetryPolicy};
 pub use revoked::{RevokedKind, UnknownRevokedKind};
 pub use routing::{Routing, UnknownRouting, key_hash, murmur2};
-pub use secret_path::{looks_like_secret, show_path};
+pub use secret_path::{is_secret, looks_like_secret, show_path};
 pub use suggest::close_matches;

@@ -5,6 +5,9 @@ use std::path::Path;
 /// The length from which a name of random characters counts as a secret.
 const RANDOM_CHARS_MIN: usize = 32;
 
+/// The length of an encryption key. Tokens are longer.
+const KEY_CHARS: usize = 64;
+
 /// Formats a path for a message, unless it looks like a secret.
 pub fn show_path(path: &Path) -> String {
     match looks_like_secret(path) {
@@ -32,6 +35,17 @@ pub fn looks_like_secret(path: &Path) -> bool {
     is_hex || is_random || is_base64 || is_jwt || has_login || has_marker
 }
 
+/// Whether the whole path is a key or a token. This is stricter than [`looks_like_secret`], so that a caller can refuse
+/// the path: a real file may be named after a hash.
+pub fn is_secret(path: &Path) -> bool {
+    let text = path.to_string_lossy();
+    let is_hex = text.bytes().all(|it| it.is_ascii_hexdigit());
+    let is_token = !text.contains('/') && (text.starts_with("fsk_") || text.starts_with("eyJ"));
+    text.starts_with("-----BEGIN")
+        || (text.contains("://") && text.contains('@'))
+        || (text.len() >= KEY_CHARS && (is_hex || is_token))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -53,6 +67,20 @@ mod tests {
                 let shown = show_path(&Path::new(directory).join(secret));
                 assert!(shown.starts_with("(hidden"), "{shown}");
             }
+        }
+    }
+
+    #[test]
+    fn a_file_that_is_named_after_a_hash_is_no_secret() {
+        let hash = "a1".repeat(32);
+        assert!(is_secret(Path::new(&hash)));
+        for path in [
+            format!("{hash}.json"),
+            format!("~/{hash}"),
+            format!("./{hash}"),
+            "fsk_billing.key".into(),
+        ] {
+            assert!(!is_secret(Path::new(&path)), "{path}");
         }
     }
 

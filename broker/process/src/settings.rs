@@ -70,7 +70,7 @@ pub fn check_file_setting(name: &str, value: &Path) -> Result<(), String> {
     let is_file = ["_file", "tls_key", "client_key"]
         .iter()
         .any(|it| name.ends_with(it));
-    if is_file && felix_model::looks_like_secret(value) && !value.exists() {
+    if is_file && felix_model::is_secret(value) && !value.exists() {
         return Err(format!(
             "{name}: a file's name is needed, but this looks like a secret; save it in a file, and give that file's path"
         ));

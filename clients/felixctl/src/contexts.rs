@@ -99,13 +99,10 @@ impl Contexts {
                 });
             }
         };
-        let malformed = |why| ContextsRefused::Malformed {
+        felix_process::parse_toml(&text).map_err(|why| ContextsRefused::Malformed {
             file: file.to_owned(),
             why,
-        };
-        let contexts: Self = felix_process::parse_toml(&text).map_err(malformed)?;
-        felix_process::check_file_settings(&contexts).map_err(malformed)?;
-        Ok(contexts)
+        })
     }
 
     /// Expands `~` in every path, and resolves relative paths against the directory of the contexts `file`. A

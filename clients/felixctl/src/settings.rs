@@ -584,7 +584,7 @@ pub fn read_token(file: &Path) -> Result<Secret, Failure> {
         }
         Err(error) => Err(Failure::usage(format!(
             "the token file {} cannot be read: {error}",
-            file.display()
+            felix_model::show_path(file)
         ))),
     }
 }
