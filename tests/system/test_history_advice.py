@@ -162,6 +162,27 @@ def test_verify_names_the_objects_of_a_forgotten_key_while_the_brokers_still_hav
     assert cluster.read("one") == ["old"]
 
 
+def test_a_group_gets_every_record_before_a_skipped_end(cluster):
+    def upload(value):
+        offset = cluster.json("pub", "one", "--file", record, "--key", value, "--count", "3")["last_offset"]
+        until(lambda: cluster.json("history", "status", "one")["items"][0]["local_start"] <= offset, "the upload")
+        return set(store.rglob("*.piece"))
+
+    store, record = cluster.home / "history", cluster.home / "record"
+    record.write_text("x" * 40_000)
+    cluster.run("history", "set", store)
+    cluster.run("stream", "create", "one", "--history", "--local-retention", "1s")
+    kept = upload("kept")
+    for piece in upload("lost") - kept:
+        piece.unlink()
+    follower = cluster.leader("one")
+    cluster.make_leader(cluster.others(follower)[0], "one")
+    assert cluster.attempt("history", "verify", "one").returncode == 1
+    cluster.run("history", "skip", "one", "--yes")
+    polled = cluster.run("group", "poll", "one", "workers", "--max", "100", "--wait", "20s", "--json", *cluster.via(follower))
+    assert polled.count('"kept"') == 3
+
+
 def store_one_record(node):
     """Returns the only piece in the store, once its record has left the disk."""
     node.run(f"history set {node.home}/history")

@@ -412,12 +412,16 @@ impl Group {
         }
     }
 
-    /// Gives non-blocking polls an empty answer, because the cursor has reached the end of the stream.
+    /// Handles a cursor that has reached the end of the stream. Polls that waited for more get the buffered records, and
+    /// other non-blocking polls get an empty answer.
     pub(super) fn parked(&mut self, core: &mut Core) {
         if let Some(feed) = &mut self.feed
             && feed.asked == Demand::Yes
         {
             feed.asked = Demand::Parked;
+            if feed.has_next() {
+                self.serve(core);
+            }
         }
         self.dismiss(core);
     }

@@ -81,6 +81,13 @@ pub(crate) enum Answer {
     Commit(commits::Done, Result<Committed, CommitRefused>),
 }
 
+/// A consumer group's cursor.
+struct Feed {
+    reader: ReaderId,
+    /// The link from its last [`Request::Pull`], until that is notified.
+    on_wait: Option<Link<()>>,
+}
+
 pub(crate) struct Stream {
     core: Shard,
     effects: Vec<Effect>,
@@ -97,7 +104,7 @@ pub(crate) struct Stream {
     /// The tasks to wake when the committed offset moves past `watched`.
     watchers: Slab<Arc<Notify>>,
     watched: Offset,
-    feeds: HashMap<FeedId, ReaderId>,
+    feeds: HashMap<FeedId, Feed>,
     /// The shard's consumer groups. This field changes only under the lock that opens and closes the shard.
     pub(in crate::logs) groups: Option<Arc<QueueActor>>,
     /// Whether the shard has consumer groups that failed to open and must be retried.
@@ -149,15 +156,18 @@ impl StateMachine for Stream {
             Request::Feed(feed, from, link) => {
                 self.unfeed(feed, io);
                 let (reader, start) = (self.readers.add(Reader::Driver(link)), Start::Offset(from));
-                self.feeds.insert(feed, reader);
+                let on_wait = None;
+                self.feeds.insert(feed, Feed { reader, on_wait });
                 self.handle_log(Input::Subscribe { reader, start }, io);
             }
             Request::Pull(feed, mut on_wait) => {
-                if let Some(&reader) = self.feeds.get(&feed) {
+                if let Some(&Feed { reader, .. }) = self.feeds.get(&feed) {
                     let max_bytes = PULL_BYTES;
                     self.handle_log(Input::Pull { reader, max_bytes }, io);
                     if self.core.reader(reader).is_some_and(|view| view.waiting) {
                         io.send(&mut on_wait, ());
+                    } else if let Some(feed) = self.feeds.get_mut(&feed) {
+                        feed.on_wait = Some(on_wait);
                     }
                 }
             }
@@ -198,9 +208,17 @@ impl Readable for Stream {
         {
             *start = Start::Offset(Marks::of(&self.core).visible);
         }
+        let page_reader = if let Input::PageRead { reader, .. } = input {
+            Some(reader)
+        } else {
+            None
+        };
         let now = self.now();
         self.core.handle(now, input, &mut self.effects);
         self.perform_effects(io);
+        if let Some(reader) = page_reader {
+            self.notify_if_waiting(reader, io);
+        }
     }
 
     fn read_page(io: &Io<Self>, reader: ReaderId, ask: PageAsk) {
@@ -271,7 +289,7 @@ impl Stream {
             } else if let Effect::SubscribeRefused { reader, .. }
             | Effect::ReaderEnded { reader, .. } = &effect
             {
-                self.feeds.retain(|_, cursor| cursor != reader);
+                self.feeds.retain(|_, feed| feed.reader != *reader);
             }
             if let Some((ticket, outcome)) = self.readers.perform(effect, io) {
                 self.reply(ticket, outcome, io);
@@ -318,8 +336,18 @@ impl Stream {
         }
     }
 
+    /// Tells a group that its cursor has read to the end and found no record, as it does if the log ends in a gap.
+    fn notify_if_waiting(&mut self, reader: ReaderId, io: &mut Io<Self>) {
+        if self.core.reader(reader).is_some_and(|view| view.waiting)
+            && let Some(feed) = self.feeds.values_mut().find(|it| it.reader == reader)
+            && let Some(mut on_wait) = feed.on_wait.take()
+        {
+            io.send(&mut on_wait, ());
+        }
+    }
+
     fn unfeed(&mut self, feed: FeedId, io: &mut Io<Self>) {
-        if let Some(reader) = self.feeds.remove(&feed) {
+        if let Some(Feed { reader, .. }) = self.feeds.remove(&feed) {
             self.handle_log(Input::Unsubscribe { reader }, io);
             self.readers.remove(reader);
         }
