@@ -246,6 +246,11 @@ impl<'a> NewStore<'a> {
         if resolved(&url) != resolved(&history.source.url) {
             history.source.check_outside(&url)?;
         }
+        if resolved(&url).starts_with(resolved(backup.parts.store.location())) {
+            return Err(Failure::Invalid(format!(
+                "{url} is inside the backup, and would be deleted with it; name a location outside it"
+            )));
+        }
         backup.parts.begin("checking the new history store".into());
         let store = location::open(&url)?;
         let (listed, owner) = match location::directory(&url).is_some_and(|it| !it.exists()) {

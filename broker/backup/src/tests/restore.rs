@@ -118,6 +118,7 @@ async fn a_store_that_overlaps_other_data_is_refused_before_anything_is_written(
         "n\rew",
         "new ",
         "new /",
+        &format!("{location}/new"),
     ] {
         let history = target(&home.path().join(store));
         let restoring = backup.restore_cluster((&host, Layout::Programs), ShareOf::ALL, &history);
