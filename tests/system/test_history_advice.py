@@ -183,6 +183,15 @@ def test_a_group_gets_every_record_before_a_skipped_end(cluster):
     assert polled.count('"kept"') == 3
 
 
+def test_dev_says_how_to_start_after_a_mistyped_store(node):
+    store_one_record(node)
+    node.stop()
+    refused = node.attempt(f"dev --data-dir {node.data} --port-base 0 --history {node.home}/typo")
+    assert refused.returncode != 0 and "without --history it starts" in refused.stderr, refused
+    node.start()
+    assert node.run("read events").count("old") == 40_000
+
+
 def store_one_record(node):
     """Returns the only piece in the store, once its record has left the disk."""
     node.run(f"history set {node.home}/history")

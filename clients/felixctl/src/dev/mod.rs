@@ -131,7 +131,12 @@ async fn keep_history(
     let client = connect(ready, token).await?;
     let named = name_store(&api, &client, &directory.to_string_lossy()).await;
     client.close().await;
-    named
+    named.map_err(|failure| match failure.hint {
+        Some(_) => failure,
+        None => failure.with_hint(
+            "the node has stopped; without --history it starts with its current store, if it has one",
+        ),
+    })
 }
 
 fn save_context(app: &App, args: &cli::Dev, ready: &Ready) -> ContextState {
