@@ -87,8 +87,9 @@ impl Uploads {
         Arc::strong_count(&self.hurry) > 1
     }
 
-    /// The bytes a second at which each backlog is uploaded in two thirds of the time between its rounds. The rate grows
-    /// with the backlog, so the limit never makes uploads fall behind. `None` means no limit.
+    /// The bytes a second at which each backlog is uploaded in the time between its rounds. A backlog includes the
+    /// running round and grows meanwhile, so under steady traffic a round takes three quarters of that time, and uploads
+    /// never fall behind. `None` means no limit.
     pub(super) fn rate(
         &self,
         backlogs: impl Iterator<Item = Backlog>,
@@ -99,7 +100,7 @@ impl Uploads {
             if backlog.is_urgent && backlog.bytes >= limits.small_piece_bytes {
                 return None;
             }
-            let within_ms = limits.interval_ms(backlog.local_retention_ms) * 2 / 3;
+            let within_ms = limits.interval_ms(backlog.local_retention_ms);
             rate = rate.saturating_add(backlog.bytes.saturating_mul(1000) / within_ms);
             waiting = waiting.saturating_add(backlog.bytes);
         }
@@ -125,9 +126,9 @@ impl Turn {
 mod tests {
     use super::*;
 
-    const FREE_BYTES: u64 = 40_000_000_000;
+    const FREE_BYTES: u64 = 60_000_000_000;
     const SIX_HOURS: Backlog = Backlog {
-        bytes: 2_000_000_000,
+        bytes: 3_000_000_000,
         local_retention_ms: 6 * 3_600_000,
         is_urgent: false,
     };
