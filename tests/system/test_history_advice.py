@@ -166,6 +166,7 @@ def test_a_group_gets_every_record_before_a_skipped_end(cluster):
     def upload(value):
         offset = cluster.json("pub", "one", "--file", record, "--key", value, "--count", "3")["last_offset"]
         until(lambda: cluster.json("history", "status", "one")["items"][0]["local_start"] <= offset, "the upload")
+        until(lambda: [it for name in cluster.nodes for it in cluster.segments(name, "one") if int(it.stem) <= offset], "every disk")
         return set(store.rglob("*.piece"))
 
     store, record = cluster.home / "history", cluster.home / "record"
