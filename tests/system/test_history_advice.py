@@ -184,6 +184,25 @@ def test_a_group_gets_every_record_before_a_skipped_end(cluster):
     assert polled.count('"kept"') == 3
 
 
+@pytest.mark.parametrize("outage", ["unmounted", "retried"])
+def test_an_empty_poll_says_that_its_records_wait_for_the_store(cluster, outage):
+    follower = break_store(cluster, outage)
+    cluster.run("group", "seek", "one", "current", "--to", "latest", *follower)
+    behind, current = (cluster.attempt("group", "poll", "one", it, *follower) for it in ("behind", "current"))
+    assert (current.returncode, current.stdout, current.stderr) == (0, "", "")
+    assert (behind.returncode, behind.stdout) == (0, "")
+    assert "wait for the history store" in behind.stderr and "felixctl doctor" in behind.stderr
+
+
+@pytest.mark.parametrize("outage", ["unmounted", "retried"])
+def test_a_seek_by_time_names_the_store_that_is_down(cluster, outage):
+    seek = ["group", "seek", "one", "workers", *break_store(cluster, outage)]
+    cluster.run(*seek, "--to", "1")
+    failed = cluster.attempt(*seek, "--to", "-1h", timeout="4s")
+    assert failed.returncode == 5
+    assert "history store" in failed.stderr and "shard is served" not in failed.stderr
+
+
 def test_dev_says_how_to_start_after_a_mistyped_store(node):
     store_one_record(node)
     node.stop()
@@ -201,6 +220,27 @@ def store_one_record(node):
     until(lambda: not history_of(node)["local_start"], "the record to leave the disk")
     (piece,) = (node.home / "history").rglob("*.piece")
     return piece
+
+
+def break_store(cluster, outage):
+    """Moves a record of the stream `one` to the store, which then fails. Returns the options to use a follower."""
+    store = cluster.home / "history"
+    cluster.run("history", "set", store)
+    cluster.run("stream", "create", "one", "--history", "--local-retention", "1s")
+    cluster.publish("one", ["old" * 40_000])
+    until(lambda: any(int(it.stem) == 0 for name in cluster.nodes for it in cluster.segments(name, "one")), "every disk")
+    # The first leader still has the record in memory.
+    follower = cluster.leader("one")
+    cluster.make_leader(cluster.others(follower)[0], "one")
+    cluster.run("history", "verify", "one")
+    if outage == "unmounted":
+        store.rename(cluster.home / "away")
+    else:
+        # A link to itself causes an error that the leader retries before it reports it.
+        for piece in list(store.rglob("*.piece")):
+            piece.unlink()
+            piece.symlink_to(piece)
+    return cluster.via(follower)
 
 
 def lose_only_copy(cluster, stream):

@@ -6,6 +6,7 @@ mod exec;
 mod policy;
 mod print;
 mod removals;
+mod store_wait;
 mod workers;
 
 use std::collections::BTreeSet;
@@ -287,13 +288,20 @@ async fn seek(app: &App, args: &GroupOf, to: Start, how: &str) -> Result<(), Fai
         "create" => None,
         _ => open.unknown_group(app, &args.stream, &args.group).await?,
     };
+    let is_by_time = matches!(to, Start::At(_) | Start::Ago(_));
     let mut rows = Vec::new();
     for shard in open.shards(app, &args.stream, args.shard).await? {
         let to = client_start(to);
         let position = match how {
             "create" => group.create(shard, to).await,
             _ => group.seek(shard, to).await,
-        }?;
+        };
+        let position = match position.map_err(Failure::from) {
+            Err(failure) if is_by_time => {
+                return Err(open.explain_seek(&args.stream, shard, failure).await);
+            }
+            position => position?,
+        };
         rows.push(json!({
             "shard": shard,
             "offset": position.offset,
@@ -362,6 +370,9 @@ async fn poll(app: &App, args: &PollArgs) -> Result<(), Failure> {
             .map_err(Failure::from)
     };
     let records = existing(app, &open.settings, &args.stream, ask).await?;
+    if records.is_empty() {
+        Box::pin(open.explain_empty_poll(app, &group, &args.stream, args.shard)).await;
+    }
     let mut removals = Removals::new(app.output, &open.client, &args.stream);
     removals.report(&records).await;
     let mut text = Vec::new();

@@ -1,0 +1,88 @@
+//! Tells the user when a poll or a seek waits for the history store.
+
+use std::time::Duration;
+
+use felix_client::Group;
+use felix_client::raw::ShardHistory;
+use tokio::time::timeout;
+
+use super::Open;
+use crate::commands::{App, history};
+use crate::exit::{Exit, Failure};
+
+/// How long to wait for a shard's leader, which may be down itself.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
+
+const ADVICE: &str = "try again, and if this lasts, `felixctl doctor` says what to repair";
+
+impl Open {
+    /// Warns if the group's next records are only in the store.
+    pub(super) async fn explain_empty_poll(
+        &self,
+        app: &App,
+        group: &Group,
+        stream: &str,
+        shard: u32,
+    ) {
+        let Some(stored) = self.stored_history(stream, shard).await else {
+            return;
+        };
+        let Ok(standing) = group.describe(shard).await else {
+            return;
+        };
+        if standing.lag <= standing.in_flight
+            || standing.committed.unwrap_or(0) >= stored.local_start
+        {
+            return;
+        }
+        let why = match read_problem(&stored) {
+            Some(problem) => problem,
+            // Claims and delayed retries hold records back even if the store works.
+            None if standing.in_flight > 0 || standing.owed > 0 => return,
+            None => "no answer yet".to_owned(),
+        };
+        app.output.warn(&format!(
+            "the group's next records wait for the history store ({why}); {ADVICE}"
+        ));
+    }
+
+    /// Names the store in the failure of a seek by time, if the shard's leader answers other calls.
+    pub(super) async fn explain_seek(
+        &self,
+        stream: &str,
+        shard: u32,
+        mut failure: Failure,
+    ) -> Failure {
+        let code = failure.code.as_deref();
+        if failure.exit != Exit::Unavailable || !matches!(code, Some("storage" | "unanswered")) {
+            return failure;
+        }
+        let Some(stored) = self.stored_history(stream, shard).await else {
+            return failure;
+        };
+        let why = match read_problem(&stored) {
+            Some(problem) => problem,
+            None if code == Some("unanswered") => "the store may be slow or down".to_owned(),
+            None => return failure,
+        };
+        failure.message =
+            format!("cannot look up the time in the history store for shard {shard}: {why}");
+        failure.with_hint(format!(
+            "{ADVICE}. A seek to an offset does not need the store"
+        ))
+    }
+
+    /// The shard's history, if some records are only in the store and the leader tells this caller so.
+    async fn stored_history(&self, stream: &str, shard: u32) -> Option<ShardHistory> {
+        let raw = self.client.raw();
+        let raw = raw.stream(self.settings.namespace(), stream).ok()?;
+        let asking = Box::pin(raw.history(shard));
+        let found = timeout(LEADER_TIMEOUT, asking).await.ok()?.ok()?;
+        (found.start < found.local_start.min(found.uploaded_end)).then_some(found)
+    }
+}
+
+/// Why reads from the store fail. A leader reports an outage only after it has retried for several seconds.
+fn read_problem(shard: &ShardHistory) -> Option<String> {
+    history::problem(shard).filter(|_| shard.error.is_some() || !shard.damaged.is_empty())
+}
