@@ -160,6 +160,8 @@ def test_verify_names_the_objects_of_a_forgotten_key_while_the_brokers_still_hav
     faults = cluster.attempt(*verify).stdout
     assert all(f".{kind} (intact, but needs the forgotten key {old}" in faults for kind in ("piece", "manifest")), faults
     assert cluster.read("one") == ["old"]
+    summary = json.loads(cluster.attempt(*verify).stderr)["error"]
+    assert "encrypted with a forgotten key" in summary and "damaged" not in summary
 
 
 def test_a_group_gets_every_record_before_a_skipped_end(cluster):

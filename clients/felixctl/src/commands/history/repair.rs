@@ -32,7 +32,7 @@ impl History<'_> {
             Some(stream) => vec![stream],
             None => self.streams_with_history().await?,
         };
-        let (mut rows, mut faulty) = (Vec::new(), 0);
+        let (mut rows, mut all_faults) = (Vec::new(), Vec::<String>::new());
         let mut unchecked = Vec::new();
         for stream in streams {
             let raw = self.client.raw();
@@ -50,7 +50,7 @@ impl History<'_> {
                         continue;
                     }
                 };
-                faulty += faults.len() as u64;
+                all_faults.extend_from_slice(&faults);
                 rows.push(
                     json!({"stream": stream, "shard": shard, "pieces": pieces, "faults": faults}),
                 );
@@ -58,7 +58,7 @@ impl History<'_> {
         }
         let report = Report::list("felixctl.history.verify/1", FIELDS, rows);
         self.app.output.report(&report)?;
-        if faulty == 0 {
+        if all_faults.is_empty() {
             let count = counted(unchecked.len() as u64, "shard");
             let Some(mut failure) = unchecked.into_iter().next() else {
                 return Ok(());
@@ -66,10 +66,7 @@ impl History<'_> {
             failure.message = format!("{count} could not be checked: {failure}");
             return Err(failure);
         }
-        let message = format!("found {}", counted(faulty, "missing or damaged object"));
-        Err(Failure::failed(message)
-            .with_code("history_damaged")
-            .with_hint("a piece whose records are on disk is uploaded again within a minute, unless its shard has commits or was compacted. Put other objects back from a backup (or their key, if it is forgotten), or see `felixctl history skip --help`"))
+        Err(summarise(&all_faults))
     }
 
     /// Counts a stream's shards, even if their leaders are down.
@@ -168,6 +165,25 @@ impl History<'_> {
     }
 }
 
+/// Counts the faults of each kind, and gives advice for the kinds that were found.
+fn summarise(faults: &[String]) -> Failure {
+    let needs_key = |fault: &&String| fault.contains("forgotten key");
+    let forgotten = faults.iter().filter(needs_key).count() as u64;
+    let damaged = faults.len() as u64 - forgotten;
+    let (mut found, mut hints) = (Vec::new(), Vec::new());
+    if damaged > 0 {
+        found.push(counted(damaged, "missing or damaged object"));
+        hints.push("a piece whose records are on disk is uploaded again within a minute, unless its shard has commits or was compacted. Put other objects back from a backup, or see `felixctl history skip --help`");
+    }
+    if forgotten > 0 {
+        found.push(counted(forgotten, "object") + " encrypted with a forgotten key");
+        hints.push("keep the key in every broker's `history_key_file`, or put it back and restart the broker. If it is lost for good, see `felixctl history skip --help`");
+    }
+    Failure::failed(format!("found {}", found.join(" and ")))
+        .with_code("history_damaged")
+        .with_hint(hints.join("; "))
+}
+
 /// Whether a shard's damage may include records from `offset` on. A broker describes each object as
 /// `NAME (offsets START up to END)`.
 fn may_reach(objects: &[String], offset: u64) -> bool {
@@ -184,6 +200,19 @@ fn may_reach(objects: &[String], offset: u64) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_summary_counts_forgotten_keys_apart_from_damage() {
+        let faults = [
+            "a.piece (offsets 0 up to 10)",
+            "b.piece (offsets 10 up to 20, forgotten key k)",
+            "c.piece (intact, but needs the forgotten key k; keep it in every key file)",
+        ];
+        assert_eq!(
+            summarise(&faults.map(str::to_owned)).message,
+            "found 1 missing or damaged object and 2 objects encrypted with a forgotten key"
+        );
+    }
 
     #[test]
     fn skip_mentions_the_disk_only_if_it_may_have_lost_records() {
