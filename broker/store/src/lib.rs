@@ -11,6 +11,7 @@ extern crate self as felix_store;
 
 mod backend;
 mod cache;
+mod contention;
 mod download;
 mod envelope;
 mod error;

@@ -9,6 +9,8 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
+use crate::contention::Contention;
+
 /// How many bytes to hash or send in one step. Hashing them takes about 0.2 ms.
 pub(crate) const STEP_BYTES: usize = 64 << 10;
 
@@ -25,6 +27,7 @@ struct Schedule {
     omits_hashing: bool,
     /// When the next step may begin.
     next: Option<Instant>,
+    contention: Contention,
 }
 
 impl Pace {
@@ -48,6 +51,29 @@ impl Pace {
         if !delay.is_zero() {
             tokio::time::sleep(delay).await;
         }
+    }
+
+    /// Lets waiting threads use this core first. This is for work that takes locks which publishes need, and so cannot
+    /// run at idle priority. Blocking.
+    pub fn yield_core(&self) {
+        if self.is_yielding() {
+            let began = Instant::now();
+            std::thread::yield_now();
+            self.record_wait(began.elapsed());
+        }
+    }
+
+    /// Whether uploads let other threads go first. They do while they have a limit, and the cores have spare time.
+    pub(crate) fn is_yielding(&self) -> bool {
+        let now = Instant::now();
+        let schedule = self.0.lock();
+        schedule.bytes_per_second.is_some() && !schedule.contention.is_busy(now)
+    }
+
+    /// Notes how long an upload has waited for a core.
+    pub(crate) fn record_wait(&self, wait: Duration) {
+        let now = Instant::now();
+        self.0.lock().contention.record_wait(wait, now);
     }
 
     /// Whether work on this many bytes must be split into steps.

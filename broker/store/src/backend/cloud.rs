@@ -59,9 +59,7 @@ const AZURE: Sources = &[
 
 struct Cloud<S> {
     objects: S,
-    /// A second client for uploads, because a connection stays on the runtime that opened it.
-    uploader: Arc<S>,
-    upload_threads: UploadThreads,
+    upload_threads: UploadThreads<S>,
     bucket: Arc<str>,
 }
 
@@ -104,19 +102,19 @@ pub(super) fn open(
             let builder = builder.with_disable_bulk_delete(true).with_retry(once);
             let builder = builder.with_http_connector(connector);
             let builder = builder.with_crypto_provider(Arc::new(PacedCrypto(pace.clone())));
-            wrap(bucket, || builder.clone().build())
+            wrap(bucket, pace, || builder.clone().build())
         }
         "gs" => {
             require(GOOGLE)?;
             let builder = GoogleCloudStorageBuilder::from_env().with_bucket_name(bucket);
             let builder = builder.with_retry(once).with_http_connector(connector);
-            wrap(bucket, || builder.clone().build())
+            wrap(bucket, pace, || builder.clone().build())
         }
         "az" => {
             require(AZURE)?;
             let builder = MicrosoftAzureBuilder::from_env().with_container_name(bucket);
             let builder = builder.with_retry(once).with_http_connector(connector);
-            wrap(bucket, || builder.clone().build())
+            wrap(bucket, pace, || builder.clone().build())
         }
         _ => Err(StoreError::invalid(format!(
             "{scheme}:// is not a kind of store; give a directory or s3://BUCKET/PREFIX, or use gs:// or az://"
@@ -181,14 +179,14 @@ fn uses_tls(builder: &AmazonS3Builder) -> bool {
 
 fn wrap<S: ObjectStore + PaginatedListStore>(
     bucket: &str,
+    pace: &Pace,
     build: impl Fn() -> object_store::Result<S>,
 ) -> Result<Arc<dyn Backend>> {
     let client =
         || build().map_err(|error| StoreError::invalid(format!("cannot open the store: {error}")));
     Ok(Arc::new(Cloud {
         objects: client()?,
-        uploader: Arc::new(client()?),
-        upload_threads: UploadThreads::start()?,
+        upload_threads: UploadThreads::new(pace, client)?,
         bucket: bucket.into(),
     }))
 }
@@ -196,15 +194,16 @@ fn wrap<S: ObjectStore + PaginatedListStore>(
 #[async_trait::async_trait]
 impl<S: ObjectStore + PaginatedListStore> Backend for Cloud<S> {
     async fn put(&self, key: &str, bytes: Bytes) -> Result<()> {
-        let (uploader, bucket) = (Arc::clone(&self.uploader), Arc::clone(&self.bucket));
-        let (path, key) = (path(key)?, key.to_owned());
-        let upload = async move {
-            match uploader.as_ref().put(&path, bytes.into()).await {
-                Ok(_) => Ok(()),
-                Err(error) => Err(classify(&bucket, &key, &error)),
+        let upload = |client: Arc<S>| {
+            let (bucket, key, bytes) = (Arc::clone(&self.bucket), key.to_owned(), bytes.clone());
+            async move {
+                match client.as_ref().put(&path(&key)?, bytes.into()).await {
+                    Ok(_) => Ok(()),
+                    Err(error) => Err(classify(&bucket, &key, &error)),
+                }
             }
         };
-        self.upload_threads.run(upload).await
+        self.upload_threads.run(bytes.len(), upload).await
     }
 
     async fn get(&self, key: &str, range: Option<Range<u64>>) -> Result<Body> {

@@ -22,7 +22,10 @@ const ROUND_BYTES: u64 = 64 * PIECE_BYTES;
 const ROUND_BYTES_ON_LOW_DISK: u64 = 4 * PIECE_BYTES;
 
 /// Bytes read from the log at a time. A larger step would keep publishes from the core for longer.
-const PAGE_BYTES: usize = 128 << 10;
+const PAGE_BYTES: usize = 64 << 10;
+
+/// Other threads are offered the core after a page is read, and whenever this many of its bytes have been copied.
+const YIELD_BYTES: usize = 8 << 10;
 
 /// A piece that is ready to be sent.
 struct Built {
@@ -174,10 +177,16 @@ impl Job {
         'pages: while !offsets.is_empty() {
             self.check_open()?;
             let page = log.read(offsets.start, PAGE_BYTES, offsets.end)?;
+            let mut until_yield = 0_usize;
             for batch in &page.batches {
                 if !builder.has_room(batch.len()) {
                     break 'pages;
                 }
+                if until_yield == 0 {
+                    store.pace().yield_core();
+                    until_yield = YIELD_BYTES;
+                }
+                until_yield = until_yield.saturating_sub(batch.len());
                 let header = BatchHeader::parse(batch)?;
                 builder.push(batch, lookup.is_aborted(&header)?)?;
                 if let Some(next) = header.generation().filter(|it| Some(*it) > generation) {
@@ -199,6 +208,8 @@ impl Job {
             offsets.start = page.next;
             let bytes = page.batches.iter().map(Bytes::len).sum();
             store.pace().wait_blocking(bytes);
+            // Waking up may have taken the core from a publish.
+            store.pace().yield_core();
         }
         if builder.is_empty() {
             return Ok(None);
