@@ -6,6 +6,7 @@ mod exec;
 mod policy;
 mod print;
 mod removals;
+mod seek;
 mod store_wait;
 mod workers;
 
@@ -19,16 +20,17 @@ use felix_model::close_matches;
 use serde_json::{Value, json};
 
 use self::removals::Removals;
+use self::seek::seek;
 use super::connect::connect;
 use super::held::{Held, note_markers};
-use super::reading::{client_start, existing};
+use super::reading::existing;
 use super::shard::text;
 use super::{App, Collection};
 use crate::cli::{GroupClaims, GroupCommand, GroupOf, GroupPoll as PollArgs};
 use crate::confirm;
 use crate::exit::{Exit, Failure};
 use crate::output::{Field, Report, Shape};
-use crate::parse::{Start, show_duration};
+use crate::parse::show_duration;
 use crate::settings::Settings;
 
 /// The protocol's limits on how long one poll may wait and how many records it may claim.
@@ -273,46 +275,6 @@ async fn describe(app: &App, args: &GroupOf) -> Result<(), Failure> {
     open.explain_lag(app, &args.stream, &rows).await;
     open.client.close().await;
     let report = Report::list("felixctl.group.describe/1", STANDING_FIELDS, rows);
-    Ok(app.output.report(&report)?)
-}
-
-async fn seek(app: &App, args: &GroupOf, to: Start, how: &str) -> Result<(), Failure> {
-    const FIELDS: &[Field] = &[
-        Field::plain("shard"),
-        Field::plain("offset"),
-        Field::plain("moved"),
-    ];
-    let open = Open::new(app).await?;
-    let group = open.group(&args.stream, &args.group)?;
-    let unknown = match how {
-        "create" => None,
-        _ => open.unknown_group(app, &args.stream, &args.group).await?,
-    };
-    let is_by_time = matches!(to, Start::At(_) | Start::Ago(_));
-    let mut rows = Vec::new();
-    for shard in open.shards(app, &args.stream, args.shard).await? {
-        let to = client_start(to);
-        let position = match how {
-            "create" => group.create(shard, to).await,
-            _ => group.seek(shard, to).await,
-        };
-        let position = match position.map_err(Failure::from) {
-            Err(failure) if is_by_time => {
-                return Err(open.explain_seek(&args.stream, shard, failure).await);
-            }
-            position => position?,
-        };
-        rows.push(json!({
-            "shard": shard,
-            "offset": position.offset,
-            "moved": position.moved,
-        }));
-    }
-    if let Some(unknown) = unknown {
-        warn_of_creation(app, &args.group, &unknown);
-    }
-    open.client.close().await;
-    let report = Report::list("felixctl.group.position/1", FIELDS, rows);
     Ok(app.output.report(&report)?)
 }
 
