@@ -4,18 +4,17 @@
 //! holds the headers of the last trim. Both are `offset u64 | payload | crc32c u32`, big-endian. A trim's control
 //! record has the value `version u16 (0) | offset u64 | headers`.
 
-use std::ops::Range;
 use std::path::Path;
 
 use bytes::{Buf, Bytes};
 use felix_engine::Draft;
-use felix_journal::{Disk, DiskError, LogReader, durable, spare};
+use felix_journal::{Disk, DiskError, durable, spare};
 use felix_model::batch::{checksum, control_batch};
 use felix_model::{BatchHeader, Offset, Records};
 use parking_lot::Mutex;
 
 use crate::clock::now;
-use crate::logs::log::{RecoveryError, replay_all};
+use crate::logs::log::RecoveryError;
 
 const START: &str = "start";
 const HEADERS: &str = "trim-headers";
@@ -34,30 +33,17 @@ pub(crate) fn trim_record(before: Offset, headers: &[u8]) -> Result<Draft, Recov
     Ok(Draft::from_log(batch)?)
 }
 
-/// Finds the trim records in a committed range, and stores the highest start among them. Blocking.
-pub(crate) fn replay_trims(
-    disk: &dyn Disk,
-    log_directory: &Path,
-    log: &LogReader,
-    range: Range<Offset>,
-) -> Result<(), RecoveryError> {
-    let mut highest: Option<(Offset, Bytes)> = None;
-    replay_all(log, range, |batch| {
-        if BatchHeader::parse(batch)?.is_control()
-            && let Some(record) = Records::new(batch)?.next().transpose()?
-            && record.key.as_deref() == Some(&[0, 0, 0, TRIM_RECORD][..])
-        {
-            let mut value = record.value.unwrap_or_default();
-            let _version = value.try_get_u16()?;
-            let before = Offset(value.try_get_u64()?);
-            highest = highest.take().max(Some((before, value)));
-        }
-        Ok(())
-    })?;
-    if let Some((before, headers)) = highest {
-        store(disk, log_directory, before, &headers)?;
+/// Returns a trim record's new start and its headers, or `None` for any other batch.
+pub(super) fn parse_trim(batch: &Bytes) -> Result<Option<(Offset, Bytes)>, RecoveryError> {
+    if BatchHeader::parse(batch)?.is_control()
+        && let Some(record) = Records::new(batch)?.next().transpose()?
+        && record.key.as_deref() == Some(&[0, 0, 0, TRIM_RECORD][..])
+    {
+        let mut value = record.value.unwrap_or_default();
+        let _version = value.try_get_u16()?;
+        return Ok(Some((Offset(value.try_get_u64()?), value)));
     }
-    Ok(())
+    Ok(None)
 }
 
 /// Reads the stored start offset of a log that was recovered up to `end`. Blocking.

@@ -11,11 +11,10 @@ use felix_journal::{DiskError, LogReader, durable};
 use felix_model::{BatchHeader, Offset, ShardIndex};
 
 use super::aborts::AbortFiles;
-use super::log_start::replay_trims;
 use super::marker::Marker;
 use super::producers::rebuild;
 use super::shard::StreamActor;
-use super::{StreamHandle, Streams};
+use super::{StreamHandle, Streams, log_start};
 use crate::logs::log::{RecoveryError, Store, visible_end};
 use crate::logs::position::cut_below;
 use crate::logs::spec::Spec;
@@ -157,9 +156,12 @@ fn recover(
     if transactions.is_unused() {
         transactions.start_at(visible_end(log, log.start()..*saved));
     }
-    replay_trims(disk, directory, log, *saved..options.end)?;
     let archive = |list: &_| AbortFiles::new(&store.disk, directory).write(list);
-    if rebuild(log, *saved..options.end, &mut producers, archive)? {
+    let replayed = rebuild(log, *saved..options.end, &mut producers, archive)?;
+    if let Some((start, headers)) = replayed.trim {
+        log_start::store(disk, directory, start, &headers)?;
+    }
+    if replayed.has_commits {
         Marker::Commits.set(store, directory)?;
     }
     // A history record leaves the disk only after all its pieces have expired, or after a newer record.

@@ -12,18 +12,28 @@ use felix_model::native::{
 };
 use felix_model::{BatchHeader, Offset, Records};
 
+use super::log_start::parse_trim;
 use crate::logs::log::{RecoveryError, replay_all};
 
+/// What a replay found besides producers.
+#[derive(Default)]
+pub(super) struct Replayed {
+    pub(super) has_commits: bool,
+    /// The highest start that a trim set, and that trim's headers.
+    pub(super) trim: Option<(Offset, bytes::Bytes)>,
+}
+
 /// Adds every idempotent batch and transaction in `range` to the table. Aborts that are evicted from memory are passed
-/// to `archive`. Returns whether there is a commit in the range.
+/// to `archive`.
 pub(super) fn rebuild(
     log: &LogReader,
     range: Range<Offset>,
     producers: &mut ProducerTable,
     archive: impl Fn(&AbortList),
-) -> Result<bool, RecoveryError> {
-    let mut has_commits = false;
+) -> Result<Replayed, RecoveryError> {
+    let mut found = Replayed::default();
     replay_all(log, range, |bytes| {
+        found.trim = found.trim.take().max(parse_trim(bytes)?);
         let batch = felix_engine::Batch::from_log(bytes.clone())?;
         producers.transactions.observe(&batch);
         while batch.is_transactional
@@ -49,14 +59,14 @@ pub(super) fn rebuild(
                     end: batch.end,
                 });
             }
-            Ok(None) => has_commits = has_commits || holds_commit(bytes)?,
+            Ok(None) => found.has_commits = found.has_commits || holds_commit(bytes)?,
             Err(error) => {
                 tracing::error!(offset = batch.base.0, %error, "a batch's producer cannot be read; retries of that batch will not be detected");
             }
         }
         Ok(())
     })?;
-    Ok(has_commits)
+    Ok(found)
 }
 
 fn holds_commit(batch: &bytes::Bytes) -> Result<bool, felix_model::BatchRefused> {
@@ -110,4 +120,30 @@ fn produced(log: &bytes::Bytes) -> Result<Option<Produced>, felix_model::BatchRe
 /// Adds a batch's key to the digest of its payloads: the same payloads under another key are not a retry.
 pub(crate) fn digest_with_key(digest: u64, key: Option<&[u8]>) -> u64 {
     key.map_or(digest, |key| payload_digest([key, &digest.to_be_bytes()]))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use felix_journal::{Log, LogOptions, SimDisk};
+    use felix_model::Generation;
+    use felix_model::batch::{control_batch, patch};
+
+    use super::*;
+
+    #[test]
+    fn a_replay_finds_the_highest_trim_in_its_range() {
+        let disk = Arc::new(SimDisk::new(1));
+        let (mut log, _) = Log::open(disk, "/log".as_ref(), LogOptions::default()).unwrap();
+        for (start, headers) in [(0, b'a'), (1, b'b'), (0, b'c'), (3, b'd')] {
+            let trim = control_batch(100, 0, &[0, 0, 0, 0, 0, 0, 0, 0, 0, start, headers]).unwrap();
+            let mut trim = bytes::BytesMut::from(&trim[..]);
+            patch(&mut trim, log.end(), Generation(1));
+            log.append(&[trim.freeze()]).unwrap();
+        }
+        let mut table = ProducerTable::new(1);
+        let found = rebuild(&log.reader(), Offset(0)..Offset(3), &mut table, |_| {}).unwrap();
+        assert_eq!(found.trim, Some((Offset(1), "b".into())));
+    }
 }
