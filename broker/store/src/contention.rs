@@ -24,13 +24,20 @@ pub(crate) struct Contention {
 
 impl Contention {
     pub(crate) fn record_wait(&mut self, wait: Duration, now: Instant) {
-        let previous = self.last_wait.replace(now).unwrap_or(now);
-        let allowed = now.saturating_duration_since(previous) / WAIT_DIVISOR;
-        self.excess = self.excess.saturating_sub(allowed) + wait;
-        if self.excess >= WAIT_MAX {
-            self.excess = Duration::ZERO;
-            self.busy_until = Some(now + BUSY_TIME);
+        let elapsed = self
+            .last_wait
+            .map_or(wait, |last| now.saturating_duration_since(last));
+        self.last_wait = self.last_wait.max(Some(now));
+        // Several uploads may have waited at once, and that time counts only once.
+        self.excess = self.excess.saturating_sub(elapsed / WAIT_DIVISOR) + wait.min(elapsed);
+        if self.excess.max(wait) >= WAIT_MAX {
+            self.set_busy(now);
         }
+    }
+
+    pub(crate) fn set_busy(&mut self, now: Instant) {
+        self.excess = Duration::ZERO;
+        self.busy_until = Some(now + BUSY_TIME);
     }
 
     pub(crate) fn is_busy(&self, now: Instant) -> bool {
@@ -55,6 +62,15 @@ mod tests {
     #[test]
     fn short_waits_add_up_only_beyond_a_quarter_of_the_time() {
         assert_eq!([2, 5, 10].map(waits_until_busy), [None, Some(39), Some(13)]);
+    }
+
+    #[test]
+    fn a_pause_that_eight_uploads_share_counts_once() {
+        let (mut contention, now) = (Contention::default(), Instant::now());
+        for _ in 0..8 {
+            contention.record_wait(Duration::from_millis(20), now);
+        }
+        assert!(!contention.is_busy(now));
     }
 
     #[test]

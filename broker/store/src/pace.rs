@@ -5,6 +5,8 @@
 //! work in short steps, and sleep between them.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -19,26 +21,43 @@ const CATCH_UP: Duration = Duration::from_millis(2);
 
 /// The rate that all uploads to a store share. By default there is no limit.
 #[derive(Clone, Debug, Default)]
-pub struct Pace(Arc<Mutex<Schedule>>);
+pub struct Pace(Arc<Schedule>);
 
-#[derive(Debug, Default)]
+/// A thread at idle priority may lose its core for a long time, so it must hold no lock that other threads need. Such
+/// threads use only the atomic fields.
+#[derive(Debug)]
 struct Schedule {
-    bytes_per_second: Option<u64>,
-    omits_hashing: bool,
-    /// When the next step may begin.
-    next: Option<Instant>,
-    contention: Contention,
+    /// Zero means no limit.
+    bytes_per_second: AtomicU64,
+    omits_hashing: AtomicBool,
+    created: Instant,
+    /// When the next step may begin, in nanoseconds after `created`.
+    next: AtomicU64,
+    contention: Mutex<Contention>,
+}
+
+impl Default for Schedule {
+    fn default() -> Self {
+        Self {
+            bytes_per_second: AtomicU64::new(0),
+            omits_hashing: AtomicBool::new(false),
+            created: Instant::now(),
+            next: AtomicU64::new(0),
+            contention: Mutex::default(),
+        }
+    }
 }
 
 impl Pace {
     /// Sets or removes the limit, also for uploads that have begun. Stores other than S3 may exceed it.
     pub fn set(&self, bytes_per_second: Option<u64>) {
-        self.0.lock().bytes_per_second = bytes_per_second;
+        let rate = bytes_per_second.map_or(0, |rate| rate.max(1));
+        self.0.bytes_per_second.store(rate, Relaxed);
     }
 
     /// Notes that uploads are not hashed, which leaves more time for their other steps.
     pub(crate) fn omit_hashing(&self) {
-        self.0.lock().omits_hashing = true;
+        self.0.omits_hashing.store(true, Relaxed);
     }
 
     /// Sleeps until a step of this size may begin. Blocking.
@@ -59,41 +78,42 @@ impl Pace {
         if self.is_yielding() {
             let began = Instant::now();
             std::thread::yield_now();
-            self.record_wait(began.elapsed());
+            let now = Instant::now();
+            self.0.contention.lock().record_wait(now - began, now);
         }
     }
 
     /// Whether uploads let other threads go first. They do while they have a limit, and the cores have spare time.
     pub(crate) fn is_yielding(&self) -> bool {
-        let now = Instant::now();
-        let schedule = self.0.lock();
-        schedule.bytes_per_second.is_some() && !schedule.contention.is_busy(now)
+        self.rate().is_some() && !self.0.contention.lock().is_busy(Instant::now())
     }
 
-    /// Notes how long an upload has waited for a core.
-    pub(crate) fn record_wait(&self, wait: Duration) {
-        let now = Instant::now();
-        self.0.lock().contention.record_wait(wait, now);
+    /// Makes uploads compete like other work for a while.
+    pub(crate) fn stop_yielding(&self) {
+        self.0.contention.lock().set_busy(Instant::now());
     }
 
     /// Whether work on this many bytes must be split into steps.
     pub(crate) fn applies_to(&self, bytes: usize) -> bool {
-        bytes > STEP_BYTES && self.0.lock().bytes_per_second.is_some()
+        bytes > STEP_BYTES && self.rate().is_some()
+    }
+
+    fn rate(&self) -> Option<u64> {
+        Some(self.0.bytes_per_second.load(Relaxed)).filter(|rate| *rate > 0)
     }
 
     /// Reserves the time for a step, and returns how long the step must wait.
     fn reserve(&self, bytes: usize, now: Instant) -> Duration {
-        let mut schedule = self.0.lock();
-        let Some(rate) = schedule.bytes_per_second else {
+        let (schedule, Some(rate)) = (&self.0, self.rate()) else {
             return Duration::ZERO;
         };
-        let earliest = now.checked_sub(CATCH_UP).unwrap_or(now);
-        let begins = schedule.next.map_or(now, |next| next.max(earliest));
         // Each byte is counted when it is put into a piece, when it is hashed, and when it is sent.
-        let passes = if schedule.omits_hashing { 2 } else { 3 };
-        let nanos = bytes as u64 * 1_000_000_000 / rate.max(1).saturating_mul(passes);
-        schedule.next = Some(begins + Duration::from_nanos(nanos));
-        begins.saturating_duration_since(now)
+        let passes = 3 - u64::from(schedule.omits_hashing.load(Relaxed));
+        let nanos = bytes as u64 * 1_000_000_000 / rate.saturating_mul(passes);
+        let age = now.saturating_duration_since(schedule.created);
+        let earliest = age.saturating_sub(CATCH_UP).as_nanos() as u64;
+        schedule.next.fetch_max(earliest, Relaxed);
+        Duration::from_nanos(schedule.next.fetch_add(nanos, Relaxed)).saturating_sub(age)
     }
 }
 
@@ -104,10 +124,11 @@ mod tests {
     /// At the rate of [`limited`], a step of this size takes a millisecond.
     const STEP: usize = 3_000;
 
-    fn limited() -> Pace {
+    fn limited() -> (Pace, Instant) {
         let pace = Pace::default();
         pace.set(Some(1_000_000));
-        pace
+        let now = pace.0.created;
+        (pace, now)
     }
 
     fn delays_ms<const N: usize>(pace: &Pace, now: Instant) -> [u128; N] {
@@ -116,21 +137,21 @@ mod tests {
 
     #[test]
     fn uploads_share_one_rate() {
-        let (pace, now) = (limited(), Instant::now());
+        let (pace, now) = limited();
         let uploads = [pace.clone(), pace];
         assert_eq!(uploads.map(|it| delays_ms(&it, now)), [[0, 1], [2, 3]]);
     }
 
     #[test]
     fn uploads_without_a_hash_keep_the_same_rate() {
-        let (pace, now) = (limited(), Instant::now());
+        let (pace, now) = limited();
         pace.omit_hashing();
         assert_eq!(delays_ms(&pace, now), [0, 1, 3, 4, 6]);
     }
 
     #[test]
     fn an_idle_time_allows_no_long_burst() {
-        let (pace, now) = (limited(), Instant::now());
+        let (pace, now) = limited();
         assert_eq!(delays_ms(&pace, now), [0]);
         let later = now + Duration::from_secs(60);
         assert_eq!(delays_ms(&pace, later), [0, 0, 0, 1, 2]);
@@ -138,7 +159,7 @@ mod tests {
 
     #[test]
     fn removing_the_limit_ends_the_waits_at_once() {
-        let (pace, now) = (limited(), Instant::now());
+        let (pace, now) = limited();
         assert_eq!(delays_ms(&pace, now), [0, 1, 2]);
         pace.set(None);
         assert_eq!(delays_ms(&pace, now), [0, 0]);

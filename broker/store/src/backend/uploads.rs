@@ -12,7 +12,7 @@ use std::time::Duration;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::OnceCell;
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::contention::WAIT_MAX;
 use crate::error::{Result, StoreError};
@@ -23,6 +23,10 @@ const THREADS_MAX: usize = 4;
 
 /// How often an upload at idle priority checks that its threads get a core.
 const PROBE_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The threads also count as starved if this many probes in a row wait longer than [`SLOW_PROBE`].
+const SLOW_PROBES_MAX: u32 = 3;
+const SLOW_PROBE: Duration = Duration::from_millis(10);
 
 pub(super) struct UploadThreads<C> {
     normal: Pool<C>,
@@ -49,10 +53,24 @@ impl<C> UploadThreads<C> {
             tokio::select! {
                 biased;
                 result = self.idle.run(&upload) => return result,
-                () = self.idle.starved() => self.pace.record_wait(WAIT_MAX),
+                () = starved(|| self.idle.run(|_| async { Ok(()) })) => self.pace.stop_yielding(),
             }
         }
         self.normal.run(upload).await
+    }
+}
+
+/// Returns once probes wait too long. A probe runs an empty task.
+async fn starved<F: Future>(mut probe: impl FnMut() -> F) {
+    let mut slow_probes = 0;
+    while slow_probes < SLOW_PROBES_MAX {
+        sleep(PROBE_INTERVAL).await;
+        let began = Instant::now();
+        match timeout(WAIT_MAX, probe()).await {
+            Ok(_) if began.elapsed() > SLOW_PROBE => slow_probes += 1,
+            Ok(_) => slow_probes = 0,
+            Err(_) => return,
+        }
     }
 }
 
@@ -98,17 +116,6 @@ impl<C> Pool<C> {
             Some(Ok(result)) => result,
             Some(Err(error)) => Err(StoreError::unavailable(error)),
             None => Err(StoreError::unavailable("its uploads have stopped")),
-        }
-    }
-
-    /// Returns once an empty task has waited too long for these threads.
-    async fn starved(&self) {
-        loop {
-            sleep(PROBE_INTERVAL).await;
-            let probe = self.run(|_| async { Ok(()) });
-            if timeout(WAIT_MAX, probe).await.is_err() {
-                return;
-            }
         }
     }
 }
@@ -184,6 +191,13 @@ mod tests {
         threads.idle.runtime.set(stopped).unwrap();
         assert_eq!(attempts(&threads, PIECE_BYTES).await, [true, false]);
         assert_eq!(attempts(&threads, PIECE_BYTES).await, [false]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn threads_that_often_wait_a_little_count_as_starved() {
+        let mut waits_ms = [30, 30, 0, 30, 30, 30, 500].into_iter();
+        starved(|| sleep(Duration::from_millis(waits_ms.next().unwrap()))).await;
+        assert_eq!(waits_ms.next(), Some(500));
     }
 
     #[cfg(target_os = "linux")]
