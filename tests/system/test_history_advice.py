@@ -196,6 +196,29 @@ def test_an_empty_poll_says_that_its_records_wait_for_the_store(cluster, outage)
     assert "wait for the history store" in behind.stderr and "felixctl doctor" in behind.stderr
 
 
+def test_an_empty_poll_does_not_blame_a_lost_piece_that_the_group_has_passed(cluster):
+    def upload():
+        offset = cluster.json("pub", "one", "x" * 100_000)["last_offset"]
+        until(lambda: [it for name in cluster.nodes for it in cluster.segments(name, "one") if int(it.stem) <= offset], "every disk")
+        return str(offset)
+
+    store = cluster.home / "history"
+    cluster.run("history", "set", store)
+    cluster.run("stream", "create", "one", "--history", "--local-retention", "1s")
+    upload()
+    (passed,) = store.rglob("*.piece")
+    offset = upload()
+    passed.unlink()
+    assert cluster.attempt("history", "verify", "one").returncode == 1
+    group = ["one", "workers", *cluster.via(cluster.others(cluster.leader("one"))[0])]
+    cluster.run("group", "seek", *group, "--to", offset)
+    cluster.run("group", "settings", *group, "--shared", "--max-running", "1")
+    assert "xxx" in cluster.run("group", "poll", *group, "--wait", "20s")
+    cluster.publish("one", ["held back by the limit"])
+    polled = cluster.attempt("group", "poll", *group)
+    assert (polled.returncode, polled.stdout, polled.stderr) == (0, "", "")
+
+
 @pytest.mark.parametrize("outage", ["unmounted", "retried"])
 def test_a_seek_by_time_names_the_store_that_is_down(cluster, outage):
     seek = ["group", "seek", "one", "workers", *break_store(cluster, outage)]

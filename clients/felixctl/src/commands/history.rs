@@ -14,6 +14,7 @@ use felix_meta::http::HistoryOverview;
 use serde_json::Value;
 use tokio::task::JoinSet;
 
+pub(crate) use self::repair::may_reach;
 pub(crate) use self::store::name_store;
 use super::App;
 use super::connect::connect;

@@ -27,15 +27,14 @@ impl Open {
         let Some(stored) = self.stored_history(stream, shard).await else {
             return;
         };
-        let Ok(standing) = group.describe(shard).await else {
+        let Ok(Ok(standing)) = timeout(LEADER_TIMEOUT, group.describe(shard)).await else {
             return;
         };
-        if standing.lag <= standing.in_flight
-            || standing.committed.unwrap_or(0) >= stored.local_start
-        {
+        let position = standing.committed.unwrap_or(0);
+        if standing.lag <= standing.in_flight || position >= stored.local_start {
             return;
         }
-        let why = match read_problem(&stored) {
+        let why = match read_problem(&stored, position) {
             Some(problem) => problem,
             // Claims and delayed retries hold records back even if the store works.
             None if standing.in_flight > 0 || standing.owed > 0 => return,
@@ -60,7 +59,7 @@ impl Open {
         let Some(stored) = self.stored_history(stream, shard).await else {
             return failure;
         };
-        let why = match read_problem(&stored) {
+        let why = match read_problem(&stored, stored.start) {
             Some(problem) => problem,
             None if code == Some("unanswered") => "the store may be slow or down".to_owned(),
             None => return failure,
@@ -82,7 +81,11 @@ impl Open {
     }
 }
 
-/// Why reads from the store fail. A leader reports an outage only after it has retried for several seconds.
-fn read_problem(shard: &ShardHistory) -> Option<String> {
-    history::problem(shard).filter(|_| shard.error.is_some() || !shard.damaged.is_empty())
+/// Why reads from `offset` on fail. A leader reports an outage only after it has retried for several seconds.
+fn read_problem(shard: &ShardHistory, offset: u64) -> Option<String> {
+    let mut damaged = shard.damaged.iter();
+    match damaged.find(|object| history::may_reach(&[object.to_string()], offset)) {
+        Some(object) => Some(format!("{object} is missing or damaged")),
+        None => Some(format!("the store fails: {}", shard.error.as_ref()?)),
+    }
 }

@@ -186,7 +186,7 @@ fn summarise(faults: &[String]) -> Failure {
 
 /// Whether a shard's damage may include records from `offset` on. A broker describes each object as
 /// `NAME (offsets START up to END)`.
-fn may_reach(objects: &[String], offset: u64) -> bool {
+pub(crate) fn may_reach(objects: &[String], offset: u64) -> bool {
     let end = |object: &str| -> Option<u64> {
         let (_, rest) = object.rsplit_once(" up to ")?;
         rest.split([',', ')']).next()?.parse().ok()
