@@ -276,6 +276,9 @@ pub(crate) fn missing_directories(location: &str) -> Vec<PathBuf> {
 pub(crate) fn absolute(location: &str) -> Result<String, Failure> {
     let has_scheme = matches!(location.split_once(':'), Some(("s3" | "gs" | "az", _)));
     match directory(location) {
+        Some(_) if location.is_empty() => Err(Failure::Invalid(
+            "the location is empty; name a directory, or a URL such as s3://BUCKET/PREFIX".into(),
+        )),
         Some(_) if has_scheme => Err(Failure::Invalid(format!(
             "{location} is not a URL such as s3://BUCKET/PREFIX; for a directory of that name, write ./{location}"
         ))),
@@ -338,8 +341,13 @@ pub(crate) async fn claim(store: &Store, location: &str, id: &str) -> Result<usi
     let is_unfinished =
         names.contains(&UNFINISHED) && names.iter().all(|it| *it == UNFINISHED || is_content(it));
     if !names.is_empty() && !is_unfinished {
+        let mut folders = names.iter().filter_map(|name| name.split('/').next());
+        let advice = match folders.any(is_dated) {
+            true => "add --keep N to write another dated backup there",
+            false => "name a new location, in which --keep can hold several backups",
+        };
         return Err(Failure::NotEmpty(format!(
-            "{location} is not empty; name a new location, in which --keep can hold several backups"
+            "{location} is not empty; {advice}"
         )));
     }
     store.put(UNFINISHED, id.to_owned().into()).await?;

@@ -210,8 +210,22 @@ async fn the_parent_of_dated_backups_is_not_called_damaged() {
 }
 
 #[tokio::test]
+async fn a_forgotten_keep_is_named() {
+    let home = tempfile::tempdir().unwrap();
+    let options = Options {
+        keep: NonZeroUsize::new(1),
+        ..Options::default()
+    };
+    write(home.path(), &options, SECRET).await;
+    let location = home.path().to_str().unwrap();
+    let begun = Writer::begin(location, Kind::Cluster, &Options::default()).await;
+    assert!(matches!(begun, Err(Failure::NotEmpty(why)) if why.contains("add --keep N")));
+}
+
+#[tokio::test]
 async fn a_mistyped_url_or_command_is_not_taken_for_a_directory() {
     for mistyped in [
+        "",
         "s3:/backups/felix",
         "ls",
         "~/backups",
