@@ -228,6 +228,17 @@ def test_a_seek_by_time_names_the_store_that_is_down(cluster, outage):
     assert "history store" in failed.stderr and "shard is served" not in failed.stderr
 
 
+def test_verify_tells_an_outage_from_damage(cluster):
+    failed = cluster.attempt("history", "verify", "one", *break_store(cluster, "unmounted"))
+    assert failed.returncode == 5 and "felixctl doctor" in failed.stderr
+
+
+def test_a_failed_poll_names_the_lost_piece(cluster):
+    follower = break_store(cluster, "lost")
+    failed = cluster.attempt("group", "poll", "one", "workers", "--wait", "2s", *follower, timeout="4s")
+    assert failed.returncode == 5 and ".piece" in failed.stderr
+
+
 def test_dev_says_how_to_start_after_a_mistyped_store(node):
     store_one_record(node)
     node.stop()
@@ -260,6 +271,9 @@ def break_store(cluster, outage):
     cluster.run("history", "verify", "one")
     if outage == "unmounted":
         store.rename(cluster.home / "away")
+    elif outage == "lost":
+        for piece in list(store.rglob("*.piece")):
+            piece.unlink()
     else:
         # A link to itself causes an error that the leader retries before it reports it.
         for piece in list(store.rglob("*.piece")):

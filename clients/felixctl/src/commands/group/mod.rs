@@ -25,7 +25,7 @@ use super::connect::connect;
 use super::held::{Held, note_markers};
 use super::reading::existing;
 use super::shard::text;
-use super::{App, Collection};
+use super::{App, Collection, history};
 use crate::cli::{GroupClaims, GroupCommand, GroupOf, GroupPoll as PollArgs};
 use crate::confirm;
 use crate::exit::{Exit, Failure};
@@ -331,7 +331,14 @@ async fn poll(app: &App, args: &PollArgs) -> Result<(), Failure> {
             .await
             .map_err(Failure::from)
     };
-    let records = existing(app, &open.settings, &args.stream, ask).await?;
+    let records = match existing(app, &open.settings, &args.stream, ask).await {
+        Ok(records) => records,
+        Err(failure) => {
+            let shard = (args.stream.as_str(), args.shard);
+            let explaining = history::explain(&open.client, &open.settings, shard, failure);
+            return Err(Box::pin(explaining).await);
+        }
+    };
     if records.is_empty() {
         Box::pin(open.explain_empty_poll(app, &group, &args.stream, args.shard)).await;
     }

@@ -64,6 +64,11 @@ impl History<'_> {
                 return Ok(());
             };
             failure.message = format!("{count} could not be checked: {failure}");
+            if failure.code.as_deref() == Some("storage") {
+                // Scripts must be able to tell an outage from damage.
+                failure.exit = Exit::Unavailable;
+                failure = failure.with_hint("`felixctl doctor` says what to repair");
+            }
             return Err(failure);
         }
         Err(summarise(&all_faults))
