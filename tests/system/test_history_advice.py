@@ -152,7 +152,10 @@ def test_verify_names_the_objects_of_a_forgotten_key_while_the_brokers_still_hav
     until(lambda: not cluster.json("history", "status", "one")["items"][0]["uploaded_end"], "the upload")
     old = cluster.run("history", "status").splitlines()[0].split()[-1]
     use_keys("b", "a")
-    cluster.run("history", "verify", "one")
+    until(lambda: "," not in cluster.run("history", "status").splitlines()[0].partition("encrypted with")[2], "the second key")
+    clean = cluster.attempt("history", "verify")
+    assert clean.returncode == 0 and "keep the keys" in clean.stderr and old in clean.stderr
+    assert "only the namespace default" in clean.stderr
 
     cluster.run("history", "forget-key", old, "--yes")
     verify = ["history", "verify", "one", "--json", *cluster.via(cluster.others(cluster.leader("one"))[0])]
@@ -226,6 +229,17 @@ def test_a_seek_by_time_names_the_store_that_is_down(cluster, outage):
     failed = cluster.attempt(*seek, "--to", "-1h", timeout="4s")
     assert failed.returncode == 5
     assert "history store" in failed.stderr and "shard is served" not in failed.stderr
+
+
+def test_a_read_from_a_time_names_the_store_that_is_down(cluster):
+    failed = cluster.attempt("read", "one", "--from", "-1h", *break_store(cluster, "retried"), timeout="4s")
+    assert failed.returncode == 5 and "cannot look up the time in the history store" in failed.stderr
+
+
+def test_a_mistyped_certificate_file_is_named(cluster):
+    store = {"AWS_ACCESS_KEY_ID": "a", "AWS_SECRET_ACCESS_KEY": "b", "AWS_ENDPOINT": cluster.ready["controlplane_url"]}
+    cluster.restart_with(store | {"SSL_CERT_FILE": str(cluster.home / "typo")})
+    assert "SSL_CERT_FILE" in cluster.attempt("history", "set", "s3://felix/history").stderr
 
 
 def test_verify_tells_an_outage_from_damage(cluster):

@@ -286,6 +286,11 @@ fn explain(bucket: &str, key: &str, text: &str) -> StoreError {
         if text.contains("incorrectly configured region") {
             return StoreError::invalid(format!("the bucket {bucket} is elsewhere; {REGION}"));
         }
+        if text.contains("UnknownIssuer") {
+            return StoreError::unavailable(
+                "its certificate is not trusted; set SSL_CERT_FILE to a file with its CA, for every broker or command that uses the store",
+            );
+        }
         if text.contains("InvalidContentType") {
             return StoreError::unavailable(
                 "it does not answer in TLS; check the scheme and port of its endpoint (AWS_ENDPOINT)",
@@ -336,6 +341,13 @@ mod tests {
         let text = rustls::Error::InvalidMessage(rustls::InvalidMessage::InvalidContentType);
         let error = explain("b", "k", &text.to_string());
         assert!(error.to_string().contains("does not answer in TLS"));
+    }
+
+    #[test]
+    fn an_untrusted_certificate_points_to_its_setting() {
+        let text = rustls::Error::InvalidCertificate(rustls::CertificateError::UnknownIssuer);
+        let error = explain("b", "k", &text.to_string());
+        assert!(error.to_string().contains("SSL_CERT_FILE"));
     }
 
     #[test]

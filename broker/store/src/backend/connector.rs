@@ -100,7 +100,10 @@ fn client(options: &ClientOptions) -> Result<reqwest::Client, Failure> {
     } else {
         builder.tls_certs_merge(certificates)
     };
-    Ok(builder.build()?)
+    builder.build().map_err(|error| match error.source() {
+        Some(cause) => format!("{cause}; check the system's certificates and SSL_CERT_FILE").into(),
+        None => error.into(),
+    })
 }
 
 #[derive(Debug)]

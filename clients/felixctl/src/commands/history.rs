@@ -3,6 +3,7 @@
 mod repair;
 mod status;
 mod store;
+mod store_wait;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -14,8 +15,8 @@ use felix_meta::http::HistoryOverview;
 use serde_json::Value;
 use tokio::task::JoinSet;
 
-pub(crate) use self::repair::may_reach;
 pub(crate) use self::store::name_store;
+pub(crate) use self::store_wait::StoreWait;
 use super::App;
 use super::connect::connect;
 use super::doctor::has_left;

@@ -137,7 +137,13 @@ async fn read_shard(
     };
     let mut show = args.show.clone();
     show.shard = Some(shard);
-    let mut reader = Reader::open(app, settings, client, &args.stream, from, &show).await?;
+    let mut reader = match Reader::open(app, settings, client, &args.stream, from, &show).await {
+        Err(failure) if matches!(from, Start::At(_) | Start::Ago(_)) => {
+            let wait = history::StoreWait::new(client, settings);
+            return Err(Box::pin(wait.explain_lookup(&args.stream, shard, failure)).await);
+        }
+        opened => opened?,
+    };
     if reader.shard(shard).is_some_and(|one| one.resets() > 0)
         && let Some((shard, reset)) = reader.next().await?
     {

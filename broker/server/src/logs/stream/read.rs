@@ -38,7 +38,7 @@ pub(crate) enum ReadFailed {
     Unavailable(String),
     /// An object that the newest manifest lists is missing or damaged.
     #[error(
-        "the history store lacks the records from offset {offset}; restore the object that `felixctl doctor` names, or give it up with `felixctl history skip`"
+        "the records from offset {offset} cannot be read from the history store; restore the object or the key that `felixctl doctor` names, or give the records up with `felixctl history skip`"
     )]
     Lost { offset: Offset },
     /// An object is encrypted with a key that this broker lacks, and that no operator has given up.

@@ -7,7 +7,6 @@ mod policy;
 mod print;
 mod removals;
 mod seek;
-mod store_wait;
 mod workers;
 
 use std::collections::BTreeSet;
@@ -340,7 +339,8 @@ async fn poll(app: &App, args: &PollArgs) -> Result<(), Failure> {
         }
     };
     if records.is_empty() {
-        Box::pin(open.explain_empty_poll(app, &group, &args.stream, args.shard)).await;
+        let wait = history::StoreWait::new(&open.client, &open.settings);
+        Box::pin(wait.explain_empty_poll(app, &group, &args.stream, args.shard)).await;
     }
     let mut removals = Removals::new(app.output, &open.client, &args.stream);
     removals.report(&records).await;

@@ -5,6 +5,7 @@ use serde_json::json;
 use super::{Open, warn_of_creation};
 use crate::cli::GroupOf;
 use crate::commands::App;
+use crate::commands::history::StoreWait;
 use crate::commands::reading::client_start;
 use crate::exit::Failure;
 use crate::output::{Field, Report};
@@ -32,7 +33,8 @@ pub(super) async fn seek(app: &App, args: &GroupOf, to: Start, how: &str) -> Res
         };
         let position = match position.map_err(Failure::from) {
             Err(failure) if is_by_time => {
-                return Err(open.explain_seek(&args.stream, shard, failure).await);
+                let wait = StoreWait::new(&open.client, &open.settings);
+                return Err(wait.explain_lookup(&args.stream, shard, failure).await);
             }
             position => position?,
         };

@@ -3,7 +3,7 @@
 use felix_client::raw::{HistoryVerify, RawStream};
 use serde_json::{Value, json};
 
-use super::{History, refusal};
+use super::{History, overview, refusal};
 use crate::commands::Collection;
 use crate::confirm::{self, Asking};
 use crate::exit::{Exit, Failure};
@@ -30,7 +30,13 @@ impl History<'_> {
         ];
         let streams = match stream {
             Some(stream) => vec![stream],
-            None => self.streams_with_history().await?,
+            None => {
+                let namespace = self.settings.namespace();
+                self.app.output.note(&format!(
+                    "checking only the namespace {namespace}; all namespaces and tenants share the store and its keys"
+                ));
+                self.streams_with_history().await?
+            }
         };
         let (mut rows, mut all_faults) = (Vec::new(), Vec::<String>::new());
         let mut unchecked = Vec::new();
@@ -61,6 +67,13 @@ impl History<'_> {
         if all_faults.is_empty() {
             let count = counted(unchecked.len() as u64, "shard");
             let Some(mut failure) = unchecked.into_iter().next() else {
+                // A clean result must not read as permission to remove a key that a broker has added again.
+                if let Some(keys) = self.keys_in_use().await.filter(|keys| keys.len() > 1) {
+                    self.app.output.note(&format!(
+                        "keep the keys {} in every key file: objects may need them. A forgotten key is listed here while a broker still encrypts with it",
+                        keys.join(", ")
+                    ));
+                }
                 return Ok(());
             };
             failure.message = format!("{count} could not be checked: {failure}");
@@ -72,6 +85,12 @@ impl History<'_> {
             return Err(failure);
         }
         Err(summarise(&all_faults))
+    }
+
+    /// The keys that the catalogue names, if this caller may see them.
+    async fn keys_in_use(&self) -> Option<Vec<String>> {
+        let store = overview(&self.api().await.ok()?).await.ok()?.store?;
+        Some(Vec::from_iter(store.keys))
     }
 
     /// Counts a stream's shards, even if their leaders are down.
@@ -191,7 +210,7 @@ fn summarise(faults: &[String]) -> Failure {
 
 /// Whether a shard's damage may include records from `offset` on. A broker describes each object as
 /// `NAME (offsets START up to END)`.
-pub(crate) fn may_reach(objects: &[String], offset: u64) -> bool {
+pub(super) fn may_reach(objects: &[String], offset: u64) -> bool {
     let end = |object: &str| -> Option<u64> {
         let (_, rest) = object.rsplit_once(" up to ")?;
         rest.split([',', ')']).next()?.parse().ok()

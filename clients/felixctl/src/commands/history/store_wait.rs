@@ -1,23 +1,34 @@
-//! Tells the user when a poll or a seek waits for the history store.
+//! Tells the user when a poll or a lookup by time waits for the history store.
 
 use std::time::Duration;
 
-use felix_client::Group;
 use felix_client::raw::ShardHistory;
+use felix_client::{Client, Group};
 use tokio::time::timeout;
 
-use super::Open;
-use crate::commands::{App, history};
+use super::repair::may_reach;
+use crate::commands::App;
 use crate::exit::{Exit, Failure};
+use crate::settings::Settings;
 
 /// How long to wait for a shard's leader, which may be down itself.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 
 const ADVICE: &str = "try again, and if this lasts, `felixctl doctor` says what to repair";
 
-impl Open {
+/// Asks a shard's leader why a call waits.
+pub(crate) struct StoreWait<'a> {
+    client: &'a Client,
+    settings: &'a Settings,
+}
+
+impl<'a> StoreWait<'a> {
+    pub(crate) fn new(client: &'a Client, settings: &'a Settings) -> Self {
+        Self { client, settings }
+    }
+
     /// Warns if the group's next records are only in the store.
-    pub(super) async fn explain_empty_poll(
+    pub(crate) async fn explain_empty_poll(
         &self,
         app: &App,
         group: &Group,
@@ -45,8 +56,8 @@ impl Open {
         ));
     }
 
-    /// Names the store in the failure of a seek by time, if the shard's leader answers other calls.
-    pub(super) async fn explain_seek(
+    /// Names the store in the failure of a lookup by time, if the shard's leader answers other calls.
+    pub(crate) async fn explain_lookup(
         &self,
         stream: &str,
         shard: u32,
@@ -66,9 +77,7 @@ impl Open {
         };
         failure.message =
             format!("cannot look up the time in the history store for shard {shard}: {why}");
-        failure.with_hint(format!(
-            "{ADVICE}. A seek to an offset does not need the store"
-        ))
+        failure.with_hint(format!("{ADVICE}. An offset needs no lookup"))
     }
 
     /// The shard's history, if some records are only in the store and the leader tells this caller so.
@@ -84,7 +93,7 @@ impl Open {
 /// Why reads from `offset` on fail. A leader reports an outage only after it has retried for several seconds.
 fn read_problem(shard: &ShardHistory, offset: u64) -> Option<String> {
     let mut damaged = shard.damaged.iter();
-    match damaged.find(|object| history::may_reach(&[object.to_string()], offset)) {
+    match damaged.find(|object| may_reach(&[object.to_string()], offset)) {
         Some(object) => Some(format!("{object} is missing or damaged")),
         None => Some(format!("the store fails: {}", shard.error.as_ref()?)),
     }
