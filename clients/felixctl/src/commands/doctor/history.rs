@@ -17,7 +17,7 @@ const CHECK: &str = "history";
 
 const REPAIR_STORE: &str = "repair the store or the broker's access to it; publishes are refused once the disk is full. If it has every object except `owner`, write a new id into it and run `felixctl history resume --store URL`. If the store is gone for good, run `felixctl history set URL --start-over`";
 
-const REPAIR_OBJECT: &str = "if the error lasts, repair the broker's access to the store or to the named object. As a last resort, move that object out of the store and run `felixctl history verify`; its records are then unreadable unless they are still on disk. Publishes are refused once the disk is full";
+const REPAIR_OBJECT: &str = "if the error lasts, repair the broker's access to the store. If the error names an object, the last resort is to move that object out of the store and run `felixctl history verify`; its records are then unreadable unless they are still on disk. Publishes are refused once the disk is full";
 
 const RETURN_KEY: &str = "add the key to the broker's `history_key_file`, and restart the broker; publishes are refused once the disk is full";
 
