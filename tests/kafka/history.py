@@ -119,6 +119,18 @@ def a_reader_may_only_see_where_its_records_are(cluster: Cluster) -> None:
 
 
 @check
+def the_largest_batch_is_fetched_from_the_disk_and_from_the_store(cluster: Cluster) -> None:
+    cluster.felixctl("history", "set", str(cluster.store))
+    log = create(cluster, {"max.message.bytes": str(15 << 20)})
+    assert log.produce(protocol.batch([(1000, bytes((15 << 20) - 100))]))["error"] == 0
+    (offset,) = until(log.offsets)
+    cluster.felixctl("stream", "set", log.topic, "--history", "--local-retention", "1s")
+    cluster.move_leader(log)
+    until(lambda: log.list_offsets(EARLIEST_LOCAL)["offset"] > offset)
+    assert until(log.offsets) == [offset]
+
+
+@check
 def a_missing_object_stops_readers_until_an_operator_skips_it(cluster: Cluster) -> None:
     log = cluster.topic()
     lost = upload(log, b"lost", 1000)

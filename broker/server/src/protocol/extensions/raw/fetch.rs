@@ -37,8 +37,11 @@ use crate::protocol::events::log;
 use crate::protocol::extensions::calls::Caller;
 use crate::protocol::stream::StreamState;
 
-/// The largest batch that fits a frame together with the other fields of a fetch reply.
-const BATCH_BYTES_MAX: usize = felix_wire::limits::PAYLOAD_BYTES_MAX - 2 * 1024 * 1024;
+/// The room in a frame for a reply's batches and the results of its shards.
+const REPLY_BYTES_MAX: usize = felix_wire::limits::PAYLOAD_BYTES_MAX - 64 * 1024;
+
+/// An encoded [`FetchedShard`] takes no more than this.
+const SHARD_BYTES_MAX: usize = 48;
 
 /// The most shards that one fetch reads from the history store. The others get their turn in later fetches.
 const STORE_READS_MAX: usize = 64;
@@ -303,6 +306,7 @@ impl Fetch {
             bytes: left.min(ask.max_bytes as usize),
             // The first shard with data returns at least one batch, whatever its size.
             one_at_least: collected.bytes == 0,
+            batch_max: REPLY_BYTES_MAX - self.targets.len() * SHARD_BYTES_MAX,
         }
     }
 }
@@ -342,12 +346,15 @@ impl StoreReads {
 struct Budget {
     bytes: usize,
     one_at_least: bool,
+    /// The largest batch that fits the reply's frame.
+    batch_max: usize,
 }
 
 impl Budget {
     const NONE: Self = Self {
         bytes: 0,
         one_at_least: false,
+        batch_max: 0,
     };
 
     fn is_none(self) -> bool {
@@ -490,11 +497,15 @@ fn found(
     let readable = batches.iter().take_while(|batch| batch.base < until);
     let raw = readable.map(|batch| raw(batch));
     let raw: Vec<Bytes> = raw.collect::<Result<_, _>>()?;
-    // Refuse a batch that is too large for any frame.
-    if raw
-        .first()
-        .is_some_and(|first| first.len() > BATCH_BYTES_MAX)
-    {
+    let (bytes, limit) = (raw.first().map_or(0, Bytes::len), budget.batch_max);
+    if bytes > limit {
+        let offset = batches.first().map(|batch| batch.base.0);
+        tracing::warn!(
+            offset,
+            bytes,
+            limit,
+            "a batch is too large to fetch; read it with `felixctl read`, and move the consumer past it"
+        );
         return Err(RawError::MessageTooLarge);
     }
     let mut batches = budget.cut(raw);
