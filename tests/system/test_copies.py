@@ -86,8 +86,10 @@ def test_a_shard_that_opens_slowly_does_not_wait_for_copies_that_left_meanwhile(
     cluster.run("group", "consume", "ledger", "workers", "--count", "1")
     cluster.run("stream", "set", "ledger", "--replication", "3")
     until(lambda: len(cluster.json("shard", "info", "ledger")["replicas"]) < 3, "three copies")
-    cluster.publish("ledger", ["undated"])
     leader = cluster.leader("ledger")
+    times = cluster.segments(leader, "ledger")[0].with_name("append.times")
+    until(lambda: not times.exists(), "a retention sweep")
+    cluster.publish("ledger", ["undated"])
 
     def surplus():
         # If the blocked file stalls the take-over too, the shard rightly goes to another broker.
@@ -95,7 +97,7 @@ def test_a_shard_that_opens_slowly_does_not_wait_for_copies_that_left_meanwhile(
         return [name for name in others if cluster.segments(name, "ledger")]
 
     # An opening reads this file, and then writes to the group log.
-    with opening_blocked(cluster.segments(leader, "ledger")[0].with_name("append.times")):
+    with opening_blocked(times):
         cluster.run("stream", "set", "ledger", "--replication", "1")
         until(surplus, "one copy")
     cluster.publish("ledger", ["alone"])
