@@ -1,6 +1,7 @@
 //! Decides when a log is worth compacting, and implements the rule for streams: keep each key's newest record.
 
 mod key_filter;
+mod passes;
 mod transactions;
 
 use std::collections::{BTreeSet, HashMap};
@@ -11,6 +12,7 @@ use felix_model::forms::schedule_id;
 use felix_model::{BatchHeader, BatchRefused, Offset, Record, Records, TimeMs};
 
 use self::key_filter::KeyFilter;
+pub use self::passes::Passes;
 pub use self::transactions::{Decisions, Emptied, WithTransactions};
 use crate::limits;
 use crate::log::{CompactOptions, Damage, DamageKind, Keep, Pace};
@@ -43,7 +45,8 @@ pub fn dirty_bytes_below(log: &LogReader, offset: Offset) -> u64 {
 const PAGE_BYTES: usize = 1024 * 1024;
 
 /// The compaction rule for streams. It keeps the newest record of each key, records without a key, and records that
-/// carry the broker's own operations. A tombstone stays for a grace period, so that readers see the deletion.
+/// carry the broker's own operations. A tombstone stays for a grace period, so that readers see the deletion; see
+/// [`Passes`].
 #[derive(Debug)]
 pub struct NewestByKey {
     /// Two keyed hashes form a 128-bit hash, so that a publisher cannot craft colliding keys.
@@ -56,7 +59,7 @@ pub struct NewestByKey {
     /// reappear. A false positive only delays a tombstone's removal, because each pass hashes differently.
     kept_values: KeyFilter,
     recent_since: i64,
-    deletions_until: Option<u64>,
+    expired_below: Offset,
     deletions_below: Offset,
 }
 
@@ -135,7 +138,7 @@ impl NewestByKey {
             remembered: Remembered::default(),
             kept_values: KeyFilter::new(log.bytes()),
             recent_since: 0,
-            deletions_until: None,
+            expired_below: Offset::ZERO,
             deletions_below: Offset::ZERO,
         };
         while keys.covered < below {
@@ -201,10 +204,10 @@ impl NewestByKey {
         self
     }
 
-    /// Makes compaction drop the tombstones that are older than `grace_ms` at `now`.
+    /// Makes compaction drop the tombstones below an offset, which [`Passes::expired_below`] gives.
     #[must_use]
-    pub fn with_deletions_until(mut self, now: TimeMs, grace_ms: u64) -> Self {
-        self.deletions_until = now.0.checked_sub(grace_ms);
+    pub fn with_tombstones_expired_below(mut self, offset: Offset) -> Self {
+        self.expired_below = offset;
         self
     }
 
@@ -256,10 +259,7 @@ impl NewestByKey {
             self.kept_values.insert(hash);
             return true;
         }
-        let is_old = self.deletions_until.is_some_and(|until| {
-            u64::try_from(record.timestamp_ms).is_ok_and(|time| time <= until)
-        });
-        if !is_old || self.kept_values.may_contain(hash) {
+        if record.offset >= self.expired_below || self.kept_values.may_contain(hash) {
             return true;
         }
         self.deletions_below = self.deletions_below.max(record.offset.plus(1));

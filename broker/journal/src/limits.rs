@@ -68,7 +68,8 @@ pub const COMPACT_FROM_BYTES: u64 = 1024 * 1024;
 /// log cleaner.
 pub const COMPACT_KEYS_MAX: usize = 1_800_000;
 
-/// How long compaction keeps a tombstone. A reader that reads the whole log within a day sees every deletion.
+/// How long compaction keeps a tombstone by default, from the pass that first meets it. A reader that reads the whole
+/// log within a day sees every deletion.
 pub const DELETION_GRACE_MS: u64 = 24 * 60 * 60 * 1000;
 
 /// How long compaction keeps a transaction's `Begin` and marker after its records are gone. A client that has already

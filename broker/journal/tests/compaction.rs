@@ -257,7 +257,7 @@ fn a_tombstone_stays_while_a_commit_holds_an_earlier_value_of_its_key() {
     let reader = log.reader();
     let mut keep = NewestByKey::gather(&reader, upto(below), &mut |_| ControlFlow::Continue(()))
         .unwrap()
-        .with_deletions_until(TimeMs(2_000), 1_000);
+        .with_tombstones_expired_below(below);
     let done = log.compact(upto(below), &mut keep).unwrap();
     assert_eq!(done.records_dropped, 0);
 }
@@ -273,7 +273,7 @@ fn dropping_tombstones_after_their_grace_period_raises_the_floor() {
     let reader = log.reader();
     let mut keep = NewestByKey::gather(&reader, upto(below), &mut |_| ControlFlow::Continue(()))
         .unwrap()
-        .with_deletions_until(TimeMs(2_285), 1_000);
+        .with_tombstones_expired_below(Offset(286));
     log.compact(upto(keep.covered()), &mut keep).unwrap();
     let goes = |offset: &u64| {
         let (key, value) = &written.0[offset];

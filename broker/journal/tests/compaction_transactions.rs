@@ -165,7 +165,7 @@ impl Leader {
         )
         .unwrap()
         .with_remembered(remembered, TimeMs(0))
-        .with_deletions_until(TimeMs(now), GRACE_MS);
+        .with_tombstones_expired_below(if now < GRACE_MS { Offset::ZERO } else { stable });
         let (earlier, time) = (std::mem::take(&mut self.emptied), TimeMs(now));
         let mut keep =
             WithTransactions::new(&mut newest, history, &last, earlier, (time, GRACE_MS));

@@ -112,7 +112,7 @@ pub(crate) async fn compact(writer: &Writer) {
         let keep = NewestByKey::gather(&log.reader(), options, go_on).unwrap();
         log.compact(
             options,
-            &mut keep.with_deletions_until(TimeMs(10), 0),
+            &mut keep.with_tombstones_expired_below(writer.end),
             go_on,
         )
         .unwrap()

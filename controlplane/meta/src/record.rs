@@ -201,7 +201,8 @@ pub struct StreamRecord {
     pub timestamps: Timestamps,
     /// Largest record in bytes, key and headers included.
     pub max_record_bytes: u32,
-    /// Topic settings as Kafka clients wrote them. They are stored only so that clients can read them back.
+    /// Topic settings as Kafka clients wrote them. Clients read them back, and compaction follows
+    /// `delete.retention.ms`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub kafka_configs: BTreeMap<String, String>,
     /// Whether retention also applies to shards that an older release exempted because they hold commits.
@@ -231,6 +232,12 @@ impl StreamRecord {
             namespace: self.namespace.clone(),
             stream: self.stream.clone(),
         }
+    }
+
+    /// How long compaction keeps a tombstone, if the topic setting `delete.retention.ms` says so.
+    #[must_use]
+    pub fn delete_retention_ms(&self) -> Option<u64> {
+        self.kafka_configs.get("delete.retention.ms")?.parse().ok()
     }
 }
 

@@ -43,13 +43,12 @@ pub(super) struct Setting {
 
 /// Settings that are stored and reported but have no effect. Each has the default value that best describes how Felix
 /// behaves.
-const WITHOUT_EFFECT: [(&str, &str, Type); 25] = [
+const WITHOUT_EFFECT: [(&str, &str, Type); 24] = [
     ("compression.type", "producer", Type::Text),
     ("unclean.leader.election.enable", "false", Type::Boolean),
     ("compression.gzip.level", "-1", Type::Int),
     ("compression.lz4.level", "9", Type::Int),
     ("compression.zstd.level", "3", Type::Int),
-    ("delete.retention.ms", "86400000", Type::Long),
     ("file.delete.delay.ms", "60000", Type::Long),
     ("flush.messages", "9223372036854775807", Type::Long),
     ("flush.ms", "9223372036854775807", Type::Long),
@@ -79,6 +78,9 @@ const WITHOUT_EFFECT: [(&str, &str, Type); 25] = [
     ("segment.ms", "604800000", Type::Long),
 ];
 
+/// How long compaction keeps a tombstone, with its default. No stream setting matches it, so brokers read its text.
+const DELETE_RETENTION: (&str, &str, Type) = ("delete.retention.ms", "86400000", Type::Long);
+
 /// Settings that Kafka 4 dropped. They are accepted because tools copy them from older clusters.
 const RETIRED: [&str; 3] = [
     "message.downconversion.enable",
@@ -104,7 +106,12 @@ const COMPRESSION_TYPES: [&str; 6] = ["producer", "uncompressed", "gzip", "snapp
 
 /// Whether a topic setting changes what brokers do.
 pub(super) fn has_effect(name: &str) -> bool {
-    WITH_EFFECT.iter().any(|(known, _)| *known == name)
+    name == DELETE_RETENTION.0 || WITH_EFFECT.iter().any(|(known, _)| *known == name)
+}
+
+/// The settings that a stream keeps only as text, each with its default.
+fn kept_as_text() -> impl Iterator<Item = (&'static str, &'static str, Type)> {
+    WITHOUT_EFFECT.into_iter().chain([DELETE_RETENTION])
 }
 
 /// Every setting of a topic, by name. `default` is the retention of its namespace.
@@ -146,7 +153,7 @@ pub(super) fn of_topic(stream: &StreamRecord, default: Retention) -> Vec<Setting
         let changed = Some(value).filter(|value| *value != default);
         all.push(setting(name, kind, current.or(changed), default));
     }
-    for (name, value, kind) in WITHOUT_EFFECT {
+    for (name, value, kind) in kept_as_text() {
         let value = match name {
             "min.insync.replicas" => acknowledging_replicas(stream).to_string(),
             _ => value.to_owned(),
@@ -221,7 +228,7 @@ pub(super) fn defaults() -> Settings {
     let names = WITH_EFFECT
         .map(|(name, _)| name)
         .into_iter()
-        .chain(WITHOUT_EFFECT.map(|(name, ..)| name))
+        .chain(kept_as_text().map(|(name, ..)| name))
         .chain(RETIRED);
     Settings {
         written: names.map(|name| (name.to_owned(), None)).collect(),
@@ -333,13 +340,15 @@ fn parse(settings: &mut Settings, name: &str, value: Option<&str>) -> Result<(),
             };
             settings.max_record_bytes = Some(bytes);
         }
+        "delete.retention.ms" if value.is_some_and(|value| value.starts_with('-')) => {
+            return Err(bad("a number of milliseconds"));
+        }
         "compression.type" if value.is_some_and(|value| !COMPRESSION_TYPES.contains(&value)) => {
             return Err(bad(&COMPRESSION_TYPES.join(", ")));
         }
         _ if RETIRED.contains(&name) => {}
         _ => {
-            let Some((_, example, kind)) = WITHOUT_EFFECT.iter().find(|(known, ..)| *known == name)
-            else {
+            let Some((_, example, kind)) = kept_as_text().find(|(known, ..)| *known == name) else {
                 return Err(Refused::new(
                     INVALID_CONFIG,
                     format!("there is no topic setting {name:?}"),
@@ -399,6 +408,8 @@ mod tests {
         for (name, value) in [
             ("cleanup.policy", "compact,shred"),
             ("retention.ms", "soon"),
+            ("delete.retention.ms", "-1"),
+            ("delete.retention.ms", "soon"),
             ("local.retention.ms", "-3"),
             ("remote.storage.enable", "yes"),
             ("compression.type", "rar"),

@@ -31,6 +31,7 @@ pub(crate) fn internal_spec(id: StreamId) -> StreamSpec {
         retention_covers_commits: false,
         local_retention: None,
         may_have_history: false,
+        tombstone_grace_ms: felix_journal::limits::DELETION_GRACE_MS,
         kind: Kind::Durable {
             sync: SyncMode::OnCommit,
             retention: RetentionPolicy::default(),

@@ -127,6 +127,9 @@ pub(crate) fn spec(record: &StreamRecord, catalogue: &Catalogue, config: &Config
             .min(crate::limits::STREAM_RECORD_BYTES_MAX),
         timestamps: record.timestamps,
         retention_covers_commits: record.retention_covers_commits,
+        tombstone_grace_ms: record
+            .delete_retention_ms()
+            .unwrap_or(felix_journal::limits::DELETION_GRACE_MS),
         local_retention: record.history.then(|| RetentionPolicy {
             max_bytes: record.local_retention.max_size_bytes,
             max_age_ms: Some(local_seconds.saturating_mul(1000)),

@@ -5,7 +5,8 @@ use std::ops::ControlFlow;
 use std::time::Instant;
 
 use felix_journal::compact::{
-    Decisions, NewestByKey, Remembered, WithTransactions, dirty_bytes_below, is_due, is_due_below,
+    Decisions, Emptied, NewestByKey, Passes, Remembered, WithTransactions, dirty_bytes_below,
+    is_due, is_due_below,
 };
 use felix_journal::{
     CompactFailed, CompactOptions, Compacted, Keep, ReadRefused, RollFailed, limits,
@@ -16,9 +17,10 @@ use felix_model::transaction::Control;
 use felix_model::{BatchHeader, Offset, ProducerId, Record, StreamId};
 
 use super::aborts::{AbortLookup, OutcomeUnknown};
+use super::notes::NotesFile;
 use super::shard::StreamActor;
 use super::sift::NeededByState;
-use super::{Kind, StreamSpec, Streams, emptied};
+use super::{Kind, StreamSpec, Streams};
 use crate::clock::{now, steady};
 use crate::limits::{COMPACT_WHEN_FULL_BYTES, COMPACTION_RETRY};
 use crate::logs::log::Log;
@@ -109,22 +111,33 @@ impl Streams {
             &mut |_| self.go_on(),
         );
         outcomes.check()?;
+        let files = actor.abort_files();
+        let file = files.as_ref().map(|files| NotesFile::passes(files.place()));
+        let notes = file.as_ref().and_then(|file| file.load(&reader));
+        let mut passes = Passes::read(&notes.unwrap_or_default(), steady());
+        let grace_ms = spec.tombstone_grace_ms;
         let mut keep = gathered?
             .with_remembered(remembered(actor.produced()), now())
-            .with_deletions_until(now(), limits::DELETION_GRACE_MS);
+            .with_tombstones_expired_below(passes.expired_below(steady(), grace_ms));
         let options = CompactOptions {
             below: keep.covered(),
             ..options
         };
-        if actor.has_commits() {
+        let done = if actor.has_commits() {
             let mut keep = CommitsToo {
                 newest: keep,
                 removed: NeededByState::of(actor),
                 actor,
             };
-            return self.compact_log((spec, actor), log, options, &mut keep);
+            self.compact_log((spec, actor), log, options, &mut keep)?
+        } else {
+            self.compact_log((spec, actor), log, options, &mut keep)?
+        };
+        if let Some(file) = file {
+            passes.note(done.cleaned_to, steady(), grace_ms);
+            file.save(&reader, actor.generation(), |to| passes.put(to));
         }
-        self.compact_log((spec, actor), log, options, &mut keep)
+        Ok(done)
     }
 
     /// Compacts one log. A record is kept or dropped according to `keep` and the rules for transactions.
@@ -146,11 +159,17 @@ impl Streams {
             // stream is being replayed.
             let (grace_ms, files) = match spec.id.is_internal() {
                 true => (INTERNAL_MARKER_GRACE_MS, None),
-                false => (limits::MARKER_GRACE_MS, actor.abort_files()),
+                false => (
+                    limits::MARKER_GRACE_MS.max(spec.tombstone_grace_ms),
+                    actor.abort_files(),
+                ),
             };
-            let place = files.as_ref().map(|files| files.place());
+            let file = files
+                .as_ref()
+                .map(|files| NotesFile::emptied(files.place()));
             let earlier = actor.lock().emptied.take();
-            let earlier = earlier.or_else(|| emptied::load(place?, &reader, steady()));
+            let earlier =
+                earlier.or_else(|| Emptied::read(&file.as_ref()?.load(&reader)?, steady()));
             let (earlier, last) = (
                 earlier.unwrap_or_default(),
                 remembered(actor.produced()).last,
@@ -160,8 +179,8 @@ impl Streams {
             let mut keep = WithTransactions::new(keep, &outcomes, &last, earlier, time);
             let done = log.compact(options, &mut keep, go_on);
             let found = keep.finish(done.as_ref().ok(), steady());
-            if let Some(place) = place {
-                emptied::save(place, (&reader, actor.generation()), &found);
+            if let Some(file) = file {
+                file.save(&reader, actor.generation(), |to| found.put(to));
             }
             actor.lock().emptied = Some(found);
             outcomes.check()?;

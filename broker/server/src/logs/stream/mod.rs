@@ -3,11 +3,11 @@
 pub(crate) mod aborts;
 mod compact;
 mod drops;
-mod emptied;
 pub(crate) mod history;
 pub(crate) mod log_start;
 mod lookup;
 pub(crate) mod marker;
+mod notes;
 mod open;
 mod producer_snapshot;
 pub(crate) mod producers;
@@ -47,6 +47,8 @@ pub(crate) struct StreamSpec {
     pub(crate) local_retention: Option<RetentionPolicy>,
     /// Whether history is on or ever was.
     pub(crate) may_have_history: bool,
+    /// How long compaction keeps a tombstone, from the pass that first meets it.
+    pub(crate) tombstone_grace_ms: u64,
     pub(crate) kind: Kind,
 }
 
