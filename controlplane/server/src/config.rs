@@ -15,7 +15,9 @@ use rustls::pki_types::CertificateDer;
 use serde::{Deserialize, Serialize, Serializer};
 
 use crate::ledger::Address;
-use crate::limits::{SESSION_SECONDS, SIGN_IN_SECONDS, TOKEN_SECONDS};
+use crate::limits::{
+    FAILURE_TIMEOUT_MS, FAILURE_TIMEOUT_MS_MAX, SESSION_SECONDS, SIGN_IN_SECONDS, TOKEN_SECONDS,
+};
 
 /// The settings of a control plane. Flags override the environment, which overrides the file and the defaults.
 ///
@@ -118,6 +120,11 @@ pub struct Config {
     /// notice.
     #[serde(deserialize_with = "millis")]
     pub shutdown_predrain_ms: u64,
+    /// How long a broker may be silent before its shards get other leaders, in ms, from 1500 to 60000. A broker whose
+    /// connection has closed gets a third of it, and Raft's election timeouts grow in proportion. Raise it on all
+    /// members if leaders move only because the machines are busy; a real failover then takes longer.
+    #[serde(deserialize_with = "millis")]
+    pub failure_timeout_ms: u64,
     /// How many shard moves may copy data at the same time. Raise it to drain brokers faster, or lower it if moves slow
     /// clients down.
     pub shard_moves_max_concurrent: usize,
@@ -245,6 +252,7 @@ impl Default for Config {
             oidc_ca: None,
             delegate_unbound_tokens: false,
             shutdown_predrain_ms: 5000,
+            failure_timeout_ms: FAILURE_TIMEOUT_MS,
             shard_moves_max_concurrent: 4,
             shard_restore_after_ms: 300_000,
             durable_fsync_mode: SyncMode::Periodic,
@@ -452,6 +460,9 @@ impl Config {
         self.check_bootstrap()?;
         if !(1..=86_400).contains(&self.exchange_token_ttl_seconds) {
             return contradiction("exchange_token_ttl_seconds must be from 1 to 86400");
+        }
+        if !(FAILURE_TIMEOUT_MS..=FAILURE_TIMEOUT_MS_MAX).contains(&self.failure_timeout_ms) {
+            return contradiction("failure_timeout_ms must be from 1500 to 60000");
         }
         Ok(())
     }

@@ -226,12 +226,14 @@ pub const SETTLING_WAIT: Duration = Duration::from_secs(3);
 /// How long a `can-stop` request waits for new reports from the brokers.
 pub const FRESH_REPORTS_WAIT: Duration = Duration::from_secs(7);
 
-/// How long a broker may send no heartbeat before it is marked down: five heartbeat intervals.
-pub const SILENCE_MAX: Duration = Duration::from_millis(1500);
+/// The default and the least `failure_timeout_ms`: five heartbeat intervals.
+pub const FAILURE_TIMEOUT_MS: u64 = 1_500;
 
-/// The shorter heartbeat timeout for a broker whose connection has closed. A broker that is still alive reconnects well
-/// before this timeout expires.
-pub const SILENCE_AFTER_CLOSE: Duration = Duration::from_millis(500);
+/// The largest `failure_timeout_ms`.
+pub const FAILURE_TIMEOUT_MS_MAX: u64 = 60_000;
+
+/// How long an instance waits for a quorum to confirm its view, before it marks a broker down.
+pub const QUORUM_WAIT: Duration = Duration::from_millis(1500);
 
 /// If no broker sends a heartbeat for this long, the control plane itself is probably at fault. When heartbeats resume,
 /// every broker's timeout starts again.

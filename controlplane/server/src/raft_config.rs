@@ -6,6 +6,7 @@ use std::sync::Arc;
 use crate::config::{Config, ConfigRefused, RaftState, StorageBackend};
 use crate::ledger::raft::peers::{PeerSecurity, PeerToken, TOKEN_CHARS_MIN, TlsFiles};
 use crate::ledger::raft::{Draw, Layout, MemberOptions, PeerOptions, Timing};
+use crate::limits::FAILURE_TIMEOUT_MS;
 
 /// The maximum number of Raft members. More members would only slow down every append.
 const MEMBERS_MAX: usize = 7;
@@ -115,6 +116,17 @@ fn security(config: &Config) -> Result<PeerSecurity, ConfigRefused> {
     Ok(PeerSecurity { token, tls })
 }
 
+/// Stretches the election timeouts as much as `failure_timeout_ms` exceeds its default.
+fn timing(config: &Config) -> Timing {
+    let usual = Timing::default();
+    let stretch = config.failure_timeout_ms as f64 / FAILURE_TIMEOUT_MS as f64;
+    Timing {
+        election_min: usual.election_min.mul_f64(stretch),
+        election_max: usual.election_max.mul_f64(stretch),
+        ..usual
+    }
+}
+
 /// Builds the member's options, and its peer options if it has peers.
 pub(crate) fn member(
     config: &Config,
@@ -131,7 +143,7 @@ pub(crate) fn member(
         member: config.raft_node_id,
         peers,
         forms: config.raft_initial_cluster_state == RaftState::New,
-        timing: Timing::default(),
+        timing: timing(config),
         layout: Layout::default(),
         draw: draw(),
     };

@@ -224,7 +224,13 @@ impl ControlPlane {
         listeners.spawn(housekeeping::write_audit(app.clone()));
         listeners.spawn(housekeeping::expire_sessions(app.clone()));
         let heartbeats = Arc::clone(&app.heartbeats);
-        listeners.spawn(liveness::run(app.authority.clone(), heartbeats, stop()));
+        let failure_timeout = Duration::from_millis(app.config.failure_timeout_ms);
+        listeners.spawn(liveness::run(
+            app.authority.clone(),
+            heartbeats,
+            failure_timeout,
+            stop(),
+        ));
         listeners.spawn(placement::run(app.clone()));
         tracing::info!(
             api = %addresses.api,

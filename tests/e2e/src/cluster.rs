@@ -46,8 +46,14 @@ pub struct Broker {
 }
 
 impl Cluster {
-    /// Starts three brokers in `home`.
+    /// Starts three brokers in `home`, with a failure timeout so long that a busy machine moves no leader.
     pub async fn start(home: Home) -> Outcome<Self> {
+        Self::start_for_failover(home.variable("FELIX_CONTROLPLANE_FAILURE_TIMEOUT_MS", "4500"))
+            .await
+    }
+
+    /// Starts three brokers in `home`, with the failure timeout that users get.
+    pub async fn start_for_failover(home: Home) -> Outcome<Self> {
         #[derive(Deserialize)]
         struct Ready {
             nodes: Vec<Broker>,

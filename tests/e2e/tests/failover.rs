@@ -361,7 +361,7 @@ async fn a_single_broker_grows_into_a_cluster_and_can_then_be_lost() -> Outcome 
     node.client().await?.publish("orders", "old").await?;
     node.kill().await?;
 
-    let mut cluster = Cluster::start(home).await?;
+    let mut cluster = Cluster::start_for_failover(home).await?;
     cluster
         .run("stream set orders --replication 3 --consistency quorum")
         .await?;
@@ -428,7 +428,7 @@ async fn an_in_memory_stream_restarts_empty_on_another_broker() -> Outcome {
 
 /// A cluster with a replicated stream `s`, its leader, and a client of a follower.
 async fn start() -> Outcome<(Cluster, usize, Client)> {
-    let cluster = Cluster::start(Home::new(env!("CARGO_BIN_EXE_felix-e2e"))?).await?;
+    let cluster = Cluster::start_for_failover(Home::new(env!("CARGO_BIN_EXE_felix-e2e"))?).await?;
     cluster.run("stream create s").await?;
     let leader = cluster.in_sync("s").await?;
     let follower = &cluster.brokers[(leader + 1) % 3].name;
@@ -490,7 +490,7 @@ async fn a_client_keeps_all_its_open_handles_when_the_leader_is_paused() -> Outc
 
 /// Both shards of `t` and all of `c` are in use, so the lost broker leads some and follows others.
 async fn everything_follows_the_leader(fault: Signal) -> Outcome {
-    let cluster = Cluster::start(Home::new(env!("CARGO_BIN_EXE_felix-e2e"))?).await?;
+    let cluster = Cluster::start_for_failover(Home::new(env!("CARGO_BIN_EXE_felix-e2e"))?).await?;
     cluster.run("stream create t --shards 2").await?;
     cluster.run("cache create c --shards 3").await?;
     let leader = cluster.in_sync("t").await?;

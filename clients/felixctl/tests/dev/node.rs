@@ -79,6 +79,8 @@ impl Node {
             .args(["dev", "--port-base", "0", "--ready-file"])
             .arg(home.path().join("ready.json"))
             .args(flags)
+            // A busy machine must not move leaders.
+            .env("FELIX_CONTROLPLANE_FAILURE_TIMEOUT_MS", "4500")
             .stdout(Stdio::piped())
             .spawn()
             .expect("felixctl runs");

@@ -74,6 +74,8 @@ fn contradictions_are_refused() {
         "storage_backend = \"postgres\"",
         "postgres_url = \"postgres://u:p@db/felix?passwrod=x\"",
         "refresh_token_ttl_seconds = 0",
+        "failure_timeout_ms = 1499",
+        "failure_timeout_ms = 60001",
         "oidc_allowed_algorithms = \"HS256\"",
         "oidc_allowed_algorithms = \"\"",
     ] {

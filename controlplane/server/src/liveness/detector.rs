@@ -5,9 +5,7 @@ use std::time::Duration;
 
 use felix_meta::BrokerId;
 
-use crate::limits::{
-    LIVENESS_ROUND, SILENCE_AFTER_CLOSE, SILENCE_MAX, SILENCE_OF_ALL, SILENCE_OF_ALL_MAX,
-};
+use crate::limits::{LIVENESS_ROUND, SILENCE_OF_ALL, SILENCE_OF_ALL_MAX};
 
 /// The heartbeats and closed connections since the last liveness check.
 #[derive(Debug, Default)]
@@ -19,8 +17,10 @@ pub(super) struct Round {
 }
 
 /// Times how long each broker has sent no heartbeat. Time during which this process was stalled does not count.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Detector {
+    /// How long a broker may send no heartbeat.
+    timeout: Duration,
     /// The time left until each live broker's heartbeat timeout.
     allowed: BTreeMap<BrokerId, Duration>,
     /// The time since the last heartbeat from any broker.
@@ -28,6 +28,14 @@ pub(super) struct Detector {
 }
 
 impl Detector {
+    pub(super) fn new(timeout: Duration) -> Self {
+        Self {
+            timeout,
+            allowed: BTreeMap::new(),
+            all_silent: Duration::ZERO,
+        }
+    }
+
     /// The live brokers that should be marked down.
     pub(super) fn judge(
         &mut self,
@@ -45,14 +53,15 @@ impl Detector {
         }
         self.allowed.retain(|id, _| live.contains(id));
         for id in live {
-            let allowed = self.allowed.entry(*id).or_insert(SILENCE_MAX);
+            let allowed = self.allowed.entry(*id).or_insert(self.timeout);
             *allowed = if round.heard.contains(id) {
-                SILENCE_MAX
+                self.timeout
             } else {
                 allowed.saturating_sub(elapsed)
             };
             if round.closed.contains(id) {
-                *allowed = SILENCE_AFTER_CLOSE.min(*allowed);
+                // A broker that is still alive reconnects well within this time.
+                *allowed = (self.timeout / 3).min(*allowed);
             }
         }
         // Mark a broker down only if another broker's heartbeat proves that this process is reachable, or if all
@@ -68,22 +77,23 @@ impl Detector {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::limits::FAILURE_TIMEOUT_MS;
 
     const LIVE: [BrokerId; 2] = [BrokerId(1), BrokerId(2)];
 
     #[test]
     fn a_silent_broker_is_down_after_fifteen_rounds() {
         assert_eq!(
-            first_verdict(&mut Detector::default(), &[1]),
+            first_verdict(&mut usual(), &[1]),
             Some((15, vec![BrokerId(2)]))
         );
-        assert_eq!(first_verdict(&mut Detector::default(), &[1, 2]), None);
+        assert_eq!(first_verdict(&mut usual(), &[1, 2]), None);
     }
 
     #[test]
     fn a_closed_connection_shortens_the_wait_unless_the_broker_reconnects() {
         for (heard, verdict) in [(&[1][..], Some((5, vec![BrokerId(2)]))), (&[1, 2], None)] {
-            let mut detector = Detector::default();
+            let mut detector = usual();
             let closed = Round {
                 closed: [BrokerId(2)].into(),
                 ..round(&[1, 2])
@@ -94,14 +104,30 @@ mod tests {
     }
 
     #[test]
+    fn a_longer_timeout_stretches_the_wait_for_silent_and_for_closed_connections() {
+        for (closed, rounds) in [(BTreeSet::new(), 60), ([BrokerId(2)].into(), 20)] {
+            let mut detector = Detector::new(Duration::from_secs(6));
+            let first = Round {
+                closed,
+                ..round(&[1, 2])
+            };
+            detector.judge(&LIVE, &first, LIVENESS_ROUND);
+            assert_eq!(
+                first_verdict(&mut detector, &[1]),
+                Some((rounds, vec![BrokerId(2)]))
+            );
+        }
+    }
+
+    #[test]
     fn a_stalled_control_plane_marks_no_broker_down() {
         let hour = Duration::from_secs(3600);
-        assert_eq!(Detector::default().judge(&LIVE, &round(&[1]), hour), []);
+        assert_eq!(usual().judge(&LIVE, &round(&[1]), hour), []);
     }
 
     #[test]
     fn a_control_plane_that_was_cut_off_gives_every_broker_time_to_return() {
-        let mut detector = Detector::default();
+        let mut detector = usual();
         for _ in 0..100 {
             assert_eq!(detector.judge(&LIVE, &round(&[]), LIVENESS_ROUND), []);
         }
@@ -113,10 +139,11 @@ mod tests {
 
     #[test]
     fn the_last_brokers_are_marked_down_in_the_end() {
-        assert_eq!(
-            first_verdict(&mut Detector::default(), &[]),
-            Some((300, LIVE.to_vec()))
-        );
+        assert_eq!(first_verdict(&mut usual(), &[]), Some((300, LIVE.to_vec())));
+    }
+
+    fn usual() -> Detector {
+        Detector::new(Duration::from_millis(FAILURE_TIMEOUT_MS))
     }
 
     fn first_verdict(detector: &mut Detector, heard: &[u32]) -> Option<(u32, Vec<BrokerId>)> {

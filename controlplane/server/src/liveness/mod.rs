@@ -10,6 +10,7 @@ mod members;
 mod reports;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use felix_meta::{BrokerId, Catalogue, ClusterCommand, Command, Observed};
 use parking_lot::{Mutex, MutexGuard};
@@ -22,7 +23,7 @@ pub(crate) use self::members::reachable_members;
 use self::reports::Reports;
 use crate::authority::Authority;
 use crate::ledger::HeartbeatCounts;
-use crate::limits::{LIVENESS_ROUND, SILENCE_MAX};
+use crate::limits::{LIVENESS_ROUND, QUORUM_WAIT};
 
 /// The broker state that this instance has learned from heartbeats.
 #[derive(Debug, Default)]
@@ -79,6 +80,7 @@ impl Heartbeats {
 pub(crate) async fn run(
     authority: Authority,
     heartbeats: Arc<Heartbeats>,
+    failure_timeout: Duration,
     stop: CancellationToken,
 ) {
     stop.run_until_cancelled(async {
@@ -86,14 +88,19 @@ pub(crate) async fn run(
         if authority.watch().wait_for(has_brokers).await.is_ok() {
             let disks = heartbeats.disks.keep_sharing(&authority);
             let reports = heartbeats.reports.keep_sharing(&authority);
-            tokio::join!(judge(&authority, &heartbeats), disks, reports);
+            tokio::join!(
+                judge(&authority, &heartbeats, failure_timeout),
+                disks,
+                reports
+            );
         }
     })
     .await;
 }
 
-async fn judge(authority: &Authority, heartbeats: &Heartbeats) {
-    let (mut detector, mut counts) = (Detector::default(), HeartbeatCounts::new());
+async fn judge(authority: &Authority, heartbeats: &Heartbeats, failure_timeout: Duration) {
+    let mut detector = Detector::new(failure_timeout);
+    let mut counts = HeartbeatCounts::new();
     // Mark brokers down in a background task, so that this loop keeps sharing heartbeats with the other instances.
     let mut writing = tokio::task::JoinSet::new();
     loop {
@@ -104,7 +111,7 @@ async fn judge(authority: &Authority, heartbeats: &Heartbeats) {
         let Some(pooled) = authority.pool_heartbeats(heard).await else {
             // The exchange of heartbeats failed, so this instance may have missed heartbeats that reached other
             // instances. Restart every broker's timeout.
-            detector = Detector::default();
+            detector = Detector::new(failure_timeout);
             continue;
         };
         let catalogue = authority.catalogue();
@@ -129,7 +136,7 @@ async fn judge(authority: &Authority, heartbeats: &Heartbeats) {
 async fn mark_down(authority: Authority, brokers: Vec<BrokerId>, observed: Observed) {
     // Confirm that a quorum exists before marking any broker down. A Raft leader that is cut off from the majority sees
     // only some of the heartbeats.
-    if !matches!(timeout(SILENCE_MAX, authority.confirmed()).await, Ok(Ok(_))) {
+    if !matches!(timeout(QUORUM_WAIT, authority.confirmed()).await, Ok(Ok(_))) {
         return;
     }
     for id in brokers {
