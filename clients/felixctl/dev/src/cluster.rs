@@ -39,6 +39,16 @@ pub(super) const POLL: Duration = Duration::from_millis(100);
 /// How long brokers get to stop cleanly.
 const STOP_TIME: Duration = Duration::from_secs(30);
 
+/// Says which program starts the brokers of a cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Launch {
+    /// This process starts them.
+    Automatic,
+    /// Another program runs `felixctl dev-broker NAME.json` as each of these files appears. Tests use this to give
+    /// every broker its own log, disk and group id.
+    Manual,
+}
+
 /// The broker processes. Dropping the `Cluster` kills the processes that it started.
 #[derive(Debug)]
 pub(super) struct Cluster {
@@ -56,6 +66,7 @@ impl Cluster {
         plans: &[BrokerPlan],
         tokens: [Held; 3],
         authority: &Authority,
+        launch: Launch,
     ) -> Result<(Self, Vec<ReadyNode>), Failure> {
         fs::create_dir_all(&directory)?;
         // If an earlier `felixctl dev` was killed, its brokers may still be stopping.
@@ -72,7 +83,7 @@ impl Cluster {
         cluster.tasks.spawn(adopt(authority.clone()));
         let mut nodes = Vec::new();
         for plan in plans {
-            nodes.push(cluster.spawn(plan).await?);
+            nodes.push(cluster.add(plan, launch).await?);
         }
         drop(
             authority
@@ -121,11 +132,34 @@ impl Cluster {
         Ok(())
     }
 
-    async fn spawn(&mut self, plan: &BrokerPlan) -> Result<ReadyNode, Failure> {
+    /// Writes a broker's settings, and returns when the broker serves.
+    async fn add(&mut self, plan: &BrokerPlan, launch: Launch) -> Result<ReadyNode, Failure> {
         let file = self.directory.join(format!("{}.json", plan.name));
+        let pid_file = file.with_extension("pid");
+        if pid_file.exists() {
+            fs::remove_file(&pid_file)?;
+        }
         write_json(&file, plan)?;
         let mut command = program()?;
         command.extend(["dev-broker".to_owned(), file.display().to_string()]);
+        let pid = match launch {
+            Launch::Automatic => self.spawn(plan, &command).await?,
+            Launch::Manual => {
+                while !pid_file.exists() {
+                    sleep(POLL).await;
+                }
+                read_json(&pid_file)?
+            }
+        };
+        Ok(ReadyNode {
+            pid,
+            pid_file: Some(pid_file),
+            ..ReadyNode::new(plan, command)
+        })
+    }
+
+    /// Starts a broker, and returns its process id when it serves.
+    async fn spawn(&mut self, plan: &BrokerPlan, command: &[String]) -> Result<u32, Failure> {
         let mut child = tokio::process::Command::new(std::env::current_exe()?)
             .args(command.iter().skip(1))
             .stdin(Stdio::null())
@@ -151,11 +185,7 @@ impl Cluster {
                 .await
                 .is_ok_and(|status| status.code().is_some_and(|code| code != 0))
         });
-        Ok(ReadyNode {
-            pid,
-            pid_file: Some(file.with_extension("pid")),
-            ..ReadyNode::new(plan, command)
-        })
+        Ok(pid)
     }
 }
 

@@ -21,7 +21,7 @@ mod tokens;
 
 pub use browsers::TemplateFailed;
 pub use certificate::{CertificateFailed, Files, prepare as certificates};
-pub use cluster::run_broker;
+pub use cluster::{Launch, run_broker};
 pub use failure::{Failure, FailureKind};
 pub use felix_host::server_variables;
 pub use home::Home;

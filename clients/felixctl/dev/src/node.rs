@@ -9,7 +9,7 @@ use felix_controlplane_client::{Api, Held, TokenSource};
 
 use super::broker::BrokerPlan;
 use super::browsers::{self, Upstreams};
-use super::cluster::Cluster;
+use super::cluster::{Cluster, Launch};
 use super::home::Home;
 use super::ports::Ports;
 use super::provider::Provider;
@@ -54,6 +54,16 @@ impl Node {
         home: Home,
         ports: &Ports,
         nodes: Option<u16>,
+    ) -> Result<(Self, Ready), Failure> {
+        Self::launch(home, ports, nodes, Launch::Automatic).await
+    }
+
+    /// Like [`Self::start_with`], but lets another program start the brokers of a cluster.
+    pub async fn launch(
+        home: Home,
+        ports: &Ports,
+        nodes: Option<u16>,
+        launch: Launch,
     ) -> Result<(Self, Ready), Failure> {
         let secret = home.bootstrap_secret()?;
         let tls = loop {
@@ -106,9 +116,14 @@ impl Node {
             }
             plans => {
                 let authority = controlplane.authority();
-                let (cluster, nodes) =
-                    Cluster::start(home.path().join("cluster"), plans, kept.all(), authority)
-                        .await?;
+                let (cluster, nodes) = Cluster::start(
+                    home.path().join("cluster"),
+                    plans,
+                    kept.all(),
+                    authority,
+                    launch,
+                )
+                .await?;
                 let copies = authority.catalogue().cluster().replication_factor_default();
                 seed::content(&api, copies).await.map_err(seed_failed)?;
                 (Brokers::Processes(cluster), nodes)

@@ -35,6 +35,9 @@ pub struct Dev {
     /// Do not write and select the context "dev"
     #[arg(long)]
     pub no_context: bool,
+    /// Wait for another program to start each broker of a cluster
+    #[arg(long, hide = true, requires = "nodes")]
+    pub manual_brokers: bool,
 }
 
 /// Create the first tenant and credentials of a development installation.

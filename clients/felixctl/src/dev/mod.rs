@@ -15,7 +15,7 @@ pub use felix_dev::{
     BOOTSTRAP_SECRET_FILE, BOOTSTRAP_URL_FILE, CLIENT_ID, CertificateFailed, Files, Home, NoRoom,
     Node, Ports, Provider, ProviderFailed, Ready, ReadyNode, certificates,
 };
-use felix_dev::{FailureKind, seed};
+use felix_dev::{FailureKind, Launch, seed};
 use felix_process::stop_signal;
 pub use install::run as install;
 pub use ready::{CONTEXT, ContextState};
@@ -52,8 +52,13 @@ pub async fn run(app: &App, args: &cli::Dev) -> Result<(), Failure> {
         early_stop.await;
         tokio::time::sleep(START_GRACE).await;
     };
+    let launch = if args.manual_brokers {
+        Launch::Manual
+    } else {
+        Launch::Automatic
+    };
     let (node, ready) = tokio::select! {
-        node = Box::pin(Node::start_with(home, &ports, args.nodes)) => node?,
+        node = Box::pin(Node::launch(home, &ports, args.nodes, launch)) => node?,
         () = abandon => return Err(Failure::interrupted()),
     };
     if let Some(directory) = &args.history
