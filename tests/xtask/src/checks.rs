@@ -3,5 +3,5 @@
 pub(crate) mod crates;
 pub(crate) mod documents;
 pub(crate) mod layers;
+pub(crate) mod leftovers;
 pub(crate) mod sources;
-pub(crate) mod words;

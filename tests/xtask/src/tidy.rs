@@ -1,6 +1,6 @@
 //! The list of house rules.
 
-use crate::checks::{crates, documents, layers, sources, words};
+use crate::checks::{crates, documents, layers, leftovers, sources};
 use crate::docs;
 use crate::metadata::Workspace;
 use crate::tree::{Complaint, Tree};
@@ -28,8 +28,7 @@ pub(crate) fn complaints(tree: &Tree, workspace: &Workspace) -> Vec<Complaint> {
         documents::metrics(tree, workspace),
         documents::error_codes(tree),
         docs::complaints(tree),
-        words::private(tree),
-        words::leftovers(tree),
+        leftovers::temporary_files(tree),
     ]
     .concat();
     found.sort();
