@@ -18,7 +18,7 @@ mod tests {
 
     fn corpus() -> Vec<(String, Vec<u8>)> {
         let directory =
-            PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../tests/fixtures/fuzz/kafka");
+            PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../tests/sim/fuzz/inputs/kafka");
         let mut all = Vec::new();
         for entry in fs::read_dir(&directory).unwrap() {
             let path = entry.unwrap().path();

@@ -59,7 +59,8 @@ mod tests {
     }
 
     fn corpus_inputs_allocate_in_proportion_to_their_size() {
-        let corpus = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../tests/fixtures/fuzz/kafka");
+        let corpus =
+            PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../tests/sim/fuzz/inputs/kafka");
         let mut inputs = 0;
         for entry in fs::read_dir(&corpus).unwrap() {
             let path = entry.unwrap().path();

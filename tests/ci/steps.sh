@@ -24,7 +24,7 @@ step clippy             quick cpu      60 'cc clippy' with_pinned_rust cargo cli
 step rustdoc            quick cpu      40 cc with_pinned_rust env RUSTDOC="$PWD/tests/ci/rustdoc" RUSTDOCFLAGS=-Dwarnings \
   cargo doc --workspace --no-deps --document-private-items --locked --quiet --keep-going
 step dashboards         quick cpu       5 'python promtool' "$python" tests/compose/catalogue.py
-step linters            full  cpu      15 'linters go' tests/lint/run
+step linters            full  cpu      15 'linters go' tests/ci/lint/run
 step chart              full  cpu       5 helm python3 tests/operations/chart.py
 step licences           full  cpu      10 deny cargo deny --locked --log-level error check licenses bans sources
 step compat-rust        full  cpu      40 'cc python semver' with_pinned_rust "$python" tests/compat/rust_api.py
@@ -36,7 +36,7 @@ step sim-readings       full  cpu      30 programs "$bin/felix-sim" readings --s
 step sim-ledger         full  cpu      30 programs "$bin/felix-sim" ledger --seeds 150
 step sim-cluster        full  cpu      30 programs "$bin/felix-sim" cluster --seeds 200
 step sim-transactions   full  cpu      10 programs "$bin/felix-sim" transactions --seeds 300
-step model              full  cpu      15 'cc spin' tests/model/run
+step model              full  cpu      15 'cc spin' tests/sim/model/run
 
 step compat-data        quick clients  10 'programs python faketime' "$python" tests/compat/released_data.py "$bin"
 step compat-interfaces  quick clients   5 'programs python' "$python" tests/compat/interfaces.py "$bin"
@@ -102,7 +102,7 @@ step long-sim-cluster   long  first   240 cc cargo run "${optimised[@]}" -p feli
 step long-sim-history   long  first    60 cc cargo run "${optimised[@]}" -p felix-sim -- history --seeds 10000
 step long-sim-moves     long  first   240 cc cargo run "${optimised[@]}" -p felix-sim -- moves --seeds 400
 step long-sim-transactions long first 120 cc cargo run "${optimised[@]}" -p felix-sim -- transactions --seeds 10000
-step long-model         long  first    60 'cc spin' tests/model/run --long
+step long-model         long  first    60 'cc spin' tests/sim/model/run --long
 step long-instructions  long  first    60 'cc programs valgrind' with_pinned_rust tests/bench/counts --broker
 step long-kills         long  first   240 programs "$bin/felix-e2e" kills --count 1000
 step long-kills-readings long first   240 programs "$bin/felix-e2e" kills --readings --count 200

@@ -58,7 +58,7 @@ tool_node() {
 }
 
 tool_linters() {
-  debian shellcheck shellcheck && virtualenv lint-venv tests/lint/requirements.txt && npm_cached lint &&
+  debian shellcheck shellcheck && virtualenv lint-venv tests/ci/lint/requirements.txt && npm_cached lint &&
     ln -sf "$cache/lint-venv/bin/ruff" "$cache/lint/node_modules/.bin/biome" "$cache/bin/"
 }
 

@@ -1,5 +1,5 @@
 //! Writes a data directory that later releases must be able to read. Run it once for each format version, commit the
-//! result under `tests/fixtures/data/v<format>`, and never change it.
+//! result under `tests/compat/data/v<format>`, and never change it.
 //!
 //! `cargo run -p felix-journal --example data_fixture -- <directory>`
 

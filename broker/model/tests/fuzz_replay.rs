@@ -1,5 +1,5 @@
 //! Replays the committed corpus of the fuzz target `batch` on stable Rust, along with small mutations of the
-//! vectors. `tests/fuzz` runs the same function under a fuzzer.
+//! vectors. `tests/sim/fuzz` runs the same function under a fuzzer.
 
 use crate::common;
 #[cfg(test)]

@@ -91,7 +91,7 @@ impl Random {
 
 /// The frames of the vectors: those in hexadecimal, and a frame around each message.
 fn golden_frames() -> Vec<Vec<u8>> {
-    let vectors = Path::new(env!("CARGO_MANIFEST_DIR")).join("../vectors/wire");
+    let vectors = Path::new(env!("CARGO_MANIFEST_DIR")).join("../compat/vectors/wire");
     let mut frames = Vec::new();
     for file in ["frames.txt", "extension.txt", "refused.txt", "messages.txt"] {
         let text = std::fs::read_to_string(vectors.join(file)).unwrap();

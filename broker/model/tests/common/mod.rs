@@ -1,4 +1,4 @@
-//! Loads the vectors in `tests/vectors/batch`, and helps to corrupt them.
+//! Loads the vectors in `tests/compat/vectors/batch`, and helps to corrupt them.
 #![allow(dead_code, reason = "each test binary uses only some of these helpers")]
 
 use std::fs;
@@ -85,7 +85,7 @@ fn files(folder: &Path) -> Vec<PathBuf> {
 }
 
 pub(crate) fn vectors() -> Vec<Vector> {
-    let paths = files(&folder("vectors/batch"));
+    let paths = files(&folder("compat/vectors/batch"));
     let found: Vec<_> = paths
         .iter()
         .filter(|path| path.extension().is_some_and(|end| end == "json"))
@@ -109,7 +109,7 @@ pub(crate) fn vectors() -> Vec<Vector> {
 
 /// Names and contents of a fuzz target's corpus.
 pub(crate) fn corpus(target: &str) -> Vec<(String, Vec<u8>)> {
-    files(&folder("fixtures/fuzz").join(target))
+    files(&folder("sim/fuzz/inputs").join(target))
         .into_iter()
         .map(|path| {
             (

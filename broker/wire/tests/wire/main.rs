@@ -1,4 +1,4 @@
-//! Tests the crate against the vectors under `tests/vectors/wire`.
+//! Tests the crate against the vectors under `tests/compat/vectors/wire`.
 
 #[cfg(test)]
 mod ask_samples;

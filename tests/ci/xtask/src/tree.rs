@@ -116,7 +116,7 @@ impl Tree {
 /// The root of the checkout that this program was built in.
 pub(crate) fn repository_root() -> PathBuf {
     let here = Path::new(env!("CARGO_MANIFEST_DIR"));
-    here.ancestors().nth(2).unwrap_or(here).to_path_buf()
+    here.ancestors().nth(3).unwrap_or(here).to_path_buf()
 }
 
 /// Returns the body rows of the first table after `<!-- marker -->`, with spaces and backticks trimmed from each cell.

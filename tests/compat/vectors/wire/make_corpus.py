@@ -1,14 +1,14 @@
 #!/usr/bin/env python3
 """Makes the fuzz corpora of the native protocol from the vectors beside this file.
 
-Run it from anywhere; it rewrites tests/fixtures/fuzz/{frame,message,publish,extension} and leaves files
+Run it from anywhere; it rewrites tests/sim/fuzz/inputs/{frame,message,publish,extension} and leaves files
 whose name begins with `found-` alone.
 """
 import pathlib
 import re
 
 HERE = pathlib.Path(__file__).parent
-FUZZ = HERE.parent.parent / "fixtures" / "fuzz"
+FUZZ = HERE.parents[2] / "sim" / "fuzz" / "inputs"
 AUTH = (
     b'{"type":"auth","tenant_id":"t1","token":"tok","client_flags":32767,'
     b'"client_features":4294967295,"client_features_hi":31,"extensions":["records","requests"]}'

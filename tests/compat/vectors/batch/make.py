@@ -207,7 +207,7 @@ def native():
 
 def corpus():
     """Inputs for the fuzz target `batch`: every vector, and what an attacker would make of it."""
-    folder = HERE.parent.parent / "fixtures" / "fuzz" / "batch"
+    folder = HERE.parents[2] / "sim" / "fuzz" / "inputs" / "batch"
     folder.mkdir(parents=True, exist_ok=True)
     for old in folder.iterdir():
         if not old.name.startswith("found-"):
