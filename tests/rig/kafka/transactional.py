@@ -6,10 +6,9 @@ import struct
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-import protocol
-import robot
-from protocol import CONTROL, TRANSACTIONAL, Member, Partition, Reader, Response
-from robot import array, text
+from rig.kafka import protocol
+from rig.kafka.protocol import CONTROL, TRANSACTIONAL, Member, Partition, Reader, Response
+from rig.kafka.wire import INIT_PRODUCER_ID, LIST_OFFSETS, OFFSET_FETCH, Wire, array, text
 
 ADD_PARTITIONS, ADD_OFFSETS, END, COMMIT_OFFSETS = 24, 25, 26, 28
 DESCRIBE_PRODUCERS, DESCRIBE_TRANSACTIONS, LIST_TRANSACTIONS = 61, 65, 66
@@ -51,7 +50,7 @@ class CompactReader(Reader):
         return self
 
 
-def ask(wire: robot.Wire, key: int, version: int, body: bytes) -> CompactReader:
+def ask(wire: Wire, key: int, version: int, body: bytes) -> CompactReader:
     """Sends a request in a compact version. Gives the response from after the throttle time."""
     return CompactReader(wire.ask(key, version, body + NO_TAGS, flexible=True)[5:])
 
@@ -60,7 +59,7 @@ def ask(wire: robot.Wire, key: int, version: int, body: bytes) -> CompactReader:
 class Producer:
     """A transactional producer, as seen over one connection."""
 
-    wire: robot.Wire
+    wire: Wire
     name: str
     id: int = -1
     epoch: int = -1
@@ -70,7 +69,7 @@ class Producer:
 
     def init(self, timeout_ms: int = HOUR_MS, version: int = 4) -> int:
         body = name(self.name) + struct.pack(">iqh", timeout_ms, self.id, self.epoch)
-        found = ask(self.wire, robot.INIT_PRODUCER_ID, version, body).fields(error="h", id="q", epoch="h")
+        found = ask(self.wire, INIT_PRODUCER_ID, version, body).fields(error="h", id="q", epoch="h")
         if found["error"] == 0:
             self.id, self.epoch = found["id"], found["epoch"]
         return int(found["error"])
@@ -112,7 +111,7 @@ class Producer:
 
 
 def list_transactions(
-    wire: robot.Wire, states: Sequence[str] = (), producers: Sequence[int] = (), older_than_ms: int = -1
+    wire: Wire, states: Sequence[str] = (), producers: Sequence[int] = (), older_than_ms: int = -1
 ) -> Response:
     body = items(*map(name, states)) + items(*(struct.pack(">q", one) for one in producers))
     reader = ask(wire, LIST_TRANSACTIONS, 1, body + struct.pack(">q", older_than_ms))
@@ -129,13 +128,13 @@ def describe_producers(log: Partition) -> Response:
 
 
 def committed(log: Partition, group: str, *, stable: bool) -> Response:
-    reader = ask(log.wire, robot.OFFSET_FETCH, 7, name(group) + named(log) + bytes([stable])).first_partition()
+    reader = ask(log.wire, OFFSET_FETCH, 7, name(group) + named(log) + bytes([stable])).first_partition()
     return reader.fields(offset="q", epoch="i", metadata="text", error="h")
 
 
 def largest_time(log: Partition, isolation: int) -> Response:
     body = struct.pack(">ib", -1, isolation) + named(log, struct.pack(">iq", -1, -3) + NO_TAGS)
-    return ask(log.wire, robot.LIST_OFFSETS, 7, body).first_partition().fields(error="h", time="q", offset="q")
+    return ask(log.wire, LIST_OFFSETS, 7, body).first_partition().fields(error="h", time="q", offset="q")
 
 
 def producer_of(batch: bytes) -> int:

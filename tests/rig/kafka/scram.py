@@ -7,9 +7,8 @@ import hashlib
 import hmac
 import secrets
 
-import robot
-from protocol import Reader
-from robot import Wire, blob, text
+from rig.kafka.protocol import Reader
+from rig.kafka.wire import SASL_AUTHENTICATE, SASL_HANDSHAKE, Wire, blob, text
 
 
 class Login:
@@ -29,7 +28,7 @@ class Login:
 
     def begin(self, wire: Wire) -> str:
         """Returns the listener's challenge."""
-        assert wire.ask(robot.SASL_HANDSHAKE, 1, text(self.mechanism))[:2] == b"\0\0"
+        assert wire.ask(SASL_HANDSHAKE, 1, text(self.mechanism))[:2] == b"\0\0"
         error, challenge = send(wire, self.first)
         assert error == 0, challenge
         return challenge
@@ -40,6 +39,6 @@ class Login:
 
 def send(wire: Wire, message: str) -> tuple[int, str]:
     """Returns the error code, with the error message or else the listener's SASL message."""
-    reader = Reader(wire.ask(robot.SASL_AUTHENTICATE, 1, blob(message.encode())))
+    reader = Reader(wire.ask(SASL_AUTHENTICATE, 1, blob(message.encode())))
     error, why = reader.number("h"), reader.text()
     return error, why or reader.take(reader.number("i")).decode()

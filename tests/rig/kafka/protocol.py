@@ -4,11 +4,25 @@ from __future__ import annotations
 
 import struct
 from dataclasses import dataclass
-from time import monotonic, sleep
 from typing import Any
 
-import robot
-from robot import array, blob, text, varint, whole_batches
+from rig.kafka.wire import (
+    FETCH,
+    INIT_PRODUCER_ID,
+    LIST_OFFSETS,
+    METADATA,
+    OFFSET_COMMIT,
+    OFFSET_FETCH,
+    PRODUCE,
+    Wire,
+    array,
+    blob,
+    crc32c,
+    text,
+    varint,
+    whole_batches,
+)
+from rig.waiting import Pending, until
 
 Response = dict[str, Any]
 NO_PRODUCER = (-1, -1, -1)
@@ -29,7 +43,7 @@ def batch(
         body = b"\0" + varint(time - times[0]) + varint(offset) + varint(len(key) or -1) + key
         body += varint(len(value)) + value + b"\0"
         covered += varint(len(body)) + body
-    return struct.pack(">qiiBI", 0, 9 + len(covered), -1, 2, robot.crc32c(covered)) + covered
+    return struct.pack(">qiiBI", 0, 9 + len(covered), -1, 2, crc32c(covered)) + covered
 
 
 def offsets_of(batch: bytes) -> range:
@@ -66,7 +80,7 @@ class Reader:
 class Partition:
     """One partition, as seen over one connection."""
 
-    wire: robot.Wire
+    wire: Wire
     topic: str
     index: int = 0
 
@@ -97,7 +111,7 @@ class Partition:
         return self.ask(CREATE_PARTITIONS, 1, body).fields(error="h", message="text")
 
     def metadata(self) -> Response:
-        reader = self.ask(robot.METADATA, 7, array(text(self.topic)) + b"\0").skip(1)
+        reader = self.ask(METADATA, 7, array(text(self.topic)) + b"\0").skip(1)
         for _ in range(reader.number("i")):
             found = reader.fields(error="h", index="i", leader="i", epoch="i")
             for name in ("replicas", "in_sync", "offline"):
@@ -108,32 +122,32 @@ class Partition:
 
     def produce(self, records: bytes, acks: int = -1, transactional_id: str | None = None) -> Response:
         body = text(transactional_id) + struct.pack(">h", acks) + TIMEOUT + self.named(blob(records))
-        reader = self.ask(robot.PRODUCE, 7, body).skip(8)
+        reader = self.ask(PRODUCE, 7, body).skip(8)
         return reader.fields(error="h", offset="q", append_time="q", start="q", throttle="i")
 
     def fetch(self, offset: int, max_bytes: int = 2**24, epoch: int = -1, isolation: int = 0) -> Response:
         head = struct.pack(">iiiibii", -1, 0, 1, 2**24, isolation, 0, -1)
         body = head + self.named(struct.pack(">iqqi", epoch, offset, -1, max_bytes)) + array() + text("")
-        reader = self.ask(robot.FETCH, 11, body).skip(8)
+        reader = self.ask(FETCH, 11, body).skip(8)
         found = reader.fields(error="h", high_watermark="q", stable="q", start="q")
         found["aborted"] = [(reader.number("q"), reader.number("q")) for _ in range(reader.number("i"))]
         return found | {"batches": whole_batches(reader.take(reader.skip(4).number("i")))}
 
     def batches(self) -> list[bytes]:
         """Every batch that a client wrote. Waits while the partition has no leader."""
-        found, offset, deadline = [], 0, monotonic() + 60
-        while True:
+        found, offset = [], 0
+
+        def fetched():
+            nonlocal offset
             response = self.fetch(offset)
             if response["error"] == OFFSET_OUT_OF_RANGE:
                 offset = max(self.list_offsets(-2)["offset"], 0)
-            if response["error"]:
-                assert monotonic() < deadline, response
-                sleep(0.05)
-            elif response["batches"]:
-                found += [one for one in response["batches"] if not one[22] & CONTROL]
-                offset = offsets_of(response["batches"][-1]).stop
-            else:
-                return found
+            return Pending(response) if response["error"] else response
+
+        while batches := until(fetched, f"a fetch of {self.topic}")["batches"]:
+            found += [one for one in batches if not one[22] & CONTROL]
+            offset = offsets_of(batches[-1]).stop
+        return found
 
     def offsets(self) -> list[int]:
         """The offset of each record. In a replicated partition, every leader takes one more for a control record."""
@@ -141,7 +155,7 @@ class Partition:
 
     def list_offsets(self, time: int, epoch: int = -1, isolation: int = 0) -> Response:
         body = struct.pack(">ib", -1, isolation) + self.named(struct.pack(">iq", epoch, time))
-        return self.ask(robot.LIST_OFFSETS, 5, body).skip(8).fields(error="h", time="q", offset="q", epoch="i")
+        return self.ask(LIST_OFFSETS, 5, body).skip(8).fields(error="h", time="q", offset="q", epoch="i")
 
     def epoch_end(self, of: int, epoch: int = -1) -> Response:
         body = struct.pack(">i", -1) + self.named(struct.pack(">ii", epoch, of))
@@ -153,10 +167,10 @@ class Partition:
 
     def commit(self, member: Member, offset: int, epoch: int = -1, metadata: str | None = "") -> Response:
         body = member.named() + self.named(struct.pack(">qi", offset, epoch) + text(metadata))
-        return self.ask(robot.OFFSET_COMMIT, 6, body).skip(8).fields(error="h")
+        return self.ask(OFFSET_COMMIT, 6, body).skip(8).fields(error="h")
 
     def committed(self, group: str) -> Response:
-        reader = self.ask(robot.OFFSET_FETCH, 5, text(group) + self.named(b"")).skip(8)
+        reader = self.ask(OFFSET_FETCH, 5, text(group) + self.named(b"")).skip(8)
         return reader.fields(offset="q", epoch="i", metadata="text", error="h")
 
 
@@ -175,34 +189,34 @@ class Member:
         protocols = array(text("range") + blob(b"\0\0" + array() + blob(b"")))
         return text(self.group) + struct.pack(">ii", 600_000, 600_000) + text(self.id) + text("consumer") + protocols
 
-    def join(self, wire: robot.Wire) -> Response:
+    def join(self, wire: Wire) -> Response:
         reader = Reader(wire.ask(JOIN_GROUP, 3, self.join_request())).skip(4)
         found = reader.fields(error="h", generation="i", protocol="text")
         if found["error"] == 0:
             self.generation, self.id = found["generation"], reader.fields(leader="text", id="text")["id"]
         return found
 
-    def sync(self, wire: robot.Wire, assignment: bytes) -> Response:
+    def sync(self, wire: Wire, assignment: bytes) -> Response:
         reader = Reader(wire.ask(SYNC_GROUP, 2, self.named() + array(text(self.id) + blob(assignment)))).skip(4)
         return reader.fields(error="h") | {"assignment": reader.take(reader.number("i"))}
 
-    def heartbeat(self, wire: robot.Wire) -> Response:
+    def heartbeat(self, wire: Wire) -> Response:
         return Reader(wire.ask(HEARTBEAT, 2, self.named())).skip(4).fields(error="h")
 
-    def leave(self, wire: robot.Wire) -> Response:
+    def leave(self, wire: Wire) -> Response:
         body = text(self.group) + text(self.id)
         self.generation, self.id = -1, ""
         return Reader(wire.ask(LEAVE_GROUP, 2, body)).skip(4).fields(error="h")
 
 
-def listeners(wire: robot.Wire) -> list[str]:
+def listeners(wire: Wire) -> list[str]:
     """The address of every broker that Metadata lists."""
-    reader = Reader(wire.ask(robot.METADATA, 1, array()))
+    reader = Reader(wire.ask(METADATA, 1, array()))
     brokers = [reader.fields(id="i", host="text", port="i", rack="text") for _ in range(reader.number("i"))]
     return [f"{one['host']}:{one['port']}" for one in brokers]
 
 
-def init_producer_id(wire: robot.Wire, producer: int = -1, epoch: int = -1) -> Response:
+def init_producer_id(wire: Wire, producer: int = -1, epoch: int = -1) -> Response:
     body = b"\0" + TIMEOUT + struct.pack(">qh", producer, epoch) + b"\0"
-    reader = Reader(wire.ask(robot.INIT_PRODUCER_ID, 4, body, flexible=True))
+    reader = Reader(wire.ask(INIT_PRODUCER_ID, 4, body, flexible=True))
     return reader.skip(5).fields(error="h", id="q", epoch="h")

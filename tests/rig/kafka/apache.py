@@ -1,18 +1,16 @@
-"""Runs a single Apache Kafka broker from the jars that tests/kafka/install fetched."""
+"""Runs a single Apache Kafka broker from the jars that tests/adapters/kafka/install fetched."""
 
 from __future__ import annotations
 
 import contextlib
-import socket
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
-import harness  # noqa: F401 (makes `node` importable)
-import jvm
-import protocol
-import robot
-from clients.rows import until
-from node import free_ports, scratch
+from rig.kafka import jvm, protocol
+from rig.kafka.wire import FIND_COORDINATOR, Wire, text
+from rig.ports import free_ports, listens
+from rig.processes import scratch
+from rig.waiting import until
 
 START_SECONDS = 300
 
@@ -55,16 +53,11 @@ def start(listeners: Sequence[str] = (), users: Sequence[str] = (), **more: obje
         scram = [f"--add-scram={user}" for user in users]
         jvm.tool("kafka.tools.StorageTool", "format", "-t", "ZGlmZmVyZW50aWFsLXRlcw", "-c", str(config), *scram)
         with jvm.running(directory, "kafka.Kafka", str(config)):
-            until(lambda: listens(port), START_SECONDS)
+            until(lambda: listens(port), "Apache Kafka to listen", START_SECONDS)
             broker = Broker(f"127.0.0.1:{port}")
-            with robot.Wire(broker) as wire:
+            with Wire(broker) as wire:
                 wire.socket.settimeout(START_SECONDS)
                 until(lambda: protocol.init_producer_id(wire)["error"] == 0)
-                until(lambda: wire.ask(robot.FIND_COORDINATOR, 0, robot.text("first"))[:2] == b"\0\0")
+                until(lambda: wire.ask(FIND_COORDINATOR, 0, text("first"))[:2] == b"\0\0")
                 until(lambda: protocol.Member("first").join(wire)["error"] == 0)
             yield broker
-
-
-def listens(port: int) -> bool:
-    with socket.socket() as probe:
-        return probe.connect_ex(("127.0.0.1", port)) == 0

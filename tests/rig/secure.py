@@ -11,8 +11,9 @@ import threading
 import urllib.request
 from typing import Iterator
 
-import provider
-from node import make_certificate, running, start_separately, wait_for
+from rig import provider
+from rig.processes import scratch
+from rig.separate import SeparatePrograms, make_certificate, write_config
 
 # How long a token lives that the listener gets in exchange.
 LIFE_SECONDS = 30
@@ -74,32 +75,31 @@ class Secure:
 def start() -> Iterator[Secure]:
     with contextlib.ExitStack() as stack:
         idp = stack.enter_context(provider.start())
-        node = stack.enter_context(start_separately(
-            FELIX_CONTROLPLANE_OIDC_ALLOW_INSECURE_HTTP="true",
-            FELIX_CONTROLPLANE_OIDC_ALLOW_PRIVATE_IDP="true",
-            FELIX_EXCHANGE_TOKEN_TTL_SECONDS=str(LIFE_SECONDS),
-        ))
-        directory = node.secret_file.parent
+        variables = {
+            "FELIX_CONTROLPLANE_OIDC_ALLOW_INSECURE_HTTP": "true",
+            "FELIX_CONTROLPLANE_OIDC_ALLOW_PRIVATE_IDP": "true",
+            "FELIX_EXCHANGE_TOKEN_TTL_SECONDS": str(LIFE_SECONDS),
+        }
+        directory = stack.enter_context(scratch())
+        node = stack.enter_context(SeparatePrograms(directory, variables))
         certificate, key = directory / "kafka.pem", directory / "kafka.key"
         make_certificate(certificate, key)
-        config = directory / "kafka.toml"
         lines = {
-            "listen": "127.0.0.1:0", "metrics_listen": "127.0.0.1:0", "brokers": node.brokers, "broker_ca": node.ca_file,
+            "listen": "127.0.0.1:0", "metrics_listen": "127.0.0.1:0", "brokers": node.addresses, "broker_ca": node.ca_file,
             "broker_name": node.server_name, "controlplane_url": node.controlplane_url,
             "node_token_file": str(directory / "node.token"), "tls_cert": str(certificate), "tls_key": str(key),
         }
-        config.write_text("".join(f"{name} = {json.dumps(value)}\n" for name, value in lines.items()))
-        process = stack.enter_context(running(directory, ["felix-kafka", "--config", str(config)], {}))
-        ready = wait_for(process, lambda: said(process.log, "the Kafka listener is ready"))
+        process = node.spawn("kafka", ["felix-kafka", "--config", write_config(directory / "kafka.toml", lines)])
+        ready = node.started("kafka", process, lambda: said(node.log("kafka"), "the Kafka listener is ready"))
         yield Secure(node, ready["address"], str(certificate), ready["metrics_address"], idp, set_up(node, idp))
 
 
-def said(log: pathlib.Path, message: str) -> dict:
-    """The fields of a line in a log; an OSError while it is not there."""
-    for line in log.read_text(errors="replace").splitlines():
+def said(log: str, message: str) -> dict | None:
+    """The fields of a line in a log, once it is there."""
+    for line in log.split("\n")[:-1]:
         if line.startswith("{") and (fields := json.loads(line)["fields"]).get("message") == message:
             return fields
-    raise OSError(f"{message}: not yet")
+    return None
 
 
 def set_up(node, idp: provider.Provider) -> str:

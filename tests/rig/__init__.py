@@ -1,0 +1,1 @@
+"""The servers, faults and ways to wait that all Python tests share. tests/README.md lists the modules."""

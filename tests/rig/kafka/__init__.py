@@ -1,0 +1,1 @@
+"""Single Kafka requests, the Java tools of Kafka, and Apache Kafka itself."""
