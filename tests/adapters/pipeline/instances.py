@@ -5,14 +5,11 @@ from __future__ import annotations
 import contextlib
 import itertools
 import json
-import pathlib
 import re
 import signal
 import socket
 import subprocess
-import sys
 import threading
-import time
 import urllib.request
 from bisect import bisect_left
 from collections import Counter
@@ -21,26 +18,19 @@ from dataclasses import dataclass
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from types import SimpleNamespace
 
-sys.path.insert(0, str(pathlib.Path(__file__).resolve().parent.parent / "kafka"))
-
-import harness  # noqa: F401 (makes `node` importable)
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, KafkaException, Message, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
-from node import Node, running, scratch
-from protocol import Partition
-from robot import Wire
 
+from rig.cluster import Cluster
+from rig.kafka.protocol import Partition
+from rig.kafka.wire import Wire
+from rig.processes import PROGRAMS, Home, scratch
+from rig.waiting import until
+
+PROGRAM = PROGRAMS / "felix-pipeline"
 SECONDS = 100
 NAMES = itertools.count()
 QUIET = {"log_level": 0}
-
-
-def until(attempt: Callable, what: str = "", seconds: float = SECONDS):
-    deadline = time.monotonic() + seconds
-    while not (result := attempt()):
-        assert time.monotonic() < deadline, f"never happened: {what}"
-        time.sleep(0.2)
-    return result
 
 
 @dataclass
@@ -50,9 +40,11 @@ class Kafka:
     bootstrap: str
     # The broker's default, which is three copies on three Felix brokers.
     replicas: int = -1
+    # Starts the name of each new topic. On Felix it chooses the namespace.
+    prefix: str = ""
 
     def topic(self, partitions: int = 3, name: str = "", **config: str) -> str:
-        name = name or f"topic{next(NAMES)}"
+        name = name or f"{self.prefix}piped{next(NAMES)}"
         admin = AdminClient({"bootstrap.servers": self.bootstrap, **QUIET})
         admin.create_topics([NewTopic(name, partitions, self.replicas, config=config)])[name].result(SECONDS)
         until(lambda: self.partitions(name))
@@ -124,6 +116,11 @@ class Kafka:
         return [bisect_left(self.offsets(topic, index), at) for index, at in enumerate(self.committed(group, topic))]
 
 
+def kafka_of(server) -> Kafka:
+    """Apache Kafka, or the listener and the namespace of a Felix cluster."""
+    return Kafka(server.kafka_bootstrap, prefix=server.topic("") if isinstance(server, Cluster) else "")
+
+
 class NoTopic:
     partitions = ()
 
@@ -146,37 +143,37 @@ def tally(records: list[Message], wanted: set[int]) -> Tally:
             lane = (number % 3, record.partition())
             reordered += number < newest.get(lane, -1)
             newest[lane] = max(number, newest.get(lane, -1))
-    result = Tally(len(wanted - set(copies)), len(records) - len(copies), reordered)
-    print(f"        {len(wanted)} records: {result}", flush=True)
-    return result
+    return Tally(len(wanted - set(copies)), len(records) - len(copies), reordered)
 
 
 class Pipeline(contextlib.ExitStack):
-    """A pipeline file and its running instances."""
+    """A pipeline file and its running instances. The file may name a stream of the node's namespace by its topic."""
 
-    def __init__(self, node: Node | None = None, **file: object) -> None:
+    def __init__(self, node: Cluster | None = None, **file: object) -> None:
         super().__init__()
         self.name = f"pipeline{next(NAMES)}"
         self.directory = self.enter_context(scratch())
         self.file = self.directory / "pipeline.yaml"
         self.settings = {"name": self.name, "commit_interval": "200ms", "admin": {"listen": "127.0.0.1:0"}}
-        self.environment = environment_of(node) if node else {}
+        self.home = self.enter_context(Home(self.directory))
+        self.environment = self.home.environment | (environment_of(node) if node else {})
         self.node = node
         self.instances: list[Instance] = []
         self.edit(**file)
 
     def edit(self, **file: object) -> None:
         self.settings |= file
-        self.file.write_text(json.dumps(self.settings, indent=1))
+        text = json.dumps(self.settings, indent=1)
+        self.file.write_text(text.replace(f'"stream": "{self.node.topic("")}', '"stream": "') if self.node else text)
 
     def start(self) -> Instance:
-        directory = self.enter_context(scratch())
-        command = ["felix-pipeline", "run", str(self.file)]
-        self.instances.append(Instance(self.enter_context(running(directory, command, self.environment))))
+        name = f"instance{len(self.instances)}"
+        process = self.home.spawn(name, [PROGRAM, "run", self.file], self.environment)
+        self.instances.append(Instance(self.home, name, process))
         return self.instances[-1]
 
     def command(self, *words: str, more: tuple[str, ...] = (), code: int = 0) -> str:
-        command = [f"{sys.argv[1]}/felix-pipeline", *words, self.file, *more]
+        command = [PROGRAM, *words, self.file, *more]
         done = subprocess.run(command, env=self.environment, capture_output=True, text=True, timeout=SECONDS)
         assert done.returncode == code, done
         return done.stdout if code == 0 else done.stdout + done.stderr
@@ -185,20 +182,17 @@ class Pipeline(contextlib.ExitStack):
         if error[0]:
             for instance in self.instances:
                 print(instance.log()[-3000:])
-        for instance in self.instances:
-            instance.process.kill()
         return super().__exit__(*error)
 
 
 class Instance:
-    def __init__(self, process: subprocess.Popen) -> None:
-        self.process = process
-        until(lambda: '"started"' in self.log() or process.poll() is not None, "the start")
-        assert process.poll() is None, self.log()
+    def __init__(self, home: Home, name: str, process: subprocess.Popen) -> None:
+        self.home, self.name, self.process = home, name, process
+        home.started(name, process, lambda: '"started"' in self.log())
         self.admin = re.search(r'"address":"([^"]+)"', self.log())[1]
 
     def log(self) -> str:
-        return self.process.log.read_text(errors="replace")
+        return self.home.log(self.name)
 
     def get(self, path: str) -> str:
         with urllib.request.urlopen(f"http://{self.admin}/{path}", timeout=SECONDS) as answer:
@@ -223,9 +217,10 @@ class Instance:
         assert self.process.wait(SECONDS) == 0, f"the instance ended with {self.process.returncode}"
 
 
-def environment_of(node: Node) -> dict[str, str]:
+def environment_of(node: Cluster) -> dict[str, str]:
     return {
-        "FELIX_BROKERS": ",".join(node.brokers),
+        "FELIX_BROKERS": ",".join(node.addresses),
+        "FELIX_NAMESPACE": node.namespace,
         "FELIX_AUTH_TENANT": node.tenant,
         "FELIX_AUTH_TOKEN": node.token,
         "FELIX_CA_FILE": node.ca_file,
