@@ -1,12 +1,13 @@
 """Builds the Python and Node.js packages, and installs each in an empty folder outside the checkout."""
 
+import fcntl
 import os
 import subprocess
 import sys
 import zipfile
 from pathlib import Path
 
-from harness import ROOT
+from rig.processes import ROOT
 
 PIP = [sys.executable, "-m", "pip", "--quiet", "--disable-pip-version-check"]
 
@@ -49,7 +50,10 @@ def install_node(library: Path | None, folder: Path) -> Path:
     folder.mkdir()
     environment = os.environ | ({"FELIX_NODE_LIBRARY": str(library)} if library else {})
     pack = ["npm", "pack", "--loglevel=error", "--pack-destination", folder]
-    subprocess.run(pack, cwd=ROOT / "clients/node", env=environment, check=True, stdout=sys.stderr)
+    with open(ROOT / "clients/node/package.json") as lock:
+        # Packing rewrites dist/ in the checkout, so only one process may pack at a time.
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        subprocess.run(pack, cwd=ROOT / "clients/node", env=environment, check=True, stdout=sys.stderr)
     (folder / "package.json").write_text("{}")
     install = ["npm", "install", "--offline", "--no-audit", "--no-fund", "--loglevel=error", *folder.glob("*.tgz")]
     subprocess.run(install, cwd=folder, check=True, stdout=sys.stderr)
