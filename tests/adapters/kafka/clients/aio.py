@@ -10,11 +10,14 @@ from aiokafka import AIOKafkaConsumer, AIOKafkaProducer, TopicPartition
 from aiokafka.abc import AbstractTokenProvider
 from aiokafka.admin import AIOKafkaAdminClient, NewTopic, RecordsToDelete
 from aiokafka.admin.config_resource import ConfigResource, ConfigResourceType
-from aiokafka.helpers import create_ssl_context
 from aiokafka.errors import KafkaError
-from clients import relay, rows
-from clients.logins import Logins
-from clients.transactions import Transactions, write
+from aiokafka.helpers import create_ssl_context
+
+from adapters.kafka.clients import relay, rows
+from adapters.kafka.clients.logins import Logins
+from adapters.kafka.clients.transactions import Transactions, write
+from rig.power import cut_power
+from rig.waiting import until
 
 TITLE = "aiokafka"
 
@@ -120,7 +123,7 @@ class Client(Logins, Transactions):
 
     def produces(self, codec: str | None) -> None:
         async def run():
-            topic = self.node.create_stream()
+            topic = self.node.create_topic()
             await self.produce(topic, compression_type=codec)
             assert rows.stored_codec(self.node, topic) == (codec or "none")
             assert [one.value for one in await self.read(topic, len(rows.VALUES))] == rows.VALUES
@@ -129,7 +132,7 @@ class Client(Logins, Transactions):
 
     def lists_topics(self):
         async def run():
-            topic = self.node.create_stream(shards=3)
+            topic = self.node.create_topic(shards=3)
             async with self.consumer() as consumer:
                 assert topic in await consumer.topics()
 
@@ -152,7 +155,7 @@ class Client(Logins, Transactions):
 
     def produces_idempotent(self):
         async def run():
-            topic = self.node.create_stream()
+            topic = self.node.create_topic()
             await self.produce(topic, enable_idempotence=True)
             assert [one.value for one in await self.read(topic, len(rows.VALUES))] == rows.VALUES
 
@@ -160,13 +163,13 @@ class Client(Logins, Transactions):
 
     def produces_with_every_acks(self):
         for acks in (0, 1, "all"):
-            topic = self.node.create_stream()
+            topic = self.node.create_topic()
             asyncio.run(self.produce(topic, acks=acks))
-            rows.until(lambda: rows.count(self.node, topic) == len(rows.VALUES))
+            until(lambda topic=topic: rows.count(self.node, topic) == len(rows.VALUES))
 
     def keeps_keys_headers_and_nulls(self):
         async def run():
-            topic = self.node.create_stream()
+            topic = self.node.create_topic()
             async with AIOKafkaProducer(**self.base) as producer:
                 headers = [("h", b"a"), ("h", b"b")]
                 await producer.send_and_wait(topic, b"value", b"key", headers=headers, timestamp_ms=1234567890123)
@@ -179,7 +182,7 @@ class Client(Logins, Transactions):
 
     def sees_the_times_of_the_broker(self):
         async def run():
-            topic, before = self.node.create_stream(timestamps="append"), int(time.time() * 1000)
+            topic, before = self.node.create_topic(timestamps="append"), int(time.time() * 1000)
             async with AIOKafkaProducer(**self.base) as producer:
                 acked = await producer.send_and_wait(topic, b"value", timestamp_ms=1)
             found = (await self.read(topic, 1))[0]
@@ -190,7 +193,7 @@ class Client(Logins, Transactions):
 
     def sends_large_messages(self):
         async def run():
-            topic = self.node.create_stream()
+            topic = self.node.create_topic()
             await self.produce(topic, [b"x" * 900_000])
             assert len((await self.read(topic, 1))[0].value) == 900_000
 
@@ -198,7 +201,7 @@ class Client(Logins, Transactions):
 
     def consumes_assigned(self):
         async def run():
-            topic = self.node.create_stream(shards=2)
+            topic = self.node.create_topic(shards=2)
             async with AIOKafkaProducer(**self.base) as producer:
                 for number in range(10):
                     await producer.send_and_wait(topic, str(number).encode(), partition=1)
@@ -214,7 +217,7 @@ class Client(Logins, Transactions):
 
     def seeks_by_time(self):
         async def run():
-            topic = self.node.create_stream()
+            topic = self.node.create_topic()
             place = TopicPartition(topic, 0)
             async with AIOKafkaProducer(**self.base) as producer:
                 for at in (1000, 3000, 2000, 4000):
@@ -227,7 +230,7 @@ class Client(Logins, Transactions):
 
     def sees_the_ends(self):
         async def run():
-            topic = self.node.create_stream()
+            topic = self.node.create_topic()
             place = TopicPartition(topic, 0)
             await self.produce(topic)
             async with self.consumer() as consumer:
@@ -237,7 +240,7 @@ class Client(Logins, Transactions):
 
     def commits_and_resumes(self):
         async def run():
-            topic, group = self.node.create_stream(), rows.fresh("group")
+            topic, group = self.node.create_topic(), rows.fresh("group")
             place = TopicPartition(topic, 0)
             await self.produce(topic)
             async with self.consumer(topic, group=group) as first:
@@ -252,12 +255,12 @@ class Client(Logins, Transactions):
 
     def survives_a_crash(self) -> None:
         async def run() -> None:
-            topic = self.node.create_stream()
+            topic = self.node.create_topic()
             await self.produce(topic)
             async with self.consumer(topic, group=rows.fresh("group")) as member, asyncio.timeout(2 * rows.PATIENCE):
                 found = [await member.getone() for _ in rows.VALUES]
                 await member.commit()
-                await asyncio.to_thread(self.machine.cut_power)
+                await asyncio.to_thread(cut_power, self.node)
                 await self.produce(topic)
                 found += [await member.getone() for _ in rows.VALUES]
                 assert [one.offset for one in found] == rows.offsets(self.node, topic)
@@ -266,7 +269,7 @@ class Client(Logins, Transactions):
 
     def shares_with_a_second_member(self):
         async def run():
-            topic, group = self.node.create_stream(shards=4), rows.fresh("group")
+            topic, group = self.node.create_topic(shards=4), rows.fresh("group")
             async with self.consumer(topic, group=group) as one, self.consumer(topic, group=group) as two:
                 await settled([one, two], [2, 2])
 
@@ -274,7 +277,7 @@ class Client(Logins, Transactions):
 
     def takes_over_from_one_that_leaves(self):
         async def run():
-            topic, group = self.node.create_stream(shards=4), rows.fresh("group")
+            topic, group = self.node.create_topic(shards=4), rows.fresh("group")
             async with self.consumer(topic, group=group) as stays:
                 async with self.consumer(topic, group=group) as leaves:
                     await settled([stays, leaves], [2, 2])
@@ -284,7 +287,7 @@ class Client(Logins, Transactions):
 
     def takes_over_from_one_that_dies(self):
         async def run():
-            topic, group = self.node.create_stream(shards=4), rows.fresh("group")
+            topic, group = self.node.create_topic(shards=4), rows.fresh("group")
             settings = {"session_timeout_ms": 6000, "heartbeat_interval_ms": 1000}
             async with self.consumer(topic, group=group, **settings) as stays:
                 # A static member that stops says nothing: its place is free only when it was silent for a session.
@@ -296,7 +299,7 @@ class Client(Logins, Transactions):
 
     def keeps_its_place_as_static_member(self):
         async def run():
-            topic, group = self.node.create_stream(shards=4), rows.fresh("group")
+            topic, group = self.node.create_topic(shards=4), rows.fresh("group")
             async with self.consumer(topic, group=group, group_instance_id="there") as stays:
                 async with self.consumer(topic, group=group, group_instance_id="here") as static:
                     await settled([stays, static], [2, 2])
@@ -309,7 +312,7 @@ class Client(Logins, Transactions):
 
     def reads_and_changes_configs(self):
         async def run():
-            topic, admin = rows.fresh("topic"), AIOKafkaAdminClient(**self.base)
+            topic, admin = self.node.topic(rows.fresh("topic")), AIOKafkaAdminClient(**self.base)
             await admin.start()
             await admin.create_topics([NewTopic(topic, 1, 1, topic_configs={"cleanup.policy": "compact"})])
 
@@ -329,7 +332,7 @@ class Client(Logins, Transactions):
 
     def deletes_records(self):
         async def run():
-            topic = self.node.create_stream()
+            topic = self.node.create_topic()
             place, admin = TopicPartition(topic, 0), AIOKafkaAdminClient(**self.base)
             await self.produce(topic)
             await admin.start()
@@ -371,7 +374,7 @@ class Client(Logins, Transactions):
 
     def creates_and_deletes_topics(self):
         async def run():
-            topic = rows.fresh("topic")
+            topic = self.node.topic(rows.fresh("topic"))
             admin = AIOKafkaAdminClient(**self.base)
             await admin.start()
             await admin.create_topics([NewTopic(topic, 3, 1)])

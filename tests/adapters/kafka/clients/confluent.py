@@ -6,11 +6,14 @@ import contextlib
 import time
 
 import confluent_kafka
-from clients import relay, rows
-from clients.logins import Logins
-from clients.transactions import Transactions, write
 from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, NewTopic, OffsetSpec
+
+from adapters.kafka.clients import relay, rows
+from adapters.kafka.clients.logins import Logins
+from adapters.kafka.clients.transactions import Transactions, write
+from rig.power import cut_power
+from rig.waiting import until
 
 TITLE = "confluent-kafka"
 
@@ -70,7 +73,7 @@ class Client(Logins, Transactions):
         consumer = self.consumer()
         consumer.assign([TopicPartition(topic, partition, offset)])
         found = []
-        rows.until(lambda: found.extend(self.good(consumer.consume(count, 0.5))) or len(found) >= count)
+        until(lambda: found.extend(self.good(consumer.consume(count, 0.5))) or len(found) >= count)
         consumer.close()
         return found
 
@@ -85,7 +88,7 @@ class Client(Logins, Transactions):
 
     def take(self, consumer: Consumer, count: int):
         found = []
-        rows.until(lambda: found.extend(self.good(consumer.consume(count - len(found), 0.5))) or len(found) == count)
+        until(lambda: found.extend(self.good(consumer.consume(count - len(found), 0.5))) or len(found) == count)
         return found
 
     def read_committed(self, topic: str, count: int, max_bytes: int) -> list[str]:
@@ -103,13 +106,13 @@ class Client(Logins, Transactions):
             sender.end(commit)
 
     def produces(self, codec: str) -> None:
-        topic = self.node.create_stream()
+        topic = self.node.create_topic()
         self.produce(topic, compression_type=codec)
         assert rows.stored_codec(self.node, topic) == codec
         assert [one.value() for one in self.read(topic, len(rows.VALUES))] == rows.VALUES
 
     def lists_topics(self):
-        topic = self.node.create_stream(shards=3)
+        topic = self.node.create_topic(shards=3)
         listed = AdminClient(self.base).list_topics(timeout=30)
         assert len(listed.topics[topic].partitions) == 3
 
@@ -129,31 +132,32 @@ class Client(Logins, Transactions):
         self.produces("zstd")
 
     def produces_idempotent(self):
-        topic = self.node.create_stream()
+        topic = self.node.create_topic()
         self.produce(topic, enable_idempotence=True)
         assert [one.value() for one in self.read(topic, len(rows.VALUES))] == rows.VALUES
 
     def produces_with_every_acks(self):
         for acks in (0, 1, -1):
-            topic = self.node.create_stream()
+            topic = self.node.create_topic()
             self.produce(topic, acks=acks)
-            rows.until(lambda: rows.count(self.node, topic) == len(rows.VALUES))
+            until(lambda topic=topic: rows.count(self.node, topic) == len(rows.VALUES))
 
     def keeps_keys_headers_and_nulls(self):
-        topic = self.node.create_stream()
+        topic = self.node.create_topic()
         producer = Producer(self.base)
-        producer.produce(topic, b"value", b"key", headers=[("h", b"a"), ("h", b"b"), ("n", None)], timestamp=1234567890123)
+        headers = [("h", b"a"), ("h", b"b"), ("n", None)]
+        producer.produce(topic, b"value", b"key", headers=headers, timestamp=1234567890123)
         producer.produce(topic, None, b"gone")
         producer.produce(topic, b"", None)
         assert producer.flush(30) == 0
         first, second, third = self.read(topic, 3)
-        assert first.headers() == [("h", b"a"), ("h", b"b"), ("n", None)]
+        assert first.headers() == headers
         assert first.timestamp() == (confluent_kafka.TIMESTAMP_CREATE_TIME, 1234567890123)
         assert (second.key(), second.value()) == (b"gone", None)
         assert (third.key(), third.value() or b"") == (None, b"")
 
     def sees_the_times_of_the_broker(self):
-        topic, before = self.node.create_stream(timestamps="append"), int(time.time() * 1000)
+        topic, before = self.node.create_topic(timestamps="append"), int(time.time() * 1000)
         producer, acked = Producer(self.base), []
         producer.produce(topic, b"value", timestamp=1, on_delivery=lambda error, message: acked.append(message))
         assert producer.flush(30) == 0
@@ -172,20 +176,22 @@ class Client(Logins, Transactions):
             producer = Producer({**self.base, "throttle_cb": lambda event: slowed.append(event.throttle_time)})
 
             def sent():
-                producer.produce(topic, b"x" * 10_000, on_delivery=delivered)
-                producer.flush(30)
+                # More than the quota, however seldom this is called.
+                for _ in range(3):
+                    producer.produce(topic, b"x" * 10_000, on_delivery=delivered)
+                    producer.flush(30)
                 return any(slowed)
 
-            rows.until(sent)
+            until(sent)
             assert producer.flush(60) == 0 and not wrong, wrong
 
     def sends_large_messages(self):
-        topic = self.node.create_stream()
+        topic = self.node.create_topic()
         self.produce(topic, [b"x" * 900_000])
         assert len(self.read(topic, 1)[0].value()) == 900_000
 
     def consumes_assigned(self):
-        topic = self.node.create_stream(shards=2)
+        topic = self.node.create_topic(shards=2)
         producer = Producer(self.base)
         for number in range(10):
             producer.produce(topic, str(number).encode(), partition=1)
@@ -197,7 +203,7 @@ class Client(Logins, Transactions):
         relay.waits_at_the_end(self.node, lambda node, topic, end: Client(node).read(topic, 1, offset=end)[0].offset())
 
     def seeks_by_time(self):
-        topic = self.node.create_stream()
+        topic = self.node.create_topic()
         producer = Producer(self.base)
         for at in (1000, 3000, 2000, 4000):
             producer.produce(topic, str(at).encode(), timestamp=at)
@@ -208,7 +214,7 @@ class Client(Logins, Transactions):
         consumer.close()
 
     def sees_the_ends(self):
-        topic, group = self.node.create_stream(), rows.fresh("group")
+        topic, group = self.node.create_topic(), rows.fresh("group")
         self.produce(topic)
         consumer = self.consumer(group)
         assert consumer.get_watermark_offsets(TopicPartition(topic, 0), timeout=30) == (0, rows.end(self.node, topic))
@@ -223,7 +229,7 @@ class Client(Logins, Transactions):
         self.keeps_streams_apart()
 
     def survives_a_crash(self) -> None:
-        topic, found = self.node.create_stream(), []
+        topic, found = self.node.create_topic(), []
         self.produce(topic)
         member = self.members(topic, rows.fresh("group"), 1)[0]
 
@@ -231,26 +237,26 @@ class Client(Logins, Transactions):
             found.extend(one.value() for one in self.good(member.consume(100, 0.1)))
             return found
 
-        rows.until(lambda: read() == rows.VALUES)
+        until(lambda: read() == rows.VALUES)
         member.commit(asynchronous=False)
-        self.machine.cut_power()
+        cut_power(self.node)
         self.produce(topic, enable_idempotence=True)
-        rows.until(lambda: read() == 2 * rows.VALUES)
+        until(lambda: read() == 2 * rows.VALUES)
         member.close()
 
     def resumes(self, settings):
-        topic, group = self.node.create_stream(), rows.fresh("group")
+        topic, group = self.node.create_topic(), rows.fresh("group")
         self.produce(topic)
         offset = rows.offsets(self.node, topic)[20]
         first = self.consumer(group, **settings)
         first.subscribe([topic])
         found = []
-        rows.until(lambda: found.extend(self.good(first.consume(20, 0.5))) or len(found) >= 20)
+        until(lambda: found.extend(self.good(first.consume(20, 0.5))) or len(found) >= 20)
         first.commit(offsets=[TopicPartition(topic, 0, offset)], asynchronous=False)
         first.close()
         second = self.consumer(group, **settings)
         second.subscribe([topic])
-        message = rows.until(lambda: self.good(second.consume(1, 0.5)))[0]
+        message = until(lambda: self.good(second.consume(1, 0.5)))[0]
         assert message.offset() == offset, message.offset()
         assert second.committed([TopicPartition(topic, 0)], timeout=30)[0].offset == offset
         second.close()
@@ -269,17 +275,17 @@ class Client(Logins, Transactions):
                 self.good(member.consume(100, 0.1))
             return sorted(len(member.assignment()) for member in members) == sorted(wanted)
 
-        rows.until(attempt)
+        until(attempt)
 
     def shares_with_a_second_member(self):
-        topic, group = self.node.create_stream(shards=4), rows.fresh("group")
+        topic, group = self.node.create_topic(shards=4), rows.fresh("group")
         members = self.members(topic, group, 2)
         self.settled(members, [2, 2])
         for member in members:
             member.close()
 
     def takes_over_from_one_that_leaves(self):
-        topic, group = self.node.create_stream(shards=4), rows.fresh("group")
+        topic, group = self.node.create_topic(shards=4), rows.fresh("group")
         stays, leaves = self.members(topic, group, 2)
         self.settled([stays, leaves], [2, 2])
         leaves.close()
@@ -287,7 +293,7 @@ class Client(Logins, Transactions):
         stays.close()
 
     def takes_over_from_one_that_dies(self):
-        topic, group = self.node.create_stream(shards=4), rows.fresh("group")
+        topic, group = self.node.create_topic(shards=4), rows.fresh("group")
         # A static member that closes says nothing: its place is free only when it was silent for a session.
         stays = self.consumer(group, session_timeout_ms=6000, heartbeat_interval_ms=1000)
         dies = self.consumer(group, session_timeout_ms=6000, heartbeat_interval_ms=1000, group_instance_id="dies")
@@ -299,7 +305,7 @@ class Client(Logins, Transactions):
         stays.close()
 
     def keeps_its_place_as_static_member(self):
-        topic, group = self.node.create_stream(shards=4), rows.fresh("group")
+        topic, group = self.node.create_topic(shards=4), rows.fresh("group")
         rebalances = []
         stays = self.consumer(group)
         stays.subscribe([topic], on_assign=lambda *_: rebalances.append("assign"))
@@ -315,7 +321,7 @@ class Client(Logins, Transactions):
             member.close()
 
     def rebalances_cooperatively(self):
-        topic, group = self.node.create_stream(shards=4), rows.fresh("group")
+        topic, group = self.node.create_topic(shards=4), rows.fresh("group")
         lost = []
         settings = {"partition_assignment_strategy": "cooperative-sticky"}
         first = self.consumer(group, **settings)
@@ -330,7 +336,7 @@ class Client(Logins, Transactions):
     def consumes_with_the_consumer_protocol(self):
         settings = {"group_protocol": "consumer"}
         self.resumes(settings)
-        topic, group = self.node.create_stream(shards=4), rows.fresh("group")
+        topic, group = self.node.create_topic(shards=4), rows.fresh("group")
         stays, leaves = self.members(topic, group, 2, **settings)
         self.settled([stays, leaves], [2, 2])
         leaves.close()
@@ -340,12 +346,12 @@ class Client(Logins, Transactions):
 
     def keeps_streams_apart(self, **settings):
         """Streams that were created together share an incarnation, and nothing else."""
-        topics, group = self.node.create_streams_together(3), rows.fresh("group")
+        topics, group = [*map(self.node.topic, self.node.create_streams_together(3))], rows.fresh("group")
         for topic in topics:
             self.produce(topic, [topic.encode()] * 5)
         member, found = self.consumer(group, **settings), []
         member.subscribe(topics)
-        rows.until(lambda: found.extend(self.good(member.consume(20, 0.5))) or len(found) >= 15)
+        until(lambda: found.extend(self.good(member.consume(20, 0.5))) or len(found) >= 15)
         assert sorted(one.value().decode() for one in found) == sorted(one.topic() for one in found)
         offsets = [TopicPartition(topic, 0, offset + 1) for offset, topic in enumerate(topics)]
         member.commit(offsets=offsets, asynchronous=False)
@@ -354,7 +360,7 @@ class Client(Logins, Transactions):
         member.close()
 
     def creates_and_deletes_topics(self):
-        admin, topic = AdminClient(self.base), rows.fresh("topic")
+        admin, topic = AdminClient(self.base), self.node.topic(rows.fresh("topic"))
         admin.create_topics([NewTopic(topic, 3, 1)])[topic].result(30)
         assert len(admin.list_topics(timeout=30).topics[topic].partitions) == 3
         try:
@@ -367,7 +373,7 @@ class Client(Logins, Transactions):
         assert topic not in admin.list_topics(timeout=30).topics
 
     def reads_and_changes_configs(self):
-        admin, topic = AdminClient(self.base), rows.fresh("topic")
+        admin, topic = AdminClient(self.base), self.node.topic(rows.fresh("topic"))
         admin.create_topics([NewTopic(topic, 1, 1, config={"cleanup.policy": "compact"})])[topic].result(30)
 
         def read():
@@ -381,7 +387,7 @@ class Client(Logins, Transactions):
         assert read()["retention.ms"].value == "60000"
 
     def deletes_records(self):
-        topic = self.node.create_stream()
+        topic = self.node.create_topic()
         self.produce(topic)
         offset = rows.offsets(self.node, topic)[20]
         admin = AdminClient(self.base)
@@ -390,7 +396,7 @@ class Client(Logins, Transactions):
         assert self.read(topic, 1, offset=offset)[0].offset() == offset
 
     def describes_groups(self):
-        topic, group = self.node.create_stream(), rows.fresh("group")
+        topic, group = self.node.create_topic(), rows.fresh("group")
         admin = AdminClient(self.base)
         member = self.members(topic, group, 1)[0]
         self.settled([member], [1])
@@ -448,4 +454,4 @@ class Client(Logins, Transactions):
         settings = self.sasl("PLAIN", sasl_username=self.node.tenant, sasl_password="nonsense")
         wrong = []
         admin = AdminClient({**settings, "error_cb": wrong.append})
-        rows.until(lambda: admin.poll(0.2) or [one for one in wrong if "uthentication" in one.str()])
+        until(lambda: admin.poll(0.2) or [one for one in wrong if "uthentication" in one.str()])

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from clients.remote import Remote, home
+from adapters.kafka.clients.remote import Remote, home
 
 TITLE = "franz-go"
 HOME = home("go")

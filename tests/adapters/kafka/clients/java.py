@@ -2,15 +2,12 @@
 
 from __future__ import annotations
 
-from clients.remote import Remote, home
+from adapters.kafka.clients.remote import Remote
+from rig.kafka import jvm
 
 TITLE = "Java kafka-clients"
-HOME = home("java")
 
 
 class Client(Remote):
-    PROGRAM = [
-        "java", "-Xshare:auto", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC",
-        "-Dorg.slf4j.simpleLogger.defaultLogLevel=error",
-        "-cp", f"{HOME}/classes:{(HOME / 'classpath').read_text().strip() if HOME else ''}", "Driver",
-    ]
+    # Tests are collected even where the Java programs are not installed.
+    PROGRAM = jvm.command("Driver") if jvm.is_there() else []

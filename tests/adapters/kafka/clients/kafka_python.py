@@ -7,13 +7,16 @@ import threading
 import time
 
 import kafka
-from clients import relay, rows
-from clients.logins import Logins
-from clients.transactions import Transactions, write
 from kafka import ConsumerRebalanceListener, KafkaAdminClient, KafkaConsumer, KafkaProducer, TopicPartition
 from kafka.admin import ConfigResource, ConfigResourceType, NewTopic
 from kafka.coordinator.assignors.cooperative_sticky import CooperativeStickyAssignor
 from kafka.net.sasl.oauth import AbstractTokenProvider
+
+from adapters.kafka.clients import relay, rows
+from adapters.kafka.clients.logins import Logins
+from adapters.kafka.clients.transactions import Transactions, write
+from rig.power import cut_power
+from rig.waiting import until
 
 TITLE = "kafka-python"
 
@@ -58,7 +61,7 @@ class Member:
 
 def settled(members: list[Member], wanted: list[int]) -> None:
     """Waits until each has as many partitions as wanted."""
-    rows.until(lambda: sorted(len(member.held) for member in members) == sorted(wanted))
+    until(lambda: sorted(len(member.held) for member in members) == sorted(wanted))
 
 
 class Transactional:
@@ -109,7 +112,7 @@ class Client(Logins, Transactions):
         consumer.assign([place])
         consumer.seek(place, offset)
         found = []
-        rows.until(lambda: found.extend(self.polled(consumer)) or len(found) >= count)
+        until(lambda: found.extend(self.polled(consumer)) or len(found) >= count)
         consumer.close()
         return found[:count]
 
@@ -123,7 +126,7 @@ class Client(Logins, Transactions):
     def take(self, consumer: KafkaConsumer, count: int):
         found = []
         # kafka-python drops the outcome of a join that ends between two polls, so the polls are long.
-        rows.until(lambda: found.extend(sum(consumer.poll(timeout_ms=2000).values(), [])) or len(found) >= count)
+        until(lambda: found.extend(sum(consumer.poll(timeout_ms=2000).values(), [])) or len(found) >= count)
         return found
 
     def read_committed(self, topic: str, count: int, max_bytes: int) -> list[str]:
@@ -143,13 +146,13 @@ class Client(Logins, Transactions):
             sender.end(commit)
 
     def produces(self, codec: str | None) -> None:
-        topic = self.node.create_stream()
+        topic = self.node.create_topic()
         self.produce(topic, compression_type=codec)
         assert rows.stored_codec(self.node, topic) == (codec or "none")
         assert [one.value for one in self.read(topic, len(rows.VALUES))] == rows.VALUES
 
     def lists_topics(self):
-        topic = self.node.create_stream(shards=3)
+        topic = self.node.create_topic(shards=3)
         consumer = self.consumer()
         assert topic in consumer.topics() and len(consumer.partitions_for_topic(topic)) == 3
         consumer.close()
@@ -170,18 +173,18 @@ class Client(Logins, Transactions):
         self.produces("zstd")
 
     def produces_idempotent(self):
-        topic = self.node.create_stream()
+        topic = self.node.create_topic()
         self.produce(topic, enable_idempotence=True)
         assert [one.value for one in self.read(topic, len(rows.VALUES))] == rows.VALUES
 
     def produces_with_every_acks(self):
         for acks in (0, 1, "all"):
-            topic = self.node.create_stream()
+            topic = self.node.create_topic()
             self.produce(topic, acks=acks, enable_idempotence=False)
-            rows.until(lambda: rows.count(self.node, topic) == len(rows.VALUES))
+            until(lambda topic=topic: rows.count(self.node, topic) == len(rows.VALUES))
 
     def keeps_keys_headers_and_nulls(self):
-        topic = self.node.create_stream()
+        topic = self.node.create_topic()
         producer = KafkaProducer(**self.base)
         producer.send(topic, b"value", b"key", headers=[("h", b"a"), ("h", b"b")], timestamp_ms=1234567890123).get(30)
         producer.send(topic, None, b"gone").get(30)
@@ -192,7 +195,7 @@ class Client(Logins, Transactions):
         assert (second.key, second.value) == (b"gone", None)
 
     def sees_the_times_of_the_broker(self):
-        topic, before = self.node.create_stream(timestamps="append"), int(time.time() * 1000)
+        topic, before = self.node.create_topic(timestamps="append"), int(time.time() * 1000)
         producer = KafkaProducer(**self.base)
         acked = producer.send(topic, b"value", timestamp_ms=1).get(30)
         producer.close()
@@ -205,21 +208,23 @@ class Client(Logins, Transactions):
             producer = KafkaProducer(**self.base)
 
             def sent():
-                producer.send(topic, b"x" * 10_000).get(60)
+                # More than the quota, however seldom this is called.
+                for _ in range(3):
+                    producer.send(topic, b"x" * 10_000).get(60)
                 found = producer.metrics()
                 slowed = [of["throttle-time-max"] for of in found.values() if "throttle-time-max" in of]
                 return any(one > 0 for one in slowed)
 
-            rows.until(sent)
+            until(sent)
             producer.close()
 
     def sends_large_messages(self):
-        topic = self.node.create_stream()
+        topic = self.node.create_topic()
         self.produce(topic, [b"x" * 900_000])
         assert len(self.read(topic, 1)[0].value) == 900_000
 
     def consumes_assigned(self):
-        topic = self.node.create_stream(shards=2)
+        topic = self.node.create_topic(shards=2)
         producer = KafkaProducer(**self.base)
         for number in range(10):
             producer.send(topic, str(number).encode(), partition=1).get(30)
@@ -231,7 +236,7 @@ class Client(Logins, Transactions):
         relay.waits_at_the_end(self.node, lambda node, topic, end: Client(node).read(topic, 1, offset=end)[0].offset)
 
     def seeks_by_time(self):
-        topic, place = self.node.create_stream(), None
+        topic, place = self.node.create_topic(), None
         place = TopicPartition(topic, 0)
         producer = KafkaProducer(**self.base)
         for at in (1000, 3000, 2000, 4000):
@@ -243,7 +248,7 @@ class Client(Logins, Transactions):
         consumer.close()
 
     def sees_the_ends(self):
-        topic = self.node.create_stream()
+        topic = self.node.create_topic()
         place = TopicPartition(topic, 0)
         self.produce(topic)
         consumer = self.consumer()
@@ -252,23 +257,23 @@ class Client(Logins, Transactions):
         consumer.close()
 
     def commits_and_resumes(self):
-        topic, group = self.node.create_stream(), rows.fresh("group")
+        topic, group = self.node.create_topic(), rows.fresh("group")
         self.produce(topic)
         first = self.consumer(group, max_poll_records=20)
         first.subscribe([topic])
         found = []
-        rows.until(lambda: found.extend(self.polled(first)) or len(found) >= 20)
+        until(lambda: found.extend(self.polled(first)) or len(found) >= 20)
         first.commit()
         place = first.position(TopicPartition(topic, 0))
         first.close()
         second = self.consumer(group, max_poll_records=1)
         second.subscribe([topic])
-        message = rows.until(lambda: self.polled(second))[0]
-        assert message.offset == min(one for one in rows.offsets(self.node, topic) if one >= place), (message.offset, place)
+        message = until(lambda: self.polled(second))[0]
+        assert message.offset == min(one for one in rows.offsets(self.node, topic) if one >= place)
         second.close()
 
     def survives_a_crash(self) -> None:
-        topic, found = self.node.create_stream(), []
+        topic, found = self.node.create_topic(), []
         self.produce(topic)
         member = self.consumer(rows.fresh("group"))
         member.subscribe([topic])
@@ -277,20 +282,20 @@ class Client(Logins, Transactions):
             found.extend(one.value for one in self.polled(member))
             return found
 
-        rows.until(lambda: read() == rows.VALUES)
+        until(lambda: read() == rows.VALUES)
         member.commit()
-        self.machine.cut_power()
+        cut_power(self.node)
         self.produce(topic)
-        rows.until(lambda: read() == 2 * rows.VALUES)
+        until(lambda: read() == 2 * rows.VALUES)
         member.close()
 
-    def join(self, topic: str, group: str, listener=None, **settings) -> "Member":
+    def join(self, topic: str, group: str, listener=None, **settings) -> Member:
         consumer = self.consumer(group, **settings)
         consumer.subscribe([topic], listener=listener)
         return Member(consumer)
 
-    def two_members(self, **settings) -> list["Member"]:
-        topic, group = self.node.create_stream(shards=4), rows.fresh("group")
+    def two_members(self, **settings) -> list[Member]:
+        topic, group = self.node.create_topic(shards=4), rows.fresh("group")
         members = [self.join(topic, group, **settings) for _ in range(2)]
         settled(members, [2, 2])
         return members
@@ -306,7 +311,7 @@ class Client(Logins, Transactions):
         stays.close()
 
     def takes_over_from_one_that_dies(self):
-        topic, group = self.node.create_stream(shards=4), rows.fresh("group")
+        topic, group = self.node.create_topic(shards=4), rows.fresh("group")
         settings = {"session_timeout_ms": 6000, "heartbeat_interval_ms": 1000}
         stays = self.join(topic, group, **settings)
         # A static member that closes says nothing: its place is free only when it was silent for a session.
@@ -317,7 +322,7 @@ class Client(Logins, Transactions):
         stays.close()
 
     def keeps_its_place_as_static_member(self):
-        topic, group = self.node.create_stream(shards=4), rows.fresh("group")
+        topic, group = self.node.create_topic(shards=4), rows.fresh("group")
         stays = self.join(topic, group, group_instance_id="there")
         static = self.join(topic, group, group_instance_id="here")
         settled([stays, static], [2, 2])
@@ -330,7 +335,7 @@ class Client(Logins, Transactions):
             member.close()
 
     def rebalances_cooperatively(self):
-        topic, group = self.node.create_stream(shards=4), rows.fresh("group")
+        topic, group = self.node.create_topic(shards=4), rows.fresh("group")
         settings = {"partition_assignment_strategy": [CooperativeStickyAssignor]}
         lost = []
 
@@ -350,7 +355,7 @@ class Client(Logins, Transactions):
             member.close()
 
     def reads_and_changes_configs(self):
-        admin, topic = KafkaAdminClient(**self.base), rows.fresh("topic")
+        admin, topic = KafkaAdminClient(**self.base), self.node.topic(rows.fresh("topic"))
         admin.create_topics([NewTopic(topic, 1, 1, topic_configs={"cleanup.policy": "compact"})])
 
         def read(name: str):
@@ -363,7 +368,7 @@ class Client(Logins, Transactions):
         admin.close()
 
     def deletes_records(self):
-        topic = self.node.create_stream()
+        topic = self.node.create_topic()
         place = TopicPartition(topic, 0)
         self.produce(topic)
         admin, consumer = KafkaAdminClient(**self.base), self.consumer()
@@ -373,7 +378,7 @@ class Client(Logins, Transactions):
         consumer.close()
 
     def describes_groups(self):
-        topic, group = self.node.create_stream(), rows.fresh("group")
+        topic, group = self.node.create_topic(), rows.fresh("group")
         admin = KafkaAdminClient(**self.base)
         member = self.join(topic, group)
         settled([member], [1])
@@ -396,7 +401,7 @@ class Client(Logins, Transactions):
         consumer.close()
 
     def creates_and_deletes_topics(self):
-        admin, topic = KafkaAdminClient(**self.base), rows.fresh("topic")
+        admin, topic = KafkaAdminClient(**self.base), self.node.topic(rows.fresh("topic"))
         admin.create_topics([NewTopic(topic, 3, 1)])
         assert topic in admin.list_topics()
         admin.delete_topics([topic])
@@ -434,7 +439,8 @@ class Client(Logins, Transactions):
             # It tries again until it has tried for long enough.
             self.consumer(bootstrap_timeout_ms=3000, **self.plain("nonsense")).topics()
         except kafka.errors.KafkaError as error:
-            assert "uthentication" in f"{error!r} {error.__cause__!r}" or isinstance(error, kafka.errors.KafkaTimeoutError), error
+            timed_out = isinstance(error, kafka.errors.KafkaTimeoutError)
+            assert timed_out or "uthentication" in f"{error!r} {error.__cause__!r}", error
         else:
             raise AssertionError("it was let in")
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from clients.remote import HERE, Remote, home
+from adapters.kafka.clients.remote import HERE, Remote, home
 
 TITLE = "kafkajs"
 HOME = home("kafkajs")

@@ -9,9 +9,11 @@ import subprocess
 import tempfile
 import time
 
-from clients import relay, rows
-from clients.logins import Logins
-from clients.transactions import Transactions
+from adapters.kafka.clients import relay, rows
+from adapters.kafka.clients.logins import Logins
+from adapters.kafka.clients.transactions import Transactions
+from rig.power import cut_power
+from rig.waiting import until
 
 TITLE = "kcat (Debian)"
 PARTITION = re.compile(r"\[(\d+)\]")
@@ -50,7 +52,7 @@ class Member:
 
 
 def settled(members: list[Member], wanted: list[int]) -> None:
-    rows.until(lambda: sorted(len(member.held()) for member in members) == sorted(wanted))
+    until(lambda: sorted(len(member.held()) for member in members) == sorted(wanted))
 
 
 class Transactional:
@@ -71,7 +73,7 @@ class Transactional:
         before = rows.count(self.node, topic)
         # kcat reads whole blocks, and skips empty lines.
         self.process.stdin.write(value.encode() + b"\n" * 2048)
-        rows.until(lambda: rows.count(self.node, topic) > before or "ERROR" in self.said() or "FATAL" in self.said())
+        until(lambda: rows.count(self.node, topic) > before or "ERROR" in self.said() or "FATAL" in self.said())
 
     def said(self) -> str:
         self.errors.seek(0)
@@ -125,17 +127,18 @@ class Client(Logins, Transactions):
         return [one.decode() for one in self.consume(topic, "-o", "beginning", *options)]
 
     def produces(self, codec: str) -> None:
-        topic = self.node.create_stream()
+        topic = self.node.create_topic()
         self.produce(topic, "-z", codec)
         assert rows.stored_codec(self.node, topic) == codec
         assert self.consume(topic, "-o", "beginning") == rows.VALUES
 
     def lists_topics(self):
-        topic = self.node.create_stream(shards=3)
+        topic = self.node.create_topic(shards=3)
         listed = json.loads(self.kcat("-L", "-J"))
         found = [one for one in listed["topics"] if one["topic"] == topic]
         assert found and len(found[0]["partitions"]) == 3, listed
-        assert sorted(one["name"] for one in listed["brokers"]) == sorted(one.kafka_bootstrap for one in self.machine.nodes)
+        listeners = sorted(one.kafka_bootstrap for one in self.node.brokers.values())
+        assert sorted(one["name"] for one in listed["brokers"]) == listeners
 
     def produces_plain(self):
         self.produces("none")
@@ -153,18 +156,18 @@ class Client(Logins, Transactions):
         self.produces("zstd")
 
     def produces_idempotent(self):
-        topic = self.node.create_stream()
+        topic = self.node.create_topic()
         self.produce(topic, "-X", "enable.idempotence=true")
         assert self.consume(topic, "-o", "beginning") == rows.VALUES
 
     def produces_with_every_acks(self):
         for acks in ("0", "1", "all"):
-            topic = self.node.create_stream()
+            topic = self.node.create_topic()
             self.produce(topic, "-X", f"acks={acks}")
-            rows.until(lambda: rows.count(self.node, topic) == len(rows.VALUES))
+            until(lambda topic=topic: rows.count(self.node, topic) == len(rows.VALUES))
 
     def keeps_keys_headers_and_nulls(self):
-        topic = self.node.create_stream()
+        topic = self.node.create_topic()
         self.kcat("-P", "-t", topic, "-K", ":", "-H", "h=a", "-H", "h=b", data=b"key:value")
         self.kcat("-P", "-t", topic, "-K", ":", "-Z", data=b"gone:")
         first, second = (json.loads(line) for line in self.consume(topic, "-o", "beginning", "-J"))
@@ -172,19 +175,19 @@ class Client(Logins, Transactions):
         assert (second["key"], second["payload"]) == ("gone", None) and second["ts"] > 0
 
     def sees_the_times_of_the_broker(self):
-        topic, before = self.node.create_stream(timestamps="append"), time.time() * 1000
+        topic, before = self.node.create_topic(timestamps="append"), time.time() * 1000
         self.kcat("-P", "-t", topic, data=b"value")
         found = json.loads(self.consume(topic, "-o", "beginning", "-J")[0])
         assert found["tstype"] == "logappend" and found["ts"] >= before - 1000, found
 
     def sends_large_messages(self):
-        topic = self.node.create_stream()
+        topic = self.node.create_topic()
         large = b"x" * 900_000
         self.kcat("-P", "-t", topic, data=large)
         assert self.consume(topic, "-o", "beginning") == [large]
 
     def consumes_assigned(self):
-        topic = self.node.create_stream(shards=2)
+        topic = self.node.create_topic(shards=2)
         self.kcat("-P", "-t", topic, "-p", "1", data=b"one\ntwo")
         assert self.consume(topic, "-p", "1", "-o", "beginning") == [b"one", b"two"]
         assert self.consume(topic, "-p", "1", "-o", str(rows.offsets(self.node, topic, 1)[1])) == [b"two"]
@@ -195,20 +198,20 @@ class Client(Logins, Transactions):
         relay.waits_at_the_end(self.node, lambda node, topic, _: int(Client(node).kcat(*options, "-t", topic)))
 
     def seeks_by_time(self):
-        topic = self.node.create_stream()
+        topic = self.node.create_topic()
         for value in (b"one", b"two"):
             self.kcat("-P", "-t", topic, data=value)
         times = [json.loads(line)["ts"] for line in self.consume(topic, "-o", "beginning", "-J")]
         assert self.consume(topic, "-o", f"s@{times[1]}")[-1] == b"two"
 
     def sees_the_ends(self):
-        topic = self.node.create_stream()
+        topic = self.node.create_topic()
         self.produce(topic)
         found = self.kcat("-Q", "-t", f"{topic}:0:-1").decode()
         assert f"offset {rows.end(self.node, topic)}" in found, found
 
     def commits_and_resumes(self):
-        topic, group = self.node.create_stream(), rows.fresh("group")
+        topic, group = self.node.create_topic(), rows.fresh("group")
         options = ("-X", "auto.offset.reset=earliest", "-e", "-q")
         self.kcat("-P", "-t", topic, data=b"one\ntwo")
         assert self.kcat(*options, "-G", group, topic).splitlines() == [b"one", b"two"]
@@ -216,21 +219,21 @@ class Client(Logins, Transactions):
         assert self.kcat(*options, "-G", group, topic).splitlines() == [b"three"]
 
     def survives_a_crash(self) -> None:
-        topic = self.node.create_stream()
+        topic = self.node.create_topic()
         self.kcat("-P", "-t", topic, data=b"before")
         # -E keeps kcat running while no broker answers.
         options = ["-E", "-q", "-u", "-X", "auto.offset.reset=earliest", "-G", rows.fresh("group"), topic]
         with subprocess.Popen(["kcat", "-b", self.node.kafka_bootstrap, *options], stdout=subprocess.PIPE) as member:
             try:
                 assert member.stdout.readline() == b"before\n"
-                self.machine.cut_power()
+                cut_power(self.node)
                 self.kcat("-P", "-t", topic, data=b"after")
                 assert b"after\n" in member.stdout
             finally:
                 member.kill()
 
     def two_members(self, first=None, second=None) -> list[Member]:
-        topic, group = self.node.create_stream(shards=4), rows.fresh("group")
+        topic, group = self.node.create_topic(shards=4), rows.fresh("group")
         members = [Member(self.node, group, topic, **(settings or {})) for settings in (first, second)]
         settled(members, [2, 2])
         return members
@@ -253,7 +256,7 @@ class Client(Logins, Transactions):
         stays.leave()
 
     def keeps_its_place_as_static_member(self):
-        topic, group = self.node.create_stream(shards=4), rows.fresh("group")
+        topic, group = self.node.create_topic(shards=4), rows.fresh("group")
         stays = Member(self.node, group, topic, group_instance_id="there")
         static = Member(self.node, group, topic, group_instance_id="here")
         settled([stays, static], [2, 2])

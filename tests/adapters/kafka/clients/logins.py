@@ -4,15 +4,16 @@ from __future__ import annotations
 
 import time
 
-from clients import rows
-
 # Long enough that a login must have been renewed twice.
 WORK_SECONDS = 65.0
 
 
 class Logins:
-    """Needs `topics_as(at)`, the names of the topics that somebody sees, and `works_as(at, topic)`, which sends something
-    now and then until WORK_SECONDS are over, in one connection as far as it is the client's to say."""
+    """Needs a `rig.secure.Secure` as `secure`, and two methods of the client.
+
+    * `topics_as(at)` lists the topics that a login sees.
+    * `works_as(at, topic)` keeps sending for WORK_SECONDS, over one connection as far as the client allows.
+    """
 
     def speaks_tls(self):
         assert "orders" in self.topics_as(self.secure.at("PLAIN", self.secure.token))
@@ -27,7 +28,6 @@ class Logins:
         assert "orders" in self.topics_as(at)
 
     def renews_its_login(self):
-        """Run for all clients at once and beside the other rows, so that nobody waits for it."""
         topic = self.secure.node.create_stream()
         self.works_as(self.secure.at("PLAIN", self.secure.service_key), topic)
         assert self.secure.metric("felix_kafka_sessions_expired_total") == 0
@@ -35,5 +35,7 @@ class Logins:
     @staticmethod
     def at_work(send) -> None:
         """Calls something twice a second for long enough."""
-        until = time.monotonic() + WORK_SECONDS
-        rows.until(lambda: (send(), time.sleep(0.5), time.monotonic() > until)[2], WORK_SECONDS + rows.PATIENCE)
+        end = time.monotonic() + WORK_SECONDS
+        while time.monotonic() < end:
+            send()
+            time.sleep(0.5)

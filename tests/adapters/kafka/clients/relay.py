@@ -4,32 +4,33 @@ from __future__ import annotations
 
 import concurrent.futures
 import contextlib
-import dataclasses
+import copy
 import socket
 import socketserver
 import struct
 import threading
 from collections.abc import Callable, Iterator
 
-import robot
-from node import Node
-from protocol import listeners
+from adapters.kafka.clients import rows
+from rig.cluster import Cluster
+from rig.kafka.protocol import listeners
+from rig.kafka.wire import FETCH, PRODUCE, Wire, batch_of, produce, produced, record
+from rig.waiting import until
 
-from clients import rows
 
-
-def waits_at_the_end(node: Node, read_one: Callable[[Node, str, int], int]) -> None:
+def waits_at_the_end(node: Cluster, read_one: Callable[[Cluster, str, int], int]) -> None:
     """A client at the end of a topic gets empty answers, and then the next record.
 
     `read_one` reads from the given offset and returns the offset of the first record.
     """
-    topic = node.create_stream()
+    topic = node.create_topic()
     append(node, topic)
     with relayed(node) as relays, concurrent.futures.ThreadPoolExecutor(1) as pool:
-        entry = dataclasses.replace(node, kafka_bootstrap=relays[node.kafka_bootstrap].address)
+        entry = copy.copy(node)
+        entry.kafka_bootstrap = relays[node.kafka_bootstrap].address
         reading = pool.submit(read_one, entry, topic, rows.end(node, topic))
         try:
-            rows.until(lambda: sum(relay.fetches for relay in relays.values()) >= 2 or reading.done())
+            until(lambda: sum(relay.fetches for relay in relays.values()) >= 2 or reading.done())
             assert not reading.done(), reading.result()
         finally:
             append(node, topic)
@@ -37,10 +38,10 @@ def waits_at_the_end(node: Node, read_one: Callable[[Node, str, int], int]) -> N
 
 
 @contextlib.contextmanager
-def relayed(node: Node, handler: type[Connection] | None = None) -> Iterator[dict[str, Relay]]:
+def relayed(node: Cluster, handler: type[Connection] | None = None) -> Iterator[dict[str, Relay]]:
     """A relay for each listener, by that listener's address."""
     relays: dict[str, Relay] = {}
-    with robot.Wire(node) as wire, contextlib.ExitStack() as stack:
+    with Wire(node) as wire, contextlib.ExitStack() as stack:
         for listener in listeners(wire):
             relay = relays[listener] = stack.enter_context(Relay(listener, relays, handler or Connection))
             threading.Thread(target=relay.serve_forever, args=[0.05], daemon=True).start()
@@ -48,10 +49,10 @@ def relayed(node: Node, handler: type[Connection] | None = None) -> Iterator[dic
         yield relays
 
 
-def append(node: Node, topic: str) -> None:
-    with robot.Wire(node) as wire:
-        answer = wire.ask(robot.PRODUCE, 7, robot.produce(topic, robot.batch_of(1, robot.record(b"value"))))
-    assert robot.produced(answer, topic)[0] == 0
+def append(node: Cluster, topic: str) -> None:
+    with Wire(node) as wire:
+        answer = wire.ask(PRODUCE, 7, produce(topic, batch_of(1, record(b"value"))))
+    assert produced(answer, topic)[0] == 0
 
 
 class Relay(socketserver.ThreadingTCPServer):
@@ -75,7 +76,7 @@ class Connection(socketserver.BaseRequestHandler):
         with socket.create_connection(self.server.listener) as upstream, contextlib.suppress(OSError):
             threading.Thread(target=self.answer, args=[upstream], daemon=True).start()
             for frame in frames(self.request):
-                if int.from_bytes(frame[4:6], "big") == robot.FETCH:
+                if int.from_bytes(frame[4:6], "big") == FETCH:
                     self.fetches.add(frame[8:12])
                 self.send_request(frame, upstream)
             upstream.shutdown(socket.SHUT_RDWR)

@@ -1,7 +1,7 @@
 """Clients in other languages: each is a program that is told one thing a line, and answers with one line.
 
-A request is `{"do": verb, "at": where and as whom, ...}`, an answer `{"ok": ...}` or `{"error": text}`. What a row does is
-written here once, in terms of the verbs, for all of them.
+A request is `{"do": verb, "at": where and as whom, ...}`, an answer `{"ok": ...}` or `{"error": text}`. What a row
+does is written here once, in terms of the verbs, for all of them.
 """
 
 from __future__ import annotations
@@ -15,19 +15,20 @@ import selectors
 import subprocess
 import time
 
-from clients import relay, rows
-from clients.logins import Logins
-from clients.transactions import TIMEOUT_MS, Transactions
+from adapters.kafka.clients import relay, rows
+from adapters.kafka.clients.logins import Logins
+from adapters.kafka.clients.transactions import TIMEOUT_MS, Transactions
+from rig.kafka import jvm
+from rig.power import cut_power
+from rig.waiting import until
 
 HERE = pathlib.Path(__file__).resolve().parent
 ANSWER_SECONDS = 90.0
 
 
-def home(name: str) -> pathlib.Path | None:
-    """Where tests/run put the program of a client; None when it did not."""
-    told = os.environ.get("FELIX_KAFKA_CLIENTS")
-    found = pathlib.Path(told, name) if told else None
-    return found if found and found.exists() else None
+def home(name: str) -> pathlib.Path:
+    """Where tests/adapters/kafka/install puts the program of a client."""
+    return jvm.HOME.with_name(name)
 
 
 class Failed(Exception):
@@ -85,19 +86,18 @@ class Remote(Logins, Transactions):
     PROGRAM: list[str] = []
     ENVIRONMENT: dict[str, str] = {}
 
-    def __init__(self, node):
+    def __init__(self, node, driver: Driver | None = None):
         self.node = node
         self.at = {"bootstrap": node.kafka_bootstrap}
-        self.driver = self.start()
-        for row in self.LACKS:
-            setattr(self, row, None)
+        self.driver = driver or self.start()
 
-    def start(self) -> Driver:
-        return Driver(self.PROGRAM, **self.ENVIRONMENT)
+    @classmethod
+    def start(cls) -> Driver:
+        return Driver(cls.PROGRAM, **cls.ENVIRONMENT)
 
     @classmethod
     def version(cls) -> str:
-        with contextlib.closing(Driver(cls.PROGRAM, **cls.ENVIRONMENT)) as driver:
+        with contextlib.closing(cls.start()) as driver:
             return driver.ask("version")
 
     def close(self) -> None:
@@ -118,13 +118,13 @@ class Remote(Logins, Transactions):
         assert [one["value"].encode() for one in found] == rows.VALUES
 
     def produces(self, codec: str) -> None:
-        topic = self.node.create_stream()
+        topic = self.node.create_topic()
         self.produce(topic, codec=codec)
         assert rows.stored_codec(self.node, topic) == codec
         self.reads_back(topic)
 
     def lists_topics(self):
-        topic = self.node.create_stream(shards=3)
+        topic = self.node.create_topic(shards=3)
         assert self.ask("topics")[topic] == 3
 
     def produces_plain(self):
@@ -143,19 +143,19 @@ class Remote(Logins, Transactions):
         self.produces("zstd")
 
     def produces_idempotent(self):
-        topic = self.node.create_stream()
+        topic = self.node.create_topic()
         self.produce(topic, idempotent=True)
         assert rows.producer_id(self.node, topic) >= 0
         self.reads_back(topic)
 
     def produces_with_every_acks(self):
         for acks in (0, 1, -1):
-            topic = self.node.create_stream()
+            topic = self.node.create_topic()
             self.produce(topic, acks=acks)
-            rows.until(lambda: rows.count(self.node, topic) == len(rows.VALUES))
+            until(lambda topic=topic: rows.count(self.node, topic) == len(rows.VALUES))
 
     def keeps_keys_headers_and_nulls(self):
-        topic = self.node.create_stream()
+        topic = self.node.create_topic()
         headers = [["h", "a"], ["h", "b"]]
         sent = [
             {"key": "key", "value": "value", "headers": headers, "time": 1234567890123},
@@ -170,18 +170,18 @@ class Remote(Logins, Transactions):
         assert (third["key"], third["value"]) == (None, ""), third
 
     def sees_the_times_of_the_broker(self):
-        topic, before = self.node.create_stream(timestamps="append"), time.time() * 1000
+        topic, before = self.node.create_topic(timestamps="append"), time.time() * 1000
         self.produce(topic, [{"value": "value", "time": 1234567890123}])
         found = self.read(topic, 1)[0]
         assert found["time"] >= before - 1000, found
 
     def sends_large_messages(self):
-        topic = self.node.create_stream()
+        topic = self.node.create_topic()
         self.produce(topic, [b"x" * 900_000])
         assert len(self.read(topic, 1)[0]["value"]) == 900_000
 
     def consumes_assigned(self):
-        topic = self.node.create_stream(shards=2)
+        topic = self.node.create_topic(shards=2)
         self.produce(topic, [{"value": str(number), "partition": 1} for number in range(10)])
         wanted = rows.offsets(self.node, topic, 1)[3:]
         found = self.read(topic, 7, partition=1, offset=wanted[0])
@@ -195,57 +195,57 @@ class Remote(Logins, Transactions):
         relay.waits_at_the_end(self.node, read_one)
 
     def seeks_by_time(self):
-        topic = self.node.create_stream()
+        topic = self.node.create_topic()
         for at in (1000, 3000, 2000, 4000):
             self.produce(topic, [{"value": "v", "time": at}])
         found = self.ask("at_time", topic=topic, partition=0, time=2500)
         assert found == rows.offsets(self.node, topic)[1], found
 
     def sees_the_ends(self):
-        topic = self.node.create_stream()
+        topic = self.node.create_topic()
         self.produce(topic)
         found = self.ask("ends", topic=topic, partition=0)
         assert found == [0, rows.end(self.node, topic)], found
 
     # Groups.
 
-    def join(self, topic: str, group: str, driver: Driver | None = None, **settings) -> "Member":
+    def join(self, topic: str, group: str, driver: Driver | None = None, **settings) -> Member:
         return Member(driver or self.driver, self.at, topic, group, settings)
 
     def commits_and_resumes(self):
         self.resumes()
 
     def survives_a_crash(self) -> None:
-        self.read_through_a_crash(self.node.create_stream(), rows.fresh("group")).leave()
+        self.read_through_a_crash(self.node.create_topic(), rows.fresh("group")).leave()
 
     def read_through_a_crash(self, topic: str, group: str) -> Member:
         count = len(rows.VALUES)
         self.produce(topic)
         member = self.join(topic, group)
-        rows.until(lambda: member.taken() == count)
+        until(lambda: member.taken() == count)
         member.commit(topic, rows.end(self.node, topic))
-        self.machine.cut_power()
+        cut_power(self.node)
         self.produce(topic, idempotent=True)
-        rows.until(lambda: member.taken() == 2 * count)
+        until(lambda: member.taken() == 2 * count)
         return member
 
     def resumes(self, **settings):
-        topic, group = self.node.create_stream(), rows.fresh("group")
+        topic, group = self.node.create_topic(), rows.fresh("group")
         self.produce(topic)
         offset = rows.offsets(self.node, topic)[20]
         first = self.join(topic, group, **settings)
-        rows.until(lambda: first.taken() >= 20)
+        until(lambda: first.taken() >= 20)
         first.commit(topic, offset)
         first.leave()
         assert self.ask("committed", group=group, topic=topic, partition=0) == offset
         second = self.join(topic, group, **settings)
-        rows.until(lambda: second.taken() >= 1)
+        until(lambda: second.taken() >= 1)
         assert second.look()["first"] == offset, second.look()
         second.leave()
 
     def shares(self, **settings):
         """Two members that have two of four partitions each."""
-        topic, group = self.node.create_stream(shards=4), rows.fresh("group")
+        topic, group = self.node.create_topic(shards=4), rows.fresh("group")
         members = [self.join(topic, group, **settings) for _ in range(2)]
         settled(members, [2, 2])
         return members
@@ -261,7 +261,7 @@ class Remote(Logins, Transactions):
         stays.leave()
 
     def takes_over_from_one_that_dies(self):
-        topic, group = self.node.create_stream(shards=4), rows.fresh("group")
+        topic, group = self.node.create_topic(shards=4), rows.fresh("group")
         with contextlib.closing(self.start()) as other:
             stays = self.join(topic, group, session_ms=6000)
             dies = self.join(topic, group, other, session_ms=6000)
@@ -271,7 +271,7 @@ class Remote(Logins, Transactions):
             stays.leave()
 
     def keeps_its_place_as_static_member(self):
-        topic, group = self.node.create_stream(shards=4), rows.fresh("group")
+        topic, group = self.node.create_topic(shards=4), rows.fresh("group")
         # Long enough that a program that starts slowly is back in time.
         stays = self.join(topic, group, instance="there", session_ms=45_000)
         with contextlib.closing(self.start()) as other:
@@ -287,7 +287,7 @@ class Remote(Logins, Transactions):
             member.leave()
 
     def rebalances_cooperatively(self):
-        topic, group = self.node.create_stream(shards=4), rows.fresh("group")
+        topic, group = self.node.create_topic(shards=4), rows.fresh("group")
         first = self.join(topic, group, strategy="cooperative")
         settled([first], [4])
         second = self.join(topic, group, strategy="cooperative")
@@ -327,7 +327,7 @@ class Remote(Logins, Transactions):
     # Administration.
 
     def creates_and_deletes_topics(self):
-        topic = rows.fresh("topic")
+        topic = self.node.topic(rows.fresh("topic"))
         self.ask("create_topic", topic=topic, partitions=3)
         assert self.ask("topics")[topic] == 3
         try:
@@ -340,21 +340,21 @@ class Remote(Logins, Transactions):
         assert topic not in self.ask("topics")
 
     def reads_and_changes_configs(self):
-        topic = rows.fresh("topic")
+        topic = self.node.topic(rows.fresh("topic"))
         self.ask("create_topic", topic=topic, partitions=1, configs={"cleanup.policy": "compact"})
         assert self.ask("configs", topic=topic)["cleanup.policy"] == "compact"
         self.ask("set_config", topic=topic, name="retention.ms", value="60000")
         assert self.ask("configs", topic=topic)["retention.ms"] == "60000"
 
     def deletes_records(self):
-        topic = self.node.create_stream()
+        topic = self.node.create_topic()
         self.produce(topic)
         end = rows.end(self.node, topic)
         self.ask("delete_records", topic=topic, partition=0, offset=20)
         assert self.ask("ends", topic=topic, partition=0) == [20, end]
 
     def describes_groups(self):
-        topic, group = self.node.create_stream(), rows.fresh("group")
+        topic, group = self.node.create_topic(), rows.fresh("group")
         member = self.join(topic, group)
         settled([member], [1])
         assert group in self.ask("groups")
@@ -383,7 +383,6 @@ class Remote(Logins, Transactions):
             assert "auth" in str(error).lower(), error
         else:
             raise AssertionError("it was let in")
-
 
     def topics_as(self, at: dict):
         return self.driver.ask("topics", at=at)
@@ -455,4 +454,4 @@ def settled(members: list[Member], wanted: list[int]) -> None:
         every = [one for share in held for one in share]
         return sorted(map(len, held)) == sorted(wanted) and len(every) == len(set(every))
 
-    rows.until(attempt)
+    until(attempt)

@@ -4,12 +4,10 @@ from __future__ import annotations
 
 import contextlib
 import itertools
-import time
 import uuid
 
-import robot
-from node import stream_of
-from protocol import Partition
+from rig.kafka.protocol import Partition
+from rig.kafka.wire import Wire
 
 # The name of the method that tries it, and what it is in the table.
 ROWS = {
@@ -53,11 +51,9 @@ ROWS = {
     "renews_its_login": "a login is renewed before it runs out (KIP-368)",
 }
 
-# Rows that take long by themselves, and are tried with all clients at once while the others go on.
-TOGETHER = {"renews_its_login"}
-
 CODECS = ["none", "gzip", "snappy", "lz4", "zstd"]
 NUMBERS = itertools.count()
+# The timeout of a client's own calls, in seconds.
 PATIENCE = 60.0
 
 
@@ -66,25 +62,14 @@ def fresh(what: str) -> str:
     return f"{what}-{next(NUMBERS)}-{uuid.uuid4().hex[:6]}"
 
 
-def until(attempt, seconds: float = PATIENCE):
-    """What the attempt gives once it gives something."""
-    deadline = time.monotonic() + seconds
-    while time.monotonic() < deadline:
-        found = attempt()
-        if found:
-            return found
-        time.sleep(0.02)
-    raise AssertionError(f"nothing after {seconds} s")
-
-
 def first_batch(node, topic: str) -> bytes:
-    with robot.Wire(node) as wire:
+    with Wire(node) as wire:
         return Partition(wire, topic).batches()[0]
 
 
 def offsets(node, topic: str, partition: int = 0) -> list[int]:
     """The offset of each record of a partition."""
-    with robot.Wire(node) as wire:
+    with Wire(node) as wire:
         return Partition(wire, topic, partition).offsets()
 
 
@@ -110,15 +95,12 @@ def end(node, topic: str) -> int:
 
 @contextlib.contextmanager
 def slow_topic(node):
-    """A topic of a namespace that may take few bytes a second; the quota goes with it, so that nothing else is slowed."""
-    namespace = f"slow{next(NUMBERS)}"
-    tenant = f"/v1/tenants/{node.tenant}"
-    node.request("POST", f"{tenant}/namespaces", {"namespace": namespace})
-    node.request("POST", f"{tenant}/namespaces/{namespace}/streams", stream_of("stream", node.replicated()))
-    quota = f"{tenant}/quotas/namespaces/{namespace}"
-    node.request("PUT", quota, {"publish_bytes_per_second": 20_000})
-    yield f"{namespace}.stream"
-    node.request("DELETE", quota)
+    """A topic in a namespace of its own, which may take few bytes a second."""
+    with node.new_namespace() as slow:
+        topic, quota = slow.create_topic(), f"/v1/tenants/{slow.tenant}/quotas/namespaces/{slow.namespace}"
+        slow.request("PUT", quota, {"publish_bytes_per_second": 20_000})
+        yield topic
+        slow.request("DELETE", quota)
 
 
 VALUES = [f"value {number} ".encode() * 40 for number in range(50)]

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from clients import rows
-from clients.remote import Remote, home
+from adapters.kafka.clients import rows
+from adapters.kafka.clients.remote import Remote, home
+from rig.waiting import until
 
 TITLE = "sarama"
 HOME = home("go")
@@ -15,7 +16,7 @@ class Client(Remote):
     LACKS = frozenset({"consumes_with_the_consumer_protocol"})
 
     def survives_a_crash(self) -> None:
-        topic, group = self.node.create_stream(), rows.fresh("group")
+        topic, group = self.node.create_topic(), rows.fresh("group")
         member = self.read_through_a_crash(topic, group)
         end = rows.end(self.node, topic)
 
@@ -24,5 +25,5 @@ class Client(Remote):
             return self.ask("committed", group=group, topic=topic, partition=0) == end
 
         # Sarama tries to leave only once, and its connection to the coordinator may still be the one that broke.
-        rows.until(has_committed)
+        until(has_committed)
         member.leave()

@@ -12,10 +12,10 @@ from __future__ import annotations
 import contextlib
 import re
 
-import robot
-from protocol import Partition, batch
-
-from clients import rows
+from adapters.kafka.clients import rows
+from rig.kafka.protocol import Partition, batch
+from rig.kafka.wire import Wire
+from rig.waiting import until
 
 TIMEOUT_MS = 60_000
 # Sarama has no text for PRODUCER_FENCED.
@@ -43,7 +43,7 @@ class Transactions:
     SENDS_OFFSETS = True
 
     def new_topics(self) -> list[str]:
-        return [self.node.create_stream() for _ in range(self.TOPICS_IN_A_TRANSACTION)]
+        return [self.node.create_topic() for _ in range(self.TOPICS_IN_A_TRANSACTION)]
 
     def producer(self, name: str):
         return contextlib.closing(self.transactional(name, TIMEOUT_MS))
@@ -71,20 +71,20 @@ class Transactions:
         self.expect_committed(topics[-1], ["a", "b", "c", "d"], max_bytes=1)
 
     def commits_offsets_in_a_transaction(self):
-        source, target, group, name = self.node.create_stream(), self.node.create_stream(), *map(rows.fresh, "gt")
-        with robot.Wire(self.node) as wire:
+        source, target, group, name = self.node.create_topic(), self.node.create_topic(), *map(rows.fresh, "gt")
+        with Wire(self.node) as wire:
             partition = Partition(wire, source)
-            rows.until(lambda: partition.produce(batch([(1, b"a"), (1, b"b")]))["error"] == 0)
+            until(lambda: partition.produce(batch([(1, b"a"), (1, b"b")]))["error"] == 0)
             self.copy(name, group, source, target, 2, False)
             self.copy(name, group, source, target, 2, True)
             assert partition.produce(batch([(1, b"c")]))["error"] == 0
             self.copy(name, group, source, target, 1, True)
-            rows.until(lambda: partition.committed(group)["offset"] == rows.end(self.node, source))
+            until(lambda: partition.committed(group)["offset"] == rows.end(self.node, source))
         assert rows.count(self.node, target) == 5
         self.expect_committed(target, ["a", "b", "c"])
 
     def is_fenced_by_a_successor(self):
-        topic, name = self.node.create_stream(), rows.fresh("id")
+        topic, name = self.node.create_topic(), rows.fresh("id")
         with self.producer(name) as first:
             write(first, [topic], "aborted 1")
             with self.producer(name) as second:
