@@ -353,7 +353,6 @@ impl Summary {
         if let (Some(median), Some(slowest)) = (at(50), starts.last()) {
             println!("start after a kill: median {median:.0?}, slowest {slowest:.0?}");
         }
-        println!("{} passed, 0 failed", self.kills);
     }
 }
 

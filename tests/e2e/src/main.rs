@@ -136,7 +136,6 @@ async fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(reason) => {
             eprintln!("{reason}");
-            println!("0 passed, 1 failed");
             ExitCode::FAILURE
         }
     }
@@ -171,7 +170,6 @@ async fn browsers(load: browsers::Load) -> Result<(), String> {
     if measured.delivered < measured.expected {
         return Err("events are missing".into());
     }
-    println!("1 passed, 0 failed");
     Ok(())
 }
 
@@ -183,7 +181,6 @@ async fn work_queue(plan: &queue::Plan) -> Result<(), String> {
     if !totals.is_correct() {
         return Err("jobs were lost, repeated or dead-lettered".into());
     }
-    println!("1 passed, 0 failed");
     Ok(())
 }
 
@@ -191,7 +188,6 @@ async fn delayed_jobs(plan: delayed::Plan) -> Result<(), String> {
     delayed::run(home()?, plan)
         .await
         .map_err(|error| error.to_string())?;
-    println!("1 passed, 0 failed");
     Ok(())
 }
 
@@ -219,7 +215,6 @@ async fn revocation() -> Result<(), String> {
             delay.kind
         );
     }
-    println!("{} passed, 0 failed", delays.len());
     Ok(())
 }
 
@@ -233,7 +228,6 @@ async fn idle_connections(count: usize) -> Result<(), String> {
     for grown in measured.map_err(|error| error.to_string())? {
         grown.print();
     }
-    println!("1 passed, 0 failed");
     Ok(())
 }
 

@@ -632,6 +632,5 @@ impl Summary {
             self.commits.0, self.commits.1, self.work.0, self.work.1
         );
         println!("no rule was broken");
-        println!("{} passed, 0 failed", self.kills);
     }
 }

@@ -147,7 +147,6 @@ impl Comparison {
             "the stopped reader caught up on {} records in {:.1?}",
             self.behind, self.caught_up_in
         );
-        println!("1 passed, 0 failed");
     }
 }
 
