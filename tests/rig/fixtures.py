@@ -4,6 +4,7 @@ After a failure, the servers' logs and data stay in the test's temporary directo
 """
 
 import contextlib
+from pathlib import Path
 
 import pytest
 
@@ -94,8 +95,8 @@ def pytest_runtest_makereport(item, call):
     """Adds the end of each server's log to a failure's report, because CI keeps no files."""
     report = yield
     if report.failed and call.when != "teardown":
-        homes = {getattr(value, "home", None) for value in item.funcargs.values()} | {item.funcargs.get("tmp_path")}
-        for log in sorted(log for home in homes - {None} for log in home.glob("*.log")):
+        homes = [getattr(value, "home", None) for value in item.funcargs.values()] + [item.funcargs.get("tmp_path")]
+        for log in sorted({log for home in homes if isinstance(home, Path) for log in home.glob("*.log")}):
             if lines := log.read_text(errors="replace").splitlines()[-LOG_LINES_SHOWN:]:
                 report.sections.append((str(log), "\n".join(line[:300] for line in lines)))
     return report
