@@ -1,6 +1,6 @@
-"""Machines made of network namespaces, and the runner of the tests that use them.
+"""A pytest plugin that gives tests machines made of network namespaces, on which they install Felix as users do.
 
-Everything runs in a private network and process namespace, so nothing outside is reachable and nothing is left behind.
+The machines and the test share a private network, so nothing outside is reachable.
 """
 
 import contextlib
@@ -8,44 +8,41 @@ import json
 import os
 import re
 import shlex
+import signal
 import subprocess
-import sys
-import tempfile
-import time
-import traceback
 from pathlib import Path
 
-from failure_logs import keep_logs
+import pytest
 
-ROOT = Path(__file__).resolve().parents[2]
-sys.path.append(str(ROOT / "tests/compose"))
+from rig.cluster import USUAL
+from rig.namespaces import private_network
+from rig.processes import PROGRAMS, ROOT, Home
+from rig.waiting import PATIENCE, nothing, until
 
-from engine import NoEngine, apart  # noqa: E402
-
-DEADLINE = 240
 # The address of the test itself.
 GATEWAY = "10.0.0.254"
+# These have the addresses 10.0.0.1 to 10.0.0.7, as in the guides. Other machines get later ones.
 NAMES = ["one", "two", "three", "four", "five", "six", "laptop"]
 SYSTEM_PATH = "/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+# Lower than a cluster's, because it also stretches the elections among the hosts.
+STRETCHED = 3_000
+
+
+@pytest.fixture
+def network(tmp_path):
+    """A network without machines. A test of failover sets its `failure_timeout` to `USUAL` before it adds any."""
+    with Network(tmp_path) as made:
+        yield made
 
 
 def shell(command, **options):
     return subprocess.run(shlex.split(command), check=True, stdout=subprocess.PIPE, text=True, **options).stdout
 
 
-def until(what, condition):
-    end = time.monotonic() + DEADLINE
-    while not (found := condition()):
-        assert time.monotonic() < end, f"waited in vain for {what}"
-        time.sleep(0.3)
-    return found
-
-
 class Host:
-    """A machine with its own address, name and files. It runs programs from a directory, or inside a root of its own."""
+    """A machine with its own address, name and files. It runs programs from a directory, or in its own root."""
 
-    def __init__(self, name, scratch, programs, root=None):
-        number = NAMES.index(name) + 1
+    def __init__(self, name, number, scratch, programs, root=None):
         self.name, self.address, self.root, self.service = name, f"10.0.0.{number}", root, None
         self.log = scratch / f"{name}.log"
         self.dir = root / "var/lib/felix-host" if root else scratch / name / "host"
@@ -54,9 +51,14 @@ class Host:
             self.environment |= {"HOME": str(scratch / name), "FELIX_HOST_DIR": str(self.dir)}
         holder = ["unshare", "--net", "--uts", "sh", "-c", f"hostname {name} && echo && exec sleep infinity"]
         self.holder = subprocess.Popen(holder, stdout=subprocess.PIPE)
-        self.holder.stdout.readline()
+        with self.holder.stdout as started:
+            assert started.readline(), f"{name} got no namespaces"
+        # While this is open, no other namespace can get the same number.
+        self.namespace = os.open(f"/proc/{self.holder.pid}/ns/net", os.O_RDONLY)
         self.enter = ["nsenter", f"--target={self.holder.pid}", "--net", "--uts"]
         self.link = f"veth{self.holder.pid}"
+
+    def plug_in(self):
         shell(f"ip link add {self.link} type veth peer name eth0 netns {self.holder.pid}")
         shell(f"ip link set {self.link} master hosts up")
         for words in ("link set lo up", "link set eth0 up", f"address add {self.address}/24 dev eth0"):
@@ -69,7 +71,7 @@ class Host:
     def attempt(self, line, stdin="", **variables):
         environment = self.environment | variables
         return subprocess.run(
-            self.command(line), env=environment, input=stdin, capture_output=True, text=True, timeout=DEADLINE
+            self.command(line), env=environment, input=stdin, capture_output=True, text=True, timeout=PATIENCE
         )
 
     def run(self, line, stdin="", **variables):
@@ -88,12 +90,12 @@ class Host:
         with open(self.log, "a") as log:
             begun = log.tell()
             self.service = subprocess.Popen(self.command(line, user), env=self.environment, stdout=log, stderr=log)
-        until(f"{self.name} to start", lambda: self.log.stat().st_size > begun)
+        until(lambda: self.log.stat().st_size > begun, f"{self.name} to start")
         return self
 
     def stop(self):
         self.service.terminate()
-        assert self.service.wait(DEADLINE) == 0
+        assert self.service.wait(PATIENCE) == 0
 
     def kill(self):
         self.service.kill()
@@ -108,6 +110,29 @@ class Host:
         if self.service:
             self.kill()
 
+    def processes(self):
+        """The ids of the processes in the machine's network namespace, all of which the test has started."""
+        own, found = os.fstat(self.namespace), []
+        for link in Path("/proc").glob("[0-9]*"):
+            with contextlib.suppress(OSError):
+                if os.path.samestat(own, (link / "ns/net").stat()):
+                    found.append(int(link.name))
+        return found
+
+    def destroy(self):
+        """Kills everything that runs on the machine."""
+
+        def kill_all():
+            for pid in (running := self.processes()):
+                with contextlib.suppress(ProcessLookupError):
+                    os.kill(pid, signal.SIGKILL)
+            return nothing(running)
+
+        until(kill_all, f"the processes of {self.name} to end")
+        for process in filter(None, (self.holder, self.service)):
+            process.wait()
+        os.close(self.namespace)
+
     def findings(self):
         """What `doctor` does not like. The disk of the test machine may be nearly full."""
         found = json.loads(self.attempt("felixctl doctor --json").stdout)["items"]
@@ -115,18 +140,32 @@ class Host:
 
     def await_health(self):
         try:
-            until("a healthy cluster", lambda: not self.findings())
+            until(lambda: not self.findings(), "a healthy cluster")
         except AssertionError as error:
             raise AssertionError(self.findings()) from error
 
 
-class Network:
-    def __init__(self, scratch, programs):
-        self.scratch, self.programs, self.hosts = scratch, programs, {}
+class Network(Home):
+    """Leaving its `with` block kills whatever runs on its machines, and fails if a program panicked."""
+
+    def __init__(self, home):
+        super().__init__(home)
+        self.programs, self.hosts, self.failure_timeout = PROGRAMS, {}, STRETCHED
+
+    def set_up(self):
+        self.cleanup.enter_context(private_network())
+        for words in ("link add hosts type bridge", f"address add {GATEWAY}/24 dev hosts", "link set hosts up"):
+            shell(f"ip {words}")
 
     def add(self, name, programs=None, root=None):
-        self.hosts[name] = Host(name, self.scratch, programs or self.programs, root)
-        return self.hosts[name]
+        number = NAMES.index(name) + 1 if name in NAMES else len(NAMES) + len(self.hosts) + 1
+        host = self.hosts[name] = Host(name, number, self.home, programs or self.programs, root)
+        self.cleanup.callback(host.destroy)
+        host.plug_in()
+        # Released programs refuse the variable.
+        if self.failure_timeout != USUAL:
+            host.environment["FELIX_CONTROLPLANE_FAILURE_TIMEOUT_MS"] = str(self.failure_timeout)
+        return host
 
     def cluster(self, *names):
         """Makes a cluster of these hosts, and adds the ones that do not exist yet."""
@@ -146,65 +185,3 @@ class Network:
                 line = printed.pop(0)
             printed += re.findall(r"felixctl cluster join .*", self.hosts[name].run(line))
         return len(commands)
-
-
-@contextlib.contextmanager
-def network(programs):
-    with tempfile.TemporaryDirectory() as scratch:
-        made = Network(Path(scratch), programs)
-        try:
-            yield made
-            for log in made.scratch.glob("*.log"):
-                assert "panicked" not in log.read_text(), log.name
-        except BaseException:
-            keep_logs(made.scratch)
-            raise
-        finally:
-            for host in made.hosts.values():
-                host.lose()
-            mounts = [line.split()[1] for line in Path("/proc/mounts").read_text().splitlines()]
-            for mount in reversed([mount for mount in mounts if mount.startswith(f"{scratch}/")]):
-                shell(f"umount --lazy {mount}")
-
-
-def isolate(prepare=lambda: None):
-    """Starts this program again in private namespaces, and returns only there."""
-    if os.getpid() != 1 or "FELIX_TEST_APART" not in os.environ:
-        try:
-            if os.geteuid() != 0:
-                raise NoEngine("only root can make them")
-            prepare()
-            sys.exit(apart([sys.executable, *sys.argv], network=True, env=os.environ | {"FELIX_TEST_APART": "1"}))
-        except NoEngine as why:
-            print(f"SKIPPED: these tests need network namespaces: {why}")
-            sys.exit(77)
-    for words in (
-        "link set lo up",
-        "link add hosts type bridge",
-        f"address add {GATEWAY}/24 dev hosts",
-        "link set hosts up",
-    ):
-        shell(f"ip {words}")
-
-
-def main(tests, prepare=lambda: None):
-    """Runs the functions named test_*. The arguments are the directory of the programs and a part of a test's name.
-
-    Those named test_long_* run only if that part is given.
-    """
-    isolate(prepare)
-    passed = failed = 0
-    for name, test in tests.items():
-        part = "".join(sys.argv[2:])
-        if name.startswith("test_") and part in name and (part or not name.startswith("test_long_")):
-            began = time.monotonic()
-            try:
-                with network(Path(sys.argv[1]).resolve()) as made:
-                    test(made)
-                print(f"ok      {name} ({time.monotonic() - began:.0f} s)", flush=True)
-                passed += 1
-            except Exception:
-                print(f"FAILED  {name}\n{traceback.format_exc()}", flush=True)
-                failed += 1
-    print(f"{passed} passed, {failed} failed")
-    sys.exit(1 if failed or not passed else 0)
