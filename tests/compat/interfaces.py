@@ -1,27 +1,17 @@
-"""Compares the HTTP API, commands and flags, configuration keys, metrics and pipeline keys with each release.
+"""Describes the HTTP API, commands and flags, configuration keys, metrics and pipeline keys as lists of lines.
 
-    python tests/compat/interfaces.py DIRECTORY_OF_OUR_PROGRAMS [--record]
-
-Each interface becomes a list of lines. Every released line must still be there, and no released command or request may
-require anything new. `--record` writes the lists of the newest release.
-
-A release's pipeline files must still be accepted and pass their tests. They hold what the JSON Schema does not describe:
-functions, ranges and the keys that go together.
+    tests/python -m compat.interfaces    writes the lists into the folder of the newest release
 """
 
 import json
 import re
 import subprocess
-import sys
 from collections.abc import Iterator
-from pathlib import Path
 from typing import Any
 
-from release import RELEASES, REQUIRES, ROOT, breaks, report
-
-sys.path.insert(0, str(ROOT / "tests/conformance"))
-
-import node  # noqa: E402
+from compat.release import RELEASES, REQUIRES, ROOT
+from rig import processes
+from rig.cluster import Cluster
 
 PROGRAMS = (
     "felixctl",
@@ -36,7 +26,7 @@ Json = dict[str, Any]
 
 
 def http_api() -> Iterator[str]:
-    with node.start() as running:
+    with processes.scratch() as home, Cluster(home, 1) as running:
         document = running.request("GET", "/v1/openapi.json")
     schemas = document["components"]["schemas"]
     for path, methods in document["paths"].items():
@@ -61,15 +51,8 @@ def http_api() -> Iterator[str]:
 
 
 def pipeline_keys() -> Iterator[str]:
-    schema = json.loads(subprocess.check_output([Path(sys.argv[1], "felix-pipeline"), "schema"]))
+    schema = json.loads(subprocess.check_output([processes.PROGRAMS / "felix-pipeline", "schema"]))
     return fields("pipeline", schema, schema["$defs"])
-
-
-def pipeline_problems(file: Path) -> list[str]:
-    """Checks a pipeline file, and runs its tests if it has any. Neither connects to anything."""
-    verb = "test" if "\ntests:" in file.read_text() else "check"
-    done = subprocess.run([Path(sys.argv[1], "felix-pipeline"), verb, file], capture_output=True, text=True)
-    return [] if done.returncode == 0 else [f"status {done.returncode}", *(done.stdout + done.stderr).splitlines()]
 
 
 def fields(at: str, schema: Json, schemas: Json, parents: tuple[str, ...] = ()) -> Iterator[str]:
@@ -99,7 +82,7 @@ def fields(at: str, schema: Json, schemas: Json, parents: tuple[str, ...] = ()) 
 
 def command(words: list[str], inherited: frozenset[str] = frozenset()) -> Iterator[str]:
     """Describes a command and its subcommands from their help. Global flags are listed once."""
-    text = subprocess.check_output([Path(sys.argv[1], words[0]), *words[1:], "--help"], text=True, env={})
+    text = subprocess.check_output([processes.PROGRAMS / words[0], *words[1:], "--help"], text=True, env={})
     name = " ".join(words)
     yield name
     usage = text.partition("Usage: ")[2].partition("\n")[0]
@@ -140,28 +123,14 @@ def table(kind: str) -> Iterator[str]:
                 yield f"{program} {name}"
 
 
-def main() -> int:
-    interfaces = {
-        "http-api": set(http_api()),
-        "commands": {line for program in PROGRAMS for line in command([program])},
-        "configuration": set(table("config")),
-        "metrics": set(table("metrics")),
-        "pipeline-keys": set(pipeline_keys()),
-    }
-    if "--record" in sys.argv:
-        for name, current in interfaces.items():
-            (RELEASES[-1].folder / f"{name}.txt").write_text("".join(f"{line}\n" for line in sorted(current)))
-    problems = {}
-    for release in RELEASES:
-        for name, current in interfaces.items():
-            if name != "pipeline-keys" or release.has("clients/pipeline"):
-                released = set((release.folder / f"{name}.txt").read_text().splitlines())
-                problems[f"{release.name}: {name}"] = breaks(released, current)
-        for file in sorted(release.folder.glob("pipelines/*")):
-            if file.suffix in (".yaml", ".json"):
-                problems[f"{release.name}: pipelines/{file.name}"] = pipeline_problems(file)
-    return report(problems)
-
+INTERFACES = {
+    "http-api": http_api,
+    "commands": lambda: (line for program in PROGRAMS for line in command([program])),
+    "configuration": lambda: table("config"),
+    "metrics": lambda: table("metrics"),
+    "pipeline-keys": pipeline_keys,
+}
 
 if __name__ == "__main__":
-    sys.exit(main())
+    for name, describe in INTERFACES.items():
+        (RELEASES[-1].folder / f"{name}.txt").write_text("".join(f"{line}\n" for line in sorted(set(describe()))))

@@ -1,4 +1,4 @@
-"""Finds the releases and reports differences from them."""
+"""Finds the releases and lists differences from them."""
 
 import subprocess
 from dataclasses import dataclass
@@ -14,6 +14,9 @@ class Release:
     """A released commit. Its folder holds its recorded interfaces and the data that it wrote."""
 
     name: str
+
+    def __str__(self) -> str:
+        return self.name
 
     @property
     def folder(self) -> Path:
@@ -35,12 +38,12 @@ class Release:
     def git(self, *arguments: str) -> bytes:
         done = subprocess.run(["git", *arguments], cwd=ROOT, stdout=subprocess.PIPE)
         if done.returncode != 0:
-            raise SystemExit(f"Commit {self.commit} is missing. In a shallow clone, run 'git fetch --unshallow'.")
+            raise AssertionError(f"Commit {self.commit} is missing. In a shallow clone, run 'git fetch --unshallow'.")
         return done.stdout
 
 
 # Oldest first.
-RELEASES = (Release("c56c73d"), Release("74363e14"))
+RELEASES = (Release("c56c73d"), Release("74363e14"), Release("3e0af850"))
 
 
 def missing(released: set[str], current: set[str]) -> list[str]:
@@ -56,12 +59,3 @@ def breaks(released: set[str], current: set[str]) -> list[str]:
         if requires and released & {subject, f"{subject} is object"}:
             found.append(f"newly required: {line}")
     return found
-
-
-def report(problems: dict[str, list[str]]) -> int:
-    """Prints the problems of each check and returns the exit status."""
-    for check, found in problems.items():
-        print(f"{'FAILED' if found else 'ok':8}{check}", *found, sep="\n        ")
-    failed = sum(map(bool, problems.values()))
-    print(f"{len(problems) - failed} passed, {failed} failed")
-    return 1 if failed or not problems else 0

@@ -6,12 +6,12 @@ may gain literal values. Nothing is imported, so no native library has to be bui
 
 import ast
 import re
-import sys
-import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
-from release import RELEASES, REQUIRES, ROOT, breaks, report
+import pytest
+
+from compat.release import RELEASES, REQUIRES, ROOT, breaks
 
 PACKAGE = "clients/python/felix"
 Function = ast.FunctionDef | ast.AsyncFunctionDef
@@ -157,16 +157,8 @@ def is_public(name: str) -> bool:
     return not name.startswith("_") or (name.endswith("__") and name not in ("__slots__", "__del__"))
 
 
-def main() -> int:
-    current = set(Package(ROOT / PACKAGE).lines())
-    problems = {}
-    for release in RELEASES:
-        if release.has(PACKAGE):
-            with tempfile.TemporaryDirectory() as directory:
-                release.check_out(Path(directory), PACKAGE)
-                problems[release.name] = breaks(set(Package(Path(directory)).lines()), current)
-    return report(problems)
-
-
-if __name__ == "__main__":
-    sys.exit(main())
+@pytest.mark.parametrize("release", RELEASES[1:], ids=str)
+def test_the_python_package_keeps_the_released_api(release, tmp_path):
+    release.check_out(tmp_path, PACKAGE)
+    found = breaks(set(Package(tmp_path).lines()), set(Package(ROOT / PACKAGE).lines()))
+    assert not found, "\n".join(found)

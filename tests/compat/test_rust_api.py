@@ -5,17 +5,22 @@ fields. cargo-semver-checks does most of the work. It neither compares types nor
 so rust_signatures.py adds that.
 """
 
+import functools
 import json
 import os
 import re
 import shutil
 import subprocess
-import sys
 import tempfile
 from pathlib import Path
 
-from release import RELEASES, ROOT, Release, missing, report
-from rust_signatures import Api, Json
+import pytest
+
+from compat.release import RELEASES, ROOT, Release, missing
+from compat.rust_signatures import Api, Json
+
+# The first run compiles the dependencies.
+pytestmark = [pytest.mark.cargo, pytest.mark.timeout(2400)]
 
 CLIENT = "felix_client"
 CRATES = (CLIENT, "felix_wire", "felix_model", "felix_auth", "felix_controlplane_client")
@@ -64,26 +69,34 @@ def semver_breaks(crate: str, released: Path, current: Path) -> list[str]:
     return [text for text, lint in failures if crate == CLIENT or lint not in ADDITIONS]
 
 
+@functools.cache
 def signatures(folder: Path) -> dict[str, set[str]]:
     documents: dict[str, Json] = {crate: json.loads((folder / f"{crate}.json").read_text()) for crate in CRATES}
     return {crate: set(Api(documents, crate, may_grow=crate != CLIENT).lines()) for crate in CRATES}
 
 
-def main() -> int:
+@pytest.fixture(scope="module")
+def current():
+    document(ROOT, TARGET / "current")
+    return TARGET / "current"
+
+
+@pytest.fixture(scope="module", params=RELEASES, ids=str)
+def released(request):
     compiler = subprocess.check_output(["rustc", "--version"], text=True).split()[1]
-    current = TARGET / "current"
-    document(ROOT, current)
-    after = signatures(current)
-    problems = {}
-    for release in RELEASES:
-        released = TARGET / f"{release.commit}-{compiler}"
-        if not released.exists():
-            document_release(release, released)
-        for crate, before in signatures(released).items():
-            problems[f"{release.name}: {crate}: signatures"] = missing(before, after[crate])
-            problems[f"{release.name}: {crate}: cargo semver-checks"] = semver_breaks(crate, released, current)
-    return report(problems)
+    folder = TARGET / f"{request.param.commit}-{compiler}"
+    if not folder.exists():
+        document_release(request.param, folder)
+    return folder
 
 
-if __name__ == "__main__":
-    sys.exit(main())
+@pytest.mark.parametrize("crate", CRATES)
+def test_a_crate_keeps_the_released_signatures(current, released, crate):
+    found = missing(signatures(released)[crate], signatures(current)[crate])
+    assert not found, "\n".join(found)
+
+
+@pytest.mark.parametrize("crate", CRATES)
+def test_cargo_semver_checks_finds_no_break(current, released, crate):
+    found = semver_breaks(crate, released, current)
+    assert not found, "\n".join(found)

@@ -8,14 +8,15 @@ import json
 import re
 import shutil
 import subprocess
-import sys
-import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
-from release import RELEASES, ROOT, Release, report
+import pytest
 
-PACKAGES = ("clients/typescript", "clients/node")
+from compat.release import RELEASES, ROOT, Release
+
+# Each package with the releases that had it.
+PACKAGES = {"clients/typescript": RELEASES, "clients/node": RELEASES[1:]}
 # The endings of the names of the types that users fill in.
 INPUTS = ("Options", "Settings", "Policy")
 HELPERS = """
@@ -99,15 +100,8 @@ def compare(release: Release, package: str, work: Path) -> dict[str, list[str]]:
     return {name: check(work, old[name], new[name]) if name in new else ["removed"] for name in old}
 
 
-def main() -> int:
-    problems = {}
-    for release in RELEASES:
-        for package in filter(release.has, PACKAGES):
-            with tempfile.TemporaryDirectory() as directory:
-                for name, found in compare(release, package, Path(directory)).items():
-                    problems[f"{release.name}: {package} {name}"] = found
-    return report(problems)
-
-
-if __name__ == "__main__":
-    sys.exit(main())
+@pytest.mark.parametrize(("package", "release"), [(name, one) for name in PACKAGES for one in PACKAGES[name]], ids=str)
+def test_a_package_can_stand_in_for_the_released_one(package, release, tmp_path):
+    entry_points = compare(release, package, tmp_path)
+    found = [f"{name}: {problem}" for name, problems in entry_points.items() for problem in problems]
+    assert entry_points and not found, "\n".join(found)

@@ -1,0 +1,35 @@
+"""Compares the interfaces that interfaces.py describes with those of each release."""
+
+import functools
+import subprocess
+
+import pytest
+
+from compat.interfaces import INTERFACES
+from compat.release import RELEASES, breaks
+from rig.processes import PROGRAMS
+
+pytestmark = [pytest.mark.quick, pytest.mark.xdist_group("interfaces")]
+
+# The first release had no pipelines.
+CASES = [(one, name) for one in RELEASES for name in INTERFACES if (one, name) != (RELEASES[0], "pipeline-keys")]
+PIPELINES = [file for one in RELEASES for file in sorted(one.folder.glob("pipelines/*")) if file.suffix != ".txt"]
+
+
+@functools.cache
+def current(interface):
+    return set(INTERFACES[interface]())
+
+
+@pytest.mark.parametrize(("release", "interface"), CASES, ids=str)
+def test_everything_released_is_still_there_and_requires_nothing_new(release, interface):
+    found = breaks(set((release.folder / f"{interface}.txt").read_text().splitlines()), current(interface))
+    assert not found, "\n".join(found)
+
+
+@pytest.mark.parametrize("file", PIPELINES, ids=lambda file: f"{file.parents[1].name}-{file.name}")
+def test_a_released_pipeline_file_is_accepted_and_passes_its_tests(file):
+    """The files hold what the JSON Schema does not describe: functions, ranges and the keys that go together."""
+    verb = "test" if "\ntests:" in file.read_text() else "check"
+    done = subprocess.run([PROGRAMS / "felix-pipeline", verb, file], capture_output=True, text=True)
+    assert done.returncode == 0, done.stdout + done.stderr
