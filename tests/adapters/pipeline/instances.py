@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import itertools
 import json
+import pathlib
 import re
 import signal
 import socket
@@ -24,7 +25,7 @@ from confluent_kafka.admin import AdminClient, NewTopic
 from rig.cluster import Cluster
 from rig.kafka.protocol import Partition
 from rig.kafka.wire import Wire
-from rig.processes import PROGRAMS, Home, scratch
+from rig.processes import PROGRAMS, ROOT, Home, scratch
 from rig.waiting import until
 
 PROGRAM = PROGRAMS / "felix-pipeline"
@@ -107,9 +108,14 @@ class Kafka:
         with Wire(SimpleNamespace(kafka_bootstrap=self.bootstrap)) as wire:
             return Partition(wire, topic, partition).offsets()
 
-    def place(self, topic: str, partition: int, index: int) -> str:
-        """How pipelines name the record with this index."""
-        return f"{topic}/{partition}/{self.offsets(topic, partition)[index]}"
+    def stream(self, topic: str) -> str:
+        """A topic's name inside its Felix namespace."""
+        return topic.removeprefix(self.prefix)
+
+    def place(self, topic: str, partition: int, index: int, kind: str = "topic") -> str:
+        """How a pipeline with this kind of source names the record with this index."""
+        name = self.stream(topic) if kind == "stream" else topic
+        return f"{name}/{partition}/{self.offsets(topic, partition)[index]}"
 
     def passed(self, group: str, topic: str) -> list[int]:
         """How many records of each partition lie before the group's offset."""
@@ -226,6 +232,40 @@ def environment_of(node: Cluster) -> dict[str, str]:
         "FELIX_CA_FILE": node.ca_file,
         "FELIX_SERVER_NAME": node.server_name,
     }
+
+
+def between_streams(node: Cluster, source: str, destinations: list[dict], **more: object) -> Pipeline:
+    return Pipeline(node, source={"stream": source, "session_timeout": "6s"}, destinations=destinations, **more)
+
+
+def await_commit(pipeline: Pipeline, count: int) -> None:
+    kafka = kafka_of(pipeline.node)
+
+    def passed(row: dict) -> int:
+        topic = kafka.prefix + kafka.stream(row["topic"])
+        return bisect_left(kafka.offsets(topic, row["partition"]), row["committed"] or 0)
+
+    def committed() -> int:
+        return sum(map(passed, json.loads(pipeline.command("status", "--json"))["partitions"]))
+
+    until(lambda: committed() == count, f"a commit of {count} records")
+
+
+def guide_blocks(heading: str) -> dict[str, str]:
+    section = (ROOT / "docs/guides/pipelines.md").read_text().partition(f"## {heading}\n")[2].partition("\n## ")[0]
+    return dict(re.findall(r"```(\w+)\n(.*?)```", section, re.S))
+
+
+@contextlib.contextmanager
+def relay(node: Cluster, file: pathlib.Path) -> Iterator[str]:
+    """Runs the example of a webhook relay, and gives its address."""
+    with Home(file.parent) as home:
+        process = home.spawn("relay", [PROGRAMS / "examples/webhook-relay", file], environment_of(node))
+
+        def address() -> re.Match | None:
+            return re.search(r"listening on (\S+)", "\n".join(home.output("relay")))
+
+        yield home.started("relay", process, address)[1]
 
 
 @contextlib.contextmanager

@@ -16,11 +16,9 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
-from rig import until
-
-# isort: split
-import jvm
-from node import free_ports
+from rig.kafka import jvm
+from rig.ports import free_ports
+from rig.waiting import until
 
 
 @dataclass

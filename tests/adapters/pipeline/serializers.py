@@ -6,9 +6,6 @@ import base64
 import json
 from collections.abc import Callable, Sequence
 
-from rig import NAMES
-
-# isort: split
 from confluent_kafka.schema_registry import Schema, SchemaReference, SchemaRegistryClient
 from confluent_kafka.schema_registry.avro import AvroDeserializer, AvroSerializer
 from confluent_kafka.schema_registry.confluent.type import decimal_pb2
@@ -21,7 +18,9 @@ from google.protobuf.descriptor_pool import DescriptorPool
 from google.protobuf.message_factory import GetMessageClass
 from google.type import date_pb2
 from grpc_tools import protoc
-from node import scratch
+
+from adapters.pipeline.instances import NAMES
+from rig.processes import scratch
 
 # The text of each compiled Protobuf file, by the descriptor that the serializer registers for it.
 PROTO_TEXTS: dict[str, str] = {}

@@ -1,33 +1,25 @@
 """Stops brokers and instances under running pipelines, and counts loss, duplicates and order.
 
-    production.py BIN [PART_OF_NAME] [--felix | --apache]
-
-Every check runs against Felix's Kafka listener and against Apache Kafka, or against the one that is named.
-The guide for leaving Kafka is followed only from Apache Kafka.
+Every test runs against Felix's Kafka listener and against Apache Kafka.
 """
 
 from __future__ import annotations
 
 import contextlib
-import os
-import signal
-import subprocess
-import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from dataclasses import dataclass
 
-from rig import Kafka, Pipeline, tally, until, webhook
+import pytest
 
-# isort: split
-import apache
-import cutover
-import harness
-import jvm
-import restartable
-from harness import check
+from adapters.pipeline.instances import Kafka, Pipeline, kafka_of, tally, webhook
+from adapters.pipeline.servers import between, case, down
+from rig.waiting import until
 
 IN_FLIGHT = 50
 ALL = range(900)
+
+on_one_server = between(case("shared", None), case("apache", None))
+with_an_outage = between(case("shared", "cluster"), case("shared_single", "own_apache"))
 
 
 @dataclass
@@ -35,11 +27,6 @@ class Brokers:
     near: Kafka
     far: Kafka
     far_is_down: Callable[[], contextlib.AbstractContextManager]
-    # Stands in for `near` while `far` is down, if both are one broker.
-    spare: Kafka | None = None
-
-    def apart(self) -> Brokers:
-        return Brokers(self.spare or self.near, self.far, self.far_is_down)
 
     def pipeline(self, source: str, destinations: list[dict], **more: object) -> Pipeline:
         file = {
@@ -54,13 +41,17 @@ class Brokers:
         until(lambda: sum(self.near.passed(pipeline.name, source)) == count, f"a commit of {count} records")
 
 
+@pytest.fixture
+def brokers(server, far) -> Brokers:
+    return Brokers(kafka_of(server), kafka_of(far), lambda: down(far))
+
+
 def on(cluster: str, topic: str, **more: object) -> dict:
     return {"cluster": cluster, "topic": topic, **more}
 
 
-@check
-def a_stopped_destination_holds_the_commit_and_loses_nothing(brokers: Brokers) -> None:
-    brokers = brokers.apart()
+@with_an_outage
+def test_a_stopped_destination_holds_the_commit_and_loses_nothing(brokers: Brokers) -> None:
     source, copy, dead = brokers.near.topic(), brokers.far.topic(), brokers.near.topic()
     settings = {"delivery": "ordered_at_least_once", "dead_letters": on("near", dead)}
     with brokers.pipeline(source, [on("far", copy)], **settings) as pipeline:
@@ -81,8 +72,8 @@ def a_stopped_destination_holds_the_commit_and_loses_nothing(brokers: Brokers) -
     assert brokers.near.read(dead) == []
 
 
-@check
-def a_kill_between_delivery_and_commit_repeats_only_what_was_in_flight(brokers: Brokers) -> None:
+@on_one_server
+def test_a_kill_between_delivery_and_commit_repeats_only_what_was_in_flight(brokers: Brokers) -> None:
     source, copy = brokers.near.topic(), brokers.near.topic()
     with brokers.pipeline(source, [on("near", copy)], commit_interval="1h") as pipeline:
         instance = pipeline.start()
@@ -98,9 +89,8 @@ def a_kill_between_delivery_and_commit_repeats_only_what_was_in_flight(brokers: 
     assert (result.lost, result.duplicates, result.reordered) == (0, 120, 0)
 
 
-@check
-def unreachable_dead_letters_block_their_partition_and_drop_nothing(brokers: Brokers) -> None:
-    brokers = brokers.apart()
+@with_an_outage
+def test_unreachable_dead_letters_block_their_partition_and_drop_nothing(brokers: Brokers) -> None:
     source, copy, dead = brokers.near.topic(), brokers.near.topic(), brokers.far.topic()
     poison = (0, 60, 117)
     destination = on("near", copy, filter="value.n >= 0")
@@ -123,8 +113,8 @@ def unreachable_dead_letters_block_their_partition_and_drop_nothing(brokers: Bro
     assert (result.lost, result.duplicates, result.reordered) == (0, 0, 0)
 
 
-@check
-def a_rolling_restart_of_three_instances_repeats_nothing(brokers: Brokers) -> None:
+@on_one_server
+def test_a_rolling_restart_of_three_instances_repeats_nothing(brokers: Brokers) -> None:
     """A partition that comes back to an instance resumes at the group's offset, or records would be repeated."""
     source, copy = brokers.near.topic(), brokers.near.topic()
     with brokers.pipeline(source, [on("near", copy)], commit_interval="1h", max_in_flight=1000) as pipeline:
@@ -150,8 +140,8 @@ def a_rolling_restart_of_three_instances_repeats_nothing(brokers: Brokers) -> No
     assert (result.lost, result.duplicates, result.reordered) == (0, 0, 0)
 
 
-@check
-def a_restart_goes_on_from_the_committed_offsets(brokers: Brokers) -> None:
+@on_one_server
+def test_a_restart_goes_on_from_the_committed_offsets(brokers: Brokers) -> None:
     source, copy = brokers.near.topic(), brokers.near.topic()
     brokers.near.numbered(source, ALL[:30])
     latest = {"topic": source, "cluster": "near", "start": "latest"}
@@ -169,8 +159,8 @@ def a_restart_goes_on_from_the_committed_offsets(brokers: Brokers) -> None:
     assert (result.lost, result.duplicates, result.reordered) == (0, 0, 0)
 
 
-@check
-def at_most_once_repeats_nothing_after_a_kill(brokers: Brokers) -> None:
+@on_one_server
+def test_at_most_once_repeats_nothing_after_a_kill(brokers: Brokers) -> None:
     source, copy = brokers.near.topic(), brokers.near.topic()
     brokers.near.numbered(source, ALL)
     with brokers.pipeline(source, [on("near", copy)], delivery="at_most_once", max_in_flight=5) as pipeline:
@@ -185,8 +175,8 @@ def at_most_once_repeats_nothing_after_a_kill(brokers: Brokers) -> None:
     assert result.lost <= 3 * 5
 
 
-@check
-def a_mirror_changes_no_byte_and_partitions_as_kafka_producers_do(brokers: Brokers) -> None:
+@between(case("shared", "cluster"), case("apache", None))
+def test_a_mirror_changes_no_byte_and_partitions_as_kafka_producers_do(brokers: Brokers) -> None:
     source, copy = brokers.near.topic(5), brokers.far.topic(5)
     headers = [("a", b"1"), ("a", b"2"), ("binary", bytes(range(256))), ("null", None), ("empty", b"")]
     records = [{"key": f"user-{n}", "value": b"\xff not JSON", "timestamp": 1_700_000_000_000 + n} for n in range(40)]
@@ -204,8 +194,8 @@ def a_mirror_changes_no_byte_and_partitions_as_kafka_producers_do(brokers: Broke
     assert contents(brokers.far, copy) == contents(brokers.near, source)
 
 
-@check
-def a_record_that_the_topic_refuses_is_the_only_dead_letter(brokers: Brokers) -> None:
+@on_one_server
+def test_a_record_that_the_topic_refuses_is_the_only_dead_letter(brokers: Brokers) -> None:
     source, copy = brokers.near.topic(), brokers.near.topic(1, **{"max.message.bytes": "4000"})
     brokers.near.numbered(source, ALL[:150])
     brokers.near.produce(source, [{"value": bytes(20_000), "partition": 0}])
@@ -223,8 +213,8 @@ def a_record_that_the_topic_refuses_is_the_only_dead_letter(brokers: Brokers) ->
     assert (result.lost, result.duplicates, result.reordered) == (0, 0, 0)
 
 
-@check
-def a_retry_holds_the_commit_and_repeats_no_other_destination(brokers: Brokers) -> None:
+@on_one_server
+def test_a_retry_holds_the_commit_and_repeats_no_other_destination(brokers: Brokers) -> None:
     source, first, third = (brokers.near.topic(1) for _ in range(3))
     brokers.near.produce(source, [{"key": "k", "value": f'{{"n":{n}}}'} for n in range(3)])
     refused = {b'{"n":1}'}
@@ -238,47 +228,3 @@ def a_retry_holds_the_commit_and_repeats_no_other_destination(brokers: Brokers) 
             brokers.await_commit(pipeline, source, 3)
     assert [body for _, body, status in requests if status == 200] == [b'{"n":0}', b'{"n":1}', b'{"n":2}']
     assert len(brokers.near.read(first)) == len(brokers.near.read(third)) == 3
-
-
-def a_group_that_has_read_half_a_topic_moves_to_felix_by_the_guide(brokers: Brokers) -> None:
-    cutover.follow_the_guide(brokers.near, brokers.spare)
-
-
-@contextlib.contextmanager
-def felix() -> Iterator[Brokers]:
-    with restartable.start() as near, restartable.start() as far:
-        kafkas = (Kafka(machine.node.kafka_bootstrap) for machine in (near, far))
-        yield Brokers(*kafkas, lambda: far.down(signal.SIGKILL))
-
-
-@contextlib.contextmanager
-def apache_kafka() -> Iterator[Brokers]:
-    """A JVM starts slowly, so one plays both sides, and is frozen while Felix holds the source."""
-    check(a_group_that_has_read_half_a_topic_moves_to_felix_by_the_guide)
-    with restartable.start(1) as other, apache.start() as broker:
-        kafka = Kafka(broker.kafka_bootstrap)
-        yield Brokers(kafka, kafka, frozen_jvm, Kafka(other.node.kafka_bootstrap))
-
-
-@contextlib.contextmanager
-def frozen_jvm() -> Iterator[None]:
-    pid = int(subprocess.check_output(["pgrep", "-P", str(os.getpid()), "-x", "java"]))
-    os.kill(pid, signal.SIGSTOP)
-    try:
-        yield
-    finally:
-        os.kill(pid, signal.SIGCONT)
-
-
-def main() -> int:
-    kinds = {"--felix": felix, "--apache": apache_kafka}
-    chosen = [word for word in sys.argv if word in kinds] or list(kinds)
-    sys.argv = [word for word in sys.argv if word not in kinds]
-    if "--apache" in chosen and not jvm.is_there():
-        print("SKIPPED: Apache Kafka is not installed")
-        chosen.remove("--apache")
-    return max((harness.main(kinds[kind]) for kind in chosen), default=0)
-
-
-if __name__ == "__main__":
-    sys.exit(main())

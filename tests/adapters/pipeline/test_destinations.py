@@ -1,7 +1,4 @@
-"""Webhooks, counters and files as destinations, and the rights on an instance's admin address.
-
-    destinations.py BIN [PART_OF_NAME]
-"""
+"""Webhooks, counters and files as destinations, and the rights on an instance's admin address."""
 
 from __future__ import annotations
 
@@ -9,22 +6,17 @@ import base64
 import contextlib
 import http.client
 import json
-import pathlib
 import re
 import subprocess
-import sys
 import time
 import urllib.request
 
-from rig import SECONDS, Kafka, Pipeline, environment_of, until, webhook
 from standardwebhooks import Webhook
 
-# isort: split
-import harness
-import restartable
-from harness import check
-from node import running, scratch
-from restartable import Machine
+from adapters.pipeline.instances import PROGRAM, SECONDS, Pipeline, kafka_of, relay, webhook
+from rig.cluster import Cluster
+from rig.processes import ROOT, scratch
+from rig.waiting import until
 
 STDIN = {"file": "-"}
 
@@ -35,7 +27,7 @@ def hook(url: str, **more: object) -> dict:
 
 def feed(pipeline: Pipeline, lines: str, code: int = 0) -> str:
     """Runs a pipeline on this standard input, and gives its log."""
-    command = [f"{sys.argv[1]}/felix-pipeline", "run", pipeline.file]
+    command = [PROGRAM, "run", pipeline.file]
     done = subprocess.run(command, env=pipeline.environment, input=lines, capture_output=True, text=True, timeout=30)
     assert done.returncode == code, done
     return done.stderr
@@ -45,8 +37,7 @@ def ids(requests: list) -> list[str]:
     return [headers["webhook-id"] for headers, _, _ in requests]
 
 
-@check
-def two_destinations_and_two_runs_give_each_event_its_own_id(_: Machine) -> None:
+def test_two_destinations_and_two_runs_give_each_event_its_own_id() -> None:
     with webhook(lambda _: 200) as (url, requests):
         both = [hook(url, name="whole"), hook(url, name="part", value="value.n")]
         with Pipeline(source=STDIN, destinations=both) as pipeline:
@@ -55,8 +46,7 @@ def two_destinations_and_two_runs_give_each_event_its_own_id(_: Machine) -> None
     assert len(set(ids(requests))) == len(requests) == 6
 
 
-@check
-def a_retry_and_a_replay_keep_the_id_and_a_second_run_keeps_its_own_dead_letter(_: Machine) -> None:
+def test_a_retry_and_a_replay_keep_the_id_and_a_second_run_keeps_its_own_dead_letter() -> None:
     statuses = [500, 400, 200, 400]
     with (
         webhook(lambda _: statuses.pop(0)) as (url, requests),
@@ -69,14 +59,13 @@ def a_retry_and_a_replay_keep_the_id_and_a_second_run_keeps_its_own_dead_letter(
         assert "http_400" in pipeline.command("dlq", "ls")
 
 
-@check
-def a_record_keeps_its_id_after_a_kill_even_if_its_body_holds_the_time(machine: Machine) -> None:
-    kafka = Kafka(machine.node.kafka_bootstrap)
+def test_a_record_keeps_its_id_after_a_kill_even_if_its_body_holds_the_time(shared: Cluster) -> None:
+    kafka = kafka_of(shared)
     source = kafka.topic(1)
     kafka.produce(source, [{"value": "{}"}])
     with webhook(lambda _: 200) as (url, requests):
         both = [hook(url, name="plain"), hook(url, name="timed", set={"at": "now()"})]
-        with Pipeline(machine.node, destinations=both, commit_interval="1h") as pipeline:
+        with Pipeline(shared, destinations=both, commit_interval="1h") as pipeline:
             for count in (2, 4):
                 # A new group reads the record again, without waiting for the killed member's session.
                 pipeline.edit(source={"stream": source, "group": f"{source}-{count}"})
@@ -87,21 +76,19 @@ def a_record_keeps_its_id_after_a_kill_even_if_its_body_holds_the_time(machine: 
     assert set(ids(requests[:2])) == set(ids(requests[2:]))
 
 
-@check
-def a_counter_counts_every_run_from_standard_input_and_a_changed_file(machine: Machine) -> None:
-    cache = machine.node.create_cache()
-    with Pipeline(machine.node, source=STDIN, destinations=[{"counter": cache, "key": "'sum'"}]) as pipeline:
+def test_a_counter_counts_every_run_from_standard_input_and_a_changed_file(shared: Cluster) -> None:
+    cache = shared.create_cache()
+    with Pipeline(shared, source=STDIN, destinations=[{"counter": cache, "key": "'sum'"}]) as pipeline:
         feed(pipeline, "1")
         feed(pipeline, "1")
         pipeline.edit(source={"file": "in"})
         for text in ("10", "100", "100"):
             (pipeline.directory / "in").write_text(text)
             feed(pipeline, "")
-    assert machine.felixctl("counter", "get", cache, "sum").strip() == "112"
+    assert shared.run("counter", "get", cache, "sum").strip() == "112"
 
 
-@check
-def the_headers_of_the_file_are_sent_and_those_of_the_source_are_not(_: Machine) -> None:
+def test_the_headers_of_the_file_are_sent_and_those_of_the_source_are_not() -> None:
     headers = {"X-Tenant": "value.tenant", "Content-Type": "'text/plain'", "webhook-id": "value.id"}
     line = {"json": {"tenant": "acme", "id": "order-7"}, "headers": [["internal", "private"]]}
     with (
@@ -116,8 +103,7 @@ def the_headers_of_the_file_are_sent_and_those_of_the_source_are_not(_: Machine)
     assert "internal" not in sent
 
 
-@check
-def secret_headers_come_from_a_file_or_a_variable_and_are_never_shown(_: Machine) -> None:
+def test_secret_headers_come_from_a_file_or_a_variable_and_are_never_shown() -> None:
     secrets = {"Authorization": {"file": "token", "prefix": "Bearer "}, "X-Key": {"env": "HOOK_KEY"}}
     with (
         webhook(lambda _: 200) as (url, requests),
@@ -131,8 +117,7 @@ def secret_headers_come_from_a_file_or_a_variable_and_are_never_shown(_: Machine
     assert (sent["authorization"], sent["x-key"]) == ("Bearer hidden-1", "hidden-2")
 
 
-@check
-def the_standard_library_verifies_each_of_two_keys_and_a_plain_secret_is_warned_of(_: Machine) -> None:
+def test_the_standard_library_verifies_each_of_two_keys_and_a_plain_secret_is_warned_of() -> None:
     keys = ["whsec_" + base64.b64encode(b"a" * 24).decode(), "whsec_" + base64.b64encode(b"b" * 32).decode().strip("=")]
     with (
         webhook(lambda _: 200) as (url, requests),
@@ -147,8 +132,7 @@ def the_standard_library_verifies_each_of_two_keys_and_a_plain_secret_is_warned_
         assert Webhook(key).verify(body, headers) == {}
 
 
-@check
-def no_request_is_sent_before_retry_after_has_passed(_: Machine) -> None:
+def test_no_request_is_sent_before_retry_after_has_passed() -> None:
     times = []
 
     def answer(_: bytes) -> int:
@@ -165,14 +149,13 @@ def no_request_is_sent_before_retry_after_has_passed(_: Machine) -> None:
     assert second - first >= 2
 
 
-@check
-def a_webhook_that_is_gone_halts_and_gets_no_more_requests(machine: Machine) -> None:
-    kafka = Kafka(machine.node.kafka_bootstrap)
+def test_a_webhook_that_is_gone_halts_and_gets_no_more_requests(shared: Cluster) -> None:
+    kafka = kafka_of(shared)
     source = kafka.topic(1)
     kafka.produce(source, [{"value": "1"}])
     with webhook(lambda _: 410) as (url, requests):
         file = {"destinations": [hook(url, on_error="skip")], "retry": {"backoff": "1ms"}}
-        with Pipeline(machine.node, source={"stream": source}, **file) as pipeline:
+        with Pipeline(shared, source={"stream": source}, **file) as pipeline:
             instance = pipeline.start()
             until(lambda: instance.metric("errors_total") > 5)
             until(lambda: [blocked["code"] for blocked in instance.blocked()] == ["http_410"], "the halt")
@@ -181,8 +164,7 @@ def a_webhook_that_is_gone_halts_and_gets_no_more_requests(machine: Machine) -> 
             assert "halted at line 1" in feed(pipeline, "1", code=1)
 
 
-@check
-def a_tombstone_does_not_pass_the_producers_header_for_one_that_the_file_sets(_: Machine) -> None:
+def test_a_tombstone_does_not_pass_the_producers_header_for_one_that_the_file_sets() -> None:
     lines = [{"key": "k", "headers": [["x-tenant", "theirs"]], **one} for one in ({"json": {"t": "ours"}}, {"value": None})]
     with webhook(lambda _: 200) as (url, requests):
         destination = hook(url, headers={"x-tenant": "value.t"}, tombstones="pass")
@@ -191,12 +173,11 @@ def a_tombstone_does_not_pass_the_producers_header_for_one_that_the_file_sets(_:
     assert [headers.get("x-tenant") for headers, _, _ in requests] == ["ours", None]
 
 
-@check
-def a_refused_dead_letter_stops_the_run_instead_of_losing_its_record(machine: Machine) -> None:
-    kafka = Kafka(machine.node.kafka_bootstrap)
+def test_a_refused_dead_letter_stops_the_run_instead_of_losing_its_record(shared: Cluster) -> None:
+    kafka = kafka_of(shared)
     small, compacted = kafka.topic(1, **{"max.message.bytes": "2000"}), kafka.topic(1, **{"cleanup.policy": "compact"})
     file = {"kafka": {"main": {"brokers": kafka.bootstrap}}, "destinations": [{"file": "out", "filter": "value.ok"}]}
-    with Pipeline(machine.node, source=STDIN, dead_letters={"stream": small}, **file) as pipeline:
+    with Pipeline(shared, source=STDIN, dead_letters={"stream": small}, **file) as pipeline:
         assert "dead letter was refused" in feed(pipeline, "x" * 9000, code=1)
         (pipeline.directory / "in").write_text("keyless\n")
         pipeline.edit(source={"file": "in"}, dead_letters={"topic": compacted})
@@ -204,8 +185,7 @@ def a_refused_dead_letter_stops_the_run_instead_of_losing_its_record(machine: Ma
     assert kafka.read(small) == kafka.read(compacted) == []
 
 
-@check
-def check_warns_of_each_key_that_has_no_effect(_: Machine) -> None:
+def test_check_warns_of_each_key_that_has_no_effect() -> None:
     cases = [
         {"destinations": [{"cache": "c", "headers": {"a": "'b'"}}]},
         {"destinations": [{"counter": "c", "timestamp": "now()"}]},
@@ -220,8 +200,7 @@ def check_warns_of_each_key_that_has_no_effect(_: Machine) -> None:
             assert re.search("has no effect|is not sent", pipeline.command("check", "--deny-warnings", code=3))
 
 
-@check
-def a_file_ends_a_torn_line_and_says_when_a_value_spans_lines(_: Machine) -> None:
+def test_a_file_ends_a_torn_line_and_says_when_a_value_spans_lines() -> None:
     with Pipeline(source=STDIN | {"format": "records"}, destinations=[{"file": "out"}]) as pipeline:
         (pipeline.directory / "out").write_text("torn")
         assert "several lines" in feed(pipeline, json.dumps({"value": "a\nb"}))
@@ -235,14 +214,13 @@ def status_of(address: str, path: str, token: str, body: str | None = None, **mo
         return connection.getresponse().status
 
 
-@check
-def only_the_skip_token_skips_a_record(machine: Machine) -> None:
-    kafka = Kafka(machine.node.kafka_bootstrap)
+def test_only_the_skip_token_skips_a_record(shared: Cluster) -> None:
+    kafka = kafka_of(shared)
     source = kafka.topic(1)
     kafka.produce(source, [{"value": "poison"}])
-    admin, record = {"listen": "127.0.0.1:0", "token_file": "read"}, kafka.place(source, 0, 0)
+    admin, record = {"listen": "127.0.0.1:0", "token_file": "read"}, kafka.place(source, 0, 0, "stream")
     file = {"source": {"stream": source}, "destinations": [{"file": "out", "filter": "value.ok"}], "admin": admin}
-    with Pipeline(machine.node, drain_timeout="1ms", **file) as pipeline:
+    with Pipeline(shared, drain_timeout="1ms", **file) as pipeline:
         (pipeline.directory / "read").write_text("reader")
         (pipeline.directory / "skip").write_text("operator")
         instance = pipeline.start()
@@ -252,7 +230,7 @@ def only_the_skip_token_skips_a_record(machine: Machine) -> None:
         pipeline.edit(admin=admin | {"skip_token_file": "skip"})
         address = pipeline.start().admin
         # `status` fails while the broker is slow enough to count as down.
-        status = [f"{sys.argv[1]}/felix-pipeline", "status", pipeline.file, "--admin", address]
+        status = [PROGRAM, "status", pipeline.file, "--admin", address]
         options = {"env": pipeline.environment, "capture_output": True, "text": True, "timeout": SECONDS}
         until(lambda: (done := subprocess.run(status, **options)).returncode == 0 and f"blocked at {record}" in done.stdout)
         assert status_of(address, "/skip", "reader", record) == 403
@@ -262,9 +240,8 @@ def only_the_skip_token_skips_a_record(machine: Machine) -> None:
         pipeline.command("skip", more=(record, "--admin", address))
 
 
-@check
-def the_relay_starts_as_its_guide_says(machine: Machine) -> None:
-    guide = (pathlib.Path(__file__).resolve().parents[2] / "docs/guides/webhook-relay.md").read_text()
+def test_the_relay_starts_as_its_guide_says(shared: Cluster) -> None:
+    guide = (ROOT / "docs/guides/webhook-relay.md").read_text()
     file, script = (re.search(rf"```{kind}\n(.*?)```", guide, re.S)[1] for kind in ("yaml", "sh"))
     address = re.search(r"listen: (\S+)", file)[1]
     assert address not in {f"127.0.0.1:{port}" for port in range(8080, 8083)}, "felixctl dev listens there"
@@ -273,26 +250,16 @@ def the_relay_starts_as_its_guide_says(machine: Machine) -> None:
         (directory / "relay.yaml").write_text(file)
         for line in script.partition("cargo run")[0].splitlines():
             if line.startswith("felixctl"):
-                machine.felixctl(*line.split()[1:])
+                shared.run(*line.split()[1:])
             else:
                 subprocess.run(["sh", "-ec", line], cwd=directory, check=True)
-        (directory / "examples").mkdir()
-        command = ["examples/webhook-relay", str(directory / "relay.yaml")]
-        with running(directory, command, environment_of(machine.node)) as relay:
-            until(lambda: "listening" in relay.log.read_text() or relay.poll() is not None)
-            assert relay.poll() is None, relay.log.read_text()
-            address = re.search(r"listening on (\S+)", relay.log.read_text())[1]
+        with relay(shared, directory / "relay.yaml") as address:
             urllib.request.urlopen(f"http://{address}/", b'{"paid":7}', timeout=SECONDS).close()
             headers, body, _ = until(lambda: requests)[0]
         assert Webhook((directory / "billing.secret").read_text().strip()).verify(body, headers) == {"paid": 7}
 
 
-@check
-def the_help_of_felixctl_lists_every_pipeline_command(machine: Machine) -> None:
-    own = subprocess.check_output([f"{sys.argv[1]}/felix-pipeline", "--help"], text=True)
-    listed = [re.findall(r"^  ([a-z]+)  +[A-Z]", text, re.M) for text in (own, machine.felixctl("pipeline", "--help"))]
+def test_the_help_of_felixctl_lists_every_pipeline_command(shared: Cluster) -> None:
+    own = subprocess.check_output([PROGRAM, "--help"], text=True)
+    listed = [re.findall(r"^  ([a-z]+)  +[A-Z]", text, re.M) for text in (own, shared.run("pipeline", "--help"))]
     assert set(listed[0]) - {"help"} == set(listed[1])
-
-
-if __name__ == "__main__":
-    sys.exit(harness.main(restartable.start))

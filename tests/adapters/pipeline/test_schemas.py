@@ -1,47 +1,57 @@
 """Avro, Protobuf and JSON in the schema registry's framing, against confluent-kafka's serializers and a real broker.
 
-    schemas.py BIN [PART_OF_NAME] [--real]
-
-The registry is a mock. With --real it is Apicurio Registry, except in tests that take it down or give it a login.
+The registry is a mock. In the long cases it is Apicurio Registry, except in tests that take it down or give it a login.
 """
 
 from __future__ import annotations
 
 import base64
-import contextlib
 import json
-import sys
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from datetime import UTC, date, datetime, time
 from decimal import Decimal
 from uuid import UUID
 
-from rig import NAMES, Instance, Kafka, Pipeline, until
-
-# isort: split
-import cluster
-import harness
-import registry
-import restartable
-from changes import guide_blocks
+import pytest
 from confluent_kafka import Message
 from confluent_kafka.schema_registry import Schema, SchemaReference
-from harness import check
-from native import await_commit
-from restartable import Machine
-from serializers import PROTO_TEXTS, Avro, Codec, Json, Protobuf, record, schema_id
+
+from adapters.pipeline import registry
+from adapters.pipeline.instances import NAMES, Instance, Kafka, Pipeline, await_commit, guide_blocks, kafka_of
+from adapters.pipeline.serializers import PROTO_TEXTS, Avro, Codec, Json, Protobuf, record, schema_id
+from adapters.pipeline.servers import on
+from rig.cluster import Cluster
+from rig.waiting import until
 
 AS_SOURCE = {"as_source": True}
 ORDER = {"id": 2**63 - 1, "card": "4111111111111111"}
 MASK, MASKED = {"card": "mask(value.card, 4)"}, {"card": "************1111"}
+REAL = pytest.param("apicurio", marks=[pytest.mark.long, pytest.mark.xdist_group("apicurio")])
 
 
 @dataclass
 class Servers:
-    machine: Machine
+    node: Cluster
     kafka: Kafka
     url: str
+
+
+@pytest.fixture
+def mock() -> Iterator[registry.Mock]:
+    with registry.mock(PROTO_TEXTS) as running:
+        yield running
+
+
+@pytest.fixture(scope="module")
+def apicurio() -> Iterator[registry.Apicurio]:
+    with registry.apicurio() as running:
+        yield running
+
+
+@pytest.fixture(params=["mock", REAL])
+def servers(request, server) -> Servers:
+    return Servers(server, kafka_of(server), request.getfixturevalue(request.param).url)
 
 
 class Flow(Pipeline):
@@ -66,7 +76,7 @@ class Flow(Pipeline):
 
     def finish(self, *failures: str) -> list[list[Message]]:
         """Waits for the last record, compares the dead letters' codes, and returns each destination's records."""
-        until(lambda: self.kafka.passed(self.name, self.source) == [self.produced], "the commit", seconds=60)
+        until(lambda: self.kafka.passed(self.name, self.source) == [self.produced], "the commit")
         letters = [dict(letter.headers()) for letter in self.kafka.read(self.dead)]
         codes = sorted(letter["x-felix-error-kind"].decode() for letter in letters)
         assert codes == sorted(failures), [(codes, letter["x-felix-error-message"]) for letter in letters]
@@ -115,8 +125,7 @@ def orders(url: str, *more: str, like: Sequence[Codec] = ()) -> list[Codec]:
     ]
 
 
-@check
-def one_topic_can_mix_formats_and_versions_and_each_record_keeps_its_schema(servers: Servers) -> None:
+def test_one_topic_can_mix_formats_and_versions_and_each_record_keeps_its_schema(servers: Servers) -> None:
     old = orders(servers.url)
     rows = [(codec, ORDER) for codec in old]
     rows += [(codec, ORDER | {"note": "né"}) for codec in orders(servers.url, "note", like=old)] + rows
@@ -129,8 +138,7 @@ def one_topic_can_mix_formats_and_versions_and_each_record_keeps_its_schema(serv
         codec.assert_holds(data, value | MASKED)
 
 
-@check
-def each_destination_gets_the_fields_that_it_reads_and_no_others(servers: Servers) -> None:
+def test_each_destination_gets_the_fields_that_it_reads_and_no_others(servers: Servers) -> None:
     order = ORDER | {"note": "né", "unread": "text"}
     written = orders(servers.url, "note", "unread")[0].write(order)
     only_id, noted = {"select": {"id": "value.id"}}, {"filter": "has(value.note)", "select": {"c": "value['card']"}}
@@ -143,8 +151,7 @@ def each_destination_gets_the_fields_that_it_reads_and_no_others(servers: Server
         assert flow.run(written, failures=["schema_mismatch"]) == [[]]
 
 
-@check
-def a_schema_is_chosen_by_subject_version_or_id(servers: Servers) -> None:
+def test_a_schema_is_chosen_by_subject_version_or_id(servers: Servers) -> None:
     old, noted, expected = orders(servers.url), ORDER | {"note": "new"}, []
     for first, second in zip(old, orders(servers.url, "note", like=old), strict=True):
         first_id, _ = schema_id(first.write(ORDER)), second.write(noted)
@@ -165,8 +172,7 @@ def with_files(servers: Servers, codecs: list[Codec], **more: object) -> Flow:
     return flow
 
 
-@check
-def register_adds_a_schema_file_to_its_subject(servers: Servers) -> None:
+def test_register_adds_a_schema_file_to_its_subject(servers: Servers) -> None:
     codecs, order = orders(servers.url, "registered"), ORDER | {"registered": "yes"}
     with with_files(servers, codecs, register=True) as flow:
         for (data,), codec in zip(flow.run(json.dumps(order)), codecs, strict=True):
@@ -175,8 +181,7 @@ def register_adds_a_schema_file_to_its_subject(servers: Servers) -> None:
             codec.assert_holds(data, order, added.schema_id)
 
 
-@check
-def without_register_the_subject_must_have_the_schema_file(servers: Servers) -> None:
+def test_without_register_the_subject_must_have_the_schema_file(servers: Servers) -> None:
     codecs = orders(servers.url)
     with with_files(servers, codecs) as flow:
         assert codecs[0].subject in flow.command("run", code=1)
@@ -187,8 +192,7 @@ def without_register_the_subject_must_have_the_schema_file(servers: Servers) -> 
             codec.assert_holds(data, ORDER, expected_id)
 
 
-@check
-def schema_files_can_replace_the_registry(servers: Servers) -> None:
+def test_schema_files_can_replace_the_registry(servers: Servers) -> None:
     codecs = orders(servers.url)
     written = [codec.write(ORDER) for codec in codecs]
     files = {schema_id(data): codec.file for data, codec in zip(written, codecs, strict=True)}
@@ -200,8 +204,7 @@ def schema_files_can_replace_the_registry(servers: Servers) -> None:
             codec.assert_holds(data, ORDER | MASKED)
 
 
-@check
-def keys_are_decoded_and_encoded_and_tombstones_stay(servers: Servers) -> None:
+def test_keys_are_decoded_and_encoded_and_tombstones_stay(servers: Servers) -> None:
     codecs, text = orders(servers.url), 'a "quoted" 1'
     keys = [codec.write(ORDER) for codec in codecs]
     keys += [Avro(servers.url, {"type": "string"}).write(text), Json(servers.url, {"type": "string"}).write(text), None]
@@ -217,8 +220,7 @@ def keys_are_decoded_and_encoded_and_tombstones_stay(servers: Servers) -> None:
     assert ([one.key() for one in encoded], values(encoded)) == (keys, contents)
 
 
-@check
-def a_computed_key_is_encoded(servers: Servers) -> None:
+def test_a_computed_key_is_encoded(servers: Servers) -> None:
     # The card looks like a number, and must stay text.
     keys = [(codec, "value", ORDER) for codec in orders(servers.url)]
     keys += [(kind(servers.url, {"type": "string"}), "value.card", ORDER["card"]) for kind in (Avro, Json)]
@@ -253,8 +255,7 @@ def number(text: str, kind: type = Decimal) -> tuple[object, str]:
     return kind(text), text
 
 
-@check
-def avro_values_have_their_documented_json_and_stay_exact(servers: Servers) -> None:
+def test_avro_values_have_their_documented_json_and_stay_exact(servers: Servers) -> None:
     moment, nines = datetime(2026, 1, 31, 9, 30, tzinfo=UTC), "9" * 28 + "." + "9" * 10
     wide, uuid = {"precision": 38, "scale": 10}, "123e4567-e89b-12d3-a456-426614174000"
     fields = {
@@ -292,8 +293,7 @@ def avro_values_have_their_documented_json_and_stay_exact(servers: Servers) -> N
     assert_exact_both_ways(servers, Avro(servers.url, schema), [values_row])
 
 
-@check
-def an_avro_union_keeps_its_branch(servers: Servers) -> None:
+def test_an_avro_union_keeps_its_branch(servers: Servers) -> None:
     union = ["null", "int", "long", "string", "bytes", record("shop.Card", n="long"), record("shop.Cash", n="long")]
     codec = Avro(servers.url, record("shop.Payment", card="string", by=union))
     branches = [(None, "null"), (("bytes", b"abc"), '{"bytes":"YWJj"}')]
@@ -304,8 +304,7 @@ def an_avro_union_keeps_its_branch(servers: Servers) -> None:
     assert assert_exact_both_ways(servers, codec, rows) == [codec.write(value) for value, _ in rows]
 
 
-@check
-def avro_takes_the_other_documented_forms_and_refuses_a_value_that_would_change(servers: Servers) -> None:
+def test_avro_takes_the_other_documented_forms_and_refuses_a_value_that_would_change(servers: Servers) -> None:
     price, at = logical("bytes", "decimal", precision=4, scale=2), logical("long", "timestamp-millis")
     by = ["int", "long", record("shop.A", n="long"), record("shop.B", n="long")]
     schema = record("shop.Forms", price=price, at=at, by=by, note=["null", "string"])
@@ -319,8 +318,7 @@ def avro_takes_the_other_documented_forms_and_refuses_a_value_that_would_change(
         assert flow.run(*map(json.dumps, records), failures=["schema_mismatch"] * (len(records) - 1)) == [[expected]]
 
 
-@check
-def protobuf_values_have_their_documented_json_and_stay_exact(servers: Servers) -> None:
+def test_protobuf_values_have_their_documented_json_and_stay_exact(servers: Servers) -> None:
     body = """
         import "confluent/type/decimal.proto"; import "google/type/date.proto";
         import "google/protobuf/timestamp.proto"; import "google/protobuf/wrappers.proto";
@@ -352,23 +350,20 @@ def protobuf_values_have_their_documented_json_and_stay_exact(servers: Servers) 
     assert_exact_both_ways(servers, Protobuf(servers.url, body), [values_row])
 
 
-@check
-def json_numbers_stay_exact(servers: Servers) -> None:
+def test_json_numbers_stay_exact(servers: Servers) -> None:
     integers = {name: {"type": "integer"} for name in ("lowest", "wide")}
     values_row = row(lowest=number(str(-(2**63)), int), wide=number("9" * 38, int), double=number("0.1", float))
     assert_exact_both_ways(servers, Json(servers.url, {"type": "object", "properties": integers}), [values_row])
 
 
-@check
-def a_value_that_does_not_fit_fails_in_every_format(servers: Servers) -> None:
+def test_a_value_that_does_not_fit_fails_in_every_format(servers: Servers) -> None:
     misfits = [{"set": change, **encode(**AS_SOURCE)} for change in ({"extra": "1"}, {"id": "'one'"}, {"id": "1.5"})]
     with Flow(servers, *misfits) as flow:
         written = [codec.write(ORDER) for codec in orders(servers.url)]
         assert flow.run(*written, failures=["schema_mismatch"] * 9) == [[], [], []]
 
 
-@check
-def damaged_records_become_dead_letters_with_their_bytes(servers: Servers) -> None:
+def test_damaged_records_become_dead_letters_with_their_bytes(servers: Servers) -> None:
     written = [codec.write(ORDER) for codec in orders(servers.url)]
     # In Protobuf, the extra bytes are a field that the schema lacks.
     damaged = [b'{"id":1}', b"\0\0", *(data[:-1] for data in written), *(data + b"\x78\x01" for data in written)]
@@ -395,8 +390,7 @@ def priced_protobuf(url: str) -> Protobuf:
 PRICED = {"card": ORDER["card"], "total": {"cents": 5, "currency": {"code": "EUR"}}}
 
 
-@check
-def references_are_followed_through_several_subjects(servers: Servers) -> None:
+def test_references_are_followed_through_several_subjects(servers: Servers) -> None:
     url, total = servers.url, PRICED["total"]
     currency = reference("shop.Currency", Avro(url, record("shop.Currency", code="string")), total["currency"])
     money = Avro(url, record("shop.Money", cents="long", currency="shop.Currency"), references=currency)
@@ -415,8 +409,7 @@ def references_are_followed_through_several_subjects(servers: Servers) -> None:
         codec.assert_holds(data, PRICED | MASKED)
 
 
-@check
-def a_registry_may_return_protobuf_schemas_as_descriptors(servers: Servers) -> None:
+def test_a_registry_may_return_protobuf_schemas_as_descriptors(servers: Servers) -> None:
     with registry.mock() as mock, Flow(servers, {"set": MASK, **encode(**AS_SOURCE)}) as flow:
         flow.edit(registries={"main": {"url": mock.url}})
         codec = priced_protobuf(mock.url)
@@ -424,8 +417,7 @@ def a_registry_may_return_protobuf_schemas_as_descriptors(servers: Servers) -> N
         codec.assert_holds(data, PRICED | MASKED)
 
 
-@check
-def message_indexes_name_later_and_nested_protobuf_messages(servers: Servers) -> None:
+def test_message_indexes_name_later_and_nested_protobuf_messages(servers: Servers) -> None:
     body = """
         message First { int32 other = 1; }
         message Second {
@@ -445,8 +437,8 @@ def message_indexes_name_later_and_nested_protobuf_messages(servers: Servers) ->
         codec.assert_holds(second, ORDER)
 
 
-@check
-def the_guide_masks_avro_orders(servers: Servers) -> None:
+@on("cluster")
+def test_the_guide_masks_avro_orders(servers: Servers) -> None:
     total = logical("bytes", "decimal", precision=9, scale=2)
     codec = Avro(servers.url, record("shop.Order", id="long", card="string", total=total))
     order, file = ORDER | {"total": Decimal("12.30")}, guide_blocks("Avro, Protobuf and JSON Schema")["yaml"]
@@ -460,14 +452,14 @@ def the_guide_masks_avro_orders(servers: Servers) -> None:
         instance = pipeline.start()
         until(lambda: instance.metric("records_delivered_total") == 2, "both deliveries")
         instance.stop()
-        assert '{"id":9223372036854775807,"total":12.30}' in instance.log().splitlines()
+        assert '{"id":9223372036854775807,"total":12.30}' in instance.home.output(instance.name)
     (data,) = values(servers.kafka.read("masked-orders"))
     codec.assert_holds(data, order | MASKED)
 
 
-@check
-def the_guide_takes_an_avro_change_stream_into_a_cache_with_its_deletes(servers: Servers) -> None:
-    machine, big, prefix = servers.machine, 2**53 + 1, "shop.public.customers"
+@on("cluster")
+def test_the_guide_takes_an_avro_change_stream_into_a_cache_with_its_deletes(servers: Servers) -> None:
+    node, big, prefix = servers.node, 2**53 + 1, "shop.public.customers"
     balance = logical("bytes", "decimal", precision=9, scale=2) | {"connect.version": 1}
     born = {"type": "int", "connect.name": "io.debezium.time.Date"}
     customer = record(f"{prefix}.Value", id="long", balance=["null", balance], born=born)
@@ -482,16 +474,16 @@ def the_guide_takes_an_avro_change_stream_into_a_cache_with_its_deletes(servers:
     changes = [change(row_id, "r") for row_id in (1, 2, big - 1, big)]
     changes += [change(1, "u", "12.30"), change(2, "d"), change(big - 1, "d"), change(big - 1, "d") | {"value": None}]
     servers.kafka.produce(servers.kafka.topic(name=prefix), changes)
-    machine.felixctl("cache", "create", "customers")
+    node.run("cache", "create", "customers")
     file = guide_blocks("Change streams")["yaml"].replace("127.0.0.1:9092", servers.kafka.bootstrap)
     file = file.replace(".payload", "").replace("source:\n", "source:\n  decode: [key, value]\n")
     file += f"registries: {{main: {{url: '{servers.url}'}}}}\n"
-    with Pipeline(machine.node) as pipeline:
+    with Pipeline(node) as pipeline:
         pipeline.file.write_text(file + "admin: {listen: '127.0.0.1:0'}")
         pipeline.start()
         await_commit(pipeline, len(changes))
-    assert sorted(machine.felixctl("cache", "ls-keys", "customers", "-o", "name").split()) == ["1", str(big)]
-    assert_fields(machine.felixctl("cache", "get", "customers", "1"), '{"id":1,"balance":12.30,"born":7}')
+    assert sorted(node.run("cache", "ls-keys", "customers", "-o", "name").split()) == ["1", str(big)]
+    assert_fields(node.run("cache", "get", "customers", "1"), '{"id":1,"balance":12.30,"born":7}')
 
 
 def ahead_of_the_registry(url: str) -> tuple[Avro, bytes]:
@@ -501,8 +493,7 @@ def ahead_of_the_registry(url: str) -> tuple[Avro, bytes]:
     return coming, (schema_id(data) + 1).to_bytes(5) + data[5:]
 
 
-@check
-def an_unknown_id_is_never_skipped_and_its_letter_replays_once_the_schema_exists(servers: Servers) -> None:
+def test_an_unknown_id_is_never_skipped_and_its_letter_replays_once_the_schema_exists(servers: Servers) -> None:
     codec, data = ahead_of_the_registry(servers.url)
     with Flow(servers, {"on_error": "skip", "set": MASK, **encode(**AS_SOURCE)}) as flow:
         assert flow.run(data, failures=["unknown_schema"]) == [[]]
@@ -514,11 +505,10 @@ def an_unknown_id_is_never_skipped_and_its_letter_replays_once_the_schema_exists
 
 
 def await_block(instance: Instance, code: str) -> None:
-    until(lambda: code in json.dumps(instance.blocked()) and instance.metric("lane_blocked") == 1, code, seconds=60)
+    until(lambda: code in json.dumps(instance.blocked()) and instance.metric("lane_blocked") == 1, code)
 
 
-@check
-def a_partition_halted_by_an_unknown_id_goes_on_once_the_schema_exists(servers: Servers) -> None:
+def test_a_partition_halted_by_an_unknown_id_goes_on_once_the_schema_exists(servers: Servers) -> None:
     known = orders(servers.url)[0].write(ORDER)
     codec, data = ahead_of_the_registry(servers.url)
     with Flow(servers, {"on_error": "halt", **encode(**AS_SOURCE)}) as flow:
@@ -529,8 +519,7 @@ def a_partition_halted_by_an_unknown_id_goes_on_once_the_schema_exists(servers: 
         assert values(*flow.finish()) == [known, data, known]
 
 
-@check
-def skipping_an_unknown_id_leaves_other_destinations_their_dead_letters(servers: Servers) -> None:
+def test_skipping_an_unknown_id_leaves_other_destinations_their_dead_letters(servers: Servers) -> None:
     known = orders(servers.url)[0].write(ORDER)
     with Flow(servers, {"on_error": "halt", **encode(**AS_SOURCE)}, encode(**AS_SOURCE)) as flow:
         flow.produce(ahead_of_the_registry(servers.url)[1], known)
@@ -540,8 +529,7 @@ def skipping_an_unknown_id_leaves_other_destinations_their_dead_letters(servers:
         assert [values(copy) for copy in flow.finish("unknown_schema")] == [[known], [known]]
 
 
-@check
-def a_replay_writes_nothing_while_the_registry_cannot_show_newer_records(servers: Servers) -> None:
+def test_a_replay_writes_nothing_while_the_registry_cannot_show_newer_records(servers: Servers) -> None:
     with registry.mock() as mock, Flow(servers, {}) as flow:
         old, new = Avro(mock.url, record("Old", id="long")), Avro(mock.url, record("New", id="long", note="string"))
         first, second = old.write({"id": 1}), new.write({"id": 1, "note": "newer"})
@@ -554,8 +542,7 @@ def a_replay_writes_nothing_while_the_registry_cannot_show_newer_records(servers
         assert values(servers.kafka.read(steps["topic"])) == [b'"newer"']
 
 
-@check
-def a_registry_with_tls_needs_the_right_certificates(servers: Servers) -> None:
+def test_a_registry_with_tls_needs_the_right_certificates(servers: Servers) -> None:
     with registry.mock() as mock, Flow(servers, encode(**AS_SOURCE)) as flow:
         data = orders(mock.url)[0].write(ORDER)
         mock.require_tls(flow.directory)
@@ -568,8 +555,7 @@ def a_registry_with_tls_needs_the_right_certificates(servers: Servers) -> None:
         assert flow.run(data) == [[data]]
 
 
-@check
-def the_guides_forms_for_protobuf_deletes_and_events_without_a_key_work(servers: Servers) -> None:
+def test_the_guides_forms_for_protobuf_deletes_and_events_without_a_key_work(servers: Servers) -> None:
     codec = Protobuf(servers.url, "message Event { Row after = 1; string op = 2; } message Row { int64 id = 1; }", message="Event")
     steps = {"filter": "key != null", "value": "value.?after.orValue(null)", "null_value": "tombstone"}
     created, deleted = codec.write({"op": "c", "after": {"id": ORDER["id"]}}), codec.write({"op": "d"})
@@ -578,8 +564,7 @@ def the_guides_forms_for_protobuf_deletes_and_events_without_a_key_work(servers:
     assert found == [[b'{"id":%d}' % ORDER["id"], None]]
 
 
-@check
-def a_registry_outage_is_waited_out(servers: Servers) -> None:
+def test_a_registry_outage_is_waited_out(servers: Servers) -> None:
     with registry.mock(PROTO_TEXTS) as mock, Flow(servers, encode(**AS_SOURCE)) as flow:
         flow.edit(registries={"main": {"url": mock.url}})
         written = [codec.write(ORDER | {"id": n}) for codec in orders(mock.url) for n in range(20)]
@@ -594,8 +579,7 @@ def a_registry_outage_is_waited_out(servers: Servers) -> None:
         until(lambda: instance.metric("lane_blocked") == 0, "the end of the block")
 
 
-@check
-def on_outage_fail_makes_dead_letters_of_records_whose_schema_is_not_cached(servers: Servers) -> None:
+def test_on_outage_fail_makes_dead_letters_of_records_whose_schema_is_not_cached(servers: Servers) -> None:
     with registry.mock(PROTO_TEXTS) as mock, Flow(servers, {"on_error": "skip", **encode(**AS_SOURCE)}) as flow:
         flow.edit(registries={"main": {"url": mock.url, "on_outage": "fail"}})
         cached, *others = (codec.write(ORDER) for codec in orders(mock.url))
@@ -608,8 +592,7 @@ def on_outage_fail_makes_dead_letters_of_records_whose_schema_is_not_cached(serv
         assert sorted(values(servers.kafka.read(flow.copies[0]))) == sorted([cached, cached, *others])
 
 
-@check
-def a_wrong_password_blocks_until_its_file_is_corrected_and_is_never_shown(servers: Servers) -> None:
+def test_a_wrong_password_blocks_until_its_file_is_corrected_and_is_never_shown(servers: Servers) -> None:
     with registry.mock() as mock, Flow(servers, {}) as flow:
         flow.edit(registries={"main": {"url": mock.url, "username": "ada", "password_file": "password"}})
         flow.produce(orders(mock.url)[0].write(ORDER))
@@ -626,8 +609,7 @@ def a_wrong_password_blocks_until_its_file_is_corrected_and_is_never_shown(serve
         assert password not in shown and base64.b64encode(f"ada:{password}".encode()).decode() not in shown
 
 
-@check
-def a_token_file_logs_in(servers: Servers) -> None:
+def test_a_token_file_logs_in(servers: Servers) -> None:
     with registry.mock() as mock, Flow(servers, encode(**AS_SOURCE)) as flow:
         flow.edit(registries={"main": {"url": mock.url, "token_file": "token"}})
         data, mock.authorization = orders(mock.url)[0].write(ORDER), "Bearer secret"
@@ -635,46 +617,28 @@ def a_token_file_logs_in(servers: Servers) -> None:
         assert flow.run(data) == [[data]]
 
 
-@check
-def effectively_once_converts_avro_to_protobuf_on_three_brokers_across_a_kill(servers: Servers) -> None:
+def test_effectively_once_converts_avro_to_protobuf_on_three_brokers_across_a_kill(servers: Servers) -> None:
     avro, protobuf, _ = orders(servers.url)
     protobuf.write(ORDER)
     records = [{"key": str(n), "value": avro.write(ORDER | {"id": n})} for n in range(300)]
-    with cluster.start() as nodes:
-        kafka = Kafka(",".join(node.kafka_bootstrap for node in nodes), replicas=3)
-        source, copy = kafka.topic(), kafka.topic()
-        file = {
-            "delivery": "effectively_once",
-            "registries": {"main": {"url": servers.url}},
-            "source": {"stream": source, "decode": ["value"], "session_timeout": "6s"},
-            "destinations": [{"stream": copy, "set": MASK, **encode(subject=protobuf.subject)}],
-        }
-        with Pipeline(nodes[0], commit_interval="1h", **file) as pipeline:
-            kafka.produce(source, records[:150])
-            first = pipeline.start()
-            until(lambda: first.metric("records_delivered_total") > 0, "the first records")
-            first.kill()
-            kafka.produce(source, records[150:])
-            pipeline.edit(commit_interval="200ms")
-            pipeline.start()
-            until(lambda: len(kafka.read(copy)) >= len(records), "every record")
-        found = sorted(kafka.read(copy), key=lambda one: int(one.key()))
+    kafka = servers.kafka
+    source, copy = kafka.topic(), kafka.topic()
+    file = {
+        "delivery": "effectively_once",
+        "registries": {"main": {"url": servers.url}},
+        "source": {"stream": source, "decode": ["value"], "session_timeout": "6s"},
+        "destinations": [{"stream": copy, "set": MASK, **encode(subject=protobuf.subject)}],
+    }
+    with Pipeline(servers.node, commit_interval="1h", **file) as pipeline:
+        kafka.produce(source, records[:150])
+        first = pipeline.start()
+        until(lambda: first.metric("records_delivered_total") > 0, "the first records")
+        first.kill()
+        kafka.produce(source, records[150:])
+        pipeline.edit(commit_interval="200ms")
+        pipeline.start()
+        until(lambda: len(kafka.read(copy)) >= len(records), "every record")
+    found = sorted(kafka.read(copy), key=lambda one: int(one.key()))
     assert len(found) == len(records)
     for n, data in enumerate(values(found)):
         protobuf.assert_holds(data, {"id": n} | MASKED)
-
-
-@contextlib.contextmanager
-def start(is_real: bool) -> Iterator[Servers]:
-    with registry.apicurio() if is_real else registry.mock(PROTO_TEXTS) as server, restartable.start() as machine:
-        yield Servers(machine, Kafka(machine.node.kafka_bootstrap), server.url)
-
-
-def main() -> int:
-    if is_real := "--real" in sys.argv:
-        sys.argv.remove("--real")
-    return harness.main(lambda: start(is_real))
-
-
-if __name__ == "__main__":
-    sys.exit(main())

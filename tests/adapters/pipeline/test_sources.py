@@ -1,60 +1,47 @@
 """Recreates, trims, truncates and stops the sources of pipelines, and copies topics that need care.
 
-    sources.py BIN [PART_OF_NAME] [--long]
-
-On Felix, a source is read both as a topic and as a stream. `--long` adds the slow checks, and Apache Kafka.
+On Felix, a source is read both as a topic and as a stream. The slow tests and the cases with Apache Kafka are long.
 """
 
 from __future__ import annotations
 
 import contextlib
 import json
-import os
+import re
 import signal
-import subprocess
-import sys
 import urllib.error
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from dataclasses import dataclass
 
+import pytest
 from confluent_kafka import Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource
-from rig import NAMES, QUIET, SECONDS, Instance, Kafka, Pipeline, until
 
-# isort: split
-import apache
-import harness
-import jvm
-import mock_kafka
-import restartable
-from harness import check
-from restartable import Machine
+from adapters.pipeline import mock_kafka
+from adapters.pipeline.instances import NAMES, QUIET, SECONDS, Instance, Kafka, Pipeline, kafka_of
+from adapters.pipeline.servers import case, down, frozen, on
+from rig import power
+from rig.cluster import Cluster
+from rig.waiting import until
 
+APACHE = case("apache", long=True)
 
-IS_LONG = "--long" in sys.argv
-ONLY: dict[Callable, str] = {}
-
-
-def only_on(kind: str) -> Callable:
-    return lambda function: ONLY.update({function: kind})
-
-
-def slow_check(function: Callable) -> Callable:
-    return check(function) if IS_LONG else function
+on_both = on("shared_single", APACHE)
+slow = pytest.mark.long
 
 
 @dataclass
 class Broker:
     kafka: Kafka
-    machine: Machine | None = None
+    node: Cluster | None = None
 
     def __post_init__(self) -> None:
         self.admin = AdminClient({"bootstrap.servers": self.kafka.bootstrap, **QUIET})
-        self.kinds = ("topic", "stream") if self.machine else ("topic",)
+        self.kinds = ("topic", "stream") if self.node else ("topic",)
 
     def pipeline(self, source: dict, destination: dict | None = None, properties: dict | None = None, **more: object):
         return Pipeline(
-            self.machine and self.machine.node,
+            self.node,
             kafka={"main": {"brokers": self.kafka.bootstrap, "properties": properties or {}}},
             source={"session_timeout": "6s"} | source,
             destinations=[destination or {"file": "out"}],
@@ -87,25 +74,10 @@ class Broker:
         (described,) = self.admin.describe_configs([ConfigResource("topic", topic)]).values()
         return {name: entry.value for name, entry in described.result(SECONDS).items()}
 
-    @contextlib.contextmanager
-    def down(self) -> Iterator[None]:
-        if self.machine:
-            with self.machine.down(signal.SIGKILL):
-                yield
-        else:
-            with frozen(int(subprocess.check_output(["pgrep", "-P", str(os.getpid()), "-x", "java"]))):
-                yield
 
-
-@contextlib.contextmanager
-def frozen(*pids: int) -> Iterator[None]:
-    for pid in pids:
-        os.kill(pid, signal.SIGSTOP)
-    try:
-        yield
-    finally:
-        for pid in pids:
-            os.kill(pid, signal.SIGCONT)
+@pytest.fixture
+def broker(server) -> Broker:
+    return Broker(kafka_of(server), server if isinstance(server, Cluster) else None)
 
 
 def copied(pipeline: Pipeline) -> list[int]:
@@ -143,13 +115,13 @@ def copy_and_stop(broker: Broker, source: str, pipelines: list[Pipeline]) -> Non
         instance.stop()
 
 
-@check
-def a_source_that_is_recreated_under_a_running_pipeline_is_read_from_its_start(broker: Broker) -> None:
+@on("single", APACHE)
+def test_a_source_that_is_recreated_under_a_running_pipeline_is_read_from_its_start(broker: Broker) -> None:
     source = broker.kafka.topic(1)
     broker.write(source, range(10))
-    if broker.machine:
+    if broker.node:
         # The new log then has a lower leader epoch than the old one.
-        broker.machine.cut_power()
+        power.cut_power(broker.node)
     with broker.readers(source) as pipelines:
         instances = [pipeline.start() for pipeline in pipelines]
         await_copy(pipelines, 9)
@@ -163,8 +135,9 @@ def a_source_that_is_recreated_under_a_running_pipeline_is_read_from_its_start(b
             assert instance.metric("source_resets_total") >= 1
 
 
-@slow_check
-def an_offset_that_was_committed_late_does_not_apply_to_a_recreated_source(broker: Broker) -> None:
+@on_both
+@slow
+def test_an_offset_that_was_committed_late_does_not_apply_to_a_recreated_source(broker: Broker) -> None:
     source = broker.kafka.topic(1)
     with broker.readers(source) as pipelines:
         copy_and_stop(broker, source, pipelines)
@@ -181,18 +154,17 @@ def an_offset_that_was_committed_late_does_not_apply_to_a_recreated_source(broke
             until(lambda pipeline=pipeline: set(range(100, 125)) <= set(copied(pipeline)), "all 25 records")
 
 
-@only_on("felix")
-@check
-def a_source_that_was_truncated_during_a_stop_is_read_from_the_cut(broker: Broker) -> None:
+@on("single")
+def test_a_source_that_was_truncated_during_a_stop_is_read_from_the_cut(broker: Broker) -> None:
     source = Kafka(broker.kafka.bootstrap, replicas=1).topic(1)
     broker.write(source, range(50, 55))
-    undo = broker.machine.checkpoint(source)
+    undo = power.checkpoint(broker.node, source)
     # Felix moves librdkafka's offsets to the cut. Under another name it must ask for itself, as on Apache Kafka.
     disguised = broker.pipeline({"topic": source}, properties={"client.software.name": "other"})
     with broker.readers(source) as pipelines, disguised:
         pipelines.append(disguised)
         copy_and_stop(broker, source, pipelines)
-        broker.machine.cut_power(undo)
+        power.cut_power(broker.node, undo)
         broker.write(source, range(100, 125))
         instances = [pipeline.start() for pipeline in pipelines]
         await_copy(pipelines, 124)
@@ -201,9 +173,9 @@ def a_source_that_was_truncated_during_a_stop_is_read_from_the_cut(broker: Broke
             assert warnings(instance) == ["source_truncated"]
 
 
-@only_on("felix")
-@slow_check
-def effectively_once_takes_no_record_of_a_recreated_source_for_a_duplicate(broker: Broker) -> None:
+@on("shared_single")
+@slow
+def test_effectively_once_takes_no_record_of_a_recreated_source_for_a_duplicate(broker: Broker) -> None:
     source, copy = broker.kafka.topic(1), broker.kafka.topic(1)
     broker.write(source, range(10))
     with broker.pipeline({"stream": source}, {"stream": copy}, delivery="effectively_once") as pipeline:
@@ -216,8 +188,8 @@ def effectively_once_takes_no_record_of_a_recreated_source_for_a_duplicate(broke
     assert [int(record.value()) for record in broker.kafka.read(copy)] == [*range(10), *range(100, 125)]
 
 
-@check
-def records_that_were_removed_unread_are_counted_and_shown(broker: Broker) -> None:
+@on_both
+def test_records_that_were_removed_unread_are_counted_and_shown(broker: Broker) -> None:
     source = broker.kafka.topic(1)
     with broker.readers(source) as pipelines:
         copy_and_stop(broker, source, pipelines)
@@ -233,28 +205,28 @@ def records_that_were_removed_unread_are_counted_and_shown(broker: Broker) -> No
             assert "80 records were removed" in pipeline.command("status", more=("--admin", instance.admin))
 
 
-@slow_check
-def on_data_loss_halt_blocks_until_an_operator_skips_the_removed_records(broker: Broker) -> None:
+@on_both
+@slow
+def test_on_data_loss_halt_blocks_until_an_operator_skips_the_removed_records(broker: Broker) -> None:
     source = broker.kafka.topic(1)
     with broker.readers(source, {"on_data_loss": "halt"}) as pipelines:
         copy_and_stop(broker, source, pipelines)
         broker.write(source, range(10, 100))
-        unread = broker.kafka.place(source, 0, 10)
+        unread = [broker.kafka.place(source, 0, 10, kind) for kind in broker.kinds]
         broker.trim(source, broker.kafka.offsets(source)[-1] + 1)
         for instance in start_and_await_halt(pipelines):
             instance.stop()
         broker.write(source, range(100, 101))
         instances = start_and_await_halt(pipelines)
-        for pipeline, instance in zip(pipelines, instances, strict=True):
+        for pipeline, instance, place in zip(pipelines, instances, unread, strict=True):
             assert copied(pipeline) == list(range(10))
-            pipeline.command("skip", more=(unread, "--admin", instance.admin))
+            pipeline.command("skip", more=(place, "--admin", instance.admin))
             await_copy([pipeline], 100)
             assert instance.metric("records_lost_total") == 90
 
 
-@only_on("apache")
-@check
-def transaction_markers_are_no_loss(broker: Broker) -> None:
+@on(APACHE)
+def test_transaction_markers_are_no_loss(broker: Broker) -> None:
     source = broker.kafka.topic(1)
     producer = Producer({"bootstrap.servers": broker.kafka.bootstrap, "transactional.id": source, **QUIET})
     producer.init_transactions(SECONDS)
@@ -274,14 +246,15 @@ def transaction_markers_are_no_loss(broker: Broker) -> None:
         assert all(warnings(instance) == [] for instance in instances)
 
 
-@slow_check
-def a_stopped_source_shows_in_health_metrics_and_status(broker: Broker) -> None:
+@on("single", case("own_apache"))
+@slow
+def test_a_stopped_source_shows_in_health_metrics_and_status(broker: Broker, server) -> None:
     source = broker.kafka.topic(1)
     broker.write(source, range(1))
     with broker.readers(source) as pipelines:
         instances = [pipeline.start() for pipeline in pipelines]
         await_copy(pipelines, 0)
-        with broker.down():
+        with down(server):
             for pipeline, instance in zip(pipelines, instances, strict=True):
                 until(lambda instance=instance: not is_healthy(instance), "a failing health check")
                 assert (instance.metric("source_up"), instance.metric("lane_blocked")) == (0, 1)
@@ -295,9 +268,8 @@ def a_stopped_source_shows_in_health_metrics_and_status(broker: Broker) -> None:
         until(lambda: all(map(is_healthy, instances)), "a passing health check")
 
 
-@only_on("felix")
-@slow_check
-def a_partition_without_a_leader_blocks_only_its_own_lane(_: Broker) -> None:
+@slow
+def test_a_partition_without_a_leader_blocks_only_its_own_lane() -> None:
     with mock_kafka.start("orders", 2) as (address, lead), Broker(Kafka(address)).pipeline({"topic": "orders"}) as one:
         instance = one.start()
         until(lambda: [lane["end"] for lane in instance.lanes()] == [0, 0], "both ends")
@@ -311,8 +283,9 @@ def a_partition_without_a_leader_blocks_only_its_own_lane(_: Broker) -> None:
         until(lambda: not instance.blocked(), "the end of the alarm")
 
 
-@slow_check
-def an_instance_that_waits_for_a_dead_member_is_healthy(broker: Broker) -> None:
+@on_both
+@slow
+def test_an_instance_that_waits_for_a_dead_member_is_healthy(broker: Broker) -> None:
     with broker.pipeline({"topic": broker.kafka.topic(1), "session_timeout": "20s"}) as pipeline:
         first = pipeline.start()
         until(first.lanes)
@@ -322,51 +295,52 @@ def an_instance_that_waits_for_a_dead_member_is_healthy(broker: Broker) -> None:
         assert "the source is down" not in second.log()
 
 
-@only_on("felix")
-@slow_check
-def an_in_memory_stream_is_read_from_its_start_after_a_restart_of_its_broker(broker: Broker) -> None:
-    source = broker.machine.node.create_stream(durable=False)
+@on("single")
+@slow
+def test_an_in_memory_stream_is_read_from_its_start_after_a_restart_of_its_broker(broker: Broker) -> None:
+    source = broker.node.create_stream(durable=False)
     with broker.pipeline({"stream": source}) as pipeline:
         instance = pipeline.start()
         until(instance.lanes)
         broker.write(source, range(10))
         await_copy([pipeline], 9)
         with frozen(instance.process.pid):
-            broker.machine.restart(signal.SIGKILL)
+            power.restart(broker.node, signal.SIGKILL)
             broker.write(source, range(100, 125))
         until(lambda: "source_recreated" in warnings(instance), "the warning")
         await_copy([pipeline], 124)
         assert set(range(100, 125)) <= set(copied(pipeline))
 
 
-@check
-def a_session_timeout_that_the_broker_refuses_stops_the_pipeline(broker: Broker) -> None:
+@on_both
+def test_a_session_timeout_that_the_broker_refuses_stops_the_pipeline(broker: Broker) -> None:
     with broker.readers(broker.kafka.topic(1), {"session_timeout": "3s"}) as pipelines:
         for pipeline in pipelines:
             assert "session_timeout" in pipeline.command("run", code=1)
 
 
-@check
-def a_pattern_has_the_syntax_that_check_accepts_and_finds_new_topics(broker: Broker) -> None:
+@on_both
+def test_a_pattern_has_the_syntax_that_check_accepts_and_finds_new_topics(broker: Broker) -> None:
     often = {"topic.metadata.refresh.interval.ms": "200"}
-    for name, number in (("ev-1", 1), ("ev-d", 0)):
+    ev = f"{broker.kafka.prefix}ev"
+    for name, number in ((f"{ev}-1", 1), (f"{ev}-d", 0)):
         broker.write(broker.kafka.topic(1, name), range(number, number + 1))
-    with broker.pipeline({"topic": r"^ev-\d+$"}, properties=often) as pipeline:
+    with broker.pipeline({"topic": rf"^{re.escape(ev)}-\d+$"}, properties=often) as pipeline:
         pipeline.start()
         await_copy([pipeline], 1)
-        broker.write(broker.kafka.topic(1, "ev-22"), range(2, 3))
+        broker.write(broker.kafka.topic(1, f"{ev}-22"), range(2, 3))
         await_copy([pipeline], 2)
         assert copied(pipeline) == [1, 2]
 
 
-@check
-def a_loop_is_refused_under_any_name_of_the_cluster(broker: Broker) -> None:
+@on_both
+def test_a_loop_is_refused_under_any_name_of_the_cluster(broker: Broker) -> None:
     source = broker.kafka.topic(1)
     # Only the brokers can tell that this is the same address.
     alias = broker.kafka.bootstrap.replace("127.0.0.1", "127.1")
     clusters = {"main": {"brokers": broker.kafka.bootstrap}, "alias": {"brokers": alias}}
     topic, aliased = {"topic": source, "cluster": "main"}, {"topic": source, "cluster": "alias"}
-    loops = [(topic, aliased)] + ([(topic, {"stream": source}), ({"stream": source}, topic)] if broker.machine else [])
+    loops = [(topic, aliased)] + ([(topic, {"stream": source}), ({"stream": source}, topic)] if broker.node else [])
     for reads, writes in loops:
         with broker.pipeline(reads, writes) as pipeline:
             pipeline.edit(kafka=clusters)
@@ -375,8 +349,9 @@ def a_loop_is_refused_under_any_name_of_the_cluster(broker: Broker) -> None:
     assert not [group for group in broker.admin.list_consumer_groups().result().valid if "probe" in group.group_id]
 
 
-@slow_check
-def a_topic_that_appears_later_and_would_loop_is_blocked(broker: Broker) -> None:
+@on("single", APACHE)
+@slow
+def test_a_topic_that_appears_later_and_would_loop_is_blocked(broker: Broker) -> None:
     often = {"topic.metadata.refresh.interval.ms": "200"}
     destination = {"topic": "{topic}-b", "create": True}
     with broker.pipeline({"topic": "^late-(a|c|c-b)$"}, destination, often) as pipeline:
@@ -387,21 +362,21 @@ def a_topic_that_appears_later_and_would_loop_is_blocked(broker: Broker) -> None
         assert "endless_loop" in pipeline.command("run", code=1)
 
 
-@only_on("felix")
-@slow_check
-def a_mirror_between_two_felix_clusters_keeps_the_name_of_its_topic(broker: Broker) -> None:
+@on("single")
+@slow
+def test_a_mirror_between_two_felix_clusters_keeps_the_name_of_its_topic(broker: Broker, start, tmp_path) -> None:
     source = broker.kafka.topic(1)
-    with restartable.start(1) as other:
-        clusters = {"main": {"brokers": broker.kafka.bootstrap}, "other": {"brokers": other.node.kafka_bootstrap}}
-        Kafka(other.node.kafka_bootstrap).topic(1, source)
-        for reads in ({"topic": source, "cluster": "main"}, {"stream": source}):
-            with broker.pipeline(reads, {"topic": source, "cluster": "other"}) as pipeline:
-                pipeline.edit(kafka=clusters)
-                pipeline.command("check", "--connect")
+    other = start(1, tmp_path / "other")
+    clusters = {"main": {"brokers": broker.kafka.bootstrap}, "other": {"brokers": other.kafka_bootstrap}}
+    Kafka(other.kafka_bootstrap).topic(1, source)
+    for reads in ({"topic": source, "cluster": "main"}, {"stream": source}):
+        with broker.pipeline(reads, {"topic": source, "cluster": "other"}) as pipeline:
+            pipeline.edit(kafka=clusters)
+            pipeline.command("check", "--connect")
 
 
-@check
-def a_created_topic_has_the_partitions_and_the_compaction_of_its_source(broker: Broker) -> None:
+@on("single", APACHE)
+def test_a_created_topic_has_the_partitions_and_the_compaction_of_its_source(broker: Broker) -> None:
     source = broker.kafka.topic(4, **{"cleanup.policy": "compact", "message.timestamp.type": "LogAppendTime"})
     broker.kafka.produce(source, [{"key": f"k{n}", "value": "1", "partition": n % 4} for n in range(40)])
     for kind in broker.kinds:
@@ -419,8 +394,8 @@ def a_created_topic_has_the_partitions_and_the_compaction_of_its_source(broker: 
         assert {own["message.timestamp.type"] for own in settings} == {"CreateTime"}
 
 
-@check
-def the_small_records_of_a_batch_that_is_too_large_arrive(broker: Broker) -> None:
+@on_both
+def test_the_small_records_of_a_batch_that_is_too_large_arrive(broker: Broker) -> None:
     """The limit is lowered while the pipeline runs, so its batches are too large."""
     source, copy = broker.kafka.topic(1), broker.kafka.topic(1, **{"max.message.bytes": "5000000"})
     large_batches = {"batch.size": "4000000", "linger.ms": "300"}
@@ -439,34 +414,3 @@ def the_small_records_of_a_batch_that_is_too_large_arrive(broker: Broker) -> Non
     arrived = [(record.key(), int(record.value())) for record in broker.kafka.read(copy)]
     assert {number for _, number in arrived} == set(range(30)) - {7}
     assert dict(arrived) == {b"k0": 27, b"k1": 28, b"k2": 29}
-
-
-@contextlib.contextmanager
-def felix() -> Iterator[Broker]:
-    with restartable.start(1) as machine:
-        yield Broker(Kafka(machine.node.kafka_bootstrap), machine)
-
-
-@contextlib.contextmanager
-def apache_kafka() -> Iterator[Broker]:
-    one_replica = {"transaction.state.log.replication.factor": 1, "transaction.state.log.min.isr": 1}
-    with apache.start(**one_replica, **{"transaction.state.log.num.partitions": 1}) as broker:
-        yield Broker(Kafka(broker.kafka_bootstrap))
-
-
-def main() -> int:
-    sys.argv = [word for word in sys.argv if word != "--long"]
-    kinds = {"felix": felix}
-    if IS_LONG and jvm.is_there():
-        kinds["apache"] = apache_kafka
-    elif IS_LONG:
-        print("SKIPPED: Apache Kafka is not installed")
-    checks, status = list(harness.CHECKS), 0
-    for kind, start in kinds.items():
-        harness.CHECKS[:] = [one for one in checks if ONLY.get(one, kind) == kind]
-        status |= harness.main(start)
-    return status
-
-
-if __name__ == "__main__":
-    sys.exit(main())

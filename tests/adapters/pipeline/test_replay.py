@@ -1,22 +1,14 @@
-"""Dead letters: those that are too large, their replay over newer data, and their listing with a broker down.
-
-    replay.py BIN [PART_OF_NAME]
-"""
+"""Dead letters: those that are too large, their replay over newer data, and their listing with a broker down."""
 
 from __future__ import annotations
 
 import json
 import socket
 import subprocess
-import sys
 
-from rig import SECONDS, Kafka, Pipeline, until, webhook
-
-# isort: split
-import harness
-import restartable
-from harness import check
-from restartable import Machine
+from adapters.pipeline.instances import PROGRAM, SECONDS, Pipeline, kafka_of, webhook
+from rig.cluster import Cluster
+from rig.waiting import until
 
 STRICT, MENDED = "value.price", "value.cost"
 
@@ -28,19 +20,18 @@ def run_through(pipeline: Pipeline, count: int) -> None:
     instance.stop()
 
 
-def entries(machine: Machine, cache: str) -> dict[str, str]:
-    _heading, *rows = machine.felixctl("cache", "ls-keys", cache, "--values", "-o", "table").splitlines()
+def entries(node: Cluster, cache: str) -> dict[str, str]:
+    _heading, *rows = node.run("cache", "ls-keys", cache, "--values", "-o", "table").splitlines()
     return dict(row.split()[:2] for row in rows)
 
 
-def reading(machine: Machine, kind: str, source: str, destination: dict, **more: object) -> Pipeline:
+def reading(node: Cluster, kind: str, source: str, destination: dict, **more: object) -> Pipeline:
     file = {"source": {kind: source}, "destinations": [destination], "dead_letters": {"file": "dead"}}
-    return Pipeline(machine.node, kafka={"main": {"brokers": machine.node.kafka_bootstrap}}, **file | more)
+    return Pipeline(node, kafka={"main": {"brokers": node.kafka_bootstrap}}, **file | more)
 
 
-@check
-def a_replay_into_a_cache_keeps_newer_values_and_deletions(machine: Machine) -> None:
-    kafka = Kafka(machine.node.kafka_bootstrap)
+def test_a_replay_into_a_cache_keeps_newer_values_and_deletions(shared: Cluster) -> None:
+    kafka = kafka_of(shared)
     changes = [
         ("tea", '{"cost":3}'),
         ("tea", '{"price":5}'),
@@ -53,53 +44,52 @@ def a_replay_into_a_cache_keeps_newer_values_and_deletions(machine: Machine) -> 
     source = kafka.topic(1)
     kafka.produce(source, [{"key": key, "value": value} for key, value in changes])
     for kind in ("topic", "stream"):
-        cache = machine.node.create_cache()
-        with reading(machine, kind, source, {"cache": cache, "value": STRICT}) as pipeline:
+        cache = shared.create_cache()
+        with reading(shared, kind, source, {"cache": cache, "value": STRICT}) as pipeline:
             run_through(pipeline, len(changes))
             pipeline.edit(destinations=[{"cache": cache, "value": MENDED}])
             assert pipeline.command("dlq", "replay", "--all", "--dry-run", code=1).count("(superseded)") == 2
-            assert entries(machine, cache) == {"tea": "5", "milk": "1"}
-            assert f"{kafka.place(source, 0, 1)} is newer" in pipeline.command("dlq", "replay", "--all", code=1)
-            assert entries(machine, cache) == {"tea": "5", "milk": "4"}
-            pipeline.command("dlq", "replay", "--overwrite", more=(kafka.place(source, 0, 0),))
-            assert entries(machine, cache) == {"tea": "3", "milk": "4"}
+            assert entries(shared, cache) == {"tea": "5", "milk": "1"}
+            newer = kafka.place(source, 0, 1, kind)
+            assert f"{newer} is newer" in pipeline.command("dlq", "replay", "--all", code=1)
+            assert entries(shared, cache) == {"tea": "5", "milk": "4"}
+            pipeline.command("dlq", "replay", "--overwrite", more=(kafka.place(source, 0, 0, kind),))
+            assert entries(shared, cache) == {"tea": "3", "milk": "4"}
 
 
-@check
-def a_replay_into_a_compacted_log_finds_a_newer_key_in_another_partition(machine: Machine) -> None:
-    kafka = Kafka(machine.node.kafka_bootstrap)
+def test_a_replay_into_a_compacted_log_finds_a_newer_key_in_another_partition(shared: Cluster) -> None:
+    kafka = kafka_of(shared)
     source = kafka.topic(2)
     values = [{"id": "milk", "price": 1}, {"id": "milk", "cost": 2}, {"id": "tea", "cost": 3}, {"id": "tea", "price": 5}]
     for partition, value in zip((1, 0, 0, 1), values, strict=True):
         kafka.produce(source, [{"value": json.dumps(value), "partition": partition}])
     for kind in ("topic", "stream"):
         copy = kafka.topic(1, **{"cleanup.policy": "compact"})
-        with reading(machine, kind, source, {kind: copy, "key": "value.id", "value": STRICT}) as pipeline:
+        with reading(shared, kind, source, {kind: copy, "key": "value.id", "value": STRICT}) as pipeline:
             run_through(pipeline, len(values))
             pipeline.edit(destinations=[{kind: copy, "key": "value.id", "value": MENDED}])
-            assert f"{kafka.place(source, 1, 1)} is newer" in pipeline.command("dlq", "replay", "--all", code=1)
+            newer = kafka.place(source, 1, 1, kind)
+            assert f"{newer} is newer" in pipeline.command("dlq", "replay", "--all", code=1)
         assert {record.key(): record.value() for record in kafka.read(copy)} == {b"milk": b"2", b"tea": b"5"}
 
 
-@check
-def a_replay_into_a_cache_stops_if_the_source_has_lost_its_history(machine: Machine) -> None:
-    kafka, cache = Kafka(machine.node.kafka_bootstrap), machine.node.create_cache()
+def test_a_replay_into_a_cache_stops_if_the_source_has_lost_its_history(shared: Cluster) -> None:
+    kafka, cache = kafka_of(shared), shared.create_cache()
     source = kafka.topic(1)
     kafka.produce(source, [{"key": "tea", "value": '{"cost":3}'}, {"key": "tea", "value": '{"price":5}'}])
-    with reading(machine, "stream", source, {"cache": cache, "value": STRICT}) as pipeline:
+    with reading(shared, "stream", source, {"cache": cache, "value": STRICT}) as pipeline:
         run_through(pipeline, 2)
-        machine.felixctl("stream", "purge", source, "--yes")
+        shared.run("stream", "purge", kafka.stream(source), "--yes")
         pipeline.edit(destinations=[{"cache": cache, "value": MENDED}])
         assert "may_be_superseded" in pipeline.command("dlq", "replay", "--all", code=1)
-    assert entries(machine, cache) == {"tea": "5"}
+    assert entries(shared, cache) == {"tea": "5"}
 
 
-@check
-def a_key_that_is_written_during_a_replay_keeps_that_value(machine: Machine) -> None:
-    cache = machine.node.create_cache()
+def test_a_key_that_is_written_during_a_replay_keeps_that_value(shared: Cluster) -> None:
+    cache = shared.create_cache()
 
     def write_key(_: bytes) -> int:
-        machine.felixctl("cache", "put", cache, "tea", "5")
+        shared.run("cache", "put", cache, "tea", "5")
         return 200
 
     def destinations(url: str, value: str) -> list[dict]:
@@ -110,53 +100,54 @@ def a_key_that_is_written_during_a_replay_keeps_that_value(machine: Machine) -> 
     file = {"source": {"file": "in"}, "dead_letters": {"file": "dead"}, "max_in_flight": 1}
     with (
         webhook(write_key) as (url, _),
-        Pipeline(machine.node, destinations=destinations(url, STRICT), **file) as pipeline,
+        Pipeline(shared, destinations=destinations(url, STRICT), **file) as pipeline,
     ):
         (pipeline.directory / "in").write_text('{"cost":3}\n' * 2)
         pipeline.command("run")
         pipeline.edit(destinations=destinations(url, MENDED))
         assert "changed during the replay" in pipeline.command("dlq", "replay", "--all", code=1)
-    assert entries(machine, cache) == {"tea": "5"}
+    assert entries(shared, cache) == {"tea": "5"}
 
 
-@check
-def a_record_too_large_for_the_dead_letters_is_shortened_and_replayed_from_the_source(machine: Machine) -> None:
-    kafka, small = Kafka(machine.node.kafka_bootstrap), {"max.message.bytes": "2000"}
+def test_a_record_too_large_for_the_dead_letters_is_shortened_and_replayed_from_the_source(shared: Cluster) -> None:
+    kafka, small = kafka_of(shared), {"max.message.bytes": "2000"}
     for kind in ("topic", "stream"):
         source, copy, dead = kafka.topic(1), kafka.topic(1, **small), kafka.topic(1, **small)
         large = [{"value": json.dumps({"n": n, "padding": "x" * 9000})} for n in (0, 1)]
         kafka.produce(source, [*large, {"value": '{"n":2}'}])
         letters = {kind: dead, "max_per_minute": 2}
-        with reading(machine, "stream", source, {kind: copy}, dead_letters=letters) as pipeline:
+        with reading(shared, "stream", source, {kind: copy}, dead_letters=letters) as pipeline:
             run_through(pipeline, 3)
             assert pipeline.command("dlq", "ls").count("shortened") == 2
             pipeline.edit(destinations=[{kind: copy, "remove": ["padding"]}])
-            pipeline.command("dlq", "replay", more=(kafka.place(source, 0, 1),))
-            machine.felixctl("stream", "purge", source, "--yes")
+            pipeline.command("dlq", "replay", more=(kafka.place(source, 0, 1, "stream"),))
+            shared.run("stream", "purge", kafka.stream(source), "--yes")
             assert "record_gone" in pipeline.command("dlq", "replay", "--all", code=1)
         assert [record.value() for record in kafka.read(copy)] == [b'{"n":2}', b'{"n":1}']
 
 
-@check
-def dead_letters_are_listed_and_dropped_quietly_with_a_listed_broker_down(machine: Machine) -> None:
-    kafka = Kafka(machine.node.kafka_bootstrap)
+def test_dead_letters_are_listed_and_dropped_quietly_with_a_listed_broker_down(shared: Cluster) -> None:
+    kafka = kafka_of(shared)
     source, dead = kafka.topic(1), kafka.topic(1)
     kafka.produce(source, [{"value": "poison"}])
     destination = {"file": "out", "value": STRICT}
-    with reading(machine, "stream", source, destination, dead_letters={"topic": dead}) as pipeline, socket.socket() as down:
+    with (
+        reading(shared, "stream", source, destination, dead_letters={"topic": dead}) as pipeline,
+        socket.socket() as down,
+    ):
         run_through(pipeline, 1)
         # It is bound and does not listen, so it refuses connections.
         down.bind(("127.0.0.1", 0))
         brokers = f"127.0.0.1:{down.getsockname()[1]},{kafka.bootstrap}"
         pipeline.edit(kafka={"main": {"brokers": brokers, "properties": {"enable.sparse.connections": "false"}}})
+        letter = kafka.place(source, 0, 0, "stream")
         for words in (["ls"], ["drop", "--all"]):
-            command = [f"{sys.argv[1]}/felix-pipeline", "dlq", *words, pipeline.file]
+            command = [PROGRAM, "dlq", *words, pipeline.file]
             done = subprocess.run(command, env=pipeline.environment, capture_output=True, text=True, timeout=SECONDS)
-            assert (done.returncode, done.stdout.split()[:1], done.stderr) == (0, [kafka.place(source, 0, 0)], "")
+            assert (done.returncode, done.stdout.split()[:1], done.stderr) == (0, [letter], "")
 
 
-@check
-def an_unreadable_line_is_not_replayed_as_a_value_and_hidden_letters_are_counted(_: Machine) -> None:
+def test_an_unreadable_line_is_not_replayed_as_a_value_and_hidden_letters_are_counted() -> None:
     file = {"source": {"file": "in", "format": "records"}, "destinations": [{"file": "out"}]}
     with Pipeline(dead_letters={"file": "dead"}, **file) as pipeline:
         (pipeline.directory / "in").write_text("no record\n")
@@ -164,7 +155,3 @@ def an_unreadable_line_is_not_replayed_as_a_value_and_hidden_letters_are_counted
         assert "unreadable" in pipeline.command("dlq", "replay", "--all", code=1)
         pipeline.edit(dead_letters={"file": "dead", "header_prefix": "other-"})
         assert "left out 1 records" in pipeline.command("dlq", "ls", more=("in/0/1",), code=1)
-
-
-if __name__ == "__main__":
-    sys.exit(harness.main(restartable.start))

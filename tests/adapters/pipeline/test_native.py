@@ -1,7 +1,4 @@
-"""Pipelines between Felix streams, caches and counters, and the webhook relay.
-
-    native.py BIN [PART_OF_NAME]
-"""
+"""Pipelines between Felix streams, caches and counters, and the webhook relay."""
 
 from __future__ import annotations
 
@@ -12,43 +9,31 @@ import json
 import pathlib
 import re
 import signal
-import sys
 import urllib.request
-from bisect import bisect_left
 
-from rig import SECONDS, Kafka, Pipeline, environment_of, tally, until, webhook
-
-# isort: split
-import harness
-import restartable
-import secure
-from harness import check
-from node import running, scratch
-from restartable import Machine
+from adapters.pipeline.instances import (
+    SECONDS,
+    Pipeline,
+    await_commit,
+    between_streams,
+    kafka_of,
+    relay,
+    tally,
+    webhook,
+)
+from rig import power, secure
+from rig.cluster import Cluster
+from rig.processes import ROOT, scratch
+from rig.waiting import until
 
 ALL = range(900)
 
 
-def between_streams(machine: Machine, source: str, destinations: list[dict], **more: object) -> Pipeline:
-    return Pipeline(machine.node, source={"stream": source, "session_timeout": "6s"}, destinations=destinations, **more)
-
-
-def await_commit(pipeline: Pipeline, count: int) -> None:
-    kafka = Kafka(pipeline.node.kafka_bootstrap)
-
-    def committed() -> int:
-        rows = json.loads(pipeline.command("status", "--json"))["partitions"]
-        return sum(bisect_left(kafka.offsets(row["topic"], row["partition"]), row["committed"] or 0) for row in rows)
-
-    until(lambda: committed() == count, f"a commit of {count} records")
-
-
-@check
-def effectively_once_survives_a_kill_a_frozen_instance_and_a_broker_crash(machine: Machine) -> None:
-    kafka = Kafka(machine.node.kafka_bootstrap)
+def test_effectively_once_survives_a_kill_a_frozen_instance_and_a_broker_crash(cluster: Cluster) -> None:
+    kafka = kafka_of(cluster)
     source, copy = kafka.topic(), kafka.topic(2)
     settings = {"delivery": "effectively_once", "commit_interval": "1h", "drain_timeout": "2s"}
-    with between_streams(machine, source, [{"stream": copy}], **settings) as pipeline:
+    with between_streams(cluster, source, [{"stream": copy}], **settings) as pipeline:
         first = pipeline.start()
         kafka.numbered(source, ALL[:300])
         until(lambda: first.metric("records_delivered_total") == 300)
@@ -60,25 +45,24 @@ def effectively_once_survives_a_kill_a_frozen_instance_and_a_broker_crash(machin
         until(lambda: len(kafka.read(copy)) >= 600, "the takeover")
         second.process.send_signal(signal.SIGCONT)
         until(lambda: "partitions lost" in second.log(), "the stale instance")
-        machine.restart(signal.SIGKILL)
+        power.restart(cluster, signal.SIGKILL)
         kafka.numbered(source, ALL[600:])
         until(lambda: len(kafka.read(copy)) >= len(ALL), "the rest")
         second.stop()
         third.stop()
     result = tally(kafka.read(copy), set(ALL))
     assert (result.lost, result.duplicates, result.reordered) == (0, 0, 0)
-    machine.felixctl("stream", "purge", copy, "--yes")
+    cluster.run("stream", "purge", copy, "--yes")
     assert kafka.read(copy) == []
     # The broker still knows the producers' sequences, though their records are gone.
     kafka.numbered(source, range(900, 930))
-    with between_streams(machine, source, [{"stream": copy}], name=pipeline.name, **settings) as again:
+    with between_streams(cluster, source, [{"stream": copy}], name=pipeline.name, **settings) as again:
         again.start()
         until(lambda: {json.loads(record.value())["n"] for record in kafka.read(copy)} >= set(range(900, 930)))
 
 
-@check
-def effectively_once_from_a_topic_does_not_take_a_new_group_for_duplicates(machine: Machine) -> None:
-    kafka = Kafka(machine.node.kafka_bootstrap)
+def test_effectively_once_from_a_topic_does_not_take_a_new_group_for_duplicates(shared: Cluster) -> None:
+    kafka = kafka_of(shared)
     source, copy = kafka.topic(), kafka.topic(2)
     file = {
         "kafka": {"main": {"brokers": kafka.bootstrap}},
@@ -86,7 +70,7 @@ def effectively_once_from_a_topic_does_not_take_a_new_group_for_duplicates(machi
         "destinations": [{"stream": copy}],
     }
     kafka.numbered(source, ALL)
-    with Pipeline(machine.node, delivery="effectively_once", commit_interval="1h", **file) as pipeline:
+    with Pipeline(shared, delivery="effectively_once", commit_interval="1h", **file) as pipeline:
 
         def wanted() -> int:
             """A partition that starts late commits its lineage, and with it what the others have finished."""
@@ -108,14 +92,13 @@ def effectively_once_from_a_topic_does_not_take_a_new_group_for_duplicates(machi
     assert len(kafka.read(copy)) == 2 * len(ALL)
 
 
-@check
-def a_stream_is_mirrored_whole_and_a_record_over_the_limit_can_be_replayed(machine: Machine) -> None:
-    kafka = Kafka(machine.node.kafka_bootstrap)
+def test_a_stream_is_mirrored_whole_and_a_record_over_the_limit_can_be_replayed(shared: Cluster) -> None:
+    kafka = kafka_of(shared)
     source, copy, dead = kafka.topic(1), kafka.topic(1, **{"max.message.bytes": "4000"}), kafka.topic(1)
     headers = [("a", b"1"), ("a", b"\xff"), ("null", None)]
     large = json.dumps({"n": 1, "padding": "x" * 9000})
     kafka.produce(source, [{"key": "k", "value": None, "headers": headers}, {"value": large}, {"value": b"\xfe"}])
-    with between_streams(machine, source, [{"stream": copy}], dead_letters={"stream": dead}) as pipeline:
+    with between_streams(shared, source, [{"stream": copy}], dead_letters={"stream": dead}) as pipeline:
         pipeline.start()
         await_commit(pipeline, 3)
         assert json.loads(pipeline.command("dlq", "peek"))["record"]["value"] == large
@@ -126,17 +109,16 @@ def a_stream_is_mirrored_whole_and_a_record_over_the_limit_can_be_replayed(machi
     assert arrived == [(b"k", None, headers), (None, b"\xfe", None), (None, b'{"n":1}', None)]
 
 
-@check
-def caches_and_counters_are_written_and_looked_up(machine: Machine) -> None:
-    kafka, node = Kafka(machine.node.kafka_bootstrap), machine.node
-    source, copy, cache, counts = kafka.topic(), kafka.topic(1), node.create_cache(), node.create_cache()
+def test_caches_and_counters_are_written_and_looked_up(shared: Cluster) -> None:
+    kafka = kafka_of(shared)
+    source, copy, cache, counts = kafka.topic(), kafka.topic(1), shared.create_cache(), shared.create_cache()
     kafka.numbered(source, ALL[:120])
     kafka.produce(source, [{"key": "k0", "value": None, "partition": 0}])
-    with between_streams(machine, source, [{"cache": cache}, {"counter": counts, "value": "2"}]) as pipeline:
+    with between_streams(shared, source, [{"cache": cache}, {"counter": counts, "value": "2"}]) as pipeline:
         pipeline.start()
         await_commit(pipeline, 121)
     select = {"key": "key", "last": f"cache('{cache}', key)", "count": f"counter('{counts}', key)"}
-    with between_streams(machine, source, [{"stream": copy, "select": select, "tombstones": "drop"}]) as pipeline:
+    with between_streams(shared, source, [{"stream": copy, "select": select, "tombstones": "drop"}]) as pipeline:
         pipeline.start()
         await_commit(pipeline, 121)
     found = {value["key"]: value for value in (json.loads(record.value()) for record in kafka.read(copy))}
@@ -144,27 +126,26 @@ def caches_and_counters_are_written_and_looked_up(machine: Machine) -> None:
     assert found["k5"] == {"key": "k5", "last": {"n": 113}, "count": 20}
 
 
-@check
-def a_halted_partition_shows_in_the_status_cache_until_its_record_is_skipped(machine: Machine) -> None:
-    kafka = Kafka(machine.node.kafka_bootstrap)
+def test_a_halted_partition_shows_in_the_status_cache_until_its_record_is_skipped(shared: Cluster) -> None:
+    kafka = kafka_of(shared)
     source, copy = kafka.topic(), kafka.topic()
-    status = {"status_cache": machine.node.create_cache()}
+    status = {"status_cache": shared.create_cache()}
     kafka.numbered(source, ALL[:90], poison=(31,))
-    with between_streams(machine, source, [{"stream": copy, "filter": "value.n >= 0"}], felix=status) as pipeline:
+    with between_streams(shared, source, [{"stream": copy, "filter": "value.n >= 0"}], felix=status) as pipeline:
         instance = pipeline.start()
         await_commit(pipeline, 70)
-        until(lambda: f"blocked at {kafka.place(source, 1, 10)}" in pipeline.command("status"), "the status")
-        pipeline.command("skip", more=(kafka.place(source, 1, 11), "--admin", instance.admin), code=1)
-        pipeline.command("skip", more=(kafka.place(source, 1, 10), "--admin", instance.admin))
+        halted = kafka.place(source, 1, 10, "stream")
+        until(lambda: f"blocked at {halted}" in pipeline.command("status"), "the status")
+        pipeline.command("skip", more=(kafka.place(source, 1, 11, "stream"), "--admin", instance.admin), code=1)
+        pipeline.command("skip", more=(halted, "--admin", instance.admin))
         await_commit(pipeline, 90)
         assert instance.metric("dropped_total") == 1
     assert tally(kafka.read(copy), set(ALL[:90]) - {31}).lost == 0
 
 
-@check
-def the_guide_leads_to_a_dead_letter_and_its_replay(machine: Machine) -> None:
-    guide = (pathlib.Path(__file__).resolve().parents[2] / "docs/guides/pipelines.md").read_text()
-    kafka = Kafka(machine.node.kafka_bootstrap)
+def test_the_guide_leads_to_a_dead_letter_and_its_replay(cluster: Cluster) -> None:
+    guide = (ROOT / "docs/guides/pipelines.md").read_text()
+    kafka = kafka_of(cluster)
     file = re.search(r"```yaml\n(.*?)```", guide, re.S)[1].replace("127.0.0.1:9092", kafka.bootstrap)
     with Pipeline() as pipeline:
         pipeline.file.write_text(file + "admin: {listen: '127.0.0.1:0'}")
@@ -178,36 +159,33 @@ def the_guide_leads_to_a_dead_letter_and_its_replay(machine: Machine) -> None:
     assert sorted(record.value() for record in kafka.read("big-orders")) == [b'{"sum":900}', b'{"total":250}']
 
 
-@check
-def memory_stays_bounded_behind_a_stuck_destination(machine: Machine) -> None:
-    kafka = Kafka(machine.node.kafka_bootstrap)
+def test_memory_stays_bounded_behind_a_stuck_destination(shared: Cluster) -> None:
+    kafka = kafka_of(shared)
     source = kafka.topic(1)
     kafka.produce(source, [{"value": bytes(500_000)}] * 200)
     clusters = {"main": {"brokers": kafka.bootstrap}}
     with webhook(lambda _: 503) as (url, requests):
         for kind in ("topic", "stream"):
-            file = {"source": {kind: source, "group": kind}, "destinations": [{"url": url, "allow_private": True}]}
-            with Pipeline(machine.node, kafka=clusters, **file) as pipeline:
+            reads = {kind: source, "group": f"{source}-{kind}"}
+            file = {"source": reads, "destinations": [{"url": url, "allow_private": True}]}
+            with Pipeline(shared, kafka=clusters, **file) as pipeline:
                 instance = pipeline.start()
                 until(lambda instance=instance: instance.metric("committed_lag") == 200 and requests)
                 until(lambda instance=instance: instance.metric("retries_total") >= 20)
                 status = pathlib.Path(f"/proc/{instance.process.pid}/status").read_text()
                 kilobytes = int(re.search(r"RssAnon:\s+(\d+)", status)[1])
-                print(f"        {kind}: {kilobytes // 1000} MB of heap behind a backlog of 100 MB")
-                assert kilobytes < 60_000
+                assert kilobytes < 60_000, f"the heap of a {kind} pipeline behind a backlog of 100 MB"
 
 
-@check
-def a_missing_topic_stream_or_cache_stops_the_start(machine: Machine) -> None:
-    kafka = Kafka(machine.node.kafka_bootstrap)
+def test_a_missing_topic_stream_or_cache_stops_the_start(shared: Cluster) -> None:
+    kafka = kafka_of(shared)
     source, clusters = kafka.topic(), {"main": {"brokers": kafka.bootstrap}}
     for kind in ("topic", "stream", "cache"):
-        with between_streams(machine, source, [{kind: "absent"}], kafka=clusters) as pipeline:
+        with between_streams(shared, source, [{kind: "absent"}], kafka=clusters) as pipeline:
             assert "absent" in pipeline.command("check", "--connect", code=1)
 
 
-@check
-def a_topic_is_written_and_read_with_tls_and_sasl(_: Machine) -> None:
+def test_a_topic_is_written_and_read_with_tls_and_sasl() -> None:
     with secure.start() as listener, Pipeline() as pipeline:
         sasl = {"mechanism": "PLAIN", "username": listener.tenant, "password_file": "password"}
         cluster = {"brokers": listener.kafka_bootstrap, "tls": {"ca_file": listener.ca}, "sasl": sasl}
@@ -221,9 +199,8 @@ def a_topic_is_written_and_read_with_tls_and_sasl(_: Machine) -> None:
         assert listener.token[:40] not in instance.log()
 
 
-@check
-def the_relay_stores_then_delivers_to_each_endpoint_on_its_own(machine: Machine) -> None:
-    stream, secret, statuses = machine.node.create_stream(), b"0123456789abcdef01234567", [500]
+def test_the_relay_stores_then_delivers_to_each_endpoint_on_its_own(shared: Cluster) -> None:
+    stream, secret, statuses = shared.create_stream(), b"0123456789abcdef01234567", [500]
     with (
         scratch() as directory,
         webhook(lambda _: 200) as (good_url, good),
@@ -234,26 +211,17 @@ def the_relay_stores_then_delivers_to_each_endpoint_on_its_own(machine: Machine)
         endpoints = [{"name": n, "url": url, "secret_file": "secret", "allow_private": True} for n, url in urls.items()]
         settings = {"listen": "127.0.0.1:0", "stream": stream, "attempts": 3, "backoff": "50ms", "endpoints": endpoints}
         (directory / "relay.yaml").write_text(json.dumps(settings))
-        (directory / "examples").mkdir()
-        command = ["examples/webhook-relay", str(directory / "relay.yaml")]
-        with running(directory, command, environment_of(machine.node)) as relay:
-            until(lambda: "listening" in relay.log.read_text() or relay.poll() is not None)
-            assert relay.poll() is None, relay.log.read_text()
-            address = re.search(r"listening on (\S+)", relay.log.read_text())[1]
+        with relay(shared, directory / "relay.yaml") as address:
             with urllib.request.urlopen(f"http://{address}/", b"paid", timeout=SECONDS) as answer:
                 assert answer.status == 202
-                assert len(Kafka(machine.node.kafka_bootstrap).read(stream)) == 1
-            until(lambda: "http_500" in machine.felixctl("group", "dead-letters", "ls", stream, "bad"))
+                assert len(kafka_of(shared).read(shared.topic(stream))) == 1
+            until(lambda: "http_500" in shared.run("group", "dead-letters", "ls", stream, "bad"))
             assert len(bad) == 3
             statuses[0] = 200
-            machine.felixctl("group", "dead-letters", "redrive", stream, "bad")
+            shared.run("group", "dead-letters", "redrive", stream, "bad")
             until(lambda: len(bad) == 4 and good)
     ((headers, body, _),) = good
     signed = f"{headers['webhook-id']}.{headers['webhook-timestamp']}.paid".encode()
     signature = base64.b64encode(hmac.digest(secret, signed, hashlib.sha256)).decode()
     assert headers["webhook-signature"] == f"v1,{signature}"
     assert (body, bad[3][0]["webhook-id"]) == (b"paid", headers["webhook-id"])
-
-
-if __name__ == "__main__":
-    sys.exit(harness.main(restartable.start))

@@ -1,8 +1,6 @@
 """Pipelines with exactly_once, and pipelines whose source has transactions, as streams and as topics.
 
-    transactions.py BIN [--long | --apache] [PART_OF_NAME]
-
---long runs the slower checks, and many rounds of faults. --apache uses Apache Kafka instead of three Felix brokers.
+The slower tests, many rounds of faults, and the cases with Apache Kafka instead of three Felix brokers are long.
 """
 
 from __future__ import annotations
@@ -10,45 +8,53 @@ from __future__ import annotations
 import contextlib
 import itertools
 import json
-import os
 import random
 import signal
-import sys
 import threading
 from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass
 from types import SimpleNamespace
 
-from rig import QUIET, SECONDS, Instance, Kafka, Pipeline, tally, until
-
-# isort: split
-import apache
-import harness
-import jvm
-import restartable
+import pytest
 from confluent_kafka import Producer, TopicPartition
-from dev import is_running
-from protocol import Partition
-from restartable import Machine
-from robot import Wire
+
+from adapters.pipeline.instances import QUIET, SECONDS, Instance, Kafka, Pipeline, kafka_of, tally
+from adapters.pipeline.servers import case, on
+from rig.cluster import Cluster
+from rig.kafka.protocol import Partition
+from rig.kafka.wire import Wire
+from rig.leaders import moving_leaders
+from rig.waiting import until
 
 TRANSACTIONAL = 0x10
 ROUNDS = 12
+APACHE = case("apache", long=True)
+
+slow_on_both = on(case("shared", long=True), APACHE)
 
 
 @dataclass
 class Brokers:
     kafka: Kafka
-    machine: Machine | None = None
+    node: Cluster | None = None
 
     @property
     def kinds(self) -> list[str]:
-        return ["stream", "topic"] if self.machine else ["topic"]
+        return ["stream", "topic"] if self.node else ["topic"]
 
     def batches(self, topic: str, index: int = 0) -> list[bytes]:
         with Wire(SimpleNamespace(kafka_bootstrap=self.kafka.bootstrap.split(",")[0])) as wire:
             return Partition(wire, topic, index).batches()
+
+
+@pytest.fixture
+def brokers(server) -> Brokers:
+    if not isinstance(server, Cluster):
+        return Brokers(kafka_of(server))
+    # Any broker may be killed.
+    bootstrap = ",".join(broker.kafka_bootstrap for broker in server.brokers.values())
+    return Brokers(Kafka(bootstrap, prefix=server.topic("")), server)
 
 
 class Copier(Pipeline):
@@ -64,7 +70,7 @@ class Copier(Pipeline):
             **({"dead_letters": {kind: letters}} if letters else {}),
             **({"kafka": {"main": {"brokers": self.kafka.bootstrap}}} if kind == "topic" else {}),
         }
-        super().__init__(brokers.machine.node if brokers.machine else None, **file | more)
+        super().__init__(brokers.node, **file | more)
 
     def numbers(self) -> list[int]:
         return [json.loads(record.value())["n"] for record in self.kafka.read(self.copies[0])]
@@ -119,12 +125,8 @@ def copiers(brokers: Brokers, source: str, *widths: int, **more) -> Iterator[lis
         yield [stack.enter_context(pipeline) for pipeline in each]
 
 
-def kill_a_broker(machine: Machine, index: int) -> None:
-    os.kill(machine.nodes[index].pid, signal.SIGKILL)
-    until(lambda: not is_running(machine.nodes[index].pid))
-
-
-def only_committed_records_are_copied_and_markers_leave_no_lag(brokers: Brokers) -> None:
+@on("shared", APACHE)
+def test_only_committed_records_are_copied_and_markers_leave_no_lag(brokers: Brokers) -> None:
     kafka, source = brokers.kafka, brokers.kafka.topic(1)
     writer = Writer(kafka, source)
     writer.abort(range(100, 105))
@@ -148,7 +150,8 @@ def only_committed_records_are_copied_and_markers_leave_no_lag(brokers: Brokers)
             assert not any(batch[22] & TRANSACTIONAL for batch in brokers.batches(pipeline.copies[0]))
 
 
-def a_refused_record_becomes_one_dead_letter_and_its_neighbours_arrive_once(brokers: Brokers) -> None:
+@slow_on_both
+def test_a_refused_record_becomes_one_dead_letter_and_its_neighbours_arrive_once(brokers: Brokers) -> None:
     kafka, source = brokers.kafka, brokers.kafka.topic(1)
     padding = {7: 3000, 13: 30_000}
     values = [json.dumps({"n": n, "padding": "x" * padding.get(n, 300)}) for n in range(20)]
@@ -165,7 +168,8 @@ def a_refused_record_becomes_one_dead_letter_and_its_neighbours_arrive_once(brok
             assert ["x-felix-shortened" in headers for headers in pipeline.letter_headers()] == [False, False, True]
 
 
-def a_halted_record_holds_back_neither_earlier_records_nor_other_writers(brokers: Brokers) -> None:
+@slow_on_both
+def test_a_halted_record_holds_back_neither_earlier_records_nor_other_writers(brokers: Brokers) -> None:
     kafka, source = brokers.kafka, brokers.kafka.topic(1)
     kafka.produce(source, [{"value": value} for value in ('{"n":0}', "poison", '{"n":2}')])
     for kind in brokers.kinds:
@@ -174,11 +178,12 @@ def a_halted_record_holds_back_neither_earlier_records_nor_other_writers(brokers
             until(lambda instance=instance, halted=halted: [one["offset"] for one in instance.blocked()] == [halted])
             kafka.produce(pipeline.copies[0], [{"value": '{"n":1}'}])
             until(lambda pipeline=pipeline: pipeline.numbers() == [0, 1], "the other writer's record")
-            pipeline.command("skip", more=(f"{source}/0/{halted}", "--admin", instance.admin))
+            pipeline.command("skip", more=(kafka.place(source, 0, 1, kind), "--admin", instance.admin))
             until(lambda pipeline=pipeline: pipeline.numbers() == [0, 1, 2], "the record after the skipped one")
 
 
-def a_replay_is_superseded_only_by_committed_records(brokers: Brokers) -> None:
+@slow_on_both
+def test_a_replay_is_superseded_only_by_committed_records(brokers: Brokers) -> None:
     kafka, source = brokers.kafka, brokers.kafka.topic(1)
     writer = Writer(kafka, source)
     writer.commit(range(2))
@@ -197,7 +202,8 @@ def a_replay_is_superseded_only_by_committed_records(brokers: Brokers) -> None:
             assert pipeline.numbers() == [11, 0]
 
 
-def a_cutover_moves_a_group_between_topics_that_both_have_markers(brokers: Brokers) -> None:
+@slow_on_both
+def test_a_cutover_moves_a_group_between_topics_that_both_have_markers(brokers: Brokers) -> None:
     kafka, source, copy = brokers.kafka, brokers.kafka.topic(1), brokers.kafka.topic(1)
     writer, group = Writer(kafka, source), f"readers-of-{source}"
     writer.commit(range(4))
@@ -216,12 +222,12 @@ def a_cutover_moves_a_group_between_topics_that_both_have_markers(brokers: Broke
             assert sum(record.offset() < moved for record in kafka.read(copy)) == passed
 
 
-def a_missing_permission_or_an_in_memory_destination_stops_the_start(brokers: Brokers) -> None:
-    node, source = brokers.machine.node, brokers.kafka.topic(1)
+def test_a_missing_permission_or_an_in_memory_destination_stops_the_start(brokers: Brokers) -> None:
+    node, source = brokers.node, brokers.kafka.topic(1)
     with Copier(brokers, "stream", source, node.create_stream(durable=False), letters=None) as pipeline:
         assert "in-memory stream cannot join a transaction" in pipeline.command("run", code=1)
     with Copier(brokers, "stream", source, brokers.kafka.topic(1), letters=None) as pipeline:
-        streams = [f"{action}:stream:dev/default/*" for action in ("stream.publish", "stream.subscribe")]
+        streams = [f"{action}:stream:dev/{node.namespace}/*" for action in ("stream.publish", "stream.subscribe")]
         pipeline.environment["FELIX_AUTH_TOKEN"] = node.mint(streams)
         assert f"grant transaction.use on the ids {pipeline.name}/*" in pipeline.command("run", code=1)
         own_ids = f"transaction.use:transaction:dev/{pipeline.name}/*"
@@ -231,7 +237,8 @@ def a_missing_permission_or_an_in_memory_destination_stops_the_start(brokers: Br
         assert until(pipeline.numbers) == [1]
 
 
-def counts_are_exact_after_a_kill_a_zombie_and_the_loss_of_a_broker(brokers: Brokers) -> None:
+@on("failing_over", APACHE)
+def test_counts_are_exact_after_a_kill_a_zombie_and_the_loss_of_a_broker(brokers: Brokers) -> None:
     source, numbers = brokers.kafka.topic(), range(900)
     poison = tuple(numbers[7::50])
     brokers.kafka.numbered(source, numbers[:600], poison)
@@ -245,8 +252,8 @@ def counts_are_exact_after_a_kill_a_zombie_and_the_loss_of_a_broker(brokers: Bro
             victim.kill()
             zombies.append(zombie)
         brokers.kafka.numbered(source, numbers[600:750], poison)
-        if brokers.machine:
-            kill_a_broker(brokers.machine, 1)
+        if brokers.node:
+            brokers.node.kill("dev-2")
         heirs = [pipeline.start() for pipeline in pipelines]
         for heir, zombie in zip(heirs, zombies, strict=True):
             until(lambda heir=heir: len(heir.lanes()) == 3 and heir.metric("records_delivered_total"), "the takeover")
@@ -266,10 +273,12 @@ def await_commits(instances: list[Instance]) -> None:
     until(lambda: sum(one.metric("records_delivered_total") for one in instances) > before, "a commit")
 
 
-def counts_are_exact_after_many_faults_under_load(brokers: Brokers) -> None:
-    machine, source, seed = brokers.machine, brokers.kafka.topic(), random.randrange(2**32)
+@on(case("failing_over", long=True))
+@pytest.mark.timeout(1800)
+def test_counts_are_exact_after_many_faults_under_load(brokers: Brokers) -> None:
+    node, source, seed = brokers.node, brokers.kafka.topic(), random.randrange(2**32)
     chance, ended, written, poison = random.Random(seed), threading.Event(), [0], tuple(range(7, 10**6, 997))
-    print(f"        seed {seed}", flush=True)
+    print(f"seed {seed}")
 
     def keep_writing() -> None:
         while not ended.wait(0.1):
@@ -292,17 +301,15 @@ def counts_are_exact_after_many_faults_under_load(brokers: Brokers) -> None:
         writer.start()
         stack.callback(writer.join)
         stack.callback(ended.set)
-        stack.enter_context(machine.moving_leaders())
+        stack.enter_context(moving_leaders(node))
         for fault in itertools.islice(itertools.cycle(["kill", "broker", "pause", "stop"]), ROUNDS):
             for pipeline, pair in zip(pipelines, pairs, strict=True):
                 await_commits(pair)
                 if fault != "broker":
                     disturb(fault, pipeline, pair)
             if fault == "broker":
-                index = chance.randrange(3)
-                kill_a_broker(machine, index)
-                await_commits(pairs[0])
-                machine.start_broker(machine.nodes[index])
+                with node.fault("kill", chance.choice([*node.brokers])):
+                    await_commits(pairs[0])
         stack.close()
         numbers = range(written[0])
         poison = tuple(n for n in poison if n in numbers)
@@ -312,46 +319,3 @@ def counts_are_exact_after_many_faults_under_load(brokers: Brokers) -> None:
             for instance in pair:
                 instance.stop()
             pipeline.assert_exact(numbers, poison)
-
-
-@contextlib.contextmanager
-def felix() -> Iterator[Brokers]:
-    with restartable.start(3) as machine:
-        yield Brokers(Kafka(",".join(node.kafka_bootstrap for node in machine.nodes)), machine)
-
-
-@contextlib.contextmanager
-def apache_kafka() -> Iterator[Brokers]:
-    settings = {f"transaction.state.log.{key}": 1 for key in ("replication.factor", "min.isr", "num.partitions")}
-    with apache.start(**settings) as broker:
-        yield Brokers(Kafka(broker.kafka_bootstrap))
-
-
-def main() -> int:
-    readers = only_committed_records_are_copied_and_markers_leave_no_lag
-    # It leaves a broker dead, so it runs last.
-    counts = counts_are_exact_after_a_kill_a_zombie_and_the_loss_of_a_broker
-    slower = [
-        a_refused_record_becomes_one_dead_letter_and_its_neighbours_arrive_once,
-        a_halted_record_holds_back_neither_earlier_records_nor_other_writers,
-        a_replay_is_superseded_only_by_committed_records,
-        a_cutover_moves_a_group_between_topics_that_both_have_markers,
-    ]
-    if "--apache" in sys.argv:
-        sys.argv.remove("--apache")
-        if not jvm.is_there():
-            print("SKIPPED: Apache Kafka is not installed")
-            return 0
-        harness.CHECKS.extend([readers, *slower, counts])
-        return harness.main(apache_kafka)
-    if "--long" in sys.argv:
-        sys.argv.remove("--long")
-        harness.SECONDS_PER_CHECK = 900
-        harness.CHECKS.extend([*slower, counts_are_exact_after_many_faults_under_load])
-    else:
-        harness.CHECKS.extend([readers, a_missing_permission_or_an_in_memory_destination_stops_the_start, counts])
-    return harness.main(felix)
-
-
-if __name__ == "__main__":
-    sys.exit(main())

@@ -1,36 +1,32 @@
 """Moves consumer groups from a topic to its copy, and counts what they skip and repeat.
 
-    cutover.py BIN [PART_OF_NAME] [--apache]
-
-One Felix node plays both sides. With --apache, groups move from Apache Kafka to three Felix brokers.
+One Felix cluster plays both sides. In the long cases, groups move from Apache Kafka to three Felix brokers.
 """
 
 from __future__ import annotations
 
 import contextlib
 import json
-import pathlib
 import re
 import shlex
 import string
 import subprocess
-import sys
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from rig import NAMES, QUIET, SECONDS, Instance, Kafka, Pipeline, tally, until
-
-# isort: split
-import apache
-import cluster
-import harness
-import jvm
+import pytest
 from confluent_kafka import Consumer, KafkaError, Message, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, ConfigResource
-from harness import check
-from node import running, scratch
 
-GUIDE = pathlib.Path(__file__).resolve().parents[2] / "docs/guides/leaving-kafka.md"
+from adapters.pipeline.instances import NAMES, QUIET, SECONDS, Instance, Kafka, Pipeline, kafka_of, tally
+from adapters.pipeline.servers import between, case
+from rig.processes import PROGRAMS, ROOT, Home
+from rig.waiting import until
+
+GUIDE = ROOT / "docs/guides/leaving-kafka.md"
+FROM_APACHE = case("apache", "shared", long=True)
+
+from_both = between(case("shared", None), FROM_APACHE)
 
 
 @dataclass
@@ -39,12 +35,17 @@ class Sides:
     new: Kafka
 
 
+@pytest.fixture
+def sides(server, far) -> Sides:
+    return Sides(kafka_of(server), kafka_of(far))
+
+
 class Mirror(Pipeline):
     """A topic of three partitions, its copy, and a group to move."""
 
     def __init__(self, sides: Sides, **config: str) -> None:
         self.old, self.new = sides.old, sides.new
-        self.source, self.copy, self.group = self.old.topic(**config), self.new.topic(), f"group{next(NAMES)}"
+        self.source, self.copy, self.group = self.old.topic(**config), self.new.topic(), f"moved{next(NAMES)}"
         # A static member takes its partitions back at once after a kill.
         old = {"brokers": self.old.bootstrap, "properties": {"group.instance.id": "mirror"}}
         super().__init__(
@@ -117,8 +118,9 @@ def consume(kafka: Kafka, group: str, topic: str) -> list[Message]:
     return records
 
 
-def follow_the_guide(old: Kafka, new: Kafka) -> None:
-    guide = GUIDE.read_text()
+@between(case("apache", "single"), case("own_apache", "cluster", long=True))
+def test_the_guide_moves_a_group_that_has_read_half_a_topic(sides: Sides, tmp_path) -> None:
+    old, new, guide = sides.old, sides.new, GUIDE.read_text()
     file = re.search(r"```yaml\n(.*?)```", guide, re.S)[1]
     file = file.replace("kafka.example:9092", old.bootstrap).replace("felix.example:9092", new.bootstrap)
     run, status, cutover = "".join(re.findall(r"```sh\n(.*?)```", guide, re.S)).splitlines()
@@ -130,23 +132,23 @@ def follow_the_guide(old: Kafka, new: Kafka) -> None:
     first_half = consume(old, "billing", "payments")
     old.numbered("payments", range(450, 570))
 
-    with scratch() as directory, contextlib.chdir(directory):
-        (directory / "leave.yaml").write_text(file + "admin: {listen: '127.0.0.1:0'}")
+    with Home(tmp_path / "operator") as home:
+        (home.home / "leave.yaml").write_text(file + "admin: {listen: '127.0.0.1:0'}")
 
         def output_of(line: str) -> str:
             program, *words = shlex.split(line)
-            return subprocess.check_output([f"{sys.argv[1]}/{program}", *words], env={}, text=True, timeout=SECONDS)
+            command = [PROGRAMS / program, *words]
+            return subprocess.check_output(command, env={}, cwd=home.home, text=True, timeout=SECONDS)
 
         def has_no_lag() -> bool:
             return len(re.findall(r"^payments/\d .* 0$", output_of(status), re.M)) == 3
 
-        with running(directory, shlex.split(run.removesuffix("&")), {}) as process:
-            instance = Instance(process)
-            until(has_no_lag, "the copy")
-            assert output_of(cutover).splitlines()[0].rstrip(string.digits) in guide
-            old.numbered("payments", range(570, 600))
-            until(has_no_lag, "the last records")
-            instance.stop()
+        instance = Instance(home, "mirror", home.spawn("mirror", shlex.split(run.removesuffix("&")), cwd=home.home))
+        until(has_no_lag, "the copy")
+        assert output_of(cutover).splitlines()[0].rstrip(string.digits) in guide
+        old.numbered("payments", range(570, 600))
+        until(has_no_lag, "the last records")
+        instance.stop()
     second_half = consume(new, "billing", "payments")
     result = tally(first_half + second_half, set(range(300, 600)))
     assert (len(first_half), result.lost, result.duplicates, result.reordered) == (150, 0, 0, 0)
@@ -155,8 +157,8 @@ def follow_the_guide(old: Kafka, new: Kafka) -> None:
     assert settings.result(SECONDS)["retention.ms"].value == "86400000"
 
 
-@check
-def repeats_after_a_kill_of_the_mirror_make_the_group_skip_nothing(sides: Sides) -> None:
+@from_both
+def test_repeats_after_a_kill_of_the_mirror_make_the_group_skip_nothing(sides: Sides) -> None:
     with Mirror(sides) as mirror:
         mirror.edit(commit_interval="1h")
         sides.old.numbered(mirror.source, range(60))
@@ -176,8 +178,8 @@ def repeats_after_a_kill_of_the_mirror_make_the_group_skip_nothing(sides: Sides)
         assert (result.lost, result.duplicates) == (0, 0)
 
 
-@check
-def a_group_that_reads_the_copy_is_never_moved_back_or_from_under_its_members(sides: Sides) -> None:
+@from_both
+def test_a_group_that_reads_the_copy_is_never_moved_back_or_from_under_its_members(sides: Sides) -> None:
     with Mirror(sides) as mirror:
         mirror.copy_all(range(60))
         mirror.read_at_source(5)
@@ -196,8 +198,8 @@ def a_group_that_reads_the_copy_is_never_moved_back_or_from_under_its_members(si
         assert mirror.passed() == [20] * 3
 
 
-@check
-def what_cannot_be_translated_is_reported_and_not_skipped(sides: Sides) -> None:
+@from_both
+def test_what_cannot_be_translated_is_reported_and_not_skipped(sides: Sides) -> None:
     with Mirror(sides) as mirror:
         mirror.copy_all(range(30))
         assert "no_offsets" in mirror.cutover(code=1)
@@ -214,8 +216,8 @@ def what_cannot_be_translated_is_reported_and_not_skipped(sides: Sides) -> None:
         assert mirror.passed() == [10] * 3
 
 
-@check
-def a_copy_that_lost_unread_records_moves_no_group_unless_told_to(sides: Sides) -> None:
+@from_both
+def test_a_copy_that_lost_unread_records_moves_no_group_unless_told_to(sides: Sides) -> None:
     with Mirror(sides) as mirror:
         mirror.copy_all(range(30))
         start = behind(sides.new, mirror.copy, 6)
@@ -227,8 +229,8 @@ def a_copy_that_lost_unread_records_moves_no_group_unless_told_to(sides: Sides) 
         assert mirror.offsets() == [one.offset for one in start]
 
 
-@check
-def settings_that_the_copy_lacks_or_ignores_are_named(sides: Sides) -> None:
+@from_both
+def test_settings_that_the_copy_lacks_or_ignores_are_named(sides: Sides) -> None:
     with Mirror(sides, **{"retention.bytes": "1000000000", "min.compaction.lag.ms": "5000"}) as mirror:
         mirror.commit_at_source(0)
         said = mirror.cutover("--deny-warnings", code=3)
@@ -236,9 +238,10 @@ def settings_that_the_copy_lacks_or_ignores_are_named(sides: Sides) -> None:
         assert re.search(r"min.compaction.lag.ms.*setting_ignored", said), said
 
 
-def transaction_markers_and_aborted_records_shift_no_group(sides: Sides) -> None:
+@between(FROM_APACHE)
+def test_transaction_markers_and_aborted_records_shift_no_group(sides: Sides) -> None:
     with Mirror(sides) as mirror:
-        producer = Producer({"bootstrap.servers": sides.old.bootstrap, "transactional.id": "payments", **QUIET})
+        producer = Producer({"bootstrap.servers": sides.old.bootstrap, "transactional.id": mirror.source, **QUIET})
         producer.init_transactions(SECONDS)
 
         def transact(numbers: range, end) -> None:
@@ -257,36 +260,3 @@ def transaction_markers_and_aborted_records_shift_no_group(sides: Sides) -> None
             mirror.commit_at_source(source)
             mirror.cutover()
             assert mirror.passed() == [copy] * 3
-
-
-def the_guide_moves_a_group_that_has_read_half_a_topic(sides: Sides) -> None:
-    follow_the_guide(sides.old, sides.new)
-
-
-@contextlib.contextmanager
-def felix() -> Iterator[Sides]:
-    with harness.start() as node:
-        yield Sides(Kafka(node.kafka_bootstrap), Kafka(node.kafka_bootstrap))
-
-
-@contextlib.contextmanager
-def apache_and_cluster() -> Iterator[Sides]:
-    transactions = {f"transaction.state.log.{key}": 1 for key in ("replication.factor", "min.isr", "num.partitions")}
-    with apache.start(**transactions) as broker, cluster.start() as nodes:
-        yield Sides(Kafka(broker.kafka_bootstrap), Kafka(",".join(node.kafka_bootstrap for node in nodes), replicas=3))
-
-
-def main() -> int:
-    if "--apache" not in sys.argv:
-        return harness.main(felix)
-    sys.argv.remove("--apache")
-    if not jvm.is_there():
-        print("SKIPPED: Apache Kafka is not installed")
-        return 0
-    check(transaction_markers_and_aborted_records_shift_no_group)
-    check(the_guide_moves_a_group_that_has_read_half_a_topic)
-    return harness.main(apache_and_cluster)
-
-
-if __name__ == "__main__":
-    sys.exit(main())

@@ -1,7 +1,4 @@
-"""Logs pipelines in to Apache Kafka with SCRAM, client certificates and OAUTHBEARER.
-
-    logins.py BIN [PART_OF_NAME]
-"""
+"""Logs pipelines in to Apache Kafka with SCRAM, client certificates and OAUTHBEARER."""
 
 from __future__ import annotations
 
@@ -10,7 +7,6 @@ import contextlib
 import json
 import pathlib
 import subprocess
-import sys
 import threading
 import time
 import urllib.parse
@@ -18,14 +14,15 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
-from rig import Instance, Kafka, Pipeline, tally, until
+import pytest
 
-# isort: split
-import apache
-import harness
-import jvm
-from harness import check
-from node import free_ports, scratch
+from adapters.pipeline.instances import Instance, Kafka, Pipeline, tally
+from rig.kafka import apache
+from rig.ports import free_ports
+from rig.processes import scratch
+from rig.waiting import until
+
+pytestmark = [pytest.mark.long, pytest.mark.timeout(1200)]
 
 PASSWORD, WRONG, KEY_PASSWORD, CLIENT_SECRET = "right-horse", "wrong-horse", "key-horse", "a+b c:%horse"
 SCRAM = ("SCRAM-SHA-256", "SCRAM-SHA-512")
@@ -100,7 +97,6 @@ class Secured:
             destinations = [{"cluster": destination, "topic": "{topic}-copy"}]
             with Pipeline(kafka=clusters, source={"cluster": source, "topic": topic}, destinations=destinations) as one:
                 said = one.command("run", code=1)
-                print(f"        {said.splitlines()[-1]}")
                 assert all(word in said.splitlines()[-1] for word in ("kafka.bad", *words)), said
                 assert_no_secret(said)
 
@@ -138,15 +134,13 @@ def token_endpoint(tokens: list[str]) -> Iterator[str]:
             server.shutdown()
 
 
-@check
-def scram_logs_in_and_a_wrong_password_is_named(kafka: Secured) -> None:
+def test_scram_logs_in_and_a_wrong_password_is_named(kafka: Secured) -> None:
     for mechanism in SCRAM:
         kafka.assert_mirrors(kafka.scram(mechanism, PASSWORD))
         kafka.assert_refused(kafka.scram(mechanism, WRONG), "login_refused")
 
 
-@check
-def a_client_certificate_logs_in_and_a_wrong_one_is_named(kafka: Secured) -> None:
+def test_a_client_certificate_logs_in_and_a_wrong_one_is_named(kafka: Secured) -> None:
     kafka.assert_mirrors(kafka.certificate("client"))
     kafka.assert_refused(kafka.certificate("stranger"), "tls_failed")
     kafka.assert_refused(kafka.certificate(), "tls_failed")
@@ -154,8 +148,7 @@ def a_client_certificate_logs_in_and_a_wrong_one_is_named(kafka: Secured) -> Non
     kafka.assert_refused(kafka.certificate("client", password=WRONG), "invalid_config", "`tls`")
 
 
-@check
-def a_token_file_is_read_again_while_the_pipeline_runs(kafka: Secured) -> None:
+def test_a_token_file_is_read_again_while_the_pipeline_runs(kafka: Secured) -> None:
     with kafka.mirror(kafka.sasl("OAUTHBEARER", token_file=kafka.secret("token", GOOD_TOKEN))) as (instance, source):
         kafka.secret("token", BAD_TOKEN)
         until(lambda: "insufficient_scope" in instance.log(), "a login with the new token")
@@ -163,8 +156,7 @@ def a_token_file_is_read_again_while_the_pipeline_runs(kafka: Secured) -> None:
         kafka.plain.numbered(source, range(30, 60))
 
 
-@check
-def tokens_of_the_client_credentials_grant_are_renewed(kafka: Secured) -> None:
+def test_tokens_of_the_client_credentials_grant_are_renewed(kafka: Secured) -> None:
     tokens = [GOOD_TOKEN]
     with token_endpoint(tokens) as url, kafka.mirror(kafka.grant(url, CLIENT_SECRET)) as (instance, source):
         tokens.append(BAD_TOKEN)
@@ -173,8 +165,7 @@ def tokens_of_the_client_credentials_grant_are_renewed(kafka: Secured) -> None:
         kafka.plain.numbered(source, range(30, 60))
 
 
-@check
-def a_wrong_token_or_client_secret_is_named(kafka: Secured) -> None:
+def test_a_wrong_token_or_client_secret_is_named(kafka: Secured) -> None:
     for text, code in ((BAD_TOKEN, "login_refused"), (WRONG, "login_refused"), (f"Bearer {GOOD_TOKEN}", "no_token")):
         kafka.assert_refused(kafka.sasl("OAUTHBEARER", token_file=kafka.secret("token", text)), code)
     with token_endpoint([GOOD_TOKEN]) as url:
@@ -197,8 +188,8 @@ def make_certificates(directory: pathlib.Path) -> None:
     (directory / "keystore.pem").write_text("".join((directory / f"broker.{end}").read_text() for end in ("key", "pem")))
 
 
-@contextlib.contextmanager
-def secured() -> Iterator[Secured]:
+@pytest.fixture(scope="module")
+def kafka() -> Iterator[Secured]:
     sasl, certificate = free_ports(2)
     security, listener = "org.apache.kafka.common.security", "listener.name.sasl_ssl"
     scram = f"{security}.scram.ScramLoginModule required;"
@@ -221,9 +212,3 @@ def secured() -> Iterator[Secured]:
         users = [f"{mechanism}=[name=mirror,password={PASSWORD}]" for mechanism in SCRAM]
         with apache.start(listeners, users, **settings) as broker:
             yield Secured(Kafka(broker.kafka_bootstrap), sasl, certificate, files)
-
-
-if __name__ == "__main__":
-    if jvm.is_there():
-        sys.exit(harness.main(secured))
-    print("SKIPPED: Apache Kafka is not installed")
