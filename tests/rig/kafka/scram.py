@@ -20,7 +20,8 @@ class Login:
 
     def final(self, challenge: str) -> str:
         fields = dict(part.split("=", 1) for part in challenge.split(","))
-        salted = hashlib.pbkdf2_hmac(self.digest, self.password.encode(), base64.b64decode(fields["s"]), int(fields["i"]))
+        salt, iterations = base64.b64decode(fields["s"]), int(fields["i"])
+        salted = hashlib.pbkdf2_hmac(self.digest, self.password.encode(), salt, iterations)
         key, start = hmac.digest(salted, b"Client Key", self.digest), f"c=biws,r={fields['r']}"
         signed = f"{self.first[3:]},{challenge},{start}".encode()
         mask = hmac.digest(hashlib.new(self.digest, key).digest(), signed, self.digest)

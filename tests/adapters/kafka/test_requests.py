@@ -1,23 +1,49 @@
-"""Speaks to the Kafka listener byte by byte: what no client sends, and what clients stumbled over elsewhere.
-
-    python tests/kafka/robot.py DIRECTORY_OF_OUR_PROGRAMS
-
-Needs nothing beside Python. Starts `felixctl dev` with directories of its own and prints `N passed, N failed`.
-"""
+"""Speaks to the Kafka listener byte by byte: what no client sends, and what clients stumbled over elsewhere."""
 
 from __future__ import annotations
 
 import pathlib
 import socket
 import struct
-import sys
 
-sys.path.insert(0, str(pathlib.Path(__file__).resolve().parent.parent / "conformance"))
+import pytest
 
-import harness  # noqa: E402
-from harness import check  # noqa: E402
+from adapters.kafka.clients.rows import fresh
+from rig.kafka.wire import (
+    API_VERSIONS,
+    CONSUMER_GROUP_HEARTBEAT,
+    FETCH,
+    FIND_COORDINATOR,
+    INIT_PRODUCER_ID,
+    JOIN_GROUP,
+    LIST_OFFSETS,
+    METADATA,
+    PRODUCE,
+    SASL_AUTHENTICATE,
+    SASL_HANDSHAKE,
+    Wire,
+    array,
+    batch_of,
+    blob,
+    crc32c,
+    fetch,
+    fetched,
+    first_offset,
+    produce,
+    produced,
+    record,
+    text,
+    varint,
+)
 
 MOST = 2**31 - 1
+
+
+@pytest.fixture(
+    params=[pytest.param("shared", marks=pytest.mark.quick), "shared_single"], ids=["three-brokers", "one-broker"]
+)
+def node(request):
+    return request.getfixturevalue(request.param)
 
 
 def lives(node) -> None:
@@ -27,7 +53,7 @@ def lives(node) -> None:
 
 def memory(node) -> int:
     """Resident bytes of the node."""
-    for line in pathlib.Path(f"/proc/{node.pid}/status").read_text().splitlines():
+    for line in pathlib.Path(f"/proc/{node.brokers[node.entry].process.pid}/status").read_text().splitlines():
         if line.startswith("VmRSS:"):
             return int(line.split()[1]) * 1024
     raise AssertionError("no VmRSS")
@@ -43,8 +69,7 @@ def closes(node, data: bytes) -> None:
     lives(node)
 
 
-@check
-def an_unknown_version_of_api_versions_is_answered_in_version_0_with_the_list(node):
+def test_an_unknown_version_of_api_versions_is_answered_in_version_0_with_the_list(node):
     with Wire(node) as wire:
         answer = wire.ask(API_VERSIONS, 9, b"\x01\x02", flexible=True)
         error, count = struct.unpack(">hi", answer[:6])
@@ -54,8 +79,7 @@ def an_unknown_version_of_api_versions_is_answered_in_version_0_with_the_list(no
         wire.ask(API_VERSIONS, 3, b"\x02a\x021\0", flexible=True)
 
 
-@check
-def what_clients_derive_abilities_from_is_announced(node):
+def test_what_clients_derive_abilities_from_is_announced(node):
     with Wire(node) as wire:
         answer = wire.ask(API_VERSIONS, 0, b"")
     ranges = {key: (low, high) for key, low, high in struct.iter_unpack(">hhh", answer[6:])}
@@ -65,9 +89,8 @@ def what_clients_derive_abilities_from_is_announced(node):
     assert not {71, 72, 76, 88} & ranges.keys()
 
 
-@check
-def a_topic_is_found_by_its_id_with_a_null_name_and_with_an_empty_one(node):
-    topic = node.create_stream()
+def test_a_topic_is_found_by_its_id_with_a_null_name_and_with_an_empty_one(node):
+    topic = node.create_topic()
     name = bytes([len(topic) + 1]) + topic.encode()
     with Wire(node) as wire:
         answer = wire.ask(METADATA, 12, b"\x02" + bytes(16) + name + b"\0" + b"\0\0\0", flexible=True)
@@ -78,21 +101,18 @@ def a_topic_is_found_by_its_id_with_a_null_name_and_with_an_empty_one(node):
             assert b"\0\0" + name + topic_id in answer, answer
 
 
-@check
-def a_request_of_20_bytes_that_announces_two_billion_topics_costs_nothing(node):
+def test_a_request_of_20_bytes_that_announces_two_billion_topics_costs_nothing(node):
     body = struct.pack(">hhi", METADATA, 1, 1) + text("r") + struct.pack(">i", MOST)
     closes(node, struct.pack(">i", len(body)) + body)
 
 
-@check
-def a_compact_request_that_announces_two_billion_topics_costs_nothing(node):
+def test_a_compact_request_that_announces_two_billion_topics_costs_nothing(node):
     body = struct.pack(">hhi", METADATA, 9, 1) + text("r") + b"\0" + b"\xff\xff\xff\xff\x07"
     closes(node, struct.pack(">i", len(body)) + body)
 
 
-@check
-def a_request_of_66_bytes_that_announces_two_billion_records_is_refused_and_costs_nothing(node):
-    topic = node.create_stream()
+def test_a_request_of_66_bytes_that_announces_two_billion_records_is_refused_and_costs_nothing(node):
+    topic = node.create_topic()
     before = memory(node)
     with Wire(node) as wire:
         answer = wire.ask(PRODUCE, 7, produce(topic, batch_of(MOST)))
@@ -102,8 +122,7 @@ def a_request_of_66_bytes_that_announces_two_billion_records_is_refused_and_cost
     lives(node)
 
 
-@check
-def frames_that_are_too_short_or_too_long_end_the_connection(node):
+def test_frames_that_are_too_short_or_too_long_end_the_connection(node):
     for data in (
         struct.pack(">i", 2) + b"\0\x12",
         struct.pack(">i", 0),
@@ -115,8 +134,7 @@ def frames_that_are_too_short_or_too_long_end_the_connection(node):
         closes(node, data)
 
 
-@check
-def garbage_in_every_request_is_refused_and_the_node_lives(node):
+def test_garbage_in_every_request_is_refused_and_the_node_lives(node):
     with Wire(node) as wire:
         answer = wire.ask(API_VERSIONS, 0, b"")
     ranges = list(struct.iter_unpack(">hhh", answer[6:]))
@@ -131,16 +149,14 @@ def garbage_in_every_request_is_refused_and_the_node_lives(node):
     lives(node)
 
 
-@check
-def a_thousand_requests_at_once_are_answered_in_their_order(node):
+def test_a_thousand_requests_at_once_are_answered_in_their_order(node):
     with Wire(node) as wire:
         body = array(text("orders"))
         sent = [wire.send(*((API_VERSIONS, 0, b"") if one % 3 else (METADATA, 1, body))) for one in range(1000)]
         assert [wire.receive()[0] for _ in sent] == sent
 
 
-@check
-def a_request_that_comes_byte_by_byte_is_answered(node):
+def test_a_request_that_comes_byte_by_byte_is_answered(node):
     with Wire(node) as wire:
         data = struct.pack(">ihhi", 10 + 5, API_VERSIONS, 0, 77) + text("robot")
         for one in data:
@@ -148,18 +164,16 @@ def a_request_that_comes_byte_by_byte_is_answered(node):
         assert wire.receive()[0] == 77
 
 
-@check
-def produce_before_version_3_is_refused_in_its_own_shape(node):
-    topic = node.create_stream()
+def test_produce_before_version_3_is_refused_in_its_own_shape(node):
+    topic = node.create_topic()
     with Wire(node) as wire:
         for version in (0, 1, 2):
             answer = wire.ask(PRODUCE, version, produce(topic, batch_of(1, record(b"a")), version))
             assert produced(answer, topic)[0] == 35
 
 
-@check
-def a_batch_is_taken_once_and_read_back_as_it_was(node):
-    topic = node.create_stream()
+def test_a_batch_is_taken_once_and_read_back_as_it_was(node):
+    topic = node.create_topic()
     batch = batch_of(2, record(b"one") + record(b"two", 1))
     with Wire(node) as wire:
         first = first_offset(wire, topic)
@@ -173,9 +187,8 @@ def a_batch_is_taken_once_and_read_back_as_it_was(node):
         assert records[:8] == struct.pack(">q", first)
 
 
-@check
-def an_empty_fetch_is_answered_with_empty_records_and_never_null(node):
-    topic = node.create_stream()
+def test_an_empty_fetch_is_answered_with_empty_records_and_never_null(node):
+    topic = node.create_topic()
     with Wire(node) as wire:
         first = first_offset(wire, topic)
         assert fetched(wire.ask(FETCH, 11, fetch(topic, first, wait=50)), topic) == (0, first, b"")
@@ -183,24 +196,22 @@ def an_empty_fetch_is_answered_with_empty_records_and_never_null(node):
         assert fetched(wire.ask(FETCH, 11, fetch("no-such-topic", 0)), "no-such-topic")[0] == 3
 
 
-@check
-def a_topic_that_was_just_missing_is_usable_as_soon_as_it_is_created(node) -> None:
+def test_a_topic_that_was_just_missing_is_usable_as_soon_as_it_is_created(node):
     with Wire(node) as wire:
-        for topic in (f"late-{number}" for number in range(20)):
+        for stream in (f"late-{number}" for number in range(20)):
+            topic = node.topic(stream)
             assert fetched(wire.ask(FETCH, 11, fetch(topic, 0)), topic)[0] == 3
-            node.create_stream(name=topic)
+            node.create_stream(name=stream)
             assert fetched(wire.ask(FETCH, 11, fetch(topic, 0)), topic)[0] == 0
 
 
-@check
-def a_fetch_of_nothing_is_answered(node):
+def test_a_fetch_of_nothing_is_answered(node):
     with Wire(node) as wire:
         assert wire.ask(FETCH, 11, fetch("", 0, wait=20))[-4:] == b"\0\0\0\0"
 
 
-@check
-def a_fetch_gives_at_least_one_whole_batch(node):
-    topic = node.create_stream()
+def test_a_fetch_gives_at_least_one_whole_batch(node):
+    topic = node.create_topic()
     batch = batch_of(1, record(b"x" * 10_000))
     with Wire(node) as wire:
         first = first_offset(wire, topic)
@@ -208,9 +219,8 @@ def a_fetch_gives_at_least_one_whole_batch(node):
         assert len(fetched(wire.ask(FETCH, 11, fetch(topic, first, most=100)), topic)[2]) == len(batch)
 
 
-@check
-def a_fetch_waits_for_records_and_is_answered_when_they_come(node):
-    topic = node.create_stream()
+def test_a_fetch_waits_for_records_and_is_answered_when_they_come(node):
+    topic = node.create_topic()
     with Wire(node) as reader, Wire(node) as writer:
         first = first_offset(reader, topic)
         sent = reader.send(FETCH, 11, fetch(topic, first, wait=20_000))
@@ -220,9 +230,8 @@ def a_fetch_waits_for_records_and_is_answered_when_they_come(node):
         assert correlation == sent and (error, high) == (0, first + 1) and records, (error, high, records)
 
 
-@check
-def a_repeated_batch_of_an_idempotent_producer_has_its_first_offset(node):
-    topic = node.create_stream()
+def test_a_repeated_batch_of_an_idempotent_producer_has_its_first_offset(node):
+    topic = node.create_topic()
     with Wire(node) as wire:
         first = first_offset(wire, topic)
         answer = wire.ask(INIT_PRODUCER_ID, 1, text(None) + struct.pack(">i", 0))
@@ -239,9 +248,8 @@ def a_repeated_batch_of_an_idempotent_producer_has_its_first_offset(node):
         assert old is None or produced(wire.ask(PRODUCE, 7, produce(topic, old)), topic)[0] == 47
 
 
-@check
-def an_unknown_producer_may_begin_anywhere(node):
-    topic = node.create_stream()
+def test_an_unknown_producer_may_begin_anywhere(node):
+    topic = node.create_topic()
     with Wire(node) as wire:
         first = first_offset(wire, topic)
         answer = wire.ask(INIT_PRODUCER_ID, 1, text(None) + struct.pack(">i", 0))
@@ -250,9 +258,8 @@ def an_unknown_producer_may_begin_anywhere(node):
         assert produced(wire.ask(PRODUCE, 7, produce(topic, late)), topic) == (0, first)
 
 
-@check
-def damaged_and_old_batches_are_refused_by_code(node):
-    topic = node.create_stream()
+def test_damaged_and_old_batches_are_refused_by_code(node):
+    topic = node.create_topic()
     good = batch_of(1, record(b"a"))
     damaged = good[:-1] + bytes([good[-1] ^ 1])
     control = batch_of(1, record(b"a"), attributes=1 << 5)
@@ -275,17 +282,15 @@ def damaged_and_old_batches_are_refused_by_code(node):
         assert fetched(wire.ask(FETCH, 11, fetch(topic, first)), topic) == (0, first, b"")
 
 
-@check
-def a_topic_that_is_named_20000_times_is_answered_once(node):
-    topic = node.create_stream()
+def test_a_topic_that_is_named_20000_times_is_answered_once(node):
+    topic = node.create_topic()
     with Wire(node) as wire:
         once = wire.ask(METADATA, 1, array(text(topic)))
         assert wire.ask(METADATA, 1, array(*[text(topic)] * 20_000)) == once
 
 
-@check
-def a_fetch_of_what_is_not_there_begins_no_session(node):
-    topic = node.create_stream()
+def test_a_fetch_of_what_is_not_there_begins_no_session(node):
+    topic = node.create_topic()
     with Wire(node) as wire:
         for name, has_session in ((topic, True), ("no-such-topic", False)):
             answer = wire.ask(FETCH, 11, fetch(name, 0, session=0))
@@ -293,9 +298,8 @@ def a_fetch_of_what_is_not_there_begins_no_session(node):
             assert error == 0 and (session != 0) == has_session, (name, error, session)
 
 
-@check
-def fetches_behind_one_that_waits_are_answered_in_their_order(node):
-    quiet, topic = node.create_stream(), node.create_stream()
+def test_fetches_behind_one_that_waits_are_answered_in_their_order(node):
+    quiet, topic = node.create_topic(), node.create_topic()
     with Wire(node) as wire:
         first = first_offset(wire, topic)
         wire.ask(PRODUCE, 7, produce(topic, batch_of(1, record(b"a"))))
@@ -306,11 +310,10 @@ def fetches_behind_one_that_waits_are_answered_in_their_order(node):
     assert all(fetched(answer, topic)[2] for _, answer in received[1:])
 
 
-@check
-def a_member_of_the_first_version_of_the_consumer_protocol_gets_its_id(node):
-    topic = node.create_stream()
+def test_a_member_of_the_first_version_of_the_consumer_protocol_gets_its_id(node):
+    topic = node.create_topic()
     compact = lambda value: bytes([len(value) + 1]) + value.encode()  # noqa: E731
-    body = compact("robot-consumer") + compact("") + struct.pack(">i", 0) + b"\0\0" + struct.pack(">i", 60_000)
+    body = compact(fresh("group")) + compact("") + struct.pack(">i", 0) + b"\0\0" + struct.pack(">i", 60_000)
     body += b"\x02" + compact(topic) + b"\0" + b"\x01" + b"\0"
     with Wire(node) as wire:
         answer = wire.ask(CONSUMER_GROUP_HEARTBEAT, 0, body, flexible=True)
@@ -318,9 +321,8 @@ def a_member_of_the_first_version_of_the_consumer_protocol_gets_its_id(node):
     assert answer[5:8] == b"\0\0\0" and answer[8] == 23, answer
 
 
-@check
-def acks_0_is_not_answered_and_an_error_ends_the_connection(node):
-    topic = node.create_stream()
+def test_acks_0_is_not_answered_and_an_error_ends_the_connection(node):
+    topic = node.create_topic()
     with Wire(node) as wire:
         first = first_offset(wire, topic)
         wire.send(PRODUCE, 7, produce(topic, batch_of(1, record(b"a")), acks=0))
@@ -332,9 +334,8 @@ def acks_0_is_not_answered_and_an_error_ends_the_connection(node):
         assert produced(wire.ask(PRODUCE, 7, produce(topic, batch_of(1, record(b"a")), acks=2)), topic)[0] == 21
 
 
-@check
-def the_record_of_a_time_is_found_inside_its_batch_whatever_the_order_of_times(node):
-    topic = node.create_stream()
+def test_the_record_of_a_time_is_found_inside_its_batch_whatever_the_order_of_times(node):
+    topic = node.create_topic()
 
     def timed(*times: int) -> bytes:
         base = times[0]
@@ -367,8 +368,7 @@ def the_record_of_a_time_is_found_inside_its_batch_whatever_the_order_of_times(n
         assert at(401) == (0, -1, -1)
 
 
-@check
-def an_unknown_mechanism_is_refused_with_the_list(node):
+def test_an_unknown_mechanism_is_refused_with_the_list(node):
     with Wire(node) as wire:
         answer = wire.ask(SASL_HANDSHAKE, 1, text("GSSAPI"))
         assert struct.unpack(">h", answer[:2]) == (33,)
@@ -376,8 +376,7 @@ def an_unknown_mechanism_is_refused_with_the_list(node):
         assert wire.is_closed()
 
 
-@check
-def a_login_with_the_tenant_and_a_token_has_a_life(node):
+def test_a_login_with_the_tenant_and_a_token_has_a_life(node):
     with Wire(node) as wire:
         assert wire.ask(SASL_HANDSHAKE, 1, text("PLAIN"))[:2] == b"\0\0"
         answer = wire.ask(SASL_AUTHENTICATE, 1, blob(f"\0{node.tenant}\0{node.token}".encode()))
@@ -387,17 +386,15 @@ def a_login_with_the_tenant_and_a_token_has_a_life(node):
         wire.ask(METADATA, 1, array(text("orders")))
 
 
-@check
-def a_join_with_more_than_100_protocols_is_refused(node) -> None:
+def test_a_join_with_more_than_100_protocols_is_refused(node):
     for count, error in ((100, 0), (101, 42)):
         protocols = array(*(text(f"p{number}") + blob(b"") for number in range(count)))
-        join = text(f"protocols-{count}") + struct.pack(">i", 30_000) + text("") + text("other") + protocols
+        join = text(fresh("group")) + struct.pack(">i", 30_000) + text("") + text("other") + protocols
         with Wire(node) as wire:
             assert struct.unpack(">h", wire.ask(JOIN_GROUP, 0, join)[:2]) == (error,)
 
 
-@check
-def after_a_version_0_handshake_the_login_is_a_bare_frame(node) -> None:
+def test_after_a_version_0_handshake_the_login_is_a_bare_frame(node):
     with Wire(node) as good, Wire(node) as bad:
         for wire, token in ((good, node.token), (bad, "nonsense")):
             assert wire.ask(SASL_HANDSHAKE, 0, text("PLAIN"))[:2] == b"\0\0"
@@ -407,8 +404,7 @@ def after_a_version_0_handshake_the_login_is_a_bare_frame(node) -> None:
         assert bad.is_closed()
 
 
-@check
-def a_wrong_token_is_refused_in_words_and_ends_the_connection(node):
+def test_a_wrong_token_is_refused_in_words_and_ends_the_connection(node):
     with Wire(node) as wire:
         wire.ask(SASL_HANDSHAKE, 1, text("PLAIN"))
         answer = wire.ask(SASL_AUTHENTICATE, 1, blob(f"\0{node.tenant}\0{node.token}x".encode()))
@@ -416,8 +412,7 @@ def a_wrong_token_is_refused_in_words_and_ends_the_connection(node):
         assert wire.is_closed()
 
 
-@check
-def a_refused_bearer_hears_it_in_the_words_of_the_mechanism_first(node):
+def test_a_refused_bearer_hears_it_in_the_words_of_the_mechanism_first(node):
     with Wire(node) as wire:
         wire.ask(SASL_HANDSHAKE, 1, text("OAUTHBEARER"))
         answer = wire.ask(SASL_AUTHENTICATE, 1, blob(b"n,,\x01auth=Bearer nonsense\x01\x01"))
@@ -427,14 +422,9 @@ def a_refused_bearer_hears_it_in_the_words_of_the_mechanism_first(node):
         assert wire.is_closed()
 
 
-@check
-def a_bearer_token_logs_in_and_the_answer_is_empty(node):
+def test_a_bearer_token_logs_in_and_the_answer_is_empty(node):
     with Wire(node) as wire:
         wire.ask(SASL_HANDSHAKE, 1, text("OAUTHBEARER"))
         answer = wire.ask(SASL_AUTHENTICATE, 1, blob(f"n,,\x01auth=Bearer {node.token}\x01\x01".encode()))
         error, message, length = struct.unpack(">hhi", answer[:8])
         assert (error, message, length) == (0, -1, 0)
-
-
-if __name__ == "__main__":
-    raise SystemExit(harness.main())
