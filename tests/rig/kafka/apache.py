@@ -27,12 +27,13 @@ def start(listeners: Sequence[str] = (), users: Sequence[str] = (), **more: obje
     `listeners`, SCRAM `users` and `more` settings are added to those of a plain broker.
     """
     port, controller = free_ports(2)
+    own = f"PLAINTEXT://127.0.0.1:{port}", f"CONTROLLER://127.0.0.1:{controller}"
     with scratch() as directory:
         settings = {
             "process.roles": "broker,controller",
             "node.id": 1,
             "controller.quorum.voters": f"1@127.0.0.1:{controller}",
-            "listeners": ",".join([f"PLAINTEXT://127.0.0.1:{port}", f"CONTROLLER://127.0.0.1:{controller}", *listeners]),
+            "listeners": ",".join([*own, *listeners]),
             "controller.listener.names": "CONTROLLER",
             "log.dirs": directory / "data",
             "log.retention.ms": -1,

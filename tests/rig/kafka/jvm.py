@@ -8,11 +8,21 @@ import pathlib
 import signal
 import subprocess
 import time
-from typing import Iterator
+from collections.abc import Iterator
 
 HOME = pathlib.Path(os.environ.get("FELIX_KAFKA_CLIENTS", "/nonexistent"), "java")
-# A tool's life is short: compiling it well costs more than it saves.
-OPTIONS = ["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-Xmx512m", "-Dorg.slf4j.simpleLogger.defaultLogLevel=error"]
+OPTIONS = [
+    # A tool's life is short: compiling it well and verifying its bytecode cost more than they save.
+    "-XX:TieredStopAtLevel=1",
+    "-XX:+UnlockDiagnosticVMOptions",
+    "-XX:-BytecodeVerificationRemote",
+    "-XX:+UseSerialGC",
+    "-Xmx512m",
+    # Tests parse the standard output, where the JVM's own warnings would go.
+    "-Xlog:disable",
+    "-Xlog:all=warning:stderr",
+    "-Dorg.slf4j.simpleLogger.defaultLogLevel=error",
+]
 SECONDS = 100
 TOOLS = "org.apache.kafka.tools"
 
@@ -22,8 +32,10 @@ def is_there() -> bool:
 
 
 def command(main: str, *arguments: str, home: pathlib.Path = HOME) -> list[str]:
-    classpath = f"{home}/classes:{(home / 'classpath').read_text().strip()}"
-    return ["java", *OPTIONS, "-cp", classpath, main, *map(str, arguments)]
+    # The JVM uses the archive of classes only if the class path begins with the one that it was made from.
+    classpath = f"{(home / 'classpath').read_text().strip()}:{home}/classes"
+    archive = [f"-XX:SharedArchiveFile={file}" for file in home.glob("classes.jsa")]
+    return ["java", *OPTIONS, *archive, "-cp", classpath, main, *map(str, arguments)]
 
 
 def tool(main: str, *arguments: str, data: bytes = b"", ok: bool = True) -> str:
