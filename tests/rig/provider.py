@@ -11,7 +11,7 @@ import subprocess
 import tempfile
 import threading
 import time
-from typing import Iterator
+from collections.abc import Iterator
 
 AUDIENCE = "kafka-clients"
 
@@ -36,7 +36,8 @@ class Provider:
     def token(self, subject: str = "worker", seconds: int = 600) -> str:
         now = int(time.time())
         claims = {
-            "iss": self.issuer, "sub": subject, "aud": AUDIENCE, "iat": now, "exp": now + seconds, "groups": ["writers"],
+            "iss": self.issuer, "sub": subject, "aud": AUDIENCE, "iat": now, "exp": now + seconds,
+            "groups": ["writers"],
         }
         head = {"alg": "RS256", "kid": "one", "typ": "JWT"}
         text = ".".join(encode(json.dumps(part).encode()) for part in (head, claims))

@@ -1,4 +1,4 @@
-"""A control plane, a broker and a listener with TLS, each a process of its own, and a provider that the tenant trusts."""
+"""A control plane, a broker and a Kafka listener with TLS as separate programs, and a trusted identity provider."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import pathlib
 import tempfile
 import threading
 import urllib.request
-from typing import Iterator
+from collections.abc import Iterator
 
 from rig import provider
 from rig.processes import scratch
@@ -37,6 +37,9 @@ class Secure:
     @property
     def token(self) -> str:
         return self.node.mint([], seconds=900)
+
+    def create_topic(self) -> str:
+        return self.node.create_topic()
 
     def at(self, mechanism: str, secret: str, **more) -> dict:
         """As clients in other languages are told it."""
@@ -85,8 +88,8 @@ def start() -> Iterator[Secure]:
         certificate, key = directory / "kafka.pem", directory / "kafka.key"
         make_certificate(certificate, key)
         lines = {
-            "listen": "127.0.0.1:0", "metrics_listen": "127.0.0.1:0", "brokers": node.addresses, "broker_ca": node.ca_file,
-            "broker_name": node.server_name, "controlplane_url": node.controlplane_url,
+            "listen": "127.0.0.1:0", "metrics_listen": "127.0.0.1:0", "brokers": node.addresses,
+            "broker_ca": node.ca_file, "broker_name": node.server_name, "controlplane_url": node.controlplane_url,
             "node_token_file": str(directory / "node.token"), "tls_cert": str(certificate), "tls_key": str(key),
         }
         process = node.spawn("kafka", ["felix-kafka", "--config", write_config(directory / "kafka.toml", lines)])

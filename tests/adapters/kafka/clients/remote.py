@@ -389,7 +389,7 @@ class Remote(Logins, Transactions):
 
     def works_as(self, at: dict, topic: str) -> None:
         """Once with what is given, and once with short tokens that the client fetches anew."""
-        with self.secure.renewed_token() as file, contextlib.closing(self.start()) as driver:
+        with self.node.renewed_token() as file, contextlib.closing(self.start()) as driver:
             bearer = {"bootstrap": at["bootstrap"], "ca": at["ca"], "mechanism": "OAUTHBEARER", "secret_file": file}
             senders = {"with a key": at, "with tokens": bearer}
             for sender, where in senders.items():

@@ -1,49 +1,41 @@
-"""Runs Kafka Streams, MirrorMaker 2 and distributed Connect against three brokers.
-
-    python tests/kafka/applications.py DIRECTORY_OF_OUR_PROGRAMS [PART_OF_A_NAME]
-
-Needs tests/kafka/requirements.txt, and the Java part of tests/kafka/install in $FELIX_KAFKA_CLIENTS.
-"""
+"""Runs Kafka Streams, MirrorMaker 2 and distributed Connect against three brokers."""
 
 from __future__ import annotations
 
 import contextlib
-import os
-import pathlib
-import signal
-from collections.abc import Callable
 
-import apache
-import cluster
-import connect
-import harness
-import jvm
-import protocol
-from clients.rows import fresh, until
+import pytest
 from confluent_kafka import TopicPartition
-from harness import check
-from node import Node, scratch
-from protocol import Partition
-from robot import Wire
 
-from clients import confluent
+from adapters.kafka import brokers, connect
+from adapters.kafka.clients import confluent
+from adapters.kafka.clients.rows import fresh
+from adapters.kafka.java_tools import expect
+from rig.cluster import USUAL, Cluster
+from rig.kafka import apache, jvm, protocol
+from rig.kafka.protocol import Partition
+from rig.kafka.wire import Wire
+from rig.processes import scratch
+from rig.waiting import until
+
+pytestmark = [pytest.mark.long, pytest.mark.timeout(1200)]
 
 
-def expect(condition: Callable[[], object], output: pathlib.Path) -> None:
-    try:
-        until(condition, 300)
-    except AssertionError as error:
-        raise AssertionError(output.read_text(errors="replace")[-6000:]) from error
+@pytest.fixture
+def node(start) -> Cluster:
+    """A cluster of the test's own, because these programs create topics in the default namespace."""
+    cluster = start(3, failure_timeout=USUAL)
+    brokers.set_history_store(cluster)
+    return cluster.through("dev")
 
 
-def stream(node: Node, topic: str) -> dict:
+def stream(node: Cluster, topic: str) -> dict:
     listed = node.request("GET", "/v1/tenants/dev/namespaces/default/streams")["items"]
     return next((one for one in listed if one["stream"] == topic), {})
 
 
-@check
-def kafka_streams_counts_in_windows_and_restores_its_store(nodes: list[Node]) -> None:
-    node, counts = nodes[0], {}
+def test_kafka_streams_counts_in_windows_and_restores_its_store(node: Cluster) -> None:
+    counts = {}
     words, results = node.create_stream(shards=2), node.create_stream()
     with contextlib.closing(confluent.Client(node).consumer()) as consumer:
         consumer.assign([TopicPartition(results, 0, 0)])
@@ -64,9 +56,8 @@ def kafka_streams_counts_in_windows_and_restores_its_store(nodes: list[Node]) ->
     assert (changelog["cleanup"], changelog["replication_factor"]) == ("compact_delete", 3), changelog
 
 
-@check
-def mirror_maker_copies_records_settings_and_added_partitions(nodes: list[Node]) -> None:
-    node, configs = nodes[0], {"retention.ms": str(2**60), "compression.type": "uncompressed", "segment.ms": "70000"}
+def test_mirror_maker_copies_records_settings_and_added_partitions(node: Cluster) -> None:
+    configs = {"retention.ms": str(2**60), "compression.type": "uncompressed", "segment.ms": "70000"}
     with apache.start() as kafka, Wire(kafka) as wire, scratch() as directory:
         source = Partition(wire, "payments")
         assert source.create(configs=configs) == {"error": 0}
@@ -99,9 +90,8 @@ def mirror_maker_copies_records_settings_and_added_partitions(nodes: list[Node])
     assert stream(node, "old.payments")["retention"]["max_size_bytes"] == 5_000_000
 
 
-@check
-def distributed_connect_starts_with_its_defaults_and_outlives_a_broker(nodes: list[Node]) -> None:
-    node, name = nodes[0], fresh("connect")
+def test_distributed_connect_starts_with_its_defaults_and_outlives_a_broker(node: Cluster) -> None:
+    name = fresh("connect")
     topics = {f"{kind}_storage_topic": f"_{name}-{kind}" for kind in ("config", "offset", "status")}
     with scratch() as directory:
         source, sink = directory / "from.txt", directory / "to.txt"
@@ -112,13 +102,8 @@ def distributed_connect_starts_with_its_defaults_and_outlives_a_broker(nodes: li
             connect.add_connectors(connect.address(output), name, name, source, sink)
             connect.carried(sink, ["one"], output)
             assert [stream(node, topic)["replication_factor"] for topic in (name, *topics.values())] == [3] * 4
-            os.kill(node.pid, signal.SIGKILL)
+            node.kill(node.entry)
             with source.open("a") as lines:
                 lines.write("two\n")
             # Connect delivers at least once.
             expect(lambda: set(sink.read_text().split()) == {"one", "two"}, output)
-
-
-if __name__ == "__main__":
-    harness.SECONDS_PER_CHECK = 1200
-    raise SystemExit(harness.main(cluster.start))

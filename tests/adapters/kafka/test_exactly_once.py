@@ -1,42 +1,42 @@
 """Kills brokers and applications under Kafka Streams, Flink, Connect and Spring, and expects every result once.
 
-    python tests/kafka/exactly_once.py DIRECTORY_OF_OUR_PROGRAMS [PART_OF_A_NAME]
-
-Needs tests/kafka/requirements.txt, and in $FELIX_KAFKA_CLIENTS all parts of tests/kafka/install, with `flink` and
-`spring`.
+Needs the parts `flink` and `spring` of tests/adapters/kafka/install too.
 """
 
 from __future__ import annotations
 
 import collections
 import contextlib
-import os
 import pathlib
 import re
-import signal
 import subprocess
 import threading
 from collections.abc import Callable, Iterator
 
-import connect
-import harness
-import jvm
-import matrix
-import restartable
-from applications import expect
-from clients.rows import fresh, until
-from clients.transactions import FENCED, error_of, write
+import pytest
 from confluent_kafka import KafkaError, Producer, TopicPartition
-from dev import Node, is_running
-from harness import check
-from node import scratch
-from restartable import Machine
 
-from clients import confluent
+from adapters.kafka import connect, matrix
+from adapters.kafka.clients import confluent
+from adapters.kafka.clients.rows import fresh
+from adapters.kafka.clients.transactions import FENCED, error_of, write
+from adapters.kafka.java_tools import expect
+from rig.cluster import USUAL, Cluster
+from rig.kafka import jvm
+from rig.power import cut_power, knows_leaders
+from rig.processes import scratch
+from rig.waiting import until
+
+pytestmark = [pytest.mark.long, pytest.mark.timeout(1200)]
 
 PARTITIONS, WORDS = 3, 20
 # The first gives a Connect worker's address, and the others explain a failure.
 LOGGING = ["kafka.connect.runtime.rest=info", "flink.runtime.taskmanager=warn", "kafka.streams=warn"]
+
+
+@pytest.fixture
+def machine(start) -> Cluster:
+    return start(3, failure_timeout=USUAL).through("dev-3")
 
 
 class Application:
@@ -60,7 +60,7 @@ class Application:
 class Results:
     """Counts the values in a topic."""
 
-    def __init__(self, node: Node, topic: str, isolation: str) -> None:
+    def __init__(self, node: Cluster, topic: str, isolation: str) -> None:
         client = confluent.Client(node)
         client.base["log_level"] = 0
         self.consumer = client.consumer(isolation_level=isolation, enable_partition_eof=True)
@@ -102,18 +102,18 @@ def feeding(send: Callable[[str, int], None]) -> Iterator[list[str]]:
         thread.join()
 
 
-def bootstrap(machine: Machine) -> str:
-    return ",".join(one.kafka_bootstrap for one in machine.nodes)
+def bootstrap(machine: Cluster) -> str:
+    return ",".join(one.kafka_bootstrap for one in machine.brokers.values())
 
 
-def words_into(machine: Machine, topic: str) -> Callable[[str, int], None]:
+def words_into(machine: Cluster, topic: str) -> Callable[[str, int], None]:
     producer = Producer({"bootstrap.servers": bootstrap(machine), "enable.idempotence": True, "log_level": 0})
     # The caller keeps the function, and so the producer, until the last word has been counted.
     return lambda word, _: producer.produce(topic, word)
 
 
 def survives_kills(
-    machine: Machine,
+    machine: Cluster,
     application: Application,
     send: Callable[[str, int], None],
     topic: str,
@@ -121,8 +121,8 @@ def survives_kills(
 ) -> None:
     """Kills each broker and then the application, and at last everything at once."""
     with (
-        contextlib.closing(Results(machine.node, topic, "read_committed")) as committed,
-        contextlib.closing(Results(machine.node, topic, "read_uncommitted")) as written,
+        contextlib.closing(Results(machine, topic, "read_committed")) as committed,
+        contextlib.closing(Results(machine, topic, "read_uncommitted")) as written,
     ):
         with feeding(send) as expected:
 
@@ -134,18 +134,18 @@ def survives_kills(
                 expect(lambda: written.read() > stored, application.output)
 
             catch_up()
-            for number, broker in enumerate(machine.nodes):
-                os.kill(broker.pid, signal.SIGKILL)
+            for number, broker in enumerate(machine.brokers):
+                machine.kill(broker)
                 catch_up()
                 if number == 1:
                     before_second_kill()
                 application.close()
-                until(lambda broker=broker: not is_running(broker.pid))
-                machine.start_broker(broker)
+                machine.start(broker)
                 application.start()
-                until(machine.has_leaders)
+                machine.await_shards()
+                until(lambda: knows_leaders(machine), "the Kafka listener to know every leader")
                 catch_up()
-            machine.cut_power(application.close)
+            cut_power(machine, application.close)
             application.start()
             catch_up()
 
@@ -161,20 +161,18 @@ def survives_kills(
             assert not lost and not repeated, f"lost: {list(lost)[:20]}, repeated: {list(repeated)[:20]}"
         aborted = written.read() - len(expected)
         assert aborted > 0, "no kill interrupted a transaction"
-        print(f"        {len(expected)} results, each once; {aborted} aborted records", flush=True)
 
 
-@check
-def kafka_streams_counts_exactly_once(machine: Machine) -> None:
-    words, counts = (machine.node.create_stream(shards=PARTITIONS) for _ in range(2))
+def test_kafka_streams_counts_exactly_once(machine: Cluster) -> None:
+    words, counts = (machine.create_stream(shards=PARTITIONS) for _ in range(2))
     with scratch() as directory:
         command = jvm.command("ExactCount", bootstrap(machine), words, counts, directory / "state")
         with contextlib.closing(Application(directory, lambda: command)) as application:
             survives_kills(machine, application, words_into(machine, words), counts)
 
 
-def flink_counts(machine: Machine, naming: str) -> None:
-    words, counts = (machine.node.create_stream(shards=PARTITIONS) for _ in range(2))
+def flink_counts(machine: Cluster, naming: str) -> None:
+    words, counts = (machine.create_stream(shards=PARTITIONS) for _ in range(2))
     with scratch() as directory:
         stall = directory / "stall"
 
@@ -197,19 +195,16 @@ def flink_counts(machine: Machine, naming: str) -> None:
             survives_kills(machine, application, words_into(machine, words), counts, stall_before_a_commit)
 
 
-@check
-def flink_counts_exactly_once_with_a_new_id_for_each_checkpoint(machine: Machine) -> None:
+def test_flink_counts_exactly_once_with_a_new_id_for_each_checkpoint(machine: Cluster) -> None:
     flink_counts(machine, "INCREMENTING")
 
 
-@check
-def flink_counts_exactly_once_with_a_pool_of_ids(machine: Machine) -> None:
+def test_flink_counts_exactly_once_with_a_pool_of_ids(machine: Cluster) -> None:
     flink_counts(machine, "POOLING")
 
 
-@check
-def a_spring_listener_that_often_fails_copies_exactly_once(machine: Machine) -> None:
-    words, counts = (machine.node.create_stream(shards=PARTITIONS) for _ in range(2))
+def test_a_spring_listener_that_often_fails_copies_exactly_once(machine: Cluster) -> None:
+    words, counts = (machine.create_stream(shards=PARTITIONS) for _ in range(2))
     command = jvm.command("ExactCount", bootstrap(machine), words, counts, home=jvm.HOME.with_name("spring"))
     send = words_into(machine, words)
     with scratch() as directory, contextlib.closing(Application(directory, lambda: command)) as application:
@@ -217,11 +212,10 @@ def a_spring_listener_that_often_fails_copies_exactly_once(machine: Machine) -> 
         assert "the listener fails" in application.output.read_text(errors="replace")
 
 
-@check
-def connect_copies_a_file_exactly_once(machine: Machine) -> None:
-    topic, name = machine.node.create_stream(shards=PARTITIONS), fresh("connect")
+def test_connect_copies_a_file_exactly_once(machine: Cluster) -> None:
+    topic, name = machine.create_stream(shards=PARTITIONS), fresh("connect")
     with scratch() as directory, open(directory / "lines", "w", buffering=1) as lines:
-        settings = connect.worker(machine.node, directory) | {
+        settings = connect.worker(machine, directory) | {
             "bootstrap_servers": bootstrap(machine),
             "group_id": name,
             "exactly_once_source_support": "enabled",
@@ -244,12 +238,12 @@ def connect_copies_a_file_exactly_once(machine: Machine) -> None:
 
 
 @contextlib.contextmanager
-def every_client(machine: Machine, timeout_ms: int) -> Iterator[list[tuple]]:
+def every_client(machine: Cluster, timeout_ms: int) -> Iterator[list[tuple]]:
     """Each client of the matrix with a topic, and a producer of that name with "first" in an open transaction."""
     with contextlib.ExitStack() as stack:
         opened = []
         for name in matrix.CLIENTS:
-            client, topic = matrix.load(name).Client(machine.node), machine.node.create_stream()
+            client, topic = matrix.load(name).Client(machine), machine.create_stream()
             stack.callback(getattr(client, "close", lambda: None))
             producer = stack.enter_context(contextlib.closing(client.transactional(topic, timeout_ms)))
             write(producer, [topic], "first")
@@ -257,10 +251,9 @@ def every_client(machine: Machine, timeout_ms: int) -> Iterator[list[tuple]]:
         yield opened
 
 
-@check
-def every_client_ends_a_transaction_that_was_open_during_a_power_cut(machine: Machine) -> None:
+def test_every_client_ends_a_transaction_that_was_open_during_a_power_cut(machine: Cluster) -> None:
     with every_client(machine, 300_000) as opened:
-        machine.cut_power()
+        cut_power(machine)
         for name, client, topic, producer in opened:
             if name == "kafkajs":
                 # It does not retry the first EndTxn on a new connection, as docs/kafka.md says.
@@ -274,19 +267,13 @@ def every_client_ends_a_transaction_that_was_open_during_a_power_cut(machine: Ma
                 client.expect_committed(topic, ["first"])
 
 
-@check
-def every_client_is_fenced_after_its_timeout(machine: Machine) -> None:
+def test_every_client_is_fenced_after_its_timeout(machine: Cluster) -> None:
     with every_client(machine, 5000) as opened:
         for name, client, topic, producer in opened:
             with client.producer(fresh("id")) as other:
                 write(other, [topic], "second")
                 other.end(True)
             # A reader gets this far only once the timeout has aborted the first transaction.
-            confluent.Client(machine.node).expect_committed(topic, ["second"])
+            confluent.Client(machine).expect_committed(topic, ["second"])
             error = error_of(lambda producer=producer: producer.end(True))
             assert FENCED.search(error), (name, error)
-
-
-if __name__ == "__main__":
-    harness.SECONDS_PER_CHECK = 1200
-    raise SystemExit(harness.main(lambda: restartable.start(3)))
