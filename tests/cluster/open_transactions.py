@@ -1,7 +1,8 @@
 """Kafka transactions that stay open for as long as a test needs."""
 
 import confluent_kafka as kafka
-from brokers import PATIENCE_SECONDS
+
+from rig.waiting import PATIENCE
 
 
 def producer_of(bootstrap: str, name: str) -> kafka.Producer:
@@ -9,7 +10,7 @@ def producer_of(bootstrap: str, name: str) -> kafka.Producer:
     producer = kafka.Producer(
         {"bootstrap.servers": bootstrap, "transactional.id": name, "transaction.timeout.ms": 3_600_000, "log_level": 0}
     )
-    producer.init_transactions(PATIENCE_SECONDS)
+    producer.init_transactions(PATIENCE)
     return producer
 
 
@@ -18,4 +19,4 @@ def begin(producer: kafka.Producer, topic: str, records: list[tuple[str, str]]) 
     producer.begin_transaction()
     for key, value in records:
         producer.produce(topic, value, key, partition=0)
-    assert producer.flush(PATIENCE_SECONDS) == 0
+    assert producer.flush(PATIENCE) == 0

@@ -7,8 +7,9 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import confluent_kafka as kafka
-from brokers import PATIENCE_SECONDS
 from confluent_kafka.admin import AdminClient
+
+from rig.waiting import PATIENCE
 
 STREAMS = {"synced": "on_commit", "periodic": "periodic"}
 CACHE = "config"
@@ -45,7 +46,7 @@ class Probe:
         tenant = cluster.ready["tenant"]
         by_shard = {key_hash(f"{tenant}\0{name}".encode()) % GROUPS_SHARDS: name for name in names}
         self.committed = dict.fromkeys(by_shard.values(), -1)
-        self.settings = {"bootstrap.servers": cluster.ready["kafka_bootstrap"], "log_level": 0}
+        self.settings = {"bootstrap.servers": cluster.kafka_bootstrap, "log_level": 0}
         self.stopping = threading.Event()
         self.producer = threading.Thread(target=self.produce, daemon=True)
         self.producer.start()
@@ -63,7 +64,7 @@ class Probe:
             for stream in STREAMS:
                 producer.produce(stream, f"load-{number}", on_delivery=delivered)
             producer.poll(0)
-        producer.flush(PATIENCE_SECONDS)
+        producer.flush(PATIENCE)
 
     def problems(self):
         """Writes and reads every shard, then looks for what it wrote in the brokers' files."""
@@ -77,7 +78,7 @@ class Probe:
         return failed or self.short_of_copies(token)
 
     def attempt(self, *command):
-        brokers = ",".join(self.cluster.nodes[name]["address"] for name in self.cluster.others(self.cut_off))
+        brokers = ",".join(self.cluster.brokers[name].address for name in self.cluster.others(self.cut_off))
         return self.cluster.attempt(*command, "--brokers", brokers, timeout="4s")
 
     def output(self, *command):
@@ -129,7 +130,7 @@ class Probe:
         for shard in self.cluster.json("shard", "ls")["items"]:
             name = shard["stream"] if shard["stream"] in (GROUPS, TRANSACTIONS) else shard["stream"].rpartition("/")[2]
             pattern = f"*/*/*/{name.rpartition('/')[2]}@*/{shard['shard']}/data/[0-9]*.log"
-            replicas = set(shard["replicas"]) & set(self.cluster.nodes)
+            replicas = set(shard["replicas"]) & set(self.cluster.brokers)
             # The probe starts no transactions, so any segment counts as a copy of their shards.
             text = "" if name == TRANSACTIONS else token
             if sum(self.holds(broker, pattern, text) for broker in replicas) < self.wanted[name]:
@@ -138,7 +139,9 @@ class Probe:
 
     def holds(self, broker, pattern, token):
         with contextlib.suppress(FileNotFoundError):
-            return any(token.encode() in segment.read_bytes() for segment in self.cluster.data(broker).glob(pattern))
+            return any(
+                token.encode() in segment.read_bytes() for segment in self.cluster.brokers[broker].data.glob(pattern)
+            )
         return False
 
     def check_nothing_is_lost(self):
@@ -148,7 +151,7 @@ class Probe:
             assert acknowledged - set(self.cluster.read(stream)) == set(), stream
         keys = self.cluster.run("cache", "ls-keys", CACHE, "--limit", "1000000")
         assert [key for key in self.acknowledged[CACHE] if key not in keys] == []
-        positions = self.positions(AdminClient(self.settings), PATIENCE_SECONDS)
+        positions = self.positions(AdminClient(self.settings), PATIENCE)
         assert [group for group, offset in self.committed.items() if positions[group] < offset] == []
 
     def unconsumed(self):

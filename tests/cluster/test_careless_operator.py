@@ -13,8 +13,10 @@ import time
 from collections import Counter
 
 import pytest
-from brokers import PATIENCE_SECONDS, until
-from probe import CACHE, STREAMS, Probe
+
+from cluster.probe import CACHE, STREAMS, Probe
+from rig.cluster import USUAL
+from rig.waiting import nothing, until
 
 TRUTH_WITHIN_SECONDS = 60
 
@@ -27,7 +29,7 @@ class Operator:
         self.steps, self.slowest = Counter(), 0.0
 
     def broker(self):
-        return self.choices.choice(list(self.cluster.nodes))
+        return self.choices.choice(list(self.cluster.brokers))
 
     def stream(self):
         return self.choices.choice(list(STREAMS))
@@ -66,7 +68,7 @@ class Operator:
             self.attempt("broker", "restore", name)
 
     def kill(self):
-        with self.cluster.fault(self.choices.choice(["kill", "terminate"]), self.broker()):
+        with self.cluster.fault(self.choices.choice(["kill", "stop"]), self.broker()):
             yield
 
     def cut_links(self):
@@ -81,14 +83,14 @@ class Operator:
         self.cluster.kill(name)
         self.attempt("broker", "remove", name, "--yes")
         yield
-        for entry in self.cluster.data(name).iterdir():
+        for entry in self.cluster.brokers[name].data.iterdir():
             shutil.rmtree(entry) if entry.is_dir() else entry.unlink()
         self.cluster.start(name)
 
     def fill_disks(self):
-        names = self.choices.sample(list(self.cluster.nodes), self.choices.choice([1, 2, 4]))
+        names = self.choices.sample(list(self.cluster.brokers), self.choices.choice([1, 2, 4]))
         print("    filling", *names)
-        files = [self.cluster.data(name) / "foreign" for name in names]
+        files = [self.cluster.brokers[name].data / "foreign" for name in names]
         for file in files:
             with open(file, "wb", buffering=0) as out, contextlib.suppress(OSError):
                 while True:
@@ -100,18 +102,20 @@ class Operator:
     def restore_directory(self):
         name, backup = self.broker(), self.cluster.home / "backup"
         with self.cluster.fault("pause", name):
-            subprocess.run(["rsync", "-a", "--delete", f"{self.cluster.data(name)}/", backup], check=True)
+            subprocess.run(["rsync", "-a", "--delete", f"{self.cluster.brokers[name].data}/", backup], check=True)
         self.probe.problems()
         with self.cluster.fault("kill", name):
             how = self.choices.choice(["--inplace", "--no-inplace"])
-            subprocess.run(["rsync", "-a", "--delete", how, f"{backup}/", self.cluster.data(name)], check=True)
+            subprocess.run(["rsync", "-a", "--delete", how, f"{backup}/", self.cluster.brokers[name].data], check=True)
         yield
 
     def flip_bit(self):
         """Flips a bit in a record, and has that copy read by making it lead."""
         stream = self.stream()
         name = self.choices.choice(self.cluster.json("shard", "info", stream)["replicas"])
-        segment = self.choices.choice([file for file in self.cluster.segments(name, stream) if file.stat().st_size])
+        segment = self.choices.choice(
+            [file for file in self.cluster.brokers[name].segments(stream) if file.stat().st_size]
+        )
         position = self.choices.randrange(segment.stat().st_size)
         print("    flipping byte", position, "of", segment)
         with open(segment, "r+b") as file:
@@ -125,7 +129,7 @@ class Operator:
             with contextlib.suppress(FileNotFoundError):
                 return segment.read_bytes()[position : position + 1] not in (b"", bytes([intact]))
 
-        until(is_damaged, "the copy to be repaired")
+        until(lambda: not is_damaged(), "the copy to be repaired")
         yield
 
     def play(self, step, *meanwhile):
@@ -140,13 +144,19 @@ class Operator:
     def doctor_tells_the_truth(self, is_healthy=False):
         """Waits until `doctor` and the probe agree twice in a row, and until both are content if nothing is broken."""
         began, agreements = time.monotonic(), 0
-        while agreements < 2:
+
+        def agree_twice():
+            nonlocal agreements
             found = self.probe.problems()
             report = json.loads(self.cluster.attempt("doctor", "--json").stdout)["items"]
             said = [item["detail"] for item in report if (item["check"], item["status"]) == ("shards", "problem")]
             agree = bool(found) == bool(said) and not (is_healthy and found)
             agreements = agreements + 1 if agree else 0
-            assert time.monotonic() - began < PATIENCE_SECONDS, f"the probe found {found}, and doctor said {said}"
+            if not agree:
+                print(f"    the probe found {found}, and doctor said {said}")
+            return agreements == 2
+
+        until(agree_twice, "doctor and the probe to agree")
         self.slowest = max(self.slowest, time.monotonic() - began)
 
     def run(self, faults):
@@ -159,7 +169,7 @@ class Operator:
         self.probe.stopping.set()
         self.probe.producer.join()
         self.probe.check_nothing_is_lost()
-        until(self.probe.unconsumed, "the group to be given every record")
+        until(lambda: nothing(self.probe.unconsumed()), "the group to be given every record")
         records = sum(map(len, self.probe.acknowledged.values()))
         print(f"{dict(self.steps)}; {records} records; doctor was right within {self.slowest:.0f} s")
 
@@ -169,14 +179,15 @@ class Operator:
 
 
 def test_a_few_careless_steps_lose_nothing_and_doctor_tells_the_truth(start):
-    operator = Operator(start(brokers=4, disk_mib=64), seed=1)
+    operator = Operator(start(4, failure_timeout=USUAL, disk_mib=64), seed=1)
     operator.run([operator.restore_directory, operator.kill])
 
 
 @pytest.mark.long
+@pytest.mark.timeout(6 * 3600)
 def test_hundreds_of_careless_steps_lose_nothing_and_doctor_tells_the_truth(start):
     steps, seed = int(os.environ.get("FELIX_STEPS", 300)), int(os.environ.get("FELIX_SEED", 1))
-    operator = Operator(start(brokers=4, disk_mib=256), seed)
+    operator = Operator(start(4, failure_timeout=USUAL, disk_mib=256, private_network=True), seed)
 
     def faults():
         while operator.steps.total() < steps:

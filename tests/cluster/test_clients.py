@@ -8,17 +8,19 @@ import struct
 import subprocess
 import threading
 import urllib.request
-from types import SimpleNamespace
 
 import confluent_kafka as kafka
 import felix
-import protocol
 import pytest
-import robot
-from brokers import PATIENCE_SECONDS, until
 from confluent_kafka.admin import AdminClient
-from protocol import Member, Partition, Reader
-from system import System
+
+from cluster.liveness import await_down
+from rig.cluster import USUAL, Cluster
+from rig.kafka import protocol
+from rig.kafka.protocol import Member, Partition, Reader
+from rig.kafka.wire import FIND_COORDINATOR, OFFSET_FETCH, Wire, text
+from rig.processes import PROGRAMS
+from rig.waiting import PATIENCE, nothing, until
 
 LATEST, MAX_TIMESTAMP = -1, -3
 LIST_PARTITION_REASSIGNMENTS = 46
@@ -26,29 +28,29 @@ IN_2020 = 1_600_000_000_000
 
 
 def wire(cluster, broker):
-    address = cluster.nodes[broker]["kafka_address"]
-    return cluster.cleanup.enter_context(robot.Wire(SimpleNamespace(kafka_bootstrap=address)))
+    return cluster.cleanup.enter_context(Wire(cluster.brokers[broker]))
 
 
 def served(partition):
     """Waits until the listener knows the partition's leader."""
-    until(lambda: partition.list_offsets(LATEST)["error"], "the partition")
+    until(lambda: nothing(partition.list_offsets(LATEST)["error"]), "the partition")
     return partition
 
 
-def topic(cluster, name, *options):
+def topic(cluster, name, **settings):
     """Creates a stream, and returns its first partition at the listener of a broker that does not lead it."""
-    cluster.run("stream", "create", name, *options)
-    return served(Partition(wire(cluster, cluster.others(cluster.leader(name))[0]), name))
+    cluster.create_stream(name=name, **settings)
+    return served(Partition(wire(cluster, cluster.others(cluster.leader(name))[0]), cluster.topic(name)))
 
 
 def change_leader(cluster, partition):
-    cluster.make_leader(cluster.others(cluster.leader(partition.topic))[-1], partition.topic)
+    stream = partition.topic.rpartition(".")[2]
+    cluster.make_leader(cluster.others(cluster.leader(stream))[-1], stream)
     served(partition)
 
 
 def scope(cluster):
-    return cluster.ready["tenant"], cluster.ready["namespace"]
+    return cluster.tenant, cluster.namespace
 
 
 def published_client(cluster, brokers=None):
@@ -57,14 +59,14 @@ def published_client(cluster, brokers=None):
     return felix.Client(brokers or ready["brokers"], tenant_id=ready["tenant"], token=ready["token"], **trust)
 
 
-def test_a_lookup_by_time_skips_the_records_that_start_a_generation(cluster):
-    ledger = topic(cluster, "ledger")
+def test_a_lookup_by_time_skips_the_records_that_start_a_generation(shared):
+    ledger = topic(shared, "ledger")
     assert ledger.list_offsets(0)["offset"] == ledger.list_offsets(MAX_TIMESTAMP)["offset"] == -1
     times, offsets = [IN_2020 + 1000 * second for second in range(5)], []
     for time in times:
         offsets.append(ledger.produce(protocol.batch([(time, b"value")]))["offset"])
         if len(offsets) in (2, 5):
-            change_leader(cluster, ledger)
+            change_leader(shared, ledger)
     found = [ledger.list_offsets(time) for time in times]
     assert [(one["time"], one["offset"]) for one in found] == list(zip(times, offsets, strict=True))
     assert ledger.list_offsets(times[-1] + 1)["offset"] == -1
@@ -73,19 +75,19 @@ def test_a_lookup_by_time_skips_the_records_that_start_a_generation(cluster):
     assert ledger.list_offsets(0)["offset"] == offsets[2]
 
 
-def test_the_lag_of_a_new_group_is_the_number_of_records(cluster):
-    cluster.run("stream", "create", "ledger", "--replication", "3")
-    cluster.run("group", "create", "ledger", "workers")
-    cluster.publish("ledger", ["first", "second"])
-    assert [group["lag"] for group in cluster.json("group", "describe", "ledger", "workers")["items"]] == [2]
+def test_the_lag_of_a_new_group_is_the_number_of_records(shared):
+    shared.create_stream(name="ledger")
+    shared.run("group", "create", "ledger", "workers")
+    shared.publish("ledger", ["first", "second"])
+    assert [group["lag"] for group in shared.json("group", "describe", "ledger", "workers")["items"]] == [2]
 
 
-def test_a_reader_that_has_read_everything_has_no_lag_after_a_change_of_leader(cluster):
-    ledger = topic(cluster, "ledger")
+def test_a_reader_that_has_read_everything_has_no_lag_after_a_change_of_leader(shared):
+    ledger = topic(shared, "ledger")
     assert ledger.list_offsets(LATEST)["offset"] == 0
     end = ledger.produce(protocol.batch([(IN_2020, b"first")]))["offset"] + 1
     for _ in range(2):
-        change_leader(cluster, ledger)
+        change_leader(shared, ledger)
     assert ledger.list_offsets(LATEST)["offset"] == end
     # Consumers step over the control records, and commit up to the true end.
     assert [ledger.fetch(end + past)["error"] for past in range(4)] == [0, 0, 0, kafka.KafkaError.OFFSET_OUT_OF_RANGE]
@@ -93,66 +95,67 @@ def test_a_reader_that_has_read_everything_has_no_lag_after_a_change_of_leader(c
     assert b"second" in ledger.fetch(end)["batches"][-1]
 
 
-def test_a_group_that_has_committed_past_the_listed_end_can_be_cut_over(cluster, programs):
-    source, copy = topic(cluster, "ledger"), topic(cluster, "copy")
+def test_a_group_that_has_committed_past_the_listed_end_can_be_cut_over(shared, tmp_path):
+    source, copy = topic(shared, "ledger"), topic(shared, "copy")
     end = source.produce(protocol.batch([(IN_2020, b"value")]))["offset"] + 1
-    file = cluster.home / "mirror.yaml"
-    mirror = {"name": "mirror", "kafka": {"main": {"brokers": cluster.ready["kafka_bootstrap"]}}}
-    destination = {"topic": "copy", "partition": "preserve", "cutover": True}
-    file.write_text(json.dumps({**mirror, "source": {"topic": "ledger"}, "destinations": [destination]}))
-    pipeline = cluster.spawn("mirror", ["run", str(file)], program=str(programs / "felix-pipeline"))
-    until(lambda: pipeline.poll() is None and not copy.list_offsets(LATEST)["offset"], "the copy")
-    change_leader(cluster, source)
+    file, name, group = tmp_path / "mirror.yaml", f"mirror-{shared.namespace}", f"billing-{shared.namespace}"
+    mirror = {"name": name, "kafka": {"main": {"brokers": shared.ready["kafka_bootstrap"]}}}
+    destination = {"topic": copy.topic, "partition": "preserve", "cutover": True}
+    file.write_text(json.dumps({**mirror, "source": {"topic": source.topic}, "destinations": [destination]}))
+    pipeline = shared.spawn(name, ["felix-pipeline", "run", file])
+    shared.started(name, pipeline, lambda: copy.list_offsets(LATEST)["offset"])
+    change_leader(shared, source)
 
     def cut_over(offset):
-        until(lambda: source.commit(Member("billing"), offset)["error"], "the commit")
-        command = [programs / "felix-pipeline", "cutover", file, "billing"]
-        return subprocess.run(command, env=cluster.environment, capture_output=True, text=True, check=False)
+        until(lambda: nothing(source.commit(Member(group), offset)["error"]), "the commit")
+        command = [PROGRAMS / "felix-pipeline", "cutover", file, group]
+        return subprocess.run(command, env=shared.environment, capture_output=True, text=True, check=False)
 
     assert "offset_out_of_range" in cut_over(end + 2).stderr
     moved = cut_over(end + 1)
     assert moved.returncode == 0, moved.stderr
-    assert copy.committed("billing")["offset"] == copy.list_offsets(LATEST)["offset"]
+    assert copy.committed(group)["offset"] == copy.list_offsets(LATEST)["offset"]
 
 
-def test_a_conditional_write_may_expect_the_end_that_clients_see(cluster):
-    ledger = topic(cluster, "ledger")
+def test_a_conditional_write_may_expect_the_end_that_clients_see(shared):
+    ledger = topic(shared, "ledger")
 
     def commit(expected):
-        return cluster.attempt("commit", "ledger", "order", "event", "--put", "a=b", f"--expected-offset={expected}")
+        return shared.attempt("commit", "ledger", "order", "event", "--put", "a=b", f"--expected-offset={expected}")
 
     assert commit(0).returncode == 0
     assert "offset_mismatch" in commit(0).stderr
     for hidden in range(3):
         end = ledger.list_offsets(LATEST)["offset"]
         for _ in range(2):
-            change_leader(cluster, ledger)
+            change_leader(shared, ledger)
         assert "offset_mismatch" in commit(end - 1).stderr
         assert "offset_mismatch" in commit(end + 3).stderr
         assert commit(end + hidden).returncode == 0
 
 
-def test_shard_moved_names_the_new_leader(cluster):
-    cluster.run("stream", "create", "ledger")
-    cluster.run("cache", "create", "prices")
-    client = published_client(cluster)
-    subscription = client.subscribe_sharded(*scope(cluster), "ledger")
-    watch = client.watch_cache(*scope(cluster), "prices", felix.CacheWatchFilter.key("tea"))
+def test_shard_moved_names_the_new_leader(shared):
+    shared.create_stream(name="ledger")
+    shared.create_cache(name="prices")
+    client = published_client(shared)
+    subscription = client.subscribe_sharded(*scope(shared), "ledger")
+    watch = client.watch_cache(*scope(shared), "prices", felix.CacheWatchFilter.key("tea"))
     for shard, next_event in ((["ledger"], subscription.next_event), (["prices", "--cache"], watch.recv)):
-        new = cluster.others(cluster.json("shard", "info", *shard)["leader"])[0]
-        cluster.make_leader(new, *shard)
-        moved, generation = next_event(timeout=PATIENCE_SECONDS), cluster.json("shard", "info", *shard)["generation"]
-        assert (moved.node_id, moved.addr, moved.generation) == (new, cluster.nodes[new]["address"], generation)
+        new = shared.others(shared.json("shard", "info", *shard)["leader"])[0]
+        shared.make_leader(new, *shard)
+        moved, generation = next_event(timeout=PATIENCE), shared.json("shard", "info", *shard)["generation"]
+        assert (moved.node_id, moved.addr, moved.generation) == (new, shared.brokers[new].address, generation)
 
 
-def test_the_published_client_does_not_dial_the_dead_leader_of_a_cache(cluster):
-    cluster.run("cache", "create", "prices")
+def test_the_published_client_does_not_dial_the_dead_leader_of_a_cache(start):
+    cluster = start(3, failure_timeout=USUAL)
+    cluster.create_cache(name="prices")
     leader = cluster.json("shard", "info", "prices", "--cache")["leader"]
-    client = published_client(cluster, [cluster.nodes[name]["address"] for name in cluster.others(leader)])
+    client = published_client(cluster, [cluster.brokers[name].address for name in cluster.others(leader)])
     assert client.counter_add(*scope(cluster), "prices", "count", 1) == 1
     cluster.kill(leader)
-    until(lambda: cluster.attempt("counter", "get", "prices", "count").returncode, "the next leader")
-    host, _, port = cluster.nodes[leader]["address"].rpartition(":")
+    until(lambda: cluster.attempt("counter", "get", "prices", "count").returncode == 0, "the next leader")
+    host, _, port = cluster.brokers[leader].address.rpartition(":")
     with socket.socket(type=socket.SOCK_DGRAM) as listener:
         listener.bind((host, int(port)))
         listener.setblocking(False)
@@ -162,19 +165,20 @@ def test_the_published_client_does_not_dial_the_dead_leader_of_a_cache(cluster):
 
 
 def coordinator(cluster, group):
-    found = Reader(wire(cluster, "dev").ask(robot.FIND_COORDINATOR, 0, robot.text(group))).skip(6)
+    found = Reader(wire(cluster, "dev").ask(FIND_COORDINATOR, 0, text(group))).skip(6)
     address = "{host}:{port}".format(**found.fields(host="text", port="i"))
-    return next(name for name, node in cluster.nodes.items() if node["kafka_address"] == address)
+    return next(name for name, node in cluster.brokers.items() if node.kafka_bootstrap == address)
 
 
-def test_a_coordinator_that_cannot_confirm_its_leadership_gives_no_offsets(cluster):
+def test_a_coordinator_that_cannot_confirm_its_leadership_gives_no_offsets(start):
+    cluster = start(3, failure_timeout=USUAL)
     topic(cluster, "ledger")
     name = coordinator(cluster, "billing")
     ledger = served(Partition(wire(cluster, name), "ledger"))
-    until(lambda: ledger.commit(Member("billing"), 7)["error"], "the commit")
+    until(lambda: nothing(ledger.commit(Member("billing"), 7)["error"]), "the commit")
 
     def error():
-        reply = ledger.wire.ask(robot.OFFSET_FETCH, 5, robot.text("billing") + ledger.named(b""))
+        reply = ledger.wire.ask(OFFSET_FETCH, 5, text("billing") + ledger.named(b""))
         return Reader(reply[-2:]).number("h")
 
     assert error() == 0
@@ -182,13 +186,13 @@ def test_a_coordinator_that_cannot_confirm_its_leadership_gives_no_offsets(clust
         for other in cluster.others(name):
             faults.enter_context(cluster.fault("pause", other))
         assert error() in (kafka.KafkaError.COORDINATOR_NOT_AVAILABLE, kafka.KafkaError.NOT_COORDINATOR)
-    until(error, "a coordinator")
+    until(lambda: nothing(error()), "a coordinator")
     assert ledger.committed("billing")["offset"] == 7
 
 
 def test_kafka_tools_see_every_leader_as_preferred_and_see_moves(start):
-    cluster = start(brokers=4)
-    ledger = topic(cluster, "ledger", "--shards", "6", "--replication", "3")
+    cluster = start(4, private_network=True)
+    ledger = topic(cluster, "ledger", shards=6)
     for index in range(6):
         described = served(Partition(ledger.wire, "ledger", index)).metadata()
         assert described["replicas"][0] == described["leader"]
@@ -201,29 +205,27 @@ def test_kafka_tools_see_every_leader_as_preferred_and_see_moves(start):
     assert not reassignments()
     before = ledger.metadata()["replicas"]
     (spare,) = cluster.others(*cluster.json("shard", "info", "ledger")["replicas"])
-    with cluster.peers_blocked(spare):
+    with cluster.fault("block-peers", spare):
         cluster.run("shard", "move", "ledger", "--shard", "0", "--to", spare)
-        until(lambda: not reassignments(), "the move to be listed")
+        until(reassignments, "the move to be listed")
         # Each list begins with its length plus one.
         partitions, index, _, *replicas, _, adding, _, removing = struct.unpack_from(">bib4ibibi", reassignments())
     assert (partitions - 1, index, removing) == (1, 0, before[0])
     assert sorted(replicas) == sorted([*before, adding])
-    until(reassignments, "the move to end")
-    until(lambda: ledger.metadata()["leader"] != adding, "the new leader")
+    until(lambda: nothing(reassignments()), "the move to end")
+    until(lambda: ledger.metadata()["leader"] == adding, "the new leader")
 
 
 def kafka_cluster_id(cluster, broker):
-    admin = AdminClient({"bootstrap.servers": cluster.nodes[broker]["kafka_address"]})
-    return admin.list_topics(timeout=PATIENCE_SECONDS).cluster_id
+    admin = AdminClient({"bootstrap.servers": cluster.brokers[broker].kafka_bootstrap})
+    return admin.list_topics(timeout=PATIENCE).cluster_id
 
 
-def test_each_new_cluster_has_a_kafka_id_of_its_own_that_lasts(programs, tmp_path):
+def test_each_new_cluster_has_a_kafka_id_of_its_own_that_lasts(tmp_path):
     ids = []
     for name in ("one", "two"):
-        (tmp_path / name).mkdir()
-        with contextlib.ExitStack() as cleanup:
-            cluster = System(programs, tmp_path / name, cleanup)
-            (found,) = {kafka_cluster_id(cluster, broker) for broker in cluster.nodes}
+        with Cluster(tmp_path / name, 3) as cluster:
+            (found,) = {kafka_cluster_id(cluster, broker) for broker in cluster.brokers}
             cluster.stop("dev")
             cluster.start("dev")
             assert kafka_cluster_id(cluster, "dev") == found
@@ -252,11 +254,11 @@ def test_the_console_shows_the_shards_and_kafka_groups_of_every_broker(cluster):
         if len(holders) > 1:
             break
     assert len(holders) > 1
-    connection = topic(cluster, "ledger", "--shards", "6").wire
+    connection = topic(cluster, "ledger", shards=6).wire
     partitions = [served(Partition(connection, "ledger", index)) for index in range(6)]
     ends = [one.produce(protocol.batch([(IN_2020, b"value")] * 5))["offset"] + 5 for one in partitions]
     for group, partition in itertools.product(groups, partitions):
-        until(lambda: partition.commit(Member(group), 1)["error"], "the commit")  # noqa: B023 (called at once)
+        until(lambda: nothing(partition.commit(Member(group), 1)["error"]), "the commit")  # noqa: B023
 
     (listed,) = (one for one in console("ns/default/streams")["items"] if one["stream"] == "ledger")
     for stream in (listed, console("ns/default/streams/ledger")):
@@ -268,38 +270,39 @@ def test_the_console_shows_the_shards_and_kafka_groups_of_every_broker(cluster):
 
 
 def test_a_partition_without_a_leader_does_not_hide_those_that_have_one(cluster):
-    topic(cluster, "ledger", "--shards", "6", "--replication", "1")
+    topic(cluster, "ledger", shards=6, replication_factor=1, consistency="Leader")
     leaders = [cluster.json("shard", "info", "ledger", "--shard", str(index))["leader"] for index in range(6)]
     connection = wire(cluster, "dev")
     partitions = [served(Partition(connection, "ledger", index)) for index in range(6)]
     cluster.kill("dev-2")
-    until(lambda: cluster.json("broker", "info", "dev-2")["state"] == "live", "the broker to be down")
+    await_down(cluster, "dev-2")
     assert [one.metadata()["error"] == 0 for one in partitions] == [leader != "dev-2" for leader in leaders]
 
 
 @pytest.mark.long
+@pytest.mark.timeout(3600)
 def test_hundreds_of_moves_end_no_idempotent_producer(cluster):
     topic(cluster, "ledger")
     stopping, errors, sent = threading.Event(), [], {}
 
     def produce(name):
-        settings = {"bootstrap.servers": cluster.nodes[name]["kafka_address"], "enable.idempotence": True}
+        settings = {"bootstrap.servers": cluster.brokers[name].kafka_bootstrap, "enable.idempotence": True}
         producer = kafka.Producer({**settings, "linger.ms": 0, "log_level": 2})
         try:
             while not stopping.wait(0.002):
                 producer.produce("ledger", f"{name}/{sent[name]}", on_delivery=lambda error, _: errors.append(error))
                 sent[name] += 1
                 producer.poll(0)
-            errors.append(producer.flush(PATIENCE_SECONDS))
+            errors.append(producer.flush(PATIENCE))
         except (kafka.KafkaException, SystemError) as error:
             errors.append(error)
 
-    sent.update(dict.fromkeys(cluster.nodes, 0))
-    threads = [threading.Thread(target=produce, args=[name]) for name in cluster.nodes]
+    sent.update(dict.fromkeys(cluster.brokers, 0))
+    threads = [threading.Thread(target=produce, args=[name]) for name in cluster.brokers]
     for thread in threads:
         thread.start()
     try:
-        for name in itertools.islice(itertools.cycle(cluster.nodes), 300):
+        for name in itertools.islice(itertools.cycle(cluster.brokers), 300):
             cluster.make_leader(name, "ledger")
             assert not any(errors), next(filter(None, errors))
     finally:

@@ -14,33 +14,38 @@ import time
 import urllib.request
 
 import pytest
-from brokers import PATIENCE_SECONDS, pause
-from system import private_mounts
+
+from cluster.disks import small_disk
+from rig.namespaces import private_network
+from rig.processes import PROGRAMS, pause
+from rig.waiting import PATIENCE
 
 SERVICE_USER = 1234
 
 
-def test_a_cluster_without_hosts_is_restored_in_shares(node):
-    node.stop()
-    node.start("--nodes", "2")
+def test_a_cluster_without_hosts_is_restored_in_shares(start, backup):
+    cluster = start(2)
     records = [json.dumps({"key": str(number), "value": str(number)}) for number in range(40)]
-    node.run("stream create sharded --shards 4")
-    node.run("pub sharded --ndjson", "\n".join(records))
-    reader = node.run(f"token mint --data-dir {node.data} --permission stream.subscribe:stream:dev/default/*").strip()
-    assert node.attempt(f"cluster backup {node.backup} --controlplane-token {reader}").returncode == 4
-    node.run(f"cluster backup {node.backup}")
-    node.stop()
-    shutil.rmtree(node.data)
-    node.run(f"cluster restore {node.backup} --share 1/3 --data-dir {node.data}")
+    cluster.create_stream(name="sharded", shards=4)
+    cluster.run("pub", "sharded", "--ndjson", stdin="\n".join(records))
+    reader = cluster.run(
+        "token", "mint", "--data-dir", cluster.data, "--permission", "stream.subscribe:stream:dev/default/*"
+    ).strip()
+    assert cluster.attempt("cluster", "backup", backup, "--controlplane-token", reader, timeout="60s").returncode == 4
+    cluster.run("cluster", "backup", backup)
+    cluster.stop_all()
+    shutil.rmtree(cluster.data)
+    cluster.run("cluster", "restore", backup, "--share", "1/3", "--data-dir", cluster.data)
     for number in (2, 3):
-        node.run(f"cluster restore {node.backup} --share {number}/3 --data-dir {node.home}/share")
-        (node.home / "share/broker").rename(node.data / f"broker-{number}")
-    assert all(len(list(it.glob("streams/dev/*/sharded@*/*"))) < 4 for it in node.data.glob("broker*"))
-    node.start("--nodes", "3")
-    assert sorted(map(int, node.run("read sharded").split())) == list(range(40))
+        cluster.run("cluster", "restore", backup, "--share", f"{number}/3", "--data-dir", cluster.home / "share")
+        (cluster.home / "share/broker").rename(cluster.data / f"broker-{number}")
+    assert all(len(list(it.glob("streams/dev/*/sharded@*/*"))) < 4 for it in cluster.data.glob("broker*"))
+    cluster.count = 3
+    cluster.start_all()
+    assert sorted(map(int, cluster.run("read", "sharded").split())) == list(range(40))
 
 
-def test_a_backup_outlasts_a_short_outage_of_the_control_plane_at_its_end_and_warns_without_advice(node):
+def test_a_backup_outlasts_a_short_outage_of_the_control_plane_at_its_end_and_warns_without_advice(cluster, backup):
     refused = set()
 
     class Restarting(http.server.BaseHTTPRequestHandler):
@@ -51,9 +56,11 @@ def test_a_backup_outlasts_a_short_outage_of_the_control_plane_at_its_end_and_wa
                 refused.add(self.path)
                 self.send_response(503)
                 self.end_headers()
-                return self.wfile.write(json.dumps({"code": "unavailable", "message": "it restarts; ask another"}).encode())
+                return self.wfile.write(
+                    json.dumps({"code": "unavailable", "message": "it restarts; ask another"}).encode()
+                )
             headers = {"Authorization": self.headers["Authorization"]}
-            request = urllib.request.Request(node.ready.controlplane_url + self.path, headers=headers, method=self.command)
+            request = urllib.request.Request(cluster.controlplane_url + self.path, headers=headers, method=self.command)
             with urllib.request.urlopen(request) as response:
                 body = response.read()
             self.send_response(200)
@@ -62,28 +69,32 @@ def test_a_backup_outlasts_a_short_outage_of_the_control_plane_at_its_end_and_wa
 
         do_GET = do_POST = forward
 
-    node.stop()
-    node.start("--nodes", "3")
     with http.server.HTTPServer(("127.0.0.1", 0), Restarting) as proxy:
         threading.Thread(target=proxy.serve_forever, daemon=True).start()
-        node.cleanup.callback(proxy.shutdown)
-        through = f"--controlplane-url http://127.0.0.1:{proxy.server_port} --controlplane-token {node.ready.controlplane_token}"
-        done = node.attempt(f"cluster backup {node.backup} {through}")
+        cluster.cleanup.callback(proxy.shutdown)
+        through = [
+            "--controlplane-url",
+            f"http://127.0.0.1:{proxy.server_port}",
+            "--controlplane-token",
+            cluster.controlplane_token,
+        ]
+        done = cluster.attempt("cluster", "backup", backup, *through, timeout="60s")
     assert done.returncode == 0 and "it restarts; retrying" in done.stderr and "ask another" not in done.stderr, done
     assert len(refused) == 2
-    node.run(f"backup verify {node.backup}")
+    cluster.run("backup", "verify", backup)
 
 
 def test_a_backup_turns_to_the_next_leader_when_one_freezes_in_the_middle_of_a_shard(cluster):
-    cluster.run("stream", "create", "large")
+    cluster.create_stream(name="large")
     cluster.publish("large", ["x" * 100_000] * 500)
     leader, backup = cluster.leader("large"), cluster.home / "backup"
     with subprocess.Popen([cluster.felixctl, "cluster", "backup", backup], env=cluster.environment) as running:
         try:
+            # `until` looks too seldom: the shard would be copied before the leader freezes.
             while running.poll() is None and not any(backup.glob("*.000001")):
                 time.sleep(0.001)
             with cluster.fault("pause", leader):
-                assert running.wait(PATIENCE_SECONDS) == 0
+                assert running.wait(PATIENCE) == 0
         finally:
             running.kill()
     assert sum(chunk.stat().st_size for chunk in backup.glob("shard-*")) > 50_000_000
@@ -101,7 +112,10 @@ def test_a_backup_with_history_goes_on_without_a_broker_that_has_just_frozen(clu
     noting, confirming, frozen = (threading.Event() for _ in range(3))
 
     class Relay(socketserver.BaseRequestHandler):
-        """Freezes the leader once Confirm has its TLS handshake. Each step connects anew, and a handshake would time out."""
+        """Freezes the leader once Confirm has its TLS handshake.
+
+        Each step connects anew, and a handshake would time out.
+        """
 
         def handle(self):
             noting.set()
@@ -116,7 +130,7 @@ def test_a_backup_with_history_goes_on_without_a_broker_that_has_just_frozen(clu
                         has_answered = True
                     elif is_confirm and has_answered and not frozen.is_set():
                         frozen.set()
-                        pause(cluster.brokers[leader])
+                        pause(cluster.brokers[leader].process)
                     other[sender].sendall(data)
 
     class ControlPlane(http.server.BaseHTTPRequestHandler):
@@ -126,7 +140,7 @@ def test_a_backup_with_history_goes_on_without_a_broker_that_has_just_frozen(clu
             if noting.is_set():
                 confirming.set()
             headers = {"Authorization": self.headers["Authorization"]}
-            request = urllib.request.Request(cluster.ready["controlplane_url"] + self.path, headers=headers, method=self.command)
+            request = urllib.request.Request(cluster.controlplane_url + self.path, headers=headers, method=self.command)
             with urllib.request.urlopen(request) as response:
                 body = response.read()
             if self.command == "GET":
@@ -145,29 +159,32 @@ def test_a_backup_with_history_goes_on_without_a_broker_that_has_just_frozen(clu
         return server.server_address[1]
 
     relay_port = serve(Relay)
-    through = ["--controlplane-url", f"http://127.0.0.1:{serve(ControlPlane)}", "--controlplane-token", cluster.ready["controlplane_token"]]
-    running = cluster.spawn("backup", ["cluster", "backup", backup, *through])
-    assert running.wait(PATIENCE_SECONDS) == 0 and frozen.is_set(), cluster.log("backup")
+    through = [
+        "--controlplane-url",
+        f"http://127.0.0.1:{serve(ControlPlane)}",
+        "--controlplane-token",
+        cluster.controlplane_token,
+    ]
+    running = cluster.spawn("backup", ["felixctl", "cluster", "backup", backup, *through])
+    assert running.wait(PATIENCE) == 0 and frozen.is_set(), cluster.log("backup")
     cluster.run("backup", "verify", backup)
 
 
-def test_verify_names_the_manifest_that_a_cluster_backup_lacks(cluster):
-    manifest = cluster.home / "backup/cluster-backup.json"
-    cluster.run("cluster", "backup", manifest.parent)
+def test_verify_names_the_manifest_that_a_cluster_backup_lacks(shared, backup):
+    manifest = backup / "cluster-backup.json"
+    shared.run("cluster", "backup", backup)
     manifest.unlink()
-    assert str(manifest) in cluster.attempt("backup", "verify", manifest.parent).stderr
+    assert str(manifest) in shared.attempt("backup", "verify", backup).stderr
 
 
 def test_a_dry_run_warns_of_everything_that_would_stop_the_restore(cluster):
     backup, small = cluster.home / "backup", cluster.home / "small"
     cluster.run("history", "set", cluster.home / "history")
-    cluster.run("stream", "create", "large")
+    cluster.create_stream(name="large")
     cluster.publish("large", ["x" * 100_000] * 30)
     cluster.run("cluster", "backup", backup)
-    private_mounts()
     small.mkdir()
-    subprocess.run(["mount", "-t", "tmpfs", "-o", "size=4m", "tmpfs", small], check=True)
-    cluster.cleanup.callback(subprocess.run, ["umount", "--lazy", small], check=True)
+    cluster.cleanup.enter_context(small_disk(small, 4))
     store = ["--history-store", cluster.home / "new"]
 
     def warnings(directory, *options):
@@ -187,59 +204,66 @@ def test_a_dry_run_warns_of_everything_that_would_stop_the_restore(cluster):
     assert "host/broker exists" in warnings(cluster.home / "host", *store)
 
 
-def test_a_host_that_is_restored_from_separate_programs_selects_their_tenant(cluster):
-    backup, host = cluster.home / "backup", cluster.home / "host"
-    cluster.run("cluster", "backup", backup)
-    cluster.run("cluster", "restore", backup, "--dir", host)
-    cluster.run("cluster", "init", "--dir", host, "--address", "127.0.0.1", "--name", "one")
+@pytest.fixture
+def secluded(start):
+    """A cluster in a private network, where nothing answers at a host's usual ports."""
+    return start(3, private_network=True)
+
+
+def test_a_host_that_is_restored_from_separate_programs_selects_their_tenant(secluded):
+    backup, host = secluded.home / "backup", secluded.home / "host"
+    secluded.run("cluster", "backup", backup)
+    secluded.run("cluster", "restore", backup, "--dir", host)
+    secluded.run("cluster", "init", "--dir", host, "--address", "127.0.0.1", "--name", "one")
 
     def tenant():
-        return next(it["tenant"] for it in cluster.json("context", "ls")["items"] if it["name"] == "cluster-one")
+        return next(it["tenant"] for it in secluded.json("context", "ls")["items"] if it["name"] == "cluster-one")
 
     assert tenant() == "dev"
-    unchecked = cluster.attempt("cluster", "connect", "--dir", host, "--tenant", "other", timeout="1s")
+    unchecked = secluded.attempt("cluster", "connect", "--dir", host, "--tenant", "other", timeout="1s")
     assert unchecked.returncode == 0 and "cannot check that tenant other exists" in unchecked.stderr
     assert tenant() == "other"
 
 
-def test_init_warns_of_a_tenant_that_the_backup_lacks_and_lists_the_others(cluster):
-    backup, host = cluster.home / "backup", cluster.home / "host"
-    cluster.run("tenant", "create", "shop")
-    cluster.run("cluster", "backup", backup)
-    cluster.run("cluster", "restore", backup, "--dir", host)
-    said = cluster.run("cluster", "init", "--dir", host, "--address", "127.0.0.1", "--name", "one", "--tenant", "typo")
+def test_init_warns_of_a_tenant_that_the_backup_lacks_and_lists_the_others(secluded):
+    backup, host = secluded.home / "backup", secluded.home / "host"
+    secluded.run("tenant", "create", "shop")
+    secluded.run("cluster", "backup", backup)
+    secluded.run("cluster", "restore", backup, "--dir", host)
+    said = secluded.run("cluster", "init", "--dir", host, "--address", "127.0.0.1", "--name", "one", "--tenant", "typo")
     assert "--tenant typo is not used, because that tenant was not found" in said
     assert "dev, shop" in said and "cluster connect --tenant" in said
 
 
-def test_connect_does_not_save_the_tenant_of_the_environment(programs, tmp_path):
+def test_connect_does_not_save_the_tenant_of_the_environment(tmp_path):
     def run(*words, **variables):
-        return subprocess.check_output([programs / "felixctl", *words], env={"HOME": tmp_path, **variables})
+        return subprocess.check_output([PROGRAMS / "felixctl", *words], env={"HOME": tmp_path, **variables})
 
     (tmp_path / "host.json").write_text(json.dumps({"name": "one", "address": "127.0.0.1", "tenant": "shop"}))
     (tmp_path / "admin.key").write_text("key")
-    run("cluster", "connect", "--dir", tmp_path, FELIX_AUTH_TENANT="other")
+    with private_network():
+        run("cluster", "connect", "--dir", tmp_path, FELIX_AUTH_TENANT="other")
     assert [it["tenant"] for it in json.loads(run("context", "ls", "--json"))["items"]] == ["shop"]
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can give files to another user")
-def test_a_rehearsal_changes_nothing_and_root_then_restores_for_the_service(node):
-    node.stop()
-    node.start("--nodes", "3")
-    node.run(f"history set {node.home}/history")
-    node.run(f"cluster backup {node.backup}")
-    host, volume = node.home / "host", node.home / "volume"
+def test_a_rehearsal_changes_nothing_and_root_then_restores_for_the_service(cluster, backup):
+    cluster.run("history", "set", cluster.home / "history")
+    cluster.run("cluster", "backup", backup)
+    host, volume = cluster.home / "host", cluster.home / "volume"
     for directory in (host, volume):
         directory.mkdir()
     os.chown(host, SERVICE_USER, SERVICE_USER)
-    restore = f"cluster restore {node.backup} --data-dir {host} --history-store"
+    restore = ["cluster", "restore", backup, "--data-dir", host, "--history-store"]
 
-    assert node.attempt(f"{restore} {node.home}/history --dry-run").returncode == 7
-    assert node.attempt(f"{restore} {host} --dry-run").returncode == 2
-    assert node.attempt(f"{restore} {volume}/new/history --dry-run --share 4/3").returncode == 2
-    node.run(f"{restore} {volume}/new/history --dry-run")
+    assert cluster.attempt(*restore, cluster.home / "history", "--dry-run", timeout="60s").returncode == 7
+    assert cluster.attempt(*restore, host, "--dry-run", timeout="60s").returncode == 2
+    assert (
+        cluster.attempt(*restore, volume / "new/history", "--dry-run", "--share", "4/3", timeout="60s").returncode == 2
+    )
+    cluster.run(*restore, volume / "new/history", "--dry-run")
     assert not [*host.iterdir(), *volume.iterdir()]
 
-    node.run(f"{restore} {volume}/new/history")
+    cluster.run(*restore, volume / "new/history")
     assert (volume / "new/history/owner").exists() and volume.stat().st_uid == 0
     assert {path.stat().st_uid for path in [*host.rglob("*"), *volume.rglob("*")]} == {SERVICE_USER}

@@ -12,8 +12,9 @@ from concurrent.futures import ThreadPoolExecutor
 
 import confluent_kafka as kafka
 import pytest
-from brokers import PATIENCE_SECONDS, until
-from flips import FIELDS, HEADERS, PROMISES, batches, flip, ranges, with_checksum, write_with_spare
+
+from cluster.flips import FIELDS, HEADERS, PROMISES, batches, flip, ranges, with_checksum, write_with_spare
+from rig.waiting import PATIENCE, nothing, until
 
 VICTIM, OTHER = "dev", "dev-2"
 SEGMENT = "[0-9]*.log"
@@ -50,7 +51,7 @@ class Stream:
         self.cluster.make_leader(broker, self.name, *self.options)
 
     def files(self, pattern):
-        return sorted(self.cluster.data(VICTIM).glob(f"{self.folder}/*/*/{self.name}@*/0/{pattern}"))
+        return sorted(self.cluster.brokers[VICTIM].data.glob(f"{self.folder}/*/*/{self.name}@*/0/{pattern}"))
 
 
 class Purged(Stream):
@@ -69,7 +70,7 @@ class Trimmed(Purged):
 
     def fill(self):
         super().fill()
-        until(lambda: not self.files("start"), f"{VICTIM} to store the start")
+        until(lambda: self.files("start"), f"{VICTIM} to store the start")
         (start,) = self.files("start")
         write_with_spare(start.with_name("trim-headers"), with_checksum(start.read_bytes()[:8] + b"hello"))
 
@@ -80,9 +81,12 @@ class Compacted(Purged):
         for number in range(3):
             self.cluster.run("pub", self.name, "k" * 20_000, "--key", f"kept-{number}")
             assert self.cluster.attempt("pub", self.name, "--key", "hot", stdin="h" * 400_000).returncode == 0
-        for name in self.cluster.nodes:
+        for name in self.cluster.brokers:
             manifests = f"streams/*/*/{self.name}@*/0/data/compacted.manifest"
-            until(lambda name=name, manifests=manifests: not list(self.cluster.data(name).glob(manifests)), "the compaction")
+            until(
+                lambda name=name, manifests=manifests: list(self.cluster.brokers[name].data.glob(manifests)),
+                "the compaction",
+            )
 
 
 class Entities(Stream):
@@ -92,14 +96,16 @@ class Entities(Stream):
             self.cluster.run("commit", self.name, "order", f"event-{number}", "--put", f"key-{number}=value")
 
     def contents(self):
-        return self.records(), [self.cluster.run("state", "get", self.name, "order", f"key-{number}") for number in range(3)]
+        return self.records(), [
+            self.cluster.run("state", "get", self.name, "order", f"key-{number}") for number in range(3)
+        ]
 
 
 class Cache(Stream):
     folder, options = "caches", ("--cache",)
 
     def fill(self):
-        self.cluster.run("cache", "create", self.name, "--sync", "on_commit")
+        self.cluster.create_cache(name=self.name, sync="on_commit")
         self.move(VICTIM)
         for number in range(2):
             self.cluster.run("counter", "add", self.name, "visits", "21")
@@ -132,19 +138,19 @@ class KafkaGroup(Stream):
         consumer.close()
 
         def shards():
-            logs = self.cluster.data(VICTIM).glob(f"streams/_felix/_system/_groups@*/*/data/{SEGMENT}")
+            logs = self.cluster.brokers[VICTIM].data.glob(f"streams/_felix/_system/_groups@*/*/data/{SEGMENT}")
             return [log.parents[1] for log in logs if group.encode() in log.read_bytes()]
 
-        until(lambda: not shards(), f"{VICTIM} to copy the position")
+        until(shards, f"{VICTIM} to copy the position")
         return shards()[0]
 
     def consumer(self):
-        addresses = self.cluster.ready["kafka_bootstrap"]
+        addresses = self.cluster.kafka_bootstrap
         return kafka.Consumer({"bootstrap.servers": addresses, "group.id": self.group, "log_level": 0})
 
     def contents(self):
         consumer = self.consumer()
-        (position,) = consumer.committed([kafka.TopicPartition(self.name, 0)], PATIENCE_SECONDS)
+        (position,) = consumer.committed([kafka.TopicPartition(self.name, 0)], PATIENCE)
         consumer.close()
         return position.offset
 
@@ -185,10 +191,13 @@ class Sweep:
         """A leader saves its snapshots when it stops and has no successor."""
         self.each(lambda shard: shard.move(VICTIM))
         dated = [shard for shard, flipped in zip(self.shards, self.flips, strict=True) if "append.times" in flipped[1]]
-        until(lambda: [shard.name for shard in dated if not shard.files("data/append.times")], "a retention sweep")
+        until(
+            lambda: nothing([shard.name for shard in dated if not shard.files("data/append.times")]),
+            "a retention sweep",
+        )
         self.cluster.kill(*self.cluster.others(VICTIM))
         self.cluster.stop(VICTIM)
-        for name in self.cluster.nodes:
+        for name in self.cluster.brokers:
             self.cluster.start(name)
 
     def choose(self, shard, pattern, field):
@@ -202,12 +211,12 @@ class Sweep:
         cluster = self.cluster
         self.write_snapshots()
         self.each(lambda shard: shard.move(leader))
-        members = cluster.run("broker", "ls", "-o", "name"), (cluster.data(VICTIM) / OWN_FILES[2]).read_bytes()
+        members = cluster.run("broker", "ls", "-o", "name"), (cluster.brokers[VICTIM].data / OWN_FILES[2]).read_bytes()
         if not is_running:
             cluster.kill(VICTIM)
         places = [self.choose(shard, *flipped[1:]) for shard, flipped in zip(self.shards, self.flips, strict=True)]
         for name in OWN_FILES:
-            file = cluster.data(VICTIM) / (name if name.endswith("promises") else name + suffix)
+            file = cluster.brokers[VICTIM].data / (name if name.endswith("promises") else name + suffix)
             places.append((file, self.dice.randrange(file.stat().st_size)))
         intact = {place: flip(*place, self.dice.randrange(8)) for place in places}
         if not is_running:
@@ -217,14 +226,20 @@ class Sweep:
         # Damage that no read has needed yet is found at the next start. A wrong generation shows only when its batch is
         # read or compared, so the caches have to read their whole logs.
         cluster.kill(VICTIM)
-        for index in cluster.data(VICTIM).glob("caches/*/*/*/0/index"):
+        for index in cluster.brokers[VICTIM].data.glob("caches/*/*/*/0/index"):
             index.unlink()
         cluster.start(VICTIM)
         self.each(self.lead_and_read)
         for (file, position), byte in intact.items():
-            if any(fnmatch.fnmatch(file.name, kept) for kept in (SEGMENT, "*.spare", "identity.*", "*.manifest", "start", "trim-*")):
+            if any(
+                fnmatch.fnmatch(file.name, kept)
+                for kept in (SEGMENT, "*.spare", "identity.*", "*.manifest", "start", "trim-*")
+            ):
                 assert file.read_bytes()[position : position + 1] == byte, (file, position)
-        assert members == (cluster.run("broker", "ls", "-o", "name"), (cluster.data(VICTIM) / OWN_FILES[2]).read_bytes())
+        assert members == (
+            cluster.run("broker", "ls", "-o", "name"),
+            (cluster.brokers[VICTIM].data / OWN_FILES[2]).read_bytes(),
+        )
         return longest
 
     def lead_and_read(self, shard):
@@ -244,10 +259,9 @@ def sweep(cluster, flips, rounds):
         print(f"{len(flips)} flips on a {state} {role}: the slowest shard read right after {seconds:.1f} s")
 
 
-def test_a_flipped_bit_in_any_kind_of_file_changes_no_answer(cluster, capsys):
+def test_a_flipped_bit_in_any_kind_of_file_changes_no_answer(cluster):
     dice = random.Random(1)
-    with capsys.disabled():
-        sweep(cluster, [dice.choice(kind) for kind in all_flips()], [("running", "follower"), ("stopped", "leader")])
+    sweep(cluster, [dice.choice(kind) for kind in all_flips()], [("running", "follower"), ("stopped", "leader")])
 
 
 def test_a_flipped_bit_in_the_pending_cut_of_a_single_copy_moves_no_group(cluster):
@@ -269,16 +283,17 @@ def test_a_flipped_bit_in_the_pending_cut_of_a_single_copy_moves_no_group(cluste
 
 
 @pytest.mark.long
-def test_a_flipped_bit_in_any_field_changes_no_answer(cluster, capsys):
+@pytest.mark.timeout(2 * 3600)
+def test_a_flipped_bit_in_any_field_changes_no_answer(cluster):
     rounds = itertools.product(("running", "stopped"), ("follower", "leader"))
-    with capsys.disabled():
-        sweep(cluster, [flipped for kind in all_flips() for flipped in kind], rounds)
+    sweep(cluster, [flipped for kind in all_flips() for flipped in kind], rounds)
 
 
 @pytest.mark.long
+@pytest.mark.timeout(2 * 3600)
 def test_a_flipped_bit_in_any_field_of_the_promises_changes_no_answer(cluster):
     played = Sweep(cluster, [(Stream,), (Cache,)])
-    promises, brokers = cluster.data(VICTIM) / OWN_FILES[3], cluster.run("broker", "ls", "-o", "name")
+    promises, brokers = cluster.brokers[VICTIM].data / OWN_FILES[3], cluster.run("broker", "ls", "-o", "name")
     for field, leader, is_running in itertools.product(ranges(PROMISES), (VICTIM, OTHER), (True, False)):
         played.each(lambda shard, leader=leader: shard.move(leader))
         if not is_running:

@@ -6,8 +6,10 @@ import shutil
 import subprocess
 
 import pytest
-from brokers import PATIENCE_SECONDS, until
-from test_backup import history_of, publish_history
+
+from cluster.backups import history_of, publish_history
+from cluster.liveness import await_live
+from rig.waiting import PATIENCE, nothing, until
 
 
 def test_doctor_and_promote_say_that_history_is_lost_with_the_last_copy(cluster):
@@ -16,9 +18,9 @@ def test_doctor_and_promote_say_that_history_is_lost_with_the_last_copy(cluster)
     assert warning in cluster.attempt("doctor", "--json").stdout
     assert "all history if no copy survives" in " ".join(cluster.run("shard", "promote", "--help").split())
 
-    shutil.rmtree(cluster.data("dev-3"))
+    shutil.rmtree(cluster.brokers["dev-3"].data)
     cluster.start("dev-3")
-    until(lambda: cluster.json("broker", "info", "dev-3")["state"] != "live", "the broker to return")
+    await_live(cluster, "dev-3")
     assert warning in cluster.run("shard", "promote", "one", "--accept-loss")
 
 
@@ -27,11 +29,11 @@ def test_a_shard_that_lost_its_last_copy_shows_its_paused_deletion_without_a_pub
         return cluster.json("history", "status", "one")["items"][0]["deletion_paused"]
 
     lose_only_copy(cluster, "one")
-    shutil.rmtree(cluster.data("dev-3"))
+    shutil.rmtree(cluster.brokers["dev-3"].data)
     cluster.start("dev-3")
-    until(lambda: cluster.json("broker", "info", "dev-3")["state"] != "live", "the broker to return")
+    await_live(cluster, "dev-3")
     cluster.run("shard", "promote", "one", "--accept-loss")
-    until(lambda: "deletes nothing from the store" not in cluster.attempt("doctor", "--json").stdout, "the warning")
+    until(lambda: "deletes nothing from the store" in cluster.attempt("doctor", "--json").stdout, "the warning")
     assert is_paused()
     cluster.run("history", "resume", "one", "--yes")
     assert not is_paused()
@@ -43,8 +45,8 @@ def test_a_shard_that_lost_its_last_copy_shows_its_paused_deletion_without_a_pub
 def test_status_and_doctor_say_that_their_figures_leave_out_a_broker_that_is_down(cluster):
     lose_only_copy(cluster, "one")
     note = "leave out any shard whose leader is down: dev-3"
-    until(lambda: note not in cluster.attempt("history", "status").stderr, "status to name the broker")
-    until(lambda: note not in cluster.attempt("doctor", "--json").stdout, "doctor to name the broker")
+    until(lambda: note in cluster.attempt("history", "status").stderr, "status to name the broker")
+    until(lambda: note in cluster.attempt("doctor", "--json").stdout, "doctor to name the broker")
 
 
 def test_verify_names_a_shard_without_a_leader_and_checks_the_others(cluster):
@@ -60,108 +62,112 @@ def test_the_advice_for_checking_encrypted_history_in_a_backup_works(cluster):
     brokers_key, both_keys = cluster.home / "history.key", cluster.home / "backup.key"
     brokers_key.write_text(os.urandom(32).hex())
     both_keys.write_text(f"{os.urandom(32).hex()}\n{brokers_key.read_text()}")
-    cluster.restart_with({"FELIX_HISTORY_KEY_FILE": str(brokers_key)})
+    restart_with(cluster, {"FELIX_HISTORY_KEY_FILE": str(brokers_key)})
     cluster.run("history", "set", cluster.home / "history")
     cluster.run("stream", "create", "events", "--history", "--local-retention", "1s")
     cluster.publish("events", ["old" * 40_000])
-    until(lambda: not cluster.json("history", "status", "events")["items"][0]["local_start"], "the upload")
+    until(lambda: cluster.json("history", "status", "events")["items"][0]["local_start"], "the upload")
     assert "taken with --key-file" in cluster.attempt("cluster", "backup", cluster.home / "plain").stderr
     done = cluster.attempt("cluster", "backup", cluster.home / "sealed", "--key-file", both_keys)
     assert done.returncode == 0 and "unchecked" not in done.stderr, done.stderr
 
 
-def test_a_new_store_may_not_end_with_a_space(cluster):
-    refused = cluster.attempt("history", "set", cluster.home / "history ")
+def test_a_new_store_may_not_end_with_a_space(shared, tmp_path):
+    refused = shared.attempt("history", "set", tmp_path / "history ")
     assert refused.returncode == 2 and "ends with a space" in refused.stderr
-    assert not (cluster.home / "history ").exists()
+    assert not (tmp_path / "history ").exists()
 
 
-def test_skip_advises_an_export_and_then_serves_no_skipped_record_from_memory(node):
-    piece = store_one_record(node)
-    node.run("stream set events --local-retention 6h")
+def test_skip_advises_an_export_and_then_serves_no_skipped_record_from_memory(single):
+    piece = store_one_record(single)
+    single.run("stream", "set", "events", "--local-retention", "6h")
     piece.unlink()
-    assert node.attempt("history verify events").returncode == 1
-    assert node.run("read events").count("old") == 40_000
-    question = node.attempt("history skip events").stderr
+    assert single.attempt("history", "verify", "events", timeout="60s").returncode == 1
+    assert single.run("read", "events").count("old") == 40_000
+    question = single.attempt("history", "skip", "events", timeout="60s").stderr
 
-    node.run("history skip events --yes")
-    node.run("pub events new")
-    assert node.run("read events").split() == ["new"]
+    single.run("history", "skip", "events", "--yes")
+    single.run("pub", "events", "new")
+    assert single.run("read", "events").split() == ["new"]
     assert "first try to export" in question
 
 
 @pytest.mark.long
-def test_stream_ls_counts_every_stream_while_the_store_fails(node):
-    piece = store_one_record(node)
-    node.run("pub orders one")
-    node.stop()
-    node.start()
-    node.run("history verify events")
-    until(lambda: history_of(node)["problem"], "the store")
+def test_stream_ls_counts_every_stream_while_the_store_fails(single):
+    piece = store_one_record(single)
+    single.run("pub", "orders", "one")
+    single.stop_all()
+    single.start_all()
+    single.run("history", "verify", "events")
+    until(lambda: nothing(history_of(single)["problem"]), "the store")
     # A link to itself causes an error that counts as an outage.
     piece.unlink()
     piece.symlink_to(piece)
-    command = [node.felixctl, "stream", "ls", "--json"]
-    done = subprocess.run(command, env={"HOME": node.home}, capture_output=True, text=True, check=True)
+    command = [single.felixctl, "stream", "ls", "--json"]
+    done = subprocess.run(command, env={"HOME": single.home}, capture_output=True, text=True, check=True)
     records = {it["stream"]: it.get("records") for it in json.loads(done.stdout)["items"]}
     assert (records["events"], records["orders"]) == (1, 1), done
     assert "the history of events" in done.stderr
 
 
-def test_naming_a_moved_store_advises_adopting_its_new_place(node):
-    old, new = node.home / "history", node.home / "moved"
-    publish_history(node)
+def test_naming_a_moved_store_advises_adopting_its_new_place(single):
+    old, new = single.home / "history", single.home / "moved"
+    publish_history(single)
     old.rename(new)
     old.mkdir(exist_ok=True)
-    refused = node.attempt(f"history set {new}")
+    refused = single.attempt("history", "set", new, timeout="60s")
     assert refused.returncode == 1 and f"history resume --store {new}" in refused.stderr, refused
     assert "write a new id" not in refused.stderr
-    node.run(f"history resume --store {new} --yes")
+    single.run("history", "resume", "--store", new, "--yes")
 
 
-def test_a_shard_forgets_the_errors_of_a_store_that_was_replaced(node):
-    store_one_record(node)
-    (node.home / "history").rename(node.home / "away")
-    assert node.attempt("history verify events").returncode != 0
-    assert "or mount it" in history_of(node)["problem"]
-    node.run(f"history set {node.home}/history --start-over --yes")
-    until(lambda: not history_of(node)["damaged"], "the shard to list the new store")
-    assert "or mount it" not in node.attempt("doctor").stdout
+def test_a_shard_forgets_the_errors_of_a_store_that_was_replaced(single):
+    store_one_record(single)
+    (single.home / "history").rename(single.home / "away")
+    assert single.attempt("history", "verify", "events", timeout="60s").returncode != 0
+    assert "or mount it" in history_of(single)["problem"]
+    single.run("history", "set", single.home / "history", "--start-over", "--yes")
+    until(lambda: history_of(single)["damaged"], "the shard to list the new store")
+    assert "or mount it" not in single.attempt("doctor", timeout="60s").stdout
 
 
 @pytest.mark.long
 def test_a_cluster_backup_names_a_stream_that_was_deleted_meanwhile(cluster):
     lose_only_copy(cluster, "one")
-    backup = cluster.spawn("backup", ["cluster", "backup", str(cluster.home / "backup")])
-    until(lambda: "retrying" not in cluster.log("backup"), "the backup to wait for the shard")
+    backup = cluster.spawn("backup", ["felixctl", "cluster", "backup", str(cluster.home / "backup")])
+    until(lambda: "retrying" in cluster.log("backup"), "the backup to wait for the shard")
     cluster.run("stream", "rm", "one", "--yes")
-    assert backup.wait(PATIENCE_SECONDS) == 0
+    assert backup.wait(PATIENCE) == 0
     assert "/one was deleted during the backup" in cluster.log("backup")
 
 
 def test_verify_names_the_objects_of_a_forgotten_key_while_the_brokers_still_have_it(cluster):
     def use_keys(*digits):
         keys.write_text("\n".join(it * 64 for it in digits))
-        cluster.restart_with({"FELIX_HISTORY_KEY_FILE": str(keys)})
+        restart_with(cluster, {"FELIX_HISTORY_KEY_FILE": str(keys)})
 
     keys = cluster.home / "keys"
     use_keys("a")
     cluster.run("history", "set", cluster.home / "history")
     cluster.run("stream", "create", "one", "--history", "--local-retention", "1s")
     cluster.publish("one", ["old"])
-    until(lambda: not cluster.json("history", "status", "one")["items"][0]["uploaded_end"], "the upload")
+    until(lambda: cluster.json("history", "status", "one")["items"][0]["uploaded_end"], "the upload")
     old = cluster.run("history", "status").splitlines()[0].split()[-1]
     use_keys("b", "a")
-    until(lambda: "," not in cluster.run("history", "status").splitlines()[0].partition("encrypted with")[2], "the second key")
+    until(
+        lambda: "," in cluster.run("history", "status").splitlines()[0].partition("encrypted with")[2], "the second key"
+    )
     clean = cluster.attempt("history", "verify")
     assert clean.returncode == 0 and "keep the keys" in clean.stderr and old in clean.stderr
     assert "only the namespace default" in clean.stderr
 
     cluster.run("history", "forget-key", old, "--yes")
     verify = ["history", "verify", "one", "--json", *cluster.via(cluster.others(cluster.leader("one"))[0])]
-    until(lambda: cluster.attempt(*verify).returncode != 1, "the leader to learn of it")
+    until(lambda: cluster.attempt(*verify).returncode == 1, "the leader to learn of it")
     faults = cluster.attempt(*verify).stdout
-    assert all(f".{kind} (intact, but needs the forgotten key {old}" in faults for kind in ("piece", "manifest")), faults
+    assert all(f".{kind} (intact, but needs the forgotten key {old}" in faults for kind in ("piece", "manifest")), (
+        faults
+    )
     assert cluster.read("one") == ["old"]
     summary = json.loads(cluster.attempt(*verify).stderr)["error"]
     assert "encrypted with a forgotten key" in summary and "damaged" not in summary
@@ -170,8 +176,8 @@ def test_verify_names_the_objects_of_a_forgotten_key_while_the_brokers_still_hav
 def test_a_group_gets_every_record_before_a_skipped_end(cluster):
     def upload(value):
         offset = cluster.json("pub", "one", "--file", record, "--key", value, "--count", "3")["last_offset"]
-        until(lambda: cluster.json("history", "status", "one")["items"][0]["local_start"] <= offset, "the upload")
-        until(lambda: [it for name in cluster.nodes for it in cluster.segments(name, "one") if int(it.stem) <= offset], "every disk")
+        until(lambda: cluster.json("history", "status", "one")["items"][0]["local_start"] > offset, "the upload")
+        await_removal(cluster, offset)
         return set(store.rglob("*.piece"))
 
     store, record = cluster.home / "history", cluster.home / "record"
@@ -185,7 +191,9 @@ def test_a_group_gets_every_record_before_a_skipped_end(cluster):
     cluster.make_leader(cluster.others(follower)[0], "one")
     assert cluster.attempt("history", "verify", "one").returncode == 1
     cluster.run("history", "skip", "one", "--yes")
-    polled = cluster.run("group", "poll", "one", "workers", "--max", "100", "--wait", "20s", "--json", *cluster.via(follower))
+    polled = cluster.run(
+        "group", "poll", "one", "workers", "--max", "100", "--wait", "20s", "--json", *cluster.via(follower)
+    )
     assert polled.count('"kept"') == 3
 
 
@@ -202,7 +210,7 @@ def test_an_empty_poll_says_that_its_records_wait_for_the_store(cluster, outage)
 def test_an_empty_poll_does_not_blame_a_lost_piece_that_the_group_has_passed(cluster):
     def upload():
         offset = cluster.json("pub", "one", "x" * 100_000)["last_offset"]
-        until(lambda: [it for name in cluster.nodes for it in cluster.segments(name, "one") if int(it.stem) <= offset], "every disk")
+        await_removal(cluster, offset)
         return str(offset)
 
     store = cluster.home / "history"
@@ -237,8 +245,8 @@ def test_a_read_from_a_time_names_the_store_that_is_down(cluster):
 
 
 def test_a_mistyped_certificate_file_is_named(cluster):
-    store = {"AWS_ACCESS_KEY_ID": "a", "AWS_SECRET_ACCESS_KEY": "b", "AWS_ENDPOINT": cluster.ready["controlplane_url"]}
-    cluster.restart_with(store | {"SSL_CERT_FILE": str(cluster.home / "typo")})
+    store = {"AWS_ACCESS_KEY_ID": "a", "AWS_SECRET_ACCESS_KEY": "b", "AWS_ENDPOINT": cluster.controlplane_url}
+    restart_with(cluster, store | {"SSL_CERT_FILE": str(cluster.home / "typo")})
     assert "SSL_CERT_FILE" in cluster.attempt("history", "set", "s3://felix/history").stderr
 
 
@@ -253,22 +261,41 @@ def test_a_failed_poll_names_the_lost_piece(cluster):
     assert failed.returncode == 5 and ".piece" in failed.stderr
 
 
-def test_dev_says_how_to_start_after_a_mistyped_store(node):
-    store_one_record(node)
-    node.stop()
-    refused = node.attempt(f"dev --data-dir {node.data} --port-base 0 --history {node.home}/typo")
+def test_dev_says_how_to_start_after_a_mistyped_store(single):
+    store_one_record(single)
+    single.stop_all()
+    refused = single.attempt(
+        "dev", "--data-dir", single.data, "--port-base", "0", "--history", single.home / "typo", timeout="60s"
+    )
     assert refused.returncode != 0 and "without --history it starts" in refused.stderr, refused
-    node.start()
-    assert node.run("read events").count("old") == 40_000
+    single.start_all()
+    assert single.run("read", "events").count("old") == 40_000
 
 
-def store_one_record(node):
+def restart_with(cluster, variables):
+    """Adds variables for every program, and restarts one broker after the other."""
+    cluster.environment |= variables
+    for name in cluster.brokers:
+        cluster.stop(name)
+        cluster.start(name)
+
+
+def await_removal(cluster, offset):
+    """Waits until this offset of the stream `one` has left every disk."""
+
+    def holding():
+        return [it for broker in cluster.brokers.values() for it in broker.segments("one") if int(it.stem) <= offset]
+
+    until(lambda: nothing(holding()), "every disk")
+
+
+def store_one_record(single):
     """Returns the only piece in the store, once its record has left the disk."""
-    node.run(f"history set {node.home}/history")
-    node.run("stream create events --history --local-retention 1s")
-    node.run("pub events --whole", "old" * 40_000)
-    until(lambda: not history_of(node)["local_start"], "the record to leave the disk")
-    (piece,) = (node.home / "history").rglob("*.piece")
+    single.run("history", "set", single.home / "history")
+    single.run("stream", "create", "events", "--history", "--local-retention", "1s")
+    single.run("pub", "events", "--whole", stdin="old" * 40_000)
+    until(lambda: history_of(single)["local_start"], "the record to leave the disk")
+    (piece,) = (single.home / "history").rglob("*.piece")
     return piece
 
 
@@ -278,7 +305,7 @@ def break_store(cluster, outage):
     cluster.run("history", "set", store)
     cluster.run("stream", "create", "one", "--history", "--local-retention", "1s")
     cluster.publish("one", ["old" * 40_000])
-    until(lambda: any(int(it.stem) == 0 for name in cluster.nodes for it in cluster.segments(name, "one")), "every disk")
+    await_removal(cluster, 0)
     # The first leader still has the record in memory.
     follower = cluster.leader("one")
     cluster.make_leader(cluster.others(follower)[0], "one")
@@ -303,4 +330,4 @@ def lose_only_copy(cluster, stream):
     cluster.make_leader("dev-3", stream)
     cluster.publish(stream, ["lost"])
     cluster.kill("dev-3")
-    until(lambda: cluster.json("shard", "info", stream)["code"] != "no_majority", "the broker to be marked down")
+    until(lambda: cluster.json("shard", "info", stream)["code"] == "no_majority", "the broker to be marked down")

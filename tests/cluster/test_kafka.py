@@ -1,37 +1,34 @@
 """A Kafka partition that cannot be served holds up no other."""
 
-from types import SimpleNamespace
-
 import pytest
-from brokers import PATIENCE_SECONDS, until
-from protocol import Partition, batch
-from robot import Wire
+
+from rig.cluster import USUAL
+from rig.kafka.protocol import Partition, batch
+from rig.kafka.wire import Wire
+from rig.waiting import PATIENCE, nothing, until
 
 LEADER_NOT_AVAILABLE, NOT_LEADER_OR_FOLLOWER, REQUEST_TIMED_OUT = 5, 6, 7
 RECORD = batch([(1, b"value")])
 
 
 @pytest.mark.parametrize("lost", ["follower", "leader"])
-def test_a_partition_without_a_majority_fails_at_once_and_others_are_served(cluster, lost):
+def test_a_partition_without_a_majority_fails_at_once_and_others_are_served(start, lost):
     # Whatever a broker holds now outlasts the test.
-    forever = str(2 * PATIENCE_SECONDS * 1000)
-    cluster.environment |= {"FELIX_SHARD_MOVE_HOLD_MS": forever, "FELIX_PUBLISH_QUORUM_TIMEOUT_MS": forever}
-    cluster.kill(*cluster.nodes)
-    for name in cluster.nodes:
-        cluster.start(name)
-    until(lambda: [one for one in cluster.json("shard", "ls")["items"] if one["state"] != "ok"], "the restart")
+    forever = str(2 * PATIENCE * 1000)
+    variables = {"FELIX_SHARD_MOVE_HOLD_MS": forever, "FELIX_PUBLISH_QUORUM_TIMEOUT_MS": forever}
+    cluster = start(3, variables=variables, failure_timeout=USUAL)
     cluster.run("stream", "create", "pair", "--replication", "2")
-    cluster.run("stream", "create", "healthy", "--replication", "3")
+    cluster.create_stream(name="healthy")
     leader, follower = cluster.json("shard", "info", "pair")["replicas"]
     victim, survivor = (leader, follower) if lost == "leader" else (follower, leader)
     cluster.make_leader(survivor, "healthy")
-    listener = SimpleNamespace(kafka_bootstrap=cluster.nodes[survivor]["kafka_address"])
+    listener = cluster.brokers[survivor]
 
     with Wire(listener) as shared, Wire(listener) as other:
         for wire in (shared, other):
-            wire.socket.settimeout(PATIENCE_SECONDS / 3)
+            wire.socket.settimeout(PATIENCE / 3)
         pair, healthy = Partition(shared, "pair"), [Partition(wire, "healthy") for wire in (shared, other)]
-        until(lambda: any(one.produce(RECORD)["error"] for one in (pair, *healthy)), "both topics")
+        until(lambda: not any(one.produce(RECORD)["error"] for one in (pair, *healthy)), "both topics")
         with cluster.fault("pause", victim):
             # This one is usually on its way before the control plane declares the broker down.
             assert pair.produce(RECORD)["error"] in (REQUEST_TIMED_OUT, NOT_LEADER_OR_FOLLOWER)
@@ -39,4 +36,4 @@ def test_a_partition_without_a_majority_fails_at_once_and_others_are_served(clus
             assert [one["error"] for one in refused] == [NOT_LEADER_OR_FOLLOWER] * len(refused)
             assert pair.metadata()["error"] == LEADER_NOT_AVAILABLE
             assert [one.produce(RECORD)["error"] for one in healthy] == [0, 0]
-        until(lambda: pair.produce(RECORD)["error"], "the majority to return")
+        until(lambda: nothing(pair.produce(RECORD)["error"]), "the majority to return")

@@ -6,9 +6,11 @@ import shutil
 import subprocess
 
 import pytest
-from brokers import until
-from flips import flip
-from test_restores import NEW, OLD, back_up, holds, ledger, restore_in_place, restore_one_stream, restore_with_rsync
+
+from cluster.flips import flip
+from cluster.liveness import await_down
+from cluster.restores import NEW, OLD, back_up, holds, ledger, restore_in_place, restore_one_stream, restore_with_rsync
+from rig.waiting import nothing, until
 
 
 def problems(cluster):
@@ -50,18 +52,23 @@ def truncate(_, data):
 
 @pytest.mark.parametrize(
     ("change", "sync", "left"),
-    [(move_away, "on_commit", []), (restore_one_stream, "periodic", OLD), (overwrite, "none", OLD), (truncate, "on_commit", [])],
+    [
+        (move_away, "on_commit", []),
+        (restore_one_stream, "periodic", OLD),
+        (overwrite, "none", OLD),
+        (truncate, "on_commit", []),
+    ],
 )
 def test_a_single_copy_whose_files_change_under_it_loses_no_later_write(cluster, change, sync, left):
     holder, backup = single_copy(cluster, sync)
-    change(backup, cluster.data(holder))
-    until(lambda: cluster.attempt("pub", "ledger", "after").returncode, "a write to be acknowledged")
+    change(backup, cluster.brokers[holder].data)
+    until(lambda: cluster.attempt("pub", "ledger", "after").returncode == 0, "a write to be acknowledged")
     cluster.stop(holder)
     cluster.start(holder)
     # A publish whose outcome was unknown may have been stored as well.
     assert list(dict.fromkeys(cluster.read("ledger", *cluster.via(holder)))) == [*left, "after"]
-    until(lambda: f"ledger lost the offsets {len(left)} to 109" not in problems(cluster), "doctor to name the loss")
-    assert cluster.metric(holder, "losses") == 1
+    until(lambda: f"ledger lost the offsets {len(left)} to 109" in problems(cluster), "doctor to name the loss")
+    assert cluster.brokers[holder].metric("felix_broker_losses") == 1
 
 
 @pytest.mark.parametrize("state", ["idle", "stopped"])
@@ -69,47 +76,47 @@ def test_a_removed_single_copy_fails_doctor_until_the_list_is_deleted(cluster, s
     holder, backup = single_copy(cluster)
     if state == "stopped":
         cluster.stop(holder)
-    remove(backup, cluster.data(holder))
+    remove(backup, cluster.brokers[holder].data)
     if state == "stopped":
         cluster.start(holder)
-    until(lambda: "ledger lost the offsets 0 to 109" not in problems(cluster), "doctor to name the loss")
-    (cluster.data(holder) / "losses.txt").unlink()
+    until(lambda: "ledger lost the offsets 0 to 109" in problems(cluster), "doctor to name the loss")
+    (cluster.brokers[holder].data / "losses.txt").unlink()
     cluster.stop(holder)
     cluster.start(holder)
     cluster.publish("ledger", ["after"])
-    until(lambda: problems(cluster), "doctor to pass")
-    assert cluster.metric(holder, "losses") == 0
+    until(lambda: nothing(problems(cluster)), "doctor to pass")
+    assert cluster.brokers[holder].metric("felix_broker_losses") == 0
 
 
 def test_a_loss_is_reported_although_the_single_copy_gets_more_copies_at_once(cluster):
     holder, backup = single_copy(cluster)
-    remove(backup, cluster.data(holder))
+    remove(backup, cluster.brokers[holder].data)
     cluster.run("stream", "set", "ledger", "--replication", "3")
-    until(lambda: "ledger lost" not in problems(cluster), "doctor to name the loss")
+    until(lambda: "ledger lost" in problems(cluster), "doctor to name the loss")
 
 
 def test_a_damaged_single_copy_is_still_reported_after_its_move_is_cancelled(cluster):
     holder, _ = single_copy(cluster)
-    flip(cluster.segments(holder, "ledger")[0], 100)
+    flip(cluster.brokers[holder].segments("ledger")[0], 100)
     cluster.run("shard", "move", "ledger", "--to", cluster.others(holder)[0])
-    until(lambda: "is damaged" not in problems(cluster), "doctor to name the damage")
+    until(lambda: "is damaged" in problems(cluster), "doctor to name the damage")
     cluster.run("shard", "cancel", "ledger")
-    until(lambda: "start the shard empty" not in problems(cluster), "the advice for a single copy")
+    until(lambda: "start the shard empty" in problems(cluster), "the advice for a single copy")
 
 
 def test_a_directory_that_is_only_moved_or_has_a_damaged_hint_reports_no_loss(cluster):
     holder, _ = single_copy(cluster)
     cluster.stop(holder)
     copy = cluster.home / "copy"
-    restore_with_rsync(cluster.data(holder), copy)
-    shutil.rmtree(cluster.data(holder))
-    copy.rename(cluster.data(holder))
-    hint = cluster.data(holder) / "single-copies"
+    restore_with_rsync(cluster.brokers[holder].data, copy)
+    shutil.rmtree(cluster.brokers[holder].data)
+    copy.rename(cluster.brokers[holder].data)
+    hint = cluster.brokers[holder].data / "single-copies"
     flip(hint, hint.read_bytes().index(b"110 "), 1)
     cluster.start(holder)
     assert cluster.read("ledger", *cluster.via(holder)) == OLD + NEW
-    until(lambda: problems(cluster), "doctor to pass")
-    assert cluster.metric(holder, "losses") == 0
+    until(lambda: nothing(problems(cluster)), "doctor to pass")
+    assert cluster.brokers[holder].metric("felix_broker_losses") == 0
 
 
 def test_a_restore_of_the_broker_with_a_single_copy_is_reported(cluster):
@@ -121,56 +128,56 @@ def test_a_restore_of_the_broker_with_a_single_copy_is_reported(cluster):
     # Its peers learn of the new run, which the backup never had.
     cluster.stop(holder)
     cluster.start(holder)
-    until(lambda: problems(cluster), "doctor to pass")
+    until(lambda: nothing(problems(cluster)), "doctor to pass")
     cluster.stop(holder)
-    restore_in_place(backup, cluster.data(holder))
+    restore_in_place(backup, cluster.brokers[holder].data)
     cluster.start(holder)
-    until(lambda: "restored from an older copy" not in problems(cluster), "doctor to name the restore")
+    until(lambda: "restored from an older copy" in problems(cluster), "doctor to name the restore")
     assert "/ledger" in problems(cluster) and "/audit" in problems(cluster)
 
 
 @pytest.mark.parametrize(
-    ("restore", "report"), [(restore_one_stream, "ledger lost the offsets"), (restore_with_rsync, "restored from an older copy")]
+    ("restore", "report"),
+    [(restore_one_stream, "ledger lost the offsets"), (restore_with_rsync, "restored from an older copy")],
 )
 def test_a_restore_of_every_copy_is_reported(cluster, restore, report):
     ledger(cluster)
-    backups = {name: back_up(cluster, name) for name in cluster.nodes}
+    backups = {name: back_up(cluster, name) for name in cluster.brokers}
     cluster.publish("ledger", NEW)
-    for name in cluster.nodes:
-        until(lambda name=name: not holds(cluster, name, NEW[-1]), "every copy to hold the records")
+    for name in cluster.brokers:
+        until(lambda name=name: holds(cluster, name, NEW[-1]), "every copy to hold the records")
     # After a restart of each broker, all of them know that the records are committed.
-    for name in cluster.nodes:
+    for name in cluster.brokers:
         cluster.run("broker", "can-stop", name, "--wait")
         cluster.stop(name)
         cluster.start(name)
-    until(lambda: problems(cluster), "doctor to pass")
-    cluster.stop(*cluster.nodes)
+    until(lambda: nothing(problems(cluster)), "doctor to pass")
+    cluster.stop(*cluster.brokers)
     for name, backup in backups.items():
-        restore(backup, cluster.data(name))
-    for name in cluster.nodes:
+        restore(backup, cluster.brokers[name].data)
+    for name in cluster.brokers:
         cluster.start(name)
-    until(lambda: report not in problems(cluster), "doctor to name the loss")
-    until(lambda: cluster.attempt("read", "ledger", "--from", "earliest").returncode, "the shard to be served")
+    until(lambda: report in problems(cluster), "doctor to name the loss")
+    until(lambda: cluster.attempt("read", "ledger", "--from", "earliest").returncode == 0, "the shard to be served")
     assert cluster.read("ledger") == OLD
 
 
 def test_the_advice_works_when_every_copy_is_removed(cluster):
     ledger(cluster)
-    cluster.stop(*cluster.nodes)
-    for name in cluster.nodes:
-        remove(None, cluster.data(name))
+    cluster.stop(*cluster.brokers)
+    for name in cluster.brokers:
+        remove(None, cluster.brokers[name].data)
         cluster.start(name)
-    until(lambda: "the copies on dev, dev-2, dev-3 may have lost" not in problems(cluster), "doctor to name the copies")
-    said = []
+    until(lambda: "the copies on dev, dev-2, dev-3 may have lost" in problems(cluster), "doctor to name the copies")
 
-    def lacks_advice():
-        said.append(cluster.json("shard", "info", "ledger")["advice"])
-        return "leave one copy running" not in said[-1]
+    def advice():
+        said = cluster.json("shard", "info", "ledger")["advice"]
+        return "leave one copy running" in said and said
 
-    until(lacks_advice, "the advice")
+    said = until(advice, "the advice")
     cluster.kill("dev-2", "dev-3")
-    until(lambda: cluster.run("broker", "ls", "--json").count('"down"') != 2, "the others to be marked down")
-    cluster.run(*said[-1].split("`")[1].split()[1:])
+    await_down(cluster, "dev-2", "dev-3")
+    cluster.run(*said.split("`")[1].split()[1:])
     cluster.publish("ledger", ["after"], *cluster.via("dev"))
     assert cluster.read("ledger", *cluster.via("dev")) == ["after"]
 
@@ -179,7 +186,7 @@ def test_counts_and_lags_leave_out_the_offsets_that_an_accepted_loss_skips(clust
     survivor, *others = ledger(cluster)
     cluster.run("group", "poll", "ledger", "workers", "--ack")
     cluster.kill(*others)
-    until(lambda: cluster.run("broker", "ls", "--json").count('"down"') != 2, "the others to be marked down")
+    await_down(cluster, *others)
     cluster.run("shard", "promote", "ledger", "--accept-loss")
     cluster.publish("ledger", NEW, *cluster.via(survivor))
     assert cluster.json("stream", "info", "ledger", *cluster.via(survivor))["records"] == len(OLD + NEW)
@@ -196,9 +203,9 @@ def test_a_new_leader_does_not_take_a_copy_that_is_down_for_empty(cluster):
 
     lags = []
 
-    def lacks_lag():
+    def has_lag():
         lags.extend(copy["lag_records"] for copy in cluster.json("shard", "info", "ledger")["lagging"])
-        return not any(lags)
+        return any(lags)
 
-    until(lacks_lag, "the lag to be reported")
+    until(has_lag, "the lag to be reported")
     assert max(lags) < len(OLD)

@@ -9,10 +9,11 @@ from concurrent.futures import ThreadPoolExecutor
 
 import confluent_kafka as kafka
 import pytest
-from brokers import PATIENCE_SECONDS, until
-from clients.remote import Driver
 
-from clients import java
+from adapters.kafka.clients import java
+from adapters.kafka.clients.remote import Driver
+from rig.cluster import USUAL
+from rig.waiting import PATIENCE, until
 
 STREAM, SHARDS = "ledger", 3
 SETTINGS = {
@@ -31,13 +32,15 @@ class Producers:
 
     def __init__(self, cluster):
         self.rounds, self.failures, self.stopping = 0, [], threading.Event()
-        bootstrap = cluster.ready["kafka_bootstrap"]
+        bootstrap = cluster.kafka_bootstrap
         self.librdkafka = kafka.Producer({"bootstrap.servers": bootstrap, "enable.idempotence": True, "log_level": 2})
         # The Java producer is idempotent by default.
         self.java = cluster.cleanup.enter_context(contextlib.closing(Driver(java.Client.PROGRAM)))
         self.java.ask("open", at={"bootstrap": bootstrap}, sender="one")
-        command = ["pub", STREAM, "--idempotent", "--timeout", f"{PATIENCE_SECONDS}s"]
-        self.native = [cluster.spawn(f"pub-{lane}", [*command, "--key", f"key-{lane}"]) for lane in range(SHARDS)]
+        command = ["pub", STREAM, "--idempotent", "--timeout", f"{PATIENCE}s"]
+        self.native = [
+            cluster.spawn(f"pub-{lane}", ["felixctl", *command, "--key", f"key-{lane}"]) for lane in range(SHARDS)
+        ]
 
     def delivered(self, error, _):
         if error:
@@ -46,28 +49,30 @@ class Producers:
     def run(self):
         while not self.stopping.wait(0.01):
             for lane, native in enumerate(self.native):
-                self.librdkafka.produce(STREAM, f"librdkafka/{lane}/{self.rounds}", partition=lane, on_delivery=self.delivered)
+                self.librdkafka.produce(
+                    STREAM, f"librdkafka/{lane}/{self.rounds}", partition=lane, on_delivery=self.delivered
+                )
                 native.stdin.write(f"native/{lane}/{self.rounds}\n".encode())
             self.librdkafka.poll(0)
             records = [{"partition": lane, "value": f"java/{lane}/{self.rounds}"} for lane in range(SHARDS)]
             assert self.java.ask("enqueue", sender="one", topic=STREAM, records=records) == self.failures == []
             self.rounds += 1
-        assert self.librdkafka.flush(PATIENCE_SECONDS) == 0
+        assert self.librdkafka.flush(PATIENCE) == 0
         assert self.java.ask("flush", sender="one") == self.failures == []
         for native in self.native:
-            native.communicate(timeout=PATIENCE_SECONDS)
+            native.communicate(timeout=PATIENCE)
             assert native.returncode == 0
 
 
 def move(cluster, choices):
     shard = [STREAM, "--shard", str(choices.randrange(SHARDS))]
 
-    def is_changing():
+    def is_settled():
         info = cluster.json("shard", "info", *shard)
-        return info["joining"] or len(info["replicas"]) != info["wanted"]
+        return not info["joining"] and len(info["replicas"]) == info["wanted"]
 
-    until(is_changing, "an earlier change of the copies to end")
-    cluster.make_leader(choices.choice(list(cluster.nodes)), *shard)
+    until(is_settled, "an earlier change of the copies to end")
+    cluster.make_leader(choices.choice(list(cluster.brokers)), *shard)
 
 
 def change_setting(cluster, choices):
@@ -76,10 +81,10 @@ def change_setting(cluster, choices):
 
 
 def restart(cluster, choices):
-    name = choices.choice(list(cluster.nodes))
+    name = choices.choice(list(cluster.brokers))
     cluster.run("broker", "can-stop", name, "--wait")
     cluster.stop(name)
-    assert cluster.brokers[name].returncode == 0
+    assert cluster.brokers[name].process.returncode == 0
     cluster.start(name)
 
 
@@ -101,34 +106,37 @@ def check(cluster, changes, choices):
         lanes[lane].append(int(number))
     assert len(lanes) == 3 * SHARDS
     assert [lane for lane, numbers in lanes.items() if numbers != list(range(producers.rounds))] == []
-    print(f"{dict(collections.Counter(it.__name__ for it in changes))}: {len(lanes) * producers.rounds} records, in order")
+    print(
+        f"{dict(collections.Counter(it.__name__ for it in changes))}: {len(lanes) * producers.rounds} records, in order"
+    )
 
 
 def test_a_few_planned_changes_fail_no_request(start):
-    check(start(brokers=4), [move, change_setting, restart] * 2 + [move], random.Random(1))
+    check(start(4), [move, change_setting, restart] * 2 + [move], random.Random(1))
 
 
 @pytest.mark.parametrize("copies", ["1", "3"])
-def test_a_change_of_the_sync_mode_fails_no_plain_publish(cluster, copies):
-    cluster.run("stream", "create", STREAM, "--replication", copies)
-    publisher = cluster.spawn("pub", ["pub", STREAM, "--timeout", f"{PATIENCE_SECONDS}s"])
+def test_a_change_of_the_sync_mode_fails_no_plain_publish(shared, copies):
+    shared.run("stream", "create", STREAM, "--replication", copies)
+    publisher = shared.spawn("sync-pub", ["felixctl", "pub", STREAM, "--timeout", f"{PATIENCE}s"])
     sent = []
     for mode in SETTINGS["--sync"] * 4:
-        change = cluster.spawn("set", ["stream", "set", STREAM, "--sync", mode])
+        change = shared.spawn("set", ["felixctl", "stream", "set", STREAM, "--sync", mode])
         while change.poll() is None and publisher.poll() is None:
             sent.append(str(len(sent)))
             publisher.stdin.write(f"{sent[-1]}\n".encode())
-        assert publisher.poll() is None, cluster.log("pub")
+        assert publisher.poll() is None, shared.log("sync-pub")
         assert change.returncode == 0
-    publisher.communicate(timeout=PATIENCE_SECONDS)
-    assert publisher.returncode == 0, cluster.log("pub")
-    assert cluster.read(STREAM) == sent
+    publisher.communicate(timeout=PATIENCE)
+    assert publisher.returncode == 0, shared.log("sync-pub")
+    assert shared.read(STREAM) == sent
 
 
 @pytest.mark.long
+@pytest.mark.timeout(4 * 3600)
 def test_a_thousand_planned_changes_on_a_busy_machine_fail_no_request(start):
-    cluster, choices = start(brokers=4), random.Random(int(os.environ.get("FELIX_SEED", 1)))
+    cluster, choices = start(4, failure_timeout=USUAL), random.Random(int(os.environ.get("FELIX_SEED", 1)))
     for core in range(os.cpu_count()):
-        cluster.spawn(f"busy-{core}", ["/dev/zero"], program="sha256sum")
+        cluster.spawn(f"busy-{core}", ["sha256sum", "/dev/zero"])
     steps = int(os.environ.get("FELIX_STEPS", 1000))
     check(cluster, choices.choices([move, change_setting, restart], weights=[6, 3, 1], k=steps), choices)

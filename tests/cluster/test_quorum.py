@@ -2,23 +2,24 @@
 
 import contextlib
 from concurrent.futures import ThreadPoolExecutor
-from types import SimpleNamespace
 
 import felix
 import pytest
-from brokers import PATIENCE_SECONDS, until
-from load import patiently
-from protocol import Partition, batch
-from robot import Wire
+
+from rig.cluster import USUAL
+from rig.kafka.protocol import Partition, batch
+from rig.kafka.wire import Wire
+from rig.waiting import PATIENCE, until
 
 REQUEST_TIMED_OUT = 7
 # Exit statuses of felixctl.
 UNAVAILABLE, OUTCOME_UNKNOWN = 5, 6
 
 
-def test_every_request_that_waits_in_vain_for_a_majority_gets_quorum_timeout(cluster):
+def test_every_request_that_waits_in_vain_for_a_majority_gets_quorum_timeout(start):
     """Each request has its own shard, because the first timeout ends a leadership."""
-    leader, ready = next(iter(cluster.nodes)), cluster.ready
+    cluster = start(3, failure_timeout=USUAL)
+    leader, ready = next(iter(cluster.brokers)), cluster.ready
     scope = ready["tenant"], ready["namespace"]
     streams = ["publish", "commit", "state", "seek", "purge", "schedule", "kafka"]
     caches = ["put", "delete", "add", "once", "sum"]
@@ -33,8 +34,13 @@ def test_every_request_that_waits_in_vain_for_a_majority_gets_quorum_timeout(clu
     for name in caches:
         cluster.run("cache", "put", name, "key", "old")
     credentials = {key: ready[key] for key in ("token", "server_name", "ca_file")}
-    client = patiently(felix.Client, [cluster.nodes[leader]["address"]], tenant_id=scope[0], **credentials)
-    kafka = SimpleNamespace(kafka_bootstrap=cluster.nodes[leader]["kafka_address"])
+
+    def connect():
+        # On a busy machine, the 41 logins of the published client's first connection can exceed its limit of 10 s.
+        with contextlib.suppress(felix.ConnectionError):
+            return felix.Client([cluster.brokers[leader].address], tenant_id=scope[0], **credentials)
+
+    client = until(connect, "the published client to connect")
 
     def published_client(call, *arguments):
         with pytest.raises(felix.OutcomeUnknownError) as caught:
@@ -48,8 +54,8 @@ def test_every_request_that_waits_in_vain_for_a_majority_gets_quorum_timeout(clu
     def produce(wire):
         assert Partition(wire, "kafka").produce(batch([(1, b"value")]))["error"] == REQUEST_TIMED_OUT
 
-    with Wire(kafka) as wire, ThreadPoolExecutor(16) as pool, contextlib.ExitStack() as paused:
-        wire.socket.settimeout(PATIENCE_SECONDS)
+    with Wire(cluster.brokers[leader]) as wire, ThreadPoolExecutor(16) as pool, contextlib.ExitStack() as paused:
+        wire.socket.settimeout(PATIENCE)
         for follower in cluster.others(leader):
             paused.enter_context(cluster.fault("pause", follower))
         requests = [
@@ -70,4 +76,4 @@ def test_every_request_that_waits_in_vain_for_a_majority_gets_quorum_timeout(clu
         for request in requests:
             request.result()
 
-    until(lambda: cluster.attempt("pub", "publish", "third", "--idempotent").returncode, "writes to resume")
+    until(lambda: cluster.attempt("pub", "publish", "third", "--idempotent").returncode == 0, "writes to resume")

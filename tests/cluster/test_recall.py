@@ -1,20 +1,11 @@
 """A broker cannot take a shard by claiming that the control plane has forgotten it."""
 
-import json
-import urllib.error
-import urllib.request
-
 import pytest
-from system import System
+
+from rig.api import Refused
 
 
-def post(cluster: System, path: str, body: object) -> None:
-    headers = {"Authorization": f"Bearer {cluster.ready['controlplane_token']}", "Content-Type": "application/json"}
-    request = urllib.request.Request(cluster.ready["controlplane_url"] + path, json.dumps(body).encode(), headers)
-    urllib.request.urlopen(request).close()
-
-
-def test_a_broker_cannot_recall_the_shard_of_another_even_if_it_reports_a_restore(cluster: System) -> None:
+def test_a_broker_cannot_recall_the_shard_of_another_even_if_it_reports_a_restore(cluster):
     incarnation = cluster.json("stream", "create", "kept", "--replication", "1")["incarnation"]
     cluster.publish("kept", ["a", "b"])
     holder = cluster.leader("kept")
@@ -23,8 +14,11 @@ def test_a_broker_cannot_recall_the_shard_of_another_even_if_it_reports_a_restor
     request["change"] = {"recall": {"leader": other["id"], "replicas": [other["id"]], "joining": []}}
     node, recall = f"/v1/nodes/{other['name']}", {"broker_id": other["id"], "requests": [request]}
 
-    with pytest.raises(urllib.error.HTTPError, match="409"):
-        post(cluster, f"{node}/shards", recall)
-    post(cluster, f"{node}/heartbeat", {"disk_id": other["disk_id"], "seen": {"epoch": 0, "revision": 1_000_000}})
-    post(cluster, f"{node}/shards", recall)
+    with pytest.raises(Refused) as refused:
+        cluster.request("POST", f"{node}/shards", recall)
+    assert refused.value.status == 409
+    cluster.request(
+        "POST", f"{node}/heartbeat", {"disk_id": other["disk_id"], "seen": {"epoch": 0, "revision": 1_000_000}}
+    )
+    cluster.request("POST", f"{node}/shards", recall)
     assert (cluster.leader("kept"), cluster.read("kept")) == (holder, ["a", "b"])

@@ -5,18 +5,23 @@ import itertools
 import subprocess
 
 import pytest
-from brokers import PATIENCE_SECONDS, until
+
+from rig.cluster import USUAL
+from rig.waiting import PATIENCE, until
 
 OUTCOME_UNKNOWN = 6
 
 
 @pytest.fixture
+def cluster(start):
+    return start(3, failure_timeout=USUAL, private_network=True)
+
+
+@pytest.fixture
 def led(cluster):
     """The name of the broker that leads the stream `ledger` and the cache `sums`."""
-    if not cluster.private_network:
-        pytest.skip("a firewall needs root")
-    cluster.run("stream", "create", "ledger")
-    cluster.run("cache", "create", "sums")
+    cluster.create_stream(name="ledger")
+    cluster.create_cache(name="sums")
     leader = cluster.leader("ledger")
     cluster.make_leader(leader, "sums", "--cache")
     cluster.publish("ledger", ["before"], *at(cluster, leader))
@@ -35,16 +40,19 @@ def dropping(cluster, *rules):
 
 def link_cut(cluster, *pair):
     calls = itertools.permutations(pair)
-    return dropping(cluster, *(f"-p tcp --dport {cluster.peer_port(to)} -m owner --gid-owner {cluster.group(by)}" for by, to in calls))
+    return dropping(
+        cluster,
+        *(f"-p tcp --dport {cluster.peer_port(to)} -m owner --gid-owner {cluster.group(by)}" for by, to in calls),
+    )
 
 
 def hidden_from_clients(cluster, broker):
-    port = cluster.nodes[broker]["address"].rpartition(":")[2]
+    port = cluster.brokers[broker].address.rpartition(":")[2]
     return dropping(cluster, f"-p udp --dport {port}", f"-p tcp --dport {port}")
 
 
 def at(cluster, *brokers):
-    return ["--brokers", ",".join(cluster.nodes[name]["address"] for name in brokers)]
+    return ["--brokers", ",".join(cluster.brokers[name].address for name in brokers)]
 
 
 def write_and_read(cluster, *options):
@@ -82,14 +90,19 @@ def test_an_idempotent_publish_gives_up_at_its_timeout(cluster, led):
 def test_a_new_client_passes_over_a_first_broker_that_is_cut_off(cluster, led):
     brokers = at(cluster, led, *cluster.others(led))
     with cluster.fault("partition", led):
-        until(lambda: led in (cluster.leader("ledger"), cluster.json("shard", "info", "sums", "--cache")["leader"]), "new leaders")
+        until(
+            lambda: led not in (cluster.leader("ledger"), cluster.json("shard", "info", "sums", "--cache")["leader"]),
+            "new leaders",
+        )
         write_and_read(cluster, *brokers)
         assert cluster.read("ledger", *brokers) == ["before", "plain", "idempotent"]
 
 
 @pytest.mark.parametrize("flags", [[], ["--idempotent"]])
 def test_a_publisher_keeps_its_order_while_it_follows_the_leader(cluster, led, flags):
-    publisher = cluster.spawn("pub", ["pub", "ledger", *flags, "--timeout", f"{PATIENCE_SECONDS}s", *at(cluster, led)])
+    publisher = cluster.spawn(
+        "pub", ["felixctl", "pub", "ledger", *flags, "--timeout", f"{PATIENCE}s", *at(cluster, led)]
+    )
     sent = ["before"]
 
     def send(count):
@@ -98,10 +111,13 @@ def test_a_publisher_keeps_its_order_while_it_follows_the_leader(cluster, led, f
         sent.extend(lines)
 
     for target in cluster.others(led):
-        move = cluster.spawn("move", ["shard", "move", "ledger", "--to", target, "--wait"])
-        until(lambda move=move: send(100) or move.poll() is None, "the move")
+        move = cluster.spawn("move", ["felixctl", "shard", "move", "ledger", "--to", target, "--wait"])
+        until(lambda move=move: send(100) or move.poll() is not None, "the move")
         assert move.returncode == 0
-        until(lambda target=target: send(100) or not cluster.metric(target, "connections"), "the publisher to follow")
+        until(
+            lambda target=target: send(100) or cluster.brokers[target].metric("felix_broker_connections"),
+            "the publisher to follow",
+        )
     send(100)
-    publisher.communicate(timeout=PATIENCE_SECONDS)
+    publisher.communicate(timeout=PATIENCE)
     assert (publisher.returncode, cluster.read("ledger")) == (0, sent), cluster.log("pub")

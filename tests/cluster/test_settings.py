@@ -1,21 +1,20 @@
 """Settings take effect or draw a warning, and a healthy server has little to say."""
 
-import contextlib
-import functools
 import json
 import os
 import shutil
 import subprocess
 import urllib.request
-from collections.abc import Callable, Iterator
+from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
-from brokers import until
-from node import free_ports, make_certificate
-from system import System
 
-Start = Callable[..., "Broker"]
+from rig.cluster import Cluster
+from rig.ports import free_ports
+from rig.processes import PROGRAMS, ROOT
+from rig.separate import make_certificate, write_config, write_private
+from rig.waiting import until
 
 UNNEEDED = {
     "subscriber_queue_capacity": 512,
@@ -26,88 +25,85 @@ UNNEEDED = {
 }
 
 
-class Broker(System):
-    """A standalone `felix-broker` that follows the catalogue of a development node."""
-
-    def __init__(self, programs: Path, home: Path, cleanup: contextlib.ExitStack, settings: dict[str, object], **variables: str) -> None:
-        self.felixctl, self.home, self.cleanup = str(programs / "felixctl"), home, cleanup
-        self.environment = {"HOME": str(home), "PATH": os.environ["PATH"]}
-        ready = home / "ready.json"
-        dev = self.spawn("dev", ["dev", "--port-base", "0", "--ready-file", str(ready)])
-        until(lambda: dev.poll() is None and not ready.exists(), "the node to start")
-        self.ready = json.loads(ready.read_text())
-        token, certificate, key, file = (home / name for name in ("token", "server.pem", "server.key", "broker.toml"))
-        token.write_text(self.ready["controlplane_token"])
-        token.chmod(0o600)
-        make_certificate(certificate, key)
-        port, self.admin_port = free_ports(2)
-        settings = settings | {
-            "listen": f"127.0.0.1:{port}",
-            "metrics_listen": f"127.0.0.1:{self.admin_port}",
-            "controlplane_url": self.ready["controlplane_url"],
-            "node_token_file": token,
-            "tls_cert": certificate,
-            "tls_key": key,
-            "data_dir": home / "standalone",
-        }
-        file.write_text("".join(f"{name} = {json.dumps(value, default=str)}\n" for name, value in settings.items()))
-        self.environment |= variables
-        self.process = self.spawn("broker", ["--config", str(file)], program=str(programs / "felix-broker"))
-        until(lambda: self.process.poll() is None and "is ready" not in self.log("broker"), "the broker to start")
-        assert self.process.poll() is None, self.log("broker")
-        self.options = ["--brokers", f"127.0.0.1:{port}", "--ca-file", str(certificate)]
-
-    def metrics(self) -> str:
-        with urllib.request.urlopen(f"http://127.0.0.1:{self.admin_port}/metrics") as page:
-            return page.read().decode()
+@dataclass
+class Standalone:
+    process: subprocess.Popen
+    admin_url: str
+    # These send felixctl to this broker.
+    options: list[str]
 
 
-@pytest.fixture
-def start_broker(programs: Path, tmp_path: Path) -> Iterator[Start]:
-    with contextlib.ExitStack() as cleanup:
-        yield functools.partial(Broker, programs, tmp_path, cleanup)
+def start_broker(single: Cluster, settings: dict[str, object], **variables: str) -> Standalone:
+    """Starts a standalone `felix-broker` that follows the catalogue of a development node."""
+    token, certificate, key, file = (
+        single.home / name for name in ("token", "server.pem", "server.key", "broker.toml")
+    )
+    write_private(token, single.controlplane_token)
+    make_certificate(certificate, key)
+    address, admin = (f"127.0.0.1:{port}" for port in free_ports(2))
+    settings = settings | {
+        "listen": address,
+        "metrics_listen": admin,
+        "controlplane_url": single.controlplane_url,
+        "node_token_file": token,
+        "tls_cert": certificate,
+        "tls_key": key,
+        "data_dir": single.home / "standalone",
+    }
+    process = single.spawn("broker", ["felix-broker", "--config", write_config(file, settings)], variables)
+    single.started("broker", process, lambda: "is ready" in single.log("broker"))
+    return Standalone(process, f"http://{admin}", ["--brokers", address, "--ca-file", str(certificate)])
 
 
 @pytest.mark.skipif(not shutil.which("strace") or os.geteuid() != 0, reason="counting flushes needs strace and root")
-def test_the_fsync_mode_of_a_broker_is_a_floor_for_a_stream_that_asks_for_less(start_broker: Start) -> None:
-    broker = start_broker({}, FELIX_DURABLE_FSYNC_MODE="on_commit")
-    calls = broker.home / "calls"
-    broker.run("stream", "create", "lax", "--sync", "none")
-    broker.run("pub", "lax", "opens the log", *broker.options)
+def test_the_fsync_mode_of_a_broker_is_a_floor_for_a_stream_that_asks_for_less(single: Cluster) -> None:
+    broker = start_broker(single, {}, FELIX_DURABLE_FSYNC_MODE="on_commit")
+    calls = single.home / "calls"
+    single.create_stream(name="lax", sync="none")
+    single.run("pub", "lax", "opens the log", *broker.options)
     arguments = ["-f", "-y", "-e", "trace=fsync,fdatasync", "-o", str(calls), "-p", str(broker.process.pid)]
-    tracer = broker.spawn("strace", arguments, program="strace")
-    until(lambda: "attached" not in broker.log("strace"), "strace to attach")
+    tracer = single.spawn("strace", ["strace", *arguments])
+    until(lambda: "attached" in single.log("strace"), "strace to attach")
     for value in "abc":
-        broker.run("pub", "lax", value, *broker.options)
+        single.run("pub", "lax", value, *broker.options)
     tracer.terminate()
     tracer.wait()
     assert calls.read_text().count(".log>") >= 3
 
 
-def test_a_setting_that_is_not_needed_is_accepted_with_a_warning(start_broker: Start) -> None:
-    working = {"subscriber_queue_max_bytes": 134217728, "subscriber_egress_max_bytes": 268435456, "pub_queue_depth": 2048}
-    broker = start_broker({**UNNEEDED, **working, "publish_queue_wait_timeout_ms": 1000}, FELIX_QUORUM_READS="lease")
-    lines = [json.loads(line)["fields"] for line in broker.log("broker").splitlines()]
+def test_a_setting_that_is_not_needed_is_accepted_with_a_warning(single: Cluster) -> None:
+    working = {
+        "subscriber_queue_max_bytes": 134217728,
+        "subscriber_egress_max_bytes": 268435456,
+        "pub_queue_depth": 2048,
+    }
+    start_broker(single, {**UNNEEDED, **working, "publish_queue_wait_timeout_ms": 1000}, FELIX_QUORUM_READS="lease")
+    lines = [json.loads(line)["fields"] for line in single.log("broker").splitlines()]
     assert {line["key"] for line in lines if "not needed" in line["message"]} == {*UNNEEDED, "quorum_reads"}
 
 
-def test_a_full_publish_queue_is_counted_by_tenant_and_action(start_broker: Start) -> None:
-    broker = start_broker({"inflight_bytes": 1, "pub_queue_depth": 0, "durable_fsync_mode": "on_commit"})
-    broker.run("stream", "create", "busy")
+def test_a_full_publish_queue_is_counted_by_tenant_and_action(single: Cluster) -> None:
+    broker = start_broker(single, {"inflight_bytes": 1, "pub_queue_depth": 0, "durable_fsync_mode": "on_commit"})
+    single.create_stream(name="busy")
 
-    def is_uncounted() -> bool:
+    def is_counted() -> bool:
         # `pub` has one batch in flight, and one always fits.
-        broker.attempt("bench", "ingest", "--stream", "busy", "--publishers", "8", "--duration", "200ms", *broker.options)
-        return 'felix_tenant_publish_queue_full_total{tenant="dev",action="refused"}' not in broker.metrics()
+        single.attempt(
+            "bench", "ingest", "--stream", "busy", "--publishers", "8", "--duration", "200ms", *broker.options
+        )
+        with urllib.request.urlopen(f"{broker.admin_url}/metrics") as page:
+            return 'felix_tenant_publish_queue_full_total{tenant="dev",action="refused"}' in page.read().decode()
 
-    until(is_uncounted, "a publish to be refused")
+    until(is_counted, "a publish to be refused")
 
 
 def first_lines(command: list[str | Path], home: Path, last: str, **variables: str) -> list[str]:
     """Runs a program until it prints `last`."""
     environment = {"HOME": str(home), **variables}
     lines: list[str] = []
-    with subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as process:
+    with subprocess.Popen(
+        command, env=environment, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
+    ) as process:
         for line in process.stdout:
             lines.append(line)
             if last in line:
@@ -131,28 +127,34 @@ def control_plane_variables(home: Path) -> dict[str, str]:
     ],
 )
 def test_a_misspelt_variable_draws_one_warning_that_names_the_nearest(
-    programs: Path, tmp_path: Path, line: str, last: str, typed: str, meant: str
+    tmp_path: Path, line: str, last: str, typed: str, meant: str
 ) -> None:
     program, *arguments = line.format(home=tmp_path).split()
     variables = {typed: "true", "FELIX_CLI_CONFIG": str(tmp_path / "cli.toml"), **control_plane_variables(tmp_path)}
-    [warning] = (it for it in first_lines([programs / program, *arguments], tmp_path, last, **variables) if "unknown variable" in it)
+    [warning] = (
+        it
+        for it in first_lines([PROGRAMS / program, *arguments], tmp_path, last, **variables)
+        if "unknown variable" in it
+    )
     assert typed in warning and meant in warning.replace(typed, "", 1)
 
 
-def test_a_healthy_control_plane_logs_little_and_warns_of_nothing(programs: Path, tmp_path: Path) -> None:
-    lines = first_lines([programs / "felix-controlplane"], tmp_path, "serving", **control_plane_variables(tmp_path))
+def test_a_healthy_control_plane_logs_little_and_warns_of_nothing(tmp_path: Path) -> None:
+    lines = first_lines([PROGRAMS / "felix-controlplane"], tmp_path, "serving", **control_plane_variables(tmp_path))
     assert "serving" in lines[-1] and len(lines) < 10, lines
     assert [line for line in lines if "openraft" in line or json.loads(line)["level"] != "INFO"] == []
 
 
-def test_a_backup_without_a_single_node_names_the_command_for_a_cluster(programs: Path, tmp_path: Path) -> None:
-    said = "".join(first_lines([programs / "felixctl", "backup", tmp_path / "monday"], tmp_path, "cluster backup"))
+def test_a_backup_without_a_single_node_names_the_command_for_a_cluster(tmp_path: Path) -> None:
+    said = "".join(first_lines([PROGRAMS / "felixctl", "backup", tmp_path / "monday"], tmp_path, "cluster backup"))
     assert f"`felixctl cluster backup {tmp_path}/monday`" in said
 
 
-@pytest.mark.parametrize(("line", "program"), [("pipeline run", "pipeline"), ("cluster backup to", "backup"), ("cluster init", "host")])
-def test_a_missing_program_comes_with_the_command_that_installs_it(programs: Path, tmp_path: Path, line: str, program: str) -> None:
-    alone = shutil.copy(programs / "felixctl", tmp_path)
+@pytest.mark.parametrize(
+    ("line", "program"), [("pipeline run", "pipeline"), ("cluster backup to", "backup"), ("cluster init", "host")]
+)
+def test_a_missing_program_comes_with_the_command_that_installs_it(tmp_path: Path, line: str, program: str) -> None:
+    alone = shutil.copy(PROGRAMS / "felixctl", tmp_path)
     said = "".join(first_lines([alone, *line.split()], tmp_path, "cargo install"))
     source = said.partition("`cargo install --locked --path ")[2].partition("`")[0]
-    assert f'name = "felix-{program}"' in (Path(__file__).parents[2] / source / "Cargo.toml").read_text(), said
+    assert f'name = "felix-{program}"' in (ROOT / source / "Cargo.toml").read_text(), said

@@ -1,19 +1,24 @@
 """A full disk refuses new records and nothing else."""
 
 import contextlib
-import errno
-import json
 import os
 import re
-import urllib.request
 
 import confluent_kafka as kafka
 import pytest
-from brokers import until
-from system import System
 
-MIB = 1 << 20
-DISK_MIB = 48
+from cluster.disks import (
+    DISK_MIB,
+    MIB,
+    eventually,
+    fill_to_the_last_byte,
+    fill_with_records,
+    records,
+    stored_bytes,
+    wait_until_full,
+)
+from rig.waiting import nothing, until
+
 WRITES = [
     ["pub", "orders", "new"],
     ["pub", "orders", "new", "--in", "1h"],
@@ -24,102 +29,28 @@ WRITES = [
 ]
 
 
-class Standalone(System):
-    """A broker that shares one small disk with its control plane."""
-
-    def __init__(self, programs, home, cleanup):
-        self.felixctl, self.home, self.cleanup = str(programs / "felixctl"), home, cleanup
-        self.environment = {"HOME": str(home), "PATH": os.environ["PATH"]}
-        self.nodes, self.brokers = {"dev": {"data_dir": home / "disk"}}, {}
-        self.data("dev").mkdir()
-        self.mount_disk("dev", DISK_MIB)
-        self.start("dev")
-
-    def start(self, name):
-        ready = self.home / "ready.json"
-        ready.unlink(missing_ok=True)
-        options = ["--data-dir", str(self.data(name) / "felix"), "--port-base", "0", "--ready-file", str(ready)]
-        node = self.brokers[name] = self.spawn(name, ["dev", *options])
-        until(lambda: node.poll() is None and not ready.exists(), "the node to start")
-        assert node.poll() is None, self.log(name)
-        self.ready = json.loads(ready.read_text())
-        self.nodes[name]["admin_url"] = self.ready["broker_admin_url"]
-
-
-def records(count, first=0):
-    return [f"{number}-".ljust(10_000, "x") for number in range(first, first + count)]
-
-
-def eventually(cluster, *command):
-    """Repeats a command until it succeeds, and returns its output."""
-    results = []
-
-    def failed():
-        results.append(cluster.attempt(*command))
-        return results[-1].returncode
-
-    until(failed, " ".join(command[:3]))
-    return results[-1].stdout
-
-
-def fill_with_records(cluster, stream):
-    """Publishes more than a disk holds. Returns the records that were stored."""
-    sent = records(DISK_MIB * 110)
-    result = cluster.attempt("pub", stream, timeout="60s", stdin="\n".join(sent))
-    assert "storage_full" in result.stderr, result.stderr
-    stored = cluster.read(stream)
-    assert len(stored) * 10_000 > DISK_MIB * MIB // 2
-    assert stored == sent[: len(stored)]
-    return stored
-
-
-def fill_to_the_last_byte(directory):
-    """Acts as another program on the same disk. Returns its file."""
-    path = directory / "foreign"
-    with open(path, "ab", buffering=0) as file, pytest.raises(OSError, match=os.strerror(errno.ENOSPC)):
-        while True:
-            file.write(bytes(MIB))
-    return path
-
-
-def stored_bytes(cluster, name, pattern):
-    total = 0
-    for path in cluster.data(name).glob(f"{pattern}@*/0/data/[0-9]*.log"):
-        with contextlib.suppress(FileNotFoundError):
-            total += path.stat().st_size
-    return total
-
-
 def wait_for_record(cluster, value, *names):
     def is_behind(name):
         with contextlib.suppress(FileNotFoundError):
-            return not any(value.encode() in path.read_bytes() for path in cluster.segments(name, "orders"))
+            return not any(value.encode() in path.read_bytes() for path in cluster.brokers[name].segments("orders"))
         return True
 
-    until(lambda: [name for name in names if is_behind(name)], "the copies to catch up")
-
-
-def wait_until_full(cluster, *names):
-    def free_bytes(name):
-        with urllib.request.urlopen(f"{cluster.nodes[name]['admin_url']}/metrics") as page:
-            return float(re.search(r"^felix_storage_free_bytes (.*)", page.read().decode(), re.MULTILINE)[1])
-
-    until(lambda: [name for name in names if free_bytes(name) > MIB], "the brokers to notice")
+    until(lambda: nothing([name for name in names if is_behind(name)]), "the copies to catch up")
 
 
 def kafka_settings(cluster):
-    return {"bootstrap.servers": cluster.ready["kafka_bootstrap"], "log_level": 2}
+    return {"bootstrap.servers": cluster.kafka_bootstrap, "log_level": 2}
 
 
 def check_refused(cluster, *command):
-    """Clients wait for room as long as their timeout lets them, so it is short. A busy machine may need several tries."""
+    """Clients wait for room until their timeout, so it is short. A busy machine may need several tries."""
 
-    def is_unanswered():
+    def is_refused():
         result = cluster.attempt(*command, timeout="2s")
         assert result.returncode, command
-        return "storage_full" not in result.stderr
+        return "storage_full" in result.stderr
 
-    until(is_unanswered, f"the refusal of {command}")
+    until(is_refused, f"the refusal of {command}")
 
 
 def check_refusals(cluster, *via):
@@ -147,13 +78,13 @@ def check_consumers(cluster, stored, turn):
 @pytest.fixture
 def small(start):
     """Three brokers on small disks, with two streams and a cache."""
-    return with_content(start(disk_mib=DISK_MIB))
+    return with_content(start(3, disk_mib=DISK_MIB))
 
 
 def with_content(cluster):
     for stream in ("orders", "accounts"):
-        cluster.run("stream", "create", stream)
-    cluster.run("cache", "create", "keys")
+        cluster.create_stream(name=stream)
+    cluster.create_cache(name="keys")
     for turn in range(3):
         cluster.run("cache", "put", "keys", f"old-{turn}", "value")
     return cluster
@@ -171,51 +102,53 @@ def test_full_disks_refuse_only_new_records_until_retention_frees_them(small):
     small.kill(leader)
     check_consumers(small, stored, 1)
     small.kill(*small.others(leader))
-    for name in small.nodes:
-        fill_to_the_last_byte(small.data(name))
+    for name in small.brokers:
+        fill_to_the_last_byte(small.brokers[name].data)
         small.start(name)
     check_consumers(small, stored, 2)
     check_refusals(small)
 
     small.run("stream", "set", "orders", "--retention-size", "8MiB")
-    until(lambda: [n for n in small.nodes if stored_bytes(small, n, "streams/*/*/orders") > 12 * MIB], "retention")
+    until(
+        lambda: nothing([n for n in small.brokers if stored_bytes(small, n, "streams/*/*/orders") > 12 * MIB]),
+        "retention",
+    )
     for command in WRITES:
         eventually(small, *command)
     assert stored[-1] in small.read("orders")
 
 
-def test_a_single_broker_on_a_full_disk_serves_consumers_and_frees_space(programs, tmp_path):
-    with contextlib.ExitStack() as cleanup:
-        node = with_content(Standalone(programs, tmp_path, cleanup))
-        stored = fill_with_records(node, "orders")
-        check_refusals(node)
-        check_consumers(node, stored, 0)
-        node.kill("dev")
-        node.start("dev")
-        check_consumers(node, stored, 1)
+def test_a_single_broker_on_a_full_disk_serves_consumers_and_frees_space(small_single):
+    node = with_content(small_single)
+    stored = fill_with_records(node, "orders")
+    check_refusals(node)
+    check_consumers(node, stored, 0)
+    node.kill("dev")
+    node.start("dev")
+    check_consumers(node, stored, 1)
+    node.run("stream", "set", "orders", "--retention-size", "16MiB")
+    eventually(node, "pub", "orders", "after retention")
+
+    fill_to_the_last_byte(node.data)
+    wait_until_full(node, "dev")
+    node.kill("dev")
+    fill_to_the_last_byte(node.data)
+    node.start("dev")
+    check_refusals(node)
+    node.run("stream", "purge", "orders", "--yes")
+    eventually(node, "pub", "orders", "after the purge")
+    assert node.read("orders") == ["after the purge"]
+
+    # These two commands need the control plane to write.
+    for free in (["set", "orders", "--retention-size", "1MiB"], ["rm", "orders", "--yes"]):
         node.run("stream", "set", "orders", "--retention-size", "16MiB")
-        eventually(node, "pub", "orders", "after retention")
-
-        fill_to_the_last_byte(node.data("dev"))
-        wait_until_full(node, "dev")
-        node.kill("dev")
-        fill_to_the_last_byte(node.data("dev"))
-        node.start("dev")
-        check_refusals(node)
-        node.run("stream", "purge", "orders", "--yes")
-        eventually(node, "pub", "orders", "after the purge")
-        assert node.read("orders") == ["after the purge"]
-
-        # These two commands need the control plane to write.
-        for free in (["set", "orders", "--retention-size", "1MiB"], ["rm", "orders", "--yes"]):
-            node.run("stream", "set", "orders", "--retention-size", "16MiB")
-            node.publish("orders", records(300))
-            foreign = node.data("dev") / "foreign"
-            size = foreign.stat().st_size
-            fill_to_the_last_byte(node.data("dev"))
-            node.run("stream", *free)
-            until(lambda: stored_bytes(node, "dev", "felix/broker/streams/*/*/orders") > 2 * MIB, "the freed space")
-            os.truncate(foreign, size)
+        node.publish("orders", records(300))
+        foreign = node.data / "foreign"
+        size = foreign.stat().st_size
+        fill_to_the_last_byte(node.data)
+        node.run("stream", *free)
+        until(lambda: stored_bytes(node, "dev", "streams/*/*/orders") <= 2 * MIB, "the freed space")
+        os.truncate(foreign, size)
 
 
 @pytest.mark.long
@@ -228,16 +161,16 @@ def test_purge_and_deletion_free_disks_that_another_program_filled(small):
     for free in (["stream", "purge", "orders", "--yes"], ["stream", "rm", "orders", "--yes"]):
         stored = [*records(1_000), f"the last before {free[1]}"]
         small.publish("orders", stored)
-        wait_for_record(small, stored[-1], *small.nodes)
-        for name in small.nodes:
-            fill_to_the_last_byte(small.data(name))
-        wait_until_full(small, *small.nodes)
+        wait_for_record(small, stored[-1], *small.brokers)
+        for name in small.brokers:
+            fill_to_the_last_byte(small.brokers[name].data)
+        wait_until_full(small, *small.brokers)
         check_refused(small, "pub", "accounts", "refused")
         assert small.read("orders") == stored
         small.run(*free)
         eventually(small, "pub", "accounts", "taken")
-        for name in small.nodes:
-            (small.data(name) / "foreign").unlink()
+        for name in small.brokers:
+            (small.brokers[name].data / "foreign").unlink()
     assert small.read("accounts") == ["taken", "taken"]
 
 
@@ -256,13 +189,15 @@ def test_deleting_keys_frees_disks_that_a_cache_filled(small):
 @pytest.mark.long
 def test_a_full_follower_of_a_cache_catches_up_once_keys_are_deleted(small):
     full = small.others(small.json("shard", "info", "keys", "--cache")["leader"])[0]
-    (small.data(full) / "foreign").write_bytes(bytes(20 * MIB))
+    (small.brokers[full].data / "foreign").write_bytes(bytes(20 * MIB))
     for number in range(30):
-        assert not small.attempt("cache", "put", "keys", f"key-{number}", timeout="60s", stdin="x" * 1_000_000).returncode
+        assert not small.attempt(
+            "cache", "put", "keys", f"key-{number}", timeout="60s", stdin="x" * 1_000_000
+        ).returncode
     # The six keys that stay do not fit beside the follower's log.
     for number in range(6, 30):
         small.run("cache", "rm", "keys", f"key-{number}")
-    until(lambda: not 6_000_000 < stored_bytes(small, full, "caches/*/*/keys") < 15 * MIB, f"{full} to get the copy")
+    until(lambda: 6_000_000 < stored_bytes(small, full, "caches/*/*/keys") < 15 * MIB, f"{full} to get the copy")
     small.run("shard", "move", "keys", "--cache", "--to", full, "--wait")
     assert re.findall(r"key-\d+", small.run("cache", "ls-keys", "keys")) == [f"key-{number}" for number in range(6)]
 
@@ -271,20 +206,20 @@ def test_a_full_follower_of_a_cache_catches_up_once_keys_are_deleted(small):
 def test_one_full_broker_stops_no_write_and_catches_up_once_retention_frees_its_disk(small, role):
     leader = small.leader("orders")
     full = leader if role == "leader" else small.others(leader)[0]
-    (small.data(full) / "foreign").write_bytes(bytes(20 * MIB))
+    (small.brokers[full].data / "foreign").write_bytes(bytes(20 * MIB))
     stored = records(3_000)
     # In small steps, so that the leader hands over before it has used up its margin.
     for first in range(0, len(stored), 100):
         small.publish("orders", stored[first : first + 100])
         if "is full" in small.log(full):
-            until(lambda: small.leader("orders") == full, "another leader")
+            until(lambda: small.leader("orders") != full, "another leader")
     assert stored_bytes(small, full, "streams/*/*/orders") < 10_000 * len(stored)
     assert small.read("orders") == stored
 
     small.run("stream", "set", "orders", "--retention-size", "4MiB")
     small.publish("orders", ["the last record"])
     wait_for_record(small, "the last record", full)
-    until(lambda: stored_bytes(small, full, "streams/*/*/orders") > 8 * MIB, f"{full} to free its disk")
+    until(lambda: stored_bytes(small, full, "streams/*/*/orders") <= 8 * MIB, f"{full} to free its disk")
     small.kill(small.others(full)[0])
     eventually(small, "pub", "orders", "after", "--idempotent")
     assert small.read("orders")[-3:] == [stored[-1], "the last record", "after"]

@@ -1,50 +1,47 @@
 """A standalone broker cannot mix its records into a cluster that was founded without it."""
 
 import subprocess
-import sys
+import tomllib
 import urllib.error
+import urllib.request
 
 import pytest
-from brokers import PATIENCE_SECONDS, until
-from node import free_ports, is_ready, running, start_separately, wait_for
+
+from rig.ports import free_ports
+from rig.processes import is_ready
+from rig.separate import SeparatePrograms, write_config
+from rig.waiting import PATIENCE, until
 
 
-def test_a_standalone_broker_stops_serving_and_cannot_join_with_its_data(programs, monkeypatch):
-    monkeypatch.setattr(sys, "argv", ["", str(programs)])
-    with start_separately() as node:
-        home = node.secret_file.parent
-        config = (home / "broker.toml").read_text()
+def test_a_standalone_broker_stops_serving_and_cannot_join_with_its_data(tmp_path):
+    with SeparatePrograms(tmp_path) as servers:
+        config = tomllib.loads((tmp_path / "broker.toml").read_text())
+        servers.environment["FELIX_CONTROLPLANE_TOKEN_FILE"] = str(tmp_path / "node.token")
 
         def felixctl(*words):
-            target = ["--brokers", node.brokers[0], "--ca-file", node.ca_file, "--server-name", "localhost"]
-            target += ["--controlplane-url", node.controlplane_url, "--tenant", "dev", "--token", node.token]
-            variables = {"XDG_CONFIG_HOME": str(home), "FELIX_CONTROLPLANE_TOKEN_FILE": str(home / "node.token")}
-            command = [programs / "felixctl", *words, *target, "--timeout", "5s"]
-            return subprocess.run(command, env=variables, capture_output=True, text=True)
+            target = ["--brokers", servers.addresses[0], "--ca-file", servers.ca_file, "--server-name", "localhost"]
+            target += ["--controlplane-url", servers.controlplane_url, "--tenant", "dev", "--token", servers.token]
+            return servers.attempt(*words, *target, timeout="5s")
 
         def member(name, data):
-            """The command and the admin address of a broker with a peer port."""
+            """Starts a broker with a peer port. Returns its process and its admin URL."""
             client, admin = (f"127.0.0.1:{port}" for port in free_ports(2))
-            own = {"node_id": name, "peer_listen": "127.0.0.1:0", "listen": client, "metrics_listen": admin, "data_dir": data}
-            lines = [line for line in config.splitlines() if line.split()[0] not in own]
-            file = home / f"{name}.toml"
-            file.write_text("\n".join(lines + [f'{key} = "{value}"' for key, value in own.items()]))
-            return ["felix-broker", "--config", str(file)], admin
+            own = {"node_id": name, "peer_listen": "127.0.0.1:0", "listen": client, "metrics_listen": admin}
+            file = write_config(tmp_path / f"{name}.toml", config | own | {"data_dir": data})
+            return servers.spawn(name, ["felix-broker", "--config", file], env={}), f"http://{admin}"
 
         assert felixctl("pub", "orders", "before").returncode == 0
-        command, admin = member("node-2", home / "empty")
-        (home / "logs").mkdir()
-        with running(home / "logs", command, {}) as other:
-            wait_for(other, lambda: is_ready(admin))
-            assert "the broker that holds the existing streams" in felixctl("doctor").stdout
-            adopted = felixctl("broker", "adopt", "node-2", "--yes")
-            assert adopted.returncode == 0, adopted.stderr
-            until(lambda: "serves nothing more" not in (home / "felix-broker.log").read_text(), "the broker to notice")
-            assert felixctl("pub", "orders", "after").returncode != 0
-            with pytest.raises(urllib.error.HTTPError):
-                is_ready(config.split('metrics_listen = "')[1].split('"')[0])
+        other, admin_url = member("node-2", tmp_path / "empty")
+        servers.started("node-2", other, lambda: is_ready(admin_url))
+        assert "the broker that holds the existing streams" in felixctl("doctor").stdout
+        adopted = felixctl("broker", "adopt", "node-2", "--yes")
+        assert adopted.returncode == 0, adopted.stderr
+        until(lambda: "serves nothing more" in servers.log("broker"), "the broker to notice")
+        assert felixctl("pub", "orders", "after").returncode != 0
+        with pytest.raises(urllib.error.HTTPError):
+            urllib.request.urlopen(f"http://{config['metrics_listen']}/ready", timeout=5)
 
-            subprocess.run(["cp", "-a", home / "broker", home / "copy"], check=True)
-            (program, *arguments), _ = member("node-1", home / "copy")
-            joined = subprocess.run([programs / program, *arguments], env={}, capture_output=True, text=True, timeout=PATIENCE_SECONDS)
-            assert joined.returncode != 0 and "another broker founded this cluster" in joined.stderr, joined.stderr
+        subprocess.run(["cp", "-a", tmp_path / "broker", tmp_path / "copy"], check=True)
+        joining, _ = member("node-1", tmp_path / "copy")
+        assert joining.wait(PATIENCE) != 0
+        assert "another broker founded this cluster" in servers.log("node-1")

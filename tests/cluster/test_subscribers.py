@@ -3,9 +3,8 @@
 import re
 import select
 import subprocess
-import urllib.request
 
-from brokers import until
+from rig.waiting import nothing, until
 
 WARNING = "slow subscribers of in-memory streams lost records"
 
@@ -15,8 +14,7 @@ def test_the_drops_of_a_subscriber_that_never_reads_again_are_counted_and_logged
     leader = cluster.leader("ticks")
 
     def dropped():
-        with urllib.request.urlopen(f"{cluster.nodes[leader]['admin_url']}/metrics") as page:
-            return int(re.search(r"^felix_sub_queue_dropped_total (\d+)$", page.read().decode(), re.MULTILINE)[1])
+        return cluster.brokers[leader].metric("felix_sub_queue_dropped_total")
 
     def logged():
         return [
@@ -30,11 +28,11 @@ def test_the_drops_of_a_subscriber_that_never_reads_again_are_counted_and_logged
     )
     cluster.cleanup.callback(subscriber.kill)
 
-    def is_silent():
+    def has_printed():
         cluster.run("pub", "ticks", "hello")
-        return not select.select([subscriber.stdout], [], [], 0)[0]
+        return select.select([subscriber.stdout], [], [], 0)[0]
 
-    until(is_silent, "the subscription")
+    until(has_printed, "the subscription")
     # More than the client's buffers and the 64 MiB that the broker keeps for it.
     large = cluster.home / "large"
     large.write_bytes(b"x" * 512 * 1024)
@@ -45,5 +43,5 @@ def test_the_drops_of_a_subscriber_that_never_reads_again_are_counted_and_logged
     for _ in range(20):
         cluster.run("pub", "ticks", "small")
     assert dropped() == before + 20
-    until(lambda: before + 20 - sum(logged()), "every drop to be logged")
+    until(lambda: nothing(before + 20 - sum(logged())), "every drop to be logged")
     assert len(logged()) < 20

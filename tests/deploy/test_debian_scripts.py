@@ -5,14 +5,18 @@ from pathlib import Path
 
 import pytest
 
-SCRIPTS = Path(__file__).parents[2] / "deploy/packages/debian"
+from rig.processes import ROOT
+
+SCRIPTS = ROOT / "deploy/packages/debian"
 TOOLS = ("systemctl", "deb-systemd-helper", "deb-systemd-invoke", "getent", "useradd", "install")
 
 
 def calls(home: Path, script: str, *arguments: str, is_active: bool = False) -> str:
     """The tools that a script calls on a machine where the service is enabled."""
     for tool in TOOLS:
-        (home / tool).write_text(f'#!/bin/sh\necho {tool} "$@" >>{home}/calls\n[ "$2" != is-active ] || {str(is_active).lower()}\n')
+        (home / tool).write_text(
+            f'#!/bin/sh\necho {tool} "$@" >>{home}/calls\n[ "$2" != is-active ] || {str(is_active).lower()}\n'
+        )
         (home / tool).chmod(0o755)
     text = (SCRIPTS / script).read_text().replace("/run/systemd/system", str(home))
     subprocess.run(["/bin/sh", "-c", text, script, *arguments], env={"PATH": str(home)}, check=True)
