@@ -1,28 +1,30 @@
-"""Breaks the disk, the clock or the control plane under a cluster, one fault per test. Nothing acknowledged may be lost.
+"""Breaks the disk, the clock or the control plane of a cluster, one fault a test. Nothing acknowledged may be lost."""
 
-Usage: recovery.py PROGRAMS [--only WORD] [--outage SECONDS]
-"""
-
-import argparse
 import contextlib
 import json
 import os
+import re
 import shutil
 import signal
 import subprocess
-import sys
-import tempfile
 import time
-import traceback
 from collections.abc import Iterator
 from pathlib import Path
 
-from brokers import Cluster, until
-from forgetful import ForgetfulProxy
+import pytest
 
-sys.path.append(str(Path(__file__).parents[1] / "conformance"))
+from cluster.forgetful import ForgetfulProxy
+from cluster.placement import count_down, refusal, replicas_are_equal
+from rig import faketime
+from rig.cluster import USUAL, Cluster
+from rig.waiting import until
 
-import faketime
+pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="injecting faults into running brokers needs root")
+
+
+@pytest.fixture
+def stream(start):
+    return Stream(start(3, failure_timeout=USUAL), "events")
 
 
 class Stream:
@@ -31,17 +33,10 @@ class Stream:
     def __init__(self, cluster: Cluster, name: str) -> None:
         self.cluster, self.name, self.acknowledged = cluster, name, []
         cluster.run("stream", "create", name, "--sync", "on_commit")
-        self.publish()
         self.check()
 
     def leader(self) -> str:
-        return json.loads(self.cluster.run("shard", "info", self.name, "--json"))["leader"]
-
-    def others(self, broker: str) -> list[str]:
-        return [name for name in self.cluster.nodes if name != broker]
-
-    def via(self, broker: str) -> list[str]:
-        return ["--forward", "--brokers", self.cluster.nodes[broker]["address"]]
+        return self.cluster.leader(self.name)
 
     def publish(self, *options: str) -> None:
         # Larger than a page, so that every record needs room on the disk.
@@ -50,24 +45,27 @@ class Stream:
         self.acknowledged.append(value)
 
     def check(self) -> None:
-        until(lambda: len(set(self.cluster.replicas(self.name))) > 1, "the replicas to be equal")
+        """The stream takes another record, and every replica holds all that were acknowledged."""
+        self.publish()
+        until(lambda: replicas_are_equal(self.cluster, self.name), "the replicas to be equal")
         assert self.cluster.run("read", self.name, "--from", "earliest").split() == self.acknowledged
 
     @contextlib.contextmanager
     def stopped(self, broker: str) -> Iterator[Path]:
         """Kills a broker, gives its data directory, and starts it again."""
         with self.cluster.fault("kill", broker):
-            yield Path(self.cluster.nodes[broker]["data_dir"])
+            yield self.cluster.brokers[broker].data
 
     def survives_without_its_leaders_disk(self, injection: str) -> None:
         leader, log = self.leader(), self.cluster.home / f"{self.name}.strace"
         command = ["strace", "-f", "-o", os.devnull, "-e", f"inject={injection}"]
+        command += ["-p", str(self.cluster.brokers[leader].process.pid)]
         with open(log, "w") as errors:
-            tracer = subprocess.Popen([*command, "-p", str(self.cluster.brokers[leader].pid)], stderr=errors)
+            tracer = subprocess.Popen(command, stderr=errors)
         try:
-            until(lambda: not log.read_text(), "strace to attach")
+            until(log.read_text, "strace to attach")
             assert "attached" in log.read_text(), log.read_text()
-            self.publish(*self.via(self.others(leader)[0]))
+            self.publish(*self.cluster.via(self.cluster.others(leader)[0]))
             assert self.leader() != leader
         finally:
             tracer.kill()
@@ -76,51 +74,58 @@ class Stream:
 
 def test_a_leader_with_a_full_disk_is_replaced_and_catches_up_without_a_restart(stream):
     stream.survives_without_its_leaders_disk("pwrite64,pwritev,pwritev2,fallocate:error=ENOSPC")
+    stream.check()
 
 
 def test_a_leader_with_a_failing_disk_is_replaced_and_catches_up_without_a_restart(stream):
     stream.survives_without_its_leaders_disk("pread64,pwrite64,pwritev,pwritev2,fsync,fdatasync:error=EIO")
+    stream.check()
 
 
 def test_a_leader_whose_flush_fails_acknowledges_nothing_and_catches_up_without_a_restart(stream):
     stream.survives_without_its_leaders_disk("fsync,fdatasync:error=EIO")
+    stream.check()
 
 
 def test_a_leader_with_a_slow_disk_is_replaced_and_catches_up_without_a_restart(stream):
     stream.survives_without_its_leaders_disk("fsync,fdatasync:delay_enter=600s")
+    stream.check()
 
 
 def test_a_disk_restored_from_a_backup_cannot_outvote_an_acknowledged_record(stream):
     leader, backup = stream.leader(), stream.cluster.home / "backup"
-    restored, behind = stream.others(leader)
+    restored, behind = stream.cluster.others(leader)
     with stream.stopped(restored) as directory:
         subprocess.run(["cp", "-a", directory, backup], check=True)
     with contextlib.ExitStack() as leader_down:
         with stream.stopped(behind):
-            stream.publish(*stream.via(leader))
+            stream.publish(*stream.cluster.via(leader))
             leader_down.enter_context(stream.stopped(leader))
             with stream.stopped(restored):
                 shutil.rmtree(directory)
                 backup.rename(directory)
         # These two are a majority, and neither has the last record.
-        refusal = fails(stream, "read", stream.name, "--from", "earliest", *stream.via(behind))
-        assert "felixctl doctor" in refusal, refusal
+        message = refusal(stream.cluster, "read", stream.name, "--from", "earliest", *stream.cluster.via(behind))
+        assert "felixctl doctor" in message, message
+    stream.check()
 
 
 def test_a_broker_that_lost_its_identity_joins_as_a_new_member(stream):
     with stream.stopped(stream.leader()) as directory:
         (directory / "replication/identity.pem").unlink()
+    stream.check()
 
 
 def test_a_broker_refuses_the_disk_of_another(stream):
-    cluster, (first, second) = stream.cluster, stream.others(stream.leader())
+    cluster, (first, second) = stream.cluster, stream.cluster.others(stream.leader())
     with stream.stopped(first) as own, stream.stopped(second) as other:
         own.rename(cluster.home / "aside")
         other.rename(own)
-        assert cluster.spawn("swapped", cluster.nodes[first]["command"][1:]).wait(60) != 0
-        assert second in (cluster.home / "swapped.log").read_text()
+        assert cluster.spawn("swapped", ["felixctl", "dev-broker", cluster.plan_file(first)]).wait(60) != 0
+        assert second in cluster.log("swapped")
         own.rename(other)
         (cluster.home / "aside").rename(own)
+    stream.check()
 
 
 def test_a_damaged_replica_is_repaired_from_its_peers(stream):
@@ -128,128 +133,93 @@ def test_a_damaged_replica_is_repaired_from_its_peers(stream):
     with stream.stopped(stream.leader()) as directory:
         (segment,) = directory.glob(f"streams/*/*/{stream.name}@*/0/data/[0-9]*.log")
         segment.write_bytes(segment.read_bytes().replace(b"record-0", b"damaged!"))
+    stream.check()
 
 
 def test_a_follower_that_returns_on_another_port_catches_up(stream):
-    follower = stream.others(stream.leader())[0]
+    follower = stream.cluster.others(stream.leader())[0]
     with stream.stopped(follower):
-        file = Path(stream.cluster.nodes[follower]["command"][-1])
+        file = stream.cluster.plan_file(follower)
         plan = json.loads(file.read_text())
         plan["ports"]["peer"] = "127.0.0.1:0"
         file.write_text(json.dumps(plan))
+    stream.check()
 
 
 def test_a_broker_whose_clock_is_an_hour_off_still_counts_for_a_majority(stream):
     cluster, leader = stream.cluster, stream.leader()
-    (wrong, absent), clock, usual = stream.others(leader), cluster.home / "clock", cluster.environment
+    (wrong, absent), clock = cluster.others(leader), cluster.home / "clock"
     clock.write_text("+0")
-    with stream.stopped(wrong):
-        cluster.environment = usual | faketime.clock_in(clock)
-    cluster.environment = usual
+    cluster.kill(wrong)
+    cluster.start(wrong, variables=faketime.clock_in(clock))
     with stream.stopped(absent):
         for offset in ("+3600", "-3600"):
             clock.write_text(offset)
-            stream.publish(*stream.via(leader))
-        assert "clock" in fails(stream, "pub", stream.name, "refused", *stream.via(wrong))
+            stream.publish(*cluster.via(leader))
+        assert "clock" in refusal(cluster, "pub", stream.name, "refused", *cluster.via(wrong))
         clock.write_text("+0")
-        stream.publish(*stream.via(wrong))
+        stream.publish(*cluster.via(wrong))
+    stream.check()
 
 
 def test_a_broker_with_an_expired_certificate_is_refused_by_clients_and_still_replicates(stream):
     leader, home = stream.leader(), stream.cluster.home
-    expired, absent = stream.others(leader)
+    expired, absent = stream.cluster.others(leader)
     command = ["openssl", "req", "-x509", "-newkey", "ed25519", "-nodes", "-subj", "/CN=localhost"]
     command += ["-addext", "basicConstraints=CA:FALSE", "-keyout", home / "old.key", "-out", home / "old.pem"]
     subprocess.run(command, check=True, capture_output=True, env=os.environ | faketime.preloaded(FAKETIME="-365d"))
-    file = Path(stream.cluster.nodes[expired]["command"][-1])
+    file = stream.cluster.plan_file(expired)
     plan = json.loads(original := file.read_text())
     with stream.stopped(expired):
         plan["tls"] |= {"certificate": str(home / "old.pem"), "key": str(home / "old.key")}
         file.write_text(json.dumps(plan))
-    assert "expired" in fails(stream, "pub", stream.name, "refused", *stream.via(expired))
+    assert "expired" in refusal(stream.cluster, "pub", stream.name, "refused", *stream.cluster.via(expired))
     with stream.stopped(absent):
-        stream.publish(*stream.via(leader))
+        stream.publish(*stream.cluster.via(leader))
     with stream.stopped(expired):
         file.write_text(original)
+    stream.check()
 
 
 def test_a_producer_outlasts_a_frozen_majority_with_no_gap_or_repeat(stream):
     cluster, leader = stream.cluster, stream.leader()
-    first, second = stream.others(leader)
+    first, second = cluster.others(leader)
     with cluster.fault("pause", first), cluster.fault("pause", second):
-        arguments = ["pub", stream.name, "frozen", "--idempotent", "--timeout", "180s", *stream.via(leader)]
-        producer = cluster.spawn("frozen", arguments)
-        log = cluster.home / f"{leader}.log"
-        until(
-            lambda: not any("stepped down" in line and f"/{stream.name}/" in line for line in log.open()),
-            "the deadline",
-        )
+        command = ["felixctl", "pub", stream.name, "frozen", "--idempotent", "--timeout", "180s", *cluster.via(leader)]
+        producer = cluster.spawn("frozen", command)
+        until(lambda: re.search(rf"^(?=.*stepped down).*/{stream.name}/", cluster.log(leader), re.M), "the deadline")
         assert producer.poll() is None
     assert producer.wait() == 0
     stream.acknowledged.append("frozen")
+    stream.check()
 
 
-def test_leaders_go_on_while_the_control_plane_is_away(stream):
+@pytest.mark.parametrize("seconds", [4, pytest.param(3600, marks=[pytest.mark.long, pytest.mark.timeout(4200)])])
+def test_leaders_go_on_while_the_control_plane_is_away(stream, seconds):
     cluster, leader = stream.cluster, stream.leader()
     cluster.dev.send_signal(signal.SIGSTOP)
-    ends = time.monotonic() + OPTIONS.outage
+    ends = time.monotonic() + seconds
     while time.monotonic() < ends:
-        for broker in cluster.nodes:
-            stream.publish(*stream.via(broker))
-        time.sleep(OPTIONS.outage / 20)
+        for broker in cluster.brokers:
+            stream.publish(*cluster.via(broker))
+        time.sleep(seconds / 20)
     cluster.dev.send_signal(signal.SIGCONT)
     with stream.stopped(leader):
-        stream.publish(*stream.via(stream.others(leader)[0]))
+        stream.publish(*cluster.via(cluster.others(leader)[0]))
+    stream.check()
 
 
 def test_a_leader_asks_again_for_a_generation_that_a_restore_took_back(stream):
     cluster, leader = stream.cluster, stream.leader()
-    proxy = ForgetfulProxy(cluster.ready["controlplane_url"], cluster.cleanup)
-    file = Path(cluster.nodes[leader]["command"][-1])
+    proxy = ForgetfulProxy(cluster.controlplane_url, cluster.cleanup)
+    file = cluster.plan_file(leader)
     file.write_text(json.dumps({**json.loads(file.read_text()), "controlplane_url": proxy.url}))
-    first, second = stream.others(leader)
+    first, second = cluster.others(leader)
     with stream.stopped(first), stream.stopped(second):
         # Otherwise one of them might be elected.
-        until(lambda: cluster.run("broker", "ls", "--json").count('"down"') < 2, "the followers to be down")
+        until(lambda: count_down(cluster) >= 2, "the followers to be down")
         with stream.stopped(leader):
             pass
-        until(lambda: stream.name not in json.dumps(proxy.lost), "the leader to ask")
+        until(lambda: stream.name in json.dumps(proxy.lost), "the leader to ask")
     proxy.forgets = False
-
-
-def fails(stream: Stream, *arguments: str) -> str:
-    """The error message of a command that must fail."""
-    command = [stream.cluster.felixctl, *arguments]
-    done = subprocess.run(command, env=stream.cluster.environment, capture_output=True, text=True, check=False)
-    assert done.returncode != 0, f"{arguments} succeeded"
-    return done.stderr
-
-
-def run(test) -> bool:
-    home, began = Path(tempfile.mkdtemp(prefix="felix-recovery-")), time.monotonic()
-    try:
-        with contextlib.ExitStack() as cleanup:
-            stream = Stream(Cluster(OPTIONS.programs.resolve(), home, cleanup), "events")
-            test(stream)
-            stream.publish()
-            stream.check()
-    except Exception:
-        print(f"FAILED  {test.__name__}; logs are in {home}\n{traceback.format_exc().replace('x' * 100, '')}")
-        return False
-    shutil.rmtree(home)
-    print(f"ok      {test.__name__} ({time.monotonic() - began:.0f} s)")
-    return True
-
-
-if __name__ == "__main__":
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("programs", type=Path)
-    parser.add_argument("--only", default="")
-    parser.add_argument("--outage", type=float, default=4, help="how long the control plane is away")
-    OPTIONS = parser.parse_args()
-    if os.geteuid() != 0:
-        print("SKIPPED: injecting faults into running brokers needs root")
-        sys.exit(77)
-    passed = [run(test) for name, test in list(globals().items()) if name.startswith("test_") and OPTIONS.only in name]
-    print(f"{passed.count(True)} passed, {passed.count(False)} failed")
-    sys.exit(not all(passed))
+    stream.check()
