@@ -1,4 +1,4 @@
-"""What the checks of the browser gateway share: a node, an identity provider, a gateway in front, and boards."""
+"""What the tests of the browser gateway share: an identity provider, a gateway in front of a cluster, and boards."""
 
 from __future__ import annotations
 
@@ -6,22 +6,30 @@ import contextlib
 import itertools
 import json
 import pathlib
+import random
 import socket
 import struct
 import subprocess
-import time
+import threading
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
-from typing import Callable, Iterator
 
-from browser import Browser, Closed, Provider, b64, get, provider
-from node import free_ports, running, scratch, stream_of, wait_for
+import pytest
 
-from .cluster import MOVES, NODES, Cluster, start
+from adapters.gateway.browser import Browser, Closed, b64, get, provider
+from rig.api import stream_of
+from rig.cluster import STRETCHED, Cluster
+from rig.leaders import move_leaders, start_move
+from rig.ports import free_ports
+from rig.processes import Home, stop
 
-CHECKS: list[Callable[["World"], None]] = []
 BOARDS = itertools.count()
-NAMESPACE = "/v1/tenants/dev/namespaces/default"
 PRESENCE_SHARDS = 2
+MOVE_EVERY_SECONDS = 0.2
+
+# Runs a test with the `world` of three brokers, and again with that of one.
+on_each_size = pytest.mark.parametrize("world", ["three_brokers", "one_broker"], indirect=True)
 
 SCOPE = """
 {top}
@@ -111,18 +119,39 @@ byte_burst = 1073741824
 class Gateway:
     address: str
     process: subprocess.Popen
+    # The name of its log.
+    name: str
 
     @property
     def url(self) -> str:
         return f"http://{self.address}"
 
 
-@dataclass
-class World:
-    node: Cluster
-    provider: Provider
-    directory: pathlib.Path
-    gateway: Gateway
+class World(Home):
+    """Entering its `with` block starts an identity provider, and a gateway for the namespace of `cluster`.
+
+    With `moves`, the leaders of the boards keep moving.
+    """
+
+    def __init__(self, home: pathlib.Path, cluster: Cluster, moves: bool = False):
+        super().__init__(home)
+        self.cluster, self.moves = cluster, moves
+
+    def set_up(self) -> None:
+        self.provider = self.cleanup.enter_context(provider(self.home))
+        cluster, issuer = self.cluster, self.provider.issuer
+        tenant, role = f"/v1/tenants/{cluster.tenant}", f"role:painters-{cluster.namespace}"
+        cluster.request("POST", f"{tenant}/idp-issuers", {"issuer": issuer, "audiences": ["page"]})
+        for over, actions in (
+            (f"stream:dev/{cluster.namespace}/board-*", ("stream.publish", "stream.subscribe")),
+            (f"cache:dev/{cluster.namespace}/*", ("cache.read", "cache.write")),
+        ):
+            for action in actions:
+                cluster.request("POST", f"{tenant}/rbac/policies", {"subject": role, "object": over, "action": action})
+        cluster.request("POST", f"{tenant}/rbac/groupings", {"user": f"group:{issuer}#people", "role": role})
+        self.gateway = self.cleanup.enter_context(gateway(self))
+        if self.moves:
+            self.cleanup.enter_context(moving_boards(self))
 
     def token(self, person: str = "ann", **more) -> str:
         return self.provider.sign_in(person, groups=more.pop("groups", ["people"]), **more)
@@ -130,34 +159,42 @@ class World:
     def board(self, *, but: tuple[str, ...] = ()) -> str:
         """A board whose streams and caches exist, but those named. The gateway's broker leads none of them."""
         board = f"b{next(BOARDS)}"
+        copies = self.cluster.replicated()
         streams = [
-            stream_of(f"board-{board}-{name}", {"durable": durable, **self.node.copies(durable)})
+            stream_of(f"board-{board}-{name}", copies if durable else {"durable": False})
             for name, durable in (("edits", True), ("cursors", False), ("news", True), ("limited", False))
             if name not in but
         ]
         caches = [
             {"cache": f"board-{board}-{name}", **settings}
             for name, settings in (
-                ("presence", {"shards": PRESENCE_SHARDS, **self.node.copies()}),
-                ("brief", self.node.copies()),
+                ("presence", {"shards": PRESENCE_SHARDS, **copies}),
+                ("brief", copies),
                 ("readonly", {"durable": False}),
-                ("seq", self.node.copies()),
+                ("seq", copies),
             )
             if name not in but
         ]
-        self.node.request("POST", f"{NAMESPACE}/resources", {"streams": streams, "caches": caches})
-        if others := self.node.nodes[1:]:
-            self.node.move_leaders(f"board-{board}-", others)
+        self.cluster.request("POST", f"{self.cluster.path()}/resources", {"streams": streams, "caches": caches})
+        if others := self.cluster.others("dev"):
+            move_leaders(self.cluster, f"board-{board}-", others)
         return board
 
-    def delete_boards(self) -> None:
-        """Frees the brokers of the replicas of earlier checks."""
-        for kind in ("stream", "cache"):
-            for item in self.node.request("GET", f"{NAMESPACE}/{kind}s")["items"]:
-                if item[kind].startswith("board-"):
-                    self.node.request("DELETE", f"{NAMESPACE}/{kind}s/{item[kind]}")
+    def shards(self) -> list[dict]:
+        """The shards of every board."""
+        own = [shard for shard in self.cluster.assignments() if shard["namespace"] == self.cluster.namespace]
+        return [shard for shard in own if shard["stream"].startswith("board-")]
 
-    def join(self, board: str, person: str = "ann", features: tuple[str, ...] = (), gateway: Gateway | None = None) -> Browser:
+    def delete_boards(self) -> None:
+        """Frees the brokers of the replicas of earlier tests."""
+        for kind in ("stream", "cache"):
+            for item in self.cluster.request("GET", f"{self.cluster.path()}/{kind}s")["items"]:
+                if item[kind].startswith("board-"):
+                    self.cluster.request("DELETE", f"{self.cluster.path()}/{kind}s/{item[kind]}")
+
+    def join(
+        self, board: str, person: str = "ann", features: tuple[str, ...] = (), gateway: Gateway | None = None
+    ) -> Browser:
         browser = Browser((gateway or self.gateway).address)
         more = {"features": list(features)} if features else {}
         browser.say("join", board=board, token=self.token(person), **more)
@@ -169,11 +206,6 @@ class World:
         with Browser((gateway or self.gateway).address) as browser:
             browser.say("join", **join)
             return browser.hear(), browser.closed()
-
-
-def check(function: Callable[[World], None]) -> Callable[[World], None]:
-    CHECKS.append(function)
-    return function
 
 
 def publish(browser: Browser, payload: bytes, number: int) -> int:
@@ -197,36 +229,10 @@ def beacon(world: World, at: Gateway | None = None, **body) -> tuple[int, bytes]
     return status, text
 
 
-def subscriptions(world: World) -> int:
-    """How many subscriptions the brokers have, of everybody."""
-    return gauge(world, "felix_broker_subscriptions")
-
-
-def watches(world: World) -> int:
-    """How many watches of caches the brokers have, of everybody."""
-    return gauge(world, "felix_cache_watches")
-
-
-def gauge(world: World, name: str) -> int:
-    total = 0
-    for broker in world.node.nodes:
-        text = get(broker["admin_url"] + "/metrics")[1].decode()
-        (line,) = [line for line in text.splitlines() if line.startswith(f"{name} ")]
-        total += int(float(line.split()[1]))
-    return total
-
-
-def wait_until(look: Callable[[], int], wanted: int) -> int:
-    deadline = time.monotonic() + 20
-    while (found := look()) != wanted and time.monotonic() < deadline:
-        time.sleep(0.05)
-    return found
-
-
 def delete_records(world: World, stream: str, *, before: int) -> None:
     """Deletes what lies below an offset, with the request that Kafka has for it."""
-    host, port = world.node.nodes[0]["kafka_address"].rsplit(":", 1)
-    name = stream.encode()
+    host, port = world.cluster.brokers["dev"].kafka_bootstrap.rsplit(":", 1)
+    name = world.cluster.topic(stream).encode()
     body = struct.pack(f">ih{len(name)}siiqi", 1, len(name), name, 1, 0, before, 10_000)
     head = struct.pack(">hhih", 21, 1, 7, -1)
     with socket.create_connection((host, int(port)), 20) as kafka:
@@ -238,8 +244,11 @@ def delete_records(world: World, stream: str, *, before: int) -> None:
 
 
 @contextlib.contextmanager
-def gateway(world: World, *, top: str = "", per_ip: int = 0, per_person: int = 0, rate: int = 5000, burst: int = 100, **more: str) -> Iterator[Gateway]:
-    directory = world.directory / f"gateway-{next(BOARDS)}"
+def gateway(
+    world: World, *, top: str = "", per_ip: int = 0, per_person: int = 0, rate: int = 5000, burst: int = 100, **more
+) -> Iterator[Gateway]:
+    name = f"gateway-{next(BOARDS)}"
+    directory = world.home / name
     directory.mkdir()
     (directory / "web").mkdir()
     (directory / "web" / "index.html").write_text("<p>here</p>")
@@ -251,42 +260,56 @@ def gateway(world: World, *, top: str = "", per_ip: int = 0, per_person: int = 0
     address = f"127.0.0.1:{port}"
     variables = {
         "GATEWAY_SCOPE_FILE": str(scope),
-        "GATEWAY_TENANT": world.node.tenant,
+        "GATEWAY_TENANT": world.cluster.tenant,
+        "GATEWAY_NAMESPACE": world.cluster.namespace,
         "GATEWAY_OIDC_CLIENT_ID": "page",
         "GATEWAY_OIDC_ISSUER": world.provider.issuer,
         "GATEWAY_LISTEN": address,
-        "GATEWAY_FELIX_BROKERS": ",".join(world.node.brokers),
-        "GATEWAY_FELIX_SERVER_NAME": world.node.server_name,
-        "GATEWAY_FELIX_CA_FILE": world.node.ca_file,
-        "GATEWAY_FELIX_CONTROL_PLANE": world.node.controlplane_url,
+        "GATEWAY_FELIX_BROKERS": ",".join(world.cluster.addresses),
+        "GATEWAY_FELIX_SERVER_NAME": world.cluster.server_name,
+        "GATEWAY_FELIX_CA_FILE": world.cluster.ca_file,
+        "GATEWAY_FELIX_CONTROL_PLANE": world.cluster.controlplane_url,
         "GATEWAY_WEB_DIR": str(directory / "web"),
         **more,
     }
-    with running(directory, ["felix-gateway"], variables) as process:
-        wait_for(process, lambda: get(f"http://{address}/oidc"))
-        yield Gateway(address, process)
+
+    def answers() -> bool:
+        with contextlib.suppress(OSError):
+            return bool(get(f"http://{address}/oidc"))
+        return False
+
+    process = world.spawn(name, ["felix-gateway"], variables)
+    try:
+        world.started(name, process, answers)
+        yield Gateway(address, process, name)
+    finally:
+        stop(process)
 
 
 @contextlib.contextmanager
-def world(nodes: int = NODES, moves: bool = MOVES) -> Iterator[World]:
-    allowed = {
-        "FELIX_CONTROLPLANE_OIDC_ALLOW_INSECURE_HTTP": "true",
-        "FELIX_CONTROLPLANE_OIDC_ALLOW_PRIVATE_IDP": "true",
-    }
-    with scratch() as directory, start(nodes, allowed) as node, provider(directory) as idp:
-        issuer = {"issuer": idp.issuer, "audiences": ["page"]}
-        node.request("POST", f"/v1/tenants/{node.tenant}/idp-issuers", issuer)
-        for over, actions in (
-            ("stream:dev/default/board-*", ("stream.publish", "stream.subscribe")),
-            ("cache:dev/default/*", ("cache.read", "cache.write")),
-        ):
-            for action in actions:
-                policy = {"subject": "role:painters", "object": over, "action": action}
-                node.request("POST", f"/v1/tenants/{node.tenant}/rbac/policies", policy)
-        grouping = {"user": f"group:{idp.issuer}#people", "role": "role:painters"}
-        node.request("POST", f"/v1/tenants/{node.tenant}/rbac/groupings", grouping)
-        whole = World(node, idp, directory, None)
-        moving = node.moving("board-") if moves and nodes > 1 else contextlib.nullcontext()
-        with gateway(whole) as front, moving:
-            whole.gateway = front
-            yield whole
+def moving_boards(world: World) -> Iterator[None]:
+    """Keeps moving every replicated shard of the boards. The rig moves only three streams or caches at a time."""
+    ended = threading.Event()
+
+    def keep_moving() -> None:
+        while not ended.wait(MOVE_EVERY_SECONDS):
+            if replicated := [shard for shard in world.shards() if shard["replicas"]]:
+                shard = random.choice(replicated)
+                start_move(world.cluster, shard, random.choice(shard["replicas"]))
+
+    with ThreadPoolExecutor(1) as pool:
+        mover = pool.submit(keep_moving)
+        try:
+            yield
+        finally:
+            ended.set()
+        mover.result()
+
+
+@contextlib.contextmanager
+def own_world(
+    home: pathlib.Path, brokers: int, *, failure_timeout: int = STRETCHED, moves: bool = False
+) -> Iterator[World]:
+    """A world with a cluster of its own."""
+    with Cluster(home, brokers, failure_timeout=failure_timeout) as cluster, World(home, cluster, moves) as world:
+        yield world

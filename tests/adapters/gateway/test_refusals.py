@@ -6,13 +6,15 @@ import json
 import struct
 import time
 
-from browser import BINARY, b64, get
+import pytest
 
-from .front import assert_alive, check, gateway, offsets, publish, World
+from adapters.gateway.browser import BINARY, b64, get
+from adapters.gateway.front import World, assert_alive, gateway, offsets, publish
+
+pytestmark = pytest.mark.quick
 
 
-@check
-def a_bad_message_is_told_and_the_session_stays(world: World) -> None:
+def test_a_bad_message_is_told_and_the_session_stays(world: World) -> None:
     with world.join(world.board()) as browser:
         for text, code in (
             ("{", "bad_request"),
@@ -40,8 +42,7 @@ def a_bad_message_is_told_and_the_session_stays(world: World) -> None:
         assert_alive(browser)
 
 
-@check
-def every_refusal_of_a_write_carries_its_id_or_cache(world: World) -> None:
+def test_every_refusal_of_a_write_carries_its_id_or_cache(world: World) -> None:
     with world.join(world.board()) as browser:
         browser.say("publish", stream="nowhere", payload="", ack=False, id=41)
         browser.error("bad_request", id=41)
@@ -49,8 +50,7 @@ def every_refusal_of_a_write_carries_its_id_or_cache(world: World) -> None:
         browser.error("bad_request", cache="nowhere")
 
 
-@check
-def a_payload_over_the_limit_is_a_bad_request_and_a_frame_far_over_it_closes(world: World) -> None:
+def test_a_payload_over_the_limit_is_a_bad_request_and_a_frame_far_over_it_closes(world: World) -> None:
     with world.join(world.board()) as browser:
         browser.say("publish", stream="edits", payload=b64(b"x" * 4096), ack=True, id=1)
         browser.expect("ack", id=1)
@@ -61,15 +61,13 @@ def a_payload_over_the_limit_is_a_bad_request_and_a_frame_far_over_it_closes(wor
         assert browser.closed().code == 1009
 
 
-@check
-def a_length_that_was_never_sent_takes_nothing_and_closes(world: World) -> None:
+def test_a_length_that_was_never_sent_takes_nothing_and_closes(world: World) -> None:
     with world.join(world.board()) as browser:
         browser.socket.sendall(struct.pack(">BBQ", 0x81, 0xFF, 1 << 62) + b"\0\0\0\0")
         assert browser.closed().code in (1009, 1002)
 
 
-@check
-def writes_over_the_rate_fail_with_their_own_code(world: World) -> None:
+def test_writes_over_the_rate_fail_with_their_own_code(world: World) -> None:
     with world.join(world.board()) as browser:
         for number in range(2):
             browser.say("publish", stream="limited", payload="", ack=True, id=number)
@@ -79,8 +77,7 @@ def writes_over_the_rate_fail_with_their_own_code(world: World) -> None:
         assert "retry_after_ms" not in error
 
 
-@check
-def with_rate_limited_a_refused_write_says_when_it_may_come_again(world: World) -> None:
+def test_with_rate_limited_a_refused_write_says_when_it_may_come_again(world: World) -> None:
     with world.join(world.board(), features=("rate_limited",)) as browser:
         for number in range(3):
             browser.say("publish", stream="limited", payload="", ack=True, id=number)
@@ -90,8 +87,7 @@ def with_rate_limited_a_refused_write_says_when_it_may_come_again(world: World) 
     assert refused["alias_rate"] >= 1
 
 
-@check
-def subscriptions_that_are_begun_over_and_over_are_refused_and_nobody_else_is(world: World) -> None:
+def test_subscriptions_that_are_begun_over_and_over_are_refused_and_nobody_else_is(world: World) -> None:
     board = world.board()
     with world.join(board, features=("rate_limited",)) as eager, world.join(board, "bob") as calm:
         for _ in range(400):
@@ -103,8 +99,7 @@ def subscriptions_that_are_begun_over_and_over_are_refused_and_nobody_else_is(wo
         assert_alive(eager)
 
 
-@check
-def limits_hold_for_a_person_over_all_his_sessions(world: World) -> None:
+def test_limits_hold_for_a_person_over_all_his_sessions(world: World) -> None:
     board = world.board()
     with gateway(world, rate=1) as slow:
         with world.join(board, features=("rate_limited",), gateway=slow) as one:
@@ -121,8 +116,7 @@ def limits_hold_for_a_person_over_all_his_sessions(world: World) -> None:
                     assert all(answer["retry_after_ms"] > 0 for answer in refused)
 
 
-@check
-def throttle_holds_events_back_and_drops_none(world: World) -> None:
+def test_throttle_holds_events_back_and_drops_none(world: World) -> None:
     board = world.board()
     with gateway(world, top="allow_throttle = true") as throttling:
         with world.join(board, gateway=throttling) as reader, world.join(board, "bob", gateway=throttling) as writer:

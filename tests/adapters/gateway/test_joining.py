@@ -8,26 +8,27 @@ import socket
 import time
 from unittest.mock import ANY
 
-from browser import BINARY, TEXT, Browser, b64, get
-from node import free_ports
+import pytest
 
-from .front import assert_alive, check, gateway, World
+from adapters.gateway.browser import BINARY, TEXT, Browser, b64, get
+from adapters.gateway.front import World, assert_alive, gateway
+from rig.ports import free_ports
+
+pytestmark = pytest.mark.quick
 
 
-@check
-def oidc_says_how_to_sign_in(world: World) -> None:
+def test_oidc_says_how_to_sign_in(world: World) -> None:
     status, body, _ = get(world.gateway.url + "/oidc")
     assert status == 200
     wanted = {"issuer": world.provider.issuer, "client_id": "page", "scopes": "openid profile"}
     assert json.loads(body) == wanted
 
 
-@check
-def hello_says_what_was_joined(world: World) -> None:
+def test_hello_says_what_was_joined(world: World) -> None:
     board = world.board()
     with world.join(board, features=("rate_limited", "telepathy", "principal")) as browser:
         hello = browser.hello
-        assert hello["protocol"] == 1 and hello["namespace"] == "default" and hello["board"] == board
+        assert (hello["protocol"], hello["namespace"], hello["board"]) == (1, world.cluster.namespace, board)
         assert hello["features"] == ["rate_limited", "principal"]
         assert hello["cache_ttl_ms"] == {"presence": 15000, "brief": 1000}
         assert hello["missing"] == ["secret"]
@@ -36,8 +37,7 @@ def hello_says_what_was_joined(world: World) -> None:
         assert browser.hello["features"] == [] and "principal" not in browser.hello
 
 
-@check
-def a_join_that_cannot_be_is_answered_with_its_code_and_closed(world: World) -> None:
+def test_a_join_that_cannot_be_is_answered_with_its_code_and_closed(world: World) -> None:
     board, good = world.board(), world.token()
     for join, code in (
         ({"board": board, "token": good, "protocol": 2}, "unsupported"),
@@ -55,8 +55,7 @@ def a_join_that_cannot_be_is_answered_with_its_code_and_closed(world: World) -> 
         assert good not in json.dumps(error)
 
 
-@check
-def what_comes_before_a_join_is_a_bad_request_and_closed(world: World) -> None:
+def test_what_comes_before_a_join_is_a_bad_request_and_closed(world: World) -> None:
     for kind, first in ((TEXT, b'{"type":"publish"}'), (TEXT, b"hello"), (BINARY, b"\x02 ")):
         with Browser(world.gateway.address) as browser:
             browser.send_frame(kind, first)
@@ -64,40 +63,35 @@ def what_comes_before_a_join_is_a_bad_request_and_closed(world: World) -> None:
             assert browser.closed().code == 1008
 
 
-@check
-def a_second_join_is_a_bad_request_and_the_session_stays(world: World) -> None:
+def test_a_second_join_is_a_bad_request_and_the_session_stays(world: World) -> None:
     with world.join(world.board()) as browser:
         browser.say("join", board="x", token="y")
         browser.error("bad_request")
         assert_alive(browser)
 
 
-@check
-def without_a_control_plane_a_join_is_unavailable(world: World) -> None:
+def test_without_a_control_plane_a_join_is_unavailable(world: World) -> None:
     (port,) = free_ports(1)
     with gateway(world, GATEWAY_FELIX_CONTROL_PLANE=f"http://127.0.0.1:{port}") as lonely:
         error, _ = world.refused(lonely, board="b", token=world.token())
         assert error["code"] == "unavailable", error
 
 
-@check
-def without_a_broker_a_join_is_unavailable(world: World) -> None:
+def test_without_a_broker_a_join_is_unavailable(world: World) -> None:
     (port,) = free_ports(1)
     with gateway(world, GATEWAY_FELIX_BROKERS=f"127.0.0.1:{port}") as lonely:
         error, _ = world.refused(lonely, board=world.board(), token=world.token())
         assert error["code"] == "unavailable", error
 
 
-@check
-def a_first_message_has_ten_seconds_to_come(world: World) -> None:
+def test_a_first_message_has_ten_seconds_to_come(world: World) -> None:
     with Browser(world.gateway.address) as browser:
         began = time.monotonic()
         assert browser.closed().code == 1008
         assert 9 <= time.monotonic() - began <= 15
 
 
-@check
-def what_is_sent_behind_a_join_waits_for_hello(world: World) -> None:
+def test_what_is_sent_behind_a_join_waits_for_hello(world: World) -> None:
     with Browser(world.gateway.address) as browser:
         browser.say("join", board=world.board(), token=world.token())
         browser.say("publish", stream="edits", payload=b64(b"early"), ack=True, id=1)
@@ -105,8 +99,7 @@ def what_is_sent_behind_a_join_waits_for_hello(world: World) -> None:
         assert browser.hear() == {"type": "ack", "id": 1, "offset": ANY}
 
 
-@check
-def sessions_of_a_person_and_of_an_address_are_bounded(world: World) -> None:
+def test_sessions_of_a_person_and_of_an_address_are_bounded(world: World) -> None:
     board = world.board()
     with gateway(world, per_person=2, per_ip=3) as narrow:
         with world.join(board, gateway=narrow), world.join(board, gateway=narrow):
@@ -121,8 +114,7 @@ def sessions_of_a_person_and_of_an_address_are_bounded(world: World) -> None:
         assert (refused["principal_sessions"], refused["ip_sessions"]) == (2, 1), refused
 
 
-@check
-def an_address_has_only_so_many_connections_whatever_it_does_with_them(world: World) -> None:
+def test_an_address_has_only_so_many_connections_whatever_it_does_with_them(world: World) -> None:
     with gateway(world, per_ip=2) as narrow, contextlib.ExitStack() as stack:
         host, port = narrow.address.rsplit(":", 1)
 
@@ -138,8 +130,7 @@ def an_address_has_only_so_many_connections_whatever_it_does_with_them(world: Wo
         idle.pop().close()
 
 
-@check
-def pages_of_other_sites_may_not_connect(world: World) -> None:
+def test_pages_of_other_sites_may_not_connect(world: World) -> None:
     for origin, status in (
         (None, 101),
         (world.gateway.url, 101),

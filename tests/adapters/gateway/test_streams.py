@@ -2,19 +2,19 @@
 
 from __future__ import annotations
 
-import json
 import struct
-import subprocess
-import sys
 
-from browser import b64, unb64
+import pytest
 
-from . import front
-from .front import assert_alive, check, delete_records, offsets, publish, wait_until, World
+from adapters.gateway.browser import b64, unb64
+from adapters.gateway.front import World, assert_alive, delete_records, offsets, on_each_size, own_world, publish
+from rig.waiting import until
+
+pytestmark = pytest.mark.quick
 
 
-@check
-def a_publish_is_acknowledged_with_its_offset_when_asked(world: World) -> None:
+@on_each_size
+def test_a_publish_is_acknowledged_with_its_offset_when_asked(world: World) -> None:
     with world.join(world.board()) as browser:
         acks = []
         for number in range(3):
@@ -28,16 +28,14 @@ def a_publish_is_acknowledged_with_its_offset_when_asked(world: World) -> None:
         assert acks == [{"type": "ack", "id": number, "offset": offset} for number, offset in stored]
 
 
-@check
-def acks_of_many_publishes_come_in_order(world: World) -> None:
+def test_acks_of_many_publishes_come_in_order(world: World) -> None:
     with world.join(world.board()) as browser:
         for number in range(200):
             browser.say("publish", stream="edits", payload=b64(b"x"), ack=True, id=number)
         assert [browser.hear()["id"] for _ in range(200)] == list(range(200))
 
 
-@check
-def writes_reach_the_broker_in_the_order_sent(world: World) -> None:
+def test_writes_reach_the_broker_in_the_order_sent(world: World) -> None:
     with world.join(world.board()) as browser:
         browser.say("publish", stream="edits", payload=b64(b"1"), ack=True, id=1)
         browser.say("counter_add", counter="seq", key="n", delta=1, id=2)
@@ -50,8 +48,8 @@ def writes_reach_the_broker_in_the_order_sent(world: World) -> None:
         assert browser.hear()["payload"] == b64(b"b")
 
 
-@check
-def a_live_subscription_begins_with_what_comes_and_equal_offsets(world: World) -> None:
+@on_each_size
+def test_a_live_subscription_begins_with_what_comes_and_equal_offsets(world: World) -> None:
     board = world.board()
     with world.join(board) as writer, world.join(board, "bob") as reader:
         end = publish(writer, b"before", 1) + 1
@@ -61,8 +59,8 @@ def a_live_subscription_begins_with_what_comes_and_equal_offsets(world: World) -
         assert reader.hear() == {"type": "event", "stream": "edits", "offset": offset, "payload": b64(b"after")}
 
 
-@check
-def a_subscription_from_an_offset_reads_history_and_goes_on(world: World) -> None:
+@on_each_size
+def test_a_subscription_from_an_offset_reads_history_and_goes_on(world: World) -> None:
     board = world.board()
     with world.join(board) as writer, world.join(board, "bob") as reader, world.join(board, "eve") as early:
         early.say("subscribe", stream="edits", **{"from": "live"})
@@ -76,8 +74,7 @@ def a_subscription_from_an_offset_reads_history_and_goes_on(world: World) -> Non
         assert offsets(early.events(100)) == written
 
 
-@check
-def a_second_subscribe_replaces_the_first(world: World) -> None:
+def test_a_second_subscribe_replaces_the_first(world: World) -> None:
     with world.join(world.board()) as browser:
         publish(browser, b"0", 0)
         second = publish(browser, b"1", 1)
@@ -92,8 +89,7 @@ def a_second_subscribe_replaces_the_first(world: World) -> None:
         assert not [message for message in browser.kept if message["type"] == "event"], "each event comes once"
 
 
-@check
-def a_subscribe_that_is_replaced_before_it_was_answered_fails_and_the_second_goes_on(world: World) -> None:
+def test_a_subscribe_that_is_replaced_before_it_was_answered_fails_and_the_second_goes_on(world: World) -> None:
     with world.join(world.board(), features=("resume",)) as browser:
         offset = publish(browser, b"0", 0)
         browser.say("subscribe", streams=[{"stream": "edits", "from": "live"}, {"stream": "edits", "from": 0}])
@@ -105,8 +101,7 @@ def a_subscribe_that_is_replaced_before_it_was_answered_fails_and_the_second_goe
         assert not [message for message in browser.kept if message["type"] in ("error", "subscribed")], "each is answered once"
 
 
-@check
-def a_stream_without_a_log_has_no_offsets_and_stamps_its_senders(world: World) -> None:
+def test_a_stream_without_a_log_has_no_offsets_and_stamps_its_senders(world: World) -> None:
     board = world.board()
     with world.join(board, features=("principal",)) as writer, world.join(board, "bob") as reader:
         reader.say("subscribe", stream="cursors", **{"from": "live"})
@@ -119,8 +114,8 @@ def a_stream_without_a_log_has_no_offsets_and_stamps_its_senders(world: World) -
         assert unb64(event["payload"]) == struct.pack(">H", len(principal)) + principal + b"\x01\x02"
 
 
-@check
-def a_subscription_that_cannot_be_fails_with_its_code(world: World) -> None:
+@on_each_size
+def test_a_subscription_that_cannot_be_fails_with_its_code(world: World) -> None:
     board = world.board(but=("news",))
     with world.join(board) as browser:
         browser.say("subscribe", stream="news", **{"from": "live"})
@@ -137,27 +132,24 @@ def a_subscription_that_cannot_be_fails_with_its_code(world: World) -> None:
         assert browser.error("past_end", stream="edits")["tail"] == end
 
 
-@check
-def a_deleted_stream_ends_its_subscription(world: World) -> None:
+def test_a_deleted_stream_ends_its_subscription(world: World) -> None:
     board = world.board()
     with world.join(board) as browser:
         browser.say("subscribe", stream="edits", **{"from": "live"})
         browser.expect("subscribed")
-        world.node.delete_stream(f"board-{board}-edits")
+        world.cluster.delete_stream(f"board-{board}-edits")
         browser.error("subscription_ended", stream="edits")
         assert_alive(browser)
 
 
-@check
-def a_publish_that_fails_at_the_broker_is_told(world: World) -> None:
+def test_a_publish_that_fails_at_the_broker_is_told(world: World) -> None:
     board = world.board(but=("edits",))
     with world.join(board) as browser:
         browser.say("publish", stream="edits", payload="", ack=True, id=7)
         browser.error("publish_failed", id=7)
 
 
-@check
-def offsets_that_are_gone_are_trimmed_with_the_oldest(world: World) -> None:
+def test_offsets_that_are_gone_are_trimmed_with_the_oldest(world: World) -> None:
     board = world.board()
     with world.join(board, features=("read",)) as browser:
         *_, last = [publish(browser, b"x", number) for number in range(3)]
@@ -168,25 +160,14 @@ def offsets_that_are_gone_are_trimmed_with_the_oldest(world: World) -> None:
         assert browser.error("trimmed", id=5)["oldest"] == last
 
 
-@check
-def records_that_are_only_in_the_history_store_are_read_with_the_rest(_: World) -> None:
-    with front.world(nodes=1) as world:
-
-        def felixctl(*words: str, stdin: str = "") -> str:
-            home = world.node.secret_file.parent.parent
-            variables = {"XDG_CONFIG_HOME": f"{home}/config", "XDG_DATA_HOME": f"{home}/data"}
-            command = [f"{sys.argv[1]}/felixctl", *words, "--timeout", "60s"]
-            return subprocess.run(command, env=variables, input=stdin, stdout=subprocess.PIPE, text=True, check=True).stdout
-
-        def has_left_the_disk() -> bool:
-            return json.loads(felixctl("history", "status", stream, "--json"))["items"][0]["local_start"] > 0
-
-        board = world.board(but=("edits",))
+def test_records_that_are_only_in_the_history_store_are_read_with_the_rest(tmp_path) -> None:
+    with own_world(tmp_path, 1) as world:
+        cluster, board = world.cluster, world.board(but=("edits",))
         stream, old = f"board-{board}-edits", "old" * 40_000
-        felixctl("history", "set", str(world.directory / "store"))
-        felixctl("stream", "create", stream, "--history", "--local-retention", "1s")
-        felixctl("pub", stream, stdin=old)
-        assert wait_until(has_left_the_disk, True)
+        cluster.run("history", "set", tmp_path / "store")
+        cluster.run("stream", "create", stream, "--history", "--local-retention", "1s")
+        cluster.run("pub", stream, stdin=old)
+        until(lambda: cluster.json("history", "status", stream)["items"][0]["local_start"], "it to leave the disk")
         with world.join(board) as browser:
             publish(browser, b"new", 1)
             browser.say("subscribe", stream="edits", **{"from": 0})

@@ -5,34 +5,64 @@ from __future__ import annotations
 import contextlib
 import time
 
-from browser import b64, unb64
+import pytest
 
-from .front import assert_alive, check, gateway, offsets, PRESENCE_SHARDS, publish, subscriptions, wait_until, watches, World
+from adapters.gateway.browser import PATIENCE, b64, unb64
+from adapters.gateway.front import (
+    PRESENCE_SHARDS,
+    World,
+    assert_alive,
+    gateway,
+    offsets,
+    on_each_size,
+    own_world,
+    publish,
+)
+from rig.leaders import MOVES
+from rig.waiting import Pending, until
+
+pytestmark = pytest.mark.quick
+
+SUBSCRIPTIONS, WATCHES = "felix_broker_subscriptions", "felix_cache_watches"
 
 
-@check
-def one_more_browser_on_a_board_costs_the_broker_no_subscription(world: World) -> None:
-    board = world.board()
+@pytest.fixture(scope="module", params=[3, 1], ids=["three_brokers", "one_broker"])
+def counted(request, tmp_path_factory):
+    """A world whose brokers serve nothing else, because their gauges count every client."""
+    with own_world(tmp_path_factory.mktemp("counted"), request.param, moves=MOVES) as world:
+        yield world
+
+
+def await_gauge(world: World, name: str, wanted: int) -> None:
+    """Waits until the brokers' gauges add up to `wanted`."""
+
+    def is_reached():
+        total = sum(broker.metric(name) for broker in world.cluster.brokers.values())
+        return total == wanted or Pending(total)
+
+    until(is_reached, f"{name} to be {wanted}", PATIENCE)
+
+
+def test_one_more_browser_on_a_board_costs_the_broker_no_subscription(counted: World) -> None:
+    board = counted.board()
     with contextlib.ExitStack() as stack:
-        readers = [stack.enter_context(world.join(board, f"p{number}")) for number in range(6)]
+        readers = [stack.enter_context(counted.join(board, f"p{number}")) for number in range(6)]
         readers[0].say("subscribe", stream="edits", **{"from": "live"})
         readers[0].expect("subscribed")
-        one = wait_until(lambda: subscriptions(world), 1)
+        await_gauge(counted, SUBSCRIPTIONS, 1)
         for reader in readers[1:]:
             reader.say("subscribe", stream="edits", **{"from": "live"})
             reader.expect("subscribed")
         offset = publish(readers[0], b"hi", 1)
         for reader in readers:
             assert reader.expect("event")["offset"] == offset
-        many = wait_until(lambda: subscriptions(world), one)
-        assert (one, many) == (1, 1), (one, many)
+        await_gauge(counted, SUBSCRIPTIONS, 1)
 
 
-@check
-def the_shared_subscription_goes_on_when_the_one_it_ran_on_leaves(world: World) -> None:
-    board = world.board()
-    with world.join(board, "writer") as writer, contextlib.ExitStack() as stack:
-        readers = [stack.enter_context(world.join(board, f"p{number}")) for number in range(4)]
+def test_the_shared_subscription_goes_on_when_the_one_it_ran_on_leaves(counted: World) -> None:
+    board = counted.board()
+    with counted.join(board, "writer") as writer, contextlib.ExitStack() as stack:
+        readers = [stack.enter_context(counted.join(board, f"p{number}")) for number in range(4)]
         for reader in readers:
             reader.say("subscribe", stream="edits", **{"from": "live"})
             reader.expect("subscribed")
@@ -44,21 +74,20 @@ def the_shared_subscription_goes_on_when_the_one_it_ran_on_leaves(world: World) 
             readers.pop(0).close()
             for reader in readers:
                 assert reader.expect("event")["offset"] == between
-        assert wait_until(lambda: subscriptions(world), 0) == 0
+        await_gauge(counted, SUBSCRIPTIONS, 0)
 
 
-@check
-def one_more_browser_that_watches_a_cache_costs_the_broker_no_watch(world: World) -> None:
-    board = world.board()
-    with world.join(board, "writer") as writer, contextlib.ExitStack() as stack:
-        watchers = [stack.enter_context(world.join(board, f"p{number}")) for number in range(8)]
+def test_one_more_browser_that_watches_a_cache_costs_the_broker_no_watch(counted: World) -> None:
+    board = counted.board()
+    with counted.join(board, "writer") as writer, contextlib.ExitStack() as stack:
+        watchers = [stack.enter_context(counted.join(board, f"p{number}")) for number in range(8)]
         writer.say("cache_put", cache="presence", key="first", payload=b64(b"1"))
         publish(writer, b"", 1)
         for watcher in watchers:
             watcher.say("cache_watch", cache="presence")
             (entry,) = watcher.expect("cache_entries")["entries"]
             assert (entry["key"], entry["payload"]) == ("first", b64(b"1"))
-        assert wait_until(lambda: watches(world), PRESENCE_SHARDS) == PRESENCE_SHARDS
+        await_gauge(counted, WATCHES, PRESENCE_SHARDS)
         writer.say("cache_put", cache="presence", key="second", payload=b64(b"2"))
         writer.say("cache_delete", cache="presence", key="first")
         for watcher in watchers:
@@ -67,18 +96,17 @@ def one_more_browser_that_watches_a_cache_costs_the_broker_no_watch(world: World
         # Each is told once, and whoever comes later is told what there is now.
         watchers[0].say("cache_watch", cache="presence")
         assert [entry["key"] for entry in watchers[0].expect("cache_entries")["entries"]] == ["second"]
-        assert wait_until(lambda: watches(world), PRESENCE_SHARDS) == PRESENCE_SHARDS
+        await_gauge(counted, WATCHES, PRESENCE_SHARDS)
         for watcher in watchers:
             assert_alive(watcher)
             assert not [message for message in watcher.kept if message["type"] == "cache_change"]
-    assert wait_until(lambda: watches(world), 0) == 0
+    await_gauge(counted, WATCHES, 0)
 
 
-@check
-def the_shared_watch_goes_on_when_the_one_it_ran_on_leaves(world: World) -> None:
-    board = world.board()
-    with world.join(board, "writer") as writer, contextlib.ExitStack() as stack:
-        watchers = [stack.enter_context(world.join(board, f"p{number}")) for number in range(4)]
+def test_the_shared_watch_goes_on_when_the_one_it_ran_on_leaves(counted: World) -> None:
+    board = counted.board()
+    with counted.join(board, "writer") as writer, contextlib.ExitStack() as stack:
+        watchers = [stack.enter_context(counted.join(board, f"p{number}")) for number in range(4)]
         for watcher in watchers:
             watcher.say("cache_watch", cache="presence")
             watcher.expect("cache_entries")
@@ -99,11 +127,11 @@ def the_shared_watch_goes_on_when_the_one_it_ran_on_leaves(world: World) -> None
                     if each != number - 1:
                         assert watcher.expect("cache_change", key=f"only-{each}")["payload"] == b64(b"x")
                 watcher.kept.clear()
-        assert wait_until(lambda: watches(world), 0) == 0
+        await_gauge(counted, WATCHES, 0)
 
 
-@check
-def nothing_is_missed_of_a_stream_without_a_log_once_a_subscription_stands(world: World) -> None:
+@on_each_size
+def test_nothing_is_missed_of_a_stream_without_a_log_once_a_subscription_stands(world: World) -> None:
     board = world.board()
     with world.join(board, "writer") as writer, world.join(board, "first") as first, world.join(board, "late") as late:
         first.say("subscribe", stream="cursors", **{"from": "live"})
@@ -117,8 +145,7 @@ def nothing_is_missed_of_a_stream_without_a_log_once_a_subscription_stands(world
             assert first.expect("event")["payload"] == event["payload"]
 
 
-@check
-def a_browser_that_does_not_read_changes_nothing_for_the_others(world: World) -> None:
+def test_a_browser_that_does_not_read_changes_nothing_for_the_others(world: World) -> None:
     """B67. Pings are off: this one would be given up after fourteen seconds, and is to get all there is."""
     board = world.board()
     with gateway(world, GATEWAY_PING_INTERVAL_S="0") as patient, contextlib.ExitStack() as stack:
@@ -139,8 +166,7 @@ def a_browser_that_does_not_read_changes_nothing_for_the_others(world: World) ->
         print(f"        slowest 25 records beside a browser that does not read: {longest * 1e3:.0f} ms", flush=True)
 
 
-@check
-def a_hostile_browser_changes_nothing_for_the_others(world: World) -> None:
+def test_a_hostile_browser_changes_nothing_for_the_others(world: World) -> None:
     board = world.board()
     with world.join(board) as good, world.join(board, "bad") as bad:
         for number in range(300):
@@ -150,8 +176,7 @@ def a_hostile_browser_changes_nothing_for_the_others(world: World) -> None:
         assert_alive(bad)
 
 
-@check
-def a_browser_that_falls_silent_is_noticed_within_fifteen_seconds(world: World) -> None:
+def test_a_browser_that_falls_silent_is_noticed_within_fifteen_seconds(world: World) -> None:
     with world.join(world.board()) as browser:
         browser.answers_pings = False
         began = time.monotonic()

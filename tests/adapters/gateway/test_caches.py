@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import json
 
-from browser import b64, get
+import pytest
 
-from .front import beacon, check, gateway, publish, World
+from adapters.gateway.browser import b64, get
+from adapters.gateway.front import World, beacon, gateway, on_each_size, publish
+
+pytestmark = pytest.mark.quick
 
 
-@check
-def a_counter_answers_its_sum(world: World) -> None:
+def test_a_counter_answers_its_sum(world: World) -> None:
     with world.join(world.board()) as browser:
         for delta, value in ((5, 5), (-7, -2)):
             browser.say("counter_add", counter="seq", key="n", delta=delta, id=value & 255)
@@ -20,8 +22,7 @@ def a_counter_answers_its_sum(world: World) -> None:
         browser.error("counter_failed", id=3)
 
 
-@check
-def a_counter_keeps_the_expiry_of_its_first_add(world: World) -> None:
+def test_a_counter_keeps_the_expiry_of_its_first_add(world: World) -> None:
     with world.join(world.board(), features=("counters",)) as browser:
         for value, ttl_ms in ((1, 60_000), (2, 600_000)):
             browser.say("counter_add", counter="seq", key="n", delta=1, ttl_ms=ttl_ms, id=1)
@@ -36,8 +37,7 @@ def a_counter_keeps_the_expiry_of_its_first_add(world: World) -> None:
         browser.error("unsupported", id=4)
 
 
-@check
-def counters_are_listed_and_deleted_only_where_the_scope_allows_it(world: World) -> None:
+def test_counters_are_listed_and_deleted_only_where_the_scope_allows_it(world: World) -> None:
     with world.join(world.board(), features=("counters",)) as browser:
         for key in "abc":
             browser.say("counter_add", counter="votes", key=key, delta=2, id=1)
@@ -53,8 +53,7 @@ def counters_are_listed_and_deleted_only_where_the_scope_allows_it(world: World)
             browser.expect("counters", id=4, counters=[{"key": key, "value": 2}], next=following)
 
 
-@check
-def a_cache_holds_what_is_put_until_it_is_deleted(world: World) -> None:
+def test_a_cache_holds_what_is_put_until_it_is_deleted(world: World) -> None:
     with world.join(world.board()) as browser:
         browser.say("cache_get", cache="presence", key="me", id=1)
         assert browser.hear() == {"type": "cache_value", "id": 1, "payload": None}
@@ -69,8 +68,7 @@ def a_cache_holds_what_is_put_until_it_is_deleted(world: World) -> None:
         assert browser.hear() == {"type": "cache_value", "id": 5, "payload": None}
 
 
-@check
-def a_cache_that_is_not_there_fails_with_its_alias(world: World) -> None:
+def test_a_cache_that_is_not_there_fails_with_its_alias(world: World) -> None:
     with world.join(world.board(but=("presence",))) as browser:
         browser.say("cache_put", cache="presence", key="k", payload="")
         browser.error("cache_failed", cache="presence")
@@ -82,8 +80,8 @@ def a_cache_that_is_not_there_fails_with_its_alias(world: World) -> None:
         browser.error("watch_failed", cache="presence")
 
 
-@check
-def a_watch_begins_with_every_entry_and_tells_changes_and_ends_of_entries(world: World) -> None:
+@on_each_size
+def test_a_watch_begins_with_every_entry_and_tells_changes_and_ends_of_entries(world: World) -> None:
     board = world.board()
     with world.join(board) as writer, world.join(board, "bob") as watcher:
         writer.say("cache_put", cache="brief", key="one", payload=b64(b"1"))
@@ -109,8 +107,7 @@ def a_watch_begins_with_every_entry_and_tells_changes_and_ends_of_entries(world:
         assert gone["payload"] is None and gone["expires_in_ms"] is None
 
 
-@check
-def versions_guard_writes_to_a_cache(world: World) -> None:
+def test_versions_guard_writes_to_a_cache(world: World) -> None:
     with world.join(world.board(), features=("cache_versions",)) as browser:
         browser.say("cache_put_if", cache="presence", key="k", payload=b64(b"1"), **{"if": "absent"}, id=1)
         first = browser.expect("cache_put_result", id=1)
@@ -133,8 +130,7 @@ def versions_guard_writes_to_a_cache(world: World) -> None:
         }
 
 
-@check
-def a_beacon_deletes_a_key(world: World) -> None:
+def test_a_beacon_deletes_a_key(world: World) -> None:
     board = world.board()
     with world.join(board) as browser:
         browser.say("cache_put", cache="presence", key="me", payload=b64(b"here"))
@@ -145,8 +141,7 @@ def a_beacon_deletes_a_key(world: World) -> None:
         assert browser.expect("cache_change", key="me")["payload"] is None
 
 
-@check
-def a_beacon_that_cannot_be_says_why(world: World) -> None:
+def test_a_beacon_that_cannot_be_says_why(world: World) -> None:
     board, token = world.board(), world.token()
     for body, status, code in (
         ({"board": "a b", "cache": "presence", "key": "k", "token": token}, 400, "bad_request"),

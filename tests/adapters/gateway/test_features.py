@@ -5,13 +5,16 @@ from __future__ import annotations
 import time
 
 import felix
-from browser import Browser, b64, unb64
+import pytest
 
-from .front import assert_alive, check, Gateway, gateway, offsets, publish, wait_until, World
+from adapters.gateway.browser import Browser, b64, unb64
+from adapters.gateway.front import Gateway, World, assert_alive, gateway, offsets, on_each_size, publish
+from rig.waiting import until
+
+pytestmark = pytest.mark.quick
 
 
-@check
-def binary_carries_events_and_publishes_without_base64(world: World) -> None:
+def test_binary_carries_events_and_publishes_without_base64(world: World) -> None:
     board = world.board()
     with world.join(board, features=("binary",)) as writer, world.join(board, "bob", ("binary",)) as reader:
         assert writer.hello["streams"][:2] == ["edits", "cursors"]
@@ -29,8 +32,7 @@ def binary_carries_events_and_publishes_without_base64(world: World) -> None:
         writer.expect("ack", id=79)
 
 
-@check
-def binary_events_have_the_published_header(world: World) -> None:
+def test_binary_events_have_the_published_header(world: World) -> None:
     board = world.board()
     with world.join(board, features=("binary_events",)) as browser:
         browser.say("subscribe", stream="edits", **{"from": "live"})
@@ -41,8 +43,8 @@ def binary_events_have_the_published_header(world: World) -> None:
         assert 0 < event["received"] <= event["handed"]
 
 
-@check
-def resume_answers_every_subscription_of_one_message_in_order(world: World) -> None:
+@on_each_size
+def test_resume_answers_every_subscription_of_one_message_in_order(world: World) -> None:
     board = world.board(but=("news",))
     with world.join(board, features=("resume",)) as browser:
         written = [publish(browser, b"%d" % number, number) for number in range(3)]
@@ -54,8 +56,7 @@ def resume_answers_every_subscription_of_one_message_in_order(world: World) -> N
         assert browser.expect("event", stream="edits")["offset"] == written[2]
 
 
-@check
-def slots_hold_several_subscriptions_to_one_stream(world: World) -> None:
+def test_slots_hold_several_subscriptions_to_one_stream(world: World) -> None:
     with world.join(world.board(), features=("slots",)) as browser:
         written = [publish(browser, b"%d" % number, number) for number in range(3)]
         for slot, start in (("a", 0), ("b", written[2])):
@@ -65,10 +66,9 @@ def slots_hold_several_subscriptions_to_one_stream(world: World) -> None:
         assert offsets(browser.events(1, slot="b")) == written[2:]
 
 
-@check
-def shards_are_read_by_number(world: World) -> None:
+def test_shards_are_read_by_number(world: World) -> None:
     board = world.board(but=("edits",))
-    world.node.create_stream(name=f"board-{board}-edits", shards=2, **world.node.copies())
+    world.cluster.create_stream(name=f"board-{board}-edits", shards=2)
     with world.join(board, features=("shards",)) as browser:
         browser.say("subscribe", stream="edits", shard=1, **{"from": "live"})
         assert browser.expect("subscribed")["shard"] == 1
@@ -76,8 +76,7 @@ def shards_are_read_by_number(world: World) -> None:
         assert browser.error("subscribe_failed")["shard"] == 7
 
 
-@check
-def pages_and_times_of_the_log_can_be_asked_for(world: World) -> None:
+def test_pages_and_times_of_the_log_can_be_asked_for(world: World) -> None:
     before = int(time.time() * 1e6) - 60_000_000
     with world.join(world.board(), features=("read", "time")) as browser:
         written = [publish(browser, b"%d" % number, number) for number in range(5)]
@@ -97,8 +96,7 @@ def pages_and_times_of_the_log_can_be_asked_for(world: World) -> None:
         assert browser.expect("offset", id=14)["offset"] is None
 
 
-@check
-def the_state_of_a_stream_can_be_asked_for(world: World) -> None:
+def test_the_state_of_a_stream_can_be_asked_for(world: World) -> None:
     with world.join(world.board(), features=("state",)) as browser:
         browser.say("state_get", stream="edits", key="k", entity="e", id=1)
         value = browser.expect("state_value", id=1)
@@ -108,20 +106,19 @@ def the_state_of_a_stream_can_be_asked_for(world: World) -> None:
         browser.error("bad_request", id=2)
 
 
-@check
-def the_state_of_a_stream_says_as_of_which_commit_it_is(world: World) -> None:
+def test_the_state_of_a_stream_says_as_of_which_commit_it_is(world: World) -> None:
     board = world.board()
     stream, op = f"board-{board}-edits", felix.CommitOp
     with felix.Client(
-        world.node.brokers,
-        tenant_id=world.node.tenant,
-        token=world.node.token,
-        server_name=world.node.server_name,
-        ca_file=world.node.ca_file,
+        world.cluster.addresses,
+        tenant_id=world.cluster.tenant,
+        token=world.cluster.token,
+        server_name=world.cluster.server_name,
+        ca_file=world.cluster.ca_file,
     ) as client:
         for number in range(2):
             ops = [op.publish(stream, b"x"), op.put(stream, f"k{number}", b"%d" % number)]
-            client.commit(world.node.tenant, "default", b"e", ops)
+            client.commit(world.cluster.tenant, world.cluster.namespace, b"e", ops)
     with world.join(board, features=("state",)) as browser:
         browser.say("subscribe", stream="edits", **{"from": 0})
         first, second = offsets(browser.events(2))
@@ -132,8 +129,7 @@ def the_state_of_a_stream_says_as_of_which_commit_it_is(world: World) -> None:
         assert browser.expect("state_value", id=2)["as_of"] == second
 
 
-@check
-def a_publish_with_a_number_lands_once_however_often_and_wherever_it_is_sent(world: World) -> None:
+def test_a_publish_with_a_number_lands_once_however_often_and_wherever_it_is_sent(world: World) -> None:
     board = world.board()
     named = {"features": ["idempotent_publish"], "session": "tab-1"}
 
@@ -168,8 +164,7 @@ def a_publish_with_a_number_lands_once_however_often_and_wherever_it_is_sent(wor
     assert error["code"] == "bad_request"
 
 
-@check
-def a_session_goes_on_with_a_newer_sign_in_and_ends_when_it_is_signed_out(world: World) -> None:
+def test_a_session_goes_on_with_a_newer_sign_in_and_ends_when_it_is_signed_out(world: World) -> None:
     with world.join(world.board(), features=("refresh",)) as browser:
         assert browser.hello["expires_in_ms"] > 0
         browser.say("refresh", token=world.token())
@@ -183,10 +178,9 @@ def a_session_goes_on_with_a_newer_sign_in_and_ends_when_it_is_signed_out(world:
         assert browser.closed().code == 4001
 
 
-@check
-def retention_removes_a_numbered_publish_and_its_repeat_is_still_recognised(world: World) -> None:
+def test_retention_removes_a_numbered_publish_and_its_repeat_is_still_recognised(world: World) -> None:
     board = world.board()
-    stream = f"/v1/tenants/{world.node.tenant}/namespaces/default/streams/board-{board}-edits"
+    stream = f"{world.cluster.path()}/streams/board-{board}-edits"
     with Browser(world.gateway.address) as browser:
         browser.say("join", board=board, token=world.token(), features=["idempotent_publish"], session="page-0123456789abcdef")
         browser.expect("hello")
@@ -195,12 +189,12 @@ def retention_removes_a_numbered_publish_and_its_repeat_is_still_recognised(worl
             browser.say("publish", stream="edits", payload=b64(b"stroke"), ack=True, id=1, seq=1)
             return browser.expect("ack", id=1)["offset"]
 
-        def is_removed() -> int:
+        def is_removed() -> bool:
             with world.join(board) as reader:
                 reader.say("subscribe", stream="edits", **{"from": 0})
                 return reader.hear().get("code") == "trimmed"
 
         offset = publish_once()
-        world.node.request("PATCH", stream, {"retention": {"max_age_seconds": 1}})
-        assert any(wait_until(is_removed, 1) for _ in range(3))
+        world.cluster.request("PATCH", stream, {"retention": {"max_age_seconds": 1}})
+        until(is_removed, "retention to remove the record")
         assert publish_once() == offset

@@ -6,13 +6,15 @@ import json
 import signal
 import time
 
-from browser import Browser, b64, get
+import pytest
 
-from .front import check, gateway, publish, World
+from adapters.gateway.browser import Browser, b64, get
+from adapters.gateway.front import World, gateway, publish
+
+pytestmark = pytest.mark.quick
 
 
-@check
-def a_gateway_that_stops_answers_its_writes_and_sends_its_browsers_away(world: World) -> None:
+def test_a_gateway_that_stops_answers_its_writes_and_sends_its_browsers_away(world: World) -> None:
     board = world.board()
     with gateway(world) as leaving:
         with world.join(board, features=("drain",), gateway=leaving) as told, world.join(board, gateway=leaving) as plain:
@@ -28,8 +30,7 @@ def a_gateway_that_stops_answers_its_writes_and_sends_its_browsers_away(world: W
             assert leaving.process.wait(20) == 0
 
 
-@check
-def whoever_says_nothing_does_not_hold_up_a_gateway_that_stops(world: World) -> None:
+def test_whoever_says_nothing_does_not_hold_up_a_gateway_that_stops(world: World) -> None:
     with gateway(world) as leaving, Browser(leaving.address) as silent:
         assert silent.status == 101
         began = time.monotonic()
@@ -39,8 +40,7 @@ def whoever_says_nothing_does_not_hold_up_a_gateway_that_stops(world: World) -> 
         assert time.monotonic() - began < 8, "nobody has to wait for the ten seconds that a first message has"
 
 
-@check
-def metrics_are_served_in_both_forms(world: World) -> None:
+def test_metrics_are_served_in_both_forms(world: World) -> None:
     with world.join(world.board()) as browser:
         publish(browser, b"", 1)
         metrics = json.loads(get(world.gateway.url + "/metrics")[1])
@@ -52,8 +52,7 @@ def metrics_are_served_in_both_forms(world: World) -> None:
         assert "felix_gateway_sessions" in text and "felix_gateway_joins_total" in text
 
 
-@check
-def pages_come_with_headers_that_protect_them(world: World) -> None:
+def test_pages_come_with_headers_that_protect_them(world: World) -> None:
     status, body, headers = get(world.gateway.url + "/")
     assert (status, body) == (200, b"<p>here</p>")
     policy = headers["Content-Security-Policy"] if "Content-Security-Policy" in headers else headers["content-security-policy"]
