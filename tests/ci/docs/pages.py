@@ -5,15 +5,12 @@ import os
 import re
 import signal
 import subprocess
-import sys
 import textwrap
 from dataclasses import dataclass, field
 from pathlib import Path
 
-ROOT = Path(__file__).resolve().parents[2]
-sys.path.append(str(ROOT / "tests/conformance"))
-
-from node import free_ports, scratch  # noqa: E402
+from rig.ports import free_ports
+from rig.processes import PROGRAMS, ROOT, scratch
 
 SECONDS_PER_PAGE = 120
 # The default ports, in the order in which `felixctl dev --port-base` assigns them.
@@ -94,10 +91,10 @@ def match_blocks(page: Path, steps: list[Step]) -> dict[str, str]:
             continue
         for marker in step.markers if isinstance(step, NotRun | RunBy) else [step.marker]:
             block = next((block for block in free if marker in block), None)
-            assert block, f"no block contains {marker!r}; update tests/docs/guides.py"
+            assert block, f"no block contains {marker!r}; update tests/ci/docs/test_guides.py"
             free.remove(block)
             matched[marker] = block
-    assert not free, "add these blocks to tests/docs/guides.py:\n" + "\n".join(free)
+    assert not free, "add these blocks to tests/ci/docs/test_guides.py:\n" + "\n".join(free)
     return matched
 
 
@@ -122,16 +119,16 @@ def localise(script: str, home: Path) -> str:
         script = re.sub(example, own, script)
     for host, port in re.findall(r"(?:(?<=://)|(?=[\w.-]+:\d{4}\b))([\w.-]+)(?::(\d+))?", script):
         is_own = host in ("127.0.0.1", "localhost") and (not port or int(port) in ports)
-        assert is_own, f"{host}:{port} is not a server of this test; add it to tests/docs/pages.py"
+        assert is_own, f"{host}:{port} is not a server of this test; add it to tests/ci/docs/pages.py"
     script = re.sub(r"(127\.0\.0\.1|localhost):(\d+)", lambda it: f"{it[1]}:{ports[int(it[2])]}", script)
     script = re.sub(r"felixctl dev(?! --port-base)", f"felixctl dev --port-base {free[0]}", script)
     return script.replace("HOME_DIRECTORY", str(home))
 
 
-def execute(script: str, home: Path, programs: Path) -> bool:
+def execute(script: str, home: Path) -> bool:
     """Returns whether the script succeeded in time. No process outlives it."""
     (home / "page.sh").write_text(Path(__file__).with_name("prelude.sh").read_text() + script)
-    path = f"{home}/bin:{programs}:{programs}/examples:{os.environ['PATH']}"
+    path = f"{home}/bin:{PROGRAMS}:{PROGRAMS}/examples:{os.environ['PATH']}"
     environment = {"HOME": str(home), "TMPDIR": str(home), "PATH": path}
     shell = subprocess.Popen(["bash", "page.sh"], cwd=home, env=environment, stdin=subprocess.DEVNULL, process_group=0)
     try:
@@ -150,7 +147,7 @@ def lines_of(text: str) -> set[str]:
     return {" ".join(line.split()) for line in text.splitlines()}
 
 
-def follow(page: Path, steps: list[Step], programs: Path) -> None:
+def follow(page: Path, steps: list[Step]) -> None:
     """Fails if a block is not listed, a command fails, or the output is not what the page says."""
     blocks = match_blocks(page, steps)
     scripts = {at: script_of(step, blocks) for at, step in enumerate(steps) if isinstance(step, Shell | Run | Save)}
@@ -158,7 +155,7 @@ def follow(page: Path, steps: list[Step], programs: Path) -> None:
         return
     with scratch() as home:
         whole = "".join(f"exec >>{at}.out 2>&1\n{script}\n" for at, script in scripts.items())
-        succeeded = execute(localise(whole, home), home, programs)
+        succeeded = execute(localise(whole, home), home)
         outputs = {at: file.read_text() for at in scripts if (file := home / f"{at}.out").exists()}
     transcript = "".join(f"$ {scripts[at].strip()}\n{output[-1500:]}\n" for at, output in outputs.items())
     assert succeeded, f"the last step failed or did not end:\n{transcript}"

@@ -1,4 +1,4 @@
-# Comes before the commands of each page that guides.py runs.
+# Comes before the commands of each page that test_guides.py runs.
 # shellcheck shell=bash
 set -Eeo pipefail
 trap 'echo "failed with status $?: $BASH_COMMAND"' ERR

@@ -1,19 +1,17 @@
 """Runs the commands of the guides as they are printed. PAGES says for every code block who runs it, or why nothing does.
 
-    python tests/docs/guides.py DIRECTORY_OF_OUR_PROGRAMS [PART_OF_A_NAME]
-
 Needs curl, jq, kcat and openssl.
 """
 
-import sys
-import time
-from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
+import pytest
 
-from pages import ROOT, NotRun, Run, RunBy, Save, Shell, Shows, Step, follow
+from ci.docs.pages import NotRun, Run, RunBy, Save, Shell, Shows, Step, follow
+from rig.cluster import STRETCHED
+from rig.processes import ROOT
 
 DOCS = ROOT / "docs"
 TASK_PAGES = ["getting-started.md", "kafka.md", "gateway.md", "operating.md"]
+GUIDES = [f"guides/{page.name}" for page in DOCS.glob("guides/*.md")]
 
 FRAGMENT = "a fragment of code or settings, with no command"
 COMPILES = "compiles Felix for minutes; the long suite tests the packages"
@@ -21,7 +19,9 @@ COMPILES = "compiles Felix for minutes; the long suite tests the packages"
 ALLOW_PRIVATE = "echo '    allow_private: true'"
 
 DEV = Shell("felixctl dev --ready-file node.json &\nawait test -e node.json")
-CLUSTER = Shell("felixctl dev --port-base 0 --ephemeral --nodes 3 --ready-file node.json &\nawait test -e node.json")
+CLUSTER = Shell(f"""FELIX_CONTROLPLANE_FAILURE_TIMEOUT_MS={STRETCHED} \\
+  felixctl dev --port-base 0 --ephemeral --nodes 3 --ready-file node.json &
+  await test -e node.json""")
 ORDER = Shell("felixctl pub orders hello")
 CERTIFICATES = Shell("""mkdir -p /etc/felix && (cd /etc/felix && umask 077
   new='openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes'
@@ -73,14 +73,14 @@ PAGES: dict[str, list[Step]] = {
     "operating.md": [NotRun("needs systemd and a spare disk", "mount /dev/DISK")],
     "guides/backup.md": [
         # The line for S3 is left out, because it needs an object store.
-        RunBy("tests/operations/first_day.py", "cluster backup", "cluster restore"),
+        RunBy("tests/deploy/test_first_day.py", "cluster backup", "cluster restore"),
         DEV,
         ORDER,
         Run("felixctl backup"),
     ],
     "guides/browser-client.md": [
         NotRun("needs the npm registry; newcomer.test.mjs installs the packed client offline", "npm init"),
-        RunBy("tests/browser/newcomer.test.mjs", "<!-- index.html", "// app.js", "// vite.config.mjs"),
+        RunBy("tests/adapters/browser/newcomer.test.mjs", "<!-- index.html", "// app.js", "// vite.config.mjs"),
         NotRun(FRAGMENT, "signal }", "localStorage", "client.presence", "ManualClock"),
     ],
     "guides/browser-sign-in.md": [
@@ -109,11 +109,11 @@ PAGES: dict[str, list[Step]] = {
     "guides/commits.md": [
         DEV,
         Run("felixctl commit", prints=("paid",)),
-        RunBy("tests/conformance/commits.py", "CommitOp"),
+        RunBy("tests/clients/published/test_commits.py", "CommitOp"),
         Run("--retention-covers-commits"),
     ],
     "guides/compose.md": [
-        NotRun("needs Docker; tests/compose takes similar steps", "kill", "felix-ca.pem", "kcat", "idp add"),
+        NotRun("needs Docker; tests/deploy/compose takes similar steps", "kill", "felix-ca.pem", "kcat", "idp add"),
     ],
     "guides/connecting.md": [
         DEV,
@@ -121,7 +121,7 @@ PAGES: dict[str, list[Step]] = {
         # Only the brokers of a cluster announce their listeners.
         Shell("""sed -i 's/^kafka = .*/kafka = ["127.0.0.1:9092"]/' billing.felix"""),
         Run("credentials kafka", {"kcat -F": "stop_at hello kcat -u -F"}),
-        NotRun("needs an SSH server; tests/operations/test_connecting.py imitates the tunnel", "ssh -N"),
+        NotRun("needs an SSH server; tests/deploy/test_connecting.py imitates the tunnel", "ssh -N"),
     ],
     "guides/groups.md": [
         NotRun(FRAGMENT, "let mut consumer"),
@@ -144,14 +144,20 @@ PAGES: dict[str, list[Step]] = {
     ],
     "guides/install.md": [
         NotRun(COMPILES, "deploy/package"),
-        RunBy("tests/operations/hosts.py", "cluster init", "--replace one"),
-        RunBy("tests/operations/on_call.py", "laptop$"),
+        RunBy("tests/rig/hosts.py", "cluster init", "--replace one"),
+        RunBy("tests/deploy/test_on_call.py", "laptop$"),
     ],
     "guides/kubernetes.md": [
         NotRun("needs Kubernetes and an image registry", "helm install", "create secret", "cluster restore"),
     ],
     "guides/leaving-kafka.md": [
-        RunBy("tests/pipeline/cutover.py", "name: leave-kafka", "pipeline run", "pipeline cutover", "moved to"),
+        RunBy(
+            "tests/adapters/pipeline/test_cutover.py",
+            "name: leave-kafka",
+            "pipeline run",
+            "pipeline cutover",
+            "moved to",
+        ),
     ],
     "guides/moves.md": [
         CLUSTER,
@@ -160,8 +166,11 @@ PAGES: dict[str, list[Step]] = {
         Run("shard move"),
         Run("broker drain", {"remove dev-2": "remove dev-2 --yes"}),
     ],
-    "guides/node.md": [NotRun(COMPILES, "npm pack"), RunBy("tests/clients/run.py", "client.publish", ".worker(")],
-    "guides/operators.md": [RunBy("tests/operations/first_day.py", "role:operator")],
+    "guides/node.md": [
+        NotRun(COMPILES, "npm pack"),
+        RunBy("tests/clients/test_guides.py", "client.publish", ".worker("),
+    ],
+    "guides/operators.md": [RunBy("tests/deploy/test_first_day.py", "role:operator")],
     "guides/pipelines.md": [
         DEV,
         Save("name: big-orders", "big-orders.yaml"),
@@ -177,7 +186,8 @@ PAGES: dict[str, list[Step]] = {
           echo "whsec_$(openssl rand -base64 32)" >billing.secret; export BILLING_TOKEN=token"""),
         *checked_pipeline("hmac_sha256", "reshape.yaml"),
         *checked_pipeline("secret_headers", "webhook.yaml", Shell(f"{ALLOW_PRIVATE} >>webhook.yaml")),
-        RunBy("tests/pipeline/changes.py", "name: customers", "run customers.yaml"),
+        # For test_changes.py beside it.
+        RunBy("tests/adapters/pipeline/instances.py", "name: customers", "run customers.yaml"),
         Save("name: masked-orders", "masked.yaml"),
         Shell("felixctl pipeline check masked.yaml"),
         *checked_pipeline("split:", "split.yaml"),
@@ -190,7 +200,7 @@ PAGES: dict[str, list[Step]] = {
     ],
     "guides/python.md": [
         NotRun(COMPILES, "pip install"),
-        RunBy("tests/clients/run.py", "client.publish", "asyncio", ".worker("),
+        RunBy("tests/clients/test_guides.py", "client.publish", "asyncio", ".worker("),
     ],
     "guides/rooms.md": [RunBy("clients/felixctl/tests/dev/usability.rs", "template set", "role:editors")],
     "guides/separate-programs.md": [
@@ -227,7 +237,7 @@ PAGES: dict[str, list[Step]] = {
         Run("felixctl login", {"acme": "dev", "--client-id felixctl": "--client-id felix-dev"}),
     ],
     "guides/transactions.md": [
-        RunBy("tests/clients/run.py", "stream create", "import felix", "@felix/node", "felix_client"),
+        RunBy("tests/clients/test_guides.py", "stream create", "import felix", "@felix/node", "felix_client"),
     ],
     "guides/webhook-relay.md": [
         DEV,
@@ -246,25 +256,7 @@ PAGES: dict[str, list[Step]] = {
 }
 
 
-def check(name: str) -> bool:
-    began = time.monotonic()
-    try:
-        assert name in PAGES, "add this page to tests/docs/guides.py"
-        follow(DOCS / name, PAGES[name], Path(sys.argv[1]).resolve())
-    except (AssertionError, OSError) as error:
-        print(f"FAILED  {name}: {error}\n", end="", flush=True)
-        return False
-    print(f"ok      {name} ({time.monotonic() - began:.1f} s)\n", end="", flush=True)
-    return True
-
-
-def main() -> int:
-    names = {*PAGES, *TASK_PAGES, *(f"guides/{page.name}" for page in DOCS.glob("guides/*.md"))}
-    with ThreadPoolExecutor(4) as pool:
-        results = list(pool.map(check, sorted(name for name in names if "".join(sys.argv[2:]) in name)))
-    print(f"{results.count(True)} passed, {results.count(False)} failed")
-    return 0 if results and all(results) else 1
-
-
-if __name__ == "__main__":
-    sys.exit(main())
+@pytest.mark.parametrize("name", sorted({*PAGES, *TASK_PAGES, *GUIDES}))
+def test_the_commands_of_a_page_work_as_printed(name):
+    assert name in PAGES, "add this page to tests/ci/docs/test_guides.py"
+    follow(DOCS / name, PAGES[name])

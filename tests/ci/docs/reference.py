@@ -1,17 +1,17 @@
-"""Checks that commands.md and permissions.md in docs/reference match felixctl, and that the manual uses only real commands and flags.
+"""Generates commands.md and permissions.md in docs/reference from felixctl. To write them:
 
-    python tests/docs/commands.py DIRECTORY_OF_OUR_PROGRAMS [--write]
+    tests/python -m ci.docs.reference
 """
 
 import json
 import re
 import subprocess
-import sys
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
-ROOT = Path(__file__).resolve().parents[2]
+from rig.processes import PROGRAMS, ROOT
+
 PAGE = ROOT / "docs/reference/commands.md"
 HEAD = """# Commands
 
@@ -52,7 +52,7 @@ class Command:
 
 
 def describe(words: list[str]) -> Command:
-    text = subprocess.check_output([Path(sys.argv[1], "felixctl"), *words, "--help"], text=True, env={})
+    text = subprocess.check_output([PROGRAMS / "felixctl", *words, "--help"], text=True, env={})
     listed = re.findall(r"^  ([\w-]+)", text.partition("\nCommands:\n")[2].partition("\n\n")[0], re.M)
     return Command(
         usage=text.partition("Usage: ")[2].partition("\n")[0].replace(" [OPTIONS]", ""),
@@ -74,44 +74,17 @@ def rows(command: Command, inherited: list[str]) -> Iterator[str]:
 
 
 def permission_rows() -> Iterator[str]:
-    listing = subprocess.check_output([Path(sys.argv[1], "felixctl"), "rbac", "actions", "--json"], env={})
+    listing = subprocess.check_output([PROGRAMS / "felixctl", "rbac", "actions", "--json"], env={})
     for item in json.loads(listing)["items"]:
         objects, implied_by, roles = (" ".join(f"`{name}`" for name in item[key]) for key in ("objects", "implied_by", "roles"))
         yield f"| `{item['action']}` | {objects} | {item['meaning']} | {implied_by} | {roles} |\n"
 
 
-def mistakes(page: Path, root: Command) -> Iterator[str]:
-    """Finds commands and flags in a page's code that felixctl does not have."""
-    text = page.read_text().replace("\\\n", " ")
-    blocks = re.findall(r"^ *```.*?\n(.*?)^ *```", text, re.M | re.S)
-    for code in blocks + re.findall(r"^    .*|`felixctl [^`\n]*`", text, re.M):
-        unquoted = re.sub(r"'[^'\n]*'|\"[^\"\n]*\"|#.*", "X", code)
-        for line in re.findall(r"(?<![\w./-])(?<!-p )felixctl ([a-z][^\n|&;`)]*)", unquoted):
-            command, words = root, line.partition(" -- ")[0].split()
-            if words[0] in LAUNCHERS:
-                continue
-            while words and words[0] in command.subcommands:
-                command = command.subcommands[words.pop(0)]
-            unknown = [flag for flag in re.findall(r"--[\w-]+", " ".join(words)) if flag not in command.flags + root.flags]
-            if command.subcommands:
-                unknown = words[:1] if words and re.fullmatch(r"[a-z][a-z-]*", words[0]) else []
-            yield from (f"{page.relative_to(ROOT)}: `felixctl {line.strip()}` has no {word}" for word in unknown)
-
-
-def main() -> int:
-    root = describe([])
-    tables = {PAGE: HEAD + "".join(rows(root, root.flags)), PERMISSIONS: PERMISSIONS_HEAD + "".join(permission_rows())}
-    problems = []
-    for page, table in tables.items():
-        if "--write" in sys.argv:
-            page.write_text(table)
-        if page.read_text() != table:
-            problems.append(f"{page.relative_to(ROOT)} is out of date; run this with --write.")
-    pages = [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]
-    problems += sorted({mistake for page in pages for mistake in mistakes(page, root)})
-    print(*problems, sep="\n")
-    return 1 if problems else 0
+def tables(root: Command) -> dict[Path, str]:
+    """The text of each generated page."""
+    return {PAGE: HEAD + "".join(rows(root, root.flags)), PERMISSIONS: PERMISSIONS_HEAD + "".join(permission_rows())}
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    for page, table in tables(describe([])).items():
+        page.write_text(table)
