@@ -4,14 +4,13 @@ import contextlib
 import json
 import os
 import subprocess
-import sys
 from pathlib import Path
 
-HERE = Path(__file__).resolve().parent
-sys.path[:0] = [str(HERE.parent / "conformance"), str(HERE.parent / "cluster")]
-from brokers import until  # noqa: E402
-from node import free_ports  # noqa: E402
+from rig import processes
+from rig.cluster import USUAL, Cluster
+from rig.ports import free_ports
 
+HERE = Path(__file__).resolve().parent
 CACHE = Path(os.environ.get("XDG_CACHE_HOME", Path.home() / ".cache")) / "felix"
 NATS_VERSION = "v2.15.3"
 REDIS_VERSION = "8.8.0"
@@ -19,14 +18,21 @@ GENERATOR = CACHE / "replicated"
 
 
 def felix_programs() -> Path:
-    """The directory named by FELIX_PROGRAMS, or else a fresh `dist` build."""
-    if "FELIX_PROGRAMS" in os.environ:
-        return Path(os.environ["FELIX_PROGRAMS"])
-    target = Path(os.environ.get("CARGO_TARGET_DIR", CACHE / "target"))
+    """The directory named by FELIX_PROGRAMS, or else a fresh `dist` build. The rig runs these programs from now on."""
+    target = os.environ["CARGO_TARGET_DIR"]
+    # tests/python names the debug build if the caller named none.
+    if os.environ["FELIX_PROGRAMS"] != f"{target}/debug":
+        return use_programs(Path(os.environ["FELIX_PROGRAMS"]))
     subprocess.run(
         ["cargo", "build", "-q", "--profile=dist", "-pfelixctl", "--target-dir", target], cwd=HERE, check=True
     )
-    return target / "dist"
+    return use_programs(Path(target, "dist"))
+
+
+def use_programs(directory: Path) -> Path:
+    """Makes the rig's servers and commands come from this directory."""
+    processes.PROGRAMS = directory.resolve()
+    return processes.PROGRAMS
 
 
 def nats_server() -> Path:
@@ -67,19 +73,15 @@ class Servers:
 class Felix(Servers):
     def __init__(self, home: Path, cleanup: contextlib.ExitStack) -> None:
         super().__init__(home, cleanup)
-        self.felixctl, ready = felix_programs() / "felixctl", home / "ready.json"
-        dev = self.spawn([self.felixctl, "dev", "--nodes", "3", "--port-base", "0", "--ready-file", ready])
-        cleanup.callback(dev.wait)
-        cleanup.callback(dev.terminate)
-        until(lambda: dev.poll() is None and not ready.exists(), "the cluster to start")
-        self.ready = json.loads(ready.read_text())
-        self.nodes = {node["name"]: node for node in self.ready["nodes"]}
+        self.felixctl = felix_programs() / "felixctl"
+        self.cluster = cleanup.enter_context(Cluster(home, 3, failure_timeout=USUAL))
+        self.brokers = self.cluster.brokers
 
     def run(self, *arguments: object) -> dict:
         return json.loads(self.output(self.felixctl, *arguments, "--json"))
 
     def load(self, stream: str, in_flight: int, seconds: int) -> dict:
-        leader = self.nodes[self.run("shard", "info", stream)["leader"]]["address"]
+        leader = self.brokers[self.cluster.leader(stream)].address
         shape = ["--publishers", 1, "--in-flight", in_flight, "--duration", f"{seconds}s"]
         return self.run("bench", "ingest", "--stream", stream, "--brokers", leader, *shape)
 
