@@ -5,7 +5,7 @@ import { cpSync, existsSync, mkdirSync, mkdtempSync, readFileSync, rmSync, write
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { firefox } from 'playwright-core';
-import { PATIENCE_MS, launchChromium, reservePorts, until } from '../identity/support.mjs';
+import { PATIENCE_MS, STRETCHED, launchChromium, reservePorts, until } from '../identity/support.mjs';
 import { Cable } from './cable.mjs';
 import { NODES, keepMoving, leadElsewhere } from './cluster.mjs';
 import { CLIENT, OpenProvider } from './provider.mjs';
@@ -13,8 +13,8 @@ import { CLIENT, OpenProvider } from './provider.mjs';
 export { until };
 
 const HERE = import.meta.dirname;
-const PROGRAMS = process.env.FELIX_PROGRAMS ?? join(HERE, '../../target/debug');
-const WHITEBOARD = join(HERE, '../../clients/typescript/examples/whiteboard/dist');
+const PROGRAMS = process.env.FELIX_PROGRAMS ?? join(HERE, '../../../target/debug');
+const WHITEBOARD = join(HERE, '../../../clients/typescript/examples/whiteboard/dist');
 /// Firefox as Debian has it. Without it, or with `FIREFOX=`, tests of it are skipped.
 export const FIREFOX = process.env.FIREFOX ?? '/usr/bin/firefox-esr';
 
@@ -51,7 +51,7 @@ export class Node {
   async start() {
     const ready = join(directory, 'ready.json');
     rmSync(ready, { force: true });
-    this.process = start('felixctl', ['dev', '--nodes', String(this.brokers), '--data-dir', this.dataDirectory, '--port-base', String(this.base), '--ready-file', ready], {});
+    this.process = start('felixctl', ['dev', '--nodes', String(this.brokers), '--data-dir', this.dataDirectory, '--port-base', String(this.base), '--ready-file', ready], STRETCHED);
     const { child, said } = this.process;
     await until('the node', () => {
       if (child.exitCode !== null) throw new Error(`the node ended: ${said.err}`);

@@ -7,7 +7,7 @@ import { as, begin, complaints, end, felixctl, picture, ready, setEditing, visit
 let page;
 
 before(async () => {
-  await begin({ brokers: 3, moves: false });
+  await begin({ brokers: 3, moves: false, stretched: false });
   page = await as('Ada', '/console/default/new-stream');
 });
 

@@ -4,10 +4,10 @@ import { existsSync, mkdirSync, mkdtempSync, readFileSync, rmSync } from 'node:f
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { createInterface } from 'node:readline';
-import { PATIENCE_MS, launchChromium, until } from '../identity/support.mjs';
+import { PATIENCE_MS, STRETCHED, launchChromium, until } from '../identity/support.mjs';
 import { NODES, keepMoving, leadElsewhere } from './cluster.mjs';
 
-const PROGRAMS = process.env.FELIX_PROGRAMS ?? join(import.meta.dirname, '../../target/debug');
+const PROGRAMS = process.env.FELIX_PROGRAMS ?? join(import.meta.dirname, '../../../target/debug');
 // Where screenshots for the documentation go; none are made without it.
 export const IMAGES = process.env.FELIX_IMAGES;
 // The page's files from here instead of those compiled into the program: `gateway/console`, for work on the page.
@@ -87,18 +87,18 @@ export function feeding(stream, perSecond = 120) {
   };
 }
 
-/// Tests that stop brokers or look at leaders pass `moves: false`.
-export async function begin({ brokers = NODES, moves = true } = {}) {
+/// Tests that stop brokers or look at leaders pass `moves: false`. Tests of failover pass `stretched: false`.
+export async function begin({ brokers = NODES, moves = true, stretched = true } = {}) {
   mkdirSync(home, { recursive: true });
   const file = join(home, 'ready.json');
-  dev = spawn(join(PROGRAMS, 'felixctl'), ['dev', '--data-dir', join(home, 'node'), '--port-base', '0', '--ready-file', file, '--nodes', String(brokers)], { env, stdio: ['ignore', 'ignore', 'pipe'] });
+  const args = ['dev', '--data-dir', join(home, 'node'), '--port-base', '0', '--ready-file', file, '--nodes', String(brokers)];
+  dev = spawn(join(PROGRAMS, 'felixctl'), args, { env: { ...env, ...(stretched && STRETCHED) }, stdio: ['ignore', 'ignore', 'pipe'] });
   let err = '';
   dev.stderr.on('data', (bytes) => (err += bytes));
-  const deadline = Date.now() + PATIENCE_MS;
-  while (!existsSync(file)) {
-    if (dev.exitCode !== null || Date.now() > deadline) throw new Error(`the node did not come up: ${err}`);
-    await new Promise((passed) => setTimeout(passed, 50));
-  }
+  await until(() => `the node (${err})`, () => {
+    if (dev.exitCode !== null) throw new Error(`the node did not come up: ${err}`);
+    return existsSync(file);
+  });
   known = JSON.parse(readFileSync(file, 'utf8'));
   if (moves) stopMoving = keepMoving(known);
   browser = await launchChromium();

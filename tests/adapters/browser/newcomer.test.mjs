@@ -11,7 +11,7 @@ import { createServer as createVite } from 'vite';
 import { reservePorts } from '../identity/support.mjs';
 import { Node, Person, endAll, until } from './bench.mjs';
 
-const PACKAGE = join(import.meta.dirname, '../../clients/typescript');
+const PACKAGE = join(import.meta.dirname, '../../../clients/typescript');
 const WS = join(PACKAGE, 'node_modules/ws');
 const TSC = join(PACKAGE, 'node_modules/.bin/tsc');
 const without = (path, what) => ({ skip: existsSync(path) ? false : `${what} is not installed: npm ci --prefix clients/typescript` });

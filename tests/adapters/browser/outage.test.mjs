@@ -13,7 +13,7 @@ const cells = (row) => page.locator(`tbody tr:has-text("${row}") td.num`).allTex
 const stat = (name) => page.locator(`.stat:has(.stat-name:text-is("${name}")) .stat-value`).textContent();
 
 before(async () => {
-  await begin({ brokers: 3, moves: false });
+  await begin({ brokers: 3, moves: false, stretched: false });
   await felixctl(['stream', 'create', 'spread', '--shards', '6']);
   await felixctl(['stream', 'create', 'lonely', '--replication', '1']);
   for (const key of 'abcdef') await felixctl(['pub', 'spread', '--key', key, 'one']);

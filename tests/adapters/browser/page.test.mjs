@@ -8,7 +8,7 @@ import { after, afterEach, before, test } from 'node:test';
 import { accessibilityProblems } from './axe.mjs';
 import { Person, endAll, until } from './bench.mjs';
 
-const DIST = join(import.meta.dirname, '../../clients/typescript/examples/whiteboard/dist');
+const DIST = join(import.meta.dirname, '../../../clients/typescript/examples/whiteboard/dist');
 const KINDS = { '.html': 'text/html; charset=utf-8', '.js': 'text/javascript', '.css': 'text/css', '.svg': 'image/svg+xml' };
 const POLICY = "default-src 'self'; img-src 'self' data: blob:; frame-ancestors 'none'; base-uri 'none'; object-src 'none'; " +
   "form-action 'self'; require-trusted-types-for 'script'";

@@ -1,13 +1,13 @@
 // The pictures of docs/images: the whiteboard and the console on a real node, with what a node that is used has on it.
 //
-//   FELIX_PROGRAMS=target/debug node tests/browser/pictures.mjs docs/images
+//   FELIX_PROGRAMS=target/debug node tests/adapters/browser/pictures.mjs docs/images
 //
 // Pages are this checkout's, whatever the programs were built with.
 import { join, resolve } from 'node:path';
 
 const HERE = import.meta.dirname;
-const WHITEBOARD = join(HERE, '../../clients/typescript/examples/whiteboard/dist');
-process.env.FELIX_CONSOLE ??= join(HERE, '../../gateway/console');
+const WHITEBOARD = join(HERE, '../../../clients/typescript/examples/whiteboard/dist');
+process.env.FELIX_CONSOLE ??= join(HERE, '../../../gateway/console');
 const [images = 'docs/images'] = process.argv.slice(2);
 const { as, begin, end, feeding, felixctl, fresh, ready, shell } = await import('./console.mjs');
 const { Person, company, endAll } = await import('./bench.mjs');

@@ -5,12 +5,12 @@ import { spawn } from 'node:child_process';
 import { existsSync, mkdirSync, mkdtempSync, readFileSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { PATIENCE_MS, launchChromium, until } from './support.mjs';
+import { PATIENCE_MS, STRETCHED, launchChromium, until } from './support.mjs';
 
 export { until };
 
 // Directory of our programs, and of the Go provider's program.
-export const PROGRAMS = process.env.FELIX_PROGRAMS ?? join(import.meta.dirname, '../../target/debug');
+export const PROGRAMS = process.env.FELIX_PROGRAMS ?? join(import.meta.dirname, '../../../target/debug');
 export const ZITADEL = process.env.FELIX_ZITADEL ?? join(tmpdir(), 'felix-zitadel');
 
 const directory = mkdtempSync(join(tmpdir(), 'felix-identity-'));
@@ -66,7 +66,7 @@ export async function node(name, environment = {}) {
   const child = spawn(
     join(PROGRAMS, 'felixctl'),
     ['dev', '--data-dir', join(home, 'node'), '--port-base', '0', '--ready-file', ready],
-    { env: surroundings(home, environment), stdio: ['ignore', 'pipe', 'pipe'] },
+    { env: surroundings(home, { ...STRETCHED, ...environment }), stdio: ['ignore', 'pipe', 'pipe'] },
   );
   const kept = keep(`${name}: felixctl dev`, child);
   const ended = new Promise((done) => child.on('exit', done));

@@ -1,13 +1,18 @@
 // Waiting, ports and Chromium, shared by the sign-in tests and the browser tests.
 import { createSocket } from 'node:dgram';
 import { once } from 'node:events';
+import { existsSync } from 'node:fs';
 import { createServer } from 'node:net';
 import { setTimeout } from 'node:timers/promises';
 import { chromium } from 'playwright-core';
 
 /// Only ends a test that hangs. No test may depend on being quicker than this.
 export const PATIENCE_MS = Number(process.env.FELIX_PATIENCE_MS ?? 180_000);
+/// Variables for `felixctl dev`: a failure timeout that a busy machine does not reach, so that no leader moves unasked.
+export const STRETCHED = { FELIX_CONTROLPLANE_FAILURE_TIMEOUT_MS: '4500' };
 const BLOCK_PORTS = 32;
+/// Debian's chromium-headless-shell is the same engine without the browser's own windows, and needs far less CPU time.
+const HEADLESS_SHELL = '/usr/bin/chromium-headless-shell';
 
 /// Polls until the answer is truthy. `what` may be a function, to describe the last state seen.
 export async function until(what, attempt) {
@@ -43,7 +48,7 @@ export async function reservePorts() {
 /// Chromium resolves no outside names, so a page that imports a web font never waits for the network.
 export function launchChromium() {
   return chromium.launch({
-    executablePath: process.env.CHROMIUM ?? '/usr/bin/chromium',
+    executablePath: process.env.CHROMIUM ?? (existsSync(HEADLESS_SHELL) ? HEADLESS_SHELL : '/usr/bin/chromium'),
     args: ['--disable-gpu', '--disable-quic', '--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1, EXCLUDE localhost'],
   });
 }

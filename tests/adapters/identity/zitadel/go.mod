@@ -1,4 +1,4 @@
-module felix/tests/identity/zitadel
+module felix/tests/adapters/identity/zitadel
 
 go 1.26.0
 
