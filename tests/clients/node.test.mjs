@@ -1,8 +1,7 @@
-// Checks what only the Node.js package promises. `run.py` runs it in a project that has installed the package.
+// Checks what only the Node.js package promises. `test_node.py` runs it in a project that has installed the package.
 import assert from "node:assert/strict";
-import { execFileSync } from "node:child_process";
 import { once } from "node:events";
-import { readFileSync } from "node:fs";
+import { readSync, writeSync } from "node:fs";
 import { createRequire } from "node:module";
 import { after, test } from "node:test";
 import { Worker } from "node:worker_threads";
@@ -11,12 +10,22 @@ import * as felix from "@felix/node";
 const client = await felix.connect();
 after(() => client.close());
 
-/** Calls a method of the cluster in harness.py. */
+/** Calls a method of `Dev` in dev.py. */
 function dev(...words) {
-  const [python, ...harness] = JSON.parse(process.env.HARNESS);
-  return JSON.parse(execFileSync(python, [...harness, ...words]));
+  const [calls, answers] = JSON.parse(process.env.DEV_PIPES);
+  writeSync(calls, `${JSON.stringify(words)}\n`);
+  const buffer = Buffer.alloc(65536);
+  let answer = "";
+  while (!answer.endsWith("\n")) {
+    const length = readSync(answers, buffer);
+    assert.ok(length > 0, `${words[0]} failed`);
+    answer += buffer.toString("utf8", 0, length);
+  }
+  return JSON.parse(answer);
 }
-const create = (...words) => dev("create", ...words);
+const create = (kind, settings = {}) => dev("create", kind, settings);
+// With one copy, only the test's records take offsets.
+const ONE_LOG = { shards: 1, replication_factor: 1, consistency: "Leader" };
 const offsetsOf = (stream) => dev("offsets", stream).map(BigInt);
 
 test("import and require give the same classes", () => {
@@ -41,7 +50,7 @@ test("bad arguments reject with the usual errors and write nothing", async () =>
 });
 
 test("jobs are scheduled in bulk, listed in pages and cancelled", async () => {
-  const schedule = client.schedule(create("stream", "--shards", "1"));
+  const schedule = client.schedule(create("stream", { shards: 1 }));
   const job = (_, n) => ({ at: new Date(Date.UTC(new Date().getUTCFullYear() + 5) + n), payload: "x", id: `${n}` });
   const added = await schedule.addMany(Array.from({ length: 1002 }, job));
   assert.ok(await schedule.cancel("0"));
@@ -66,7 +75,7 @@ test("counters expire, and are listed and deleted", async () => {
 });
 
 test("each record of an idempotent or conditional batch has its own key and headers", async () => {
-  const stream = create("stream", "--shards", "1", "--replication", "1");
+  const stream = create("stream", ONE_LOG);
   const batch = [{ payload: "1", key: "a", headers: { own: "x" } }, "2"];
   const shared = { key: "b", headers: { all: "y" } };
   const first = await (await client.producer(stream)).publishBatch(batch, shared);
@@ -122,8 +131,7 @@ test("a slow consumer uses bounded memory", async () => {
 });
 
 test("conditions, pages and times", async () => {
-  // With one copy, only the test's records take offsets.
-  const [stream, cache] = [create("stream", "--shards", "1", "--replication", "1"), client.cache(create("cache"))];
+  const [stream, cache] = [create("stream", ONE_LOG), client.cache(create("cache"))];
   assert.equal(await client.publishBatch(stream, ["a", "b"], { atOffset: 0 }), 0n);
   await assert.rejects(client.publishBatch(stream, ["c"], { atOffset: 0n }), { name: "ConflictError", nextOffset: 2n });
   const commit = () => client.commit(stream, "e", "x", { state: { k: "v" }, ifVersions: { k: null } });
@@ -140,7 +148,7 @@ test("conditions, pages and times", async () => {
 });
 
 test("a worker records failures, and gives back what outlasts the grace", async () => {
-  const [stream, stop] = [create("stream", "--shards", "1"), new AbortController()];
+  const [stream, stop] = [create("stream", { shards: 1 }), new AbortController()];
   const group = client.group(stream, "g");
   await group.setRetryPolicy({ attempts: 1 });
   await group.configure({ shared: true, maxRunning: 5, rate: { jobs: 100, perMs: 1000 } });
@@ -190,7 +198,7 @@ test("a transaction runs again after a changed key, and one with a bad write cha
 });
 
 test("a transaction finishes a job only for the group that delivered it", async () => {
-  const stream = create("stream", "--shards", "1");
+  const stream = create("stream", { shards: 1 });
   await client.publish(stream, "job");
   const [job] = await client.group(stream, "g").poll(0, { waitMs: 120_000 });
   const finish = (group) => client.transact((txn) => txn.ack(client.group(stream, group), job));
@@ -199,7 +207,7 @@ test("a transaction finishes a job only for the group that delivered it", async 
 });
 
 test("a worker with an invalid timeout stops without spending an attempt", async () => {
-  const stream = create("stream", "--shards", "1");
+  const stream = create("stream", { shards: 1 });
   await client.publish(stream, "job");
   const group = client.group(stream, "g");
   const worker = group.transactionalWorker(() => {}, { timeoutMs: 15_000_000 });
@@ -209,15 +217,16 @@ test("a worker with an invalid timeout stops without spending an attempt", async
 });
 
 test("a token function is asked again, and its error is reported", async () => {
-  const tokens = ["nonsense", JSON.parse(readFileSync(process.env.READY, "utf8")).token];
+  const tokens = ["nonsense", process.env.DEV_TOKEN];
   const token = async () => tokens.shift() ?? Promise.reject(new Error("none left"));
   await (await felix.connect({ token })).close();
   await assert.rejects(felix.connect({ token }), { name: "UnauthorizedError", message: /none left/ });
 });
 
 test("a thread can be terminated while it reads", async () => {
+  const stream = create("stream");
   const program = `require("node:module").createRequire("${import.meta.url}")("@felix/node").connect().then(async (client) => {
-    const events = client.subscribe("orders");
+    const events = client.subscribe("${stream}");
     await events.started();
     require("node:worker_threads").parentPort.postMessage("reading");
     await events.next();
@@ -225,5 +234,5 @@ test("a thread can be terminated while it reads", async () => {
   const thread = new Worker(program, { eval: true });
   await once(thread, "message");
   await thread.terminate();
-  assert.equal(typeof (await client.publish("orders", "x")), "bigint");
+  assert.equal(typeof (await client.publish(stream, "x")), "bigint");
 });

@@ -7,9 +7,26 @@ import sys
 import zipfile
 from pathlib import Path
 
+import pytest
+
 from rig.processes import ROOT
 
 PIP = [sys.executable, "-m", "pip", "--quiet", "--disable-pip-version-check"]
+# The folder in which with-our-package has installed our Python package.
+OUR_PACKAGE = os.environ.get("FELIX_TEST_OUR_PACKAGE")
+# Each keeps the users of an installation in one process, so that the others need not install it.
+WITH_PYTHON, WITH_NODE = pytest.mark.xdist_group("python-package"), pytest.mark.xdist_group("node-package")
+
+
+def check_imported(*, ours: bool) -> None:
+    """Our Python package and the published one are both named `felix`."""
+    import felix
+
+    if ours:
+        assert OUR_PACKAGE, "run these tests under tests/clients/with-our-package"
+        assert Path(felix.__file__).is_relative_to(OUR_PACKAGE) and hasattr(felix, "connect"), felix.__file__
+    else:
+        assert felix.__version__ == "0.6.2" and not hasattr(felix, "connect"), felix.__file__
 
 
 def wheel_of_library(library: Path, folder: Path) -> Path:

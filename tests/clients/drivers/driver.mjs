@@ -1,4 +1,4 @@
-// Runs the commands of `scenarios.py` with the Node.js package: one JSON object in, one out.
+// Runs the commands of `test_scenarios.py` with the Node.js package: one JSON object in, one out.
 import { createInterface } from "node:readline";
 import { setTimeout as sleep } from "node:timers/promises";
 import { connect, FelixError } from "@felix/node";

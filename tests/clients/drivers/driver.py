@@ -1,4 +1,4 @@
-"""Runs the commands of `scenarios.py` with the Python package: one JSON object in, one out."""
+"""Runs the commands of `test_scenarios.py` with the Python package: one JSON object in, one out."""
 
 import json
 import sys

@@ -1,28 +1,21 @@
-"""Tokens that run out or are revoked under the published Python package. `pypi_client.py` runs these checks."""
+"""Tokens that run out or are revoked under the published Python package."""
 
 from __future__ import annotations
 
 import threading
-from typing import Callable
 
 import felix
 
-from node import Node
+from clients.published.helpers import EVENT_SECONDS, MARKS, NAMESPACE, TENANT
+from rig.api import Api
 
-TENANT, NAMESPACE = "dev", "default"
-EVENT_SECONDS = 20.0
-CHECKS: list[Callable[[Node], None]] = []
-
-
-def check(function: Callable[[Node], None]) -> Callable[[Node], None]:
-    CHECKS.append(function)
-    return function
+pytestmark = MARKS
 
 
 class Provider:
     """Tokens of two seconds, one after the other."""
 
-    def __init__(self, node: Node):
+    def __init__(self, node: Api):
         self.node = node
         self.minted = 0
 
@@ -31,14 +24,13 @@ class Provider:
         return self.node.mint([], seconds=2)
 
 
-def client_of(node: Node, **token) -> felix.Client:
+def client_of(node: Api, **token) -> felix.Client:
     return felix.Client(
-        node.brokers, tenant_id=TENANT, server_name=node.server_name, ca_file=node.ca_file, **token
+        node.addresses, tenant_id=TENANT, server_name=node.server_name, ca_file=node.ca_file, **token
     )
 
 
-@check
-def a_subscription_outlives_its_tokens_and_neither_misses_nor_repeats(node: Node) -> None:
+def test_a_subscription_outlives_its_tokens_and_neither_misses_nor_repeats(node: Api) -> None:
     stream = node.create_stream()
     provider = Provider(node)
     published, done = 0, threading.Event()
@@ -71,8 +63,7 @@ def a_subscription_outlives_its_tokens_and_neither_misses_nor_repeats(node: Node
                 seen += 1
 
 
-@check
-def a_watch_outlives_its_tokens(node: Node) -> None:
+def test_a_watch_outlives_its_tokens(node: Api) -> None:
     cache = node.create_cache()
     provider = Provider(node)
     with client_of(node, token=node.token) as writer, client_of(node, token_provider=provider) as client:
@@ -89,8 +80,7 @@ def a_watch_outlives_its_tokens(node: Node) -> None:
                 number += 1
 
 
-@check
-def a_publisher_comes_back_with_its_next_token(node: Node) -> None:
+def test_a_publisher_comes_back_with_its_next_token(node: Api) -> None:
     stream = node.create_stream()
     provider = Provider(node)
     with client_of(node, token_provider=provider) as client:
@@ -106,8 +96,7 @@ def a_publisher_comes_back_with_its_next_token(node: Node) -> None:
         assert offsets == list(range(len(offsets))), "a refused publish was written"
 
 
-@check
-def a_revoked_principals_subscription_raises_what_it_was_ended_with(node: Node) -> None:
+def test_a_revoked_principals_subscription_raises_what_it_was_ended_with(node: Api) -> None:
     stream = node.create_stream()
     role = {"user": "p:revoked", "role": "role:reader-of-a-test"}
     rule = {"subject": role["role"], "object": f"stream:{TENANT}/*/*", "action": "stream.subscribe"}

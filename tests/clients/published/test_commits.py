@@ -1,4 +1,4 @@
-"""What the published client's commits and entity state must do. `pypi_client.py` runs these checks among its own."""
+"""What the published client's commits and entity state must do."""
 
 from __future__ import annotations
 
@@ -8,30 +8,15 @@ import subprocess
 import sys
 import tempfile
 from pathlib import Path
-from typing import Callable
+from collections.abc import Callable
 
 import felix
 
-from node import Node
+from clients.published.helpers import EVENT_SECONDS, MARKS, NAMESPACE, TENANT, client_of
+from rig.api import Api
+from rig.processes import ROOT
 
-TENANT, NAMESPACE = "dev", "default"
-EVENT_SECONDS = 20.0
-CHECKS: list[Callable[[Node], None]] = []
-
-
-def check(function: Callable[[Node], None]) -> Callable[[Node], None]:
-    CHECKS.append(function)
-    return function
-
-
-def client_of(node: Node, token: str | None = None) -> felix.Client:
-    return felix.Client(
-        node.brokers,
-        tenant_id=TENANT,
-        token=token or node.token,
-        server_name=node.server_name,
-        ca_file=node.ca_file,
-    )
+pytestmark = MARKS
 
 
 def refused(kind: type[felix.FelixError], action: Callable[[], object]) -> felix.FelixError:
@@ -49,8 +34,7 @@ def state(client: felix.Client, stream: str, entity: bytes, key: str) -> tuple[b
     return (found.value, found.version, found.as_of)
 
 
-@check
-def a_commit_gives_its_event_to_readers_and_its_changes_to_the_state(node: Node) -> None:
+def test_a_commit_gives_its_event_to_readers_and_its_changes_to_the_state(node: Api) -> None:
     stream = node.create_stream()
     op = felix.CommitOp
     with client_of(node) as client, client.subscribe(TENANT, NAMESPACE, stream, start="earliest") as reader:
@@ -69,15 +53,13 @@ def a_commit_gives_its_event_to_readers_and_its_changes_to_the_state(node: Node)
         ]
 
 
-@check
-def a_state_that_nobody_committed_is_empty(node: Node) -> None:
+def test_a_state_that_nobody_committed_is_empty(node: Api) -> None:
     stream = node.create_stream()
     with client_of(node) as client:
         assert state(client, stream, b"nobody", "nothing") == (None, None, None)
 
 
-@check
-def two_entities_on_one_shard_do_not_share_a_key(node: Node) -> None:
+def test_two_entities_on_one_shard_do_not_share_a_key(node: Api) -> None:
     stream = node.create_stream()
     op = felix.CommitOp
     with client_of(node) as client:
@@ -87,8 +69,7 @@ def two_entities_on_one_shard_do_not_share_a_key(node: Node) -> None:
             assert state(client, stream, entity, "k") == (b"<" + entity, version, 2)
 
 
-@check
-def enqueue_is_publish_under_another_name(node: Node) -> None:
+def test_enqueue_is_publish_under_another_name(node: Api) -> None:
     stream = node.create_stream()
     op = felix.CommitOp
     with client_of(node) as client, client.subscribe(TENANT, NAMESPACE, stream, start="earliest") as reader:
@@ -97,8 +78,7 @@ def enqueue_is_publish_under_another_name(node: Node) -> None:
         assert event is not None and event.payload == b"work"
 
 
-@check
-def a_commit_without_changes_is_an_event_of_its_entity(node: Node) -> None:
+def test_a_commit_without_changes_is_an_event_of_its_entity(node: Api) -> None:
     stream = node.create_stream()
     with client_of(node) as client:
         receipt = client.commit(TENANT, NAMESPACE, b"e", [felix.CommitOp.publish(stream, b"looked at")])
@@ -106,8 +86,7 @@ def a_commit_without_changes_is_an_event_of_its_entity(node: Node) -> None:
         assert state(client, stream, b"e", "k") == (None, None, 0)
 
 
-@check
-def an_entity_has_one_shard_whichever_way_it_is_asked(node: Node) -> None:
+def test_an_entity_has_one_shard_whichever_way_it_is_asked(node: Api) -> None:
     stream = node.create_stream(shards=4)
     op = felix.CommitOp
     entities = [b"entity-%d" % number for number in range(24)]
@@ -124,8 +103,7 @@ def an_entity_has_one_shard_whichever_way_it_is_asked(node: Node) -> None:
             assert as_of is not None and as_of >= version
 
 
-@check
-def a_commit_of_two_events_or_none_or_over_two_streams_is_refused_before_it_is_sent(node: Node) -> None:
+def test_a_commit_of_two_events_or_none_or_over_two_streams_is_refused_before_it_is_sent(node: Api) -> None:
     stream, other = node.create_stream(), node.create_stream()
     op = felix.CommitOp
     with client_of(node) as client:
@@ -143,8 +121,7 @@ def a_commit_of_two_events_or_none_or_over_two_streams_is_refused_before_it_is_s
         assert client.publish(TENANT, NAMESPACE, stream, b"first") == 0
 
 
-@check
-def commits_need_a_durable_stream_that_exists_and_the_right_to_publish(node: Node) -> None:
+def test_commits_need_a_durable_stream_that_exists_and_the_right_to_publish(node: Api) -> None:
     memory, stream = node.create_stream(durable=False), node.create_stream()
     ops = lambda name: [felix.CommitOp.publish(name, b"x"), felix.CommitOp.put(name, "k", b"v")]  # noqa: E731
     with client_of(node) as client:
@@ -165,14 +142,13 @@ def commits_need_a_durable_stream_that_exists_and_the_right_to_publish(node: Nod
         assert state(client, stream, b"e", "k") == (b"v", 0, 0)
 
 
-@check
-def the_asynchronous_client_commits_and_reads_alike(node: Node) -> None:
+def test_the_asynchronous_client_commits_and_reads_alike(node: Api) -> None:
     stream = node.create_stream()
     op = felix.CommitOp
 
     async def talk() -> None:
         client = await felix.AsyncClient.connect(
-            node.brokers,
+            node.addresses,
             tenant_id=TENANT,
             token=node.token,
             server_name=node.server_name,
@@ -203,11 +179,10 @@ def the_asynchronous_client_commits_and_reads_alike(node: Node) -> None:
     asyncio.run(talk())
 
 
-@check
-def the_program_of_the_commits_guide_runs(node: Node) -> None:
-    guide = (Path(__file__).parents[2] / "docs/guides/commits.md").read_text()
+def test_the_program_of_the_commits_guide_runs(node: Api) -> None:
+    guide = (ROOT / "docs/guides/commits.md").read_text()
     program = guide.split("```python\n")[1].split("```")[0].replace('"orders"', repr(node.create_stream()))
-    ready = {name: getattr(node, name) for name in ("brokers", "token", "server_name", "ca_file")}
+    ready = {name: node.ready[name] for name in ("brokers", "token", "server_name", "ca_file")}
     with tempfile.TemporaryDirectory() as directory:
         Path(directory, "node.json").write_text(json.dumps(ready))
         printed = subprocess.check_output([sys.executable, "-c", program], cwd=directory, text=True)

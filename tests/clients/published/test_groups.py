@@ -1,38 +1,24 @@
-"""The consumer groups of the published Python package, both its clients. `pypi_client.py` runs these checks."""
+"""The consumer groups of the published Python package, both its clients."""
 
 from __future__ import annotations
 
 import asyncio
 import threading
-from typing import Callable
+from collections.abc import Callable
 
 import felix
 
-from node import Node
+from clients.published.helpers import MARKS, NAMESPACE, TENANT, client_of
+from rig.api import Api
 
-TENANT, NAMESPACE, GROUP = "dev", "default", "workers"
-CHECKS: list[Callable[[Node], None]] = []
-
-
-def check(function: Callable[[Node], None]) -> Callable[[Node], None]:
-    CHECKS.append(function)
-    return function
-
-
-def client_of(node: Node, token: str | None = None) -> felix.Client:
-    return felix.Client(
-        node.brokers,
-        tenant_id=TENANT,
-        token=token or node.token,
-        server_name=node.server_name,
-        ca_file=node.ca_file,
-    )
+pytestmark = MARKS
+GROUP = "workers"
 
 
 class Group:
     """One group of one stream with ten records, as one client sees it."""
 
-    def __init__(self, node: Node, client: felix.Client, records: int = 10, **settings):
+    def __init__(self, node: Api, client: felix.Client, records: int = 10, **settings):
         self.client = client
         self.stream = node.create_stream(**settings)
         for number in range(records):
@@ -64,8 +50,7 @@ def refused(code: str, action: Callable[[], object]) -> felix.FelixError:
     raise AssertionError(f"not refused, but answered {outcome!r}")
 
 
-@check
-def a_group_hands_out_records_in_order_and_acks_finish_them(node: Node) -> None:
+def test_a_group_hands_out_records_in_order_and_acks_finish_them(node: Api) -> None:
     with client_of(node) as client:
         group = Group(node, client)
         first = group.poll(max_records=4)
@@ -80,8 +65,7 @@ def a_group_hands_out_records_in_order_and_acks_finish_them(node: Node) -> None:
         assert group.poll() == []
 
 
-@check
-def a_poll_that_waits_gets_what_is_published_meanwhile(node: Node) -> None:
+def test_a_poll_that_waits_gets_what_is_published_meanwhile(node: Api) -> None:
     with client_of(node) as client, client_of(node) as other:
         group = Group(node, client, records=0)
         publisher = threading.Timer(0.2, lambda: other.publish(TENANT, NAMESPACE, group.stream, b"late"))
@@ -92,8 +76,7 @@ def a_poll_that_waits_gets_what_is_published_meanwhile(node: Node) -> None:
         assert group.poll(wait=0.1) == []
 
 
-@check
-def a_record_given_back_comes_again_and_after_five_times_is_a_dead_letter(node: Node) -> None:
+def test_a_record_given_back_comes_again_and_after_five_times_is_a_dead_letter(node: Api) -> None:
     with client_of(node) as client:
         group = Group(node, client, records=2)
         for attempt in range(1, 6):
@@ -105,8 +88,7 @@ def a_record_given_back_comes_again_and_after_five_times_is_a_dead_letter(node: 
         assert [one.offset for one in group.poll()] == [1]
 
 
-@check
-def dead_letters_are_redriven_and_discarded(node: Node) -> None:
+def test_dead_letters_are_redriven_and_discarded(node: Api) -> None:
     with client_of(node) as client:
         group = Group(node, client, records=2)
         for _ in range(5):
@@ -121,8 +103,7 @@ def dead_letters_are_redriven_and_discarded(node: Node) -> None:
         assert (record.offset, record.payload, record.attempts) == (1, b"1", 1)
 
 
-@check
-def a_named_consumer_reclaims_what_it_held_on_a_connection_before(node: Node) -> None:
+def test_a_named_consumer_reclaims_what_it_held_on_a_connection_before(node: Api) -> None:
     with client_of(node) as client:
         group = Group(node, client, records=3)
         assert len(group.poll(consumer="w1")) == 3
@@ -133,8 +114,7 @@ def a_named_consumer_reclaims_what_it_held_on_a_connection_before(node: Node) ->
             assert [(one.offset, one.attempts) for one in taken] == [(0, 2), (1, 2), (2, 2)]
 
 
-@check
-def groups_do_not_see_each_other(node: Node) -> None:
+def test_groups_do_not_see_each_other(node: Api) -> None:
     with client_of(node) as client:
         group = Group(node, client, records=3)
         for name in ("one", "two"):
@@ -144,8 +124,7 @@ def groups_do_not_see_each_other(node: Node) -> None:
                 client.group_ack(TENANT, NAMESPACE, group.stream, 0, name, one.offset)
 
 
-@check
-def acks_of_what_is_not_there_and_unknown_shards_are_refused(node: Node) -> None:
+def test_acks_of_what_is_not_there_and_unknown_shards_are_refused(node: Api) -> None:
     with client_of(node) as client:
         group = Group(node, client, records=1)
         refused("invalid_request", lambda: group.ack(1))
@@ -155,8 +134,7 @@ def acks_of_what_is_not_there_and_unknown_shards_are_refused(node: Node) -> None
         assert isinstance(client.publish(TENANT, NAMESPACE, group.stream, b"still alive"), int)
 
 
-@check
-def a_token_for_one_group_does_not_reach_another(node: Node) -> None:
+def test_a_token_for_one_group_does_not_reach_another(node: Api) -> None:
     with client_of(node) as client:
         group = Group(node, client, records=1)
     token = node.mint([f"group.consume:group:{TENANT}/{NAMESPACE}/{group.stream}/{GROUP}"])
@@ -166,11 +144,10 @@ def a_token_for_one_group_does_not_reach_another(node: Node) -> None:
         refused("forbidden", lambda: narrow.group_redrive(*group.where, 0))
 
 
-@check
-def the_asynchronous_client_works_on_a_group_alike(node: Node) -> None:
+def test_the_asynchronous_client_works_on_a_group_alike(node: Api) -> None:
     async def run() -> None:
         client = await felix.AsyncClient.connect(
-            node.brokers,
+            node.addresses,
             tenant_id=TENANT,
             token=node.token,
             server_name=node.server_name,

@@ -3,16 +3,19 @@
 import asyncio
 import copy
 import os
-import resource
+import re
 import signal
 import subprocess
 import sys
 import threading
 from datetime import datetime, timedelta
+from pathlib import Path
 
 import felix
+import pytest
 
-from harness import PATIENCE, Checks, eventually, raises, start_dev
+from clients.dev import ONE_COPY
+from rig.waiting import PATIENCE, until
 
 
 def run_python(program, *arguments):
@@ -25,7 +28,7 @@ def test_bad_arguments_raise_the_usual_errors_and_write_nothing(dev):
     with felix.connect() as client:
         for payload in (None, 7, object(), endless, {"a": 1}):
             for publish in (client.publish, client.send):
-                with raises(TypeError, "payload"):
+                with pytest.raises(TypeError, match="payload"):
                     publish(stream, payload)
         for kind, call in (
             (TypeError, lambda: client.publish(stream, "x", headers=["a"])),
@@ -42,7 +45,7 @@ def test_bad_arguments_raise_the_usual_errors_and_write_nothing(dev):
             (ValueError, lambda: client.group(stream, "g").worker(print, concurrency=0).run()),
             (ValueError, lambda: felix.connect(context="missing")),
         ):
-            with raises(kind):
+            with pytest.raises(kind):
                 call()
         assert [client.publish(stream, it) for it in (bytearray(b"a"), memoryview(b"b"), "")] == dev.offsets(stream)
 
@@ -56,19 +59,19 @@ def test_counters_expire_and_are_listed_and_deleted(dev):
         assert added.value == 3 and 0 < added.expires_in <= 60, added
         counter.add("b", once="third")
         client.transact(lambda txn: txn.add(cache, "brief", ttl=0.05))
-        eventually(lambda: counter.get("brief") is None)
+        until(lambda: counter.get("brief") is None)
         assert (counter.page(limit=1), counter.page(after="a")) == (({"a": 3}, "a"), ({"b": 1}, None))
         assert (counter.delete("a"), counter.delete("a")) == (3, None)
-        with raises(felix.FelixError, "at least 1 ms"):
+        with pytest.raises(felix.FelixError, match="at least 1 ms"):
             counter.add("a", ttl=0)
 
 
 def test_each_record_of_an_idempotent_or_conditional_batch_has_its_own_key_and_headers(dev):
-    stream, batch = dev.stream("--shards", "1", "--replication", "1"), [felix.Record("1", "a", {"own": "x"}), "2"]
+    stream, batch = dev.stream(shards=1, **ONE_COPY), [felix.Record("1", "a", {"own": "x"}), "2"]
     with felix.connect() as client:
         shared = {"key": "b", "headers": {"all": "y"}}
         first = client.producer(stream).publish_batch(batch, **shared)
-        with raises(felix.ConflictError):
+        with pytest.raises(felix.ConflictError):
             client.publish_batch(stream, batch, at_offset=first, **shared)
         client.publish_batch(stream, batch, at_offset=first + 2, **shared)
         events = client.subscribe(stream, start="earliest")
@@ -76,8 +79,8 @@ def test_each_record_of_an_idempotent_or_conditional_batch_has_its_own_key_and_h
             event = next(events)
             assert (event.key, event.headers) == expected
         spread = [felix.Record("x", str(key)) for key in range(20)]
-        with raises(Exception, "different shards"):
-            client.producer(dev.stream("--shards", "4")).publish_batch(spread)
+        with pytest.raises(Exception, match="different shards"):
+            client.producer(dev.stream(shards=4)).publish_batch(spread)
 
 
 def test_closing_finishes_publishes_and_ends_readers_and_later_calls_fail(dev):
@@ -89,7 +92,7 @@ def test_closing_finishes_publishes_and_ends_readers_and_later_calls_fail(dev):
     reader.join()
     assert [receipt.result() for receipt in receipts] == dev.offsets(stream)
     for call in (client.publish, client.send):
-        with raises(felix.ClosedError):
+        with pytest.raises(felix.ClosedError):
             call(stream, b"x")
     client.close()
 
@@ -109,11 +112,13 @@ for _ in range(500):
 
 
 def test_ctrl_c_interrupts_a_wait_and_loses_no_event(dev):
+    # A shell ignores SIGINT in background jobs, and Python would inherit that.
+    signal.signal(signal.SIGINT, signal.default_int_handler)
     stream, idle = dev.stream(), dev.stream()
     with felix.connect() as client, client.subscribe(stream) as events:
         group = client.group(idle, "g")
         for wait in (events.next_event, lambda: group.poll(0, wait=60), group.worker(print).run):
-            with raises(KeyboardInterrupt):
+            with pytest.raises(KeyboardInterrupt):
                 # The timer runs only if the wait has released the GIL.
                 threading.Timer(0.3, os.kill, (os.getpid(), signal.SIGINT)).start()
                 wait()
@@ -145,29 +150,33 @@ else:
     assert ended.stdout.split() == ["refused", "refused", "child", "parent"], ended
 
 
+def peak_memory_kib():
+    return int(re.search(r"VmHWM:\s*(\d+)", Path("/proc/self/status").read_text())[1])
+
+
 def test_a_slow_consumer_uses_bounded_memory(dev):
     stream, count = dev.stream(), 400
     with felix.connect() as client, client.subscribe(stream) as events:
-        before = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
+        # Resets the peak, which an earlier test may have raised.
+        Path("/proc/self/clear_refs").write_text("5")
+        before = peak_memory_kib()
         offsets = [client.publish(stream, bytes(256 * 1024)) for _ in range(count)]
         assert [next(events).offset for _ in range(count)] == offsets
-        grown_kib = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss - before
+        grown_kib = peak_memory_kib() - before
     assert grown_kib < 50 * 1024, f"100 MiB of events took {grown_kib} KiB"
-    dev.felixctl("stream", "rm", stream, "--yes")
 
 
 def test_batches_commits_times_and_pages(dev):
-    # With one copy, only the test's records take offsets.
-    stream, name = dev.stream("--shards", 1, "--replication", 1), dev.cache()
+    stream, name = dev.stream(shards=1, **ONE_COPY), dev.cache()
     with felix.connect() as client:
         assert client.publish_batch(stream, ["a", "b"], at_offset=0) == 0
-        with raises(felix.ConflictError) as caught:
+        with pytest.raises(felix.ConflictError) as caught:
             client.publish_batch(stream, ["c"], at_offset=0)
-        assert caught[0].next_offset == 2
+        assert caught.value.next_offset == 2
         assert client.commit(stream, "e", "x", {"k": "v"}, if_versions={"k": None}) == 2
-        with raises(felix.ConflictError) as caught:
+        with pytest.raises(felix.ConflictError) as caught:
             client.commit(stream, "e", "x", {"k": None}, if_versions={"k": None})
-        assert caught[0].current_version == 2
+        assert caught.value.current_version == 2
         assert client.publish_tombstone(stream, "gone") == 3
         assert next(client.subscribe(stream, start=3, shard=0)).is_tombstone
         earlier = datetime.now() - timedelta(hours=1)
@@ -206,7 +215,7 @@ async def cancelled(call):
     task = asyncio.create_task(call)
     await asyncio.sleep(0.05)
     task.cancel()
-    with raises(asyncio.CancelledError):
+    with pytest.raises(asyncio.CancelledError):
         await task
 
 
@@ -223,7 +232,7 @@ async def test_a_cancelled_read_or_poll_loses_no_record(dev):
 
 
 async def test_an_async_worker_records_failures_and_gives_back_what_outlasts_the_grace(dev):
-    stream, stuck = dev.stream("--shards", 1), asyncio.Event()
+    stream, stuck = dev.stream(shards=1), asyncio.Event()
 
     async def handle(job):
         if job.text() == "bad":
@@ -238,34 +247,24 @@ async def test_an_async_worker_records_failures_and_gives_back_what_outlasts_the
         running = asyncio.create_task(group.worker(handle, grace=0.1).run())
         await stuck.wait()
         running.cancel()
-        with raises(asyncio.CancelledError):
+        with pytest.raises(asyncio.CancelledError):
             await running
         assert [it.reason for it in await group.dead_letters()] == ["KeyError: 'missing'"]
         assert [(it.text(), it.attempts) for it in await group.poll(0, wait=PATIENCE)] == [("stuck", 1)]
 
 
 async def test_an_async_token_provider_is_asked_again_and_its_error_is_reported(dev):
-    tokens = ["nonsense", dev.ready["token"]]
+    tokens = ["nonsense", dev.token]
 
     async def provider():
         return tokens.pop(0)
 
     async with await felix.connect_async(token_provider=provider) as client:
         assert await client.shards(dev.stream()) == 3
-    with raises(felix.AuthError, "IndexError"):
+    with pytest.raises(felix.AuthError, match="IndexError"):
         await felix.connect_async(token_provider=provider)
 
 
 def test_a_closed_client_leaves_no_thread_for_tokens(dev):
-    felix.connect(token_provider=lambda: dev.ready["token"]).close()
-    eventually(lambda: all(thread.name != "felix-tokens" for thread in threading.enumerate()))
-
-
-if __name__ == "__main__":
-    # A shell ignores SIGINT in background jobs, and Python would inherit that.
-    signal.signal(signal.SIGINT, signal.default_int_handler)
-    checks = Checks()
-    with start_dev() as node:
-        node.make_current()
-        checks.run_module(sys.modules[__name__], node)
-    checks.finish()
+    felix.connect(token_provider=lambda: dev.token).close()
+    until(lambda: all(thread.name != "felix-tokens" for thread in threading.enumerate()))

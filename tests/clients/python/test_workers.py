@@ -2,16 +2,15 @@
 
 import contextlib
 import json
-import os
-import signal
-import sys
 import threading
 from datetime import datetime
 from zoneinfo import ZoneInfo
 
 import felix
 
-from harness import PATIENCE, Checks, eventually, faketime, nodes, start_dev
+from rig import faketime
+from rig.cluster import Cluster
+from rig.waiting import PATIENCE, until
 
 BERLIN = ZoneInfo("Europe/Berlin")
 
@@ -30,11 +29,11 @@ def working(stream, handler, workers, concurrency=1):
 
 
 def finish(dev, stream):
-    eventually(lambda: dev.is_finished(stream, "g"))
+    until(lambda: dev.is_finished(stream, "g"))
 
 
 def test_eight_workers_share_one_shard_and_keep_the_order_of_each_key(dev):
-    stream, together, log = dev.stream("--shards", 1), threading.Barrier(8, timeout=PATIENCE), []
+    stream, together, log = dev.stream(shards=1), threading.Barrier(8, timeout=PATIENCE), []
 
     def handle(job):
         log.append((job.key, job.text(), "start"))
@@ -53,7 +52,7 @@ def test_eight_workers_share_one_shard_and_keep_the_order_of_each_key(dev):
 
 
 def test_a_retry_holds_back_its_own_key_only(dev):
-    stream, log = dev.stream("--shards", 1), []
+    stream, log = dev.stream(shards=1), []
 
     def handle(job):
         if job.text() == "a1" and "b1" not in log:
@@ -83,7 +82,7 @@ def test_jobs_are_scheduled_in_bulk_listed_in_pages_and_cancelled(dev):
 
 
 def test_a_group_that_was_polled_first_is_not_shared(dev):
-    stream = dev.stream("--shards", 1)
+    stream = dev.stream(shards=1)
     with felix.connect() as client:
         client.publish_batch(stream, ["a", "b"], key="k")
         assert len(client.group(stream, "g").poll(0)) == 2
@@ -91,7 +90,7 @@ def test_a_group_that_was_polled_first_is_not_shared(dev):
 
 
 def test_no_more_jobs_run_at_once_than_the_limit(dev):
-    stream, running, peaks, together = dev.stream("--shards", 1), set(), [], threading.Barrier(3, timeout=PATIENCE)
+    stream, running, peaks, together = dev.stream(shards=1), set(), [], threading.Barrier(3, timeout=PATIENCE)
 
     def handle(job):
         running.add(job.offset)
@@ -109,50 +108,42 @@ def test_no_more_jobs_run_at_once_than_the_limit(dev):
 
 
 def test_the_rate_limit_holds_back_jobs_until_it_is_lifted(dev):
-    stream = dev.stream("--shards", 1)
+    stream = dev.stream(shards=1)
     with felix.connect() as client:
         group = client.group(stream, "g")
         group.configure(rate=(4, 3600))
         fifth = client.publish_batch(stream, ["x"] * 10) + 4
         with working(stream, id, workers=2, concurrency=8):
-            eventually(lambda: group.describe()[0].committed == fifth)
+            until(lambda: group.describe()[0].committed == fifth)
             assert (group.poll(0, wait=0.5), group.describe()[0].committed) == ([], fifth)
             group.configure(rate=(0, 0))
             finish(dev, stream)
 
 
-def runs_around(*times):
+def runs_around(home, times):
     """Starts a node at each time, killing it in between. Returns when a daily 02:30 schedule ran, in Berlin."""
-    with nodes.scratch() as home:
-        for now in (datetime.fromisoformat(text).timestamp() for text in times):
-            with start_dev(brokers=1, home=home, **faketime.clock_at(now)) as dev:
-                known = {name: dev.ready[name] for name in ("tenant", "token", "ca_file")}
-                with felix.connect(dev.ready["brokers"], **known) as client:
-                    schedule = client.schedule("orders")
-                    if not schedule.waiting():
-                        schedule.add_recurring("nightly", "30 2 * * *", "x", time_zone=BERLIN.key, missed="all")
-                    eventually(lambda schedule=schedule, now=now: schedule.waiting()[0].due_ms > now * 1000)
-                    count = client.publish("orders", "marker") + 1
-                    events = client.subscribe("orders", start="earliest")
-                    headers = [next(events).headers for _ in range(count)]
-                os.kill(dev.pid, signal.SIGKILL)
+    for now in (datetime.fromisoformat(text).timestamp() for text in times):
+        with Cluster(home, 1, variables=faketime.clock_at(now)) as node:
+            known = {name: node.ready[name] for name in ("tenant", "token", "ca_file")}
+            with felix.connect(node.addresses, **known) as client:
+                schedule = client.schedule("orders")
+                if not schedule.waiting():
+                    schedule.add_recurring("nightly", "30 2 * * *", "x", time_zone=BERLIN.key, missed="all")
+                until(lambda schedule=schedule, now=now: schedule.waiting()[0].due_ms > now * 1000)
+                count = client.publish("orders", "marker") + 1
+                events = client.subscribe("orders", start="earliest")
+                headers = [next(events).headers for _ in range(count)]
     runs = [int(found["felix-scheduled-at"]) / 1000 for found in headers if found]
     return [datetime.fromtimestamp(run, BERLIN).isoformat(timespec="minutes") for run in runs]
 
 
-def test_a_daily_schedule_runs_once_on_the_day_that_skips_its_hour(_):
-    runs = runs_around("2027-03-27T00:00+01:00", "2027-03-28T03:01+02:00", "2027-03-28T03:40+02:00", "2027-03-29T12:00Z")
+def test_a_daily_schedule_runs_once_on_the_day_that_skips_its_hour(tmp_path):
+    times = "2027-03-27T00:00+01:00", "2027-03-28T03:01+02:00", "2027-03-28T03:40+02:00", "2027-03-29T12:00Z"
+    runs = runs_around(tmp_path, times)
     assert runs == ["2027-03-27T02:30+01:00", "2027-03-28T03:00+02:00", "2027-03-29T02:30+02:00"], runs
 
 
-def test_a_daily_schedule_runs_once_on_the_day_that_repeats_its_hour(_):
-    runs = runs_around("2027-10-30T00:00+02:00", "2027-10-31T02:31+02:00", "2027-10-31T02:31+01:00", "2027-11-01T12:00Z")
+def test_a_daily_schedule_runs_once_on_the_day_that_repeats_its_hour(tmp_path):
+    times = "2027-10-30T00:00+02:00", "2027-10-31T02:31+02:00", "2027-10-31T02:31+01:00", "2027-11-01T12:00Z"
+    runs = runs_around(tmp_path, times)
     assert runs == ["2027-10-30T02:30+02:00", "2027-10-31T02:30+02:00", "2027-11-01T02:30+01:00"], runs
-
-
-if __name__ == "__main__":
-    checks = Checks()
-    with start_dev() as node:
-        node.make_current()
-        checks.run_module(sys.modules[__name__], node)
-    checks.finish()

@@ -8,11 +8,11 @@ import time
 
 import felix
 
-from client_checks import EVENT_SECONDS, NAMESPACE, TENANT, Checks, async_client_of, client_of, refused, until
-from node import Node
+from clients.published.helpers import EVENT_SECONDS, MARKS, NAMESPACE, TENANT, async_client_of, client_of, refused
+from rig.api import Api
+from rig.waiting import until
 
-CHECKS = Checks()
-check = CHECKS.add
+pytestmark = MARKS
 
 
 def changes(watch, count: int) -> list[felix.CacheChange]:
@@ -28,14 +28,14 @@ def told(found: list[felix.CacheChange]) -> list[tuple[str, bytes | None]]:
     return [(change.key, change.value) for change in found]
 
 
-@check
-def a_value_is_there_until_it_is_deleted_whatever_its_bytes(node: Node) -> None:
+def test_a_value_is_there_until_it_is_deleted_whatever_its_bytes(node: Api) -> None:
     for settings in ({}, {"shards": 4}, {"durable": False}):
         cache = node.create_cache(**settings)
         with client_of(node) as client:
             at = (TENANT, NAMESPACE, cache)
             assert client.cache_get(*at, "k") is None
-            for key, value in {"k": b"v", "empty": b"", "\u65e5\u672c": bytes(range(256)), "large": b"x" * 900_000}.items():
+            values = {"k": b"v", "empty": b"", "\u65e5\u672c": bytes(range(256)), "large": b"x" * 900_000}
+            for key, value in values.items():
                 assert client.cache_put(*at, key, value) is None
                 assert client.cache_get(*at, key) == value, key
             client.cache_put(*at, "k", b"second")
@@ -44,8 +44,7 @@ def a_value_is_there_until_it_is_deleted_whatever_its_bytes(node: Node) -> None:
             assert client.cache_get(*at, "k") is None
 
 
-@check
-def a_value_is_gone_once_its_time_is_over_and_a_put_begins_it_anew(node: Node) -> None:
+def test_a_value_is_gone_once_its_time_is_over_and_a_put_begins_it_anew(node: Api) -> None:
     cache = node.create_cache()
     at = (TENANT, NAMESPACE, cache)
     with client_of(node) as client, client.watch_cache(*at, felix.CacheWatchFilter.key("k")) as watch:
@@ -59,8 +58,7 @@ def a_value_is_gone_once_its_time_is_over_and_a_put_begins_it_anew(node: Node) -
         assert client.cache_get(*at, "k") == b"again"
 
 
-@check
-def a_value_written_by_one_client_is_read_by_another_at_once(node: Node) -> None:
+def test_a_value_written_by_one_client_is_read_by_another_at_once(node: Api) -> None:
     at = (TENANT, NAMESPACE, node.create_cache(shards=3))
     with client_of(node) as writer, client_of(node) as reader:
         for number in range(100):
@@ -68,8 +66,7 @@ def a_value_written_by_one_client_is_read_by_another_at_once(node: Node) -> None
             assert reader.cache_get(*at, f"k{number % 7}") == b"%d" % number
 
 
-@check
-def counters_add_up_across_threads_and_are_apart_from_values(node: Node) -> None:
+def test_counters_add_up_across_threads_and_are_apart_from_values(node: Api) -> None:
     at = (TENANT, NAMESPACE, node.create_cache(shards=2))
     with client_of(node) as client:
         assert client.counter_get(*at, "c") is None
@@ -90,8 +87,7 @@ def counters_add_up_across_threads_and_are_apart_from_values(node: Node) -> None
         assert client.counter_get(*at, "many") == 800
 
 
-@check
-def a_sum_out_of_range_is_refused_and_changes_nothing(node: Node) -> None:
+def test_a_sum_out_of_range_is_refused_and_changes_nothing(node: Api) -> None:
     at = (TENANT, NAMESPACE, node.create_cache())
     with client_of(node) as client:
         client.counter_add(*at, "c", 2**63 - 1)
@@ -99,8 +95,7 @@ def a_sum_out_of_range_is_refused_and_changes_nothing(node: Node) -> None:
         assert client.counter_get(*at, "c") == 2**63 - 1
 
 
-@check
-def a_watch_sees_changes_of_its_key_or_prefix_in_order(node: Node) -> None:
+def test_a_watch_sees_changes_of_its_key_or_prefix_in_order(node: Api) -> None:
     at = (TENANT, NAMESPACE, node.create_cache())
     with client_of(node) as client:
         with client.watch_cache(*at, felix.CacheWatchFilter.key("a1")) as one, client.watch_cache(
@@ -120,8 +115,7 @@ def a_watch_sees_changes_of_its_key_or_prefix_in_order(node: Node) -> None:
             assert all(change.expires_at_millis == 0 for change in found)
 
 
-@check
-def a_retained_watch_begins_with_what_is_there_and_goes_on_with_what_comes(node: Node) -> None:
+def test_a_retained_watch_begins_with_what_is_there_and_goes_on_with_what_comes(node: Api) -> None:
     at = (TENANT, NAMESPACE, node.create_cache())
     with client_of(node) as client:
         for number in range(30):
@@ -135,8 +129,7 @@ def a_retained_watch_begins_with_what_is_there_and_goes_on_with_what_comes(node:
             assert (live.key, live.value) == ("k1", b"live") and live.offset >= watch.resume_offset
 
 
-@check
-def a_watch_resumes_at_an_offset_without_a_hole(node: Node) -> None:
+def test_a_watch_resumes_at_an_offset_without_a_hole(node: Api) -> None:
     at = (TENANT, NAMESPACE, node.create_cache())
     with client_of(node) as client:
         for number in range(10):
@@ -149,13 +142,12 @@ def a_watch_resumes_at_an_offset_without_a_hole(node: Node) -> None:
         )
 
 
-@check
-def a_cache_says_the_same_after_its_log_was_compacted(node: Node) -> None:
+def test_a_cache_says_the_same_after_its_log_was_compacted(node: Api) -> None:
     cache = node.create_cache()
     at = (TENANT, NAMESPACE, cache)
 
     def log_bytes() -> int | None:
-        logs = node.secret_file.parent.glob(f"broker/caches/{TENANT}/{NAMESPACE}/{cache}@*/0/data/*.log")
+        logs = node.brokers["dev"].data.glob(f"caches/{TENANT}/{NAMESPACE}/{cache}@*/0/data/*.log")
         try:
             return sum(log.stat().st_size for log in logs)
         except FileNotFoundError:
@@ -166,7 +158,7 @@ def a_cache_says_the_same_after_its_log_was_compacted(node: Node) -> None:
             client.cache_put(*at, f"k{number % 50}", b"%d " % number + b"x" * 2_000)
             client.counter_add(*at, f"c{number % 5}", 2)
         # Three megabytes were put. Every other second the broker looks whether compacting is worth it.
-        until(lambda: (log_bytes() or 3_000_000) < 1_200_000 or None)
+        until(lambda: (log_bytes() or 3_000_000) < 1_200_000, "the compaction")
         for key in range(50):
             assert client.cache_get(*at, f"k{key}").startswith(b"%d " % (1_450 + key))
         assert [client.counter_get(*at, f"c{key}") for key in range(5)] == [600] * 5
@@ -174,8 +166,7 @@ def a_cache_says_the_same_after_its_log_was_compacted(node: Node) -> None:
             assert {change.key for change in changes(watch, 50)} == {f"k{key}" for key in range(50)}
 
 
-@check
-def cache_requests_that_cannot_be_are_refused_and_the_client_goes_on(node: Node) -> None:
+def test_cache_requests_that_cannot_be_are_refused_and_the_client_goes_on(node: Api) -> None:
     cache = node.create_cache()
     at = (TENANT, NAMESPACE, cache)
     reading = node.mint([f"cache.read:cache:{TENANT}/{NAMESPACE}/{cache}"])
@@ -195,8 +186,7 @@ def cache_requests_that_cannot_be_are_refused_and_the_client_goes_on(node: Node)
         assert client.cache_get(*at, "k") == b"v"
 
 
-@check
-def the_asynchronous_client_uses_caches_and_counters_alike(node: Node) -> None:
+def test_the_asynchronous_client_uses_caches_and_counters_alike(node: Api) -> None:
     at = (TENANT, NAMESPACE, node.create_cache(shards=2))
     whole = (TENANT, NAMESPACE, node.create_cache())
 

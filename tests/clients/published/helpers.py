@@ -1,27 +1,25 @@
-"""The helpers that the checks of the published Python package share."""
+"""The helpers that the tests of the published Python package share."""
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable
 
 import felix
+import pytest
 
-from node import Node
+from rig.api import Api
 
 TENANT, NAMESPACE = "dev", "default"
 EVENT_SECONDS = 20.0
+# The group keeps the tests in one process, so that their servers start once.
+MARKS = [pytest.mark.quick, pytest.mark.xdist_group("published")]
+# For a test that depends on where the control plane is.
+also_on_separate_programs = pytest.mark.parametrize("node", ["dev_node", "separate_programs"], indirect=True)
 
 
-class Checks(list[Callable[[Node], None]]):
-    def add(self, function: Callable[[Node], None]) -> Callable[[Node], None]:
-        self.append(function)
-        return function
-
-
-def client_of(node: Node, token: str | None = None, tenant: str = TENANT, **options) -> felix.Client:
+def client_of(node: Api, token: str | None = None, tenant: str = TENANT, **options) -> felix.Client:
     return felix.Client(
-        node.brokers,
+        node.addresses,
         tenant_id=tenant,
         token=token or node.token,
         server_name=node.server_name,
@@ -30,9 +28,9 @@ def client_of(node: Node, token: str | None = None, tenant: str = TENANT, **opti
     )
 
 
-async def async_client_of(node: Node, token: str | None = None, tenant: str = TENANT) -> felix.AsyncClient:
+async def async_client_of(node: Api, token: str | None = None, tenant: str = TENANT) -> felix.AsyncClient:
     return await felix.AsyncClient.connect(
-        node.brokers,
+        node.addresses,
         tenant_id=tenant,
         token=token or node.token,
         server_name=node.server_name,
@@ -75,11 +73,10 @@ def hashed_shard(key: bytes, shards: int) -> int:
     return (value ^ value >> 31) % shards
 
 
-def until(attempt: Callable[[], object], seconds: float = 75.0):
-    """Repeats an attempt until it gives something, no longer than this."""
-    deadline = time.monotonic() + seconds
-    while time.monotonic() < deadline:
-        found = attempt()
-        if found is not None:
-            return found
-    raise AssertionError(f"nothing after {seconds} s")
+def sharded(reader, count: int) -> list[tuple[int, felix.Event]]:
+    found = []
+    while len(found) < count:
+        one = reader.next_event(timeout=EVENT_SECONDS)
+        assert isinstance(one, felix.ShardRecord), f"{one!r} after {len(found)} of {count}"
+        found.append((one.shard, one.event))
+    return found

@@ -1,11 +1,11 @@
 """Checks transactions through the Python package."""
 
 import asyncio
-import sys
 
 import felix
+import pytest
 
-from harness import PATIENCE, Checks, eventually, raises, start_dev
+from rig.waiting import PATIENCE, until
 
 
 def test_a_with_block_commits_unless_it_raises(dev):
@@ -17,15 +17,15 @@ def test_a_with_block_commits_unless_it_raises(dev):
         txn.add(cache, "n", 2)
 
     with felix.connect() as client:
-        with raises(KeyError), client.transaction() as txn:
+        with pytest.raises(KeyError), client.transaction() as txn:
             write(txn, "discarded")
             raise KeyError
-        with raises(felix.ConflictError), client.transaction() as txn:
+        with pytest.raises(felix.ConflictError), client.transaction() as txn:
             write(txn, "aborted")
             txn.check(cache, "k", 12345)
         with client.transaction() as txn:
             write(txn, "committed")
-        with raises(felix.FelixError, "already ended"):
+        with pytest.raises(felix.FelixError, match="already ended"):
             txn.put(cache, "k", "late")
         event = next(client.subscribe(stream, start="earliest"))
         assert (event.text(), event.key, event.headers) == ("committed", b"k", {"h": b"v"})
@@ -48,37 +48,37 @@ def test_transact_runs_again_after_a_changed_key_but_not_after_its_own_error(dev
             txn.put(cache, "k", 7)
 
         assert client.transact(append) == 2
-        with raises(TypeError):
+        with pytest.raises(TypeError):
             client.transact(fail)
         assert (seen, client.cache(cache).get("k")) == ([None, b"other", "failed"], b"other+own")
 
 
 def test_a_job_is_finished_only_for_the_group_and_stream_that_delivered_it(dev):
-    stream = dev.stream("--shards", 1)
+    stream = dev.stream(shards=1)
     with felix.connect() as client:
         group = client.group(stream, "g")
         client.publish(stream, "old")
         (old,) = group.poll(0, wait=PATIENCE)
-        with raises(felix.FelixError, "is not from group"), client.transaction() as txn:
+        with pytest.raises(felix.FelixError, match="is not from group"), client.transaction() as txn:
             txn.ack(client.group(stream, "other"), old)
         dev.felixctl("stream", "rm", stream, "--yes")
         dev.felixctl("stream", "create", stream)
         client.publish(stream, "new")
         (new,) = group.poll(0, wait=PATIENCE)
-        with raises(felix.FelixError, "recreated"), client.transaction() as txn:
+        with pytest.raises(felix.FelixError, match="recreated"), client.transaction() as txn:
             txn.ack(group, old)
-        with raises(felix.FelixError, "stale_claim"):
+        with pytest.raises(felix.FelixError, match="stale_claim"):
             group.ack(old)
         with client.transaction() as txn:
             txn.ack(group, new)
 
 
 def test_a_worker_with_an_invalid_timeout_stops_without_spending_an_attempt(dev):
-    stream = dev.stream("--shards", 1)
+    stream = dev.stream(shards=1)
     with felix.connect() as client:
         group = client.group(stream, "g")
         client.publish(stream, "job")
-        with raises(felix.FelixError, "invalid_transaction_timeout"):
+        with pytest.raises(felix.FelixError, match="invalid_transaction_timeout"):
             group.transactional_worker(lambda txn, job: None, timeout=15_000).run()
         assert [job.attempts for job in group.poll(0, wait=PATIENCE)] == [1]
 
@@ -88,9 +88,9 @@ def test_a_function_that_yields_is_refused(dev):
         yield
 
     with felix.connect() as client:
-        with raises(TypeError, "must not yield"):
+        with pytest.raises(TypeError, match="must not yield"):
             client.transact(body)
-        with raises(TypeError, "must not yield"):
+        with pytest.raises(TypeError, match="must not yield"):
             client.group(dev.stream(), "g").transactional_worker(body)
 
 
@@ -108,15 +108,7 @@ async def test_an_async_worker_applies_each_job_once_although_attempts_fail(dev)
         await client.publish_batch(stream, ["1", "2", "3", "4"])
         worker = group.transactional_worker(handle, concurrency=4)
         running = asyncio.create_task(worker.run())
-        await asyncio.to_thread(eventually, lambda: dev.is_finished(stream, "g"))
+        await asyncio.to_thread(until, lambda: dev.is_finished(stream, "g"))
         worker.stop()
         await asyncio.wait_for(running, PATIENCE)
         assert await client.cache(cache).get("sum") == b"10"
-
-
-if __name__ == "__main__":
-    checks = Checks()
-    with start_dev() as node:
-        node.make_current()
-        checks.run_module(sys.modules[__name__], node)
-    checks.finish()

@@ -1,4 +1,4 @@
-"""Runs one load of `tests/clients/bench` and prints its operations per second. The plan comes on standard input."""
+"""Runs one load of `tests/bench/clients` and prints its operations per second. The plan comes on standard input."""
 
 import asyncio
 import contextlib

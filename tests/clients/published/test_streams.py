@@ -2,40 +2,41 @@
 
 from __future__ import annotations
 
-import dataclasses
-import os
-import signal
-import sys
 import threading
 
 import felix
 
-from browsers import cluster
-from client_checks import EVENT_SECONDS, NAMESPACE, TENANT, Checks, client_of, events, hashed_shard, payloads, refused, until
-from node import Node
+from clients.published.helpers import (
+    EVENT_SECONDS,
+    MARKS,
+    NAMESPACE,
+    TENANT,
+    also_on_separate_programs,
+    client_of,
+    events,
+    hashed_shard,
+    payloads,
+    refused,
+    sharded,
+)
+from rig.api import Api
+from rig.waiting import until
 
-CHECKS = Checks()
-check = CHECKS.add
+pytestmark = MARKS
 
 
 # --- publishing ------------------------------------------------------------------------------------------------
 
 
-@check
-def the_package_is_the_expected_one(node: Node) -> None:
-    assert hasattr(felix, "connect") if "--ours" in sys.argv else felix.__version__ == "0.6.2", felix.__version__
-
-
-@check
-def a_client_connects_with_and_without_a_protocol_name_on_one_port(node: Node) -> None:
+def test_a_client_connects_with_and_without_a_protocol_name_on_one_port(node: Api) -> None:
     stream = node.create_stream()
     for offer, expected in ((False, 0), (True, 1)):
         with client_of(node, offer_alpn=offer) as client:
             assert client.publish(TENANT, NAMESPACE, stream, b"x") == expected
 
 
-@check
-def an_acknowledged_publish_to_a_durable_stream_gives_dense_offsets_from_zero(node: Node) -> None:
+@also_on_separate_programs
+def test_an_acknowledged_publish_to_a_durable_stream_gives_dense_offsets_from_zero(node: Api) -> None:
     stream = node.create_stream()
     with client_of(node) as client:
         for ack, first in (("per_message", 0), ("per_batch", 10)):
@@ -43,8 +44,7 @@ def an_acknowledged_publish_to_a_durable_stream_gives_dense_offsets_from_zero(no
             assert offsets == list(range(first, first + 10)), offsets
 
 
-@check
-def a_publish_without_ack_returns_at_once_and_arrives(node: Node) -> None:
+def test_a_publish_without_ack_returns_at_once_and_arrives(node: Api) -> None:
     stream = node.create_stream()
     with client_of(node) as client, client.subscribe(TENANT, NAMESPACE, stream, start="earliest") as reader:
         sent = [b"%d" % number for number in range(50)]
@@ -52,15 +52,13 @@ def a_publish_without_ack_returns_at_once_and_arrives(node: Node) -> None:
         assert payloads(reader, 50) == sent
 
 
-@check
-def an_at_least_once_publish_is_acknowledged(node: Node) -> None:
+def test_an_at_least_once_publish_is_acknowledged(node: Api) -> None:
     stream = node.create_stream()
     with client_of(node) as client:
         assert client.publish(TENANT, NAMESPACE, stream, b"x", at_least_once=True) == 0
 
 
-@check
-def every_ack_mode_takes_a_key(node: Node) -> None:
+def test_every_ack_mode_takes_a_key(node: Api) -> None:
     stream = node.create_stream(shards=4)
     with client_of(node) as client, client.subscribe_sharded(TENANT, NAMESPACE, stream, start="earliest") as reader:
         for ack in ("per_message", "per_batch", "none"):
@@ -70,8 +68,7 @@ def every_ack_mode_takes_a_key(node: Node) -> None:
         assert sorted(event.payload for _, event in found) == [b"none", b"per_batch", b"per_message"]
 
 
-@check
-def payloads_of_any_bytes_and_sizes_come_back_as_they_were(node: Node) -> None:
+def test_payloads_of_any_bytes_and_sizes_come_back_as_they_were(node: Api) -> None:
     stream = node.create_stream()
     sent = [b"", bytes(range(256)), b"\x00" * 70_000, b"\xff" * 1_000_000]
     with client_of(node) as client, client.subscribe(TENANT, NAMESPACE, stream, start="earliest") as reader:
@@ -80,8 +77,7 @@ def payloads_of_any_bytes_and_sizes_come_back_as_they_were(node: Node) -> None:
         assert payloads(reader, len(sent)) == sent
 
 
-@check
-def an_in_memory_stream_delivers_live_and_shows_no_offsets(node: Node) -> None:
+def test_an_in_memory_stream_delivers_live_and_shows_no_offsets(node: Api) -> None:
     stream = node.create_stream(durable=False)
     with client_of(node) as client, client.subscribe(TENANT, NAMESPACE, stream) as reader:
         assert client.publish(TENANT, NAMESPACE, stream, b"x") is None
@@ -89,8 +85,8 @@ def an_in_memory_stream_delivers_live_and_shows_no_offsets(node: Node) -> None:
         assert (event.payload, event.offset) == (b"x", None)
 
 
-@check
-def a_stream_is_usable_as_soon_as_its_creation_was_answered(node: Node) -> None:
+@also_on_separate_programs
+def test_a_stream_is_usable_as_soon_as_its_creation_was_answered(node: Api) -> None:
     with client_of(node) as client:
         for _ in range(20):
             assert client.publish(TENANT, NAMESPACE, node.create_stream(), b"x") == 0
@@ -99,8 +95,8 @@ def a_stream_is_usable_as_soon_as_its_creation_was_answered(node: Node) -> None:
 # --- subscribing -----------------------------------------------------------------------------------------------
 
 
-@check
-def earliest_delivers_all_there_is_and_then_what_comes(node: Node) -> None:
+@also_on_separate_programs
+def test_earliest_delivers_all_there_is_and_then_what_comes(node: Api) -> None:
     stream = node.create_stream()
     with client_of(node) as client:
         for number in range(100):
@@ -112,8 +108,7 @@ def earliest_delivers_all_there_is_and_then_what_comes(node: Node) -> None:
             assert payloads(reader, 1) == [b"live"]
 
 
-@check
-def latest_delivers_only_what_comes(node: Node) -> None:
+def test_latest_delivers_only_what_comes(node: Api) -> None:
     stream = node.create_stream()
     with client_of(node) as client:
         client.publish(TENANT, NAMESPACE, stream, b"old")
@@ -124,8 +119,7 @@ def latest_delivers_only_what_comes(node: Node) -> None:
                 assert (event.offset, event.payload) == (offset, b"new")
 
 
-@check
-def an_offset_delivers_from_there_and_the_end_is_a_good_offset(node: Node) -> None:
+def test_an_offset_delivers_from_there_and_the_end_is_a_good_offset(node: Api) -> None:
     stream = node.create_stream()
     with client_of(node) as client:
         for number in range(10):
@@ -137,8 +131,7 @@ def an_offset_delivers_from_there_and_the_end_is_a_good_offset(node: Node) -> No
             assert [one.offset for one in events(reader, 1)] == [10]
 
 
-@check
-def an_offset_past_the_end_is_a_cursor_error_that_names_the_end(node: Node) -> None:
+def test_an_offset_past_the_end_is_a_cursor_error_that_names_the_end(node: Api) -> None:
     stream = node.create_stream()
     with client_of(node) as client:
         client.publish(TENANT, NAMESPACE, stream, b"x")
@@ -148,8 +141,7 @@ def an_offset_past_the_end_is_a_cursor_error_that_names_the_end(node: Node) -> N
         assert "1" in str(error), error
 
 
-@check
-def an_offset_below_retention_is_a_cursor_error_that_names_the_oldest(node: Node) -> None:
+def test_an_offset_below_retention_is_a_cursor_error_that_names_the_oldest(node: Api) -> None:
     stream = node.create_stream(retention={"max_age_seconds": None, "max_size_bytes": 1_000_000})
     with client_of(node) as client:
 
@@ -168,8 +160,7 @@ def an_offset_below_retention_is_a_cursor_error_that_names_the_oldest(node: Node
             assert event.offset > 0 and str(error), error
 
 
-@check
-def history_and_live_join_without_a_hole_or_a_repeat_under_publishing(node: Node) -> None:
+def test_history_and_live_join_without_a_hole_or_a_repeat_under_publishing(node: Api) -> None:
     stream = node.create_stream()
     total = 4_000
     with client_of(node) as publisher, client_of(node) as client:
@@ -188,8 +179,7 @@ def history_and_live_join_without_a_hole_or_a_repeat_under_publishing(node: Node
         thread.join()
 
 
-@check
-def two_subscribers_of_one_stream_see_the_same(node: Node) -> None:
+def test_two_subscribers_of_one_stream_see_the_same(node: Api) -> None:
     stream = node.create_stream()
     with client_of(node) as client:
         readers = [client.subscribe(TENANT, NAMESPACE, stream, start="earliest") for _ in range(5)]
@@ -200,8 +190,8 @@ def two_subscribers_of_one_stream_see_the_same(node: Node) -> None:
             reader.close()
 
 
-@check
-def a_deleted_stream_ends_its_subscriptions(node: Node) -> None:
+@also_on_separate_programs
+def test_a_deleted_stream_ends_its_subscriptions(node: Api) -> None:
     stream = node.create_stream()
     with client_of(node) as client, client.subscribe(TENANT, NAMESPACE, stream) as reader:
         node.delete_stream(stream)
@@ -209,8 +199,8 @@ def a_deleted_stream_ends_its_subscriptions(node: Node) -> None:
         assert reader.closed
 
 
-@check
-def a_name_created_again_begins_at_zero(node: Node) -> None:
+@also_on_separate_programs
+def test_a_name_created_again_begins_at_zero(node: Api) -> None:
     stream = node.create_stream()
     with client_of(node) as client:
         assert [client.publish(TENANT, NAMESPACE, stream, b"a") for _ in range(3)] == [0, 1, 2]
@@ -224,17 +214,7 @@ def a_name_created_again_begins_at_zero(node: Node) -> None:
 # --- shards ----------------------------------------------------------------------------------------------------
 
 
-def sharded(reader, count: int) -> list[tuple[int, felix.Event]]:
-    found = []
-    while len(found) < count:
-        one = reader.next_event(timeout=EVENT_SECONDS)
-        assert isinstance(one, felix.ShardRecord), f"{one!r} after {len(found)} of {count}"
-        found.append((one.shard, one.event))
-    return found
-
-
-@check
-def keys_choose_the_shards_that_the_protocol_says(node: Node) -> None:
+def test_keys_choose_the_shards_that_the_protocol_says(node: Api) -> None:
     known = {b"a": 0, b"k7": 0, b"order-1": 3, b"customer-0": 0, b"customer-1": 3, b"customer-2": 2, b"": 3}
     keys = [*known, *(b"key-%d" % number for number in range(40))]
     assert {key: hashed_shard(key, 4) for key in known} == known
@@ -250,24 +230,7 @@ def keys_choose_the_shards_that_the_protocol_says(node: Node) -> None:
         assert found == {b"<" + key: hashed_shard(key, 4) for key in keys}
 
 
-def records_without_a_key_are_spread_before_and_after_a_failover(node: cluster.Cluster) -> None:
-    stream, victim = node.create_stream(name="spread", shards=3, spread_keyless=True, **node.copies()), node.nodes[-1]
-    node.move_leaders(stream, [victim])
-    entry = dataclasses.replace(node, brokers=[node.nodes[0]["address"]])
-    for payload in (b"before", b"after"):
-        if payload == b"after":
-            os.kill(victim["pid"], signal.SIGKILL)
-            until(lambda: all(one["leader"] != victim["name"] for one in node.shards(stream)) or None)
-        with client_of(entry) as client:
-            for _ in range(9):
-                client.publish(TENANT, NAMESPACE, stream, payload)
-    with client_of(entry) as client, client.subscribe_sharded(TENANT, NAMESPACE, stream, start="earliest") as reader:
-        found = {(shard, event.payload) for shard, event in sharded(reader, 18)}
-    assert found == {(shard, payload) for shard in range(3) for payload in (b"before", b"after")}
-
-
-@check
-def a_key_keeps_its_order(node: Node) -> None:
+def test_a_key_keeps_its_order(node: Api) -> None:
     stream = node.create_stream(shards=3)
     keys = [b"customer-%d" % number for number in range(6)]
     with client_of(node) as client, client.subscribe_sharded(TENANT, NAMESPACE, stream, start="earliest") as reader:
@@ -280,8 +243,7 @@ def a_key_keeps_its_order(node: Node) -> None:
             assert own == [key + b"/%d" % number for number in range(30)]
 
 
-@check
-def a_sharded_subscription_resumes_after_its_positions(node: Node) -> None:
+def test_a_sharded_subscription_resumes_after_its_positions(node: Api) -> None:
     stream = node.create_stream(shards=4)
     keys = [b"key-%d" % number for number in range(40)]
     with client_of(node) as client:

@@ -9,18 +9,29 @@ from functools import partial
 
 import felix
 
-from client_checks import EVENT_SECONDS, NAMESPACE, TENANT, Checks, async_client_of, client_of, hashed_shard, payloads, refused, until
-from node import Node
+from clients.published.helpers import (
+    EVENT_SECONDS,
+    MARKS,
+    NAMESPACE,
+    TENANT,
+    also_on_separate_programs,
+    async_client_of,
+    client_of,
+    hashed_shard,
+    payloads,
+    refused,
+)
+from rig.api import Api
+from rig.waiting import until
 
-CHECKS = Checks()
-check = CHECKS.add
+pytestmark = MARKS
 
 
 # --- refusals --------------------------------------------------------------------------------------------------
 
 
-@check
-def an_unknown_stream_or_namespace_is_not_found(node: Node) -> None:
+@also_on_separate_programs
+def test_an_unknown_stream_or_namespace_is_not_found(node: Api) -> None:
     with client_of(node) as client:
         for namespace, stream in ((NAMESPACE, "no-such-stream"), ("no-such-namespace", "orders")):
             refused(felix.NotFoundError, "not_found", partial(client.publish, TENANT, namespace, stream, b"x"))
@@ -28,8 +39,7 @@ def an_unknown_stream_or_namespace_is_not_found(node: Node) -> None:
         assert isinstance(client.publish(TENANT, NAMESPACE, "orders", b"still alive"), int)
 
 
-@check
-def a_name_outside_the_grammar_is_refused_and_answers_only_itself(node: Node) -> None:
+def test_a_name_outside_the_grammar_is_refused_and_answers_only_itself(node: Api) -> None:
     with client_of(node) as client:
         for name in ("..", "a/b", "", "x" * 200, "a\x00b", "*"):
             try:
@@ -41,16 +51,15 @@ def a_name_outside_the_grammar_is_refused_and_answers_only_itself(node: Node) ->
         assert isinstance(client.publish(TENANT, NAMESPACE, "orders", b"still alive"), int)
 
 
-@check
-def another_tenant_in_a_request_is_forbidden(node: Node) -> None:
+def test_another_tenant_in_a_request_is_forbidden(node: Api) -> None:
     with client_of(node) as client:
         refused(felix.AuthError, "forbidden", lambda: client.publish("other", NAMESPACE, "orders", b"x"))
         # Everything but a publish is refused by the client itself, without a code.
         refused(felix.FelixError, None, lambda: client.subscribe("other", NAMESPACE, "orders"))
 
 
-@check
-def a_token_without_the_permission_is_forbidden_and_may_still_do_what_it_may(node: Node) -> None:
+@also_on_separate_programs
+def test_a_token_without_the_permission_is_forbidden_and_may_still_do_what_it_may(node: Api) -> None:
     stream, other = node.create_stream(), node.create_stream()
     token = node.mint([f"stream.publish:stream:{TENANT}/{NAMESPACE}/{stream}"])
     with client_of(node, token) as client:
@@ -64,8 +73,8 @@ def a_token_without_the_permission_is_forbidden_and_may_still_do_what_it_may(nod
             assert payloads(reader, 1) == [b"x"]
 
 
-@check
-def a_forged_token_is_refused(node: Node) -> None:
+@also_on_separate_programs
+def test_a_forged_token_is_refused(node: Api) -> None:
     head, body, signature = node.token.split(".")
     claims = json.loads(base64.urlsafe_b64decode(body + "=="))
 
@@ -87,20 +96,17 @@ def a_forged_token_is_refused(node: Node) -> None:
             raise AssertionError(f"{what}: {error}") from error
 
 
-@check
-def a_token_of_another_tenant_is_refused(node: Node) -> None:
+def test_a_token_of_another_tenant_is_refused(node: Api) -> None:
     node.create_tenant("second")
     refused(felix.AuthError, None, lambda: client_of(node, node.mint([], tenant="second")))
     refused(felix.AuthError, None, lambda: client_of(node, tenant="second"))
 
 
-@check
-def a_token_for_the_control_plane_is_refused_by_the_broker(node: Node) -> None:
+def test_a_token_for_the_control_plane_is_refused_by_the_broker(node: Api) -> None:
     refused(felix.AuthError, "unauthenticated", lambda: client_of(node, node.controlplane_token))
 
 
-@check
-def an_expired_token_is_refused(node: Node) -> None:
+def test_an_expired_token_is_refused(node: Api) -> None:
     token = node.mint([f"stream.publish:stream:{TENANT}/{NAMESPACE}/*"], seconds=1)
 
     def expired() -> felix.AuthError | None:
@@ -113,11 +119,10 @@ def an_expired_token_is_refused(node: Node) -> None:
     assert until(expired).code == "unauthenticated"
 
 
-@check
-def a_provider_is_asked_again_after_a_refused_token(node: Node) -> None:
+def test_a_provider_is_asked_again_after_a_refused_token(node: Api) -> None:
     tokens = iter(["nonsense", node.token])
     client = felix.Client(
-        node.brokers,
+        node.addresses,
         tenant_id=TENANT,
         token_provider=lambda: next(tokens, node.token),
         server_name=node.server_name,
@@ -127,21 +132,21 @@ def a_provider_is_asked_again_after_a_refused_token(node: Node) -> None:
         assert isinstance(client.publish(TENANT, NAMESPACE, "orders", b"x"), int)
 
 
-@check
-def a_payload_over_the_limit_is_refused_and_nothing_is_written(node: Node) -> None:
+def test_a_payload_over_the_limit_is_refused_and_nothing_is_written(node: Api) -> None:
     stream = node.create_stream()
     with client_of(node) as client:
         refused(felix.FelixError, "limit_exceeded", lambda: client.publish(TENANT, NAMESPACE, stream, b"x" * 1_100_000))
         assert client.publish(TENANT, NAMESPACE, stream, b"fits") == 0
 
 
-def a_tenant_over_its_rate_is_overloaded_and_told_when_to_come_back(node: Node) -> None:
-    """Runs against a node of its own, which has a publish quota."""
+def test_a_tenant_over_its_rate_is_overloaded_and_told_when_to_come_back(start) -> None:
+    node = start(1, variables={"FELIX_TENANT_PUBLISH_QUOTAS": "dev:0:20"})
     with client_of(node) as client:
 
         def overloaded() -> felix.OverloadedError | None:
             try:
-                client.publish(TENANT, NAMESPACE, "orders", b"x")
+                for _ in range(100):
+                    client.publish(TENANT, NAMESPACE, "orders", b"x")
             except felix.OverloadedError as error:
                 return error
             return None
@@ -149,7 +154,7 @@ def a_tenant_over_its_rate_is_overloaded_and_told_when_to_come_back(node: Node) 
         error = until(overloaded)
         assert (error.code, error.retry) == ("overloaded", "retry_after"), (error.code, error.retry)
         assert error.detail["reason"] == "tenant_quota" and error.detail["retry_after_ms"] > 0, error.detail
-        assert isinstance(until(lambda: publish_or_none(client)), int), "it recovers by itself"
+        until(lambda: isinstance(publish_or_none(client), int), "the client to recover by itself")
 
 
 def publish_or_none(client: felix.Client) -> int | None:
@@ -162,8 +167,8 @@ def publish_or_none(client: felix.Client) -> int | None:
 # --- identities and the asynchronous client --------------------------------------------------------------------
 
 
-@check
-def a_second_tenant_shares_the_connection(node: Node) -> None:
+@also_on_separate_programs
+def test_a_second_tenant_shares_the_connection(node: Api) -> None:
     node.create_tenant("second")
     stream = node.create_stream(tenant="second")
     with client_of(node) as client:
@@ -176,18 +181,18 @@ def a_second_tenant_shares_the_connection(node: Node) -> None:
             assert payloads(reader, 1) == [b"theirs"]
 
 
-@check
-def the_broker_is_among_the_endpoints(node: Node) -> None:
+def test_the_broker_is_among_the_endpoints(node: Api) -> None:
     with client_of(node) as client:
-        assert set(node.brokers) & set(client.endpoints()), client.endpoints()
+        assert set(node.addresses) & set(client.endpoints()), client.endpoints()
 
 
-@check
-def the_asynchronous_client_publishes_subscribes_and_is_refused_alike(node: Node) -> None:
+@also_on_separate_programs
+def test_the_asynchronous_client_publishes_subscribes_and_is_refused_alike(node: Api) -> None:
     asyncio.run(asynchronous(node))
 
 
-async def asynchronous(node: Node) -> None:
+async def asynchronous(node: Api) -> None:
+    node.create_tenant("second")
     stream, wide = node.create_stream(), node.create_stream(shards=4)
     async with await async_client_of(node) as client:
         publish = client.publish
@@ -220,7 +225,7 @@ async def asynchronous(node: Node) -> None:
                 assert one.shard == hashed_shard(b"customer-" + one.event.payload, 4)
 
         assert await client.stream_shards(TENANT, NAMESPACE, wide) == 4
-        assert set(node.brokers) & set(await client.endpoints())
+        assert set(node.addresses) & set(await client.endpoints())
         second = await client.with_identity("second", node.mint([], tenant="second"))
         await refused_async(felix.AuthError, "forbidden", second.publish(TENANT, NAMESPACE, stream, b"x"))
 
