@@ -236,3 +236,56 @@ test("a thread can be terminated while it reads", async () => {
   await thread.terminate();
   assert.equal(typeof (await client.publish(stream, "x")), "bigint");
 });
+
+function* generator() {}
+async function* asyncGenerator() {}
+
+test("a generator function is refused at once", async () => {
+  const [stream, cache] = [create("stream"), client.cache(create("cache"))];
+  const group = client.group(stream, "g");
+  const refusal = { name: "TypeError", message: /must not be a generator.*remove the \*/ };
+  for (const handler of [generator, asyncGenerator, generator.bind(null), asyncGenerator.bind(null).bind(null)]) {
+    assert.throws(() => group.worker(handler), refusal);
+    assert.throws(() => group.transactionalWorker(handler), refusal);
+    await assert.rejects(client.transact(handler), refusal);
+    assert.throws(() => client.subscribe(stream, { onNotice: handler }), refusal);
+    assert.throws(() => cache.watch({ onNotice: handler }), refusal);
+  }
+});
+
+// Only their results show that these have not run. The last is a generator as a compiler rewrites it.
+const hidden = [
+  () => generator(),
+  () => asyncGenerator(),
+  () => Promise.resolve().then(generator),
+  () => Promise.resolve().then(asyncGenerator),
+  () => ({ next() {}, throw() {}, return() {} }),
+];
+
+for (const kind of ["worker", "transactionalWorker"]) {
+  test(`a job of a ${kind} fails if its handler returns a generator`, async () => {
+    const [stream, stop] = [create("stream", { shards: 1 }), new AbortController()];
+    const group = client.group(stream, "g");
+    const numbers = hidden.map((_, number) => `${number}`);
+    await group.setRetryPolicy({ attempts: 1 });
+    await client.publishBatch(stream, [...numbers, "last"], { key: "k" });
+    const handle = (job) => (job.text() === "last" ? stop.abort() : hidden[job.json()]());
+    const handler = kind === "worker" ? handle : (_, job) => handle(job);
+    await group[kind](handler, { signal: stop.signal }).run();
+    const letters = await group.deadLetters();
+    assert.equal(letters.length, hidden.length);
+    for (const { reason } of letters) assert.match(reason, /^TypeError: .* returned a generator/);
+  });
+}
+
+test("a transaction does not commit if its body returns a generator", async () => {
+  const cache = create("cache");
+  for (const wrapper of hidden) {
+    const body = (txn) => {
+      txn.put(cache, "k", "half");
+      return wrapper();
+    };
+    await assert.rejects(client.transact(body), { name: "TypeError", message: /returned a generator/ });
+  }
+  assert.equal(await client.cache(cache).get("k"), null);
+});

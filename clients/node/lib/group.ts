@@ -1,5 +1,6 @@
 /** Consumer groups. */
 
+import { requireFunction } from "./callbacks.js";
 import { abortable, type Handle, seconds } from "./calls.js";
 import type { Args } from "./codec.js";
 import { type CallOptions, type From, Job, type JobRow, startOf } from "./records.js";
@@ -70,7 +71,7 @@ export class Group {
     handler: (txn: Transaction, job: Job, context: { readonly signal: AbortSignal }) => unknown,
     options: WorkerOptions & TransactOptions = {},
   ): Worker {
-    if (typeof handler !== "function") throw new TypeError("handler must be a function");
+    requireFunction(handler, "handler");
     const handle: Handler = (job, context) =>
       transact(this.#handle, options, (txn) => {
         txn.ack(this, job);

@@ -1,5 +1,6 @@
 /** Subscriptions and watches. At most one batch is buffered, and an aborted `next` leaves its read for the following one. */
 
+import { refuseReturnedGenerator, requireFunction } from "./callbacks.js";
 import { abortable, Handle } from "./calls.js";
 import type { Args } from "./codec.js";
 import { errorOf, type Failure } from "./errors.js";
@@ -74,6 +75,7 @@ export abstract class Reader<T> implements AsyncIterableIterator<T, undefined>, 
 
   /** @internal */
   constructor(kind: string, args: Args, options: ReaderOptions) {
+    if (options.onNotice) requireFunction(options.onNotice, "onNotice");
     this.#options = options;
     options.signal?.addEventListener("abort", this.#abort, { once: true });
     this.#opened = this.#handle.open(kind, args, options.signal).then((start) => this.begin(start));
@@ -126,7 +128,7 @@ export abstract class Reader<T> implements AsyncIterableIterator<T, undefined>, 
 
   /** @internal */
   protected notify(notice: Notice): void {
-    if (this.#options.onNotice) this.#options.onNotice(notice);
+    if (this.#options.onNotice) refuseReturnedGenerator(this.#options.onNotice(notice), "onNotice");
     else if (notice.missed || notice.kind === "reset" || notice.kind === "resnapshot") {
       process.emitWarning(`reading shard ${notice.shard} continues after a gap (${notice.kind})`, "FelixWarning");
     }

@@ -1,5 +1,6 @@
 /** Transactions. The Rust client collects the writes, commits them, and decides whether to run the body again. */
 
+import { refuseReturnedGenerator, requireFunction } from "./callbacks.js";
 import { Handle, seconds } from "./calls.js";
 import type { Args } from "./codec.js";
 import { RefusedError } from "./errors.js";
@@ -124,11 +125,13 @@ export async function transact<T>(
   options: TransactOptions,
   body: (txn: Transaction) => T | Promise<T>,
 ): Promise<T> {
+  requireFunction(body, "the body of a transaction");
   const handle = await begin(connection, options);
   let txn = new Transaction(handle, true);
   try {
     for (; ; txn = new Transaction(handle, true)) {
       const result = await body(txn);
+      refuseReturnedGenerator(result, "the body of a transaction");
       if (await txn.tryCommit()) return result;
     }
   } finally {

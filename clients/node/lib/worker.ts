@@ -5,6 +5,7 @@ import { setMaxListeners } from "node:events";
 import { hostname } from "node:os";
 import { inspect } from "node:util";
 
+import { refuseReturnedGenerator, requireFunction } from "./callbacks.js";
 import { Handle, seconds } from "./calls.js";
 import type { Args } from "./codec.js";
 import { Job, type JobRow } from "./records.js";
@@ -35,7 +36,7 @@ export class Worker {
 
   /** @internal */
   constructor(connection: Handle, group: Args, handler: Handler, options: WorkerOptions) {
-    if (typeof handler !== "function") throw new TypeError("handler must be a function");
+    requireFunction(handler, "handler");
     this.#connection = connection;
     this.#handler = handler;
     this.#signal = options.signal;
@@ -83,7 +84,7 @@ export class Worker {
   async #work(handle: Handle, id: number, job: Job, context: { readonly signal: AbortSignal }): Promise<void> {
     let reason: string | undefined;
     try {
-      await this.#handler(job, context);
+      refuseReturnedGenerator(await this.#handler(job, context), "handler");
     } catch (error) {
       reason = error instanceof Error ? String(error) : inspect(error);
     }

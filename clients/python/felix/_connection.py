@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, Generic, TypedDict, TypeVar
 
+from ._callbacks import refuse_generator
 from ._calls import Async, AsyncHandle, Blocking, Handle, Receipt, operation
 from ._dial import dial, dial_async
 from ._groups import AsyncGroup, Group
@@ -131,6 +132,7 @@ class _Connection(Generic[S]):
         """Reads all shards, or one. A stored `position` takes the place of `start`."""
         args = {"stream": stream, "start": start_of(start), "position": position, "shard": shard}
         source = Source("", "", stream)
+        refuse_generator(on_notice, "on_notice")
         return self._handle.open("subscription", args, lambda it, at: self._subscription(it, at, source, on_notice))
 
     @operation

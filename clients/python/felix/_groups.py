@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import inspect
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
+from ._callbacks import require_async, require_plain
 from ._calls import Args, Async, Blocking, Handle, nothing, operation
 from ._records import DeadLetter, GroupRecord, ShardProgress, start_of
-from ._transaction import AsyncTransaction, Transaction, refuse_generator, transact, transact_async
+from ._transaction import AsyncTransaction, Transaction, transact, transact_async
 from ._worker import AsyncWorker, Worker
 
 if TYPE_CHECKING:
@@ -156,9 +156,7 @@ class Group(_Group[Callable[[GroupRecord], object], Worker], Blocking):
         timeout: float | None = None,
     ) -> Worker:
         """Like `worker`, but each job is finished in one transaction with its writes. See `Connection.transact`."""
-        if not callable(handler) or inspect.iscoroutinefunction(handler):
-            raise TypeError("the handler must be a plain function; for an async one, use felix.connect_async")
-        refuse_generator(handler)
+        require_plain(handler)
         options = {"id": id, "timeout": timeout}
 
         def handle(job: GroupRecord) -> None:
@@ -189,14 +187,13 @@ class AsyncGroup(_Group[Callable[[GroupRecord], Awaitable[object]], AsyncWorker]
         timeout: float | None = None,
     ) -> AsyncWorker:
         """Like `worker`, but each job is finished in one transaction with its writes. See `Connection.transact`."""
-        if not callable(handler):
-            raise TypeError("the handler must be an async function")
+        require_async(handler)
         options = {"id": id, "timeout": timeout}
 
         async def handle(job: GroupRecord) -> None:
-            async def body(txn: AsyncTransaction) -> None:
+            def body(txn: AsyncTransaction) -> Awaitable[object]:
                 txn.ack(self, job)
-                await handler(txn, job)
+                return handler(txn, job)
 
             await transact_async(self._handle, options, body)
 

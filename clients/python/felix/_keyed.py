@@ -6,6 +6,7 @@ import time
 from datetime import datetime
 from typing import TYPE_CHECKING, Generic, Literal, TypeVar
 
+from ._callbacks import refuse_generator
 from ._calls import Async, Blocking, Handle, nothing, operation
 from ._readers import AsyncWatch, Changes, Watch
 from ._records import Added, Delayed, Entry, Scheduled, Waiting, pairs
@@ -68,6 +69,7 @@ class _Cache(_Named, Generic[W]):
     ) -> W:
         """Watches a key, or all keys with a prefix. With `retained`, the current values come first."""
         args = {"cache": self.name, "key": key, "prefix": prefix, "retained": retained}
+        refuse_generator(on_notice, "on_notice")
         return self._handle.open("watch", args, lambda handle, start: self._watch(handle, start, on_notice))
 
 

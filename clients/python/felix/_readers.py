@@ -13,6 +13,7 @@ from collections import deque
 from collections.abc import Callable, Generator
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
+from ._callbacks import refuse_returned_generator
 from ._calls import Handle, Receipt
 from ._errors import exception
 from ._records import CacheChange, Event, Notice, Source, events_of
@@ -47,7 +48,7 @@ class Reader(Generic[T]):
 
     def _notify(self, notice: Notice) -> None:
         if self._on_notice:
-            self._on_notice(notice)
+            refuse_returned_generator(self._on_notice(notice), "on_notice")
         elif notice.missed or notice.kind in ("reset", "resnapshot"):
             logging.getLogger("felix").warning("reading continues after a gap: %s", notice)
 

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import inspect
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from ._callbacks import finished, finished_async, refuse_generator
 from ._calls import Args, Async, Blocking, Handle, Receipt, operation
 from ._errors import exception
 from ._records import GroupRecord, pairs
@@ -18,6 +18,7 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
+_BODY = "the function of a transaction"
 _ENDED = {
     "kind": "other",
     "code": "transaction_ended",
@@ -130,21 +131,13 @@ class AsyncTransaction(_Transaction, Async):
         self.abort()
 
 
-def refuse_generator(body: object) -> None:
-    """Calling a generator function runs none of its code, so the transaction would commit without its writes."""
-    if inspect.isgeneratorfunction(body) or inspect.isasyncgenfunction(body):
-        raise TypeError("the function of a transaction must not yield")
-
-
 def transact(connection: Handle, options: Args, body: Callable[[Transaction], T]) -> T:
-    refuse_generator(body)
+    refuse_generator(body, _BODY)
     handle = begin(connection, options)
     while True:
         txn = Transaction(handle, is_borrowed=True)
         try:
-            result = body(txn)
-            if inspect.isawaitable(result):
-                raise TypeError("the function returned an awaitable; use felix.connect_async")
+            result = finished(body(txn), _BODY)
             if txn._end().call("commit", {}):
                 return result
         finally:
@@ -152,11 +145,12 @@ def transact(connection: Handle, options: Args, body: Callable[[Transaction], T]
 
 
 async def transact_async(connection: Handle, options: Args, body: Callable[[AsyncTransaction], Awaitable[T]]) -> T:
+    refuse_generator(body, _BODY)
     handle = begin(connection, options)
     while True:
         txn = AsyncTransaction(handle, is_borrowed=True)
         try:
-            result = await body(txn)
+            result = await finished_async(body(txn), _BODY)
             committed: Any = txn._end().call("commit", {})
             if await committed:
                 return result

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import inspect
 import logging
 import os
 import queue
@@ -14,6 +13,7 @@ import threading
 from collections.abc import Awaitable, Callable, Iterator
 from typing import Any
 
+from ._callbacks import finished, finished_async, require_async, require_plain
 from ._calls import Args, BlockingHandle, FutureHandle, Handle, Receipt
 from ._records import GroupRecord
 
@@ -80,8 +80,7 @@ class Worker(_Worker):
     """Runs the handler in threads."""
 
     def __init__(self, connection: Handle, args: Args, handler: Callable[[GroupRecord], object]) -> None:
-        if not callable(handler) or inspect.iscoroutinefunction(handler):
-            raise TypeError("the handler must be a plain function; for an async one, use felix.connect_async")
+        require_plain(handler)
         super().__init__(connection, args)
         self._handler = handler
 
@@ -120,9 +119,7 @@ class Worker(_Worker):
         for number, row in iter(jobs.get, None):
             job, reason = GroupRecord(row), None
             try:
-                result = self._handler(job)
-                if result is not None and inspect.isawaitable(result):
-                    raise TypeError("the handler returned an awaitable; use felix.connect_async")
+                finished(self._handler(job), "the handler")
             except BaseException as error:
                 reason = _reason(job, error)
             handle.tell("done", {"id": number, "reason": reason})
@@ -132,8 +129,7 @@ class AsyncWorker(_Worker):
     """Runs the handler in tasks."""
 
     def __init__(self, connection: Handle, args: Args, handler: Callable[[GroupRecord], Awaitable[object]]) -> None:
-        if not callable(handler):
-            raise TypeError("the handler must be an async function")
+        require_async(handler)
         super().__init__(connection, args)
         self._handler = handler
 
@@ -156,7 +152,7 @@ class AsyncWorker(_Worker):
         async def work(number: int, job: GroupRecord) -> None:
             reason = None
             try:
-                await self._handler(job)
+                await finished_async(self._handler(job), "the handler")
             except (Exception, asyncio.CancelledError) as error:
                 if number not in tasks:
                     return

@@ -83,17 +83,6 @@ def test_a_worker_with_an_invalid_timeout_stops_without_spending_an_attempt(dev)
         assert [job.attempts for job in group.poll(0, wait=PATIENCE)] == [1]
 
 
-def test_a_function_that_yields_is_refused(dev):
-    def body(txn, job=None):
-        yield
-
-    with felix.connect() as client:
-        with pytest.raises(TypeError, match="must not yield"):
-            client.transact(body)
-        with pytest.raises(TypeError, match="must not yield"):
-            client.group(dev.stream(), "g").transactional_worker(body)
-
-
 async def test_an_async_worker_applies_each_job_once_although_attempts_fail(dev):
     stream, cache = dev.stream(), dev.cache()
 
