@@ -1,4 +1,4 @@
-"""Draws the transaction requests that differential.py sends to both brokers, and makes their responses comparable.
+"""Draws the transaction requests that test_differential.py sends to both brokers, and makes the responses comparable.
 
 Three things are translated. Producer ids become transactional ids. Epochs only have to rise. Offsets do not count
 Felix's `Begin` records, which clients skip.
@@ -14,12 +14,11 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from typing import Any
 
-import protocol
-import robot
-import transactional
-from clients.rows import until
-from protocol import Member, Partition, Response, offsets_of
-from transactional import ABORT, BEGIN, COMMIT, HOUR_MS, Producer, control_type, delivered, producer_of
+from rig.kafka import protocol, transactional
+from rig.kafka.protocol import Member, Partition, Response, offsets_of
+from rig.kafka.transactional import ABORT, BEGIN, COMMIT, HOUR_MS, Producer, control_type, delivered, producer_of
+from rig.kafka.wire import FIND_COORDINATOR, Wire, text
+from rig.waiting import until
 
 Step = tuple[str, object, Response]
 
@@ -74,7 +73,7 @@ class Log:
 class Session:
     """Three producers, two partitions and a group on one broker. Equal responses lead to equal requests."""
 
-    def __init__(self, broker: object, wire: robot.Wire, name: str, timeout_ms: int = HOUR_MS) -> None:
+    def __init__(self, broker: object, wire: Wire, name: str, timeout_ms: int = HOUR_MS) -> None:
         self.broker, self.wire, self.topic, self.random = broker, wire, name, random.Random(name)
         self.timeout_ms, self.member = timeout_ms, Member(name)
         self.logs = [Log(Partition(wire, name, index)) for index in range(2)]
@@ -89,7 +88,7 @@ class Session:
         yield "create", None, self.logs[0].partition.create(partitions=2)
         until(lambda: all(log.partition.list_offsets(-1)["error"] == 0 for log in self.logs))
         # Kafka creates its transaction log on first use.
-        until(lambda: self.wire.ask(robot.FIND_COORDINATOR, 1, robot.text("first") + b"\1")[4:6] == b"\0\0")
+        until(lambda: self.wire.ask(FIND_COORDINATOR, 1, text("first") + b"\1")[4:6] == b"\0\0")
         until(lambda: Producer(self.wire, "first").init() == 0)
         for producer in self.producers:
             yield self.init(producer, producer)
@@ -262,7 +261,7 @@ class Session:
     def late(self, producer: Producer, log: Log) -> Iterator[Step]:
         """Sends requests on a new connection, twice, and then on the old one. Both brokers end in the same state."""
         outcome = self.random.choice([ABORT, COMMIT, None])
-        with robot.Wire(self.broker) as wire:
+        with Wire(self.broker) as wire:
             other, errors = dataclasses.replace(producer, wire=wire), []
             for sender in (other, other, producer, producer):
                 errors.append(sender.add_offsets(self.topic) if outcome is None else sender.end(outcome))
@@ -295,7 +294,7 @@ class Session:
         yield "open transactions", None, {"error": found["error"], "producers": shown}
 
 
-def fixed_cases(broker: object, wire: robot.Wire) -> Iterator[Step]:
+def fixed_cases(broker: object, wire: Wire) -> Iterator[Step]:
     session = Session(broker, wire, "fixed")
     yield from session.start()
     (first, second, third), (log, quiet) = session.producers, session.logs
@@ -376,7 +375,7 @@ def offsets_of_new_groups(session: Session, producer: Producer, log: Log) -> Ite
     yield session.end(producer, ABORT)
 
 
-def timed_out(broker: object, wire: robot.Wire) -> Iterator[Step]:
+def timed_out(broker: object, wire: Wire) -> Iterator[Step]:
     # A busy machine needs a longer timeout to get the writes in.
     for timeout_ms in (500, 4000, 30_000):
         session = Session(broker, wire, f"timeout-{timeout_ms}", timeout_ms)

@@ -1,23 +1,18 @@
-"""Moves a group of real clients to the consumer protocol and back, one member at a time.
-
-    python tests/kafka/migration.py DIRECTORY_OF_OUR_PROGRAMS [PART_OF_A_NAME]
-
-Needs tests/kafka/requirements.txt, and what tests/kafka/install builds in $FELIX_KAFKA_CLIENTS.
-"""
+"""Moves a group of real clients to the consumer protocol and back, one member at a time."""
 
 from __future__ import annotations
 
 import contextlib
 from collections.abc import Callable
 
-import harness
-from clients.rows import fresh, until
+import pytest
 from confluent_kafka import Consumer, ConsumerGroupType, TopicPartition
 from confluent_kafka.admin import AdminClient
-from harness import check
-from node import Node
 
-from clients import confluent, franz, java, kafkajs, remote, sarama
+from adapters.kafka.clients import confluent, franz, java, kafkajs, remote, sarama
+from adapters.kafka.clients.rows import fresh
+from rig.cluster import Cluster
+from rig.waiting import until
 
 CONSUMER = {"group_protocol": "consumer"}
 
@@ -25,8 +20,8 @@ CONSUMER = {"group_protocol": "consumer"}
 class Group:
     """Members on librdkafka. One thread runs all their callbacks, so a second owner of a partition is always seen."""
 
-    def __init__(self, node: Node) -> None:
-        self.client, self.topic, self.name = confluent.Client(node), node.create_stream(shards=4), fresh("group")
+    def __init__(self, node: Cluster) -> None:
+        self.client, self.topic, self.name = confluent.Client(node), node.create_topic(shards=4), fresh("group")
         self.admin = AdminClient(self.client.base)
         self.members: list[Consumer] = []
         self.owned: set[int] = set()
@@ -63,7 +58,7 @@ class Group:
             assert not any(one.error for one in member.commit(offsets=offsets, asynchronous=False))
 
 
-def rolling_restart(node: Node, assignor: str, identity: Callable[[int], dict[str, str]] = lambda _: {}) -> None:
+def rolling_restart(node: Cluster, assignor: str, identity: Callable[[int], dict[str, str]] = lambda _: {}) -> None:
     classic = {"partition_assignment_strategy": assignor, "heartbeat_interval_ms": 200}
     group = Group(node)
     for number in range(2):
@@ -77,25 +72,21 @@ def rolling_restart(node: Node, assignor: str, identity: Callable[[int], dict[st
         member.close()
 
 
-@check
-def eager_members_share_partitions_during_a_rolling_restart(node: Node) -> None:
-    rolling_restart(node, "range")
+def test_eager_members_share_partitions_during_a_rolling_restart(shared):
+    rolling_restart(shared, "range")
 
 
-@check
-def cooperative_members_share_partitions_during_a_rolling_restart(node: Node) -> None:
-    rolling_restart(node, "cooperative-sticky")
+def test_cooperative_members_share_partitions_during_a_rolling_restart(shared):
+    rolling_restart(shared, "cooperative-sticky")
 
 
-@check
-def static_members_keep_their_place_during_a_rolling_restart(node: Node) -> None:
-    rolling_restart(node, "range", lambda number: {"group_instance_id": f"pod-{number}"})
+def test_static_members_keep_their_place_during_a_rolling_restart(shared):
+    rolling_restart(shared, "range", lambda number: {"group_instance_id": f"pod-{number}"})
 
 
-@check
-def java_changes_its_group_protocol_in_a_rolling_restart(node: Node) -> None:
-    topic, group = node.create_stream(shards=6), fresh("group")
-    with contextlib.closing(java.Client(node)) as client:
+def test_java_changes_its_group_protocol_in_a_rolling_restart(shared):
+    topic, group = shared.create_topic(shards=6), fresh("group")
+    with contextlib.closing(java.Client(shared)) as client:
         members = [client.join(topic, group, strategy="cooperative") for _ in range(2)]
         remote.settled(members, [3, 3])
         for strategy in ("consumer", "consumer", "eager", "eager"):
@@ -105,11 +96,10 @@ def java_changes_its_group_protocol_in_a_rolling_restart(node: Node) -> None:
             remote.settled(members, [3, 3])
 
 
-@check
-def other_classic_clients_read_beside_a_member_of_the_consumer_protocol(node: Node) -> None:
-    for module in (franz, sarama, kafkajs):
-        with contextlib.closing(module.Client(node)) as client:
-            share(Group(node), client)
+@pytest.mark.parametrize("module", [franz, sarama, kafkajs], ids=["franz", "sarama", "kafkajs"])
+def test_other_classic_clients_read_beside_a_member_of_the_consumer_protocol(shared, module):
+    with contextlib.closing(module.Client(shared)) as client:
+        share(Group(shared), client)
 
 
 def share(group: Group, client: remote.Remote) -> None:
@@ -124,8 +114,3 @@ def share(group: Group, client: remote.Remote) -> None:
     group.members.pop().close()
     remote.settled([classic], [4])
     classic.leave()
-
-
-if __name__ == "__main__":
-    harness.SECONDS_PER_CHECK = 300
-    raise SystemExit(harness.main())

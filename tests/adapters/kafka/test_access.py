@@ -1,8 +1,6 @@
-"""Checks ACLs, SCRAM users, quotas and topic patterns against three brokers, one of which is killed.
+"""ACLs, SCRAM users, quotas and topic patterns on three brokers.
 
-    python tests/kafka/access.py DIRECTORY_OF_OUR_PROGRAMS [PART_OF_A_NAME]
-
-Needs tests/kafka/requirements.txt. access_tools.py does the same with Kafka's own programs.
+test_access_tools.py does the same with Kafka's own programs.
 """
 
 from __future__ import annotations
@@ -10,15 +8,10 @@ from __future__ import annotations
 import contextlib
 import json
 import os
-import signal
 import struct
 from concurrent.futures import ThreadPoolExecutor
 
-import cluster
-import harness
-import protocol
-import scram
-from clients.rows import fresh, until
+import pytest
 from confluent_kafka import Consumer, KafkaException, Producer
 from confluent_kafka.admin import (
     AclBinding,
@@ -34,16 +27,27 @@ from confluent_kafka.admin import (
     UserScramCredentialDeletion,
     UserScramCredentialUpsertion,
 )
-from dev import is_running
-from harness import check
-from protocol import Member, Partition, Reader
-from robot import JOIN_GROUP, Wire, array, blob, text
+
+from adapters.kafka.brokers import coordinator_of_new_groups, views
+from adapters.kafka.clients.rows import fresh
+from rig.api import Refused
+from rig.cluster import USUAL
+from rig.kafka import protocol, scram
+from rig.kafka.protocol import Member, Partition, Reader
+from rig.kafka.wire import JOIN_GROUP, Wire, array, blob, text
+from rig.waiting import until
 
 PASSWORD = "correct-horse"
 TOPIC_REFUSED, GROUP_REFUSED, CLUSTER_REFUSED, INVALID_REQUEST, LOGIN_FAILED = 29, 30, 31, 42, 58
 REBALANCING, POLICY_VIOLATION = 27, 44
 DESCRIBE_CLIENT_QUOTAS, CONSUMER_GROUP_HEARTBEAT, CONSUMER_GROUP_DESCRIBE = 48, 68, 69
 RECORD = protocol.batch([(1, b"payload")])
+
+
+@pytest.fixture
+def nodes(module_cluster):
+    """A view through each broker. These tests change the tenant's rules, so they do not use the shared cluster."""
+    return views(module_cluster)
 
 
 def settings(node, user: str | None = None, bits: int = 256) -> dict:
@@ -167,23 +171,22 @@ class ClassicMember(Member):
         until(has_them)
 
 
-@check
-def acls_read_back_as_they_were_written(nodes) -> None:
+def test_acls_read_back_as_they_were_written(nodes):
     admin, user, other = Admin(nodes[0]), fresh("user"), Admin(nodes[1])
     nodes[0].request("POST", "/v1/tenants/dev/namespaces", {"namespace": "shop"})
     operations = ["ALL", "READ", "WRITE", "CREATE", "DELETE", "ALTER", "DESCRIBE", "DESCRIBE_CONFIGS", "ALTER_CONFIGS"]
     written = [acl(user, operation, "TOPIC", "orders") for operation in operations]
     written += [acl(user, "READ", "TOPIC", name) for name in ("*", "or*", "shop.*", "shop.orders", "_schemas")]
     written += [acl(user, "READ", "GROUP", name) for name in ("*", "eu/a:1", "app-*")]
-    written += [acl(user, "WRITE", "TRANSACTIONAL_ID", "app-*"), acl(user, "IDEMPOTENT_WRITE", "BROKER", "kafka-cluster")]
+    written += [acl(user, "WRITE", "TRANSACTIONAL_ID", "app-*")]
+    written += [acl(user, "IDEMPOTENT_WRITE", "BROKER", "kafka-cluster")]
     assert not any(admin.allow(*written)) and admin.allow(written[0]) == [0]
     assert sorted(other.describe_acls(of_user(user)).result(60)) == sorted(written)
     assert sorted(other.remove(of_user(user))) == sorted(written)
     assert admin.describe_acls(of_user(user)).result(60) == []
 
 
-@check
-def an_acl_that_no_rule_expresses_is_refused_with_the_reason(nodes) -> None:
+def test_an_acl_that_no_rule_expresses_is_refused_with_the_reason(nodes):
     admin, user = Admin(nodes[0]), fresh("user")
     for refused, reason in [
         (acl(user, "READ", "TOPIC", "orders", permission_type=AclPermissionType.DENY), "deny"),
@@ -197,8 +200,7 @@ def an_acl_that_no_rule_expresses_is_refused_with_the_reason(nodes) -> None:
     assert admin.describe_acls(of_user(user)).result(60) == []
 
 
-@check
-def a_roles_native_rules_are_deleted_only_by_a_filter_that_names_the_role(nodes) -> None:
+def test_a_roles_native_rules_are_deleted_only_by_a_filter_that_names_the_role(nodes):
     admin, role, topic = Admin(nodes[0]), fresh("role"), fresh("topic")
     rule = {"subject": f"role:{role}", "object": "stream:dev/*/*", "action": "stream.publish"}
     nodes[0].request("POST", "/v1/tenants/dev/rbac/policies", rule)
@@ -219,8 +221,7 @@ def a_roles_native_rules_are_deleted_only_by_a_filter_that_names_the_role(nodes)
     assert admin.allow(acl("x", "READ", "TOPIC", topic, principal="Role:tenant-admin")) == [INVALID_REQUEST]
 
 
-@check
-def an_acl_that_is_older_than_its_topics_namespace_is_not_listed_until_created_again(nodes) -> None:
+def test_an_acl_that_is_older_than_its_topics_namespace_is_not_listed_until_created_again(nodes):
     admin, user, namespace = Admin(nodes[0]), fresh("user"), fresh("space")
     written = acl(user, "WRITE", "TOPIC", f"{namespace}.orders")
     assert admin.allow(written) == [0]
@@ -234,8 +235,7 @@ def an_acl_that_is_older_than_its_topics_namespace_is_not_listed_until_created_a
     until(lambda: admin.describe_acls(of_user(user)).result(60) == [written])
 
 
-@check
-def a_deletion_never_stops_halfway_at_the_callers_own_acl(nodes) -> None:
+def test_a_deletion_never_stops_halfway_at_the_callers_own_acl(nodes):
     admin, role, topic = Admin(nodes[0]), fresh("role"), fresh("topic")
     caller = admin.new_user(("READ", "TOPIC", topic))
     for held in ("tenant-admin", role):
@@ -251,8 +251,7 @@ def a_deletion_never_stops_halfway_at_the_callers_own_acl(nodes) -> None:
     assert len(Admin(nodes[0], caller).remove(everyone)) == 2
 
 
-@check
-def an_acl_that_would_lock_a_user_out_is_refused(nodes) -> None:
+def test_an_acl_that_would_lock_a_user_out_is_refused(nodes):
     admin, role = Admin(nodes[0]), fresh("role")
     user = admin.new_user()
     nodes[0].request("POST", "/v1/tenants/dev/rbac/groupings", {"user": f"sa:{user}", "role": f"role:{role}"})
@@ -267,8 +266,7 @@ def an_acl_that_would_lock_a_user_out_is_refused(nodes) -> None:
         assert not is_closed(wire)
 
 
-@check
-def a_user_grants_only_what_it_may_administer(nodes) -> None:
+def test_a_user_grants_only_what_it_may_administer(nodes):
     user = Admin(nodes[0]).new_user()
     rule = {"subject": f"sa:{user}", "object": "stream:dev/default/team-*", "action": "rbac.policy.manage"}
     nodes[0].request("POST", "/v1/tenants/dev/rbac/policies", rule)
@@ -278,8 +276,7 @@ def a_user_grants_only_what_it_may_administer(nodes) -> None:
     assert limited.set_password("x") == CLUSTER_REFUSED
 
 
-@check
-def each_operation_allows_only_itself(nodes) -> None:
+def test_each_operation_allows_only_itself(nodes):
     admin = Admin(nodes[0])
     for operation in ("DESCRIBE", "READ", "WRITE", "CREATE", "ALTER", "ALTER_CONFIGS", "DELETE"):
         topic = nodes[0].create_stream(name=fresh("topic"), replication_factor=1, consistency="Leader")
@@ -303,8 +300,7 @@ def each_operation_allows_only_itself(nodes) -> None:
             assert (error_of(client.delete_topics([topic])[topic]) == 0) == (operation == "DELETE")
 
 
-@check
-def a_changed_acl_applies_to_open_connections(nodes) -> None:
+def test_a_changed_acl_applies_to_open_connections(nodes):
     admin, topic = Admin(nodes[0]), nodes[0].create_stream()
     user = admin.new_user()
     with logged_in(nodes[1], user) as wire:
@@ -319,8 +315,7 @@ def a_changed_acl_applies_to_open_connections(nodes) -> None:
         assert Partition(wire, topic).produce(RECORD)["error"] == TOPIC_REFUSED
 
 
-@check
-def credentials_are_described_replaced_and_deleted(nodes) -> None:
+def test_credentials_are_described_replaced_and_deleted(nodes):
     admin = Admin(nodes[0])
     user = admin.new_user()
     assert admin.set_password(user, bits=512, iterations=8192) == 0
@@ -340,8 +335,7 @@ def credentials_are_described_replaced_and_deleted(nodes) -> None:
     assert "scram_changed" in audit and "stored_key" not in audit + catalogue
 
 
-@check
-def an_unknown_user_looks_like_a_wrong_password(nodes) -> None:
+def test_an_unknown_user_looks_like_a_wrong_password(nodes):
     user = Admin(nodes[0]).new_user()
 
     def seen(name: str, node) -> tuple:
@@ -360,8 +354,7 @@ def an_unknown_user_looks_like_a_wrong_password(nodes) -> None:
         assert scram.Login(user, PASSWORD).run(wire) == known[2]
 
 
-@check
-def a_listener_gets_tokens_only_once_for_each_proof(nodes) -> None:
+def test_a_listener_gets_tokens_only_once_for_each_proof(nodes):
     node = nodes[0]
     login = scram.Login(Admin(node).new_user(), PASSWORD)
     first = {"mechanism": login.mechanism, "client_first": login.first}
@@ -369,8 +362,8 @@ def a_listener_gets_tokens_only_once_for_each_proof(nodes) -> None:
     def status(final: str) -> int:
         try:
             node.request("POST", "/v1/scram/login", first | {"client_final": final})
-        except AssertionError as error:
-            return error.__cause__.code
+        except Refused as refused:
+            return refused.status
         return 200
 
     challenge = node.request("POST", "/v1/scram/challenge", first)["server_first"]
@@ -379,8 +372,7 @@ def a_listener_gets_tokens_only_once_for_each_proof(nodes) -> None:
     assert [status(login.final(challenge)) for _ in range(2)] == [200, 403]
 
 
-@check
-def a_users_publish_quota_is_described(nodes) -> None:
+def test_a_users_publish_quota_is_described(nodes):
     nodes[0].request("PUT", "/v1/tenants/dev/quotas/principals/sa:slow", {"publish_bytes_per_second": 1024})
     # The user `other` is `sa:other`, so this quota is not theirs.
     nodes[0].request("PUT", "/v1/tenants/dev/quotas/principals/other", {"publish_bytes_per_second": 1024})
@@ -393,8 +385,7 @@ def a_users_publish_quota_is_described(nodes) -> None:
     assert (found, other) == (b"\0\0" + text(None) + array(entry), b"\0\0" + text(None) + array())
 
 
-@check
-def a_pattern_follows_topics_and_the_members_rights(nodes) -> None:
+def test_a_pattern_follows_topics_and_the_members_rights(nodes):
     admin, node, prefix, group = Admin(nodes[0]), nodes[0], fresh("events"), fresh("group")
     user = admin.new_user(("READ", "TOPIC", f"{prefix}-1*"), ("READ", "GROUP", group))
     for suffix in ("10", "1x", "20"):
@@ -407,7 +398,8 @@ def a_pattern_follows_topics_and_the_members_rights(nodes) -> None:
         node.delete_stream(f"{prefix}-10")
         member.reaches(wire, 1)
         assert PatternMember(group, "[").beat(wire) == 128
-        assert compact(member.pattern) in wire.ask(CONSUMER_GROUP_DESCRIBE, 1, b"\2" + compact(group) + b"\0\0", flexible=True)
+        described = wire.ask(CONSUMER_GROUP_DESCRIBE, 1, b"\2" + compact(group) + b"\0\0", flexible=True)
+        assert compact(member.pattern) in described
     assert admin.allow(acl(user, "READ", "TOPIC", f"{prefix}-20")) == [0]
     with logged_in(nodes[1], user) as wire:
         member.reaches(wire, 2)
@@ -417,10 +409,9 @@ def a_pattern_follows_topics_and_the_members_rights(nodes) -> None:
         member.reaches(wire, 0)
 
 
-@check
-def users_acls_quotas_and_groups_outlive_a_broker(nodes) -> None:
-    address, groups = max(cluster.new_groups(nodes[0]).items(), key=lambda item: len(item[1]))
-    victim, survivor, _ = sorted(nodes, key=lambda node: node.kafka_bootstrap != address)
+def test_users_acls_quotas_and_groups_outlive_a_broker(start):
+    cluster = start(3, failure_timeout=USUAL)
+    victim, survivor, groups = coordinator_of_new_groups(cluster)
     admin, prefix = Admin(survivor), fresh("events")
     topic = survivor.create_stream(name=f"{prefix}-1")
     rights = [("ALL", "TOPIC", f"{prefix}*"), ("READ", "GROUP", groups[0]), ("READ", "GROUP", groups[1])]
@@ -434,7 +425,7 @@ def users_acls_quotas_and_groups_outlive_a_broker(nodes) -> None:
     with logged_in(survivor, user) as wire, Wire(survivor) as trusted:
         member.reaches(wire, 1)
         classic.reaches(trusted, own, 1)
-        os.kill(victim.pid, signal.SIGKILL)
+        cluster.kill(victim.entry)
         member.reaches(wire, 1)
         # A classic member's topics are looked up only after a change, which the new coordinator must notice.
         classic.reaches(trusted, own, 1)
@@ -469,9 +460,8 @@ def users_acls_quotas_and_groups_outlive_a_broker(nodes) -> None:
         assert Partition(wire, topic).produce(RECORD)["error"] == TOPIC_REFUSED
 
 
-@check
-def many_wrong_passwords_are_turned_away_and_the_right_one_still_works(nodes) -> None:
-    node = next(node for node in nodes if is_running(node.pid))
+def test_many_wrong_passwords_are_turned_away_and_the_right_one_still_works(cluster):
+    node = cluster.through("dev")
     user = Admin(node).new_user()
 
     def error_for(password: str) -> int | None:
@@ -488,7 +478,3 @@ def many_wrong_passwords_are_turned_away_and_the_right_one_still_works(nodes) ->
         until(lambda: errors.extend(pool.map(error_for, ["wrong"] * 64)) or None in errors)
     assert set(errors) == {LOGIN_FAILED, None} and errors.count(LOGIN_FAILED) > 150
     assert error_for(PASSWORD) == 0
-
-
-if __name__ == "__main__":
-    raise SystemExit(harness.main(cluster.start))

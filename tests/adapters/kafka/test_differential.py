@@ -1,27 +1,24 @@
 """Sends the same seeded requests to Apache Kafka and to Felix, and compares responses and stored records.
 
-    python tests/kafka/differential.py DIRECTORY_OF_OUR_PROGRAMS [--seeds 8] [--first 0] [--steps 300]
-
-Needs the Java part of tests/kafka/install in $FELIX_KAFKA_CLIENTS. Any difference that INTENDED does not list fails.
+Any difference that INTENDED does not list fails.
 """
 
 from __future__ import annotations
 
-import argparse
 import dataclasses
 import random
 import struct
 from collections import Counter
 from collections.abc import Callable, Iterator
 
-import apache
-import differential_transactions as transactions
-import protocol
-import robot
-from clients.rows import until
-from harness import start
-from protocol import Member, Partition, Response
-from robot import array, blob, text
+import pytest
+
+from adapters.kafka import differential_transactions as transactions
+from rig.cluster import Cluster
+from rig.kafka import apache, protocol
+from rig.kafka.protocol import Member, Partition, Response
+from rig.kafka.wire import Wire, array, blob, text
+from rig.waiting import until
 
 Step = tuple[str, object, Response]
 
@@ -40,8 +37,7 @@ def both_refuse_with(*ours: int) -> Callable[[Response, Response], bool]:
     return lambda kafka, felix: kafka["error"] != 0 and felix["error"] in ours
 
 
-# Each of these seeds fetches from every offset, so it takes several times as long as one without transactions.
-TRANSACTION_SEEDS_MAX = 100
+STEPS = 300
 
 # One more is out of reach of these requests: after a lost tail, OffsetFetch gives librdkafka and kafka-python the cut.
 INTENDED = [
@@ -119,7 +115,7 @@ INTENDED = [
 class Session:
     """Draws the requests of one seed for one broker. Equal responses lead to equal requests."""
 
-    def __init__(self, wire: robot.Wire, seed: int) -> None:
+    def __init__(self, wire: Wire, seed: int) -> None:
         self.wire, self.random = wire, random.Random(seed)
         self.log = Partition(wire, f"seed-{seed}")
         self.member = Member(f"group-{seed}")
@@ -240,7 +236,7 @@ class Session:
         return request, caller, requests[request]()
 
 
-def static_restarts(wire: robot.Wire) -> Iterator[Step]:
+def static_restarts(wire: Wire) -> Iterator[Step]:
     """A static leader restarts three times: unchanged, with other user data, and with another topic."""
     group, instance = text("static"), text("pod")
     for topic, user_data in [("a", b""), ("a", b""), ("a", b"changed"), ("b", b"changed")]:
@@ -255,51 +251,51 @@ def static_restarts(wire: robot.Wire) -> Iterator[Step]:
         yield "static sync", topic, protocol.Reader(wire.ask(protocol.SYNC_GROUP, 3, sync)).skip(4).fields(error="h")
 
 
-def compare(kafka: Iterator[Step], felix: Iterator[Step], seen: Counter[str]) -> str | None:
-    """Describes the first difference that is not intended, and counts the intended ones."""
-    for number, ((request, asked, theirs), (_, _, ours)) in enumerate(zip(kafka, felix, strict=True)):
-        differing = {name for name in theirs if theirs[name] != ours[name]}
-        for intended in INTENDED:
-            if intended.request == request and differing & intended.fields and intended.applies(theirs, ours):
-                differing -= intended.fields
-                seen[intended.why] += 1
-        if differing:
-            expected, actual = ({name: one[name] for name in differing} for one in (theirs, ours))
-            return f"step {number}, {request} {asked!s:.200}\n  Kafka: {expected!s:.600}\n  Felix: {actual!s:.600}"
-    return None
+def compare(brokers, run: Callable[[object, Wire], Iterator[Step]]) -> None:
+    """Runs the same steps on both brokers, and fails at the first difference that is not intended."""
+    kafka, felix = brokers
+    with Wire(kafka) as to_kafka, Wire(felix) as to_felix:
+        steps = zip(run(kafka, to_kafka), run(felix, to_felix), strict=True)
+        for number, ((request, asked, theirs), (_, _, ours)) in enumerate(steps):
+            differing = {name for name in theirs if theirs[name] != ours[name]}
+            for intended in INTENDED:
+                if intended.request == request and differing & intended.fields and intended.applies(theirs, ours):
+                    differing -= intended.fields
+            if differing:
+                expected, actual = ({name: one[name] for name in differing} for one in (theirs, ours))
+                step = f"step {number}, {request} {asked!s:.200}"
+                pytest.fail(f"{step}\n  Kafka: {expected!s:.600}\n  Felix: {actual!s:.600}")
 
 
-def main() -> int:
-    parser = argparse.ArgumentParser()
-    parser.add_argument("programs")
-    parser.add_argument("--seeds", type=int, default=8)
-    parser.add_argument("--first", type=int, default=0)
-    parser.add_argument("--steps", type=int, default=300)
-    options = parser.parse_args()
-    failed, seen = 0, Counter[str]()
-    with (
-        apache.start(**transactions.KAFKA_SETTINGS) as kafka,
-        start(1) as felix,
-        robot.Wire(kafka) as theirs,
-        robot.Wire(felix) as ours,
-    ):
-        brokers = (kafka, theirs), (felix, ours)
-        runs = {"fixed cases": [transactions.fixed_cases(*broker) for broker in brokers]}
-        runs["static restarts"] = [static_restarts(wire) for _, wire in brokers]
-        for seed in range(options.first, options.first + options.seeds):
-            runs[f"seed {seed}"] = [Session(wire, seed).steps(options.steps) for _, wire in brokers]
-        for seed in range(options.first, options.first + min(options.seeds, TRANSACTION_SEEDS_MAX)):
-            sessions = (transactions.Session(*broker, f"transactions-{seed}") for broker in brokers)
-            runs[f"seed {seed} with transactions"] = [one.steps(options.steps // 3) for one in sessions]
-        for name, (expected, actual) in runs.items():
-            if difference := compare(expected, actual, seen):
-                failed += 1
-                print(f"FAILED  {name}, {difference}", flush=True)
-    for why, count in seen.items():
-        print(f"intended, {count} times: {why}")
-    print(f"{len(runs) - failed} passed, {failed} failed")
-    return 1 if failed else 0
+@pytest.fixture(scope="module")
+def brokers(tmp_path_factory):
+    """Apache Kafka and a single Felix broker. They are not shared, because both must see the same names and ids."""
+    with apache.start(**transactions.KAFKA_SETTINGS) as kafka, Cluster(tmp_path_factory.mktemp("felix"), 1) as felix:
+        with Wire(felix) as wire:
+            until(lambda: protocol.init_producer_id(wire)["error"] == 0, "a producer id")
+            until(lambda: Member("first").join(wire)["error"] == 0, "the coordinator")
+        yield kafka, felix
 
 
-if __name__ == "__main__":
-    raise SystemExit(main())
+def seeds(count: int) -> list:
+    """The first eight always run, and the others are long."""
+    return [pytest.param(seed, marks=[pytest.mark.long] if seed >= 8 else []) for seed in range(count)]
+
+
+def test_fixed_cases_of_transactions_get_the_answers_of_kafka(brokers):
+    compare(brokers, transactions.fixed_cases)
+
+
+def test_a_static_member_that_restarts_gets_the_answers_of_kafka(brokers):
+    compare(brokers, lambda _, wire: static_restarts(wire))
+
+
+@pytest.mark.parametrize("seed", seeds(500))
+def test_drawn_requests_get_the_answers_of_kafka(brokers, seed):
+    compare(brokers, lambda _, wire: Session(wire, seed).steps(STEPS))
+
+
+# Each of these seeds fetches from every offset, so it takes several times as long as one without transactions.
+@pytest.mark.parametrize("seed", seeds(100))
+def test_drawn_transactions_get_the_answers_of_kafka(brokers, seed):
+    compare(brokers, lambda broker, wire: transactions.Session(broker, wire, f"transactions-{seed}").steps(STEPS // 3))

@@ -1,56 +1,64 @@
-"""Checks the rules of Kafka transactions that differential.py cannot compare with Apache Kafka. Needs only Python.
-
-python tests/kafka/transaction_rules.py DIRECTORY_OF_OUR_PROGRAMS [PART_OF_A_NAME]
-"""
+"""The rules of Kafka transactions that test_differential.py cannot compare with Apache Kafka."""
 
 from __future__ import annotations
 
 import contextlib
 import dataclasses
-import os
-import signal
 import struct
 from collections.abc import Iterator
 
-import harness
-import robot
-import transactional
-from clients.rows import fresh, until
-from dev import Dev, Node
-from harness import check
-from node import scratch
-from protocol import Member, Partition, Reader
-from robot import Wire, blob, text
-from transactional import ABORT, COMMIT, NO_TAGS, Producer, delivered, items, name
+import pytest
+
+from adapters.kafka.brokers import views
+from adapters.kafka.clients.rows import fresh
+from rig.cluster import USUAL, Cluster
+from rig.kafka import transactional
+from rig.kafka.protocol import Member, Partition, Reader
+from rig.kafka.transactional import ABORT, COMMIT, NO_TAGS, Producer, delivered, items, name
+from rig.kafka.wire import (
+    FETCH,
+    FIND_COORDINATOR,
+    OFFSET_FETCH,
+    SASL_AUTHENTICATE,
+    SASL_HANDSHAKE,
+    Wire,
+    blob,
+    text,
+    whole_batches,
+)
+from rig.waiting import until
+
+pytestmark = pytest.mark.quick
 
 RETRY, ILLEGAL_GENERATION, UNSTABLE = 14, 22, 88
 
 
-@contextlib.contextmanager
-def start() -> Iterator[list[Node]]:
-    with scratch() as directory, Dev(directory, 3) as dev:
-        # The first of these coordinates nothing in a new cluster.
-        yield dev.nodes[::-1]
+@pytest.fixture
+def nodes(shared):
+    """A view through each broker. The first of them coordinates nothing in a new cluster."""
+    return views(shared)[::-1]
 
 
 def coordinator(wire: Wire, transactional_id: str) -> str:
-    reader = Reader(wire.ask(robot.FIND_COORDINATOR, 1, text(transactional_id) + b"\1")).skip(4)
+    reader = Reader(wire.ask(FIND_COORDINATOR, 1, text(transactional_id) + b"\1")).skip(4)
     found = reader.fields(error="h", message="text", id="i", host="text", port="i")
     assert found["error"] == 0, found
     return f"{found['host']}:{found['port']}"
 
 
 @contextlib.contextmanager
-def open_transaction(node: Node, token: str = "") -> Iterator[tuple[Producer, Partition]]:
+def open_transaction(node: Cluster, token: str = "") -> Iterator[tuple[Producer, Partition]]:
     """A transaction with one record. Other brokers than `node` coordinate it and lead its partition."""
     with Wire(node) as wire:
         if token:
             log_in(wire, node, token)
-        log = Partition(wire, node.create_stream())
+        log = Partition(wire, node.create_topic())
         producer = Producer(wire, until(lambda: coordinator(wire, one := fresh("id")) != node.kafka_bootstrap and one))
         until(lambda: producer.init() == 0)
         write(producer, log, 0, b"first")
         yield producer, log
+        # A successor aborts what is still open, which would otherwise stay for an hour among other tests.
+        Producer(wire, producer.name).init()
 
 
 def write(producer: Producer, log: Partition, sequence: int, value: bytes) -> None:
@@ -69,13 +77,12 @@ def values(log: Partition) -> list[bytes]:
     return [batch[67:-1] for batch in delivered(log.fetch(0, isolation=1))]
 
 
-def log_in(wire: Wire, node: Node, token: str) -> None:
-    assert wire.ask(robot.SASL_HANDSHAKE, 1, text("PLAIN"))[:2] == b"\0\0"
-    assert wire.ask(robot.SASL_AUTHENTICATE, 1, blob(f"\0{node.tenant}\0{token}".encode()))[:2] == b"\0\0"
+def log_in(wire: Wire, node: Cluster, token: str) -> None:
+    assert wire.ask(SASL_HANDSHAKE, 1, text("PLAIN"))[:2] == b"\0\0"
+    assert wire.ask(SASL_AUTHENTICATE, 1, blob(f"\0{node.tenant}\0{token}".encode()))[:2] == b"\0\0"
 
 
-@check
-def a_stranded_commit_does_not_end_the_next_transaction(nodes: list[Node]) -> None:
+def test_a_stranded_commit_does_not_end_the_next_transaction(nodes):
     with open_transaction(nodes[0]) as (stranded, log), Wire(nodes[1]) as wire:
         live = dataclasses.replace(stranded, wire=wire)
         assert [live.end(COMMIT), live.end(COMMIT)] == [RETRY, 0]
@@ -85,16 +92,14 @@ def a_stranded_commit_does_not_end_the_next_transaction(nodes: list[Node]) -> No
         assert values(log) == [b"first"]
 
 
-@check
-def a_stranded_request_to_add_offsets_opens_no_transaction(nodes: list[Node]) -> None:
+def test_a_stranded_request_to_add_offsets_opens_no_transaction(nodes):
     with open_transaction(nodes[0]) as (stranded, _), Wire(nodes[1]) as wire:
         end(dataclasses.replace(stranded, wire=wire), ABORT)
         assert stranded.add_offsets("group") == RETRY
         assert stranded.describe()["state"] == "CompleteAbort"
 
 
-@check
-def stranded_offsets_do_not_replace_those_of_the_next_transaction(nodes: list[Node]) -> None:
+def test_stranded_offsets_do_not_replace_those_of_the_next_transaction(nodes):
     with open_transaction(nodes[0]) as (live, log), Wire(nodes[1]) as wire:
         stranded, member = dataclasses.replace(live, wire=wire), Member(fresh("group"))
         assert (live.add_offsets(member.group), live.commit_offset(member, log, 9)) == (0, 0)
@@ -105,13 +110,12 @@ def stranded_offsets_do_not_replace_those_of_the_next_transaction(nodes: list[No
         assert transactional.committed(log, member.group, stable=True)["offset"] == 10
 
 
-@check
-def a_pending_offset_is_unstable_until_its_transaction_aborts(nodes: list[Node]) -> None:
+def test_a_pending_offset_is_unstable_until_its_transaction_aborts(nodes):
     with open_transaction(nodes[0]) as (producer, log):
         member = Member(fresh("group"))
 
         def all_offsets() -> dict[str, object]:
-            reader = transactional.ask(log.wire, robot.OFFSET_FETCH, 7, name(member.group) + b"\0\1")
+            reader = transactional.ask(log.wire, OFFSET_FETCH, 7, name(member.group) + b"\0\1")
             return reader.first_partition().fields(offset="q", epoch="i", metadata="text", error="h")
 
         until(lambda: log.commit(member, 3) == {"error": 0})
@@ -121,8 +125,7 @@ def a_pending_offset_is_unstable_until_its_transaction_aborts(nodes: list[Node])
         assert all_offsets() == {"offset": 3, "epoch": -1, "metadata": "", "error": 0}
 
 
-@check
-def a_renewed_login_continues_its_transaction(nodes: list[Node]) -> None:
+def test_a_renewed_login_continues_its_transaction(nodes):
     node = nodes[0]
     with open_transaction(node, node.token) as (producer, log):
         member = Member(fresh("group"))
@@ -131,8 +134,7 @@ def a_renewed_login_continues_its_transaction(nodes: list[Node]) -> None:
         assert (producer.commit_offset(member, log, 2), producer.end(COMMIT)) == (0, 0)
 
 
-@check
-def transaction_requests_of_one_connection_run_in_order(nodes: list[Node]) -> None:
+def test_transaction_requests_of_one_connection_run_in_order(nodes):
     with open_transaction(nodes[0]) as (producer, _):
         for _ in range(10):
             producer.wire.send(transactional.END, 2, producer.named() + bytes([COMMIT]))
@@ -140,19 +142,18 @@ def transaction_requests_of_one_connection_run_in_order(nodes: list[Node]) -> No
         assert [producer.wire.receive()[1][4:] for _ in range(20)] == [b"\0\0"] * 20
 
 
-@check
-def a_fetch_session_gets_the_stable_offset_and_the_aborted_transactions(nodes: list[Node]) -> None:
+def test_a_fetch_session_gets_the_stable_offset_and_the_aborted_transactions(nodes):
     with open_transaction(nodes[0]) as (producer, log):
         wanted = transactional.named(log, struct.pack(">iqiqi", -1, 0, -1, -1, 2**20) + NO_TAGS)
 
         def fetch(session: int, epoch: int, topics: bytes) -> dict[str, int]:
             body = struct.pack(">iiiibii", -1, 0, 1, 2**20, 1, session, epoch) + topics + items() + name("")
-            reader = transactional.ask(log.wire, robot.FETCH, 12, body)
+            reader = transactional.ask(log.wire, FETCH, 12, body)
             found = reader.fields(error="h", session="i")
             found |= reader.first_partition().fields(error="h", end="q", stable="q", start="q")
             entries = [reader.fields(producer="q", first="q", tags="b") for _ in range(reader.count())]
             found["aborted"] = [(one["producer"], one["first"]) for one in entries]
-            return found | {"batches": robot.whole_batches(reader.take(reader.skip(4).count()))}
+            return found | {"batches": whole_batches(reader.take(reader.skip(4).count()))}
 
         before = fetch(0, 0, wanted)
         assert before["stable"] < before["end"] and delivered(before) == []
@@ -162,10 +163,9 @@ def a_fetch_session_gets_the_stable_offset_and_the_aborted_transactions(nodes: l
         assert delivered(after) == []
 
 
-@check
-def every_step_needs_the_permission_for_its_transactional_id(nodes: list[Node]) -> None:
+def test_every_step_needs_the_permission_for_its_transactional_id(nodes):
     node = nodes[0]
-    rights = [f"stream.{action}:stream:dev/default/*" for action in ("publish", "subscribe")]
+    rights = [f"stream.{action}:stream:dev/{node.namespace}/*" for action in ("publish", "subscribe")]
     with open_transaction(node) as (owner, log), Wire(node) as wire:
         log_in(wire, node, node.mint([*rights, "transaction.use:transaction:dev/mine-*"]))
         other, its_log = dataclasses.replace(owner, wire=wire), Partition(wire, log.topic)
@@ -179,23 +179,21 @@ def every_step_needs_the_permission_for_its_transactional_id(nodes: list[Node]) 
         assert values(log) == [b"first"]
 
 
-@check
-def a_refused_partition_adds_none(nodes: list[Node]) -> None:
+def test_a_refused_partition_adds_none(nodes):
     node = nodes[0]
-    rights = ["stream.subscribe:stream:dev/default/*", "transaction.use:transaction:dev/*"]
+    rights = [f"stream.subscribe:stream:dev/{node.namespace}/*", "transaction.use:transaction:dev/*"]
     with Wire(node) as wire, Wire(node) as limited:
-        producer, topic = Producer(wire, fresh("id")), node.create_stream()
+        producer, topic = Producer(wire, fresh("id")), node.create_topic()
         until(lambda: producer.init() == 0)
         log_in(limited, node, node.mint(rights))
         assert dataclasses.replace(producer, wire=limited).add(topic, 0) == [29]
         assert producer.add(topic, 0, 1) == [55, 3]
-        assert producer.add(node.create_stream(durable=False), 0) == [44]
+        assert producer.add(node.create_topic(durable=False), 0) == [44]
         assert producer.describe()["state"] == "Empty"
         assert Producer(wire, "x" * 513).init() == 42
 
 
-@check
-def each_id_is_listed_by_one_listener(nodes: list[Node]) -> None:
+def test_each_id_is_listed_by_one_listener(nodes):
     with contextlib.ExitStack() as stack:
         wires = [stack.enter_context(Wire(node)) for node in nodes]
         producers = [Producer(wires[0], fresh("id")) for _ in range(10)]
@@ -206,16 +204,12 @@ def each_id_is_listed_by_one_listener(nodes: list[Node]) -> None:
         assert sorted(listed) == sorted((one.name, "Empty") for one in producers)
 
 
-@check
-def a_transaction_commits_after_its_coordinator_is_killed(nodes: list[Node]) -> None:
-    with open_transaction(nodes[0]) as (producer, log):
+def test_a_transaction_commits_after_its_coordinator_is_killed(start):
+    cluster = start(3, failure_timeout=USUAL)
+    with open_transaction(cluster.through("dev-3")) as (producer, log):
         address = coordinator(producer.wire, producer.name)
-        os.kill(next(node.pid for node in nodes if node.kafka_bootstrap == address), signal.SIGKILL)
+        cluster.kill(next(one.name for one in cluster.brokers.values() if one.kafka_bootstrap == address))
         errors = []
         until(lambda: errors.append(producer.end(COMMIT)) or errors[-1] != RETRY)
         assert errors[-1] == 0, errors
         until(lambda: values(log) == [b"first"])
-
-
-if __name__ == "__main__":
-    raise SystemExit(harness.main(start))

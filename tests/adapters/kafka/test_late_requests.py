@@ -1,27 +1,28 @@
 """Delays each kind of request into a producer's next transaction, for every client of the matrix.
 
-    python tests/kafka/late_requests.py DIRECTORY_OF_OUR_PROGRAMS [PART_OF_A_NAME]
-
 A relay holds one request back and closes the client's connection. During the next transaction it sends the request on
-the broker's side of that connection. Needs what matrix.py needs.
+the broker's side of that connection.
 """
 
 from __future__ import annotations
 
 import contextlib
+import copy
 import dataclasses
 import socket
 import threading
 
-import harness
-import matrix
-import robot
-from clients import relay, rows
-from clients.transactions import TIMEOUT_MS, write
-from dev import Node
-from protocol import Partition
-from robot import INIT_PRODUCER_ID, PRODUCE
-from transactional import ADD_OFFSETS, ADD_PARTITIONS, COMMIT_OFFSETS, END, committed, delivered
+import pytest
+
+from adapters.kafka import matrix
+from adapters.kafka.clients import relay, rows
+from adapters.kafka.clients.transactions import TIMEOUT_MS, write
+from rig.kafka.protocol import Partition
+from rig.kafka.transactional import ADD_OFFSETS, ADD_PARTITIONS, COMMIT_OFFSETS, END, committed, delivered
+from rig.kafka.wire import INIT_PRODUCER_ID, PRODUCE, Wire
+from rig.waiting import PATIENCE, until
+
+pytestmark = [pytest.mark.long, pytest.mark.timeout(300)]
 
 
 @dataclasses.dataclass
@@ -66,7 +67,7 @@ class Delaying(relay.Connection):
             self.held = frame
             delay.held.set()
             self.request.shutdown(socket.SHUT_RDWR)
-            if delay.released.wait(harness.SECONDS_PER_CHECK):
+            if delay.released.wait(PATIENCE):
                 upstream.sendall(frame)
                 delay.answered.wait(rows.PATIENCE)
             raise ConnectionAbortedError
@@ -83,7 +84,7 @@ class Delaying(relay.Connection):
 
 
 class Application(contextlib.ExitStack):
-    """Writes one record in each transaction, with an offset if its client can. After an error it takes a new producer."""
+    """Writes one record in each transaction, with an offset if its client can. An error replaces its producer."""
 
     def __init__(self, client, topic: str) -> None:
         super().__init__()
@@ -114,14 +115,26 @@ def read(log: Partition) -> tuple[list[int], int]:
             return None
         return [int(one.partition(b"record ")[2][:1]) for one in delivered(fetched)], position["offset"]
 
-    return rows.until(settled)
+    return until(settled)
 
 
-def run(node: Node, module, case: Case) -> None:
-    topic, delay = node.create_stream(), Delay(case)
+def cases() -> list:
+    return [
+        pytest.param(name, case, id=f"{name}-{title}")
+        for name in matrix.CLIENTS
+        for title, case in CASES.items()
+        if matrix.load(name).Client.SENDS_OFFSETS or case.held not in (ADD_OFFSETS, COMMIT_OFFSETS)
+    ]
+
+
+@pytest.mark.parametrize(("name", "case"), cases())
+def test_a_client_survives_a_late_request(shared, name, case):
+    topic, delay = shared.create_topic(), Delay(case)
     with contextlib.ExitStack() as stack:
-        relays = stack.enter_context(relay.relayed(node, type("Handler", (Delaying,), {"delay": delay})))
-        client = module.Client(dataclasses.replace(node, kafka_bootstrap=relays[node.kafka_bootstrap].address))
+        relays = stack.enter_context(relay.relayed(shared, type("Handler", (Delaying,), {"delay": delay})))
+        entry = copy.copy(shared)
+        entry.kafka_bootstrap = relays[shared.kafka_bootstrap].address
+        client = matrix.load(name).Client(entry)
         stack.callback(getattr(client, "close", lambda: None))
         application = stack.enter_context(Application(client, topic))
 
@@ -135,25 +148,9 @@ def run(node: Node, module, case: Case) -> None:
             # A new producer ends what the failed one left open.
             assert not application.transact(3, False)
 
-        with robot.Wire(node) as wire:
+        with Wire(shared) as wire:
             records, offset = read(Partition(wire, topic))
     # After an error, a commit may have either outcome.
     outcomes = zip((1, 2), case.commits, (first_error, second_error), strict=True)
-    assert records == [number for number, commit, error in outcomes if commit and (not error or number in records)], records
+    assert records == [number for number, commit, error in outcomes if commit and (not error or number in records)]
     assert offset == (records[-1] if records and client.SENDS_OFFSETS else -1), (records, offset)
-
-
-def add_check(name: str, module, case: Case) -> None:
-    def check(node: Node) -> None:
-        run(node, module, case)
-
-    check.__name__ = name
-    harness.check(check)
-
-
-if __name__ == "__main__":
-    for module in filter(None, map(matrix.load, matrix.CLIENTS)):
-        for name, case in CASES.items():
-            if module.Client.SENDS_OFFSETS or case.held not in (ADD_OFFSETS, COMMIT_OFFSETS):
-                add_check(f"{module.__name__.removeprefix('clients.')}_survives_a_late_{name}", module, case)
-    raise SystemExit(harness.main())
