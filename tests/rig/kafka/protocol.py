@@ -34,14 +34,17 @@ TIMEOUT = struct.pack(">i", 60_000)
 
 
 def batch(
-    records: list[tuple[int, bytes]], producer: tuple[int, int, int] = NO_PRODUCER, key: bytes = b"", flags: int = 0
+    records: list[tuple[int, bytes | None]],
+    producer: tuple[int, int, int] = NO_PRODUCER,
+    key: bytes = b"",
+    flags: int = 0,
 ) -> bytes:
     """Encodes (timestamp, value) pairs. `producer` is id, epoch and first sequence."""
     times = [time for time, _ in records]
     covered = struct.pack(">hiqqqhii", flags, len(records) - 1, times[0], max(times), *producer, len(records))
     for offset, (time, value) in enumerate(records):
         body = b"\0" + varint(time - times[0]) + varint(offset) + varint(len(key) or -1) + key
-        body += varint(len(value)) + value + b"\0"
+        body += (varint(-1) if value is None else varint(len(value)) + value) + b"\0"
         covered += varint(len(body)) + body
     return struct.pack(">qiiBI", 0, 9 + len(covered), -1, 2, crc32c(covered)) + covered
 
