@@ -13,18 +13,15 @@ import uuid
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor, wait
 from functools import partial
-from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
 import confluent_kafka as kafka
 import felix
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "kafka"))
-
-import robot  # noqa: E402
-import transactional  # noqa: E402
-from protocol import Member, Partition  # noqa: E402
+from rig.kafka import transactional
+from rig.kafka.protocol import Member, Partition
+from rig.kafka.wire import Wire
 
 ROLE, BOOTSTRAP, NAME = sys.argv[1:]
 TIMEOUT_SECONDS = 5
@@ -118,7 +115,8 @@ def copier() -> None:
     settings = {"transactional.id": NAME, "transaction.timeout.ms": TIMEOUT_SECONDS * 1000}
     producer = kafka.Producer(KAFKA | settings | {"statistics.interval.ms": 500, "stats_cb": watchdog.update})
     producer.init_transactions()
-    consumer = kafka.Consumer(READER | {"group.id": "copiers", "session.timeout.ms": 6000, "heartbeat.interval.ms": 500})
+    group = {"group.id": "copiers", "session.timeout.ms": 6000, "heartbeat.interval.ms": 500}
+    consumer = kafka.Consumer(READER | group)
     consumer.subscribe(["debits"])
     while True:
         debits = [debit for debit in consumer.consume(20, 0.1) if not debit.error()]
@@ -141,7 +139,7 @@ def probe() -> None:
     """Sends a hung copier's requests on a new connection, without librdkafka, and aborts. Exits once all succeed."""
     while True:
         # A broker that has just returned may not serve yet. A request without a response raises TimeoutError.
-        with contextlib.suppress(ConnectionError, EOFError), robot.Wire(SimpleNamespace(kafka_bootstrap=BOOTSTRAP)) as wire:
+        with contextlib.suppress(ConnectionError, EOFError), Wire(SimpleNamespace(kafka_bootstrap=BOOTSTRAP)) as wire:
             producer = transactional.Producer(wire, NAME)
             error = (
                 producer.init(PATIENCE_SECONDS * 1000)

@@ -2,7 +2,7 @@
 // Usage: browser.mjs GATEWAY STREAM. Prints `seen VALUE` for each event, and `acknowledged` or `failed WHY` for each line.
 import { createHash, randomBytes } from 'node:crypto';
 import { createInterface } from 'node:readline';
-import { launchChromium } from '../identity/support.mjs';
+import { launchChromium } from '../../adapters/identity/support.mjs';
 
 const [gateway, stream] = process.argv.slice(2);
 
