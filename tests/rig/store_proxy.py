@@ -16,6 +16,8 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
+from rig.waiting import until
+
 BUCKET = "felix"
 KEYS = {"AWS_ACCESS_KEY_ID": "felix", "AWS_SECRET_ACCESS_KEY": "only-for-this-test"}
 CURL = ["curl", "-sf", "--noproxy", "*", "--aws-sigv4", "aws:amz:us-east-1:s3", "--user", ":".join(KEYS.values())]
@@ -54,16 +56,21 @@ def seaweedfs(scratch: Path) -> Iterator[tuple[int, int]]:
     options = [f"-dir={data}", "-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-master.telemetry=false", "-s3"]
     options += ["-volume.max=1000", "-master.volumeSizeLimitMB=1024", "-s3.port.iceberg=0"]
     options += [f"-{name}.port={port}" for name, port in servers.items()]
-    with open(scratch / "seaweedfs.out", "w") as log:
-        server = subprocess.Popen([shutil.which("weed") or "weed", "server", *options], env=KEYS, stdout=log, stderr=log)
+    command, log = [shutil.which("weed") or "weed", "server", *options], scratch / "seaweedfs.log"
+    with open(log, "w") as file:
+        server = subprocess.Popen(command, env=KEYS, stdout=file, stderr=file)
+
+    def accepts(*request: object) -> bool:
+        assert server.poll() is None, log.read_text()
+        return subprocess.run([*CURL, "--max-time", "100", *request]).returncode == 0
+
     try:
-        deadline, bucket = time.monotonic() + 120, f"http://127.0.0.1:{servers['s3']}/{BUCKET}"
+        bucket = f"http://127.0.0.1:{servers['s3']}/{BUCKET}"
+        until(lambda: accepts("-X", "PUT", bucket), "the bucket")
         # For its first 15 s, the store lets large objects wait.
         (data / "probe").write_bytes(bytes(20 << 20))
-        for request in (["-X", "PUT", bucket], ["-T", data / "probe", f"{bucket}/probe"], ["-X", "DELETE", f"{bucket}/probe"]):
-            while subprocess.run([*CURL, "--max-time", "100", *request]).returncode:
-                assert server.poll() is None and time.monotonic() < deadline, (scratch / "seaweedfs.out").read_text()
-                time.sleep(0.2)
+        until(lambda: accepts("-T", data / "probe", f"{bucket}/probe"), "the first upload")
+        until(lambda: accepts("-X", "DELETE", f"{bucket}/probe"), "the first deletion")
         yield servers["s3"], server.pid
     finally:
         server.kill()
@@ -160,7 +167,8 @@ class Handler(http.server.BaseHTTPRequestHandler):
         began = time.monotonic()
         faults, share, over = self.server.trouble
         fault = random.choice(faults) if random.random() < share else ""
-        self.server.requests.append(Request(self.command, self.path, self.headers.get("Range", ""), fault, self.checksum()))
+        request = Request(self.command, self.path, self.headers.get("Range", ""), fault, self.checksum())
+        self.server.requests.append(request)
         length = int(self.headers.get("Content-Length", 0))
         if self.server.discards and self.command == "PUT" and self.path.endswith(".piece"):
             return self.discard(began + DELAY, length)
@@ -265,7 +273,8 @@ class Handler(http.server.BaseHTTPRequestHandler):
     def list_discarded(self) -> None:
         prefix = urllib.parse.parse_qs(self.path.partition("?")[2]).get("prefix", [""])[0]
         entry = "<Contents><Key>{}</Key><Size>{}</Size><LastModified>2026-01-01T00:00:00Z</LastModified></Contents>"
-        entries = [entry.format(key, size) for key, size in self.server.discarded.copy().items() if key.startswith(prefix)]
+        sizes = self.server.discarded.copy()
+        entries = [entry.format(key, size) for key, size in sizes.items() if key.startswith(prefix)]
         self.answer(200, f"<ListBucketResult>{''.join(entries)}</ListBucketResult>".encode())
 
     def refuse(self, status: int, code: str) -> None:
@@ -284,7 +293,7 @@ def sleep_until(moment: float) -> None:
 
 @contextlib.contextmanager
 def faulty_store(scratch: Path, address: str = "127.0.0.1") -> Iterator[Proxy]:
-    """Runs SeaweedFS and the proxy. A program reaches s3://felix/ with the proxy's `environment` or `tls_environment`."""
+    """Runs SeaweedFS and the proxy. A program reaches s3://felix/ with its `environment` or `tls_environment`."""
     with seaweedfs(scratch) as (port, pid), Proxy(port, pid, address, scratch) as proxy:
         threading.Thread(target=proxy.serve_forever, daemon=True).start()
         try:
