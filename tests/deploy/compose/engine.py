@@ -1,40 +1,50 @@
-"""A Docker engine for one test, in namespaces of its own: mounts, network, processes.
+"""A Docker engine with mounts, a network and processes of its own.
 
-What it starts, mounts and routes is seen by nobody else, and the kernel takes all of it back when the test ends, however it
-ends. An engine that runs on this machine already is not asked and not touched.
+Nothing else sees what it starts, mounts and routes, and the kernel removes all of that however the test ends.
+An engine that already runs on this machine is not touched.
 """
 
 import contextlib
-import ctypes
 import fcntl
 import json
 import os
 import shutil
 import signal
-import socket
-import struct
 import subprocess
-import sys
 import tempfile
-import time
 from pathlib import Path
 
+import pytest
+
+from rig.namespaces import CLONE_NEWNET, LIBC, private_network
+from rig.waiting import until
+
 CACHE = Path(os.environ.get("XDG_CACHE_HOME", Path.home() / ".cache")) / "felix"
-# Seconds an engine may take to answer after it was started, and to stop.
-START_WAIT, STOP_WAIT = 60, 30
+TOOLS = ("debootstrap", "docker", "dockerd", "strip", "setpriv", "unshare")
+# Seconds that an engine may take to stop.
+STOP_WAIT = 30
+# Runs a command as process 1 of new namespaces. Everything in them ends with that command, or with the caller.
+APART = "setpriv --pdeathsig KILL unshare --mount --ipc --pid --fork --kill-child=KILL --mount-proc --".split()
+# The shell stays, to reap the processes that the engine orphans.
+HIDE_AND_RUN = ["sh", "-c", 'mount -t tmpfs tmpfs /run && mount -t tmpfs tmpfs /etc/docker && "$@"; exit', "sh"]
 # Bytes that images and containers take at most: with a driver that shares what is equal, and with one that copies.
 ROOM, ROOM_OF_COPIES = 4 << 30, 30 << 30
 # Each is tried in turn. Published ports pass through docker-proxy, so the second way is enough for this test.
 WAYS = ([], ["--iptables=false", "--ip6tables=false"])
 
 
-class NoEngine(Exception):
-    """None can be started here, and why."""
+def no_engine(why):
+    pytest.skip(f"no Docker engine can start here: {why}")
 
 
 @contextlib.contextmanager
 def place():
     """A directory for all that an engine writes, and nothing of it afterwards. What killed runs left goes first."""
+    if lacking := [name for name in TOOLS if not shutil.which(name)]:
+        no_engine(f"{', '.join(lacking)} cannot be found")
+    tried = subprocess.run([*APART, "true"], capture_output=True, text=True)
+    if tried.returncode != 0:
+        no_engine(f"namespaces cannot be made: {tried.stderr.strip()}")
     CACHE.mkdir(parents=True, exist_ok=True)
     with open(CACHE / "engines.lock", "w") as all_of_them:
         fcntl.flock(all_of_them, fcntl.LOCK_EX)
@@ -48,7 +58,7 @@ def place():
     free = shutil.disk_usage(directory).free
     try:
         if free < ROOM:
-            raise NoEngine(f"{free >> 20} MiB are free below {CACHE}, and {ROOM >> 20} are needed")
+            no_engine(f"{free >> 20} MiB are free below {CACHE}, and {ROOM >> 20} are needed")
         yield directory
     finally:
         remove(directory)
@@ -57,34 +67,11 @@ def place():
 
 def remove(directory):
     # Processes that were killed may still be on their way out.
-    for _ in range(20):
-        subprocess.run(["rm", "-rf", str(directory)], capture_output=True)
-        if not directory.exists():
-            break
-        time.sleep(0.5)
+    until(lambda: subprocess.run(["rm", "-rf", directory], capture_output=True).returncode == 0, f"{directory} to go")
     for group in [*Path("/sys/fs/cgroup").glob(directory.name), *Path("/sys/fs/cgroup").glob(f"*/{directory.name}")]:
         for below, _, _ in os.walk(group, topdown=False):
             with contextlib.suppress(OSError):
                 os.rmdir(below)
-
-
-def apart(command, *, network, **more):
-    """Runs a command in namespaces of its own, where it is process 1. Everything in there ends with it, or with us.
-    `network`: whether that is its own, too."""
-    isolated = ["setpriv", "--pdeathsig", "KILL", "unshare", "--mount", "--ipc", "--pid", "--fork", "--kill-child=KILL"]
-    isolated += ["--mount-proc", *(["--net"] if network else []), "--"]
-    tried = subprocess.run([*isolated, "true"], capture_output=True, text=True)
-    if tried.returncode != 0:
-        raise NoEngine(f"namespaces cannot be made here: {tried.stderr.strip()}")
-    ends = {one: signal.signal(one, lambda number, _: sys.exit(128 + number)) for one in (signal.SIGTERM, signal.SIGHUP)}
-    process = subprocess.Popen([*isolated, *command], stdin=subprocess.DEVNULL, **more)
-    try:
-        return process.wait()
-    finally:
-        process.kill()
-        process.wait()
-        for one, before in ends.items():
-            signal.signal(one, before)
 
 
 @contextlib.contextmanager
@@ -102,11 +89,12 @@ def configuration():
 
 
 @contextlib.contextmanager
-def engine(directory):
-    """Starts an engine; only for a process that runs apart. Yields the environment in which `docker` reaches it."""
-    for over in ("/run", "/etc/docker"):
-        subprocess.run(["mount", "-t", "tmpfs", "tmpfs", over], check=True)
-    loopback_up()
+def start(directory):
+    """Starts an engine, and puts this thread in its network.
+
+    Yields the environment in which `docker` reaches the engine, and the root of its files. The paths and process ids
+    that the engine reports are valid below that root.
+    """
     for name in ("client", "tmp"):
         (directory / name).mkdir()
     (directory / "daemon.json").write_text("{}")
@@ -116,39 +104,57 @@ def engine(directory):
         for key, value in os.environ.items()
         if not key.startswith(theirs) and not key.lower().endswith("_proxy")
     } | {
-        "DOCKER_HOST": "unix:///run/docker.sock",
         "DOCKER_CONFIG": str(directory / "client"),
         "TMPDIR": str(directory / "tmp"),
         # The builder that every engine has.
         "DOCKER_BUILDKIT": "0",
         "COMPOSE_DOCKER_CLI_BUILD": "0",
     }
-    process = start(directory, environment)
+    with configuration(), private_network():
+        for way in WAYS:
+            with daemon(directory, way) as process:
+                root = Path(f"/proc/{process.pid}/root")
+                environment["DOCKER_HOST"] = f"unix://{root}/run/docker.sock"
+                if driver := storage_driver(process, root, environment):
+                    free = shutil.disk_usage(directory).free
+                    if driver == "vfs" and free < ROOM_OF_COPIES:
+                        no_engine(f"its driver is vfs, which needs {ROOM_OF_COPIES >> 30} GiB; {free >> 30} are free")
+                    yield environment, root
+                    return
+    no_engine("dockerd ends: " + " / ".join((directory / "dockerd.log").read_text().splitlines()[-3:]))
+
+
+@contextlib.contextmanager
+def daemon(directory, options):
+    with open(directory / "dockerd.log", "w") as log:
+        line = [*APART, *HIDE_AND_RUN, *command(directory), *options]
+        process = subprocess.Popen(line, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
     try:
-        driver = said(environment, "info", "--format", "{{.Driver}}")
-        free = shutil.disk_usage(directory).free
-        if driver == "vfs" and free < ROOM_OF_COPIES:
-            raise NoEngine(f"its driver is {driver}, which needs {ROOM_OF_COPIES >> 30} GiB; {free >> 30} are free")
-        yield environment
+        yield process
     finally:
-        process.send_signal(signal.SIGTERM)
-        with contextlib.suppress(subprocess.TimeoutExpired):
+        # The engine may have ended already.
+        with contextlib.suppress(OSError, IndexError, subprocess.TimeoutExpired):
+            os.kill(first_child(first_child(process.pid)), signal.SIGTERM)
             process.wait(STOP_WAIT)
-
-
-def start(directory, environment):
-    log = directory / "log"
-    for way in WAYS:
-        with open(log, "w") as output:
-            process = subprocess.Popen([*command(directory), *way], stdout=output, stderr=output)
-        end = time.monotonic() + START_WAIT
-        while process.poll() is None and time.monotonic() < end:
-            if said(environment, "version", "--format", "{{.Server.Version}}"):
-                return process
-            time.sleep(0.2)
         process.kill()
         process.wait()
-    raise NoEngine("dockerd does not start: " + " / ".join(log.read_text().splitlines()[-3:]))
+
+
+def first_child(pid):
+    return int(Path(f"/proc/{pid}/task/{pid}/children").read_text().split()[0])
+
+
+def storage_driver(process, root, environment):
+    """Waits for the engine to answer. Returns nothing if it ends first."""
+
+    def driver():
+        # Until the new /run is mounted, the path leads to the socket of the machine's own engine.
+        with contextlib.suppress(OSError):
+            if (root / "run").stat().st_dev != Path("/run").stat().st_dev:
+                return said(environment, "version") and said(environment, "info", "--format", "{{.Driver}}")
+
+    until(lambda: process.poll() is not None or driver(), "dockerd to start")
+    return driver()
 
 
 def command(directory):
@@ -187,22 +193,10 @@ def inspect(environment, *things):
 
 @contextlib.contextmanager
 def network_of(process):
-    """Sockets that are made meanwhile are made in the network of this process. Accepting on them works afterwards, too."""
-    libc = ctypes.CDLL(None, use_errno=True)
-
-    def enter(file):
-        if libc.setns(file.fileno(), 0x40000000) != 0:  # CLONE_NEWNET
-            raise OSError(ctypes.get_errno(), "setns")
-
-    with open("/proc/self/ns/net") as own, open(f"/proc/{process}/ns/net") as other:
-        enter(other)
+    """Sockets that are made during the block stay in the network of a process, given by its directory in /proc."""
+    with open("/proc/thread-self/ns/net") as own, open(process / "ns/net") as other:
+        assert LIBC.setns(other.fileno(), CLONE_NEWNET) == 0
         try:
             yield
         finally:
-            enter(own)
-
-
-def loopback_up():
-    up_and_running, set_flags = 0x1 | 0x40, 0x8914
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as any_socket:
-        fcntl.ioctl(any_socket, set_flags, struct.pack("16sh14x", b"lo", up_and_running))
+            assert LIBC.setns(own.fileno(), CLONE_NEWNET) == 0

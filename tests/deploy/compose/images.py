@@ -1,12 +1,11 @@
 """What compose.yaml builds on in the test, made here: no registry is asked for an image."""
 
 import os
-import shutil
 import subprocess
 import tempfile
 from pathlib import Path
 
-from engine import CACHE, NoEngine, apart, docker
+from deploy.compose.engine import APART, CACHE, docker, no_engine
 
 PROGRAMS = ["felix-controlplane", "felix-broker", "felix-kafka", "felix-gateway", "felixctl"]
 INCLUDED = "ca-certificates,postgresql,prometheus"
@@ -36,13 +35,11 @@ def base_archive(directory):
             old.unlink()
     if archive.exists():
         return archive
-    print("fetching a Debian with debootstrap; the next run has it", flush=True)
-    root, partial, log = directory / "root", directory / "base.tar", directory / "debootstrap.log"
+    root, partial = directory / "root", directory / "base.tar"
     # What it mounts goes with its namespace.
-    command = ["timeout", str(FETCH_WAIT), "debootstrap", "--variant=minbase", f"--include={INCLUDED}", suite(), str(root)]
-    with open(log, "w") as output:
-        if apart(command, network=False, stdout=output, stderr=output) != 0:
-            raise SystemExit("debootstrap fetches no Debian: " + " / ".join(log.read_text().splitlines()[-3:]))
+    command = ["timeout", str(FETCH_WAIT), "debootstrap", "--variant=minbase", f"--include={INCLUDED}", suite(), root]
+    done = subprocess.run([*APART, *command], stdin=subprocess.DEVNULL, capture_output=True, text=True)
+    assert done.returncode == 0, f"debootstrap failed: {done.stdout[-1000:]}{done.stderr[-1000:]}"
     excluded = [f"--exclude=./{path}" for path in LEFT_OUT]
     subprocess.run(["tar", "-C", str(root), *excluded, "-cf", str(partial), "."], check=True)
     subprocess.run(["rm", "-rf", str(root)], check=True)
@@ -57,7 +54,7 @@ def base(environment, archive):
         ["docker", "run", "--rm", "felix-test-base", "true"], env=environment, capture_output=True, text=True
     )
     if done.returncode != 0:
-        raise NoEngine(f"dockerd starts, but a container does not: {done.stderr.strip()[-500:]}")
+        no_engine(f"dockerd starts, but a container does not: {done.stderr.strip()[-500:]}")
     return "felix-test-base"
 
 
@@ -84,11 +81,3 @@ def grafana(environment, image):
     docker(environment, "load", "--input", archive)
     docker(environment, "image", "inspect", image)
     return True
-
-
-def missing_programs(programs):
-    return [name for name in PROGRAMS if not (programs / name).exists()]
-
-
-def missing_tools():
-    return [name for name in ("debootstrap", "docker", "dockerd", "strip", "setpriv", "unshare") if not shutil.which(name)]

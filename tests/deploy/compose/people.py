@@ -1,16 +1,9 @@
 """People in browsers: an identity provider beside the gateway, and sockets that join a board."""
 
 import contextlib
-import sys
-from pathlib import Path
 
-from engine import network_of
-
-sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "conformance"))
-
-from browser import Browser, Closed, Provider  # noqa: E402
-
-__all__ = ["Closed", "join", "let_in"]
+from adapters.gateway.browser import Browser, Provider
+from deploy.compose.engine import network_of
 
 # Where compose.yaml expects a provider unless it is told another, and the client it is told there.
 PORT, CLIENT = 9400, "felix-dev"
@@ -20,11 +13,16 @@ BOARD = [
 ]
 
 
-def let_in(stack):
-    """Starts a provider on the loopback address of the pod, where gateway and control plane find it, and lets its people
-    in as the guide says."""
-    with network_of(stack.containers()["pod"]["State"]["Pid"]):
+def start_provider(stack):
+    """Starts a provider on the pod's loopback address. A pod that restarts has a new network, and needs another."""
+    stack.stop_provider()
+    with network_of(stack.process(stack.containers()["pod"]["State"]["Pid"])):
         stack.provider = Provider(stack.directory, PORT)
+
+
+def let_in(stack):
+    """Lets the provider's people in as the guide says."""
+    start_provider(stack)
     issuer = stack.provider.issuer
     stack.installed("idp", "add", issuer, "--audience", CLIENT)
     stack.installed("rbac", "policy", "add", "role:people", "namespace:dev/default", "ns.manage")

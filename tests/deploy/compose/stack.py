@@ -5,17 +5,16 @@ import json
 import os
 import subprocess
 import threading
-import time
 import urllib.parse
 import urllib.request
-from pathlib import Path
 
-from engine import docker, inspect
+from deploy.compose.engine import docker, inspect
+from rig.processes import PROGRAMS, ROOT
+from rig.waiting import nothing, until
 
-ROOT = Path(__file__).resolve().parents[2]
 GRAFANA = "docker.io/grafana/grafana:12.2.0"
-# Seconds: everything to be built and up on a busy machine; a record or a change to be shown; one command.
-UP_WAIT, SEEN_WAIT, COMMAND_WAIT = 400, 120, 120
+# Seconds for everything to be built and up on a busy machine, and for one command.
+UP_WAIT, COMMAND_WAIT = 400, 120
 # What the listeners are published on unless somebody says otherwise.
 PORTS = {"BROKER": 5000, "CONTROLPLANE": 8443, "KAFKA": 9092, "GATEWAY": 8787, "PROMETHEUS": 9090, "GRAFANA": 3000}
 PORTS |= {"BROKER_2": 5001, "BROKER_3": 5002}
@@ -26,9 +25,9 @@ SERVICES = ["pod", "postgres", "controlplane", "broker", "kafka", "gateway", "pr
 class Stack:
     """The services under one project name; the network is the test's own, so every port is free."""
 
-    def __init__(self, environment, programs, directory, settings):
+    def __init__(self, environment, root, directory, settings):
         self.environment = environment | settings
-        self.programs, self.directory = programs, directory
+        self.root, self.directory = root, directory
         self.project = "felix"
         self.ports = dict(PORTS)
         self.moved = {}
@@ -51,15 +50,25 @@ class Stack:
             self.command(*arguments), cwd=ROOT, env=self.environment | self.moved, stdin=subprocess.DEVNULL,
             capture_output=True, text=True, timeout=timeout,
         )
-        assert done.returncode == 0, f"{arguments}: exit {done.returncode}\n{done.stdout[-2000:]}\n{done.stderr[-4000:]}"
+        assert done.returncode == 0, f"{arguments}: {done.returncode}\n{done.stdout[-2000:]}\n{done.stderr[-4000:]}"
         return done.stdout
 
     def up(self):
         # Grafana would have to be fetched from its maker.
         wanted = [*SERVICES, "broker-2", "broker-3", "settings"] + (["grafana"] if self.with_grafana else [])
         self.run("up", "--detach", *wanted, timeout=UP_WAIT)
-        for service in wanted:
-            self.wait_for(service)
+        self.wait_for(*wanted)
+
+    def stop_provider(self):
+        if self.provider:
+            self.provider.server.shutdown()
+            self.provider.server.server_close()
+        self.provider = None
+
+    def forget(self):
+        """Resets what the test knows of services that were thrown away."""
+        self.stop_provider()
+        self.ports, self.moved = dict(PORTS), {}
 
     def felixctl(self, *arguments):
         """As the quickstart says it."""
@@ -77,7 +86,7 @@ class Stack:
             "XDG_CONFIG_HOME": str(self.directory / "configuration"),
         }
         done = subprocess.run(
-            [str(self.programs / "felixctl"), *arguments], env=self.environment | settings, stdin=subprocess.DEVNULL,
+            [str(PROGRAMS / "felixctl"), *arguments], env=self.environment | settings, stdin=subprocess.DEVNULL,
             capture_output=True, text=True, timeout=COMMAND_WAIT,
         )
         assert done.returncode == 0, f"felixctl {arguments}: exit {done.returncode}\n{done.stderr[-2000:]}"
@@ -135,12 +144,19 @@ class Stack:
             for one in inspect(self.environment, *self.ids("--filter", "label=com.docker.compose.oneoff=False"))
         }
 
-    def wait_for(self, service, pid_before=None):
-        """Until it is healthy, or has done what it had to; `pid_before`: as another process than this one."""
-        until(
-            lambda: settled(self.containers()[service], pid_before), UP_WAIT,
-            lambda: f"{service} is {json.dumps(self.containers()[service]['State'])[:2000]}",
-        )
+    def wait_for(self, *services, pid_before=None):
+        """Waits until each service is healthy or has done its work, and is not the process `pid_before`."""
+        containers = self.containers()
+        ids = [containers[service]["Id"] for service in services]
+
+        def unsettled():
+            return [one["Name"] for one in inspect(self.environment, *ids) if not settled(one, pid_before)]
+
+        until(lambda: nothing(unsettled()), "the services", UP_WAIT)
+
+    def process(self, pid):
+        """The directory in /proc of a process that the engine names."""
+        return self.root / f"proc/{pid}"
 
     def get(self, name, path, **query):
         address = f"http://127.0.0.1:{self.ports[name]}{path}"
@@ -160,14 +176,6 @@ def settled(container, pid_before):
     if container["Config"].get("Healthcheck") is None:
         return state["Status"] == "exited" and state["ExitCode"] == 0
     return state.get("Health", {}).get("Status") == "healthy" and state["Pid"] != pid_before
-
-
-def until(condition, seconds, otherwise):
-    """Waits for a condition; `otherwise` says what is there instead."""
-    end = time.monotonic() + seconds
-    while not condition():
-        assert time.monotonic() < end, otherwise()
-        time.sleep(0.2)
 
 
 def privately(file, text):

@@ -1,21 +1,21 @@
-"""Dashboard and alert rules name only metrics that exist, and are what Grafana and Prometheus read.
-
-Run by itself: python tests/compose/catalogue.py
-"""
+"""Dashboard and alert rules name only metrics that exist, and are what Grafana and Prometheus read."""
 
 import json
 import re
 import shutil
 import subprocess
-import sys
 import tempfile
-from pathlib import Path
 
+import pytest
 from grafana_foundation_sdk.cog.encoder import JSONEncoder
 from grafana_foundation_sdk.cog.plugins import register_default_plugins
 from grafana_foundation_sdk.models.dashboard import Dashboard
 
-ROOT = Path(__file__).resolve().parents[2]
+from rig.processes import ROOT
+
+pytestmark = pytest.mark.quick
+needs_promtool = pytest.mark.skipif(not shutil.which("promtool"), reason="promtool is not installed")
+
 COMPOSE = ROOT / "compose.yaml"
 GRAFANA = ROOT / "deploy/grafana"
 DASHBOARD = GRAFANA / "dashboards/felix.json"
@@ -70,7 +70,8 @@ def unread(ours, read, place):
     if isinstance(ours, dict) and isinstance(read, dict):
         return [found for key in ours for found in unread(ours[key], read.get(key), f"{place}.{key}")]
     if isinstance(ours, list) and isinstance(read, list) and len(ours) == len(read):
-        return [found for at, (one, other) in enumerate(zip(ours, read)) for found in unread(one, other, f"{place}[{at}]")]
+        pairs = enumerate(zip(ours, read, strict=True))
+        return [found for at, (one, other) in pairs for found in unread(one, other, f"{place}[{at}]")]
     return [] if ours == read else [place]
 
 
@@ -94,7 +95,8 @@ def test_grafana_is_given_its_dashboard_and_where_prometheus_is():
     provider = (GRAFANA / "provisioning/dashboards/felix.yml").read_text()
     assert f"path: {mounts['deploy/grafana/dashboards']} }}" in provider
     assert f"PATH: {mounts['deploy/grafana/dashboards']}/{DASHBOARD.name}" in service
-    source = dict(re.findall(r"^    (\w+): (.*)$", (GRAFANA / "provisioning/datasources/prometheus.yml").read_text(), re.MULTILINE))
+    datasource = (GRAFANA / "provisioning/datasources/prometheus.yml").read_text()
+    source = dict(re.findall(r"^    (\w+): (.*)$", datasource, re.MULTILINE))
     assert source["type"] == "prometheus"
     listens = re.search(r"--web.listen-address=0.0.0.0:(\d+)", COMPOSE.read_text())[1]
     assert source["url"] == f"http://127.0.0.1:{listens}"
@@ -109,17 +111,13 @@ def test_prometheus_scrapes_what_the_programs_are_told_to_listen_on():
     assert {(job.upper(), address) for job, targets in scraped for address in json.loads(targets)} == told
 
 
+@needs_promtool
 def test_prometheus_accepts_its_files():
-    if not shutil.which("promtool"):
-        print("SKIPPED: promtool is not here; the container would be the first to read the rules")
-        return
     subprocess.run(["promtool", "check", "config", str(PROMETHEUS)], check=True)
 
 
+@needs_promtool
 def test_each_alert_of_history_fires_on_its_fault_and_none_while_uploads_keep_up():
-    if not shutil.which("promtool"):
-        print("SKIPPED: promtool is not here")
-        return
     healthy = {"history_store_ready": "1x70", "history_waiting_bytes": "1e7x70", "storage_free_bytes": "1e10x70"}
     healthy |= {f"history_shards_{state}": "0x70" for state in ("failing", "damaged", "paused")}
     faults = [
@@ -149,22 +147,3 @@ def check(expressions):
         found = set(NAME.findall(expression))
         assert found or any(name in expression for name in OF_PROMETHEUS), expression
         assert found <= names, f"{sorted(found - names)} in {expression}"
-
-
-def main():
-    passed = failed = 0
-    for name, test in list(globals().items()):
-        if not name.startswith("test_"):
-            continue
-        try:
-            test()
-            passed += 1
-        except Exception as error:  # noqa: BLE001 - every kind of failure is one
-            failed += 1
-            print(f"{name}: {type(error).__name__}: {error}")
-    print(f"{passed} passed, {failed} failed")
-    return 1 if failed else 0
-
-
-if __name__ == "__main__":
-    sys.exit(main())
