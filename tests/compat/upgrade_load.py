@@ -7,7 +7,8 @@ import threading
 from collections.abc import Callable
 from typing import Self
 
-from hosts import Host, until
+from rig.hosts import Host
+from rig.waiting import until
 
 STREAMS, CACHE = ("orders", "events", "accounts"), "values"
 PAUSE_SECONDS = 0.3
@@ -101,7 +102,7 @@ class Load:
     def await_progress(self) -> None:
         for name, before in dict(self.done).items():
             # The first success may have begun before this call.
-            until(f"the writer '{name}'", lambda name=name, before=before: self.done[name] >= before + 2)
+            until(lambda name=name, before=before: self.done[name] >= before + 2, f"the writer '{name}'")
 
     def check(self, host: Host) -> None:
         """Everything that was acknowledged before this call is there, once and in order."""
@@ -129,7 +130,6 @@ class Load:
         self.__exit__()
         self.check(self.client)
         log = self.client.run("felixctl read orders --timeout 180s").split()
-        until("the group to get every job", lambda: not self.work(0) and self.jobs_seen == set(log))
-        until("the subscriber to catch up", lambda: len(self.subscribed.read_text().split()) >= len(log))
+        until(lambda: not self.work(0) and self.jobs_seen == set(log), "the group to get every job")
+        until(lambda: len(self.subscribed.read_text().split()) >= len(log), "the subscriber to catch up")
         assert self.subscribed.read_text().split() == log
-        print(f"        {len(log)} records; successful calls: {self.done}", flush=True)

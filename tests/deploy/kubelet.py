@@ -1,7 +1,7 @@
 """A real Kubernetes API server with its controllers, and an imitation of what runs on nodes.
 
-The imitation stands in for the scheduler, the kubelet, volumes, load balancers and DNS. A pod is a set of namespaces with
-the arguments, variables, mounts, user and probes of its manifest. A Service is a name for the addresses of its endpoints.
+The imitation stands in for the scheduler, the kubelet, volumes, load balancers and DNS. A pod is a set of namespaces
+with the arguments, variables, mounts, user and probes of its manifest. A Service is a name for its endpoints.
 """
 
 import base64
@@ -18,7 +18,10 @@ import time
 import urllib.error
 import urllib.request
 
-from hosts import DEADLINE, GATEWAY, NAMES, SYSTEM_PATH, shell, until
+from rig.hosts import GATEWAY, SYSTEM_PATH, shell
+from rig.namespaces import mounted
+from rig.processes import end
+from rig.waiting import PATIENCE, until
 
 PORT = 6443
 NAMESPACE = "shop"
@@ -65,7 +68,7 @@ class Api:
             f" --service-account-issuer {self.url} --service-account-key-file {key}"
             f" --service-account-signing-key-file {key} --disable-admission-plugins StorageObjectInUseProtection"
         )
-        until("the API server", self.is_ready)
+        until(self.is_ready, "the API server")
         controllers = "statefulset,disruption,endpointslice,job,serviceaccount,garbagecollector"
         self.start(
             f"kube-controller-manager --kubeconfig {self.config} --controllers {controllers}"
@@ -90,13 +93,13 @@ class Api:
             assert process.poll() is None, (self.directory / f"{process.args[0]}.out").read_text()[-2000:]
         with contextlib.suppress(OSError):
             # The controllers give up if they start much earlier.
-            return self.opener.open(f"{self.url}/readyz", timeout=DEADLINE).read() == b"ok"
+            return self.opener.open(f"{self.url}/readyz", timeout=PATIENCE).read() == b"ok"
 
     def call(self, method, path, body=None):
         kind = "application/merge-patch+json" if method == "PATCH" else "application/json"
         headers = {"Authorization": f"Bearer {self.token}", "Content-Type": kind}
         request = urllib.request.Request(self.url + path, body and json.dumps(body).encode(), headers, method=method)
-        with self.opener.open(request, timeout=DEADLINE) as answer:
+        with self.opener.open(request, timeout=PATIENCE) as answer:
             return json.load(answer)
 
     def items(self, path):
@@ -118,8 +121,7 @@ class Pod:
         self.name, self.spec = manifest["metadata"]["name"], manifest["spec"]
         [self.container] = self.spec["containers"]
         self.status = None
-        NAMES.append(f"{self.name[-40:]}-{len(NAMES)}")
-        self.host = host = nodes.network.add(NAMES[-1])
+        self.host = host = nodes.network.add(f"{self.name[-40:]}-{len(nodes.network.hosts)}")
         host.run(f"hostname {self.name}")
         user = self.spec["securityContext"]["runAsUser"]
         script = [f"mount --bind {nodes.programs(self.container['image'])} /usr/local/bin"]
@@ -131,6 +133,7 @@ class Pod:
             script.append(f"mkdir -p {mount['mountPath']} && mount --bind {directory} {mount['mountPath']}")
         script = " && ".join([*script, "echo", "exec sleep infinity"])
         self.mounts = subprocess.Popen(["unshare", "--mount", "sh", "-c", script], stdout=subprocess.PIPE)
+        nodes.network.cleanup.callback(end, self.mounts)
         assert self.mounts.stdout.readline(), script
         host.enter += [f"--mount=/proc/{self.mounts.pid}/ns/mnt", f"--setuid={user}", f"--setgid={user}"]
         host.environment = IMAGE_VARIABLES | {"KUBERNETES_SERVICE_HOST": GATEWAY, "KUBERNETES_SERVICE_PORT": str(PORT)}
@@ -145,7 +148,7 @@ class Pod:
 
     def provide(self, nodes, volume):
         """Returns the directory of a volume."""
-        directory = nodes.network.scratch / f"{self.host.name}-{volume['name']}"
+        directory = nodes.network.home / f"{self.host.name}-{volume['name']}"
         files = {}
         if claim := volume.get("persistentVolumeClaim"):
             directory = nodes.volume(claim["claimName"])
@@ -199,9 +202,9 @@ class Nodes:
         self.network, self.api, self.pods, self.held = network, api, {}, set()
         # The directories of programs for image tags other than the chart's.
         self.images = {}
-        self.names, self.stopping = network.scratch / "hosts", threading.Event()
+        self.names, self.stopping = network.home / "hosts", threading.Event()
         self.names.write_text("127.0.0.1 localhost\n")
-        shell(f"mount --bind {self.names} /etc/hosts")
+        api.cleanup.enter_context(mounted("--bind", self.names, at="/etc/hosts"))
         self.thread = threading.Thread(target=self.run)
         self.thread.start()
 
@@ -209,10 +212,10 @@ class Nodes:
         return self.images.get(image.rpartition(":")[2], self.network.programs)
 
     def volume(self, claim):
-        return self.network.scratch / self.api.call("GET", f"{CLAIMS}/{claim}")["metadata"]["uid"]
+        return self.network.home / self.api.call("GET", f"{CLAIMS}/{claim}")["metadata"]["uid"]
 
     def pod(self, name):
-        return until(name, lambda: next((pod for pod in list(self.pods.values()) if pod.name == name), None))
+        return until(lambda: next((pod for pod in list(self.pods.values()) if pod.name == name), None), name)
 
     def run(self):
         while not self.stopping.wait(0.5):
@@ -289,7 +292,7 @@ class Nodes:
 
 @contextlib.contextmanager
 def kubernetes(network):
-    directory = network.scratch / "kubernetes"
+    directory = network.home / "kubernetes"
     directory.mkdir()
     with contextlib.ExitStack() as cleanup:
         api = Api(directory, cleanup)
@@ -301,4 +304,3 @@ def kubernetes(network):
             nodes.thread.join()
             for pod in nodes.pods.values():
                 pod.remove()
-            shell("umount /etc/hosts")

@@ -1,26 +1,21 @@
-"""Connects from a machine outside the cluster as docs/guides/connecting.md says, while hosts freeze, die and are replaced.
-
-As root: python tests/operations/test_connecting.py DIRECTORY_OF_OUR_PROGRAMS [OPTIONS_OF_PYTEST]
-"""
+"""Connects from outside the cluster as docs/guides/connecting.md says, while hosts freeze, die and are replaced."""
 
 import contextlib
 import itertools
 import re
 import signal
 import subprocess
-import sys
 from collections.abc import Iterator
-from pathlib import Path
 
-import hosts
 import pytest
-from hosts import DEADLINE, ROOT, Host, Network, until
 
-sys.path.insert(0, str(ROOT / "tests/clients"))
+from clients import packages
+from deploy.checks import SYSTEM
+from rig.cluster import USUAL
+from rig.hosts import SYSTEM_PATH, Host, Network
+from rig.processes import PROGRAMS, ROOT
+from rig.waiting import PATIENCE, until
 
-import packages  # noqa: E402
-
-PROGRAMS = Path(sys.argv[1]).resolve()
 TOKEN_SECONDS = 6
 JOB_NUMBERS = itertools.count()
 
@@ -41,12 +36,6 @@ def commands(tmp_path_factory: pytest.TempPathFactory) -> dict[str, str]:
     }
 
 
-@pytest.fixture
-def network() -> Iterator[Network]:
-    with hosts.network(PROGRAMS) as made:
-        yield made
-
-
 def add_host(network: Network, name: str) -> Host:
     host = network.add(name)
     host.environment["FELIX_EXCHANGE_TOKEN_TTL_SECONDS"] = str(TOKEN_SECONDS)
@@ -64,7 +53,7 @@ def set_up(network: Network, *names: str) -> tuple[list[Host], Host]:
 
 
 def create_account(network: Network, admin: Host, name: str) -> str:
-    file = network.scratch / f"{name}.felix"
+    file = network.home / f"{name}.felix"
     admin.run(f"felixctl service-account create {name} --role role:worker --credentials {file}")
     return str(file)
 
@@ -73,12 +62,14 @@ def create_account(network: Network, admin: Host, name: str) -> str:
 def tunnel(near: Host, near_port: int, far: Host, far_port: int) -> Iterator[None]:
     """Forwards a loopback port of one machine to that of another, as `ssh -L` does."""
     socket = near.log.with_name(f"tunnel-{near_port}")
-    ends = [
-        subprocess.Popen(far.command(f"socat UNIX-LISTEN:{socket},fork TCP:127.0.0.1:{far_port},nodelay")),
-        subprocess.Popen(near.command(f"socat TCP-LISTEN:{near_port},fork,nodelay UNIX-CONNECT:{socket}")),
+    # The whole path may be too long for a socket.
+    lines = [
+        far.command(f"socat UNIX-LISTEN:{socket.name},fork TCP:127.0.0.1:{far_port},nodelay"),
+        near.command(f"socat TCP-LISTEN:{near_port},fork,nodelay UNIX-CONNECT:{socket.name}"),
     ]
+    ends = [subprocess.Popen(line, cwd=socket.parent) for line in lines]
     try:
-        until("the tunnel", lambda: socket.exists() and near.run(f"ss -Hltn sport {near_port}"))
+        until(lambda: socket.exists() and near.run(f"ss -Hltn sport {near_port}"), "the tunnel")
         yield
     finally:
         for end in ends:
@@ -91,12 +82,12 @@ class Workers:
 
     def __init__(self, network: Network, admin: Host, commands: dict[str, str]) -> None:
         laptop = network.hosts["laptop"]
-        self.logs = {kind: network.scratch / f"worker-{kind}.log" for kind in commands}
+        self.logs = {kind: network.home / f"worker-{kind}.log" for kind in commands}
         self.processes = {}
         for kind, line in commands.items():
             environment = laptop.environment | {"FELIX_CREDENTIALS": create_account(network, admin, kind)}
             if kind != "felixctl":
-                environment["PATH"] = hosts.SYSTEM_PATH
+                environment["PATH"] = SYSTEM_PATH
             with open(self.logs[kind], "w") as log:
                 self.processes[kind] = subprocess.Popen(laptop.command(line), env=environment, stdout=log, stderr=log)
         self.await_job(admin)
@@ -110,8 +101,8 @@ class Workers:
             return all(job in log.read_text() for log in self.logs.values())
 
         job = f"job-{next(JOB_NUMBERS)}."
-        until("a publish", lambda: publisher.attempt(f"felixctl pub orders {job} --idempotent").returncode == 0)
-        until(f"every worker to run {job}", is_done)
+        until(lambda: publisher.attempt(f"felixctl pub orders {job} --idempotent").returncode == 0, "a publish")
+        until(is_done, f"every worker to run {job}")
 
     def await_new_tokens(self, admin: Host) -> None:
         def newest() -> dict[str, int]:
@@ -119,12 +110,13 @@ class Workers:
             sessions = sorted(admin.items("felixctl session ls"), key=lambda it: it["refreshed_at_ms"])
             return {it["service_account"]: it["refreshed_at_ms"] for it in sessions}
 
-        until("the control plane", lambda: admin.attempt("felixctl session ls").returncode == 0)
+        until(lambda: admin.attempt("felixctl session ls").returncode == 0, "the control plane")
         before = newest()
-        until("new tokens", lambda: (now := newest()) and all(now[kind] > before[kind] for kind in self.logs))
+        until(lambda: (now := newest()) and all(now[kind] > before[kind] for kind in self.logs), "new tokens")
 
 
 def test_workers_and_new_clients_outlive_a_frozen_host(network: Network, commands: dict[str, str]) -> None:
+    network.failure_timeout = USUAL
     (one, two, _), laptop = set_up(network, "one", "two", "three")
     workers = Workers(network, one, commands)
     one.service.send_signal(signal.SIGSTOP)
@@ -140,14 +132,14 @@ def test_a_worker_that_cannot_renew_its_token_says_so_and_exits(
     workers = Workers(network, one, {kind: commands[kind] for kind in kinds})
     laptop.run("ip rule add ipproto tcp dport 8443 prohibit")
     for kind, process in workers.processes.items():
-        assert process.wait(DEADLINE) > 0, kind
+        assert process.wait(PATIENCE) > 0, kind
         said = workers.logs[kind].read_text()
         assert "the token was not renewed" in said and f"{one.address}:8443" in said, said
 
 
 def test_a_kafka_client_needs_only_the_printed_settings(network: Network) -> None:
     _, laptop = set_up(network, "one")
-    settings = network.scratch / "kafka.properties"
+    settings = network.home / "kafka.properties"
     settings.write_text(laptop.run("felixctl credentials kafka"))
     laptop.run(f"kcat -F {settings} -P -t orders", stdin="hello\n")
     assert laptop.run(f"kcat -F {settings} -C -t orders -e") == "hello\n"
@@ -155,7 +147,7 @@ def test_a_kafka_client_needs_only_the_printed_settings(network: Network) -> Non
 
 def test_a_key_and_one_ca_file_are_enough_and_blocked_udp_falls_back_to_tcp_or_is_named(network: Network) -> None:
     [one], laptop = set_up(network, "one")
-    key = network.scratch / "laptop.key"
+    key = network.home / "laptop.key"
     one.run(f"felixctl service-account key add laptop --out {key}")
     del laptop.environment["FELIX_CREDENTIALS"]
     publish = (
@@ -174,8 +166,8 @@ def test_one_forwarded_broker_port_and_one_of_the_control_plane_are_enough(netwo
     (one, two, three), laptop = set_up(network, "one", "two", "three")
     one.run("felixctl cache create config --shards 3")
     laptop.refused("felixctl shard ls", 4, "node.view")
-    admin = network.scratch / "admin.felix"
-    one.run(f"felixctl --tenant felix-system service-account create ada --role role:cluster-admin --credentials {admin}")
+    admin = network.home / "admin.felix"
+    one.run(f"{SYSTEM} service-account create ada --role role:cluster-admin --credentials {admin}")
     for host in (one, two, three):
         laptop.run(f"ip route add blackhole {host.address}")
     laptop.run("ip rule add ipproto udp blackhole")
@@ -192,7 +184,8 @@ def test_one_forwarded_broker_port_and_one_of_the_control_plane_are_enough(netwo
         assert laptop.run("felixctl sub orders --from earliest --count 2").split() == ["for-two", "for-three"]
         for key in "abcdef":
             laptop.run(f"felixctl cache put config {key} dark --ttl 1h")
-        assert [row.split()[0] for row in laptop.run("felixctl cache ls-keys config").splitlines()[1:]] == list("abcdef")
+        rows = laptop.run("felixctl cache ls-keys config").splitlines()[1:]
+        assert [row.split()[0] for row in rows] == list("abcdef")
         laptop.environment |= {"FELIX_CREDENTIALS": str(admin), "FELIX_AUTH_TENANT": "default"}
         laptop.run("felixctl stream create payments")
         laptop.run("felixctl pub payments hello")
@@ -201,7 +194,9 @@ def test_one_forwarded_broker_port_and_one_of_the_control_plane_are_enough(netwo
 
 
 @pytest.mark.long
+@pytest.mark.timeout(3600)
 def test_workers_outlive_the_replacement_of_every_host(network: Network, commands: dict[str, str]) -> None:
+    network.failure_timeout = USUAL
     cluster, laptop = set_up(network, "one", "two", "three")
     workers = Workers(network, cluster[0], commands)
     for name in ("four", "five", "six"):
@@ -209,7 +204,7 @@ def test_workers_outlive_the_replacement_of_every_host(network: Network, command
         lost.lose()
         workers.await_new_tokens(admin)
         invite = f"felixctl cluster invite --replace {lost.name}"
-        join = until("an invitation", lambda admin=admin, invite=invite: admin.attempt(invite).stdout)
+        join = until(lambda admin=admin, invite=invite: admin.attempt(invite).stdout, "an invitation")
         cluster.append(add_host(network, name).start())
         cluster[-1].run(join)
         admin.await_health()
@@ -218,8 +213,3 @@ def test_workers_outlive_the_replacement_of_every_host(network: Network, command
     # A new process knows only the addresses in its file.
     cluster[0].run(f"felixctl credentials renew {laptop.environment['FELIX_CREDENTIALS']}")
     workers.await_job(laptop)
-
-
-if __name__ == "__main__":
-    hosts.isolate()
-    sys.exit(pytest.main([__file__, "-c", str(ROOT / "tests/system/pytest.ini"), *sys.argv[2:]]))

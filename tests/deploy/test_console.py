@@ -1,13 +1,12 @@
-"""Watches three hosts through the console's API while one of them is lost.
-
-python3 tests/operations/console.py DIRECTORY_OF_OUR_PROGRAMS
-"""
+"""Watches three hosts through the console's API while one of them is lost."""
 
 import json
 import subprocess
 from typing import Any
 
-from hosts import Host, Network, main, until
+from rig.cluster import USUAL
+from rig.hosts import Host, Network
+from rig.waiting import until
 
 
 def call(host: Host, url: str, secret: str, method: str = "GET") -> Any:
@@ -17,6 +16,7 @@ def call(host: Host, url: str, secret: str, method: str = "GET") -> Any:
 
 
 def test_the_console_names_a_lost_host_and_its_member(network: Network) -> None:
+    network.failure_timeout = USUAL
     network.add("two").environment["GATEWAY_OIDC_CLIENT_ID"] = "console"
     one, two, three = network.cluster("one", "two", "three")
     # The console begins with the host that will be lost.
@@ -34,11 +34,11 @@ def test_the_console_names_a_lost_host_and_its_member(network: Network) -> None:
             up = [brokers[name]["down_since_ms"] is None for name in ("one", "two", "three") if name in brokers]
             return up, [member["reachable"] for member in health.get("members", [])]
 
-        until("three brokers and members", lambda: states() == ([True] * 3, [True] * 3))
+        until(lambda: states() == ([True] * 3, [True] * 3), "three brokers and members")
         assert "principal" in call(three, f"{page}api/me", key)
         one.lose()
-        until("the loss to be shown", lambda: states() == ([False, True, True], [False, True, True]))
-        until("another broker to answer", lambda: "principal" in call(three, f"{page}api/me", key))
+        until(lambda: states() == ([False, True, True], [False, True, True]), "the loss to be shown")
+        until(lambda: "principal" in call(three, f"{page}api/me", key), "another broker to answer")
     finally:
         console.terminate()
     assert console.wait() == 0
@@ -50,7 +50,3 @@ def test_the_console_names_a_lost_host_and_its_member(network: Network) -> None:
     assert call(two, f"{gateway}/console/api/me", token)["tenant"] == "default"
     assert three.attempt(f"curl --silent {gateway}/").returncode != 0
     two.stop()
-
-
-if __name__ == "__main__":
-    main(globals())

@@ -1,7 +1,4 @@
-"""Sets up, grows and repairs clusters as install.md, backup.md and operators.md in docs/guides say.
-
-As root: python3 tests/operations/first_day.py DIRECTORY_OF_OUR_PROGRAMS [PART_OF_A_NAME]
-"""
+"""Sets up, grows and repairs clusters as install.md, backup.md and operators.md in docs/guides say."""
 
 import json
 import os
@@ -9,41 +6,14 @@ import re
 import shutil
 import time
 
-from hosts import ROOT, main, until
-from on_call import follow_to_the_laptop, open_console
-
-
-def follow_the_guide(network):
-    """Needs four started hosts."""
-    one, two, three, four = (network.hosts[name] for name in ("one", "two", "three", "four"))
-    assert network.follow_guide("The first day") <= 4
-    one.run("felixctl pub orders hello")
-    stream = json.loads(three.run("felixctl stream info orders --json"))
-    assert (stream["replication_factor"], stream["consistency"].lower()) == (3, "quorum"), stream
-    assert three.run("felixctl sub orders --from earliest --count 1") == "hello\n"
-    two.await_health()
-    secrets = [file for host in (one, two) for file in host.dir.iterdir() if file.is_file() and file.suffix != ".lock"]
-    assert {file.stat().st_mode & 0o777 for file in secrets} == {0o600}, secrets
-    # Each host asks its own member of the control plane, which hears only some of the heartbeats.
-    for host in (one, two, three):
-        until("disk space", lambda host=host: all(row["disk_free_bytes"] for row in host.items("felixctl broker ls")))
-    two.refused("felixctl cluster invite --replace one", 7, "one is running")
-
-    one.lose()
-    until("doctor's advice", lambda: any("--replace one" in found["advice"] for found in two.findings()))
-    assert two.attempt("felixctl doctor").returncode == 1
-    until("a publish", lambda: two.attempt("felixctl pub orders again --idempotent").returncode == 0)
-    assert network.follow_guide("Replacing a lost host") <= 3
-    four.await_health()
-
-    # Only a replacement that has a vote and the records can make a majority now.
-    two.lose()
-    until("a new stream", lambda: four.attempt("felixctl stream create later").returncode == 0)
-    until("a publish", lambda: four.attempt("felixctl pub orders last --idempotent").returncode == 0)
-    assert set(four.run("felixctl read orders").split()) == {"hello", "again", "last"}
+from deploy.guides import follow_the_guide, follow_to_the_laptop, open_console
+from rig.cluster import USUAL
+from rig.processes import ROOT
+from rig.waiting import until
 
 
 def test_the_guide_leads_to_a_quorum_publish_and_replaces_a_lost_host(network):
+    network.failure_timeout = USUAL
     for name in ("one", "two", "three", "four"):
         network.add(name).start()
     follow_the_guide(network)
@@ -52,7 +22,7 @@ def test_the_guide_leads_to_a_quorum_publish_and_replaces_a_lost_host(network):
 
 def test_the_guides_restore_a_backup_and_connect_a_laptop_and_an_operator(network):
     def commands_of(guide):
-        text = (ROOT / "docs/guides" / guide).read_text().replace(" /backup/", f" {network.scratch}/backup/")
+        text = (ROOT / "docs/guides" / guide).read_text().replace(" /backup/", f" {network.home}/backup/")
         return re.findall(r"^(?:one# )?(felixctl .*)$", text.replace(" && ", "\n"), re.MULTILINE)
 
     backup, _to_s3, *restore = commands_of("backup.md")
@@ -62,16 +32,17 @@ def test_the_guides_restore_a_backup_and_connect_a_laptop_and_an_operator(networ
     two.lose()
     one, laptop = network.add("one").start(), network.add("laptop")
     for line in restore + commands_of("operators.md"):
-        one.run(f"env --chdir {network.scratch} {line}")
+        one.run(f"env --chdir {network.home} {line}")
     _, running = follow_to_the_laptop(network)
     *readers, (_, console_output) = running
-    until("the record", lambda: all("hello" in output.read_text() for _, output in readers))
+    until(lambda: all("hello" in output.read_text() for _, output in readers), "the record")
     assert open_console(laptop, console_output)()["brokers"]
     for process, _ in running:
         process.kill()
 
 
 def test_doctor_names_the_silent_hosts_when_the_majority_is_lost(network):
+    network.failure_timeout = USUAL
     one, two, three = network.cluster("one", "two", "three")
     two.kill()
     three.kill()
@@ -79,9 +50,9 @@ def test_doctor_names_the_silent_hosts_when_the_majority_is_lost(network):
     def silent():
         return {found["check"] for found in one.findings() if "restore a backup" in found["advice"]}
 
-    until("both names", lambda: silent() == {"broker two", "broker three"})
+    until(lambda: silent() == {"broker two", "broker three"}, "both names")
     assert "may be out of date" in one.attempt("felixctl broker ls").stderr
-    assert "voters" not in one.attempt(f"felixctl cluster backup {network.scratch}/backup").stderr
+    assert "voters" not in one.attempt(f"felixctl cluster backup {network.home}/backup").stderr
 
 
 def test_a_bad_join_changes_nothing(network):
@@ -124,13 +95,14 @@ def test_a_bad_join_changes_nothing(network):
 
     one.run("felixctl service-account create app")
     one.run("felixctl rbac policy add sa:app namespace:default/default ns.manage")
-    key = network.scratch / "app.key"
+    key = network.home / "app.key"
     one.run(f"felixctl service-account key add app --out {key}")
-    for line in ("invite", f"backup {network.scratch}/backup"):
+    for line in ("invite", f"backup {network.home}/backup"):
         one.refused(f"felixctl cluster {line} --service-account-key-file {key}", 4, "node.")
 
 
 def test_a_fourth_host_outlives_a_member_and_certificates_are_renewed(network):
+    network.failure_timeout = USUAL
     one, two, three, four = hosts = network.cluster("one", "two", "three", "four")
     assert len(two.items("felixctl controlplane members ls")) == 3
     assert not (four.dir / "ca.key").exists()
@@ -146,11 +118,11 @@ def test_a_fourth_host_outlives_a_member_and_certificates_are_renewed(network):
     for host in hosts[1:]:
         host.start()
     until(
-        "new certificates",
         lambda: all((host.dir / "host.pem").read_text() != old for host, old in certificates.items()),
+        "new certificates",
     )
-    until("a publish", lambda: two.attempt(f"felixctl pub orders again --brokers {four.address}:5000").returncode == 0)
-    until("a read", lambda: {"hello", "again"} == set(three.attempt("felixctl read orders").stdout.split()))
+    until(lambda: two.attempt(f"felixctl pub orders again --brokers {four.address}:5000").returncode == 0, "a publish")
+    until(lambda: {"hello", "again"} == set(three.attempt("felixctl read orders").stdout.split()), "a read")
     four.stop()
 
 
@@ -160,7 +132,7 @@ def test_a_broker_and_its_listener_run_with_a_control_plane_elsewhere(network):
     url, ca = f"https://{one.address}:8443", one.dir / "ca.pem"
     answer = one.run(f"curl -sf --cacert {ca} --oauth2-bearer {token} -X POST {url}/v1/nodes/two/credential")
     for name, secret in json.loads(answer).items():
-        (network.scratch / name).write_text(str(secret))
+        (network.home / name).write_text(str(secret))
     two.environment |= {
         "FELIX_NODE_ID": "two",
         "FELIX_QUIC_BIND": f"{two.address}:5000",
@@ -169,21 +141,21 @@ def test_a_broker_and_its_listener_run_with_a_control_plane_elsewhere(network):
         "FELIX_CONTROLPLANE_URL": url,
         "FELIX_CONTROLPLANE_CA": str(ca),
         "FELIX_KAFKA_BROKER_CA": str(ca),
-        "FELIX_NODE_TOKEN_FILE": str(network.scratch / "felix_token"),
-        "FELIX_NODE_REFRESH_TOKEN_FILE": str(network.scratch / "refresh_token"),
+        "FELIX_NODE_TOKEN_FILE": str(network.home / "felix_token"),
+        "FELIX_NODE_REFRESH_TOKEN_FILE": str(network.home / "refresh_token"),
     }
     one.run("felixctl stream create orders")
     two.start("felix-host broker")
     sasl = "-X security.protocol=SASL_PLAINTEXT -X sasl.mechanism=PLAIN -X sasl.username=default"
     listing = f"kcat -L -b 127.0.0.1:9092 {sasl} -X sasl.password={one.run('felixctl token show').strip()}"
-    until("the Kafka listener", lambda: 'topic "orders"' in two.attempt(listing).stdout)
+    until(lambda: 'topic "orders"' in two.attempt(listing).stdout, "the Kafka listener")
     assert len(one.items("felixctl broker ls")) == 2
     assert json.loads(one.run("felixctl cluster finalize --json"))["lacking"] == []
     two.stop()
 
 
 def test_the_pipeline_launcher_passes_on_the_connection_the_arguments_and_the_status(network):
-    directory = network.scratch / "bin"
+    directory = network.home / "bin"
     directory.mkdir()
     shutil.copy(network.programs / "felixctl", directory)
     host = network.add("one", directory)
@@ -194,7 +166,3 @@ def test_the_pipeline_launcher_passes_on_the_connection_the_arguments_and_the_st
     (directory / "felix-pipeline").chmod(0o755)
     host.run("felixctl context add here --brokers 10.0.0.1:5000 --tenant t --token secret")
     host.refused("felixctl -n shop pipeline run --json -x a.yaml", 9, "10.0.0.1:5000 shop secret run --json -x a.yaml")
-
-
-if __name__ == "__main__":
-    main(globals())

@@ -1,27 +1,23 @@
-"""Checks who may do what in a cluster of hosts, and how its names, ports and certificates change.
+"""Checks who may do what in a cluster of hosts, and how its names, ports and certificates change."""
 
-As root, with curl, kcat, openssl and faketime:
-python3 tests/operations/installation.py DIRECTORY_OF_OUR_PROGRAMS [PART_OF_A_NAME]
-"""
-
-import contextlib
 import json
 import re
 import shlex
 import signal
 import subprocess
-import threading
-from pathlib import Path
 
-from backup import kcat
-from hosts import ROOT, main, shell, until
+import pytest
 
-SYSTEM = "felixctl --tenant felix-system"
+from deploy.checks import JOIN, SYSTEM, account, check_that_a_tenant_reaches_nothing_outside, rotate, statuses, traffic
+from rig import faketime
+from rig.cluster import USUAL
+from rig.hosts import shell
+from rig.processes import ROOT
+from rig.waiting import until
 
 VIEW = {"broker", "viewer", "operator", "backup", "admin"}
 SHARD = {"resource": "stream:default/default/orders", "shard": 0}
 REPORT = {"public_key": [4] * 65, "saved": 0, "served": 0, "renew": False}
-JOIN = {"token": f"felix1.0.fsk_default.{'0' * 32}.{'A' * 43}", "name": "x", "address": "x", "public_key": []}
 # Path, body, and who gets in. None stands for everybody.
 HOST_ROUTES = [
     ("/v1/ca", None, None),
@@ -65,25 +61,6 @@ OPEN_GATEWAY_ROUTES = [
 UNSERVED_GATEWAY_ROUTES = ["/ws", "/ws/check", "/members/leave", "/link", "/{*rest}"]
 
 
-def account(host, name, role, command="felixctl"):
-    """Creates an account, and returns the start of a command that uses it."""
-    key = host.log.with_name(f"{name}.key")
-    host.run(f"{command} service-account create {name} --role {role} --out {key}")
-    return f"{command} --service-account-key-file {key}"
-
-
-def statuses(host, url, tokens, body):
-    """Calls a URL once with each token."""
-    data = "" if body is None else f"--json {shlex.quote(json.dumps(body))}"
-    options = f"-s -o /dev/null -w '%{{http_code}} ' --cacert {host.dir}/ca.pem -H 'x-felix-console: 1' {data} {url}"
-    calls = " --next ".join(f"{options} -H 'Authorization: Bearer {token}'" for token in tokens.values())
-    return dict(zip(tokens, map(int, host.run(f"curl {calls}").split()), strict=True))
-
-
-def status(host, url, token, body):
-    return statuses(host, url, {"": token}, body)[""]
-
-
 def routes_in(*places):
     """The path of every route in the Rust files there."""
     files = [file for place in places for file in (ROOT / place, *(ROOT / place).rglob("*.rs")) if file.is_file()]
@@ -95,29 +72,6 @@ def routes_in(*places):
 def names_in_certificate(host):
     text = shell(f"openssl x509 -noout -ext subjectAltName -in {host.dir}/host.pem")
     return set(re.findall(r"(?:DNS|IP Address):([^,\s]+)", text))
-
-
-def check_that_a_tenant_reaches_nothing_outside(host, hosts):
-    """Its administrator tries to take the installation's accounts, and then to stop the brokers."""
-    tenant_admin = account(host, "owner", "role:tenant-admin")
-    assert "member-1" not in [row["name"] for row in host.items(f"{tenant_admin} service-account ls")]
-    for line in ("broker ls", "cluster invite", "rbac policy add sa:owner cluster:* node.view"):
-        host.refused(f"{tenant_admin} {line}", 4, "")
-    host.refused(f"{tenant_admin} --tenant felix-system service-account key add member-1", 2, "does not work in it")
-    forged = host.log.with_name("forged.key")
-    host.run(f"{tenant_admin} service-account create join-x --expires-in 1h --out {forged}")
-    body = JOIN | {"token": f"felix1.0.{forged.read_text().strip()}"}
-    assert status(host, f"https://{host.address}:8445/v1/join", "", body) == 403
-
-    def sessions():
-        rows = host.items(f"{SYSTEM} session ls")
-        return {row["session_id"] for row in rows if row["principal_id"].startswith("node:")}
-
-    before = sessions()
-    assert len(before) >= len(hosts)
-    host.run(f"{tenant_admin} revoke tenant default --yes")
-    assert sessions() == before
-    host.await_health()
 
 
 def audit(host, what):
@@ -152,7 +106,7 @@ def check_probes(pod, host, tokens):
         (directory / name).write_text(text)
     api = f"--api-host 127.0.0.1 --api-port 1 --account-dir {directory}"
     pod.start(f"felix-host pod --release felix --name felix-0 --address {pod.address} {api}")
-    until("the probes", lambda: host.attempt(f"curl -s http://{pod.address}:8446/live").returncode == 0)
+    until(lambda: host.attempt(f"curl -s http://{pod.address}:8446/live").returncode == 0, "the probes")
     for path, code in PROBES.items():
         assert set(statuses(host, f"http://{pod.address}:8446{path}", tokens, None).values()) == {code}, path
 
@@ -189,7 +143,7 @@ def test_each_credential_has_only_its_own_rights(network):
     check_probes(network.add("three"), one, tokens)
 
     assert "this needs" not in one.attempt(f"{users['viewer']} doctor").stdout
-    one.run(f"{users['backup']} cluster backup {network.scratch}/backup")
+    one.run(f"{users['backup']} cluster backup {network.home}/backup")
     downloads = {(row["principal"], row["reason"], row["from"]) for row in audit(one, "downloaded")}
     assert ("sa:backup", "the ledger", one.address) in downloads, downloads
     assert any(row["principal"] == "sa:operator" for row in audit(one, "broker_invited"))
@@ -201,7 +155,7 @@ def test_each_credential_has_only_its_own_rights(network):
     one.run("felixctl stream rm orders --yes")
     two.stop()
     two.start()
-    until("the broker", lambda: all(row["state"] == "live" for row in one.items("felixctl broker ls")))
+    until(lambda: all(row["state"] == "live" for row in one.items("felixctl broker ls")), "the broker")
 
 
 def test_nothing_inside_a_tenant_reaches_the_installation(network):
@@ -224,68 +178,10 @@ def test_an_administrator_cannot_lock_everybody_out(network):
     one.refused(f"{SYSTEM} service-account create app --role role:worker", 2, "for applications")
     leaked = (one.dir / "admin.key").read_text()
     one.run(f"{SYSTEM} service-account key rm member-1 {leaked.split('.')[1]} --yes")
-    until("a new key", lambda: (one.dir / "admin.key").read_text() != leaked)
+    until(lambda: (one.dir / "admin.key").read_text() != leaked, "a new key")
     one.refused("felixctl broker ls", 4, "")
     one.run("felixctl cluster connect")
-    until("the new key to work", lambda: one.attempt("felixctl broker ls").returncode == 0)
-
-
-@contextlib.contextmanager
-def traffic(host, *others):
-    """Publishes natively and through Kafka with new connections. No request may fail, and no record may be lost."""
-    host.run("felixctl stream create steady --shards 4")
-    sent, failures, stop = [], [], threading.Event()
-
-    def publish():
-        while not stop.wait(0.2):
-            number = len(sent)
-            try:
-                host.run(f"felixctl pub steady native-{number} --key {number} --idempotent")
-                record = host.log.with_name("record")
-                record.write_text(f"kafka-{number}")
-                kcat([host, *others][number % (len(others) + 1)], f"-P -t steady -p {number % 4} {record}", host)
-                host.run("felixctl stream info steady")
-            except AssertionError as error:
-                failures.append(error)
-            sent.append(number)
-
-    thread = threading.Thread(target=publish)
-    thread.start()
-    try:
-        yield
-        seen = len(sent)
-        until("more traffic", lambda: len(sent) > seen + len(others) + 1)
-    finally:
-        stop.set()
-        thread.join()
-    assert not failures, failures
-    stored = set(host.run("felixctl read steady").split())
-    assert stored == {f"{kind}-{number}" for kind in ("native", "kafka") for number in sent}
-
-
-def rotate(host, hosts):
-    """Afterwards no host serves or trusts a certificate of the old authority."""
-    old = host.log.with_name("old-ca.pem")
-    old.write_text((host.dir / "ca.pem").read_text())
-    file = host.log.with_name("app.felix")
-    host.run(f"felixctl service-account create app --role role:worker --credentials {file}")
-
-    def renew_with_itself():
-        host.run(f"felixctl credentials renew {file}", FELIX_CREDENTIALS=str(file))
-        return file.read_text().count("BEGIN")
-
-    host.run("felixctl cluster rotate-ca")
-    assert renew_with_itself() == 2 and "rotate-ca --finish" in host.attempt("felixctl doctor").stdout
-    assert all((it.dir / "ca.pem").read_text().count("BEGIN") == 2 for it in hosts)
-    host.refused(f"felixctl cluster rotate-ca --finish --controlplane-ca-file {old}", 7, "lacks the new authority")
-    host.run("felixctl cluster connect")
-    host.run("felixctl cluster rotate-ca --finish")
-    assert renew_with_itself() == 1
-    host.run("felixctl stream ls", FELIX_CREDENTIALS=str(file))
-    for it in hosts:
-        assert old.read_text() not in (it.dir / "ca.pem").read_text()
-        for ca, exit_status in ((old, 60), (it.dir / "ca.pem", 0)):
-            assert host.attempt(f"curl -s --cacert {ca} https://{it.address}:8445/v1/ca").returncode == exit_status
+    until(lambda: one.attempt("felixctl broker ls").returncode == 0, "the new key to work")
 
 
 def test_names_and_the_authority_change_under_load(network):
@@ -307,7 +203,9 @@ def test_names_and_the_authority_change_under_load(network):
         one.run(f"curl -sf --cacert {one.dir}/ca.pem {balancer}")
 
 
-def test_long_an_interrupted_rotation_finishes_or_is_cancelled_by_itself(network):
+@pytest.mark.long
+def test_an_interrupted_rotation_finishes_or_is_cancelled_by_itself(network):
+    network.failure_timeout = USUAL
     one, two, three = network.cluster("one", "two", "three")
 
     def state(host):
@@ -316,23 +214,23 @@ def test_long_an_interrupted_rotation_finishes_or_is_cancelled_by_itself(network
 
     def interrupt(host, line, step):
         command = subprocess.Popen(host.command(line), env=host.environment, stderr=subprocess.DEVNULL)
-        until(step, lambda: state(host)["rotation"] == step)
+        until(lambda: state(host)["rotation"] == step, step)
         command.kill()
         command.wait()
 
     first = state(one)["authority"]
     interrupt(one, "felixctl cluster rotate-ca", "distributing")
-    until("the new authority", lambda: (one.dir / "ca.pem").read_text().count("BEGIN") == 2)
+    until(lambda: (one.dir / "ca.pem").read_text().count("BEGIN") == 2, "the new authority")
     three.kill()
     interrupt(one, "felixctl cluster rotate-ca --finish", "finishing")
-    until("the other hosts", lambda: state(one).get("waiting_for") == ["three"])
+    until(lambda: state(one).get("waiting_for") == ["three"], "the other hosts")
     three.start()
-    until("the new authority to sign", lambda: state(one)["rotation"] == "retiring")
+    until(lambda: state(one)["rotation"] == "retiring", "the new authority to sign")
     for host in (one, two, three):
         host.kill()
     for host in (one, two, three):
         host.start()
-    until("the end of the rotation", lambda: state(one)["rotation"] is None)
+    until(lambda: state(one)["rotation"] is None, "the end of the rotation")
     second = state(one)["authority"]
     assert second != first
     one.await_health()
@@ -343,9 +241,9 @@ def test_long_an_interrupted_rotation_finishes_or_is_cancelled_by_itself(network
     interrupt(one, "felixctl cluster rotate-ca", "distributing")
     one.lose()
     three.start()
-    until("an invitation", lambda: two.attempt("felixctl cluster invite --replace one").returncode == 0)
+    until(lambda: two.attempt("felixctl cluster invite --replace one").returncode == 0, "an invitation")
     network.add("four").start().run(two.run("felixctl cluster invite --replace one"))
-    until("the rotation to be cancelled", lambda: state(two)["rotation"] is None)
+    until(lambda: state(two)["rotation"] is None, "the rotation to be cancelled")
     assert state(two)["authority"] == second
     two.await_health()
 
@@ -356,20 +254,22 @@ def test_hosts_on_one_machine_use_other_ports_and_a_name_is_served_on_both_famil
     for address in ("127.0.0.1", "[::1]"):
         ready = f"--resolve localhost:8443:{address} https://localhost:8443/v1/system/ready"
         machine.run(f"curl -sf --cacert {machine.dir}/ca.pem {ready}")
-    second = network.scratch / "second"
-    with open(network.scratch / "second.log", "w") as log:
+    second = network.home / "second"
+    with open(network.home / "second.log", "w") as log:
         subprocess.Popen(machine.command(f"felix-host --dir {second} run"), env=machine.environment, stderr=log)
-    until("the second host", (second / "running.lock").exists)
+    until((second / "running.lock").exists, "the second host")
     join = machine.run("felixctl cluster invite").strip()
     machine.refused(f"{join} --dir {second} --name two --address localhost:80", 2, "from 1024")
     machine.run(f"{join} --dir {second} --name two --address localhost:6000")
     machine.run("felixctl stream create orders --shards 2 --replication 2")
     machine.run("felixctl pub orders hello")
-    machine.run(f"felixctl cluster backup {network.scratch}/backup")
+    machine.run(f"felixctl cluster backup {network.home}/backup")
     assert "2 of 2 run and vote" in machine.attempt("felixctl doctor").stdout
 
 
-def test_long_a_host_leaves_a_member_that_hangs(network):
+@pytest.mark.long
+def test_a_host_leaves_a_member_that_hangs(network):
+    network.failure_timeout = USUAL
     *members, four = network.cluster("one", "two", "three", "four")
     for _ in members:
         chosen = re.findall(r"using this member.*(10\.0\.0\.\d)", four.log.read_text())[-1]
@@ -381,32 +281,24 @@ def test_long_a_host_leaves_a_member_that_hangs(network):
             done = other.attempt("felixctl broker ls --json")
             return {row["name"]: row["state"] for row in json.loads(done.stdout or "{}").get("items", [])}
 
-        until("the verdict", lambda frozen=frozen: lifecycles().get(frozen.name) == "down")
-        until("the fourth host", lambda: lifecycles().get("four") == "live")
+        until(lambda frozen=frozen: lifecycles().get(frozen.name) == "down", "the verdict")
+        until(lambda: lifecycles().get("four") == "live", "the fourth host")
         assert not four.log.read_text().rstrip().endswith(chosen)
         frozen.service.send_signal(signal.SIGCONT)
 
 
-def test_long_a_member_that_starts_with_a_wrong_clock_recovers_when_the_clock_does(network):
+@pytest.mark.long
+def test_a_member_that_starts_with_a_wrong_clock_recovers_when_the_clock_does(network):
     one, two, three = network.cluster("one", "two", "three")
-    offset = network.scratch / "offset"
-    three.environment |= {
-        "LD_PRELOAD": str(next(Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1"))),
-        "FAKETIME_TIMESTAMP_FILE": str(offset),
-        "FAKETIME_CACHE_DURATION": "1",
-        "FAKETIME_DONT_FAKE_MONOTONIC": "1",
-    }
+    offset = network.home / "offset"
+    three.environment |= faketime.preloaded(FAKETIME_TIMESTAMP_FILE=str(offset), FAKETIME_CACHE_DURATION="1")
     # With a clock that is far off, the other members' certificates are not valid, so the start waits.
     for wrong, sign in (("+2d", "the host is ready"), ("-400d", "waiting for"), ("+400d", "waiting for")):
         three.stop()
         offset.write_text(wrong)
         before = three.log.read_text().count(sign)
         three.start()
-        until(sign, lambda sign=sign, before=before: three.log.read_text().count(sign) > before)
+        until(lambda sign=sign, before=before: three.log.read_text().count(sign) > before, sign)
         offset.write_text("+0")
-        until("the host", lambda: all(row["state"] == "live" for row in one.items("felixctl broker ls")))
+        until(lambda: all(row["state"] == "live" for row in one.items("felixctl broker ls")), "the host")
         two.await_health()
-
-
-if __name__ == "__main__":
-    main(globals())

@@ -1,7 +1,4 @@
-"""Backs up a cluster under load, and restores it into clusters of other sizes.
-
-As root, with curl, kcat and SeaweedFS's weed: python3 tests/operations/backup.py DIRECTORY_OF_OUR_PROGRAMS [PART_OF_A_NAME]
-"""
+"""Backs up a cluster under load, and restores it into clusters of other sizes."""
 
 import base64
 import collections
@@ -16,8 +13,13 @@ import threading
 import time
 from concurrent.futures import ThreadPoolExecutor, wait
 
-from hosts import GATEWAY, main, until
-from store_proxy import BUCKET, faulty_store
+import pytest
+
+from deploy.checks import kcat, kcat_line
+from rig.cluster import USUAL
+from rig.hosts import GATEWAY
+from rig.store_proxy import BUCKET, faulty_store
+from rig.waiting import nothing, until
 
 # The records of one transaction.
 PARTS = 12
@@ -39,23 +41,11 @@ def load(host):
     thread = threading.Thread(target=publish)
     thread.start()
     try:
-        until("some load", lambda: len(acknowledged) >= 2000)
+        until(lambda: len(acknowledged) >= 2000, "some load")
         yield acknowledged
     finally:
         stop.set()
         thread.join()
-
-
-def kcat_line(host, words, client):
-    token = client.run("felixctl token show").strip()
-    sasl = f"-X security.protocol=SASL_SSL -X sasl.mechanism=PLAIN -X sasl.username=default -X sasl.password={token}"
-    return f"kcat -q -b {host.address}:9092 {sasl} -X ssl.ca.location={client.dir}/ca.pem {words}"
-
-
-def kcat(host, words, client=None):
-    """Calls the Kafka listener of `host`, from that machine unless `client` names another."""
-    client = client or host
-    return client.run(kcat_line(host, words, client)).split()
 
 
 @contextlib.contextmanager
@@ -77,9 +67,9 @@ def transactions(host):
             # kcat reads its input in blocks.
             unfinished.stdin.write("key:open\n" * 1000)
             unfinished.stdin.flush()
-            until("its records", lambda: kcat(host, "-C -t transfers -e -X isolation.level=read_uncommitted"))
+            until(lambda: kcat(host, "-C -t transfers -e -X isolation.level=read_uncommitted"), "its records")
             thread.start()
-            until("some transactions", lambda: committed)
+            until(lambda: committed, "some transactions")
             yield committed
         finally:
             stop.set()
@@ -92,7 +82,7 @@ def check_transactions(host, committed):
         found = collections.Counter(host.attempt("felixctl read transfers").stdout.split())
         return set(committed) <= set(found) and set(found.values()) == {PARTS} and found
 
-    assert "open" not in until("whole transactions", read_all)
+    assert "open" not in until(read_all, "whole transactions")
 
 
 def fill(host):
@@ -114,7 +104,7 @@ def fill(host):
 
 
 def check(host, acknowledged):
-    until("the shards", lambda: host.attempt("felixctl read orders").returncode == 0)
+    until(lambda: host.attempt("felixctl read orders").returncode == 0, "the shards")
     restored = host.run("felixctl read orders").split()
     assert set(acknowledged) <= set(restored) and len(set(restored)) == len(restored)
     assert host.run("felixctl cache get config theme").strip() == "dark"
@@ -131,7 +121,7 @@ def check(host, acknowledged):
 
 def await_copies(host):
     """Only the stream in memory is left with one copy."""
-    until("the copies", lambda: [found["detail"] for found in host.findings()] == ["1 shard with one copy, of ticks"])
+    until(lambda: [found["detail"] for found in host.findings()] == ["1 shard with one copy, of ticks"], "the copies")
 
 
 def check_that_a_lost_part_fails_the_backup(host, place):
@@ -147,18 +137,19 @@ def check_that_a_lost_part_fails_the_backup(host, place):
 
 
 def test_three_hosts_under_load_restore_into_one_and_damage_is_refused(network):
+    network.failure_timeout = USUAL
     one, two, three = network.cluster("one", "two", "three")
     fill(one)
-    place = network.scratch / "backup"
+    place = network.home / "backup"
     with load(two) as acknowledged, transactions(two) as committed:
         before, committed_before = list(acknowledged), list(committed)
         # Its shards need new leaders while the backup runs.
         three.lose()
-        until("the control plane", lambda: one.attempt("felixctl token show --controlplane").returncode == 0)
+        until(lambda: one.attempt("felixctl token show --controlplane").returncode == 0, "the control plane")
         one.run(f"felixctl cluster backup {place}")
     one.refused(f"felixctl cluster backup {place}", 7, "not empty")
     assert not any(file.stat().st_mode & 0o077 for file in [place, *place.iterdir()])
-    check_that_a_lost_part_fails_the_backup(one, network.scratch / "lossy")
+    check_that_a_lost_part_fails_the_backup(one, network.home / "lossy")
     one.refused(f"felixctl cluster restore {place}", 7, "only on a new host")
     one.lose()
     two.lose()
@@ -194,8 +185,8 @@ def test_three_hosts_under_load_restore_into_one_and_damage_is_refused(network):
 
 def test_three_hosts_join_a_restored_cluster_only_with_the_right_shares(network):
     [one] = network.cluster("one")
-    place, store = network.scratch / "backup", network.scratch / "restored"
-    for line in (f"history set {network.scratch}/history", "stream create orders --shards 3", "pub orders kept"):
+    place, store = network.home / "backup", network.home / "restored"
+    for line in (f"history set {network.home}/history", "stream create orders --shards 3", "pub orders kept"):
         one.run(f"felixctl {line}")
     one.run(f"felixctl cluster backup {place}")
     one.lose()
@@ -204,7 +195,7 @@ def test_three_hosts_join_a_restored_cluster_only_with_the_right_shares(network)
     two.run(f"{restore} --share 1/2")
     three.run(f"{restore} --share 2/3")
     network.cluster("two")
-    two.refused(f"felixctl cluster backup {network.scratch}/early", 5, "waits for the shares [2]")
+    two.refused(f"felixctl cluster backup {network.home}/early", 5, "waits for the shares [2]")
 
     join = two.run("felixctl cluster invite")
     spare.start().refused(join, 7, "has no share")
@@ -213,10 +204,13 @@ def test_three_hosts_join_a_restored_cluster_only_with_the_right_shares(network)
     three.run(f"{restore}/ --share 2/2")
     three.start().run(join)
     spare.run(two.run("felixctl cluster invite"))
-    until("the record", lambda: spare.attempt("felixctl read orders").stdout == "kept\n")
+    until(lambda: spare.attempt("felixctl read orders").stdout == "kept\n", "the record")
 
 
+@pytest.mark.long
+@pytest.mark.timeout(1800)
 def test_one_host_restores_from_s3_into_three(network):
+    network.failure_timeout = USUAL
     [one] = network.cluster("one")
     fill(one)
     # Large enough for an upload in parts.
@@ -225,7 +219,7 @@ def test_one_host_restores_from_s3_into_three(network):
     one.run("felixctl stream create large")
     one.run("felixctl pub large --timeout 120s", lines)
     four = network.add("four")
-    with faulty_store(network.scratch, GATEWAY) as store:
+    with faulty_store(network.home, GATEWAY) as store:
         monday, s3 = f"s3://{BUCKET}/backups/monday", store.environment
         with load(one) as acknowledged:
             before = list(acknowledged)
@@ -241,7 +235,7 @@ def test_one_host_restores_from_s3_into_three(network):
         five.run(f"felixctl {name} --replication 3 --consistency quorum")
     await_copies(five)
     four.lose()
-    until("new leaders", lambda: five.attempt("felixctl cache get config theme").returncode == 0)
+    until(lambda: five.attempt("felixctl cache get config theme").returncode == 0, "new leaders")
     check(five, before)
     assert five.run("felixctl read large --timeout 120s") == lines
 
@@ -267,9 +261,7 @@ def await_uploads(host):
         shards = host.items("felixctl history status events --timeout 120s")
         return sum(shard["waiting_bytes"] + (shard["local_start"] == 0) for shard in shards)
 
-    while left := waiting():
-        say(f"{left / 1e6:.0f} MB wait for upload")
-        until("the uploads to go on", lambda: waiting() != left)
+    until(lambda: nothing(waiting()), "the uploads")
 
 
 def read_numbers(host):
@@ -284,18 +276,20 @@ def read_numbers(host):
     assert read.returncode == 0
 
 
-def test_long_disaster_restores_everything_in_shares_from_a_faulty_store(network):
+@pytest.mark.long
+@pytest.mark.timeout(36_000)
+def test_disaster_restores_everything_in_shares_from_a_faulty_store(network):
     """MEGABYTES sets the size of the history, and OUTAGE the seconds for which the store refuses to copy it."""
     outage = int(os.environ.get("OUTAGE", 120))
     numbers = range(int(os.environ.get("MEGABYTES", 1000)) * 10)
     batches = [numbers[at : at + 200] for at in range(0, len(numbers), 200)]
     for name in ("history.keys", "backup.key"):
-        (network.scratch / name).write_text(os.urandom(32).hex())
-    key, backups = f"--key-file {network.scratch}/backup.key", f"s3://{BUCKET}/backups"
+        (network.home / name).write_text(os.urandom(32).hex())
+    key, backups = f"--key-file {network.home}/backup.key", f"s3://{BUCKET}/backups"
     faults = ("refuse", "throttle", "lose", "break")
-    with faulty_store(network.scratch, GATEWAY) as store:
+    with faulty_store(network.home, GATEWAY) as store:
         for name in ("one", "two", "three", "four", "five"):
-            history_keys = {"FELIX_HISTORY_KEY_FILE": f"{network.scratch}/history.keys"}
+            history_keys = {"FELIX_HISTORY_KEY_FILE": f"{network.home}/history.keys"}
             network.add(name).environment |= store.environment | history_keys
         say("starting three hosts")
         one, *_ = old = network.cluster("one", "two", "three")
@@ -304,7 +298,7 @@ def test_long_disaster_restores_everything_in_shares_from_a_faulty_store(network
             f"history set s3://{BUCKET}/history",
             "stream create events --shards 3 --history --local-retention 1s",
             "schedule add orders yearly report --cron @yearly",
-            f"service-account create billing --role role:viewer --out {network.scratch}/billing.key",
+            f"service-account create billing --role role:viewer --out {network.home}/billing.key",
         ):
             one.run(f"felixctl {line}")
         for batch in batches:
@@ -320,7 +314,7 @@ def test_long_disaster_restores_everything_in_shares_from_a_faulty_store(network
         take = f"felixctl cluster backup {backups} {key} --keep 1"
         say("killing a backup")
         with subprocess.Popen(one.command(take), env=one.environment) as killed:
-            until("the first parts", lambda: killed.poll() is not None or puts() > 5)
+            until(lambda: killed.poll() is not None or puts() > 5, "the first parts")
             killed.kill()
         assert [it["state"] for it in one.items(f"felixctl backup ls {backups}")] == ["unfinished"]
 
@@ -329,12 +323,12 @@ def test_long_disaster_restores_everything_in_shares_from_a_faulty_store(network
             with load(one) as acknowledged:
                 before, earlier, earlier_history = list(acknowledged), puts(), puts("/history-")
                 backup = pool.submit(run_long, one, take)
-                until("the first parts", lambda: backup.done() or puts() > earlier + 5)
+                until(lambda: backup.done() or puts() > earlier + 5, "the first parts")
                 with store.failing("throttle"):
                     # A backup that is reading its parts back sends no PUT until the store returns.
                     refused, end = puts(), time.monotonic() + 30
-                    until("many refusals", lambda: backup.done() or puts() > refused + 20 or time.monotonic() > end)
-            until("the first history", lambda: backup.done() or puts("/history-") > earlier_history)
+                    until(lambda: backup.done() or puts() > refused + 20 or time.monotonic() > end, "many refusals")
+            until(lambda: backup.done() or puts("/history-") > earlier_history, "the first history")
             # By default this outlasts the brokers' hold, which the backup must keep renewing.
             say(f"the store refuses every request for {outage} s")
             with store.failing("throttle", "refuse"):
@@ -368,13 +362,9 @@ def test_long_disaster_restores_everything_in_shares_from_a_faulty_store(network
         five.start().run(four.run("felixctl cluster invite"))
         check(five, before)
         assert five.items("felixctl schedule ls orders") == schedules
-        as_billing = f"felixctl --service-account-key-file {network.scratch}/billing.key"
+        as_billing = f"felixctl --service-account-key-file {network.home}/billing.key"
         assert five.run(f"{as_billing} cache get config theme").strip() == "dark"
         five.refused(f"{as_billing} pub orders forbidden", 4, "stream.publish")
         say("reading the history")
         assert sorted(read_numbers(five)) == list(numbers)
         assert not any(f"/{BUCKET}/history/" in request.path for request in store.requests[restored_at:])
-
-
-if __name__ == "__main__":
-    main(globals())

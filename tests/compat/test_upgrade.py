@@ -1,8 +1,7 @@
-"""Upgrades a cluster of the newest release under load, one host at a time, as docs/guides/install.md says.
+"""Upgrades a cluster of a release under load, one host at a time, as docs/guides/install.md says.
 
-As root, with kcat: python3 tests/compat/upgrade.py DIRECTORY_OF_OUR_PROGRAMS
-
-The release is built from the git history once. FELIX_RELEASED_PROGRAMS names a directory of its programs to use instead.
+Each release is built from the git history once.
+FELIX_RELEASED_PROGRAMS names a directory with the programs of 74363e14 to use instead.
 """
 
 import itertools
@@ -10,39 +9,46 @@ import json
 import os
 import shutil
 import subprocess
-import sys
-import tempfile
 from pathlib import Path
 
-from release import RELEASES, ROOT
+import pytest
 
-sys.path.insert(0, str(ROOT / "tests/operations"))
+from compat.release import RELEASES, ROOT, Release
+from compat.upgrade_load import CACHE, STREAMS, Load
+from deploy.checks import check_that_a_tenant_reaches_nothing_outside, kcat, rotate, status, traffic
+from rig.cluster import USUAL
+from rig.hosts import SYSTEM_PATH, Host, Network
+from rig.processes import scratch
+from rig.waiting import until
 
-from backup import kcat  # noqa: E402
-from hosts import SYSTEM_PATH, Host, Network, main, until  # noqa: E402
-from installation import check_that_a_tenant_reaches_nothing_outside, rotate, status, traffic  # noqa: E402
-from upgrade_load import CACHE, STREAMS, Load  # noqa: E402
+pytestmark = [pytest.mark.long, pytest.mark.timeout(5400)]
 
-RELEASE = RELEASES[-1]
+# It has no transactions, and its hosts keep their accounts in the applications' tenant.
+FIRST_WITH_HOSTS = Release("74363e14")
 PROGRAMS = ("felixctl", "felix-host")
-BUILT = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target"), "released", RELEASE.commit)
-OLD = Path(os.environ.get("FELIX_RELEASED_PROGRAMS", BUILT)).resolve()
 
 
-def build_release() -> None:
-    if "FELIX_RELEASED_PROGRAMS" in os.environ or BUILT.exists():
-        return
-    print(f"building {RELEASE.name}; later runs reuse it", flush=True)
-    BUILT.parent.mkdir(parents=True, exist_ok=True)
-    with tempfile.TemporaryDirectory() as directory:
-        source, unfinished = Path(directory), BUILT.with_suffix(".unfinished")
-        RELEASE.check_out(source)
+@pytest.fixture(scope="module")
+def old(release: Release) -> Path:
+    """The directory of the release's programs. They are built before `network` hides the registry."""
+    if release == FIRST_WITH_HOSTS and "FELIX_RELEASED_PROGRAMS" in os.environ:
+        return Path(os.environ["FELIX_RELEASED_PROGRAMS"]).resolve()
+    built = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target"), "released", release.commit).resolve()
+    if built.exists():
+        return built
+    with scratch() as source:
+        release.check_out(source)
         build = ["cargo", "build", "--quiet", "--locked", "--target-dir=target", *(f"--bin={it}" for it in PROGRAMS)]
         subprocess.run([*build, "--workspace"], cwd=source, check=True)
-        unfinished.mkdir(exist_ok=True)
+        unfinished = built.with_suffix(".unfinished")
+        unfinished.mkdir(parents=True, exist_ok=True)
         for program in PROGRAMS:
             shutil.copy(source / "target/debug" / program, unfinished)
-        unfinished.rename(BUILT)
+    return unfinished.rename(built)
+
+
+def from_releases(*releases: Release) -> pytest.MarkDecorator:
+    return pytest.mark.parametrize("release", releases, ids=lambda release: release.name, scope="module")
 
 
 def await_health(host: Host) -> None:
@@ -52,9 +58,9 @@ def await_health(host: Host) -> None:
         # Leaders of the release do not report their shards.
         return problems or [row for row in shards if row["state"] != "ok" and row.get("code") != "old_release"]
 
-    until("the control plane", lambda: host.attempt("felixctl broker ls").returncode == 0)
+    until(lambda: host.attempt("felixctl broker ls").returncode == 0, "the control plane")
     try:
-        until("a healthy cluster", lambda: not trouble())
+        until(lambda: not trouble(), "a healthy cluster")
     except AssertionError as error:
         raise AssertionError(trouble()) from error
 
@@ -76,7 +82,7 @@ def a_new_stream_can_be_used_purged_and_removed(host: Host) -> None:
     host.run("felixctl stream create scratch --retention-size 8MiB")
     host.run("felixctl pub scratch purged --idempotent --timeout 180s")
     host.run("felixctl stream purge scratch --yes")
-    until("the purge", lambda: not host.run("felixctl read scratch --timeout 180s"))
+    until(lambda: not host.run("felixctl read scratch --timeout 180s"), "the purge")
     host.run("felixctl pub scratch kept --idempotent --timeout 180s")
     assert host.run("felixctl read scratch --timeout 180s").split() == ["kept"]
     host.run("felixctl stream rm scratch --yes")
@@ -90,9 +96,13 @@ def transaction_shards(host: Host) -> list[dict]:
     return [row for row in host.items("felixctl shard ls") if row["stream"] == "_felix/_system/_transactions"]
 
 
-def test_a_cluster_is_upgraded_taken_back_and_finalized_under_load_and_loses_nothing(network: Network) -> None:
+@from_releases(FIRST_WITH_HOSTS, RELEASES[-1])
+def test_a_cluster_is_upgraded_taken_back_and_finalized_under_load_and_loses_nothing(
+    release: Release, old: Path, network: Network
+) -> None:
+    network.failure_timeout = USUAL
     for name in ("one", "two", "three"):
-        network.add(name, OLD)
+        network.add(name, old)
     one, two, three = hosts = network.cluster("one", "two", "three")
     await_health(three)
     features = finalize(one)["enabled"]
@@ -114,7 +124,7 @@ def test_a_cluster_is_upgraded_taken_back_and_finalized_under_load_and_loses_not
         assert found == [receipt], f"the Kafka group went on with {found} instead of {receipt}"
 
     # The applications keep the released client throughout.
-    with Load(network.add("four", OLD), hosts) as load:
+    with Load(network.add("four", old), hosts) as load:
         check("the release")
         restart_with(one, network.programs, load)
         check("one upgraded host")
@@ -129,12 +139,13 @@ def test_a_cluster_is_upgraded_taken_back_and_finalized_under_load_and_loses_not
         check("a mixed cluster after the death of a new leader and an old one")
         restart_with(three, network.programs, load)
         check("three upgraded hosts")
-        restart_with(one, OLD, load)
+        restart_with(one, old, load)
         check("one host taken back")
-        assert not transaction_shards(two), "a shard was placed that an old host cannot read"
+        if release == FIRST_WITH_HOSTS:
+            assert not transaction_shards(two), "a shard was placed that an old host cannot read"
         restart_with(one, network.programs, load)
-        until("every broker to have every feature", lambda: not finalize(one)["lacking"])
-        until("the shards of transactions", lambda: [len(it["replicas"]) for it in transaction_shards(one)] == [3] * 16)
+        until(lambda: not finalize(one)["lacking"], "every broker to have every feature")
+        until(lambda: [len(it["replicas"]) for it in transaction_shards(one)] == [3] * 16, "the shards of transactions")
         check(f"the features {finalize(one)['enabled']}")
         for host in hosts:
             host.stop()
@@ -155,20 +166,22 @@ def check_that_a_broker_cannot_recall_a_shard(host: Host) -> None:
     assert status(host, url, token, {"broker_id": broker, "requests": [request]}) == 409
 
 
-def test_finalize_moves_the_hosts_out_of_the_applications_tenant_under_load(network: Network) -> None:
+@from_releases(FIRST_WITH_HOSTS)
+def test_finalize_moves_the_hosts_out_of_the_applications_tenant_under_load(old: Path, network: Network) -> None:
+    network.failure_timeout = USUAL
     for name in ("one", "two", "three", "four"):
-        network.add(name, OLD)
+        network.add(name, old)
     one, two, three, four = hosts = network.cluster("one", "two", "three", "four")
-    stolen = network.scratch / "stolen.key"
+    stolen = network.home / "stolen.key"
     one.run(f"felixctl service-account key add member-2 --out {stolen}")
     invitation = one.run("felixctl cluster invite")
     await_health(one)
-    with Load(network.add("six", OLD), hosts) as load:
+    with Load(network.add("six", old), hosts) as load:
         for host in (four, one, two, three):
             host.stop()
             host.environment["PATH"] = f"{network.programs}:{SYSTEM_PATH}"
             host.start()
-            until("the host", lambda host=host: host.log.read_text().count("the host is ready") == 2)
+            until(lambda host=host: host.log.read_text().count("the host is ready") == 2, "the host")
             await_health(one)
             load.await_progress()
         load.finish()
@@ -181,7 +194,7 @@ def test_finalize_moves_the_hosts_out_of_the_applications_tenant_under_load(netw
         done = one.attempt("felixctl cluster finalize")
         assert done.returncode == 0 and "rotate-ca" in done.stderr, done
         three.start()
-        until("the administrator of the third host", lambda: three.attempt("felixctl broker ls").returncode == 0)
+        until(lambda: three.attempt("felixctl broker ls").returncode == 0, "the administrator of the third host")
         one.await_health()
         one.refused(f"felixctl broker ls --service-account-key-file {stolen}", 4, "")
         network.add("five").start().refused(invitation, 4, "bad_join_token")
@@ -192,7 +205,3 @@ def test_finalize_moves_the_hosts_out_of_the_applications_tenant_under_load(netw
     four.stop()
     four.start()
     one.await_health()
-
-
-if __name__ == "__main__":
-    main(globals(), prepare=build_release)

@@ -1,8 +1,6 @@
 """Installs the Helm chart on a real API server, with the imitated nodes of kubelet.py.
 
-As root, with helm, etcd, kube-apiserver and kube-controller-manager:
-python3 tests/operations/kubernetes.py DIRECTORY_OF_OUR_PROGRAMS [PART_OF_A_NAME]
-
+It needs helm, etcd, kube-apiserver and kube-controller-manager.
 The released chart runs the same programs, unless FELIX_RELEASED_PROGRAMS names a directory of older ones.
 """
 
@@ -15,8 +13,14 @@ import threading
 import time
 import urllib.error
 
-from hosts import ROOT, main, shell, until
-from kubelet import CLAIMS, NAMESPACE, PODS, SECRETS, SERVICES, kubernetes
+import pytest
+
+from deploy.kubelet import CLAIMS, NAMESPACE, PODS, SECRETS, SERVICES, kubernetes
+from rig.hosts import shell
+from rig.processes import ROOT
+from rig.waiting import until
+
+pytestmark = [pytest.mark.long, pytest.mark.timeout(1800)]
 
 CHART = ROOT / "deploy/helm/felix"
 # Its pods waited for a person.
@@ -39,15 +43,15 @@ def await_ready(nodes, names=FIRST):
     def ready():
         return sorted(one["targetRef"]["name"] for one in nodes.endpoints("felix-client"))
 
-    until(f"{names} to be the ready pods", lambda: ready() == names)
+    until(lambda: ready() == names, f"{names} to be the ready pods")
 
 
 def await_log(nodes, name, words):
-    until(f"{name} to log {words!r}", lambda: words in host(nodes, name).log.read_text())
+    until(lambda: words in host(nodes, name).log.read_text(), f"{name} to log {words!r}")
 
 
 def founders(nodes):
-    return sum(log.read_text().count("founded a new cluster") for log in nodes.network.scratch.glob("*.log"))
+    return sum(log.read_text().count("founded a new cluster") for log in nodes.network.home.glob("*.log"))
 
 
 def lose_volumes(nodes, *names):
@@ -57,9 +61,9 @@ def lose_volumes(nodes, *names):
         nodes.api.call("DELETE", f"{CLAIMS}/data-{name}")
     for name in names:
         nodes.api.call("DELETE", f"{PODS}/{name}", {"gracePeriodSeconds": 0})
-    until("the pods to go", lambda: not any(pod in list(nodes.pods.values()) for pod in lost))
+    until(lambda: not any(pod in list(nodes.pods.values()) for pod in lost), "the pods to go")
     addresses = {pod.host.address for pod in lost}
-    until("the Service", lambda: not any(one["addresses"][0] in addresses for one in nodes.endpoints("felix-client")))
+    until(lambda: not any(one["addresses"][0] in addresses for one in nodes.endpoints("felix-client")), "the Service")
 
 
 def may_evict(nodes, name):
@@ -81,12 +85,12 @@ def is_refused(nodes, setting):
 
 def application(nodes):
     """A machine that knows one name, the authority's Secret and a key."""
-    admin, machine, scratch = host(nodes), nodes.network.add("one"), nodes.network.scratch
+    admin, machine, scratch = host(nodes), nodes.network.add("one"), nodes.network.home
     admin.run("felixctl stream create orders --shards 3")
     admin.run("felixctl service-account create shop --role role:tenant-admin --out /tmp/key")
     (scratch / "key").touch(0o600)
     (scratch / "key").write_text(admin.run("cat /tmp/key"))
-    (scratch / "ca.crt").write_text(until("the authority", lambda: nodes.api.secret("felix-ca").get("ca.crt")))
+    (scratch / "ca.crt").write_text(until(lambda: nodes.api.secret("felix-ca").get("ca.crt"), "the authority"))
     machine.environment |= {
         "FELIX_BROKERS": f"{SERVICE}:5000",
         "FELIX_CONTROLPLANE_URL": f"https://{SERVICE}:8443",
@@ -118,7 +122,7 @@ def load(machine):
     thread = threading.Thread(target=publish)
     thread.start()
     try:
-        until("some load", lambda: acknowledged)
+        until(lambda: acknowledged, "some load")
         yield failures
     finally:
         stop.set()
@@ -128,13 +132,13 @@ def load(machine):
 
 def back_up(nodes):
     """Runs the CronJob's job once, and returns the directory of the backup."""
-    until("the key for backups", lambda: nodes.api.secret("felix-backup"))
+    until(lambda: nodes.api.secret("felix-backup"), "the key for backups")
     claim = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
     nodes.api.call("POST", CLAIMS, {"metadata": {"name": "backups"}, "spec": claim})
     batch = f"/apis/batch/v1/namespaces/{NAMESPACE}"
     template = nodes.api.call("GET", f"{batch}/cronjobs/felix-backup")["spec"]["jobTemplate"]
     nodes.api.call("POST", f"{batch}/jobs", {"metadata": {"name": "now"}, "spec": template["spec"]})
-    ended = until("the job", lambda: nodes.api.call("GET", f"{batch}/jobs/now")["status"].get("conditions"))
+    ended = until(lambda: nodes.api.call("GET", f"{batch}/jobs/now")["status"].get("conditions"), "the job")
     assert ended[0]["type"] in ("Complete", "SuccessCriteriaMet"), ended
     [index] = nodes.volume("backups").glob("*/cluster-backup.json")
     return index.parent
@@ -154,18 +158,18 @@ def test_pods_form_a_cluster_and_survive_a_rolling_restart_and_a_lost_volume(net
         assert not failures and not before & set(nodes.pods), failures
 
         with load(machine):
-            until("the budget", lambda: may_evict(nodes, "felix-1"))
+            until(lambda: may_evict(nodes, "felix-1"), "the budget")
             nodes.held.add("felix-0")
             lose_volumes(nodes, "felix-0")
-            until("the budget to be used up", lambda: not may_evict(nodes, "felix-1"))
+            until(lambda: not may_evict(nodes, "felix-1"), "the budget to be used up")
             await_ready(nodes, ["felix-1", "felix-2"])
             nodes.held.clear()
-            until("the budget", lambda: may_evict(nodes, "felix-1"))
+            until(lambda: may_evict(nodes, "felix-1"), "the budget")
             # The budget allows only what the health report allows.
             host(nodes).run("felixctl broker can-stop felix-1")
         host(nodes).await_health()
         assert founders(nodes) == 1 and nodes.api.secret("felix-ca") == authority
-        logs = "".join(log.read_text() for log in network.scratch.glob("*.log"))
+        logs = "".join(log.read_text() for log in network.home.glob("*.log"))
         assert "fsk_" not in logs and "unknown variable" not in logs
 
 
@@ -179,13 +183,13 @@ def test_the_console_a_fourth_pod_and_a_rotation_reach_their_services_and_secret
         nodes.api.helm(f"upgrade felix {CHART} --reuse-values --set replicas=4 {WAIT}")
         assert before < set(nodes.pods) and len(host(nodes).items("felixctl controlplane members ls")) == 3
         assert len(machine.items("felixctl stream ls")) == 1
-        fourth = f"--connect-to ::{host(nodes, 'felix-3').address}: --cacert {network.scratch}/ca.crt"
+        fourth = f"--connect-to ::{host(nodes, 'felix-3').address}: --cacert {network.home}/ca.crt"
         machine.run(f"curl --fail {fourth} https://{SERVICE}:8443/v1/system/ready")
         lose_volumes(nodes, "felix-3")
         await_ready(nodes, [*FIRST, "felix-3"])
 
         host(nodes).run("felixctl cluster rotate-ca")
-        until("both authorities", lambda: nodes.api.secret("felix-ca")["ca.crt"].count("BEGIN") == 2)
+        until(lambda: nodes.api.secret("felix-ca")["ca.crt"].count("BEGIN") == 2, "both authorities")
 
 
 def test_a_wrong_domain_founds_nothing_and_an_external_one_cannot_be_dropped(network):
@@ -195,7 +199,7 @@ def test_a_wrong_domain_founds_nothing_and_an_external_one_cannot_be_dropped(net
             await_log(nodes, name, "correct clusterDomain")
         assert founders(nodes) == 0
         nodes.api.helm(f"uninstall felix {WAIT}")
-        until("the pods to go", lambda: not nodes.pods)
+        until(lambda: not nodes.pods, "the pods to go")
         nodes.api.helm(f"install felix {CHART} --set external.domain=felix.example {WAIT}")
         assert is_refused(nodes, "external.domain=") and not is_refused(nodes, "metrics=true")
 
@@ -211,7 +215,7 @@ def test_lost_volumes_start_no_second_cluster_and_a_person_restores_a_backup(net
                 await_log(nodes, name, "restore a backup")
                 assert nodes.pod(name).passes("livenessProbe") and not nodes.pod(name).passes("readinessProbe")
         nodes.api.helm(f"uninstall felix {WAIT}")
-        until("the pods to go", lambda: all(pod.name not in FIRST for pod in list(nodes.pods.values())))
+        until(lambda: all(pod.name not in FIRST for pod in list(nodes.pods.values())), "the pods to go")
         nodes.api.helm(f"install felix {CHART} {BACKUPS}")
         for name in FIRST:
             await_log(nodes, name, "restore a backup")
@@ -221,10 +225,10 @@ def test_lost_volumes_start_no_second_cluster_and_a_person_restores_a_backup(net
         host(nodes).run("felixctl cluster restore /var/lib/felix/backup")
         host(nodes).run("felixctl cluster init")
         await_ready(nodes)
-        assert until("the authority", lambda: nodes.api.secret("felix-ca")) != authority
-        (network.scratch / "ca.crt").write_text(nodes.api.secret("felix-ca")["ca.crt"])
-        until("the records", lambda: machine.attempt("felixctl read orders").stdout == "hello\n")
-        until("a new key for backups", lambda: nodes.api.secret("felix-backup"))
+        assert until(lambda: nodes.api.secret("felix-ca"), "the authority") != authority
+        (network.home / "ca.crt").write_text(nodes.api.secret("felix-ca")["ca.crt"])
+        until(lambda: machine.attempt("felixctl read orders").stdout == "hello\n", "the records")
+        until(lambda: nodes.api.secret("felix-backup"), "a new key for backups")
 
 
 def test_kills_while_the_cluster_forms_end_in_one_cluster(network):
@@ -249,7 +253,7 @@ def test_kills_while_the_cluster_forms_end_in_one_cluster(network):
         killers = [threading.Thread(target=kill, args=[name]) for name in FIRST]
         for killer in killers:
             killer.start()
-        until("the kills", lambda: not any(killer.is_alive() for killer in killers))
+        until(lambda: not any(killer.is_alive() for killer in killers), "the kills")
         await_ready(nodes)
         assert len({host(nodes, name).run("cat /var/lib/felix/host/ca.pem") for name in FIRST}) == 1
         host(nodes).await_health()
@@ -257,7 +261,7 @@ def test_kills_while_the_cluster_forms_end_in_one_cluster(network):
 
         host(nodes).run("felixctl stream create orders")
         host(nodes).run("felixctl service-account create billing --role role:worker --credentials /tmp/billing.felix")
-        text, file = host(nodes).run("cat /tmp/billing.felix"), network.scratch / "billing.felix"
+        text, file = host(nodes).run("cat /tmp/billing.felix"), network.home / "billing.felix"
         assert "felix-2.felix.example:5000" in text and ".svc" not in text
         file.touch(0o440)
         file.write_text(text)
@@ -266,11 +270,11 @@ def test_kills_while_the_cluster_forms_end_in_one_cluster(network):
 
 def test_a_cluster_of_the_released_chart_upgrades_even_with_an_empty_first_pod(network):
     with kubernetes(network) as nodes:
-        shell(f"git -C {ROOT} archive --output {network.scratch}/old.tar {RELEASED}:deploy/helm")
-        shell("tar -xf old.tar", cwd=network.scratch)
+        shell(f"git -C {ROOT} archive --output {network.home}/old.tar {RELEASED}:deploy/helm")
+        shell("tar -xf old.tar", cwd=network.home)
         nodes.images["released"] = os.environ.get("FELIX_RELEASED_PROGRAMS", network.programs)
-        nodes.api.helm(f"install felix {network.scratch}/felix --set metrics=true,image.tag=released")
-        until("the pods' names", lambda: len(nodes.endpoints("felix")) == 3)
+        nodes.api.helm(f"install felix {network.home}/felix --set metrics=true,image.tag=released")
+        until(lambda: len(nodes.endpoints("felix")) == 3, "the pods' names")
         printed = host(nodes).run("felixctl cluster init --name first").splitlines()
         for name, line in zip(FIRST[1:], [line for line in printed if "cluster join" in line], strict=True):
             host(nodes, name).run(line)
@@ -282,7 +286,7 @@ def test_a_cluster_of_the_released_chart_upgrades_even_with_an_empty_first_pod(n
         nodes.held.update(FIRST)
         lose_volumes(nodes, "felix-0")
         nodes.api.helm(f"upgrade felix {CHART} --reuse-values --set image.tag=")
-        until("the new pod", lambda: "args" in nodes.api.items(PODS)[0]["spec"]["containers"][0] or recreate(nodes))
+        until(lambda: "args" in nodes.api.items(PODS)[0]["spec"]["containers"][0] or recreate(nodes), "the new pod")
         nodes.held.remove("felix-0")
         await_log(nodes, "felix-0", "its volume may hold a cluster")
         nodes.held.clear()
@@ -291,16 +295,12 @@ def test_a_cluster_of_the_released_chart_upgrades_even_with_an_empty_first_pod(n
         assert {broker["name"] for broker in host(nodes).items("felixctl broker ls")} == {"first", *FIRST[1:]}
         host(nodes).run("felixctl cluster finalize")
         ready = f"curl --fail --cacert /var/lib/felix/host/ca.pem https://{SERVICE}:8443/v1/system/ready"
-        until("the Service's name", lambda: host(nodes).attempt(ready).returncode == 0)
+        until(lambda: host(nodes).attempt(ready).returncode == 0, "the Service's name")
 
         nodes.api.call("PATCH", f"{SECRETS}/felix-cluster", {"data": None})
-        until("the mark", lambda: "formed" in nodes.api.secret("felix-cluster"))
+        until(lambda: "formed" in nodes.api.secret("felix-cluster"), "the mark")
 
 
 def recreate(nodes):
     with contextlib.suppress(urllib.error.HTTPError):
         nodes.api.call("DELETE", f"{PODS}/felix-0", {"gracePeriodSeconds": 0})
-
-
-if __name__ == "__main__":
-    main(dict(globals()))
