@@ -66,16 +66,9 @@ def client():
 
 
 @pytest.fixture(scope="module")
-def crashing_cluster(tmp_path_factory):
+def crashing(tmp_path_factory):
     with Cluster(tmp_path_factory.mktemp("crashing"), failure_timeout=USUAL) as cluster:
         yield cluster.through([*cluster.brokers][-1])
-
-
-@pytest.fixture
-def crashing(crashing_cluster):
-    """Brokers restart faster once the streams of earlier tests are gone."""
-    with crashing_cluster.new_namespace() as view:
-        yield view
 
 
 @pytest.fixture(scope="module")
