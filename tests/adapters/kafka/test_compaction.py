@@ -34,7 +34,6 @@ class Topic:
     def __init__(self, cluster, retention_ms):
         self.cluster, self.stream = cluster, fresh("topic")
         self.name = create(cluster, compacted(retention_ms), self.stream).topic
-        self.fillers = 0
         self.write(KEY, VALUE)
 
     def leader(self):
@@ -51,6 +50,8 @@ class Topic:
     def write(self, key, value, age_ms=0):
         response = self.log().produce(protocol.batch([(int(time.time() * 1000) - age_ms, value)], key=key))
         assert response["error"] == 0, response
+        self.end = response["offset"] + 1
+        return response["offset"]
 
     def compact(self, size):
         """Writes `size` bytes under new keys, and waits for the pass that they cause.
@@ -65,13 +66,12 @@ class Topic:
 
         before = passes()
         for _ in range(2):
-            self.fillers += 1
-            self.write(f"filler-{self.fillers}".encode(), bytes(size // 2))
+            self.write(fresh("filler").encode(), bytes(size // 2))
         until(lambda: passes() > before, "a pass of compaction")
 
-    def records_of_key(self):
-        """Counts in the leader's log, because a fetch may still get removed records from memory."""
-        return self.cluster.json("stream", "info", self.stream)["records"] - self.fillers
+    def oldest(self):
+        """The offset of the oldest record in the leader's log. A fetch may still get removed ones from memory."""
+        return self.end - self.cluster.json("stream", "info", self.stream)["records"]
 
     def move_leader(self):
         """The next leader has none of the records in memory."""
@@ -104,9 +104,9 @@ def test_a_consumer_that_read_the_value_sees_a_delete_with_an_old_timestamp(brok
 @pytest.mark.parametrize("is_killed", [False, True], ids=["running", "leader-killed"])
 def test_a_tombstone_outlasts_the_first_pass_and_not_a_pass_after_its_retention(brokers, is_killed):
     topic = Topic(brokers, SHORT_MS)
-    topic.write(KEY, None, age_ms=2 * DAY_MS)
+    tombstone = topic.write(KEY, None, age_ms=2 * DAY_MS)
     topic.compact(1_200_000)
-    assert topic.records_of_key() == 1
+    assert topic.oldest() == tombstone
     if is_killed:
         leader = topic.leader()
         brokers.kill(leader)
@@ -117,7 +117,7 @@ def test_a_tombstone_outlasts_the_first_pass_and_not_a_pass_after_its_retention(
         assert topic.serves(KEY) and not topic.serves(VALUE)
     time.sleep(SHORT_MS / 1000)
     topic.compact(1_400_000)
-    assert topic.records_of_key() == 0
+    assert topic.oldest() > tombstone
     topic.move_leader()
     until(lambda: not topic.serves(KEY), "the next leader to lose the tombstone")
 
