@@ -16,6 +16,7 @@ import urllib.request
 import pytest
 
 from cluster.disks import small_disk
+from rig.cluster import USUAL
 from rig.namespaces import private_network
 from rig.processes import PROGRAMS, pause
 from rig.waiting import PATIENCE
@@ -84,7 +85,8 @@ def test_a_backup_outlasts_a_short_outage_of_the_control_plane_at_its_end_and_wa
     cluster.run("backup", "verify", backup)
 
 
-def test_a_backup_turns_to_the_next_leader_when_one_freezes_in_the_middle_of_a_shard(cluster):
+def test_a_backup_turns_to_the_next_leader_when_one_freezes_in_the_middle_of_a_shard(start):
+    cluster = start(3, failure_timeout=USUAL)
     cluster.create_stream(name="large")
     cluster.publish("large", ["x" * 100_000] * 500)
     leader, backup = cluster.leader("large"), cluster.home / "backup"
@@ -102,7 +104,8 @@ def test_a_backup_turns_to_the_next_leader_when_one_freezes_in_the_middle_of_a_s
 
 
 @pytest.mark.long
-def test_a_backup_with_history_goes_on_without_a_broker_that_has_just_frozen(cluster):
+def test_a_backup_with_history_goes_on_without_a_broker_that_has_just_frozen(start):
+    cluster = start(3, failure_timeout=USUAL)
     cluster.run("history", "set", cluster.home / "history")
     cluster.run("stream", "create", "events", "--history")
     cluster.publish("events", ["kept"])

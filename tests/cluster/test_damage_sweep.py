@@ -14,11 +14,18 @@ import confluent_kafka as kafka
 import pytest
 
 from cluster.flips import FIELDS, HEADERS, PROMISES, batches, flip, ranges, with_checksum, write_with_spare
+from rig.cluster import USUAL
 from rig.waiting import PATIENCE, nothing, until
 
 VICTIM, OTHER = "dev", "dev-2"
 SEGMENT = "[0-9]*.log"
 OWN_FILES = ["identity.json", "replication/identity.pem", "replication/broker-id", "replication/promises"]
+
+
+@pytest.fixture
+def cluster(start):
+    """A broker that stops must learn in time that it has no successor."""
+    return start(3, failure_timeout=USUAL)
 
 
 class Stream:

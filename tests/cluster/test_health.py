@@ -8,13 +8,14 @@ from confluent_kafka.admin import AdminClient
 
 from cluster.disks import move_to_small_disk
 from cluster.liveness import await_down
+from rig.cluster import USUAL
 from rig.waiting import nothing, until
 
 MIB_OF_RECORDS = ["x" * 1023] * 1024
 
 
 def test_a_copy_that_lags_is_shown_everywhere_and_keeps_the_other_brokers_running(start):
-    cluster = start(3, private_network=True)
+    cluster = start(3, failure_timeout=USUAL, private_network=True)
     cluster.create_stream(name="orders")
     cluster.publish("orders", ["first"])
     until(lambda: nothing(problems(cluster)), "doctor to pass")
