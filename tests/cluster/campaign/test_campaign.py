@@ -15,7 +15,7 @@ SEED = int(os.environ.get("FELIX_TEST_SEED", "1"))
 HOUR = 3600
 # A round has one fault of each kind.
 ROUNDS = [
-    pytest.param(1, id="1-round"),
+    pytest.param(1, id="1-round", marks=pytest.mark.timeout(HOUR // 2)),
     pytest.param(4, id="4-rounds", marks=[pytest.mark.long, pytest.mark.timeout(HOUR)]),
     pytest.param(50, id="50-rounds", marks=[pytest.mark.long, pytest.mark.timeout(8 * HOUR)]),
 ]
