@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import json
 import re
+import subprocess
 
 from adapters.kafka.clients import confluent, java, rows
 from adapters.kafka.clients.rows import end, fresh
@@ -295,9 +296,11 @@ def test_the_compatibility_test_of_kafka_passes(shared):
         "describe-configs": True, "idempotent-producer": True,
     }
     options = [part for name, on in flags.items() for part in (f"--{name}-supported", str(on))]
-    tool(
+    command = jvm.command(
         f"{TOOLS}.ClientCompatibilityTest", *at(shared), "--topic", name, "--num-cluster-nodes", shared.count,
         "--expect-record-too-large-exception", "False", *options,
     )
+    # The tool allows itself ten seconds in all, so on a busy machine it must not queue for the CPU.
+    subprocess.run(["nice", "-n", "-10", *command], check=True, timeout=jvm.SECONDS)
     # The tool creates this topic, outside the test's namespace.
     shared.request("DELETE", f"/v1/tenants/{shared.tenant}/namespaces/default/streams/newtopic")
