@@ -1,4 +1,4 @@
-# Selects steps, installs their tools, runs them in parallel lanes and adds up the results.
+# Selects steps, installs their tools, and runs them in parallel lanes.
 # shellcheck shell=bash
 
 declare -A suite_of lane_of minutes_of tools_of command_of
@@ -10,6 +10,11 @@ readonly SKIP=77
 results=$(mktemp -d) || exit 2
 trap 'rm -rf "$results"' EXIT
 trap interrupt INT TERM
+timed=$(realpath "$(dirname "${BASH_SOURCE[0]}")/timed")
+# shellcheck source=tests/ci/timed
+source "$timed"
+export FELIX_TIMES=$results/times.tsv
+: >"$FELIX_TIMES"
 
 # step NAME SUITE LANE MINUTES TOOLS COMMAND...: declares a step.
 step() {
@@ -41,17 +46,35 @@ select_names() {
   selected=("$@")
 }
 
+# Selects from lines on standard input: a step, and after a tab one of its tests if it need not run them all.
+select_lines() {
+  local name test
+  local -A wanted whole
+  while IFS=$'\t' read -r name test; do
+    wanted[$name]=yes
+    if [ -n "$test" ]; then echo "$test" >>"$results/$name.only"; else whole[$name]=yes; fi
+  done
+  for name in "${all_steps[@]}"; do
+    [ -z "${wanted[$name]:-}" ] || selected+=("$name")
+    [ -z "${whole[$name]:-}" ] || rm -f "$results/$name.only"
+  done
+}
+
+# only DEFAULT...: prints the tests that a step is to run, one a line.
+only() { if [ -s "$FELIX_ONLY" ]; then cat "$FELIX_ONLY"; else printf '%s\n' "$@"; fi; }
+export -f only
+
 # Calls tool_NAME once for each tool of the selected steps. A step that lacks a tool gets its result here.
 install_tools() {
-  local name tool status began
+  local name tool status
   local -A outcome
   for name in "${selected[@]}"; do
     for tool in ${tools_of[$name]}; do
       if [ -z "${outcome[$tool]:-}" ]; then
-        began=$SECONDS
+        start_timing
         "tool_$tool" </dev/null
         outcome[$tool]=$?
-        [ $((SECONDS - began)) -lt 2 ] || echo "preparing $tool took $((SECONDS - began)) s"
+        record_timing 0 "preparing $tool" ''
       fi
       [ "${outcome[$tool]}" -eq 0 ] && continue
       # Our own programs failing to build is never a reason to skip.
@@ -82,13 +105,16 @@ take_over_build() {
   pwd >"$1/checkout"
 }
 
-# The lane 'first' runs alone. The others then run side by side, except that 'later' follows 'cpu'.
+# The lane 'first' runs alone. Then 'cpu' starts, which never waits for a server. Beside it, 'second' runs before all
+# remaining lanes, which run side by side.
 run_steps() {
   local lane
   run_lane first &
   wait
-  { run_lane cpu; run_lane later; } &
-  for lane in $(printf '%s\n' "${lane_of[@]}" | sort -u | grep -vxE 'cpu|later'); do run_lane "$lane" & done
+  run_lane cpu &
+  run_lane second &
+  wait $!
+  for lane in $(printf '%s\n' "${lane_of[@]}" | sort -u | grep -vxE 'first|second|cpu'); do run_lane "$lane" & done
   wait
 }
 
@@ -100,15 +126,12 @@ run_lane() {
 }
 
 run_step() {
-  local name=$1 log=$results/$1.log began=$SECONDS niceness=0 live='' pid status
-  if [ "${#selected[@]}" -eq 1 ] || [ "${lane_of[$name]}" = first ]; then
-    live=yes
-  elif [ "${lane_of[$name]}" = cpu ]; then
-    niceness=10
-  fi
+  local name=$1 log=$results/$1.log began=$SECONDS live='' pid status
+  if [ "${#selected[@]}" -eq 1 ] || [ "${lane_of[$name]}" = first ]; then live=yes; fi
   echo "== $name: started"
   : >"$log"
-  nice -n "$niceness" timeout --kill-after=20s "${minutes_of[$name]}m" bash -c "${command_of[$name]}" </dev/null >>"$log" 2>&1 &
+  FELIX_STEP=$name FELIX_ONLY=$results/$name.only timeout --kill-after=20s "${minutes_of[$name]}m" \
+    "$timed" '' bash -c "${command_of[$name]}" </dev/null >>"$log" 2>&1 &
   pid=$!
   echo "$pid" >"$results/$name.pid"
   [ -z "$live" ] || tail -n +1 -s 0.1 -f --pid "$pid" "$log"
@@ -127,52 +150,4 @@ run_step() {
 interrupt() {
   { jobs -p && cat "$results"/*.pid; } 2>/dev/null | xargs -r kill 2>/dev/null
   exit 130
-}
-
-# tally LOG STATUS: prints how many tests passed, failed and were skipped. A step that prints no totals is one test.
-tally() {
-  awk -v status="$2" -v skip="$SKIP" '
-    function number(word) { return match($0, "[0-9]+ " word) ? substr($0, RSTART, RLENGTH) + 0 : 0 }
-    /^ *Summary \[.*tests? run:/ || /^test result:/ || /^[0-9]+ passed, [0-9]+ failed(, [0-9]+ skipped)?$/ {
-      passed += number("passed"); failed += number("failed") + number("timed out"); skipped += number("skipped")
-    }
-    /^(#|ℹ) pass [0-9]+$/    { passed += $3 }
-    /^(#|ℹ) fail [0-9]+$/    { failed += $3 }
-    /^(#|ℹ) skipped [0-9]+$/ { skipped += $3 }
-    /^ *SKIPPED/             { skipped++ }
-    END {
-      if (status == skip) { if (!skipped) skipped = 1 }
-      else if (status != 0) { if (!failed) failed = 1 }
-      else if (!passed && !skipped) passed = 1
-      print passed + 0, failed + 0, skipped + 0
-    }' "$1"
-}
-
-# Prints the first failures in a log, or its end if it names none.
-failures() {
-  { grep -a -m 2 -A 14 -E '^(FAILED|not ok| +(FAIL|TIMEOUT) \[|✖|error(\[|:))' "$1" || tail -n 15 "$1"; } | cut -c 1-200
-}
-
-# Prints each step's time, the failures and the totals. Fails if any step failed.
-# The failures are repeated because many CI services show only the end of the output.
-summarize() {
-  local name status seconds verdict p f s passed=0 failed=0 skipped=0 broken=()
-  printf '\n== summary\n'
-  for name in "${selected[@]}"; do
-    [ -e "$results/$name.log" ] || continue
-    read -r status seconds <"$results/$name.status" || status=1 seconds=0
-    read -r p f s < <(tally "$results/$name.log" "$status")
-    passed=$((passed + p)) failed=$((failed + f)) skipped=$((skipped + s))
-    if [ "$f" -gt 0 ]; then verdict=FAILED; elif [ "$p" -eq 0 ]; then verdict=skipped; else verdict=ok; fi
-    [ "$f" -eq 0 ] || broken+=("$name")
-    printf '%5d s  %-8s %s\n' "$seconds" "$verdict" "$name"
-    sed -n 's/^ *SKIPPED:\{0,1\}/                    skipped:/p' "$results/$name.log" | sort -u
-  done
-  printf '%5d s  in all\n' "$SECONDS"
-  for name in "${broken[@]}"; do
-    printf '\n== why %s failed\n' "$name"
-    failures "$results/$name.log"
-  done
-  printf '\n%d passed, %d failed, %d skipped\n' "$passed" "$failed" "$skipped"
-  [ "$failed" -eq 0 ]
 }

@@ -2,8 +2,6 @@
 # shellcheck shell=bash
 : "${cache:?}"
 
-export FELIX_KAFKA_CLIENTS=$cache/kafka-clients FELIX_ZITADEL=$cache/identity/zitadel FELIX_APICURIO=$cache/apicurio-2.3.1
-
 # Builds the tests too: without them cargo picks other features and compiles many dependencies twice.
 tool_programs() {
   [ -z "${prebuilt:-}" ] || return 0
@@ -21,14 +19,15 @@ tool_cc() {
 tool_rustfmt() { cargo fmt --version >/dev/null 2>&1 || rustup component add rustfmt; }
 tool_clippy() { cargo clippy --version >/dev/null 2>&1 || rustup component add clippy; }
 tool_go() { debian go golang-go; }
-tool_chromium() { debian /usr/bin/chromium chromium; }
+# The headless shell needs about half the CPU time of the whole browser.
+tool_chromium() { debian /usr/bin/chromium chromium && debian chromium-headless-shell chromium-headless-shell; }
 tool_firefox() { debian /usr/bin/firefox-esr firefox-esr; }
 tool_nginx() { debian nginx nginx-light; }
 tool_valgrind() { debian valgrind valgrind; }
 tool_spin() { debian spin spin; }
 tool_faketime() { debian faketime faketime; }
 tool_python() { debian openssl openssl && virtualenv venv tests/requirements.txt; }
-tool_bindings() { virtualenv bindings-venv tests/clients/requirements.txt && tool_node && npm_install clients/node; }
+tool_bindings() { tool_python && tool_node && npm_install clients/node; }
 tool_typescript() { tool_node && npm_install clients/typescript; }
 
 # Optional in the quick run, where only the tests that need them are skipped.
@@ -37,7 +36,12 @@ tool_postgresql() { compgen -G '/usr/lib/postgresql/*/bin/initdb' >/dev/null || 
 tool_pgbouncer() { debian pgbouncer pgbouncer || optional; }
 
 # Compiling nextest takes longer than it saves. Without it, `cargo test` runs the same tests.
-tool_nextest() { conda_forge cargo-nextest 0.9.132 || true; }
+# It gets the list of test programs here, because later other steps hold cargo's lock.
+tool_nextest() {
+  conda_forge cargo-nextest 0.9.132 || command -v cargo-nextest >/dev/null || return 0
+  cargo metadata --locked --format-version 1 >"${results:?}/cargo.json" &&
+    cargo nextest list --workspace --locked --cargo-quiet --list-type binaries-only --message-format json >"$results/binaries.json"
+}
 tool_deny() { conda_forge cargo-deny 0.19.0 || crates_io cargo-deny 0.19.0; }
 tool_semver() { crates_io cargo-semver-checks 0.51.0; }
 
@@ -58,18 +62,18 @@ tool_node() {
 }
 
 tool_linters() {
-  debian shellcheck shellcheck && virtualenv lint-venv tests/ci/lint/requirements.txt && npm_cached lint &&
-    ln -sf "$cache/lint-venv/bin/ruff" "$cache/lint/node_modules/.bin/biome" "$cache/bin/"
+  debian shellcheck shellcheck && tool_python && npm_cached ci/lint &&
+    ln -sf "$cache/venv/bin/ruff" "$cache/lint/node_modules/.bin/biome" "$cache/bin/"
 }
 
 tool_kafka() {
   debian kcat kcat && debian javac default-jdk-headless && debian mvn maven && tool_node && tool_go &&
-    virtualenv kafka-venv tests/kafka/requirements.txt && tests/kafka/install "$FELIX_KAFKA_CLIENTS" &&
+    tool_python && tests/adapters/kafka/install "$FELIX_KAFKA_CLIENTS" &&
     ls -d "$FELIX_KAFKA_CLIENTS"/{kafkajs,go,java} >/dev/null
 }
 
-tool_flink() { tool_kafka && tests/kafka/install "$FELIX_KAFKA_CLIENTS" flink && [ -d "$FELIX_KAFKA_CLIENTS/flink" ]; }
-tool_spring() { tool_kafka && tests/kafka/install "$FELIX_KAFKA_CLIENTS" spring && [ -d "$FELIX_KAFKA_CLIENTS/spring" ]; }
+tool_flink() { tool_kafka && tests/adapters/kafka/install "$FELIX_KAFKA_CLIENTS" flink && [ -d "$FELIX_KAFKA_CLIENTS/flink" ]; }
+tool_spring() { tool_kafka && tests/adapters/kafka/install "$FELIX_KAFKA_CLIENTS" spring && [ -d "$FELIX_KAFKA_CLIENTS/spring" ]; }
 
 # A schema registry for the pipelines' tests.
 tool_apicurio() {
@@ -81,8 +85,7 @@ tool_apicurio() {
 }
 
 tool_cluster() {
-  tool_go && debian iptables iptables && debian ip iproute2 && debian strace strace && debian rsync rsync &&
-    virtualenv cluster-venv tests/cluster/requirements.txt
+  tool_go && debian iptables iptables && debian ip iproute2 && debian strace strace && debian rsync rsync && tool_python
 }
 
 tool_hosts() { debian ip iproute2 && debian kcat kcat && debian curl curl && debian openssl openssl && debian socat socat; }
@@ -97,9 +100,9 @@ tool_seaweedfs() { debian openssl openssl && conda_forge weed 4.18 seaweedfs; }
 
 # Identity providers and browser drivers.
 tool_identity() {
-  npm_cached identity && tool_go && (cd tests/identity/zitadel && go build -o "$FELIX_ZITADEL" .) &&
-    ln -sfn "$cache/identity/node_modules" tests/identity/node_modules &&
-    ln -sfn "$cache/identity/node_modules" tests/browser/node_modules
+  npm_cached adapters/identity && tool_go && (cd tests/adapters/identity/zitadel && go build -o "$FELIX_ZITADEL" .) &&
+    ln -sfn "$cache/identity/node_modules" tests/adapters/identity/node_modules &&
+    ln -sfn "$cache/identity/node_modules" tests/adapters/browser/node_modules
 }
 
 tool_docker() {
@@ -156,9 +159,10 @@ virtualenv() {
     cp "$2" "$venv/requirements.txt"
 }
 
-# npm_cached NAME: installs the packages of tests/NAME into the cache.
+# npm_cached FOLDER: installs the packages of tests/FOLDER into the cache.
 npm_cached() {
-  tool_node && mkdir -p "$cache/$1" && cp "tests/$1"/package{,-lock}.json "$cache/$1" && npm_install "$cache/$1"
+  local into=$cache/${1##*/}
+  tool_node && mkdir -p "$into" && cp "tests/$1"/package{,-lock}.json "$into" && npm_install "$into"
 }
 
 npm_install() {

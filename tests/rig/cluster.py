@@ -63,12 +63,15 @@ class Cluster(Home, Api):
         private_network=False,
     ):
         super().__init__(home)
+        assert brokers > 1 or not disk_mib, "only the brokers of a cluster get disks of their own"
         self.count, self.variables, self.options = brokers, dict(variables or {}), list(options)
         self.failure_timeout, self.disk_mib, self.private_network = failure_timeout, disk_mib, private_network
         self.data = self.home / "node"
         self.brokers = {}
         # The only broker that clients are told of, in a view that `through` returns.
         self.entry = None
+        # A view starts servers through this, so that they outlive the view.
+        self.whole = self
 
     # Starting and stopping
 
@@ -78,7 +81,7 @@ class Cluster(Home, Api):
         self.port_base = free_ports(PORTS)[0]
         self.start_all()
 
-    def start_all(self):
+    def start_all(self, variables=None):
         """Starts `felixctl dev` and its brokers on the data directory as it is, and on the same ports as before."""
         ready = self.home / "ready.json"
         names = ["dev", *(f"dev-{number}" for number in range(2, self.count + 1))]
@@ -88,12 +91,12 @@ class Cluster(Home, Api):
         command += ["--nodes", self.count, "--manual-brokers", *self.options]
         timeout = {"FELIX_CONTROLPLANE_FAILURE_TIMEOUT_MS": str(self.failure_timeout)}
         dev_name = "dev" if self.count == 1 else "control-plane"
-        self.dev = self.spawn(dev_name, command, timeout | self.variables)
+        self.dev = self.spawn(dev_name, command, timeout | self.variables | (variables or {}))
         processes = {"dev": self.dev}
         for name in names if self.count > 1 else []:
             self.started(dev_name, self.dev, self.plan_file(name).exists)
             self.mount_disk(name)
-            processes[name] = self.spawn_broker(name)
+            processes[name] = self.spawn_broker(name, variables)
         self.started(dev_name, self.dev, ready.exists)
         self.connect(json.loads(ready.read_text()), self.data / "bootstrap.secret")
         self.kafka_bootstrap = self.ready["kafka_bootstrap"]
@@ -111,14 +114,11 @@ class Cluster(Home, Api):
     def start(self, *names, variables=None):
         """Starts brokers that have ended. `variables` hold for this start only."""
         if self.count == 1:
-            # Starts a copy, because a view must keep its own namespace.
-            whole = copy.copy(self)
-            whole.variables = self.variables | (variables or {})
-            whole.start_all()
-            self.dev = whole.dev
+            self.whole.start_all(variables)
+            self.dev = self.whole.dev
         else:
             for name in names:
-                self.brokers[name].process = self.spawn_broker(name, variables)
+                self.brokers[name].process = self.whole.spawn_broker(name, variables)
 
     def spawn_broker(self, name, variables=None):
         command = ["felixctl", "dev-broker", self.plan_file(name)]

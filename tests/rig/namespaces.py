@@ -14,7 +14,10 @@ LIBC = ctypes.CDLL(None)
 
 @contextlib.contextmanager
 def private_network():
-    """During the block, this thread and whatever it starts see only a loopback interface of their own."""
+    """During the block, this thread and whatever it starts see only a loopback interface of their own.
+
+    Run the published Python client in a subprocess here: its threads stay in the network of their first use.
+    """
     # Other test processes look for the reservation in the usual network.
     own_ports()
     with open("/proc/thread-self/ns/net") as usual:

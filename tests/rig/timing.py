@@ -16,7 +16,8 @@ def pytest_runtest_protocol(item):
     try:
         return (yield)
     finally:
-        wall, cpu = time.monotonic() - began, cpu_seconds(os.getpid()) - cpu_before
+        # The sum falls when a process is killed before it has waited for its children.
+        wall, cpu = time.monotonic() - began, max(cpu_seconds(os.getpid()) - cpu_before, 0)
         # xdist appends the name of the test's group to its id.
         name = item.nodeid.removesuffix("".join(f"@{mark.args[0]}" for mark in item.iter_markers("xdist_group")))
         if file := os.environ.get("FELIX_TIMES"):

@@ -145,7 +145,7 @@ def mock(proto_texts: Mapping[str, str] | None = None) -> Iterator[Mock]:
 
 @contextlib.contextmanager
 def apicurio() -> Iterator[Apicurio]:
-    """Runs the copy that `tests/run long-pipeline-registry` installs."""
+    """Runs the copy that `tests/run long-pipeline` installs."""
     (port,), (jar,) = free_ports(1), pathlib.Path(os.environ["FELIX_APICURIO"]).glob("*-runner.jar")
     url = f"http://127.0.0.1:{port}/apis/ccompat/v6"
     options = ["-Dquarkus.http.host=127.0.0.1", f"-Dquarkus.http.port={port}", "-Dquarkus.log.console.enable=false"]
