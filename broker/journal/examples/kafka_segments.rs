@@ -1,5 +1,5 @@
-//! Writes a log with every kind of batch, and prints its expected contents as JSON. `tests/kafka/dump_log_segments.py`
-//! compares them with what Kafka's own tool reads from the files.
+//! Writes a log with every kind of batch, and prints its expected contents as JSON.
+//! `tests/adapters/kafka/test_dump_log_segments.py` compares them with what Kafka's own tool reads from the files.
 //!
 //! `cargo run -p felix-journal --example kafka_segments -- <directory> [compacted]`
 

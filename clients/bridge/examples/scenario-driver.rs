@@ -1,4 +1,4 @@
-//! Runs the commands of `tests/clients/scenarios.py` with the Rust client: one JSON object in, one out.
+//! Runs the commands of the scenarios in `tests/clients` with the Rust client: one JSON object in, one out.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};

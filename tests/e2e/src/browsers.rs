@@ -1,6 +1,6 @@
 //! Connects many browsers to one gateway, and measures the memory per idle browser and the delivery latency.
 //!
-//! `tests/conformance/gateway_load.py` starts the gateway and its broker. This module implements only as much
+//! `tests/bench/gateway` starts the gateway and its broker. This module implements only as much
 //! WebSocket as it needs, so that it uses less of the machine than the gateway does.
 
 use std::io;

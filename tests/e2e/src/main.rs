@@ -54,7 +54,7 @@ enum Command {
         #[arg(long, default_value_t = 1_000)]
         count: usize,
     },
-    /// Connects many browsers to a running gateway; `tests/conformance/gateway_load.py` starts one
+    /// Connects many browsers to a running gateway; `tests/bench/gateway` starts one
     Browsers {
         /// The gateway, `address:port`
         #[arg(long)]

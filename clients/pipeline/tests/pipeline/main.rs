@@ -1,4 +1,4 @@
-//! Tests of pipelines that need no broker. Those that need one are in `tests/pipeline` at the repository's root.
+//! Tests of pipelines that need no broker. Those that need one are in `tests/adapters/pipeline` at the repository's root.
 
 #![expect(
     clippy::unwrap_used,

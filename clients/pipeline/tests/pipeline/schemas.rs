@@ -1,6 +1,6 @@
 //! Values keep their exact meaning between JSON and Avro, Protobuf or JSON Schema.
 //!
-//! `tests/pipeline/schemas.py` checks the bytes against Confluent's serializers.
+//! `tests/adapters/pipeline/test_schemas.py` checks the bytes against Confluent's serializers.
 
 use felix_pipeline::failure::Outcome;
 use felix_pipeline::schema::{Language, Schema};
