@@ -7,7 +7,6 @@ import re
 import signal
 import subprocess
 import tempfile
-import time
 import urllib.request
 from pathlib import Path
 
@@ -81,18 +80,6 @@ class Home:
     def output(self, name):
         """The complete lines that a spawned process has printed."""
         return (self.home / f"{name}.out").read_text().split("\n")[:-1]
-
-    def follow(self, name):
-        """The lines of a spawned process, as it prints them."""
-        with open(self.home / f"{name}.out") as file:
-            line = ""
-            while True:
-                line += file.readline()
-                if line.endswith("\n"):
-                    yield line[:-1]
-                    line = ""
-                else:
-                    time.sleep(0.1)
 
     def attempt(self, *arguments, timeout="10s", stdin=""):
         """Runs felixctl, which may fail. Returns the finished process."""
