@@ -46,6 +46,14 @@ class EffectivelyOnce(Workload):
     def outlasting(self, kind):
         return ["pipeline"] if kind == "kill" else []
 
+    def catch_up(self):
+        wanted = set(range(self.sent))
+
+        def missing():
+            return len(wanted - {json.loads(record.value())["n"] for record in self.kafka.read(self.copy)})
+
+        until(lambda: nothing(missing()), "every record while a broker is dead")
+
     def finish(self):
         super().finish()
         until(lambda: nothing(max(0, self.sent - len(self.kafka.read(self.copy)))), "every record of the pipeline")

@@ -9,6 +9,7 @@ from cluster.campaign.bootstrap import OneBootstrapBroker
 from cluster.campaign.load import CACHE, STREAM, Load
 from cluster.campaign.pipeline import EffectivelyOnce
 from cluster.campaign.workload import go_on
+from rig.cluster import NETWORK_FAULTS
 from rig.waiting import until
 
 WORKLOADS = {"load": Load, "bank": Bank, "pipeline": EffectivelyOnce, "bootstrap": OneBootstrapBroker}
@@ -54,13 +55,15 @@ class Campaign:
             raise self.failures[name]
 
     def inject_all(self, rounds):
+        kinds = [kind for kind in KINDS if self.cluster.private_network or kind not in NETWORK_FAULTS]
         # The first round hits the stream's leader, and shows for each kind that two brokers are enough.
         self.inject("kill-bootstrap")
-        for kind in KINDS:
+        for kind in kinds:
             self.inject(kind, [STREAM], outlasted=True)
+        self.inject("kill", [CACHE, "--cache"])
         self.inject("kill")
         # Later, every other fault ends in the middle of the failover.
-        for kind in KINDS * (rounds - 1):
+        for kind in kinds * (rounds - 1):
             shard = self.choices.choice(([STREAM], [CACHE, "--cache"], None))
             self.inject(kind, shard, outlasted=self.choices.random() < 0.5)
 
@@ -75,6 +78,9 @@ class Campaign:
             if outlasted and kind in BROKER_FAULTS:
                 outlasting = {workload: names for workload in workloads if (names := workload.outlasting(kind))}
                 go_on(outlasting, sum(outlasting.values(), []))
+            if outlasted and kind == "kill":
+                for workload in workloads:
+                    workload.catch_up()
         go_on(workloads)
         assert all(broker.process.poll() is None for broker in self.cluster.brokers.values()), "a broker crashed"
 

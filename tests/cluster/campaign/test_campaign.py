@@ -31,7 +31,7 @@ def campaign(request, tmp_path_factory, checker):
     """A campaign after its last fault, whose cluster still runs. The checker is built before the network is private."""
     home = tmp_path_factory.mktemp("campaign")
     print(f"FELIX_TEST_SEED={SEED}; logs and data are in {home}", flush=True)
-    with Cluster(home, 3, failure_timeout=USUAL, private_network=True) as cluster:
+    with Cluster(home, 3, failure_timeout=USUAL, private_network=os.geteuid() == 0) as cluster:
         campaign = Campaign(cluster, SEED)
         campaign.run(request.param)
         yield campaign
@@ -39,6 +39,8 @@ def campaign(request, tmp_path_factory, checker):
 
 def test_every_client_goes_on_after_each_fault_and_no_broker_crashes(campaign):
     campaign.check_step("faults")
+    if not campaign.cluster.private_network:
+        pytest.skip("the network faults were left out, because they need root")
 
 
 @pytest.mark.parametrize("workload", WORKLOADS)

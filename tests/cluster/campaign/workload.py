@@ -36,6 +36,9 @@ class Workload:
         """The clients that must go on while a broker has this fault. All must go on after it."""
         return []
 
+    def catch_up(self):
+        """Called while a broker is dead. Waits for the work that must not depend on its return."""
+
     def finish(self):
         """Stops the writers, and waits until their work is done. The readers go on."""
         self.stopping.set()
