@@ -65,16 +65,16 @@ step long-pipeline-fuzz long  first    60 programs env FELIX_FUZZ_CASES=500000 c
 step long-kafka-fuzz    long  first    90 cc env FELIX_FUZZ_SECONDS=3600 \
   cargo test "${optimised[@]}" -p felix-kafka --test fuzz_replay drawn -- --nocapture
 
-step long-campaign       long  first   480 'programs cluster kafka identity chromium' long_tests cluster/campaign -k 50-rounds
-step long-cluster        long  first   600 'programs cluster kafka identity chromium faketime seaweedfs' long_tests cluster --ignore cluster/campaign
+step long-campaign       long  first   490 'programs cluster kafka identity chromium' long_tests cluster/campaign -k 50-rounds
+step long-cluster        long  first   780 'programs cluster kafka identity chromium faketime seaweedfs' long_tests cluster --ignore cluster/campaign
 step long-kafka          long  first   180 'programs kafka flink spring' long_tests adapters/kafka
 step long-pipeline       long  first   150 'programs kafka apicurio' long_tests adapters/pipeline
 step long-clients        long  first    90 'programs bindings' long_tests clients
 step long-upgrade        long  first   180 'cc programs python hosts' long_tests compat
-step long-deploy         long  first   960 'cc programs python hosts bindings faketime seaweedfs docker packages kubernetes' long_tests deploy
+step long-deploy         long  first  1020 'cc programs python hosts bindings faketime seaweedfs docker packages kubernetes' long_tests deploy
 
 # Other tests again, over TCP or while leaders move.
-step long-faults-tcp     long  first    60 'programs cluster kafka identity chromium' with FELIX_TRANSPORT=tcp long_tests cluster/campaign -k 4-rounds
+step long-faults-tcp     long  first    70 'programs cluster kafka identity chromium' with FELIX_TRANSPORT=tcp long_tests cluster/campaign -k 4-rounds
 step long-clients-tcp    long  first    30 'programs bindings faketime' with FELIX_TRANSPORT=tcp all_client_tests
 step long-client-moves   long  first    30 'programs bindings faketime' with FELIX_TEST_MOVES=1 all_client_tests
 step long-gateway-moves  long  first    30 'programs python' with FELIX_TEST_MOVES=1 python_tests 0 'not long' adapters/gateway

@@ -96,7 +96,7 @@ tool_kubernetes() {
   tool_helm && conda_forge etcd 3.4.16 && conda_forge kube-apiserver 1.34.3 kubernetes-server &&
     ln -sf "$cache/kube-apiserver-1.34.3/bin/kube-controller-manager" "$cache/bin/"
 }
-tool_seaweedfs() { debian openssl openssl && conda_forge weed 4.18 seaweedfs; }
+tool_seaweedfs() { debian curl curl && debian openssl openssl && conda_forge weed 4.18 seaweedfs; }
 
 # Identity providers and browser drivers.
 tool_identity() {

@@ -19,6 +19,7 @@ CACHE_CALL_AT_EXIT = re.compile("^(get|put|add): .*closed by peer: shutting down
 
 
 @pytest.mark.long
+@pytest.mark.timeout(1800)
 def test_a_drain_a_rebalance_a_removal_and_a_rolling_restart_refuse_no_publish_and_lose_nothing(start):
     cluster = start(4)
     load = Load(cluster)

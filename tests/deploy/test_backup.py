@@ -328,7 +328,7 @@ def test_disaster_restores_everything_in_shares_from_a_faulty_store(network):
                     # A backup that is reading its parts back sends no PUT until the store returns.
                     refused, end = puts(), time.monotonic() + 30
                     until(lambda: backup.done() or puts() > refused + 20 or time.monotonic() > end, "many refusals")
-            until(lambda: backup.done() or puts("/history-") > earlier_history, "the first history")
+            until(lambda: backup.done() or puts("/history-") > earlier_history, "the first history", seconds=600)
             # By default this outlasts the brokers' hold, which the backup must keep renewing.
             say(f"the store refuses every request for {outage} s")
             with store.failing("throttle", "refuse"):

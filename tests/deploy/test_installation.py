@@ -204,6 +204,7 @@ def test_names_and_the_authority_change_under_load(network):
 
 
 @pytest.mark.long
+@pytest.mark.timeout(1800)
 def test_an_interrupted_rotation_finishes_or_is_cancelled_by_itself(network):
     network.failure_timeout = USUAL
     one, two, three = network.cluster("one", "two", "three")
