@@ -127,7 +127,9 @@ def steps_of_test(file: str) -> list[str]:
         return ["compat-rust"]
     if file.startswith("tests/clients/python/"):
         return ["our-package"]
-    return ["python", "our-package"] if file.startswith("tests/clients/published/") else ["python"]
+    # clients/conftest.py keeps the failover from our package, but pytest runs any file that it is given by name.
+    runs_twice = file.startswith("tests/clients/published/") and not file.endswith("/test_failover.py")
+    return ["python", "our-package"] if runs_twice else ["python"]
 
 
 def imported_files(source: str) -> Iterator[str]:
