@@ -100,7 +100,11 @@ long_tests() { python_tests 0 long "$@" -s; }
 # Our Python package has the published one's import name, so its tests need a process of their own.
 our_package_tests() { tests/clients/with-our-package bash -c 'python_tests 0 "not long" clients/python clients/published'; }
 
-all_client_tests() { python_tests 0 'not long' clients --ignore clients/published && our_package_tests; }
+# Its two parts need different packages, so it runs whole even if only some tests failed.
+all_client_tests() {
+  local FELIX_ONLY=/dev/null
+  python_tests 0 'not long' clients --ignore clients/published && our_package_tests
+}
 
 # node_tests FOLDER: a failed test runs again with its whole file, because the tests of a file share their servers.
 node_tests() {
