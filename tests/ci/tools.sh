@@ -39,7 +39,7 @@ tool_pgbouncer() { debian pgbouncer pgbouncer || optional; }
 # It gets the list of test programs here, because later other steps hold cargo's lock.
 tool_nextest() {
   conda_forge cargo-nextest 0.9.132 || command -v cargo-nextest >/dev/null || return 0
-  cargo metadata --locked --format-version 1 >"${results:?}/cargo.json" &&
+  cargo metadata --locked --quiet --format-version 1 --filter-platform "$(rustc --print host-tuple)" >"${results:?}/cargo.json" &&
     cargo nextest list --workspace --locked --cargo-quiet --list-type binaries-only --message-format json >"$results/binaries.json"
 }
 tool_deny() { conda_forge cargo-deny 0.19.0 || crates_io cargo-deny 0.19.0; }
