@@ -214,6 +214,6 @@ def test_a_new_leader_serves_encrypted_history_and_a_broker_without_the_key_is_n
     by_time = log.list_offsets(1000)
     assert (by_time["error"], by_time["offset"]) == (0, offset), by_time
     assert "in the store" in node.run("read", log.topic)
-    node.variables = {}
+    node.whole.variables = {}
     node.start(victim)
     assert victim in finding(node, "lacks the history key")["detail"]
