@@ -4,6 +4,7 @@ Each line is a step, and after a tab one of its tests if it need not run them al
 line `everything`.
 """
 
+import argparse
 import ast
 import json
 import re
@@ -165,8 +166,10 @@ def changed_files(since: str | None) -> list[str]:
 
 
 def main() -> None:
+    parser = argparse.ArgumentParser(prog="tests/run --changed", add_help=False)
+    parser.add_argument("commit", nargs="?")
     try:
-        files = changed_files(sys.argv[1] if len(sys.argv) > 1 else None)
+        files = changed_files(parser.parse_args().commit)
         checkout = Checkout()
     except subprocess.CalledProcessError as error:
         sys.exit(f"Cannot tell what changed, because `{' '.join(error.cmd)}` failed.")

@@ -1,6 +1,7 @@
 """The runner never reports a broken or skipped step as passed, and keeps what `--failed` needs."""
 
 import os
+import shutil
 import subprocess
 from pathlib import Path
 
@@ -95,3 +96,25 @@ def test_a_second_checkout_compiles_only_the_files_that_differ(tmp_path):
             os.utime(folder / name, (1, 1))
     subprocess.run(["bash", "-uc", f"source {HERE}/runner.sh; take_over_build {build}"], cwd=second, check=True)
     assert {file.name for file in second.iterdir() if file.stat().st_mtime > 1} == {"added", "changed", "with-path"}
+
+
+@pytest.fixture
+def shell(tmp_path):
+    """Runs a command line in a copy of the runner, which has its own cache and only small steps."""
+    copy = tmp_path / "tests"
+    (copy / "ci").mkdir(parents=True)
+    for file in [HERE.parent / "run", HERE.parent / "python", HERE / "timed", HERE / "changed.py", *HERE.glob("*.sh")]:
+        shutil.copy(file, copy / file.relative_to(HERE.parent))
+    (copy / "ci/steps.sh").write_text("""
+        step good quick first 1 '' echo '1 passed in 1.00s'
+        step bad quick first 1 '' test -e mended
+        step ctrl-c long first 1 '' sh -c "tests/ci/timed early false; kill $$; sleep 60"
+        step programs long first 1 '' printenv FELIX_PROGRAMS""")
+    variables = os.environ | {"XDG_CACHE_HOME": str(tmp_path), "CARGO_TARGET_DIR": "", "FELIX_PROGRAMS": ""}
+    return lambda line: subprocess.run(["bash", "-c", line], cwd=tmp_path, env=variables, capture_output=True, text=True)
+
+
+@pytest.mark.parametrize("arguments", ["--full --list", "--failed good", "'' good", "--changed HEAD good", "--changed --quiet"])
+def test_no_argument_is_ignored(shell, arguments):
+    done = shell(f"tests/run {arguments}")
+    assert done.returncode == 2 and f"unrecognized arguments: {arguments.split()[-1]}" in done.stderr, done
