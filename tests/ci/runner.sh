@@ -42,8 +42,8 @@ select_names() {
       echo "There is no step '$name'. 'tests/run --list' shows the names." >&2
       return 1
     fi
+    [[ " ${selected[*]} " == *" $name "* ]] || selected+=("$name")
   done
-  selected=("$@")
 }
 
 # Selects from lines on standard input: a step, and after a tab one of its tests if it need not run them all.

@@ -118,3 +118,7 @@ def shell(tmp_path):
 def test_no_argument_is_ignored(shell, arguments):
     done = shell(f"tests/run {arguments}")
     assert done.returncode == 2 and f"unrecognized arguments: {arguments.split()[-1]}" in done.stderr, done
+
+
+def test_a_step_that_is_named_twice_counts_once(shell):
+    assert "\ntests: 1 passed," in shell("tests/run good good").stdout
