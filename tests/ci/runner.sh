@@ -146,6 +146,22 @@ run_step() {
   } 9>"$results/output.lock"
 }
 
+# keep_results DIRECTORY: replaces an earlier run's results, but keeps its failures that this run did not repeat.
+keep_results() {
+  local name test
+  [ ! -e "$1/failed" ] || while IFS=$'\t' read -r name test; do
+    [ -z "${suite_of[$name]:-}" ] || has_run "$name" "$test" || echo "$name${test:+$'\t'$test}"
+  done <"$1/failed" >>"$results/failed"
+  sort -uo "$results/failed" "$results/failed"
+  rm -rf "$1" && cp -r "$results" "$1"
+}
+
+# has_run STEP TEST
+has_run() {
+  grep -qsv "^$SKIP " "$results/$1.status" || return
+  [ ! -s "$results/$1.only" ] || grep -qxF -- "$2" "$results/$1.only"
+}
+
 # `timeout` puts each step in its own process group, which Ctrl-C does not reach.
 interrupt() {
   { jobs -p && cat "$results"/*.pid; } 2>/dev/null | xargs -r kill 2>/dev/null

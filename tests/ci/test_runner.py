@@ -122,3 +122,15 @@ def test_no_argument_is_ignored(shell, arguments):
 
 def test_a_step_that_is_named_twice_counts_once(shell):
     assert "\ntests: 1 passed," in shell("tests/run good good").stdout
+
+
+def test_a_failure_is_remembered_until_it_passes(shell):
+    assert shell("tests/run bad; tests/run good; tests/run --failed").returncode == 1
+    assert "Nothing to run" in shell("touch mended; tests/run bad; tests/run --failed").stdout
+
+
+def test_a_failure_is_remembered_if_its_step_skips_or_runs_other_tests(tmp_path):
+    (tmp_path / "failed").write_text("a\tone\na\ttwo\nb\nremoved\n")
+    steps = "step a quick web 1 '' true; step b quick web 1 '' exit 77"
+    run(steps, select="select_lines <<<'a\tone\nb'", then=f"keep_results {tmp_path}")
+    assert (tmp_path / "failed").read_text() == "a\ttwo\nb\n"
