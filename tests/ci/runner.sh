@@ -164,6 +164,11 @@ has_run() {
 
 # `timeout` puts each step in its own process group, which Ctrl-C does not reach.
 interrupt() {
+  # Before the signal, which makes running tests fail.
+  if [ -n "${last_run:-}" ] && compgen -G "$results/*.log" >/dev/null; then
+    failures_so_far >"$results/failed"
+    keep_results "$last_run"
+  fi
   { jobs -p && cat "$results"/*.pid; } 2>/dev/null | xargs -r kill 2>/dev/null
   exit 130
 }

@@ -63,12 +63,23 @@ summarize() {
   return 1
 }
 
+# failed_tests STEP
+failed_tests() { awk -F '\t' -v step="$1" '$3 && $4 == step && $5 != "" { print $4 "\t" $5 }' "$FELIX_TIMES"; }
+
+# Like list_failures, while some steps have not ended.
+failures_so_far() {
+  local name
+  for name in "${selected[@]}"; do
+    if grep -qsvE "^(0|$SKIP) " "$results/$name.status"; then list_failures "$name"; else failed_tests "$name"; fi
+  done
+}
+
 # list_failures STEP...: prints lines for select_lines. A step runs whole unless its failed tests explain its failure.
 list_failures() {
   local name status tests
   for name; do
     read -r status _ <"$results/$name.status"
-    tests=$(awk -F '\t' -v step="$name" '$3 && $4 == step && $5 != "" { print $4 "\t" $5 }' "$FELIX_TIMES")
+    tests=$(failed_tests "$name")
     if [ "$status" -ne 124 ] && [ "$(grep -c . <<<"$tests")" -ge "$(tally "$results/$name.log" | cut -d ' ' -f 2)" ]; then
       echo "${tests:-$name}"
     else

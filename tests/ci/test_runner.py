@@ -134,3 +134,9 @@ def test_a_failure_is_remembered_if_its_step_skips_or_runs_other_tests(tmp_path)
     steps = "step a quick web 1 '' true; step b quick web 1 '' exit 77"
     run(steps, select="select_lines <<<'a\tone\nb'", then=f"keep_results {tmp_path}")
     assert (tmp_path / "failed").read_text() == "a\ttwo\nb\n"
+
+
+def test_an_interrupted_run_keeps_its_logs_and_its_failures_so_far(shell, tmp_path):
+    assert shell("tests/run good bad ctrl-c").returncode == 130
+    assert (tmp_path / "felix/last-run/failed").read_text() == "bad\nctrl-c\tearly\n"
+    assert (tmp_path / "felix/last-run/bad.log").exists()
