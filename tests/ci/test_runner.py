@@ -140,3 +140,13 @@ def test_an_interrupted_run_keeps_its_logs_and_its_failures_so_far(shell, tmp_pa
     assert shell("tests/run good bad ctrl-c").returncode == 130
     assert (tmp_path / "felix/last-run/failed").read_text() == "bad\nctrl-c\tearly\n"
     assert (tmp_path / "felix/last-run/bad.log").exists()
+
+
+def test_the_directory_of_programs_is_relative_to_the_caller(shell, tmp_path):
+    done = shell("cd tests; mkdir built; FELIX_PROGRAMS=built ./run programs")
+    assert f"\n{tmp_path}/tests/built\n" in done.stdout, done
+
+
+def test_the_directory_of_programs_must_exist(shell):
+    done = shell("FELIX_PROGRAMS=mistyped tests/run programs")
+    assert done.returncode == 2 and "FELIX_PROGRAMS" in done.stderr, done
