@@ -150,3 +150,8 @@ def test_the_directory_of_programs_is_relative_to_the_caller(shell, tmp_path):
 def test_the_directory_of_programs_must_exist(shell):
     done = shell("FELIX_PROGRAMS=mistyped tests/run programs")
     assert done.returncode == 2 and "FELIX_PROGRAMS" in done.stderr, done
+
+
+def test_python_says_how_to_install_its_packages(shell):
+    done = shell("tests/python -m pytest")
+    assert done.returncode == 2 and "tests/run" in done.stderr, done
