@@ -155,3 +155,8 @@ def test_the_directory_of_programs_must_exist(shell):
 def test_python_says_how_to_install_its_packages(shell):
     done = shell("tests/python -m pytest")
     assert done.returncode == 2 and "tests/run" in done.stderr, done
+
+
+def test_the_rig_is_found_despite_cdpath(shell, tmp_path):
+    done = shell("CDPATH=. PYTHONPATH=; source tests/ci/environment.sh; printenv PYTHONPATH")
+    assert done.stdout == f"{tmp_path}/tests\n"
