@@ -56,8 +56,8 @@ class Checkout:
             )
             for package in metadata["packages"]
         }
-        files = output("git", "ls-files", "--cached", "--others", "--exclude-standard", "tests/*.py").splitlines()
-        self.modules = {file: (ROOT / file).read_text() for file in files if (ROOT / file).exists()}
+        files = git_files("ls-files", "--cached", "--others", "--exclude-standard", "tests/*.py")
+        self.modules = {file: (ROOT / file).read_text(errors="replace") for file in files if (ROOT / file).exists()}
         self.imports = {file: set(imported_files(text)) for file, text in self.modules.items()}
 
     def affected_by(self, file: str) -> Iterator[str]:
@@ -119,7 +119,7 @@ class Checkout:
         used = closure(set(files), self.imports)
         folders = tuple(file.removesuffix("conftest.py") for file in used if file.endswith("/conftest.py"))
         for file in self.modules:
-            if Path(file).name.startswith("test_") and (file in used or file.startswith(folders)):
+            if re.fullmatch("test_.*|.*_test", Path(file).stem) and (file in used or file.startswith(folders)):
                 yield from (f"{step}\t{file.removeprefix('tests/')}" for step in steps_of_test(file))
 
 
@@ -135,7 +135,12 @@ def steps_of_test(file: str) -> list[str]:
 
 def imported_files(source: str) -> Iterator[str]:
     """The files that a module may import. A string can name a module too, as in `pytest_plugins`."""
-    for node in ast.walk(ast.parse(source)):
+    try:
+        tree = ast.parse(source)
+    except SyntaxError:
+        # pytest and the linters report it, with the file's name.
+        return
+    for node in ast.walk(tree):
         names = []
         if isinstance(node, ast.Import):
             names = [alias.name for alias in node.names]
@@ -157,12 +162,17 @@ def output(*command: str, check: bool = True) -> str:
     return subprocess.run(command, cwd=ROOT, stdout=subprocess.PIPE, text=True, check=check).stdout
 
 
+def git_files(command: str, *arguments: str) -> list[str]:
+    """The files that a command of git lists. Without -z it would quote unusual names."""
+    return output("git", command, "-z", *arguments).split("\0")[:-1]
+
+
 def changed_files(since: str | None) -> list[str]:
     if since is None:
         upstream = subprocess.run(["git", "merge-base", "HEAD", "@{upstream}"], cwd=ROOT, capture_output=True, text=True)
         since = upstream.stdout.strip() or "HEAD"
-    listed = output("git", "diff", "--name-only", "--no-renames", since, "--")
-    return (listed + output("git", "ls-files", "--others", "--exclude-standard")).splitlines()
+    listed = git_files("diff", "--name-only", "--no-renames", since, "--")
+    return listed + git_files("ls-files", "--others", "--exclude-standard")
 
 
 def main() -> None:

@@ -56,3 +56,20 @@ def test_the_rules_name_every_step_of_ci_and_no_other(affected_by):
     steps = {name for name, suite in map(str.split, listed) if suite in ("quick", "full")}
     files = ["broker/model/Cargo.toml", "gateway/console/index.html", "tests/sim/model/run"]
     assert {line.partition("\t")[0] for file in files for line in affected_by(file)} == steps
+
+
+@pytest.mark.parametrize(
+    ("name", "content"), [("test_syntax.py", b"def x(:"), ("test_latin.py", b"#\xe9"), ("test_é.py", b""), ("my_test.py", b"")]
+)
+def test_any_new_test_file_is_left_for_pytest_to_judge(tmp_path, monkeypatch, name, content):
+    # A hook of git passes variables that name the real repository.
+    for variable in changed.output("git", "rev-parse", "--local-env-vars").split():
+        monkeypatch.delenv(variable, raising=False)
+    monkeypatch.setattr(changed, "ROOT", tmp_path)
+    (tmp_path / "Cargo.toml").write_text("[workspace]")
+    changed.output("git", "init", "--quiet")
+    changed.output("git", "add", "Cargo.toml")
+    (tmp_path / "tests").mkdir()
+    (tmp_path / "tests" / name).write_bytes(content)
+    [file] = changed.changed_files(changed.output("git", "write-tree").strip())
+    assert set(changed.Checkout().affected_by(file)) == {"tidy", "linters", f"python\t{name}"}
