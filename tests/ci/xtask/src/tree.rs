@@ -113,10 +113,13 @@ impl Tree {
     }
 }
 
-/// The root of the checkout that this program was built in.
+/// The root of the checkout in which this program runs, which need not be the one that it was built in.
 pub(crate) fn repository_root() -> PathBuf {
-    let here = Path::new(env!("CARGO_MANIFEST_DIR"));
-    here.ancestors().nth(3).unwrap_or(here).to_path_buf()
+    let here = std::env::current_dir().unwrap_or_default();
+    let root = here
+        .ancestors()
+        .find(|it| it.join("tests/ci/xtask").is_dir());
+    root.unwrap_or(&here).to_path_buf()
 }
 
 /// Returns the body rows of the first table after `<!-- marker -->`, with spaces and backticks trimmed from each cell.
