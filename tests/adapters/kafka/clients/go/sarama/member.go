@@ -46,8 +46,9 @@ func join(ask *line.Request) (any, error) {
 	go func() {
 		defer it.done.Done()
 		for ctx.Err() == nil {
+			// Consume gives up while every broker is down, and the application must call it again.
 			if err := group.Consume(ctx, []string{ask.Topic}, it); err != nil {
-				return
+				time.Sleep(config.Metadata.Retry.Backoff)
 			}
 		}
 	}()
