@@ -77,6 +77,11 @@ class Topic:
         """The next leader has none of the records in memory."""
         self.cluster.make_leader(self.cluster.others(self.leader())[0], self.stream, "--shard", "0")
 
+    def is_on_no_disk(self, data):
+        with contextlib.suppress(FileNotFoundError):
+            return all(copy and data not in copy for copy in self.cluster.replicas(self.stream))
+        return False
+
     def serves(self, data):
         return any(data in batch for batch in self.log().batches())
 
@@ -118,6 +123,8 @@ def test_a_tombstone_outlasts_the_first_pass_and_not_a_pass_after_its_retention(
     time.sleep(SHORT_MS / 1000)
     topic.compact(1_400_000)
     assert topic.oldest() > tombstone
+    # A follower that leads before it has repeated the pass starts the period again.
+    until(lambda: topic.is_on_no_disk(KEY), "the followers to lose the tombstone")
     topic.move_leader()
     until(lambda: not topic.serves(KEY), "the next leader to lose the tombstone")
 
