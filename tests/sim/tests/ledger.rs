@@ -61,6 +61,11 @@ fn a_confirmed_read_answered_from_local_state_is_caught() {
     is_caught(Twin::ConfirmFromLocal, &[Check::Confirmed]);
 }
 
+#[test]
+fn a_leader_that_keeps_leading_although_it_takes_no_calls_is_caught() {
+    is_caught(Twin::NoViews, &[Check::Liveness]);
+}
+
 /// Panics unless one of these checks catches the twin with some seed.
 fn is_caught(twin: Twin, by: &[Check]) {
     let mut fired = BTreeSet::new();

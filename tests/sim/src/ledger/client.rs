@@ -46,12 +46,14 @@ pub(crate) async fn confirm(world: &World, member: u64, running: &Running) -> bo
     let known = world.history().known();
     let confirmed = match world.plan.twin {
         Twin::ConfirmFromLocal => Some(running.core.reach().revision),
-        Twin::Sound | Twin::AckBeforeFlush | Twin::WipedVotes | Twin::ForgetVotes => {
-            match while_running(running, running.core.confirm()).await {
-                Some(Ok(revision)) => Some(revision.0),
-                Some(Err(_)) | None => None,
-            }
-        }
+        Twin::Sound
+        | Twin::AckBeforeFlush
+        | Twin::WipedVotes
+        | Twin::ForgetVotes
+        | Twin::NoViews => match while_running(running, running.core.confirm()).await {
+            Some(Ok(revision)) => Some(revision.0),
+            Some(Err(_)) | None => None,
+        },
     };
     let Some(revision) = confirmed.filter(|_| running.is_alive()) else {
         return false;

@@ -37,7 +37,8 @@ impl LifeDisk {
             | Twin::AckBeforeFlush
             | Twin::WipedVotes
             | Twin::ConfirmFromLocal
-            | Twin::ForgetVotes => file,
+            | Twin::ForgetVotes
+            | Twin::NoViews => file,
         }
     }
 }

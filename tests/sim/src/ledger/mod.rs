@@ -3,7 +3,7 @@
 //! The seed chooses the faults. Messages are delayed, lost, duplicated or reordered, and links are cut in one or
 //! both directions. Members are killed, lose power, or are removed and added again. Disks fail, fill up or come
 //! back empty, and the clock jumps. Meanwhile clients append and confirm through every member, and `check` compares
-//! their answers with the history that all members must agree on.
+//! their answers with the history that all members must agree on. Each run ends with the check in `one_way`.
 //!
 //! The clock is tokio's paused clock, which advances only when all tasks are idle. All of a member's randomness
 //! comes from the seed, so a run repeats exactly.
@@ -15,6 +15,7 @@ mod disk;
 mod member;
 mod nemesis;
 mod net;
+mod one_way;
 mod twin;
 mod world;
 

@@ -26,6 +26,8 @@ struct Inner {
     members: BTreeMap<u64, (u64, Arc<Core>)>,
     /// The links that are cut, as pairs of sender and receiver.
     cut: BTreeSet<(u64, u64)>,
+    /// The pairs of caller and receiver whose calls are dropped. Answers to calls in the other direction still pass.
+    blocked: BTreeSet<(u64, u64)>,
     weather: Weather,
     counts: NetCounts,
 }
@@ -79,6 +81,7 @@ impl Net {
                 twin,
                 members: BTreeMap::new(),
                 cut: BTreeSet::new(),
+                blocked: BTreeSet::new(),
                 weather: Weather::CALM,
                 counts: NetCounts::default(),
             })),
@@ -114,7 +117,12 @@ impl Net {
         self.inner().cut.insert((from, to));
     }
 
+    pub(crate) fn block(&self, from: u64, to: u64) {
+        self.inner().blocked.insert((from, to));
+    }
+
     pub(crate) fn heal(&self) {
+        self.inner().blocked.clear();
         self.inner().cut.clear();
     }
 
@@ -142,6 +150,10 @@ impl Net {
         self.inner().cut.contains(&(from, to))
     }
 
+    fn is_blocked(&self, from: u64, to: u64) -> bool {
+        self.inner().blocked.contains(&(from, to))
+    }
+
     fn is_here(&self, member: u64, life: u64) -> bool {
         self.inner()
             .members
@@ -156,16 +168,22 @@ impl Net {
     /// Delivers a message. The answer comes back only if the receiver is still running by then.
     fn deliver(&self, from: u64, to: u64, message: Bytes) -> Option<oneshot::Receiver<Bytes>> {
         let (life, core) = self.member(to)?;
-        let message = match self.inner().twin {
+        let twin = self.inner().twin;
+        let message = match twin {
             Twin::WipedVotes => with_receivers_disk_id(message, &core),
-            Twin::Sound | Twin::AckBeforeFlush | Twin::ConfirmFromLocal | Twin::ForgetVotes => {
-                message
-            }
+            Twin::Sound
+            | Twin::AckBeforeFlush
+            | Twin::ConfirmFromLocal
+            | Twin::ForgetVotes
+            | Twin::NoViews => message,
         };
         let (say, said) = oneshot::channel();
         let net = self.clone();
         tokio::spawn(async move {
-            let answer = core.answer(Some(from), message).await;
+            let mut answer = core.answer(Some(from), message).await;
+            if twin == Twin::NoViews {
+                answer = without_view(answer);
+            }
             if net.is_here(to, life) {
                 // The caller may have stopped waiting.
                 let _ = say.send(answer);
@@ -195,6 +213,17 @@ fn with_receivers_disk_id(message: Bytes, core: &Core) -> Bytes {
     message.freeze()
 }
 
+/// Renames the view in the answer to a probe, so that the caller does not find it.
+fn without_view(answer: Bytes) -> Bytes {
+    const FIELD: &[u8] = b"\"view\":";
+    let found = answer.windows(FIELD.len()).position(|some| some == FIELD);
+    let mut answer = BytesMut::from(answer);
+    if let Some(letter) = found.and_then(|at| answer.get_mut(at + 1)) {
+        *letter = b'_';
+    }
+    answer.freeze()
+}
+
 /// The transport of one member process.
 #[derive(Debug)]
 struct Wire {
@@ -219,6 +248,7 @@ impl Transport for Wire {
             if is_gone
                 || there.is_lost
                 || self.net.is_cut(self.member, to)
+                || self.net.is_blocked(self.member, to)
                 || Instant::now() >= until
             {
                 sleep_until(until).await;

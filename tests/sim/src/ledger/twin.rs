@@ -14,4 +14,6 @@ pub enum Twin {
     ConfirmFromLocal,
     /// A vote is forgotten when the member stops.
     ForgetVotes,
+    /// Members do not tell each other whom they can reach.
+    NoViews,
 }

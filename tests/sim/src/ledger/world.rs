@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 use super::check::{Check, History, Violation};
 use super::member::Slot;
 use super::net::Net;
-use super::{Twin, client, nemesis};
+use super::{Twin, client, nemesis, one_way};
 use crate::random::Random;
 use crate::transcript::Transcript;
 
@@ -268,6 +268,10 @@ pub fn run(plan: Plan) -> Outcome {
             }
         }
         world.wait_for_agreement().await;
+        if world.history().violations.is_empty() {
+            one_way::check(&world).await;
+            world.wait_for_agreement().await;
+        }
         world.outcome()
     })
 }

@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
+use super::links::Links;
 use super::log_failed::LogFailed;
 use super::log_store::LogStore;
 use super::machine::{InstallFailed, Machine};
@@ -152,6 +153,7 @@ pub struct Core {
     pub(crate) log: LogStore,
     pub(crate) records: Arc<RecordLog>,
     pub(crate) caller: Caller,
+    pub(crate) links: Arc<Mutex<Links>>,
     pub(crate) raft_dir: RaftDir,
     /// The snapshot being received. The lock is held while a snapshot is installed.
     pub(crate) incoming: Arc<tokio::sync::Mutex<Option<Incoming>>>,
@@ -202,7 +204,10 @@ impl Core {
         log.agree_with(records.reach().applied)?;
         let transport = transport.unwrap_or_else(|| Arc::new(Alone));
         let caller = Caller::new(options.cluster.clone(), options.member, transport);
+        let links = Links::new(options.member, options.timing.election_max);
+        let links = Arc::new(Mutex::new(links));
         let network = Network {
+            links: Arc::clone(&links),
             caller: caller.clone(),
             records: Arc::clone(machine.records()),
             backoff: options.timing.heartbeat,
@@ -217,6 +222,7 @@ impl Core {
             log,
             records,
             caller,
+            links,
             raft_dir,
             incoming: Arc::default(),
             counts: Counts::default(),
@@ -230,6 +236,7 @@ impl Core {
         core.begin().await?;
         tokio::spawn(Arc::clone(&core).maintain());
         tokio::spawn(Arc::clone(&core).probe_raft());
+        tokio::spawn(Arc::clone(&core).probe_voters());
         Ok(core)
     }
 
@@ -326,12 +333,13 @@ impl Core {
         self.records.read_after(after, bytes_max)
     }
 
-    /// Returns the leader, if this member knows one.
+    /// Returns the leader, if this member knows one and calls pass between them in both directions.
     #[must_use]
     pub fn leader(&self) -> Option<u64> {
         let metrics = self.metrics();
         metrics.running_state.as_ref().ok()?;
-        metrics.current_leader
+        let leader = metrics.current_leader?;
+        self.links.lock().works(leader).then_some(leader)
     }
 
     /// Returns a member's address from the membership, or else from the configuration.
@@ -382,7 +390,7 @@ impl Core {
         if !self.is_responsive() {
             return Some("this member is stalled; its disk may be full or very slow".into());
         }
-        let Some(leader) = metrics.current_leader else {
+        let Some(leader) = self.leader() else {
             return Some("no leader is known".into());
         };
         if leader == self.options.member && !self.leads_by(&metrics) {

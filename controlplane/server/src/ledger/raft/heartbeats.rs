@@ -3,6 +3,7 @@
 use felix_meta::BrokerId;
 use felix_meta::limits::BROKERS_MAX;
 use parking_lot::{Mutex, MutexGuard};
+use tokio::time::Instant;
 
 use super::core::Core;
 use super::message::{Ask, Refused, Reply};
@@ -50,6 +51,12 @@ impl Core {
         let mut counts = self.lock_pool(&self.heartbeats)?;
         for id in heard.iter().filter(|id| id.0 as usize <= BROKERS_MAX) {
             *counts.entry(*id).or_default() += 1;
+        }
+        // Brokers that report to other members look silent to a leader that those members cannot call. This period is
+        // shorter than the brokers' timeout, so such a leader marks none of them down.
+        let period = self.options.timing.election_min;
+        if !self.links.lock().hears_majority(period, Instant::now()) {
+            return Err(Refused::NotLeader { leader: None });
         }
         Ok(counts.clone())
     }

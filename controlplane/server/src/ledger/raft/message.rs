@@ -13,6 +13,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::codec::Malformed;
+use super::links::View;
 use super::machine::Meta;
 use super::types::{Answer, LogId, StorageId, Vote};
 use crate::ledger::{DiskReports, HeartbeatCounts, PooledReport, ReportExchange};
@@ -131,6 +132,8 @@ pub(crate) struct Here {
     pub(crate) blank: bool,
     /// The peers with which the member would form a new cluster. `None` if it is not configured to form one.
     pub(crate) forms: Option<BTreeMap<u64, String>>,
+    #[serde(default)]
+    pub(crate) view: View,
 }
 
 /// Why a call was refused.

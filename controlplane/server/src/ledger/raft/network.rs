@@ -22,6 +22,7 @@ use sha2::{Digest, Sha256};
 use tokio::task::JoinHandle;
 
 use super::codec;
+use super::links::Links;
 use super::machine::description_of;
 use super::message::{self, Ask, Call, Refused, Reply};
 use super::records::RecordLog;
@@ -126,6 +127,7 @@ pub(crate) fn bad_reply(member: u64, reply: &Reply) -> PeerFailed {
 pub(crate) struct Network {
     pub(crate) caller: Caller,
     pub(crate) records: Arc<RecordLog>,
+    pub(crate) links: Arc<Mutex<Links>>,
     /// How long to wait before retrying an unreachable member.
     pub(crate) backoff: Duration,
     /// The timeout for sending entries. With a longer timeout, the follower could go without heartbeats for long enough
@@ -279,6 +281,11 @@ impl RaftNetwork<Types> for Connection {
         rpc: AppendEntriesRequest<Types>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<u64>, Rpc> {
+        // openraft cannot make a leader step down. So the leader falls silent, and the others elect another.
+        if !self.network.links.lock().may_lead() {
+            let error = AnyError::error("most members cannot call this leader");
+            return Err(RPCError::Unreachable(Unreachable::new(&error)));
+        }
         let ask = Ask::Append {
             vote: rpc.vote,
             prev: rpc.prev_log_id,

@@ -27,7 +27,10 @@ impl Core {
     pub async fn answer(self: &Arc<Self>, caller: Option<u64>, message: Bytes) -> Bytes {
         let reply = match message::decode::<Call>(message) {
             Ok((call, body)) => match self.check(caller, &call) {
-                Ok(()) => self.dispatch(call.ask, body).await,
+                Ok(()) => {
+                    self.links.lock().on_call(call.from, Instant::now());
+                    self.dispatch(call.ask, body).await
+                }
                 Err(refused) => {
                     Counts::add(&self.counts.rejected);
                     tracing::debug!(from = call.from, %refused, "a member's call was refused");
@@ -266,6 +269,7 @@ impl Core {
             storage: self.identity.storage,
             blank: self.log.is_blank(),
             forms: self.options.forms.then(|| self.options.peers.clone()),
+            view: self.view(),
         }
     }
 }

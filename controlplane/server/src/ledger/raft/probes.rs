@@ -1,0 +1,69 @@
+//! Probes the other voters, and keeps this member from leading when [`Links`](super::links::Links) says so.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use tokio::task::JoinSet;
+use tokio::time::{Instant, MissedTickBehavior, interval};
+
+use super::core::Core;
+use super::links::View;
+
+impl Core {
+    /// Runs until this member stops. Each voter has at most one probe in flight, so a silent one delays no other.
+    pub(crate) async fn probe_voters(self: Arc<Self>) {
+        let mut rounds = interval(self.options.timing.heartbeat * 2);
+        rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut probes = JoinSet::new();
+        let mut in_flight = BTreeSet::new();
+        let mut logged = BTreeSet::new();
+        loop {
+            tokio::select! {
+                biased;
+                () = self.stopping.cancelled() => return,
+                Some(Ok((member, view))) = probes.join_next() => {
+                    in_flight.remove(&member);
+                    self.links.lock().on_probe(member, view, Instant::now());
+                }
+                _ = rounds.tick() => {
+                    for member in self.update_voters() {
+                        if in_flight.insert(member) {
+                            let core = Arc::clone(&self);
+                            probes.spawn(async move { (member, core.probe(member).await) });
+                        }
+                    }
+                }
+            }
+            let links = self.links.lock();
+            self.raft.runtime_config().elect(links.may_start_election());
+            let unreachable = links.unreachable();
+            drop(links);
+            for member in unreachable.difference(&logged) {
+                tracing::warn!(member, "cannot reach a member of the control plane");
+            }
+            logged = unreachable;
+        }
+    }
+
+    /// This member's answer to a probe.
+    pub(crate) fn view(&self) -> View {
+        let timeout = self.options.timing.election_min;
+        let followed_at = *self.followed_at.lock();
+        let has_leader = self.leads() || followed_at.is_some_and(|at| at.elapsed() <= timeout);
+        View {
+            unreachable: self.links.lock().unreachable(),
+            has_leader,
+        }
+    }
+
+    /// Returns the other voters.
+    fn update_voters(&self) -> BTreeSet<u64> {
+        let stored = self.metrics().membership_config;
+        let voters = stored.membership().get_joint_config().clone();
+        self.links.lock().set_voters(voters, Instant::now())
+    }
+
+    async fn probe(&self, member: u64) -> Option<View> {
+        Some(self.hello(&self.peer(member)?).await.ok()?.view)
+    }
+}
