@@ -76,7 +76,7 @@ impl Held {
         let mut pause = Duration::ZERO;
         let mut renewed: Option<Instant> = None;
         loop {
-            let why = self.stale().await;
+            let why = self.stale(renewed.is_some()).await;
             if renewed.is_none_or(|at| at.elapsed() > REFUSED_PAUSE.1) {
                 pause = Duration::ZERO;
             }
@@ -91,11 +91,17 @@ impl Held {
         }
     }
 
-    async fn stale(&self) -> Stale {
+    async fn stale(&self, is_new: bool) -> Stale {
         let token = self.token();
+        let mut due = due_in(&token);
+        // By a wrong clock, a new token is due at once, or only after it has expired.
+        if let Some((issued_at, expires_at)) = life(&token).filter(|_| is_new) {
+            let life = Duration::from_secs(expires_at.saturating_sub(issued_at));
+            due = due.clamp(life / 10, life / 3 * 2);
+        }
         let mut refused = self.0.refused.subscribe();
         tokio::select! {
-            () = sleep(due_in(&token)) => Stale::Due,
+            () = sleep(due) => Stale::Due,
             _ = refused.wait_for(|refused| refused.as_ref() == Some(&token)) => Stale::Refused,
         }
     }
@@ -193,6 +199,16 @@ mod tests {
         held.refused(&held.token());
         let took = renewals(&held, 10, true).await;
         assert!(took > Duration::from_secs(120), "{took:?}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_wrong_clock_neither_floods_nor_stops_renewals() {
+        for (issued_at, seconds) in [(now() - 1200, 90), (now() + 1200, 600)] {
+            let held = Held::new(&token(issued_at, issued_at + 900));
+            let began = Instant::now();
+            held.stale(true).await;
+            assert_eq!(began.elapsed().as_secs(), seconds);
+        }
     }
 
     #[tokio::test]
