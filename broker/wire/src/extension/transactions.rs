@@ -12,8 +12,8 @@ mod listings;
 
 pub use self::calls::{
     CacheWrite, ClaimsOf, ParticipantAnswer, ParticipantControl, Stamp, TransactionAbort,
-    TransactionAdd, TransactionAnswer, TransactionAppend, TransactionEnd, TransactionGet,
-    TransactionGot, TransactionInit, TransactionKnown, TransactionOffsets,
+    TransactionAdd, TransactionAnswer, TransactionAppend, TransactionEnd, TransactionExpire,
+    TransactionGet, TransactionGot, TransactionInit, TransactionKnown, TransactionOffsets,
 };
 pub use self::error::TransactionError;
 pub use self::fetch::{Aborted, KafkaFetch, KafkaFetched, KafkaListOffsets};

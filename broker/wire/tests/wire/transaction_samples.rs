@@ -9,9 +9,9 @@ use felix_wire::extension::transactions::{
     Aborted, CacheWrite, ClaimsOf, KafkaFetch, KafkaFetched, KafkaListOffsets, ParticipantAnswer,
     ParticipantControl, ParticipantListing, ProducerListing, ShardAbort, ShardProducers,
     ShardProducersListed, Stamp, TransactionAbort, TransactionAdd, TransactionAnswer,
-    TransactionAppend, TransactionDescribe, TransactionEnd, TransactionGet, TransactionGot,
-    TransactionInit, TransactionKnown, TransactionList, TransactionListed, TransactionListing,
-    TransactionOffsets,
+    TransactionAppend, TransactionDescribe, TransactionEnd, TransactionExpire, TransactionGet,
+    TransactionGot, TransactionInit, TransactionKnown, TransactionList, TransactionListed,
+    TransactionListing, TransactionOffsets,
 };
 
 use crate::raw_samples::{error, shards_of};
@@ -173,6 +173,11 @@ pub(crate) fn asks(p: &Parts) -> Vec<Ask> {
             number: stamp(p),
         }
         .into(),
+        TransactionExpire {
+            shard,
+            number: stamp(p),
+        }
+        .into(),
         GroupShare {
             incarnation: p.wide,
             group: p.text(),
@@ -290,6 +295,7 @@ pub(crate) fn replies(p: &Parts) -> Vec<Reply> {
         }),
         Reply::ParticipantControl(of_participant.clone()),
         Reply::TransactionKnown(of_participant.clone()),
+        Reply::TransactionExpire(of_participant.clone()),
         Reply::GroupShare(of_participant),
     ]
 }

@@ -232,6 +232,7 @@ impl Family {
             | Ask::ShardAbort(_)
             | Ask::ParticipantControl(_)
             | Ask::GroupShare(_)
+            | Ask::TransactionExpire(_)
             | Ask::TransactionKnown(_) => Self::Transactions,
             Ask::KafkaJoin(_)
             | Ask::KafkaSync(_)

@@ -68,8 +68,9 @@ use super::raw::{
 use super::transactions::{
     KafkaFetch, KafkaFetched, KafkaListOffsets, ParticipantAnswer, ParticipantControl, ShardAbort,
     ShardProducers, ShardProducersListed, TransactionAbort, TransactionAdd, TransactionAnswer,
-    TransactionAppend, TransactionDescribe, TransactionEnd, TransactionGet, TransactionGot,
-    TransactionInit, TransactionKnown, TransactionList, TransactionListed, TransactionOffsets,
+    TransactionAppend, TransactionDescribe, TransactionEnd, TransactionExpire, TransactionGet,
+    TransactionGot, TransactionInit, TransactionKnown, TransactionList, TransactionListed,
+    TransactionOffsets,
 };
 use super::{Extension, HEADER_BYTES, known_flags, put_header};
 use crate::cursor::{Cursor, Malformed};
@@ -362,6 +363,8 @@ calls! {
     0x0371 ParticipantControl => ParticipantAnswer,
     /// Asks a coordinator whether it will still end a transaction.
     0x0372 TransactionKnown => ParticipantAnswer,
+    /// Aborts a transaction that keeps too many records on a participant's disk.
+    0x0373 TransactionExpire => ParticipantAnswer,
     /// Moves a part of a group's limits between its shards.
     0x037f GroupShare => ParticipantAnswer,
 }

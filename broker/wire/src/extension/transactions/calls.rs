@@ -278,6 +278,16 @@ layout! {
 }
 
 layout! {
+    /// Asks a coordinator to abort a transaction as if it had timed out. Only brokers may send it.
+    TransactionExpire {
+        /// The shard of `_transactions`.
+        shard: u32,
+        /// The stamp that identifies the transaction.
+        number: Stamp,
+    }
+}
+
+layout! {
     /// The reply to a transaction call between a coordinator and a participant, or to `ShardAbort`.
     ParticipantAnswer {
         /// The number of a `TransactionError`, or 0 for success.
