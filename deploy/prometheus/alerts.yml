@@ -98,7 +98,14 @@ groups:
         labels: { severity: warn }
         annotations:
           summary: "{{ $labels.instance }} cannot renew its credential and will learn nothing new"
-          action: "Read its log. Restart a member host; give any other server a new credential."
+          action: "Read its log. A host keeps trying by itself; give any other server a new credential."
+      - alert: FelixClockOff
+        expr: abs(felix_broker_clock_skew_seconds) > 0
+        for: 1m
+        labels: { severity: warn }
+        annotations:
+          summary: "the clock of {{ $labels.instance }} is off by {{ $value | humanizeDuration }}"
+          action: "Synchronise it with NTP. A single node follows the new time ten minutes after the jump."
       - alert: FelixDeadLetters
         expr: felix_group_dead_letters > 0
         for: 5m

@@ -70,7 +70,7 @@ step long-cluster        long  first   780 'programs cluster kafka identity chro
 step long-kafka          long  first   180 'programs kafka flink spring' long_tests adapters/kafka
 step long-pipeline       long  first   150 'programs kafka apicurio' long_tests adapters/pipeline
 step long-clients        long  first    90 'programs bindings' long_tests clients
-step long-upgrade        long  first   180 'cc programs python hosts' long_tests compat
+step long-upgrade        long  first   180 'cc programs python hosts faketime' long_tests compat
 step long-deploy         long  first  1020 'cc programs python hosts bindings faketime seaweedfs docker packages kubernetes' long_tests deploy
 
 # Other tests again, over TCP or while leaders move.

@@ -88,7 +88,10 @@ tool_cluster() {
   tool_go && debian iptables iptables && debian ip iproute2 && debian strace strace && debian rsync rsync && tool_python
 }
 
-tool_hosts() { debian ip iproute2 && debian kcat kcat && debian curl curl && debian openssl openssl && debian socat socat; }
+tool_hosts() {
+  debian ip iproute2 && debian iptables iptables && debian kcat kcat && debian curl curl && debian openssl openssl &&
+    debian socat socat
+}
 tool_guides() { debian kcat kcat && debian curl curl && debian openssl openssl && debian jq jq; }
 tool_packages() { debian dpkg-shlibdeps dpkg-dev && debian systemd-analyze systemd && tool_helm; }
 tool_helm() { conda_forge helm 4.2.0 kubernetes-helm; }

@@ -146,7 +146,7 @@ def test_a_follower_that_returns_on_another_port_catches_up(stream):
     stream.check()
 
 
-def test_a_broker_whose_clock_is_an_hour_off_still_counts_for_a_majority(stream):
+def test_a_broker_whose_clock_is_an_hour_off_still_counts_for_a_majority_and_serves_clients(stream):
     cluster, leader = stream.cluster, stream.leader()
     (wrong, absent), clock = cluster.others(leader), cluster.home / "clock"
     clock.write_text("+0")
@@ -156,7 +156,7 @@ def test_a_broker_whose_clock_is_an_hour_off_still_counts_for_a_majority(stream)
         for offset in ("+3600", "-3600"):
             clock.write_text(offset)
             stream.publish(*cluster.via(leader))
-        assert "clock" in refusal(cluster, "pub", stream.name, "refused", *cluster.via(wrong))
+            stream.publish(*cluster.via(wrong))
         clock.write_text("+0")
         stream.publish(*cluster.via(wrong))
     stream.check()

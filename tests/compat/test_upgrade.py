@@ -9,15 +9,17 @@ import json
 import os
 import shutil
 import subprocess
+import time
 from pathlib import Path
 
 import pytest
 
 from compat.release import RELEASES, ROOT, Release
 from compat.upgrade_load import CACHE, STREAMS, Load
-from deploy.checks import check_that_a_tenant_reaches_nothing_outside, kcat, rotate, status, traffic
+from deploy.checks import check_that_a_tenant_reaches_nothing_outside, has_key, kcat, rotate, status, traffic
+from rig import faketime
 from rig.cluster import USUAL
-from rig.hosts import SYSTEM_PATH, Host, Network
+from rig.hosts import NAMES, SYSTEM_PATH, Host, Network
 from rig.processes import scratch
 from rig.waiting import until
 
@@ -155,6 +157,35 @@ def test_a_cluster_is_upgraded_taken_back_and_finalized_under_load_and_loses_not
             await_health(host)
         check("a restart of all hosts")
         load.finish()
+
+
+@from_releases(RELEASES[-1])
+def test_five_upgraded_hosts_return_after_400_days_with_every_record(old: Path, network: Network) -> None:
+    network.failure_timeout = USUAL
+    for name in NAMES[:5]:
+        network.add(name, old)
+    one, two, three, four, five = hosts = network.cluster(*NAMES[:5])
+    await_health(one)
+    with Load(network.add("six", old), hosts) as load:
+        for host in (four, one, two, three, five):
+            host.stop()
+            host.environment["PATH"] = f"{network.programs}:{SYSTEM_PATH}"
+            host.start()
+            until(lambda host=host: host.log.read_text().count("the host is ready") == 2, "the host")
+            await_health(one)
+            load.await_progress()
+        assert not has_key(one, four), "a key was stored in a format that the release cannot read"
+        assert finalize(one)["lacking"] == []
+        until(lambda: has_key(one, four) and has_key(one, five), "the keys to be enrolled")
+        load.finish()
+    for host in reversed(hosts):
+        host.stop()
+    later = faketime.clock_at(time.time() + 400 * 86400)
+    for host in hosts:
+        host.environment |= later
+        host.start()
+    await_health(one)
+    load.check(one)
 
 
 def check_that_a_broker_cannot_recall_a_shard(host: Host) -> None:

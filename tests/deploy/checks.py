@@ -42,6 +42,11 @@ def status(host, url, token, body):
     return statuses(host, url, {"": token}, body)[""]
 
 
+def has_key(member, host):
+    """Whether the cluster has the key with which a host signs in."""
+    return status(member, f"https://{member.address}:8445/v1/challenge", "", host.name) == 200
+
+
 def check_that_a_tenant_reaches_nothing_outside(host, hosts):
     """Its administrator tries to take the installation's accounts, and then to stop the brokers."""
     tenant_admin = account(host, "owner", "role:tenant-admin")
@@ -59,7 +64,8 @@ def check_that_a_tenant_reaches_nothing_outside(host, hosts):
         return {row["session_id"] for row in rows if row["principal_id"].startswith("node:")}
 
     before = sessions()
-    assert len(before) >= len(hosts)
+    # The other hosts sign in with their keys, which opens no session.
+    assert len(before) >= sum((it.dir / "admin.key").exists() for it in hosts) > 0
     host.run(f"{tenant_admin} revoke tenant default --yes")
     assert sessions() == before
     host.await_health()

@@ -22,6 +22,9 @@ REPORT = {"public_key": [4] * 65, "saved": 0, "served": 0, "renew": False}
 HOST_ROUTES = [
     ("/v1/ca", None, None),
     ("/v1/join", JOIN, set()),
+    ("/v1/challenge", "two", None),
+    ("/v1/sign-in", {"name": "two", "member": "10.0.0.1", "process": "", "signature": []}, set()),
+    ("/v1/key-holder", {"process": "", "from": "10.0.0.2"}, set()),
     ("/v1/certificate", REPORT["public_key"], {"broker"}),
     ("/v1/report", REPORT, {"broker"}),
     ("/v1/status", None, VIEW),

@@ -110,6 +110,14 @@ class Host:
         if self.service:
             self.kill()
 
+    @contextlib.contextmanager
+    def firewall(self, *rules):
+        """Drops the packets that match these rules of iptables during the block."""
+        for rule in rules:
+            self.run(f"iptables -A {rule} -j DROP")
+        yield
+        self.run("iptables -F")
+
     def processes(self):
         """The ids of the processes in the machine's network namespace, all of which the test has started."""
         own, found = os.fstat(self.namespace), []
@@ -136,7 +144,15 @@ class Host:
     def findings(self):
         """What `doctor` does not like. The disk of the test machine may be nearly full."""
         found = json.loads(self.attempt("felixctl doctor --json").stdout)["items"]
+        if "FAKETIME" in self.environment:
+            # A certificate's age comes from its file's time, which libfaketime does not move.
+            found = [one for one in found if "its certificate expires" not in one["detail"]]
         return [one for one in found if one["status"] != "ok" and "its disk" not in one["detail"]]
+
+    def problems(self, reason):
+        """The fields of each problem that `doctor` finds with this reason, by its check."""
+        found = {one["check"]: one["problem"] for one in self.findings() if one["problem"]}
+        return {check: problem for check, problem in found.items() if problem["reason"] == reason}
 
     def await_health(self):
         try:

@@ -4,6 +4,7 @@
 //!
 //! Begin with [`load`], which turns defaults, a file and the environment into a typed configuration.
 
+pub mod clock;
 mod duration;
 mod export;
 pub mod http;
@@ -18,6 +19,7 @@ pub mod tls;
 pub mod units;
 pub mod variables;
 
+pub use clock::{unix_ms, unix_time};
 pub use duration::{BadDuration, duration, show_duration};
 pub use export::Export;
 pub use lifecycle::{
@@ -30,4 +32,4 @@ pub use settings::{
 };
 pub use size::{BadSize, show_size, size};
 pub use slots::{Slot, Slots, client_network};
-pub use time::{BadTime, is_zone_unknown, show_time, time, unix_ms, unix_time, zoned_time};
+pub use time::{BadTime, is_zone_unknown, show_time, time, zoned_time};

@@ -1,6 +1,6 @@
-//! Reads the wall clock, parses times as people write them, and prints them as RFC 3339 in UTC.
+//! Parses times as people write them, and prints them as RFC 3339 in UTC.
 
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use jiff::civil::{Date, DateTime, Time};
 use jiff::tz::TimeZone;
@@ -16,18 +16,6 @@ use crate::duration;
 pub struct BadTime {
     /// The invalid text.
     pub text: String,
-}
-
-/// The wall clock's time since 1970, or zero if the clock is set earlier.
-#[must_use]
-pub fn unix_time() -> Duration {
-    SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default()
-}
-
-/// [`unix_time`] in milliseconds.
-#[must_use]
-pub fn unix_ms() -> u64 {
-    u64::try_from(unix_time().as_millis()).unwrap_or(u64::MAX)
 }
 
 /// Parses a time into Unix milliseconds. A date alone means midnight UTC on that date. A time of

@@ -12,7 +12,7 @@ use felix_model::Offset;
 use parking_lot::Mutex;
 use tokio::sync::{RwLock, RwLockReadGuard, Semaphore};
 
-use crate::context::{Context, blocking, wall_clock};
+use crate::context::{Context, blocking};
 use crate::limits::{CLEANUP_RETRY, DATING};
 use crate::store::Store;
 
@@ -54,14 +54,16 @@ impl Cleanup {
     /// Removes the records below the leader's start offset.
     pub(crate) fn trim(&self, store: &Store, start: Offset) {
         *self.jobs.start.lock() = start;
-        self.spawn(store, disk_jobs, move |jobs, _, log| jobs.trim(log, start));
+        self.spawn(store, disk_jobs, move |jobs, store, log| {
+            jobs.trim(store, log, start)
+        });
     }
 
     /// Records the log's append times. If this follower becomes the leader, it needs them for retention by age.
     pub(crate) fn date(&mut self, store: &Store) {
         if self.dated.is_none_or(|dated| dated.elapsed() >= DATING) {
             self.dated = Some(Instant::now());
-            self.spawn(store, disk_jobs, |_, _, log| date(log));
+            self.spawn(store, disk_jobs, |_, store, log| date(store, log));
         }
     }
 
@@ -93,7 +95,7 @@ impl Jobs {
         running.filter(|_| !self.is_cancelled.load(Ordering::SeqCst))
     }
 
-    fn trim(&self, log: &LogHandle, start: Offset) -> Outcome {
+    fn trim(&self, store: &Store, log: &LogHandle, start: Offset) -> Outcome {
         let reader = log.reader();
         let is_needed = reader.start() < start && *self.start.lock() == start;
         let Some(_running) = self.enter().filter(|_| is_needed) else {
@@ -101,7 +103,7 @@ impl Jobs {
         };
         // Record the append times first, because they are derived from the files' modification times. Trimming copies a
         // segment into a new file, so its records would otherwise look new.
-        date(log)?;
+        date(store, log)?;
         // Roll whenever the leader drops a segment, so that segments stay about as small as the leader's.
         let rolled = log.roll();
         log.forget_before(start)?;
@@ -153,8 +155,9 @@ impl Jobs {
     }
 }
 
-fn date(log: &LogHandle) -> Outcome {
-    log.first_retained(RetentionPolicy::default(), wall_clock(), log.reader().end())?;
+fn date(store: &Store, log: &LogHandle) -> Outcome {
+    let now = (store.context.options.clock)();
+    log.first_retained(RetentionPolicy::default(), now, log.reader().end())?;
     Ok(())
 }
 

@@ -19,6 +19,7 @@ mod limits;
 mod link;
 mod options;
 mod peers;
+mod probe;
 mod progress;
 mod promises;
 mod reads;

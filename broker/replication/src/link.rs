@@ -1,6 +1,7 @@
 //! Holds the state of the connections with one peer.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Instant;
 
 use felix_engine::replica::MemberId;
@@ -26,6 +27,8 @@ pub(crate) struct Link {
     pub(crate) disk: Mutex<DiskState>,
     /// The free space that the peer last reported.
     pub(crate) free_space: Mutex<Option<FreeSpace>>,
+    /// Whether the peer has probed this broker since the flag was last taken.
+    pub(crate) has_probed: AtomicBool,
     pub(crate) filled: Notify,
     pub(crate) drained: Notify,
     /// Notified when the peer connects to this broker. The peer is then known to be up, so this broker dials it at
@@ -47,6 +50,7 @@ impl Link {
             announced: Mutex::default(),
             disk: Mutex::default(),
             free_space: Mutex::default(),
+            has_probed: AtomicBool::default(),
             filled: Notify::new(),
             drained: Notify::new(),
             seen: Notify::new(),

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use felix_engine::replica::MemberId;
 use felix_journal::{Disk, DiskError, Journal, LogOptions, SyncMode};
-use felix_model::{Generation, Offset};
+use felix_model::{Generation, Offset, TimeMs};
 
 /// Identifies a log. An id is the same on every broker, is never reused, and is shorter than 64 KiB.
 pub type LogId = Arc<str>;
@@ -31,6 +31,8 @@ pub struct Options {
     pub commit_deadline: Duration,
     /// The newest protocol version to offer; normally [`crate::PROTOCOL`].
     pub protocol: u8,
+    /// The clock that dates records.
+    pub clock: fn() -> TimeMs,
 }
 
 /// The snapshots that a broker keeps beside its logs.

@@ -28,6 +28,7 @@ use crate::limits::{
 };
 use crate::link::Link;
 use crate::options::{LogId, Peer};
+use crate::probe;
 use crate::promises::Promises;
 use crate::repairs::Repairs;
 use crate::salvage;
@@ -241,6 +242,11 @@ impl Peers {
         self.link(id).and_then(|link| *link.announced.lock())
     }
 
+    pub(crate) fn take_probed(&self, id: MemberId) -> bool {
+        self.link(id)
+            .is_some_and(|link| link.has_probed.swap(false, Ordering::Relaxed))
+    }
+
     pub(crate) fn traffic(&self) -> Traffic {
         Traffic {
             sent: self.sent.load(Ordering::Relaxed),
@@ -251,7 +257,7 @@ impl Peers {
     /// Opens a separate connection to a peer, for a protocol other than replication.
     pub(crate) async fn open(&self, to: MemberId, protocol: &[u8]) -> io::Result<Tunnel> {
         let link = self.link(to).ok_or(io::ErrorKind::NotFound)?;
-        self.connect(&link, vec![protocol.to_vec()]).await
+        self.connect(&link.peer, vec![protocol.to_vec()]).await
     }
 
     pub(crate) async fn accept_tunnel(&self) -> Option<(Tunnel, SocketAddr)> {
@@ -300,18 +306,16 @@ impl Peers {
         }
     }
 
-    async fn connect(&self, link: &Link, protocols: Vec<Vec<u8>>) -> io::Result<Tunnel> {
-        let socket = timeout(SILENCE, TcpStream::connect(&link.peer.address)).await??;
+    pub(crate) async fn connect(&self, peer: &Peer, protocols: Vec<Vec<u8>>) -> io::Result<Tunnel> {
+        let socket = timeout(SILENCE, TcpStream::connect(&peer.address)).await??;
         socket.set_nodelay(true)?;
-        let handshake = self
-            .identity
-            .connect(socket, &link.peer.fingerprint, protocols);
+        let handshake = self.identity.connect(socket, &peer.fingerprint, protocols);
         Ok(timeout(SILENCE, handshake).await??.into())
     }
 
     async fn transmit(&self, link: &Link) -> io::Result<Infallible> {
         let stream = self
-            .connect(link, tls::replication_names(self.protocol))
+            .connect(&link.peer, tls::replication_names(self.protocol))
             .await?;
         let version =
             tls::replication_version(stream.get_ref().1).ok_or(io::ErrorKind::Unsupported)?;
@@ -404,6 +408,10 @@ impl Peers {
             .find(|link| link.peer.fingerprint == pin)
             .cloned();
         let link = link.ok_or(io::ErrorKind::PermissionDenied)?;
+        if stream.get_ref().1.alpn_protocol() == Some(tls::PROBE) {
+            link.has_probed.store(true, Ordering::Relaxed);
+            return Box::pin(probe::answer(stream.into())).await;
+        }
         let stop = link.stop.child_token();
         if stream.get_ref().1.alpn_protocol() == Some(tls::CHECKSUMS) {
             let answering = Box::pin(checksums::answer(

@@ -22,6 +22,7 @@ use crate::context::{Assign, Command, Context, Mailbox, Running, blocking};
 use crate::leader::{Leader, NotLeading};
 use crate::options::{LogId, Options, Peer, Sets, Storage};
 use crate::peers::{Inbox, Peers, Traffic, Tunnel};
+use crate::probe;
 use crate::promises::{Change, Promises, Stored};
 use crate::repairs::Repairs;
 use crate::store::SET_ASIDE;
@@ -222,6 +223,21 @@ impl Replicas {
     /// first read fails.
     pub async fn tunnel(&self, to: MemberId) -> std::io::Result<Tunnel> {
         self.context.peers.open(to, tls::TUNNEL).await
+    }
+
+    /// Opens a new connection to a broker, and returns the time since 1970 on its system's clock. The caller must limit
+    /// the wait. Older releases refuse the connection.
+    pub fn probe(&self, peer: Peer) -> impl Future<Output = std::io::Result<Duration>> + use<> {
+        let peers = Arc::clone(&self.context.peers);
+        Box::pin(
+            async move { probe::ask(peers.connect(&peer, vec![tls::PROBE.to_vec()]).await?).await },
+        )
+    }
+
+    /// Whether a peer has probed this broker since the last call.
+    #[must_use]
+    pub fn take_probed(&self, peer: MemberId) -> bool {
+        self.context.peers.take_probed(peer)
     }
 
     /// Waits for the next tunnel that a peer opens. Returns `None` after [`Replicas::stop`].

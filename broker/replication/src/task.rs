@@ -18,7 +18,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::cleanup::Cleanup;
-use crate::context::{Assign, Command, Context, Mailbox, Running, extent, wall_clock};
+use crate::context::{Assign, Command, Context, Mailbox, Running, extent};
 use crate::leader::Leader;
 use crate::limits::{APPEND_BYTES, COMMANDS_PER_TURN, RETRY, WINDOW_BYTES};
 use crate::options::{LogId, Storage};
@@ -232,7 +232,9 @@ impl Task {
     async fn carry_out(&mut self) -> ControlFlow<()> {
         let mut must_poll = true;
         while std::mem::take(&mut must_poll) {
-            let effects = self.replica.poll(self.now(), wall_clock());
+            let effects = self
+                .replica
+                .poll(self.now(), (self.store.context.options.clock)());
             // Set `timed_out` before carrying out the effects. The `Deposed` effect fails the waiting writes, and the
             // event that reports the timeout comes only after it.
             if let Some(writer) = &self.writer

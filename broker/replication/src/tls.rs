@@ -31,8 +31,9 @@ const REPLICATION: &str = "felix-replication/";
 pub(crate) const TUNNEL: &[u8] = b"felix-tunnel/1";
 pub(crate) const CHECKSUMS: &[u8] = b"felix-checksums/1";
 pub(crate) const SALVAGE: &[u8] = b"felix-salvage/1";
+pub(crate) const PROBE: &[u8] = b"felix-probe/1";
 /// The ALPN names of the other protocols on the peer port, besides replication.
-pub const SERVICES: [&[u8]; 3] = [TUNNEL, CHECKSUMS, SALVAGE];
+pub const SERVICES: [&[u8]; 4] = [TUNNEL, CHECKSUMS, SALVAGE, PROBE];
 
 /// The ALPN names of all replication protocol versions up to `newest`, with the preferred version first.
 pub(crate) fn replication_names(newest: u8) -> Vec<Vec<u8>> {

@@ -59,6 +59,9 @@ impl Broker {
             disk,
             snapshots: Arc::clone(&discarded) as _,
             commit_deadline: PATIENCE,
+            clock: || {
+                felix_model::TimeMs(std::time::UNIX_EPOCH.elapsed().unwrap().as_millis() as u64)
+            },
             protocol,
         };
         let (sender, events) = mpsc::unbounded_channel();

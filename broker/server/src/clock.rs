@@ -1,15 +1,35 @@
-//! Reads the wall clock, and derives two clocks from it that never go back.
+//! Reads the time that the brokers agree on, and derives two clocks from it that never go back.
+
+mod agreement;
 
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use felix_journal::RealDisk;
+use felix_meta::health::HostProblem;
 use felix_model::TimeMs;
-use felix_process::unix_time;
+use felix_process::clock::{CLUSTER_TIME, ReferenceClock, system_time, uptime};
+use parking_lot::Mutex;
 
-/// Milliseconds since 1970 by this host's clock.
+use self::agreement::{Agreement, Reading};
+
+static AGREEMENT: Mutex<Agreement> = Mutex::new(Agreement::new());
+
+/// It equals [`CLUSTER_TIME`], except on a lone broker. There, records wait out a jump of the clock. Tokens must not,
+/// because their issuer follows the jump.
+static RECORD_TIME: ReferenceClock = ReferenceClock::unset();
+
+static EXPIRY: SteadyClock = SteadyClock(AtomicU64::new(0));
+
+/// The time for records: their stamps, their deadlines and their deletion.
 pub(crate) fn now() -> TimeMs {
-    TimeMs(micros(unix_time()) / 1000)
+    TimeMs(micros(record_time()) / 1000)
+}
+
+/// The time against which tokens are checked.
+pub(crate) fn token_now() -> TimeMs {
+    TimeMs(felix_process::unix_ms())
 }
 
 /// A monotonic clock: the wall time at the first call, plus the time elapsed since. Claims,
@@ -19,13 +39,74 @@ pub(crate) fn steady() -> TimeMs {
     START.1.plus(micros(START.0.elapsed()) / 1000)
 }
 
-/// The clock for cache expiry. It equals [`now`] unless the host's clock was set back. In that case
-/// it keeps running, 1 % slow, until the host's clock has caught up. So expired entries stay
-/// expired, and a TTL still lasts about as long as it should.
+/// The clock for cache expiry. It equals [`now`] unless that was set back. In that case it keeps
+/// running, 1 % slow, until [`now`] has caught up. So expired entries stay expired, and a TTL still
+/// lasts about as long as it should.
 pub(crate) fn expiry_now() -> TimeMs {
-    static STARTED: LazyLock<Instant> = LazyLock::new(Instant::now);
-    static CLOCK: SteadyClock = SteadyClock(AtomicU64::new(0));
-    CLOCK.read(unix_time(), STARTED.elapsed())
+    EXPIRY.read(record_time(), uptime())
+}
+
+/// Whether the time may be used to delete records.
+pub(crate) fn is_trusted() -> bool {
+    AGREEMENT.lock().origin().is_some()
+}
+
+/// The seconds by which the system's clock is ahead of [`now`], if they disagree.
+pub(crate) fn skew() -> Option<f64> {
+    let system = system_time();
+    Some(system.as_secs_f64() - RECORD_TIME.correct(system)?.as_secs_f64())
+}
+
+pub(crate) fn problem() -> Option<HostProblem> {
+    AGREEMENT.lock().problem()
+}
+
+/// Converts a clock's present time to its time at the start of this process, so that readings can be compared later.
+pub(crate) fn origin_of(time: Duration) -> Duration {
+    time.saturating_sub(uptime())
+}
+
+/// Compares the system's clock with those of the other brokers that answered, given by their [origins](origin_of).
+/// `brokers` counts all brokers whose clocks can be read, including this one and those that are down.
+pub(crate) fn compare(others: &[Duration], brokers: usize) {
+    let mut agreement = AGREEMENT.lock();
+    let was_agreed = agreement.is_agreed();
+    let earlier = agreement.problem().map(|it| it.describe().reason);
+    let reading = Reading {
+        own: origin_of(system_time()),
+        uptime: uptime(),
+        since_boot: time_since_boot(),
+    };
+    agreement.observe(reading, others, brokers);
+    RECORD_TIME.set_origin(agreement.origin());
+    CLUSTER_TIME.set_origin(agreement.origin().filter(|_| agreement.is_agreed()));
+    if agreement.is_agreed() && !was_agreed {
+        // A clock that was fast before the first agreement must not keep expiring keys early.
+        EXPIRY.0.store(0, Ordering::Relaxed);
+    }
+    let described = agreement.problem().map(|it| it.describe());
+    if let Some(new) = described.filter(|it| Some(it.reason) != earlier) {
+        tracing::warn!(
+            reason = new.reason,
+            "check this broker's time: {}",
+            new.sentence
+        );
+    }
+}
+
+fn record_time() -> Duration {
+    let system = system_time();
+    let Some(corrected) = RECORD_TIME.correct(system) else {
+        return system;
+    };
+    RealDisk::ignore_file_times();
+    corrected
+}
+
+/// Unlike the monotonic clock, this includes the time in which the machine was suspended.
+fn time_since_boot() -> Option<Duration> {
+    let text = std::fs::read_to_string("/proc/uptime").ok()?;
+    Duration::try_from_secs_f64(text.split(' ').next()?.parse().ok()?).ok()
 }
 
 /// Holds the largest value so far of the wall clock minus 99 % of the uptime, in microseconds.

@@ -52,6 +52,8 @@ felix_process::metrics! {
         "Renewals of this node's credential for the control plane.";
     credential_failures = "counter" "felix_broker_node_credential_failures_total"
         "Renewals of this node's credential that failed or were refused. The broker keeps serving from its copy of the catalogue.";
+    clock_skew = "gauge" "felix_broker_clock_skew_seconds"
+        "How far the machine's clock is ahead of the time that the broker uses, or 0 if they agree to within 2 s.";
     quota_refused = "counter" "felix_quota_refused_total"
         "Writes, subscriptions, watches and connections refused because a quota of the catalogue was used up.";
     _queue_full = "counter" "felix_tenant_publish_queue_full_total"

@@ -10,7 +10,7 @@ use felix_model::NodeId;
 use serde::{Deserialize, Serialize};
 
 use crate::catalogue::Catalogue;
-use crate::cluster::BrokerMode;
+use crate::cluster::{BrokerMode, HOST_KEYS};
 use crate::decide::{Conflict, Refused, check_limit};
 
 /// The limit on [`Certificates::names`], the names that appear in every host's certificate.
@@ -29,6 +29,9 @@ pub struct Certificates {
     pub names: BTreeSet<String>,
     /// The hosts, by name.
     pub hosts: BTreeMap<NodeId, HostRecord>,
+    /// The public keys with which hosts sign in, in Base64. Members have none here, because they issue their own tokens.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub keys: BTreeMap<NodeId, String>,
 }
 
 /// The public part of a certificate authority.
@@ -77,8 +80,13 @@ pub enum CertificateCommand {
     Create(CertificateAuthority, BTreeSet<String>),
     /// Replaces the authority and forgets all hosts, after a restore. The given names are added to the shared names.
     Reset(CertificateAuthority, BTreeSet<String>),
-    /// Adds a host with its address, replacing any host of the same name.
+    /// Adds a host with its address, replacing any host of the same name and forgetting its key.
     Admit(NodeId, String),
+    /// Records a host's key. Does nothing if it has one, if its broker is unknown or removed, or until the cluster is
+    /// finalized.
+    Enrol(NodeId, String),
+    /// Forgets a host and its key.
+    Forget(NodeId),
     /// Reports the version that a host serves. The address is used only if the host is not known yet.
     Report(NodeId, HostRecord),
     /// Adds shared names and removes others.
@@ -124,12 +132,21 @@ impl Certificates {
             CertificateCommand::Reset(signer, names) => {
                 self.names.extend(names.iter().cloned());
                 self.hosts.clear();
+                self.keys.clear();
                 (self.signer, self.rotation) = (signer.clone(), None);
             }
             CertificateCommand::Admit(name, address) => {
                 let (address, version) = (address.clone(), 0);
                 self.hosts
                     .insert(name.clone(), HostRecord { address, version });
+                self.keys.remove(name);
+            }
+            CertificateCommand::Enrol(name, key) => {
+                self.keys.entry(name.clone()).or_insert_with(|| key.clone());
+            }
+            CertificateCommand::Forget(name) => {
+                self.hosts.remove(name);
+                self.keys.remove(name);
             }
             CertificateCommand::Report(name, report) => {
                 let host = self.hosts.entry(name.clone());
@@ -210,11 +227,39 @@ impl Catalogue {
             .collect()
     }
 
+    /// The key with which a host may sign in.
+    #[must_use]
+    pub fn host_key(&self, name: &NodeId) -> Option<&str> {
+        let key = self.certificates()?.keys.get(name)?;
+        (!self.has_left(name)).then_some(key.as_str())
+    }
+
+    /// The removed hosts whose keys are not [forgotten](CertificateCommand::Forget) yet.
+    pub fn hosts_to_forget(&self) -> impl Iterator<Item = &NodeId> {
+        let names = self
+            .certificates()
+            .into_iter()
+            .flat_map(|all| all.keys.keys());
+        names.filter(|name| self.has_left(name))
+    }
+
+    /// A removed broker that still runs has left only once it has handed its shards over.
+    fn has_left(&self, name: &NodeId) -> bool {
+        let broker = self.cluster.broker_named(name.as_str());
+        broker
+            .is_none_or(|it| it.mode == BrokerMode::Removed && self.cluster.moves_left(it.id) == 0)
+    }
+
     /// The certificates after a command, or `None` if it changes nothing.
     pub(crate) fn change_certificates(
         &self,
         command: &CertificateCommand,
     ) -> Result<Option<Certificates>, Refused> {
+        if let CertificateCommand::Enrol(name, _) = command
+            && (!self.cluster.enabled_features().contains(HOST_KEYS) || self.has_left(name))
+        {
+            return Ok(None);
+        }
         let Some(before) = self.certificates() else {
             let (CertificateCommand::Create(signer, names)
             | CertificateCommand::Reset(signer, names)) = command
@@ -230,6 +275,7 @@ impl Catalogue {
                 rotation: None,
                 names: names.clone(),
                 hosts: BTreeMap::new(),
+                keys: BTreeMap::new(),
             }));
         };
         let mut after = before.clone();

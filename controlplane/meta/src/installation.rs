@@ -66,6 +66,19 @@ pub const CONTROL_PLANE_PORT: u16 = 8443;
 pub const HOST_PORT: u16 = 8445;
 /// The default port of a host's Kafka listener.
 pub const KAFKA_PORT: u16 = 9092;
+/// The default port on which brokers replicate.
+pub const PEER_PORT: u16 = 5001;
+/// The default port on which members call each other.
+pub const RAFT_PORT: u16 = 8444;
+/// The default TCP ports to which other machines connect.
+pub const TCP_PORTS: [u16; 6] = [
+    CLIENT_PORT,
+    PEER_PORT,
+    CONTROL_PLANE_PORT,
+    RAFT_PORT,
+    HOST_PORT,
+    KAFKA_PORT,
+];
 
 /// The URL of the host that runs the broker with these addresses, or `None` if the ports do not follow a host's port
 /// layout.

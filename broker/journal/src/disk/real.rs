@@ -5,15 +5,26 @@ use std::io::{self, IoSlice};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use felix_model::TimeMs;
 use rustix::fs::FallocateFlags;
 
 use super::{Boot, Disk, DiskFile, Entry, Space};
 
-/// The machine's own disk. Stateless: paths are used as given.
+static IGNORES_FILE_TIMES: AtomicBool = AtomicBool::new(false);
+
+/// The machine's own disk. Paths are used as given.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RealDisk;
+
+impl RealDisk {
+    /// Treats all modification times as unknown until the process ends. Call this when the machine's clock is wrong,
+    /// because a slow clock would make new records look old.
+    pub fn ignore_file_times() {
+        IGNORES_FILE_TIMES.store(true, Ordering::Relaxed);
+    }
+}
 
 impl Disk for RealDisk {
     fn open(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
@@ -112,6 +123,9 @@ impl Disk for RealDisk {
     }
 
     fn modified(&self, path: &Path) -> Option<TimeMs> {
+        if IGNORES_FILE_TIMES.load(Ordering::Relaxed) {
+            return None;
+        }
         let modified = fs::metadata(path).ok()?.modified().ok()?;
         let since = modified.duration_since(std::time::UNIX_EPOCH).ok()?;
         // Treat a time of zero as unknown, because some archives and images set every file time to zero.

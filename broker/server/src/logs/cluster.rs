@@ -9,7 +9,8 @@ use std::time::Duration;
 use felix_controlplane_client::{Follower, FollowerState};
 use felix_engine::routing::Outage;
 use felix_meta::{
-    Assignment, BrokerId, Catalogue, DISK_RECOVERY, ResourceId, ShardChange, ShardRequest,
+    Assignment, BrokerId, BrokerRecord, Catalogue, DISK_RECOVERY, ResourceId, ShardChange,
+    ShardRequest,
 };
 use felix_model::{Generation, Incarnation, ShardIndex, TimeMs};
 use felix_replication::{Cause, Event, LogId, Loss, MemberId, Peer, Replicas, Sets, Storage};
@@ -19,6 +20,7 @@ use tokio::sync::{Notify, mpsc};
 use tokio_util::task::TaskTracker;
 
 use super::lease::Lease;
+use super::reachability::Reachability;
 use super::report::Followers;
 use crate::clock::steady;
 
@@ -146,6 +148,7 @@ pub(crate) struct Cluster {
     stalled: mpsc::UnboundedSender<Stalled>,
     pub(super) state: Mutex<State>,
     pub(super) followers: Mutex<Followers>,
+    pub(crate) reachability: Mutex<Reachability>,
     started_leading: Notify,
 }
 
@@ -211,6 +214,7 @@ impl Cluster {
             stalled,
             state: Mutex::default(),
             followers: Mutex::default(),
+            reachability: Mutex::default(),
             started_leading: Notify::new(),
         }
     }
@@ -387,15 +391,8 @@ impl Cluster {
 
     /// Sets the trusted peers to exactly the brokers that are registered in the catalogue.
     pub(crate) fn set_peers(&self, catalogue: &Catalogue) {
-        let peers = catalogue.cluster().brokers().map(|broker| {
-            (
-                MemberId(broker.id.0),
-                Peer {
-                    address: broker.spec.peer_addr.clone(),
-                    fingerprint: broker.spec.fingerprint.clone(),
-                },
-            )
-        });
+        let brokers = catalogue.cluster().brokers();
+        let peers = brokers.map(|broker| (MemberId(broker.id.0), peer_of(broker)));
         if catalogue
             .cluster()
             .enabled_features()
@@ -550,6 +547,13 @@ fn for_replicas(assignment: &Assignment) -> felix_replication::Assignment {
         loss: assignment
             .loss_generation
             .map(|generation| Loss { generation, count }),
+    }
+}
+
+pub(crate) fn peer_of(broker: &BrokerRecord) -> Peer {
+    Peer {
+        address: broker.spec.peer_addr.clone(),
+        fingerprint: broker.spec.fingerprint.clone(),
     }
 }
 

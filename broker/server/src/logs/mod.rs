@@ -23,6 +23,7 @@ pub(crate) mod mailbox;
 pub(crate) mod object_store;
 pub(crate) mod open_failed;
 pub(crate) mod position;
+pub(crate) mod reachability;
 pub(crate) mod readers;
 pub(crate) mod registry;
 pub(crate) mod report;

@@ -226,6 +226,7 @@ impl Shared {
         if let Some(cluster) = self.shards.cluster() {
             cluster.measure(&self.survey(cluster), metrics);
         }
+        metrics.clock_skew.set(crate::clock::skew().unwrap_or(0.0));
         let paths = self.connections.measure();
         metrics.path_mtu.set(as_gauge(paths.mtu_bytes));
         metrics.path_black_holes.absolute(paths.black_holes);

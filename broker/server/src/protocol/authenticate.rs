@@ -11,7 +11,7 @@ use sha2::{Digest, Sha256};
 use super::client_certificate;
 use super::connection::Conn;
 use super::login::{Login, LoginEnded};
-use crate::clock::now;
+use crate::clock::token_now;
 use crate::operations::catalogue::{Holder, Token};
 use crate::operations::quotas::TenantUse;
 
@@ -43,7 +43,7 @@ pub(crate) async fn authenticate(
     let login = conn
         .service
         .logins
-        .begin(Arc::downgrade(conn), holder, now());
+        .begin(Arc::downgrade(conn), holder, token_now());
     // A catalogue change ends only registered logins, so check for a revocation that arrived before
     // this login was registered.
     if let Some(revoked) = conn.shared.names.revoked(&login.holder()) {
@@ -75,7 +75,7 @@ pub(crate) async fn verify_token(
     };
     let verify_token = || {
         let keys = conn.shared.names.lookups.keys(&tenant);
-        verify(token, &tenant, Audience::Broker, &keys, now())
+        verify(token, &tenant, Audience::Broker, &keys, token_now())
     };
     let verified = match verify_token() {
         // The tenant or its key may be newer than this broker's catalogue.

@@ -233,7 +233,7 @@ impl Conn {
         };
         for login in logins {
             if login.is_expiring() {
-                self.warn_expiring(&login, crate::clock::now());
+                self.warn_expiring(&login, crate::clock::token_now());
             }
         }
     }

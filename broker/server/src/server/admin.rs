@@ -65,6 +65,7 @@ async fn shards(State(shared): State<Arc<Shared>>) -> Response {
         "shards": shards,
         "disk_full": shared.is_disk_full(),
         "losses": shared.losses(),
+        "problems": Vec::from_iter(crate::clock::problem()),
     }))
     .into_response()
 }

@@ -14,6 +14,7 @@ use felix_model::{NodeId, Offset};
 use felix_replication::{Event, LogId, Options, Replicas, Snapshots};
 use tokio::sync::mpsc;
 
+use super::probes;
 use super::refused::StartRefused;
 use super::report::send_reports;
 use super::requests::send_requests;
@@ -52,11 +53,14 @@ pub(super) async fn join(
                 "this control plane runs a cluster: set peer_listen so that this broker joins it";
             return Err(ConfigRefused::Conflict(why).into());
         }
+        crate::clock::compare(&[], 1);
         return Ok(None);
     };
     let (event_sender, events) = mpsc::unbounded_channel();
     let timeout = Duration::from_millis(config.quorum_timeout_ms);
     let replicas = Replicas::start(options(store, listen, timeout), event_sender).await?;
+    // Before any shard opens, so that a wrong clock neither dates nor deletes anything.
+    probes::compare_clocks(&replicas, &follower.current()).await;
     let (disk, root) = (store.disk.as_ref(), &store.root);
     let id_file = root.join(DIRECTORY).join(ID_FILE);
     let id = remembered_id(disk, &id_file, replicas.fingerprint());
@@ -178,6 +182,7 @@ fn options(store: &Store, listen: SocketAddr, commit_deadline: Duration) -> Opti
         snapshots: Arc::new(SnapshotFiles(Arc::clone(&store.disk))),
         commit_deadline,
         protocol: felix_replication::PROTOCOL,
+        clock: crate::clock::now,
     }
 }
 
@@ -218,6 +223,7 @@ impl Member {
             send_reports(&self.cluster, &self.membership, &shared),
             stalled,
             comparison,
+            probes::keep_probing(&self.cluster),
             self.cluster.keep_lease()
         );
     }

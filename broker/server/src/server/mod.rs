@@ -11,6 +11,7 @@ mod isolation;
 mod join;
 mod linger;
 mod periodic;
+mod probes;
 mod refused;
 mod report;
 mod requests;
@@ -23,7 +24,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use felix_controlplane_client::Held;
+use felix_controlplane_client::{CredentialEvent, Held};
 use felix_journal::{DataDir, Journal, JournalOptions, RealDisk};
 use felix_model::{ClusterId, NodeId};
 use felix_store::Keys;
@@ -222,12 +223,11 @@ async fn launch(config: Config, embedding: Embedding) -> Result<Running, StartRe
         running.until_stopped(isolation::shed_clients(Arc::clone(&running.shared)));
         running.until_stopped(tunnel::accept(Arc::clone(&running.service)));
     } else {
+        running.until_stopped(probes::watch_own_clock());
         running.until_stopped(join::retire_when_cluster_forms(Arc::clone(&running.shared)));
     }
     if let Some(credential) = credential {
-        let metrics = Arc::clone(&running.shared.metrics);
-        running
-            .until_stopped(async move { credential.keep(|event| metrics.credential(event)).await });
+        running.until_stopped(credential.keep(running.renewal_counter()));
     }
     tracing::info!(%address, %metrics_address, "the broker is ready");
     Ok(running)
@@ -290,6 +290,12 @@ impl Running {
     /// The address of `/ready` and `/metrics`.
     pub fn metrics_address(&self) -> SocketAddr {
         self.metrics_address
+    }
+
+    /// Returns a function that counts renewals of the token in the broker's metrics, for a process that renews it.
+    pub fn renewal_counter(&self) -> impl Fn(CredentialEvent) + Send + Sync + use<> {
+        let metrics = Arc::clone(&self.shared.metrics);
+        move |event| metrics.credential(event)
     }
 
     /// Shuts down gracefully. The broker hands its shards to other brokers, stops taking clients, answers the accepted

@@ -32,6 +32,9 @@ administrator, and prints the commands for the next two hosts.")]
         /// The one-time token from `cluster init` or `cluster invite`
         #[arg(value_name = "TOKEN", env = "FELIX_JOIN_TOKEN", hide_env_values = true)]
         join_token: String,
+        /// Return as the host that this machine was, with its records; needs a token from `cluster invite --replace`
+        #[arg(long, conflicts_with = "name")]
+        keep_data: bool,
         /// This machine.
         #[command(flatten)]
         host: NewHost,

@@ -52,11 +52,13 @@ pub(super) async fn run(app: &App, command: ClusterCommand) -> Result<(), Failur
         ClusterCommand::Join {
             member,
             join_token,
+            keep_data,
             host,
         } => {
             let mut program = launch::find("felix-host")?;
             program
                 .args(["join", &member])
+                .args(keep_data.then_some("--keep-data"))
                 .env("FELIX_JOIN_TOKEN", join_token);
             set_up(app, program, &host).await
         }

@@ -1,6 +1,7 @@
 //! `doctor`: checks an installation from this machine, and says what to do about each problem.
 
 mod history;
+mod hosts;
 mod retention;
 mod shards;
 
@@ -8,6 +9,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use felix_controlplane_client::routes;
+use felix_meta::health::HostProblem;
 use felix_meta::installation::host_url;
 use serde::Serialize;
 use serde_json::Value;
@@ -41,6 +43,8 @@ struct Finding {
     check: String,
     detail: String,
     advice: Option<String>,
+    /// The reason and its fields, for a problem of a broker's machine.
+    problem: Option<HostProblem>,
 }
 
 #[derive(Default)]
@@ -54,6 +58,7 @@ impl Findings {
             check: check.to_owned(),
             detail: detail.into(),
             advice,
+            problem: None,
         });
     }
 
@@ -237,7 +242,17 @@ async fn check_cluster(
             shards::check_broker(&check, broker, findings);
             continue;
         }
-        if broker.pointer("/placement/routable") != Some(&Value::Bool(true)) {
+        let is_live = broker.pointer("/placement/routable") == Some(&Value::Bool(true));
+        let mut problems = hosts::read(broker.pointer("/node/status/problems"));
+        if has_hosts && url_of_host(broker).is_some() {
+            hosts::probe(broker, is_live, &mut problems).await;
+        }
+        let is_out_of_reach = problems.iter().any(HostProblem::explains_down);
+        hosts::report(name, problems, findings);
+        if is_out_of_reach {
+            continue;
+        }
+        if !is_live {
             let command = if has_hosts {
                 "cluster invite --replace"
             } else {
@@ -263,6 +278,7 @@ async fn check_cluster(
         match api.call(routes::host_status()).await {
             Ok(status) => {
                 check_host(&check, &status, asked, findings);
+                hosts::report(name, hosts::read(status.get("problems")), findings);
                 hosts.insert(name, status);
             }
             Err(failure) => {
@@ -376,7 +392,10 @@ fn absent_members(members: &[Value], hosts: &BTreeMap<&str, Value>) -> Vec<Strin
 fn check_members(members: &[Value], hosts: &BTreeMap<&str, Value>, findings: &mut Findings) {
     let absent = absent_members(members, hosts);
     let voters = members.len() - absent.len();
-    let repair = format!("start or replace the host of {}", absent.join(", and of "));
+    let repair = format!(
+        "bring back the host of {}; replace it only if it is lost",
+        absent.join(", and of ")
+    );
     let (status, advice) = match members.len() {
         all if voters < all => (Status::Problem, repair.as_str()),
         0..3 => (
@@ -399,6 +418,7 @@ fn show(app: &App, findings: &[Finding]) -> Result<(), Failure> {
         Field::plain("check"),
         Field::plain("detail"),
         Field::plain("advice"),
+        Field::plain("problem"),
     ];
     if app.output.is_json() {
         return Ok(app

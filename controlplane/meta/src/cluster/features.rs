@@ -18,9 +18,14 @@ pub const INSTALLATION_TENANT: &str = "installation_tenant";
 /// Brokers coordinate transactions in the internal stream `_transactions`, and store and exchange their records.
 pub const TRANSACTIONS: &str = "transactions";
 
+/// The catalogue holds the keys with which hosts sign in. Brokers with this feature also answer each other's probes,
+/// obey a hold on retention, and expire transactions that keep too much on disk.
+pub const HOST_KEYS: &str = "host_keys";
+
 /// The features of this release. A name is never removed.
-pub const FEATURES: [&str; 4] = [
+pub const FEATURES: [&str; 5] = [
     DISK_RECOVERY,
+    HOST_KEYS,
     INSTALLATION_TENANT,
     SHARD_MOVES,
     TRANSACTIONS,

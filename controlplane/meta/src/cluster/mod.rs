@@ -31,7 +31,7 @@ pub use self::broker::{
 };
 pub use self::decide::{ClusterCommand, ClusterConflict};
 use self::deleted::Deleted;
-pub use self::features::{DISK_RECOVERY, FEATURES, INSTALLATION_TENANT, TRANSACTIONS};
+pub use self::features::{DISK_RECOVERY, FEATURES, HOST_KEYS, INSTALLATION_TENANT, TRANSACTIONS};
 pub use self::moves::{Move, MoveReason};
 pub use self::observed::Observed;
 use self::observed::Observing;

@@ -2,6 +2,7 @@
 //!
 //! Reports are soft state. They never enter the ledger, and brokers repeat them every few seconds.
 
+mod host;
 mod problem;
 mod report;
 mod shard;
@@ -12,6 +13,7 @@ use std::sync::Arc;
 
 use felix_model::ShardIndex;
 
+pub use self::host::{Description, HostProblem, Remedy};
 pub use self::problem::Problem;
 pub use self::report::{
     BrokerReport, CopyReport, CopyState, Fault, LaggingCopies, LaggingShard, ShardReport,

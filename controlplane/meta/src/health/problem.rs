@@ -3,7 +3,7 @@
 use felix_model::ShardIndex;
 use serde::Serialize;
 
-use super::{ClusterHealth, CopyReport, CopyState, Fault};
+use super::{ClusterHealth, CopyReport, CopyState, Fault, HostProblem};
 use crate::cluster::{Assignment, BrokerId, ResourceId};
 
 const FREE_SPACE: &str = "grow the disk, or run `felixctl stream set STREAM --retention-size SIZE`";
@@ -47,14 +47,18 @@ impl Subject<'_> {
         let cluster = self.health.catalogue.cluster();
         let down = self.shard.replicas.iter();
         let down = down.filter(|id| !cluster.is_live(**id));
+        let advice = match down.clone().find(|id| self.is_out_of_reach(**id)) {
+            Some(id) => self.reconnect(*id),
+            None => format!(
+                "start these brokers; if their disks are lost, run {}",
+                self.promote()
+            ),
+        };
         let down: Vec<_> = down.map(|id| self.name(*id)).collect();
         Problem::new(
             "no_majority",
             format!("too many copies are down: {}", down.join(", ")),
-            format!(
-                "start these brokers; if their disks are lost, run {}",
-                self.promote()
-            ),
+            advice,
         )
     }
 
@@ -148,7 +152,10 @@ impl Subject<'_> {
             CopyState::Down => Problem::new(
                 "copy_down",
                 format!("the copy on {name} is down"),
-                "start or replace that broker; `felixctl broker remove NAME` removes it for good",
+match self.is_out_of_reach(copy.broker) {
+true => self.reconnect(copy.broker),
+false => "start or replace that broker; `felixctl broker remove NAME` removes it for good".to_owned(),
+},
             ),
             CopyState::Diverged => Problem::new(
                 "diverged",
@@ -222,6 +229,17 @@ impl Subject<'_> {
 
     pub(super) fn name(self, broker: BrokerId) -> String {
         self.health.catalogue.cluster().label(broker)
+    }
+
+    /// Whether a broker is down only because others cannot connect to it.
+    fn is_out_of_reach(self, broker: BrokerId) -> bool {
+        let broker = self.health.catalogue.cluster().broker(broker);
+        let problems = broker.map(|it| self.health.host_problems(it));
+        problems.iter().flatten().any(HostProblem::explains_down)
+    }
+
+    fn reconnect(self, broker: BrokerId) -> String {
+        format!("open the ports of {}, which still runs", self.name(broker))
     }
 
     fn promote(self) -> String {

@@ -4,6 +4,7 @@ use felix_model::ShardIndex;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use super::HostProblem;
 use crate::cluster::{BrokerId, Position, ResourceId, is_default};
 use crate::limits::{BROKERS_MAX, REPLICATION_FACTOR_MAX, SHARDS_REPORTED_MAX};
 
@@ -27,6 +28,13 @@ pub struct BrokerReport {
     /// The brokers to which it has no connection.
     #[serde(default)]
     pub unreachable: Vec<BrokerId>,
+    /// The brokers that connect to it, but do not accept its connections.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub blocked: Vec<BrokerId>,
+    /// The problem with its clock, if any. `reason` names it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<Object>)]
+    pub clock: Option<HostProblem>,
     /// Directories in which the broker saved records that it truncated from a log.
     #[serde(default)]
     pub set_aside: Vec<String>,
@@ -56,6 +64,7 @@ impl BrokerReport {
         // A shard has at most two replica sets, the current and the next. Each may have one extra member during a move.
         let copies_max = 2 * (REPLICATION_FACTOR_MAX as usize + 1);
         self.unreachable.len() <= BROKERS_MAX
+            && self.blocked.len() <= BROKERS_MAX
             && self.version.as_ref().is_none_or(|it| it.len() <= 64)
             && self.set_aside.len() <= SHARDS_REPORTED_MAX
             && self.losses.len() <= SHARDS_REPORTED_MAX

@@ -40,6 +40,26 @@ fn a_report_does_not_change_the_address_that_a_host_was_admitted_with() {
     assert_eq!(hosts["b1"].address, "admitted");
 }
 
+#[test]
+fn a_host_keeps_its_first_key_until_it_is_replaced() {
+    let mut catalogue = with_authority(World::new(1));
+    let name = || "b1".parse().unwrap();
+    for key in ["first", "second"] {
+        run(
+            &mut catalogue,
+            CertificateCommand::Enrol(name(), key.into()),
+        )
+        .unwrap();
+        assert_eq!(catalogue.host_key(&name()), Some("first"));
+    }
+    run(
+        &mut catalogue,
+        CertificateCommand::Admit(name(), "new".into()),
+    )
+    .unwrap();
+    assert_eq!(catalogue.host_key(&name()), None);
+}
+
 proptest! {
     #![proptest_config(ProptestConfig {
         rng_seed: proptest::test_runner::RngSeed::Fixed(1),

@@ -255,6 +255,7 @@ fn item(app: &App, health: &ClusterHealth, broker: &BrokerRecord) -> Value {
                 "down_since_ms": down_since.filter(|_| !broker.is_live()),
                 "version": report.and_then(|report| report.version.as_ref()),
                 "features": broker.features,
+                "problems": health.host_problems(broker),
                 "disk": disk,
                 "disk_full": report.map(|report| report.is_full),
                 "set_aside": report.map(|report| &report.set_aside),

@@ -16,12 +16,10 @@ pub(crate) const MEMBER_PREFIX: &str = "felix-raft-";
 pub(crate) mod port {
     pub(crate) use felix_meta::installation::{
         CLIENT_PORT as CLIENTS, CONTROL_PLANE_PORT as CONTROL_PLANE, HOST_PORT as HOST,
-        KAFKA_PORT as KAFKA,
+        KAFKA_PORT as KAFKA, PEER_PORT as PEERS, RAFT_PORT as RAFT,
     };
 
-    pub(crate) const PEERS: u16 = 5001;
     pub(crate) const METRICS: u16 = 8080;
-    pub(crate) const RAFT: u16 = 8444;
 }
 
 /// The highest client port for which the host's other ports, shifted by the same amount, still fit in a `u16`.

@@ -19,18 +19,17 @@ use felix_meta::installation;
 use felix_model::NodeId;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use tokio::sync::watch;
 
-use crate::accounts::now;
-use crate::address::Address;
 use crate::archive;
 use crate::certificates::{self, PublicKey};
+use crate::challenge::{KeyHolder, Proof};
 use crate::client::{call, send};
 use crate::failure::Failure;
 use crate::home::{self, Home, Settings};
 use crate::member::Member;
 use crate::registrar::{Application, Grant, Purpose};
 use crate::rotation::{Change, Renewal, Report};
+use crate::sign_in::SignIn;
 
 const BODY_BYTES_MAX: usize = 16 * 1024;
 /// How long a request other than a download may take.
@@ -49,8 +48,8 @@ pub(crate) struct Host {
 #[derive(Debug)]
 pub(crate) enum Standing {
     Member(Arc<Member>),
-    /// The host is not a member, and forwards requests to the member at this address.
-    Broker(watch::Receiver<Option<Address>>),
+    /// The host is not a member, and forwards requests to one.
+    Broker(Arc<SignIn>),
 }
 
 impl Host {
@@ -84,6 +83,9 @@ pub(crate) fn router(host: Arc<Host>) -> Router {
     Router::new()
         .route("/v1/ca", get(authorities))
         .route("/v1/join", post(join))
+        .route("/v1/challenge", post(challenge))
+        .route("/v1/sign-in", post(sign_in))
+        .route("/v1/key-holder", post(key_holder))
         .route("/v1/certificate", post(renew))
         .route("/v1/report", post(report))
         .route("/v1/status", get(status))
@@ -195,11 +197,16 @@ async fn status(State(host): State<Arc<Host>>, _: Caller) -> Result<Json<Value>,
             .is_some_and(|all| all.rotation.is_some())
     };
     let is_separate = |member: &Member| member.is_separate(&member.authority().catalogue());
+    let problem = match &host.standing {
+        Standing::Member(_) => None,
+        Standing::Broker(sign_in) => sign_in.problem().await,
+    };
     Ok(Json(json!({
+        "problems": Vec::from_iter(problem),
         "name": host.settings.name,
         "member": host.settings.member,
         "version": env!("CARGO_PKG_VERSION"),
-        "now_ms": now(),
+        "now_ms": felix_process::clock::system_time().as_millis() as u64,
         "certificate_days_left": certificates::days_left(&host.home)?,
         "disk_free_bytes": disk.f_bavail.saturating_mul(disk.f_frsize),
         "disk_bytes": disk.f_blocks.saturating_mul(disk.f_frsize),
@@ -259,6 +266,39 @@ async fn join(
     // A separate task, so that a caller's disconnect cannot leave a replacement half done.
     let admitting = tokio::spawn(async move { host.member()?.admit(application).await });
     admitting.await.map_err(Failure::failed)?.map(Json)
+}
+
+async fn challenge(
+    State(host): State<Arc<Host>>,
+    Json(name): Json<NodeId>,
+) -> Result<Json<String>, Failure> {
+    host.member()?.challenge(name).await.map(Json)
+}
+
+async fn sign_in(
+    State(host): State<Arc<Host>>,
+    ConnectInfo(peer): ConnectInfo<SocketAddr>,
+    Json(proof): Json<Proof>,
+) -> Result<Json<String>, Failure> {
+    let from = peer.ip().to_canonical();
+    host.member()?.sign_in(proof, from).await.map(Json)
+}
+
+/// A member calls this with a token of this host, because its own token would make this host an administrator.
+async fn key_holder(
+    State(host): State<Arc<Host>>,
+    caller: Caller,
+    Json(holder): Json<KeyHolder>,
+) -> Result<(), Failure> {
+    match &host.standing {
+        Standing::Broker(sign_in) if caller.broker(&host)? == host.settings.name => {
+            sign_in.check_holder(holder).await
+        }
+        Standing::Broker(_) | Standing::Member(_) => Err(Failure::refused(
+            "forbidden",
+            "this needs the token of this host",
+        )),
+    }
 }
 
 /// Serves the route through which hosts of older releases renew their certificates.

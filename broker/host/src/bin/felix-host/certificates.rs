@@ -3,12 +3,15 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use felix_meta::installation::AUTHORITY_NAME;
 use felix_meta::{CertificateAuthority, Certificates};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, PublicKeyData, SignatureAlgorithm,
 };
+use ring::signature::{ECDSA_P256_SHA256_ASN1, UnparsedPublicKey};
 use serde::{Deserialize, Serialize};
 
 use crate::address::{Address, MEMBER_PREFIX};
@@ -37,6 +40,19 @@ impl PublicKey {
 
     pub(crate) fn of_host(home: &Home) -> Result<Self, Failure> {
         Ok(Self::of(&KeyPair::from_pem(&home.read(home::KEY)?)?))
+    }
+
+    pub(crate) fn to_text(&self) -> String {
+        STANDARD.encode(&self.0)
+    }
+
+    pub(crate) fn from_text(text: &str) -> Option<Self> {
+        STANDARD.decode(text).ok().map(Self)
+    }
+
+    pub(crate) fn has_signed(&self, text: &str, signature: &[u8]) -> bool {
+        let key = UnparsedPublicKey::new(&ECDSA_P256_SHA256_ASN1, &self.0);
+        key.verify(text.as_bytes(), signature).is_ok()
     }
 }
 

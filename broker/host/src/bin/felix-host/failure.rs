@@ -12,8 +12,8 @@ use serde::{Deserialize, Serialize};
 pub(crate) struct Failure {
     #[serde(skip)]
     pub(crate) status: StatusCode,
-    code: String,
-    message: String,
+    pub(crate) code: String,
+    pub(crate) message: String,
 }
 
 impl Failure {

@@ -9,6 +9,7 @@ mod address;
 mod api;
 mod archive;
 mod certificates;
+mod challenge;
 mod client;
 mod failure;
 mod forward;
@@ -22,6 +23,7 @@ mod registrar;
 mod rotation;
 mod run;
 mod setup;
+mod sign_in;
 mod token;
 mod upkeep;
 
@@ -82,6 +84,9 @@ enum Command {
         /// The token from `felixctl cluster invite`
         #[arg(env = "FELIX_JOIN_TOKEN", hide_env_values = true)]
         token: String,
+        /// Return as the host that this directory belongs to, with its records; needs an invitation that replaces it
+        #[arg(long, conflicts_with = "name")]
+        keep_data: bool,
         #[command(flatten)]
         host: setup::NewHost,
     },
@@ -147,15 +152,15 @@ async fn execute(cli: Cli) -> Result<(), Failure> {
         Command::Join {
             member,
             token,
+            keep_data,
             host,
         } => {
-            Box::pin(setup::join(
-                &Home::open(&cli.dir)?,
-                member,
-                &token.parse()?,
-                host,
-            ))
-            .await
+            let home = Home::open(&cli.dir)?;
+            let token = token.parse()?;
+            match keep_data {
+                true => Box::pin(setup::rejoin(&home, member, &token, host)).await,
+                false => Box::pin(setup::join(&home, member, &token, host)).await,
+            }
         }
     }
 }

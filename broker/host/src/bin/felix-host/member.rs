@@ -1,7 +1,7 @@
 //! Gives a member host access to its own control plane: the catalogue, accounts and tokens.
 //!
-//! `registrar` admits hosts with it, `rotation` manages their certificates, and `migration` moves an upgraded cluster's
-//! hosts into the installation's tenant.
+//! `registrar` admits hosts with it, `challenge` signs them in, `rotation` manages their certificates, and `migration`
+//! moves an upgraded cluster's hosts into the installation's tenant.
 
 use std::sync::Arc;
 
@@ -13,6 +13,7 @@ use felix_model::{NodeId, TenantId};
 
 use crate::accounts::{Accounts, member_account};
 use crate::certificates::Terms;
+use crate::challenge::Challenges;
 use crate::client;
 use crate::failure::Failure;
 use crate::home::{self, Home, Settings};
@@ -25,6 +26,7 @@ pub(crate) struct Member {
     pub(crate) number: u64,
     pub(crate) installation: Installation,
     pub(crate) http: reqwest::Client,
+    pub(crate) challenges: Challenges,
     installation_id: TenantId,
 }
 
@@ -40,6 +42,7 @@ impl Member {
             number: settings.member.unwrap_or_default(),
             installation: control_plane.installation(),
             http: client::trusting_file(&home.path(home::CA))?,
+            challenges: Challenges::default(),
             installation_id: installation::TENANT.parse().map_err(Failure::failed)?,
         })
     }
@@ -91,8 +94,13 @@ impl Member {
 
     /// A short-lived token of this member's account, for the control plane and other hosts.
     pub(crate) fn token(&self) -> Result<String, Failure> {
+        self.token_for(service_principal(&member_account(self.number)))
+    }
+
+    /// A short-lived token without a session, for a principal among the hosts' accounts.
+    pub(crate) fn token_for(&self, principal: String) -> Result<String, Failure> {
         let spec = DevTokenSpec {
-            principal: service_principal(&member_account(self.number)),
+            principal,
             audience: Some(Audience::ControlPlane.name().into()),
             ..DevTokenSpec::default()
         };

@@ -72,6 +72,9 @@ pub(crate) struct Application {
     /// The share of a backup that was restored on the host.
     #[serde(default)]
     pub(crate) share: Option<Share>,
+    /// Whether the host has the records of the broker `name`, and so must keep that name.
+    #[serde(default)]
+    pub(crate) keeps_data: bool,
 }
 
 /// The certificate and credentials that an admitted host receives.
@@ -202,6 +205,13 @@ impl Member {
         let invitation = self.invitation(&catalogue, &application.token.parse()?);
         let invitation = invitation.ok_or_else(bad_token)?;
         let (purpose, address) = (Purpose::of(invitation), &application.address);
+        if application.keeps_data && purpose != Purpose::Replace(application.name.clone()) {
+            let message = format!(
+                "--keep-data needs a token from `felixctl cluster invite --replace {}`",
+                application.name
+            );
+            return Err(Failure::conflict("wrong_invitation", message));
+        }
         let name = self.name_for(&catalogue, &purpose, application.name)?;
         self.check_address(&catalogue, &name, address)?;
         check_share(&catalogue, application.share.as_ref())?;
@@ -358,7 +368,7 @@ impl Member {
 
     /// Revokes a broker's sessions in both the installation's tenant and the applications' tenant. A broker that was
     /// down during the migration still has its session in the applications' tenant.
-    async fn revoke_broker(&self, name: &NodeId) -> Result<(), Failure> {
+    pub(crate) async fn revoke_broker(&self, name: &NodeId) -> Result<(), Failure> {
         let mut tenants = vec![self.accounts().tenant, self.old_accounts().tenant];
         tenants.dedup();
         tenants.retain(|tenant| {
@@ -374,7 +384,7 @@ impl Member {
                 kind: RevokedKind::Principal,
                 id: format!("{NODE_PREFIX}{name}"),
                 not_before_ms: now_ms,
-                reason: "the host was replaced".into(),
+                reason: "the host was replaced or removed".into(),
                 now_ms,
             };
             self.authority().submit(command).await?;

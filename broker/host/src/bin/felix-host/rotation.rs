@@ -77,10 +77,18 @@ impl Member {
             address: address.to_string(),
             version: report.served,
         };
-        let command = Command::Certificates(CertificateCommand::Report(name.clone(), record));
-        // Most reports change nothing. Check that locally first, to avoid a call to the other members.
-        if let Ok(Decision::Change(_)) = catalogue.decide(&command) {
-            self.authority().submit(command).await?;
+        let mut commands = vec![CertificateCommand::Report(name.clone(), record)];
+        if other.is_some() {
+            commands.push(CertificateCommand::Enrol(
+                name.clone(),
+                report.public_key.to_text(),
+            ));
+        }
+        for command in commands.into_iter().map(Command::Certificates) {
+            // Most reports change nothing. Check that locally first, to avoid a call to the other members.
+            if let Ok(Decision::Change(_)) = catalogue.decide(&command) {
+                self.authority().submit(command).await?;
+            }
         }
         let terms = self.terms()?;
         if terms.version < report.saved {
@@ -246,7 +254,7 @@ impl Member {
 
 /// The address with which a host was admitted. Older releases did not record it, so this falls back to the address that
 /// the host's broker registered.
-fn address_of(catalogue: &Catalogue, name: &str) -> Result<Address, Failure> {
+pub(crate) fn address_of(catalogue: &Catalogue, name: &str) -> Result<Address, Failure> {
     let hosts = catalogue.certificates().map(|all| &all.hosts);
     let admitted = hosts.and_then(|hosts| Some(&hosts.get(name)?.address));
     let registered = || Some(&catalogue.cluster().broker_named(name)?.spec.client_addr);

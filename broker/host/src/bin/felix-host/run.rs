@@ -24,6 +24,7 @@ use crate::failure::Failure;
 use crate::home::{self, Home, Settings};
 use crate::member::Member;
 use crate::pod::Pod;
+use crate::sign_in::SignIn;
 use crate::{forward, listener, upkeep};
 
 const POLL: Duration = Duration::from_millis(200);
@@ -134,16 +135,26 @@ impl Servers {
                         .into(),
                 )
             }
-            None => Standing::Broker(self.start_forwarder(home, &settings, &http).await?),
+            None => {
+                let member = self.start_forwarder(home, &settings, &http).await?;
+                let sign_in = SignIn::new(home, &settings, &http, member)?;
+                Box::pin(retry("a token", || sign_in.start())).await;
+                Standing::Broker(sign_in.into())
+            }
         };
         let file = files.gateway_config.as_deref();
         self.gateway = crate::gateway::start(file, &settings.tenant, &broker).await?;
-        let token = Held::new(&home.read(home::NODE_TOKEN)?);
-        let copier = self
-            .broker
-            .insert(start_broker(broker, kafka, Some(token.clone())).await?)
-            .broker
-            .copier();
+        let token = match &standing {
+            Standing::Member(_) => Held::new(&home.read(home::NODE_TOKEN)?),
+            Standing::Broker(sign_in) => sign_in.token.clone(),
+        };
+        let started = start_broker(broker, kafka, Some(token.clone())).await?;
+        let running = &self.broker.insert(started).broker;
+        let copier = running.copier();
+        if let Standing::Broker(sign_in) = &standing {
+            self.tasks
+                .spawn(Arc::clone(sign_in).keep_fresh(running.renewal_counter()));
+        }
         let socket = listener::bind(settings.address.listen(port::HOST)).await?;
         let host = Arc::new(Host::new(home.clone(), settings, http, standing, copier)?);
         self.tasks.spawn(listener::serve(
@@ -301,9 +312,9 @@ fn connect_configs(
     broker.kafka_advertise = Some(address.with_port(port::KAFKA));
     broker.controlplane_url = address.control_plane("");
     broker.controlplane_ca = file(home::CA);
-    // The broker renews this token, and the Kafka listener uses it too.
+    // The Kafka listener uses this token too. A member's broker renews it, and on other hosts `SignIn` does.
     broker.node_token_file = file(home::NODE_TOKEN);
-    broker.node_refresh_token_file = file(home::NODE_REFRESH_TOKEN);
+    broker.node_refresh_token_file = settings.member.and_then(|_| file(home::NODE_REFRESH_TOKEN));
     (broker.tls_cert, broker.tls_key) = (file(home::CERTIFICATE), file(home::KEY));
 
     kafka.listen = address.listen(port::KAFKA);

@@ -199,6 +199,7 @@ pub(crate) async fn apply(
         public_key: PublicKey::of(&key),
         call_back: socket.is_some(),
         share: restored_share(home)?,
+        keeps_data: false,
     };
     let request = client::trusting(&ca)?.post(member.url(port::HOST, "/v1/join"));
     let grant: Grant = client::call(request.json(&application)).await?;
@@ -209,25 +210,7 @@ pub(crate) async fn apply(
             "Warning: this host replaces {name} and takes its name, so --name {given} is not used."
         );
     }
-    let terms = grant.terms.unwrap_or_else(|| Terms::first(ca));
-    home.write(home::KEY, &key.serialize_pem())?;
-    terms.save(home, &grant.certificate)?;
-    let number = match grant.role {
-        Role::Member {
-            number,
-            ca_key,
-            admin_key,
-        } => {
-            home.write(&key_file(&terms.signer), &ca_key)?;
-            home.write(home::ADMIN_KEY, &admin_key)?;
-            Some(number)
-        }
-        Role::Broker(credential) => {
-            home.save_credential(&credential)?;
-            home.write_json(home::PEERS, &[&member])?;
-            None
-        }
-    };
+    let number = save_grant(home, &grant, &key, ca, &member)?;
     let settings = Settings {
         format: home::FORMAT,
         name: grant.name,
@@ -247,6 +230,104 @@ pub(crate) async fn apply(
     Ok(settings)
 }
 
+/// Makes a stopped host its own replacement. It keeps its records, and gets a new key and perhaps a new address.
+pub(crate) async fn rejoin(
+    home: &Home,
+    member: Address,
+    token: &JoinToken,
+    host: NewHost,
+) -> Result<(), Failure> {
+    if !home.path(home::SETTINGS).exists() {
+        return Err(Failure::invalid(
+            "this host was never in a cluster; join without --keep-data",
+        ));
+    }
+    let is_running = || {
+        Failure::conflict(
+            "in_use",
+            "this host is running; stop it, and use the same token",
+        )
+    };
+    let lock = home.try_lock(home::RUNNING_LOCK)?.ok_or_else(is_running)?;
+    let old = home.settings()?;
+    let ca = client::fetch_authority(&member, token).await?;
+    // A rotation waits for every host, so a host always shares an authority with its own cluster.
+    let trusted = home.read(home::CA)?;
+    if !ca
+        .split_inclusive("-----END CERTIFICATE-----\n")
+        .any(|it| trusted.contains(it))
+    {
+        let message =
+            format!("this host's records belong to another cluster than that of {member}");
+        return Err(Failure::refused("wrong_cluster", message));
+    }
+    let key = KeyPair::generate()?;
+    let application = Application {
+        token: token.to_text(),
+        name: old.name,
+        address: host.address.unwrap_or(old.address),
+        public_key: PublicKey::of(&key),
+        call_back: false,
+        share: None,
+        keeps_data: true,
+    };
+    let request = client::trusting(&ca)?.post(member.url(port::HOST, "/v1/join"));
+    let grant: Grant = client::call(request.json(&application)).await?;
+    // Members of older releases do not check this.
+    if grant.name != application.name {
+        let message = format!(
+            "the token replaces {}; invite {} with --replace",
+            grant.name, application.name
+        );
+        return Err(Failure::conflict("wrong_invitation", message));
+    }
+    // A member returns under a new number, and copies the ledger from the majority that admitted it.
+    if home.path(home::CONTROL_PLANE).exists() {
+        fs::remove_dir_all(home.path(home::CONTROL_PLANE))?;
+    }
+    let number = save_grant(home, &grant, &key, ca, &member)?;
+    let settings = Settings {
+        name: grant.name,
+        address: application.address,
+        zone: host.zone.map(|zone| zone.to_string()).or(old.zone),
+        member: number,
+        sponsor: number.map(|_| member),
+        ..old
+    };
+    home.write_json(home::SETTINGS, &settings)?;
+    drop(lock);
+    await_start(home, &settings).await
+}
+
+/// Saves a host's key and what `member` granted for it. Returns the host's own number, if it becomes a member.
+fn save_grant(
+    home: &Home,
+    grant: &Grant,
+    key: &KeyPair,
+    ca: String,
+    member: &Address,
+) -> Result<Option<u64>, Failure> {
+    let terms = grant.terms.clone().unwrap_or_else(|| Terms::first(ca));
+    home.write(home::KEY, &key.serialize_pem())?;
+    terms.save(home, &grant.certificate)?;
+    match &grant.role {
+        Role::Member {
+            number,
+            ca_key,
+            admin_key,
+        } => {
+            home.write(&key_file(&terms.signer), ca_key)?;
+            home.write(home::ADMIN_KEY, admin_key)?;
+            Ok(Some(*number))
+        }
+        Role::Broker(credential) => {
+            home.save_credential(credential)?;
+            home.write_json(home::PEERS, &[member])?;
+            Ok(None)
+        }
+    }
+}
+
 /// Takes the setup lock. Fails if another setup is running, if the host is already set up, if a restore has not
 /// finished, or if the directory holds any of `forbidden`.
 pub(crate) fn begin(home: &Home, forbidden: &[&str]) -> Result<File, Failure> {
@@ -259,7 +340,7 @@ pub(crate) fn begin(home: &Home, forbidden: &[&str]) -> Result<File, Failure> {
     let lock = home.try_lock("setup.lock")?.ok_or_else(busy)?;
     if home.path(home::SETTINGS).exists() {
         let message = format!(
-            "this host is already in a cluster, as {}; to start again and lose its data, stop it and empty {}",
+            "this host is already in a cluster, as {}; to return with its data, join with --keep-data; to start again and lose its data, stop it and empty {}",
             home.settings()?.name,
             home.path("").display()
         );

@@ -10,6 +10,7 @@ use reqwest::StatusCode;
 use serde::Deserialize;
 use tokio::time::{sleep, timeout};
 
+use crate::accounts::now;
 use crate::address::{Address, port};
 use crate::api::{Host, Standing};
 use crate::certificates::{DAY, PublicKey, Terms};
@@ -89,8 +90,8 @@ pub(crate) async fn keep_certificate(host: Arc<Host>, token: Held) {
                 member.fetch_next_key().await?;
                 member.take_report(None, &report).await?
             }
-            Standing::Broker(chosen) => {
-                let member = chosen.borrow().clone();
+            Standing::Broker(sign_in) => {
+                let member = sign_in.member.borrow().clone();
                 let member = member
                     .ok_or_else(|| Failure::unavailable("no control plane member is ready"))?;
                 report_to(&member, &host, &token, &report).await?
@@ -127,7 +128,7 @@ async fn report_to(
     }
 }
 
-/// Keeps a member's broker signed in, and migrates the cluster once that is allowed.
+/// Keeps a member's broker signed in, shuts removed hosts out, and migrates the cluster once that is allowed.
 pub(crate) async fn keep_member(member: Arc<Member>, token: Held) {
     let mut began = None;
     let step = async move || {
@@ -136,6 +137,7 @@ pub(crate) async fn keep_member(member: Arc<Member>, token: Held) {
             member.copy_hosts().await?;
         }
         keep_session(&member, &token).await?;
+        member.forget_removed_hosts().await?;
         if is_migrating {
             let waited = began.get_or_insert_with(Instant::now).elapsed();
             if waited > KEYS_TIME || !member.awaits_keys(&*member.catalogue().await?) {
@@ -157,7 +159,8 @@ async fn keep_session(member: &Member, token: &Held) -> Result<(), Failure> {
     let catalogue = member.authority().catalogue();
     let entry = catalogue.tenant(member.accounts().tenant.as_str());
     let found = entry.zip(claims);
-    if found.is_none_or(|(entry, claims)| entry.sessions.get(&claims.sid).is_none()) {
+    let session = found.and_then(|(entry, claims)| entry.sessions.get(&claims.sid));
+    if session.is_none_or(|session| session.expires_at_ms <= now()) {
         let credential = member.credential(&member.settings.name).await?;
         member.home.save_credential(&credential)?;
         token.replace(&credential.felix_token);

@@ -103,6 +103,9 @@ impl Coordinators {
 
     /// Deletes groups that have long been unused, and stored positions that refer to deleted streams.
     pub(crate) fn sweep(&self, catalogue: &Catalogue) {
+        if !crate::clock::is_trusted() {
+            return;
+        }
         for coordinator in self.open() {
             coordinator.sweep(&|tenant, wanted| {
                 catalogue.tenant(tenant).is_some_and(|entry| {

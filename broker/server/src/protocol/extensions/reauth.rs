@@ -3,7 +3,7 @@
 use felix_wire::error::{Code, Failure};
 use felix_wire::extension::{Refused, Renew, Renewed};
 
-use crate::clock::now;
+use crate::clock::token_now;
 use crate::protocol::authenticate;
 use crate::protocol::login::is_same;
 use crate::protocol::stream::StreamState;
@@ -50,7 +50,7 @@ async fn take(state: &StreamState, ask: Renew) -> Result<Renewed, Failure> {
     }
     let registry = &conn.service.logins;
     registry
-        .renew(&login, holder, now())
+        .renew(&login, holder, token_now())
         .map_err(|over| over.failure())?;
     conn.replace(digest, &login);
     // If the catalogue changed while the new token was being verified, only the old token was checked for revocation.
@@ -60,6 +60,6 @@ async fn take(state: &StreamState, ask: Renew) -> Result<Renewed, Failure> {
         return Err(crate::protocol::login::LoginEnded::Revoked(revoked).failure());
     }
     Ok(Renewed {
-        left_ms: login.left_ms(now()),
+        left_ms: login.left_ms(token_now()),
     })
 }

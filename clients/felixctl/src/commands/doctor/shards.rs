@@ -221,6 +221,8 @@ pub(super) async fn check_single_node(app: &App, settings: &Settings, findings: 
     if findings.0.len() == before {
         findings.add(Status::Ok, SHARDS, "all are served", "");
     }
+    let problems = super::hosts::read(listing.get("problems"));
+    super::hosts::report(text(&listing, "/node_id"), problems, findings);
     check_losses("losses", listing.get("losses"), findings);
     super::retention::check_logs(logs.map(Vec::as_slice).unwrap_or_default(), findings);
 }

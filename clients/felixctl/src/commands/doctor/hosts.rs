@@ -1,0 +1,102 @@
+//! Reports the problems of brokers' machines, and turns their remedies into advice.
+
+use std::time::Duration;
+
+use felix_meta::health::{HostProblem, Remedy};
+use felix_meta::installation::{CLIENT_PORT, TCP_PORTS};
+use serde::Deserialize as _;
+use serde_json::Value;
+use tokio::net::TcpStream;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use super::{CLOCK_SKEW_MS_MAX, Finding, Findings, Status, text};
+
+const CONNECT_TIME: Duration = Duration::from_secs(1);
+
+/// Reads a list of problems. Older releases send none.
+pub(super) fn read(list: Option<&Value>) -> Vec<HostProblem> {
+    let items = list.and_then(Value::as_array).into_iter().flatten();
+    items
+        .map(|it| HostProblem::deserialize(it).unwrap_or(HostProblem::Unknown))
+        .collect()
+}
+
+/// Connects to a host from this machine, to add what the cluster cannot see.
+pub(super) async fn probe(broker: &Value, is_live: bool, problems: &mut Vec<HostProblem>) {
+    let address = text(broker, "/node/spec/client_addr");
+    for problem in problems.iter_mut() {
+        if let HostProblem::IncomingBlocked { ports, .. } = problem {
+            return ports.extend(silent_ports(address).await.unwrap_or_default());
+        }
+    }
+    if !is_live
+        && matches!(
+            timeout(CONNECT_TIME, TcpStream::connect(address)).await,
+            Ok(Ok(_))
+        )
+    {
+        problems.push(HostProblem::NoHeartbeats);
+    }
+}
+
+/// The ports of a host that neither accept nor refuse a connection.
+async fn silent_ports(client_address: &str) -> Option<Vec<u16>> {
+    let (name, client_port) = client_address.rsplit_once(':')?;
+    let client_port: u16 = client_port.parse().ok()?;
+    let mut probes = JoinSet::new();
+    for default in TCP_PORTS {
+        let port = client_port.checked_add(default - CLIENT_PORT)?;
+        let connecting = timeout(CONNECT_TIME, TcpStream::connect(format!("{name}:{port}")));
+        probes.spawn(async move { connecting.await.is_err().then_some(port) });
+    }
+    Some(probes.join_all().await.into_iter().flatten().collect())
+}
+
+pub(super) fn report(name: &str, problems: Vec<HostProblem>, findings: &mut Findings) {
+    for problem in problems {
+        let described = problem.describe();
+        findings.0.push(Finding {
+            status: status(&problem),
+            check: format!("broker {name}"),
+            detail: described.sentence,
+            advice: Some(advice(described.remedy, name)),
+            problem: Some(problem),
+        });
+    }
+}
+
+fn status(problem: &HostProblem) -> Status {
+    match problem {
+        HostProblem::ClockOff { seconds_ahead }
+        | HostProblem::ClockJumped { seconds_ahead, .. } => {
+            match seconds_ahead.saturating_abs() > CLOCK_SKEW_MS_MAX / 1000 {
+                true => Status::Problem,
+                false => Status::Warning,
+            }
+        }
+        HostProblem::ClockUnconfirmed { .. } => Status::Warning,
+        HostProblem::IncomingBlocked { .. }
+        | HostProblem::NoHeartbeats
+        | HostProblem::KeyCopied { .. }
+        | HostProblem::Unknown => Status::Problem,
+    }
+}
+
+fn advice(remedy: Remedy, name: &str) -> String {
+    match remedy {
+        Remedy::OpenPorts => {
+            "open these ports in its firewall; it then returns by itself, with its data".into()
+        }
+        Remedy::InspectHost => {
+            "read its log, and check its disk and its outgoing connections".into()
+        }
+        Remedy::SetClock => "synchronise its clock with NTP".into(),
+        Remedy::StartBrokers => {
+            "start the brokers that are down, and synchronise all clocks with NTP".into()
+        }
+        Remedy::ReplaceKey => format!(
+            "stop that process; to give {name} a new key, stop it, run `felixctl cluster invite --replace {name}`, and join with --keep-data"
+        ),
+    }
+}

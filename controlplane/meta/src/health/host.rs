@@ -1,0 +1,164 @@
+//! The problems of a broker's machine, as data, with one table of their reasons, sentences and remedies.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use super::ClusterHealth;
+use crate::cluster::BrokerRecord;
+
+/// A problem with a broker's machine. In JSON, `reason` names the variant.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "reason", rename_all = "snake_case")]
+pub enum HostProblem {
+    /// The broker opens connections to others, but accepts none of theirs.
+    IncomingBlocked {
+        /// The names of the brokers that saw this.
+        witnesses: Vec<String>,
+        /// The TCP ports that are known not to answer.
+        ports: BTreeSet<u16>,
+    },
+    /// The broker is marked down, although its process accepts connections.
+    NoHeartbeats,
+    /// The machine's clock disagrees with a majority of the brokers.
+    ClockOff {
+        /// Negative if the clock is behind.
+        seconds_ahead: i64,
+    },
+    /// The clock of a broker without peers was set.
+    ClockJumped {
+        /// Negative if the clock was set back.
+        seconds_ahead: i64,
+        /// How long until the broker follows the clock.
+        seconds_left: u64,
+    },
+    /// No majority has agreed on the time since the broker started.
+    ClockUnconfirmed {
+        /// How long until the broker trusts its own clock.
+        seconds_left: u64,
+    },
+    /// Another machine tried to sign in with this host's key.
+    KeyCopied {
+        /// That machine's IP address.
+        from: String,
+    },
+    /// A problem that only a newer release knows.
+    #[serde(other)]
+    Unknown,
+}
+
+/// The action that ends a [`HostProblem`]. Only tools for operators turn it into a command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Remedy {
+    /// Let connections to the host's ports through.
+    OpenPorts,
+    /// Look for the cause on the host.
+    InspectHost,
+    /// Correct the machine's clock.
+    SetClock,
+    /// Bring back a majority of brokers with correct clocks.
+    StartBrokers,
+    /// Stop the machine with the copy, and give the host a new key.
+    ReplaceKey,
+}
+
+/// One row of the table of problems.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Description {
+    /// The problem's stable name.
+    pub reason: &'static str,
+    /// The problem in words. "It" is the broker.
+    pub sentence: String,
+    /// The action that ends the problem.
+    pub remedy: Remedy,
+}
+
+impl HostProblem {
+    /// Looks the problem up in the table.
+    #[must_use]
+    pub fn describe(&self) -> Description {
+        let (reason, remedy, sentence) = match self {
+            Self::IncomingBlocked { witnesses, ports } => (
+                "incoming_blocked",
+                Remedy::OpenPorts,
+                format!(
+                    "it runs and connects to {}, but incoming connections fail on these TCP ports: {}",
+                    witnesses.join(", "),
+                    Vec::from_iter(ports.iter().map(u16::to_string)).join(", ")
+                ),
+            ),
+            Self::NoHeartbeats => (
+                "no_heartbeats",
+                Remedy::InspectHost,
+                "it is down, although its process accepts connections; it is starting, stalled or cannot reach the control plane".into(),
+            ),
+            Self::ClockOff { seconds_ahead } => (
+                "clock_off",
+                Remedy::SetClock,
+                format!("its clock is {}, so it uses the other brokers' time", skew(*seconds_ahead)),
+            ),
+            Self::ClockJumped { seconds_ahead, seconds_left } => (
+                "clock_jumped",
+                Remedy::SetClock,
+                format!(
+                    "its clock has jumped and is {}; no other broker confirms that, so retention, expiry and delayed jobs follow only in {seconds_left} s",
+                    skew(*seconds_ahead)
+                ),
+            ),
+            Self::ClockUnconfirmed { seconds_left } => (
+                "clock_unconfirmed",
+                Remedy::StartBrokers,
+                format!("no majority of the brokers agrees on the time, so retention by age waits for up to {seconds_left} s"),
+            ),
+            Self::KeyCopied { from } => (
+                "key_copied",
+                Remedy::ReplaceKey,
+                format!("another process, at {from}, has its key and was refused"),
+            ),
+            Self::Unknown => (
+                "unknown",
+                Remedy::InspectHost,
+                "it reports a problem that only a newer release can describe".into(),
+            ),
+        };
+        Description {
+            reason,
+            sentence,
+            remedy,
+        }
+    }
+
+    /// Whether this is the cause if the broker is down. Its data is then intact, so it must not be replaced.
+    #[must_use]
+    pub const fn explains_down(&self) -> bool {
+        matches!(self, Self::IncomingBlocked { .. } | Self::NoHeartbeats)
+    }
+}
+
+fn skew(seconds_ahead: i64) -> String {
+    let direction = if seconds_ahead < 0 { "behind" } else { "ahead" };
+    format!("{} s {direction}", seconds_ahead.unsigned_abs())
+}
+
+impl ClusterHealth {
+    /// The problems of a broker's machine, by its own report and those of the others.
+    #[must_use]
+    pub fn host_problems(&self, broker: &BrokerRecord) -> Vec<HostProblem> {
+        let cluster = self.catalogue.cluster();
+        let is_witness = |other: &&BrokerRecord| {
+            let report = self.report(other.id);
+            report.is_some_and(|report| report.blocked.contains(&broker.id))
+        };
+        let witnesses = cluster.brokers().filter(is_witness);
+        let witnesses: Vec<_> = witnesses.map(|it| it.spec.node_id.to_string()).collect();
+        let mut problems = Vec::new();
+        // A single witness may have the fault itself.
+        if witnesses.len() > 1 {
+            let port = broker.spec.peer_addr.rsplit(':').next();
+            let ports = port.and_then(|it| it.parse().ok()).into_iter().collect();
+            problems.push(HostProblem::IncomingBlocked { witnesses, ports });
+        }
+        problems.extend(self.report(broker.id).and_then(|it| it.clock.clone()));
+        problems
+    }
+}
