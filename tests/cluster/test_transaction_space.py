@@ -75,6 +75,31 @@ def test_transactions_that_are_open_when_all_disks_fill_end_and_let_retention_fr
     until(lambda: cluster.read("orders")[-2:] == ["after", "looping"], "the records")
 
 
+@pytest.mark.parametrize("limit", ["disk", "quota"])
+def test_a_silent_transaction_is_aborted_before_it_fills_a_disk_or_stays_over_a_quota(start, limit):
+    cluster = start(3, disk_mib=DISK_MIB if limit == "disk" else None)
+    if limit == "quota":
+        cluster.run("quota", "set", "--stream-retention-bytes", "2MiB")
+    for stream in ("ledger", "quiet"):
+        cluster.run("stream", "create", stream, "--retention-size", "2MiB")
+    broker = cluster.others(cluster.leader("ledger"))[0]
+    # Several ids, so that some have their coordinator on another broker.
+    harmless, *silent = (producer_at(cluster, broker, f"producer-{number}") for number in range(5))
+    write(harmless, "quiet")
+    for producer in silent:
+        write(producer, "ledger")
+    cluster.publish("ledger", records(1_500 if limit == "disk" else 500))
+
+    until(lambda: nothing([it.name for it in silent if it.describe()["state"] != "CompleteAbort"]), "the aborts")
+    until(
+        lambda: nothing([n for n in cluster.brokers if stored_bytes(cluster, n, "streams/*/*/ledger") > 4 * MIB]),
+        "retention",
+    )
+    assert silent[0].end(COMMIT) != 0
+    until(lambda: nothing(harmless.end(COMMIT)), "the commit")
+    until(lambda: cluster.read("quiet") == [harmless.name], "the committed record")
+
+
 def test_a_producer_that_keeps_aborting_takes_nothing_from_a_full_disk(start):
     cluster = start(3, disk_mib=DISK_MIB)
     cluster.run("stream", "create", "lonely", "--replication", "1")

@@ -184,6 +184,8 @@ felix_process::metrics! {
         "Transactions coordinated by this broker that are open or whose markers are still being sent.";
     transaction_age = "gauge" "felix_transaction_oldest_age_seconds"
         "Age of the oldest open transaction on the shards that this broker leads. Readers of that shard wait this long.";
+    transactions_expired = "counter" "felix_transactions_aborted_for_space_total"
+        "Open transactions that were aborted because they would have filled a disk or passed a quota.";
     transactions_hanging = "gauge" "felix_transactions_hanging"
         "Transactions that are open on a shard that this broker leads, but that no coordinator will end.";
     groups = "gauge" "felix_groups"

@@ -8,10 +8,10 @@ use felix_meta::http::{
     AuditPage, CatalogueSnapshot, ClusterAddresses, DelegateAnswer, DelegateSpec, DevTokenSpec,
     ExchangeSpec, Heartbeat, HeartbeatAnswer, HistoryOverview, HistoryReport, HistoryStoreSpec,
     InitializeAnswer, InitializeSpec, Issuers, Page, QuotaItem, RefreshSpec, Registered,
-    ResourcesAnswer, ResourcesSpec, RevocationSpec, RevokeTokenSpec, ScramChallenge,
-    ScramChallengeSpec, ScramLogin, ScramLoginSpec, ScramSpec, ServiceAccountItem,
-    ServiceAccountPatch, ServiceAccountSpec, ServiceKeyAnswer, ServiceKeySpec, SessionItem,
-    ShardRequests, ShardsAnswer, SigningKeys, TokenAnswer,
+    ResourcesAnswer, ResourcesSpec, RetentionHold, RetentionHoldSpec, RevocationSpec,
+    RevokeTokenSpec, ScramChallenge, ScramChallengeSpec, ScramLogin, ScramLoginSpec, ScramSpec,
+    ServiceAccountItem, ServiceAccountPatch, ServiceAccountSpec, ServiceKeyAnswer, ServiceKeySpec,
+    SessionItem, ShardRequests, ShardsAnswer, SigningKeys, TokenAnswer,
 };
 use felix_meta::{
     CacheRecord, Grouping, IssuerRecord, NamespaceRecord, PlacementStatus, Policy, Registration,
@@ -58,6 +58,8 @@ table! {
     add_member(): POST "/v1/controlplane/members" with spec: Value => Value;
     remove_member(member): DELETE "/v1/controlplane/members/{member}" => ();
     finalize(dry_run): POST "/v1/fleet/finalize?dry_run={dry_run}" => Value;
+    retention_hold(): GET "/v1/retention-hold" => RetentionHold;
+    set_retention_hold(): PUT "/v1/retention-hold" with spec: RetentionHoldSpec => RetentionHold;
     history(): GET "/v1/history" => HistoryOverview;
     set_history(): PUT "/v1/history" with spec: HistoryStoreSpec => HistoryOverview;
     forget_history_key(key): DELETE "/v1/history/keys/{key}" => ();

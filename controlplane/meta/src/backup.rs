@@ -188,7 +188,7 @@ pub struct HistoryObject {
 }
 
 /// The changes that a restored catalogue needs before any broker follows it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestorePlan {
     /// Whether the backup is that of a cluster, whose brokers are now gone.
     pub is_cluster: bool,

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
-use felix_model::{CacheName, Incarnation, Namespace, StreamName, TenantId};
+use felix_model::{CacheName, Incarnation, Namespace, StreamName, TenantId, TimeMs};
 use serde::{Deserialize, Serialize};
 
 use crate::audit::ChainHead;
@@ -63,6 +63,8 @@ pub struct Catalogue {
     pub(crate) certificates: Option<Arc<Certificates>>,
     #[serde(default, skip_serializing_if = "crate::cluster::is_default")]
     pub(crate) remote: Remote,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) retention_held_until: Option<TimeMs>,
     #[serde(skip)]
     pub(crate) recent: Recent,
 }
@@ -285,6 +287,7 @@ impl Catalogue {
             cluster: self.cluster.clone(),
             certificates: None,
             remote: self.remote.clone(),
+            retention_held_until: self.retention_held_until,
             recent: Recent::default(),
             chain: ChainHead::default(),
         }
@@ -351,6 +354,7 @@ impl Catalogue {
         self.cluster.apply(event, self.revision);
         self.remote.apply(event);
         match event {
+            Event::RetentionHeld { until_ms } => self.retention_held_until = *until_ms,
             Event::TenantCreated { tenant } => {
                 self.ensure_tenant(&tenant.tenant_id);
                 self.change_tenant(&tenant.tenant_id, |entry| {

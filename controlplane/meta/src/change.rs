@@ -138,6 +138,7 @@ pub fn changes(before: &Catalogue, event: &Event) -> Vec<Change> {
         | Event::CertificatesChanged { .. }
         | Event::HistoryStoreSet { .. }
         | Event::HistoryEmptied { .. }
+        | Event::RetentionHeld { .. }
         | Event::Withheld { .. } => Vec::new(),
     }
 }

@@ -275,6 +275,8 @@ pub enum Command {
     Certificates(CertificateCommand),
     /// Change the history store.
     History(HistoryCommand),
+    /// Hold retention by age until a time, or end the hold.
+    HoldRetention(Option<TimeMs>),
     /// Record audited actions that did not change the catalogue.
     Audited {
         /// The tenant, or `None` for the whole cluster.

@@ -285,6 +285,7 @@ impl Catalogue {
                 None => Decision::Unchanged,
             }),
             Command::History(command) => self.decide_history(command),
+            Command::HoldRetention(until) => self.hold_retention(*until),
             other => self.decide_identity(other),
         }
     }

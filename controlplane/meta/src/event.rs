@@ -476,6 +476,11 @@ pub enum Event {
         /// The store as it is now.
         store: HistoryStore,
     },
+    /// The hold on retention by age was started, moved or ended.
+    RetentionHeld {
+        /// When the hold ends, or `None` if it was ended.
+        until_ms: Option<TimeMs>,
+    },
     /// A deleted stream has no objects left in the history store.
     HistoryEmptied {
         /// The stream.

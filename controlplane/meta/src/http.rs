@@ -16,7 +16,10 @@ use crate::event::Entry;
 use crate::identity::{IssuerRecord, QuotaLimits, RevokedKind, kind_schema};
 use crate::record::{CacheRecord, CacheSpec, Grouping, Policy, StreamRecord, StreamSpec};
 
-pub use cluster::{DiskSpace, Heartbeat, HeartbeatAnswer, Registered, ShardRequests, ShardsAnswer};
+pub use cluster::{
+    DiskSpace, Heartbeat, HeartbeatAnswer, Registered, RetentionHold, RetentionHoldSpec,
+    ShardRequests, ShardsAnswer,
+};
 pub use history::{HistoryOverview, HistoryReport, HistoryStoreSpec};
 pub use scram::{
     ScramChallenge, ScramChallengeSpec, ScramItem, ScramLogin, ScramLoginSpec, ScramSpec,

@@ -29,6 +29,7 @@ pub mod limits;
 mod lookup;
 mod recent;
 pub mod record;
+mod retention_hold;
 mod shared;
 mod shelf;
 mod template;

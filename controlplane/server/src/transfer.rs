@@ -202,7 +202,9 @@ pub(crate) async fn finish_restore(
             "the configured ledger is empty; fill it with `felix-controlplane migrate --from disk`";
         return Err(failed(&why));
     }
-    for command in plan.commands(&authority.catalogue()) {
+    let mut commands = plan.commands(&authority.catalogue());
+    commands.push(felix_meta::Command::hold_after_restore(crate::clock::now()));
+    for command in commands {
         let submitted = authority.submit(command).await;
         submitted.map_err(|error| failed(&error))?;
     }

@@ -32,6 +32,8 @@ pub(crate) fn internal_spec(id: StreamId) -> StreamSpec {
         local_retention: None,
         may_have_history: false,
         tombstone_grace_ms: felix_journal::limits::DELETION_GRACE_MS,
+        retention_held_until: None,
+        quota_bytes: None,
         kind: Kind::Durable {
             sync: SyncMode::OnCommit,
             retention: RetentionPolicy::default(),

@@ -130,6 +130,8 @@ pub(crate) fn spec(record: &StreamRecord, catalogue: &Catalogue, config: &Config
         tombstone_grace_ms: record
             .delete_retention_ms()
             .unwrap_or(felix_journal::limits::DELETION_GRACE_MS),
+        retention_held_until: catalogue.retention_held_until(),
+        quota_bytes: quota.stream_retention_bytes,
         local_retention: record.history.then(|| RetentionPolicy {
             max_bytes: record.local_retention.max_size_bytes,
             max_age_ms: Some(local_seconds.saturating_mul(1000)),

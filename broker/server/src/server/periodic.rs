@@ -6,10 +6,10 @@ use std::time::Duration;
 use felix_journal::data_dir;
 
 use super::Running;
-use crate::clock::now;
+use crate::clock::token_now;
 use crate::limits::EXPIRY_LOOK_INTERVAL;
 use crate::operations::shared::Shared;
-use crate::operations::transactions::{hanging, start_coordinators};
+use crate::operations::transactions::{hanging, pinning, start_coordinators};
 
 /// How often shards are measured, and the end offsets of unreplicated logs are saved.
 const REPAIR_INTERVAL: Duration = Duration::from_secs(5);
@@ -22,6 +22,9 @@ const RETENTION_INTERVAL: Duration = Duration::from_secs(10);
 
 /// How often shards with history are checked for records to upload or release, and objects to delete.
 const HISTORY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How often the records that open transactions keep on disk are measured.
+const PINNING_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How often compacted streams are checked.
 const COMPACTION_INTERVAL: Duration = Duration::from_secs(2);
@@ -40,7 +43,9 @@ impl Running {
             shared.metrics.export.upkeep();
         });
         let service = Arc::clone(&self.service);
-        self.every(EXPIRY_LOOK_INTERVAL, move |_| service.logins.tick(now()));
+        self.every(EXPIRY_LOOK_INTERVAL, move |_| {
+            service.logins.tick(token_now())
+        });
         self.every(RETENTION_INTERVAL, |shared| {
             shared.shards.retain();
             shared.shards.save_states();
@@ -91,6 +96,13 @@ impl Running {
             loop {
                 tokio::time::sleep(REPAIR_INTERVAL).await;
                 hanging::check(&shared).await;
+            }
+        });
+        let shared = Arc::clone(&self.shared);
+        self.until_stopped(async move {
+            loop {
+                tokio::time::sleep(PINNING_INTERVAL).await;
+                pinning::check(&shared).await;
             }
         });
     }

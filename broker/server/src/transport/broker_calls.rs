@@ -60,6 +60,8 @@ async fn answer(shared: &Arc<Shared>, frame: ExtensionFrame) -> Bytes {
             .map_err(Failure::from)?;
         let reply = if matches!(call.ask, Ask::TransactionKnown(_)) {
             Reply::TransactionKnown(answer)
+        } else if matches!(call.ask, Ask::TransactionExpire(_)) {
+            Reply::TransactionExpire(answer)
         } else if matches!(call.ask, Ask::GroupShare(_)) {
             Reply::GroupShare(answer)
         } else {

@@ -92,6 +92,18 @@ every credentials file and every copy of ca.pem.")]
         #[arg(long)]
         dry_run: bool,
     },
+    /// Show or change how long no record is removed for its age; a restore starts a hold of 7 days
+    #[command(
+        after_help = "Examples:\n  felixctl cluster hold-retention --for 30d\n  felixctl cluster hold-retention --end"
+    )]
+    HoldRetention {
+        /// Hold retention for this long from now
+        #[arg(long = "for", value_parser = crate::parse::duration, value_name = "TIME")]
+        duration: Option<Duration>,
+        /// End the hold; records that are older than their stream's retention are then deleted
+        #[arg(long, conflicts_with = "duration")]
+        end: bool,
+    },
     /// Copy a running cluster to a directory or an S3-compatible store
     #[command(
         after_help = "Examples:\n  felixctl cluster backup /backup/monday\n  felixctl cluster backup s3://backups/felix --key-file backup.key --keep 7"

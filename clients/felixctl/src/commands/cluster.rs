@@ -2,6 +2,7 @@
 
 mod certificates;
 mod finalize;
+mod retention;
 
 use std::net::Ipv6Addr;
 use std::os::unix::fs::MetadataExt as _;
@@ -73,6 +74,9 @@ pub(super) async fn run(app: &App, command: ClusterCommand) -> Result<(), Failur
             Box::pin(save_context(app, &host.dir, flags.tenant)).await
         }
         ClusterCommand::Finalize { dry_run } => finalize::run(app, dry_run).await,
+        ClusterCommand::HoldRetention { duration, end } => {
+            retention::hold(app, duration, end).await
+        }
         ClusterCommand::Backup {
             to,
             options,

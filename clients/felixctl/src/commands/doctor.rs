@@ -224,6 +224,7 @@ async fn check_cluster(
     findings: &mut Findings,
 ) -> Result<(), Failure> {
     let brokers = api.all(routes::brokers()).await?;
+    retention::check_hold(api, findings).await?;
     if brokers.is_empty() {
         findings.add(Status::Ok, "cluster", "this is a single node", "");
         shards::check_single_node(app, settings, findings).await;

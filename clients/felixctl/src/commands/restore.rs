@@ -87,6 +87,7 @@ async fn restore_into(
         .map_err(|failure| failure.with_hint("nothing was restored"))?;
     drop(unpacked);
     let mut warnings = Vec::new();
+    let mut plan = None;
     match packed {
         Some(backup) if restore.dry_run => {
             warnings = backup
@@ -99,14 +100,15 @@ async fn restore_into(
                 .await?;
         }
         Some(backup) => {
-            let plan = backup.restore_history(scratch, contents.files.keys(), &restore.history);
-            if let Some(plan) = plan.await? {
-                felix_backup::write_plan(&scratch.join(CONTROLPLANE), &plan)?;
-            }
+            let restoring =
+                backup.restore_history(scratch, contents.files.keys(), &restore.history);
+            plan = restoring.await?;
         }
         None => {}
     }
     if !restore.dry_run {
+        // Even an empty plan tells the control plane that it was restored.
+        felix_backup::write_plan(&scratch.join(CONTROLPLANE), &plan.unwrap_or_default())?;
         move_into_place(scratch, &restore.data_dir)?;
     }
     Ok((manifest, contents, warnings))

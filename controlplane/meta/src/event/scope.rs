@@ -49,6 +49,7 @@ impl Event {
             | Self::CertificatesChanged { .. }
             | Self::HistoryStoreSet { .. }
             | Self::HistoryEmptied { .. }
+            | Self::RetentionHeld { .. }
             | Self::ShardsAssigned { .. } => None,
             Self::TemplateSet { template } => Some(&template.tenant_id),
             Self::StreamUpdated { stream, .. } => Some(&stream.tenant_id),

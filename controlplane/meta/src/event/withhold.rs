@@ -62,6 +62,7 @@ impl Event {
             | Self::ShardsAssigned { .. }
             | Self::HistoryStoreSet { .. }
             | Self::HistoryEmptied { .. }
+            | Self::RetentionHeld { .. }
             | Self::Withheld { .. } => self.clone(),
         }
     }

@@ -72,3 +72,18 @@ pub struct ShardsAnswer {
     #[schema(value_type = u64)]
     pub revision: Revision,
 }
+
+/// The hold on retention by age.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct RetentionHold {
+    /// When it ends, in Unix milliseconds, or null if retention is not held.
+    pub until_ms: Option<u64>,
+}
+
+/// The body that changes the hold on retention by age.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RetentionHoldSpec {
+    /// How long the hold lasts from now. 0 ends it.
+    pub seconds: u32,
+}

@@ -30,6 +30,7 @@ mod placement;
 mod quotas;
 mod rbac;
 mod resources;
+mod retention;
 mod revocations;
 mod routes;
 mod service_accounts;

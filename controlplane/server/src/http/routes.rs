@@ -33,6 +33,7 @@ const HANDLERS: &[fn() -> UtoipaMethodRouter<App>] = handlers! {
     fleet: features, finalize, finalize_one;
     health: report, can_stop, lagging;
     history: get, set, forget_key, report;
+    retention: get, set;
     hosts: authorize;
     issuers: list, set, remove;
     keys: replace, jwks, list, stage, activate, retire;

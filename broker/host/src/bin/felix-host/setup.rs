@@ -15,6 +15,7 @@ use felix_model::{NodeId, TenantId};
 use rcgen::KeyPair;
 use tokio::net::TcpListener;
 
+use crate::accounts::now;
 use crate::address::{Address, Name, port};
 use crate::certificates::{self, PublicKey, Terms, key_file};
 use crate::failure::Failure;
@@ -447,6 +448,7 @@ async fn found(
         for command in plan.commands(&authority.catalogue()) {
             authority.submit(command).await?;
         }
+        authority.submit(Command::hold_after_restore(now())).await?;
     } else {
         let namespace = "default".parse().map_err(Failure::failed)?;
         let spec = NamespaceSpec {

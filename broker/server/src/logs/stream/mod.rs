@@ -9,6 +9,7 @@ mod lookup;
 pub(crate) mod marker;
 mod notes;
 mod open;
+mod pinned;
 mod producer_snapshot;
 pub(crate) mod producers;
 pub(crate) mod read;
@@ -22,7 +23,7 @@ pub(crate) mod state_snapshot;
 use felix_engine::Overflow;
 use felix_journal::{RetentionPolicy, SyncMode};
 use felix_meta::Cleanup;
-use felix_model::{Incarnation, Routing, StreamId};
+use felix_model::{Incarnation, Routing, StreamId, TimeMs};
 
 use super::handle::Handle;
 use super::registry::Registry;
@@ -49,6 +50,10 @@ pub(crate) struct StreamSpec {
     pub(crate) may_have_history: bool,
     /// How long compaction keeps a tombstone, from the pass that first meets it.
     pub(crate) tombstone_grace_ms: u64,
+    /// Until this time, no record is removed for its age.
+    pub(crate) retention_held_until: Option<TimeMs>,
+    /// The quota on the bytes of one shard. The size limit in `kind` is no larger.
+    pub(crate) quota_bytes: Option<u64>,
     pub(crate) kind: Kind,
 }
 

@@ -13,7 +13,7 @@ use felix_model::{Offset, TimeMs};
 use super::retained::Recording;
 use super::shard::StreamActor;
 use super::{Kind, StreamHandle, StreamSpec, Streams, log_start};
-use crate::clock::now;
+use crate::clock::{self, now};
 use crate::logs::cluster::Role;
 use crate::logs::log::{Log, RecoveryError};
 use crate::logs::registry::Served;
@@ -34,10 +34,15 @@ impl Streams {
         let warn = |(handle, shard, _): &Served<StreamSpec>, error: RecoveryError| {
             tracing::warn!(stream = %handle.spec().id, shard = shard.0, %error, "retention could not be applied");
         };
+        // A pass also dates new records. Without a trusted time, only a size limit is worth that risk.
+        let is_due = |spec: &StreamSpec| {
+            let limits = spec.retention();
+            limits.is_some_and(|it| it.max_bytes.is_some() || clock::is_trusted())
+        };
         // Start all group log writes before waiting for any, so that a shard without a majority does not delay the
         // others.
         let mut begun = Vec::new();
-        for served in self.open_shards_of(|spec| spec.retention().is_some()) {
+        for served in self.open_shards_of(is_due) {
             match self.first_retained(&served) {
                 Ok(start) => begun.push((self.record_start(&served, start), start, served)),
                 Err(error) => warn(&served, error),
@@ -98,7 +103,11 @@ impl Streams {
     /// The retention limits that apply to a shard.
     pub(super) fn limits_of(&self, spec: &StreamSpec, actor: &StreamActor) -> RetentionPolicy {
         let limits = spec.retention().filter(|_| !self.is_exempt(spec, actor));
-        limits.unwrap_or_default()
+        let mut limits = limits.unwrap_or_default();
+        if !clock::is_trusted() || spec.retention_held_until > Some(now()) {
+            limits.max_age_ms = None;
+        }
+        limits
     }
 
     /// The start offset that a shard's retention limits call for. Blocking.
@@ -108,13 +117,16 @@ impl Streams {
     ) -> Result<Offset, RecoveryError> {
         // Read the shard's offsets before checking for commits, so that a commit that arrives in between lies above
         // those offsets and is not removed.
-        let (marks, spec, now) = (actor.marks(), handle.spec(), now());
-        let mut policy = spec.retention().unwrap_or_default();
-        if spec.has_bounds() && self.is_exempt(&spec, actor) {
-            if !std::mem::replace(&mut actor.lock().has_warned_of_commits, true) {
-                tracing::warn!(stream = %spec.id, shard = shard.0, "{}", RETENTION_SUSPENDED);
-            }
-            policy = RetentionPolicy::default();
+        let marks = actor.marks();
+        let spec = handle.spec();
+        let policy = self.limits_of(&spec, actor);
+        // Read the time after the limits, which say whether it is trusted.
+        let now = now();
+        if spec.has_bounds()
+            && self.is_exempt(&spec, actor)
+            && !std::mem::replace(&mut actor.lock().has_warned_of_commits, true)
+        {
+            tracing::warn!(stream = %spec.id, shard = shard.0, "{}", RETENTION_SUSPENDED);
         }
         let log = log_of(actor)?;
         let by_log = log.first_retained(policy, now, marks.stable)?;

@@ -73,6 +73,16 @@ fn delivery(answer: &ParticipantAnswer) -> Delivery {
     }
 }
 
+/// Makes a call to a coordinator, whose shard the call names.
+pub(super) async fn call_coordinator(
+    shared: &Arc<Shared>,
+    ask: Ask,
+) -> Result<ParticipantAnswer, Failure> {
+    let names =
+        Names::new("", "", "").map_err(|error| Failure::new(Code::Internal, error.to_string()))?;
+    call(shared, Call { names, ask }).await
+}
+
 /// Runs a broker-to-broker call on the leader of the call's shard, which may be this broker.
 #[expect(
     clippy::wildcard_enum_match_arm,
@@ -102,6 +112,7 @@ pub(crate) async fn call(shared: &Arc<Shared>, call: Call) -> Result<Participant
     {
         Reply::ParticipantControl(answer)
         | Reply::TransactionKnown(answer)
+        | Reply::TransactionExpire(answer)
         | Reply::GroupShare(answer) => Ok(answer),
         _ => Err(unreadable()),
     }

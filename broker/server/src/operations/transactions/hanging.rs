@@ -10,10 +10,9 @@ use std::sync::Arc;
 use felix_engine::groups::Acks;
 use felix_engine::transactions::Begun;
 use felix_model::transaction::{Control, Outcome, Stamp, Step};
-use felix_wire::error::{Code, Failure};
-use felix_wire::extension::requests::{Ask, Call};
+use felix_wire::error::Failure;
+use felix_wire::extension::requests::Ask;
 use felix_wire::extension::transactions::TransactionKnown;
-use felix_wire::publish::Names;
 
 use super::{caches, claims, courier, participant};
 use crate::clock::now;
@@ -30,15 +29,11 @@ pub(crate) fn is_overdue(begun: &Begun) -> bool {
 /// Whether the coordinator has finished with a transaction and will send no more markers. A transaction that is still
 /// open after that is hanging.
 pub(crate) async fn is_forgotten(shared: &Arc<Shared>, begun: &Begun) -> Result<bool, Failure> {
-    let names = Names::new("", "", "");
-    let call = Call {
-        names: names.map_err(|error| Failure::new(Code::Internal, error.to_string()))?,
-        ask: Ask::TransactionKnown(TransactionKnown {
-            shard: begun.control.coordinator.0,
-            number: begun.control.number.into(),
-        }),
-    };
-    Ok(courier::call(shared, call).await?.error != 0)
+    let ask = Ask::TransactionKnown(TransactionKnown {
+        shard: begun.control.coordinator.0,
+        number: begun.control.number.into(),
+    });
+    Ok(courier::call_coordinator(shared, ask).await?.error != 0)
 }
 
 /// Whether a transaction hangs on a stream's shard.

@@ -6,6 +6,7 @@ pub(crate) mod costs;
 pub(super) mod courier;
 pub(crate) mod hanging;
 pub(crate) mod participant;
+pub(crate) mod pinning;
 
 use std::sync::Arc;
 

@@ -1,18 +1,21 @@
 //! Serves the calls that coordinators and participants make to each other. They carry no token, because a client's
 //! token may expire before its transaction ends.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use felix_engine::transactions::{ParticipantKind, Rejection};
+use felix_engine::transactions::{
+    self as engine, Coordinator, ParticipantKind, Rejection, TransactionalId,
+};
 use felix_engine::{AppendRefused, Appended, Draft};
 use felix_meta::BrokerId;
-use felix_model::transaction::Control;
+use felix_model::transaction::{Control, Stamp};
 use felix_model::{Incarnation, ShardIndex, StreamId};
 use felix_wire::ack::Owner;
 use felix_wire::error::{Code, Failure};
 use felix_wire::extension::requests::{Ask, Call, Text};
 use felix_wire::extension::transactions::{
-    ParticipantAnswer, ParticipantControl, TransactionError, TransactionKnown,
+    ParticipantAnswer, ParticipantControl, TransactionError, TransactionExpire, TransactionKnown,
 };
 use felix_wire::publish::Names;
 use tokio::sync::oneshot;
@@ -25,6 +28,7 @@ use crate::logs::open_failed::OpenFailed;
 use crate::logs::stream::StreamHandle;
 use crate::logs::stream::marker::Marker;
 use crate::logs::stream::shard::Reply;
+use crate::logs::transactions::TransactionShard;
 use crate::operations::group_limits;
 use crate::operations::shared::Shared;
 
@@ -69,6 +73,7 @@ pub(crate) async fn serve(shared: &Arc<Shared>, call: &Call) -> Result<Participa
     match &call.ask {
         Ask::ParticipantControl(ask) => control(shared, &call.names, ask).await,
         Ask::TransactionKnown(ask) => known(shared, ask).await,
+        Ask::TransactionExpire(ask) => expire(shared, ask).await,
         Ask::GroupShare(ask) => group_limits::receive(shared, &call.names, ask).await,
         _ => Err(invalid("this call is not allowed between brokers").into()),
     }
@@ -170,20 +175,54 @@ pub(crate) async fn append(
 /// Tells the caller whether this coordinator knows a transaction. Answers with an error unless the transaction is open
 /// or its markers are still being sent.
 async fn known(shared: &Arc<Shared>, ask: &TransactionKnown) -> Result<ParticipantAnswer, NotDone> {
-    let handle = shared.transactions.handle(&shared.shards);
-    let shard = handle.index(ask.shard)?;
-    let actor = shared.shards.open(handle, shard).await?;
     let number = ask.number.clone().into();
-    let coordinator = coordinator(shared, (shard, &actor)).await?;
-    let is_known = coordinator.read(|core| {
-        let mut records = core.unfinished();
-        records.any(|(_, it)| {
-            it.transaction
-                .as_ref()
-                .is_some_and(|it| it.number == number)
-        })
-    });
-    Ok(if is_known.await? { done() } else { not_found() })
+    let coordinator = open_coordinator(shared, ask.shard).await?;
+    let id = coordinator.read(|core| owner(core, number)).await?;
+    Ok(id.map_or_else(not_found, |_| done()))
+}
+
+/// Starts to abort a transaction, unless it is decided. The caller learns the outcome from the marker.
+async fn expire(
+    shared: &Arc<Shared>,
+    ask: &TransactionExpire,
+) -> Result<ParticipantAnswer, NotDone> {
+    let coordinator = open_coordinator(shared, ask.shard).await?;
+    let Some(id) = coordinator.with_state(|core| owner(core, ask.number.clone().into())) else {
+        return Ok(not_found());
+    };
+    let aborts = shared.metrics.transactions_expired.clone();
+    coordinator.call(
+        (id.clone(), engine::Call::Abort),
+        BTreeMap::new(),
+        move |answer| {
+            if answer.result.is_ok() {
+                aborts.increment(1);
+                tracing::warn!(
+                    tenant = &*id.tenant,
+                    id = &*id.id,
+                    "aborted a transaction that kept too many records on disk; commit more often"
+                );
+            }
+        },
+    );
+    Ok(done())
+}
+
+async fn open_coordinator(
+    shared: &Arc<Shared>,
+    shard: u32,
+) -> Result<Arc<TransactionShard>, NotDone> {
+    let handle = shared.transactions.handle(&shared.shards);
+    let shard = handle.index(shard)?;
+    let actor = shared.shards.open(handle, shard).await?;
+    Ok(coordinator(shared, (shard, &actor)).await?)
+}
+
+/// The id whose unfinished transaction has this number.
+fn owner(core: &Coordinator, number: Stamp) -> Option<TransactionalId> {
+    core.unfinished().find_map(|(id, record)| {
+        (record.transaction.as_ref()?.number == number).then(|| id.clone())
+    })
 }
 
 fn invalid(message: &str) -> Failure {

@@ -1,10 +1,29 @@
-//! Reports the streams that keep every record until an operator confirms that retention may apply to them.
+//! Reports retention that is not applied: during a hold, and on streams that wait for an operator to confirm it.
 
 use std::collections::BTreeSet;
 
+use felix_controlplane_client::routes;
 use serde_json::Value;
 
 use super::{Findings, Status, text};
+use crate::api::Api;
+use crate::exit::{Exit, Failure};
+
+pub(super) async fn check_hold(api: &Api, findings: &mut Findings) -> Result<(), Failure> {
+    let unreadable = |error| format!("cannot read the hold on retention: {error}");
+    let until_ms = match api.read(routes::retention_hold(), unreadable).await {
+        // Older releases have no holds.
+        Err(failure) if failure.exit == Exit::NotFound => None,
+        hold => hold?.until_ms,
+    };
+    if let Some(until) = until_ms {
+        let until = felix_process::show_time(until.cast_signed());
+        let detail = format!("no record is removed for its age until {until}");
+        let advice = "read or copy the old records that you need by then; `felixctl cluster hold-retention` extends or ends the hold";
+        findings.add(Status::Warning, "retention hold", detail, advice);
+    }
+    Ok(())
+}
 
 /// Finds streams that are exempt from retention, using the reports from a cluster's brokers.
 pub(super) fn check_brokers(brokers: &[Value], findings: &mut Findings) {
