@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use metrics::counter;
 use parking_lot::Mutex;
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::{AbortHandle, Id, JoinError, JoinSet};
 use tokio::time::{Instant, MissedTickBehavior, sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
@@ -129,11 +129,15 @@ impl Engine {
                 _ = tick.tick() => self.commit().await,
             }
         }
-        let all: Vec<Partition> = assigned.running.keys().cloned().collect();
-        assigned.hand_over(&all).await;
-        drop(changes);
+        assigned.finish(changes).await;
         let _ = timeout(self.plan.drain_timeout, self.endpoints.source.leave()).await;
         assigned.failure.map_or(Ok(()), Err)
+    }
+
+    /// Whether the last commit failed, and offsets are still due.
+    fn owes_commit(&self) -> bool {
+        let has_failed = self.commit_failure.lock().is_some();
+        has_failed && !self.tracker.lock().due().is_empty()
     }
 
     /// Commits the offsets that are due. After a failure, the pipeline keeps running and stays in the group, because
@@ -192,7 +196,8 @@ impl PartitionTasks {
             }
             Change::Revoked(partitions, _release) => {
                 note("revoked", &partitions);
-                self.hand_over(&partitions).await;
+                self.drain(&partitions).await;
+                self.abandon(&partitions).await;
             }
             Change::Lost(partitions, _release) => {
                 note("lost", &partitions);
@@ -202,8 +207,24 @@ impl PartitionTasks {
         }
     }
 
-    /// Lets these partitions' tasks finish their batches, commits their progress, and stops the tasks.
-    async fn hand_over(&mut self, partitions: &[Partition]) {
+    /// Gives up all partitions. A group refuses commits while it rebalances, so the last commit is repeated until
+    /// `drain_timeout`, for the partitions that this instance still owns.
+    async fn finish(&mut self, mut changes: mpsc::UnboundedReceiver<Change>) {
+        let deadline = Instant::now() + self.engine.plan.drain_timeout;
+        let all: Vec<Partition> = self.running.keys().cloned().collect();
+        self.drain(&all).await;
+        while self.failure.is_none() && self.engine.owes_commit() && Instant::now() < deadline {
+            match changes.try_recv() {
+                Ok(Change::Assigned(partitions)) => self.abandon(&partitions).await,
+                Ok(change) => self.follow(change).await,
+                Err(_) => self.engine.commit().await,
+            }
+        }
+        self.abandon(&all).await;
+    }
+
+    /// Lets these partitions' tasks finish their batches, and commits their progress.
+    async fn drain(&mut self, partitions: &[Partition]) {
         let engine = self.engine.clone();
         let deadline = Instant::now() + engine.plan.drain_timeout;
         for (stop, _) in partitions
@@ -221,7 +242,6 @@ impl PartitionTasks {
             }
         }
         engine.commit().await;
-        self.abandon(partitions).await;
     }
 
     /// Stops these partitions' tasks at once, without a commit.

@@ -39,6 +39,8 @@ enum Fault {
     KillInCommit,
     Join,
     Leave,
+    /// An instance stops while the group refuses commits.
+    LeaveInRebalance,
     /// An instance pauses for twice the session timeout. It then writes and commits as if it still owned its
     /// partitions.
     Pause,
@@ -60,7 +62,7 @@ enum Fault {
 /// The steps that split a record into parts that have its key and its value.
 const SPLIT: &str = "split: value.parts, value: value,";
 
-const FAULTS: [Fault; 16] = {
+const FAULTS: [Fault; 17] = {
     use Fault::*;
     [
         KillAfterRead,
@@ -69,6 +71,7 @@ const FAULTS: [Fault; 16] = {
         KillInCommit,
         Join,
         Leave,
+        LeaveInRebalance,
         Pause,
         DestinationDown,
         DeadLettersDown,
@@ -331,6 +334,9 @@ impl Group {
             self.breaks += u64::from(fault == Fault::JoinWhileDown);
             self.start().await;
         } else if fault == Fault::Leave {
+            self.stop(victim).await;
+        } else if fault == Fault::LeaveInRebalance {
+            self.link.state().rebalances_until = Some(Instant::now() + Duration::from_secs(1));
             self.stop(victim).await;
         } else if fault == Fault::RollingRestart {
             for instance in 0..2 {

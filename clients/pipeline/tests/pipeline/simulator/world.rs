@@ -41,6 +41,8 @@ pub(super) struct State {
     pub(super) sequences: BTreeMap<String, u32>,
     pub(super) members: BTreeMap<u32, mpsc::UnboundedSender<Change>>,
     pub(super) dead: BTreeSet<u32>,
+    /// The group refuses commits until this time.
+    pub(super) rebalances_until: Option<Instant>,
     pub(super) paused_until: BTreeMap<u32, Instant>,
     pub(super) down_until: BTreeMap<Place, Instant>,
     /// The fault that the brokers inject, and the instance that a kill hits.
@@ -190,6 +192,7 @@ impl Source for Link {
                 let mut state = self.state();
                 if !state.members.contains_key(&self.instance)
                     || state.strikes(Fault::CommitTrouble, 3)
+                    || state.rebalances_until > Some(Instant::now())
                 {
                     return Err(Failure::new(
                         Class::Unavailable,
