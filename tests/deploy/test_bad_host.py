@@ -75,7 +75,7 @@ def test_the_others_serve_every_shard_while_a_host_accepts_no_connections(networ
     assert set(other.run("felixctl read orders").split()) == written
 
 
-def test_a_member_whose_clock_is_slow_issues_tokens_that_all_hosts_accept(network):
+def test_a_member_whose_clock_is_off_starts_and_issues_tokens_that_all_hosts_accept(network):
     clock = Clock(network.home / "clock")
     network.add("one").environment |= clock.environment
     one, two, _ = network.cluster("one", "two", "three")
@@ -89,5 +89,11 @@ def test_a_member_whose_clock_is_slow_issues_tokens_that_all_hosts_accept(networ
     laptop = network.add("laptop")
     written = publish(laptop, "slow", f"--controlplane-url https://{one.address}:8443", FELIX_CREDENTIALS=str(file))
     assert set(two.run("felixctl read orders").split()) == written
+    for starts, seconds in ((2, -1200), (3, 1200)):
+        one.stop()
+        clock.set_ahead(seconds)
+        one.start()
+        until(lambda starts=starts: one.log.read_text().count("the host is ready") == starts, "the host to start")
+        publish(laptop, seconds, f"--controlplane-url https://{one.address}:8443", FELIX_CREDENTIALS=str(file))
     clock.set_ahead(0)
     two.await_health()

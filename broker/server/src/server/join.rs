@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use felix_controlplane_client::{Api, DiskState, Membership};
+use felix_controlplane_client::{Api, Credential, DiskState, Membership};
 use felix_journal::{Disk, DiskError, data_dir, durable, spare};
 use felix_meta::http::DiskSpace;
 use felix_meta::{BrokerId, BrokerSpec, ResourceId, ShardRequest, Share};
@@ -44,6 +44,7 @@ pub(super) struct Member {
 pub(super) async fn join(
     shared: &Shared,
     api: Api,
+    credential: Option<&Credential>,
     node_id: NodeId,
 ) -> Result<Option<Member>, StartRefused> {
     let (config, follower) = (&shared.config, shared.names.follower());
@@ -61,6 +62,10 @@ pub(super) async fn join(
     let replicas = Replicas::start(options(store, listen, timeout), event_sender).await?;
     // Before any shard opens, so that a wrong clock neither dates nor deletes anything.
     probes::compare_clocks(&replicas, &follower.current()).await;
+    // A control plane in this process dated the token by the wrong clock, and would now refuse it.
+    if let Some(credential) = credential.filter(|_| crate::clock::skew().is_some()) {
+        Box::pin(credential.renew_now(|event| shared.metrics.credential(event))).await;
+    }
     let (disk, root) = (store.disk.as_ref(), &store.root);
     let id_file = root.join(DIRECTORY).join(ID_FILE);
     let id = remembered_id(disk, &id_file, replicas.fingerprint());

@@ -184,7 +184,7 @@ async fn launch(config: Config, embedding: Embedding) -> Result<Running, StartRe
         names,
     });
     let backups = backup_routes::router(&shared, api.clone());
-    let member = join::join(&shared, api.clone(), node).await?;
+    let member = join::join(&shared, api.clone(), credential.as_ref(), node).await?;
     let dialer = shared.shards.cluster().map(tunnel::dialer);
     if let Some(dialer) = &dialer {
         (shared.peers).get_or_init(|| Box::new(ClientTunnels::new(dialer, None)));
