@@ -132,7 +132,7 @@ impl World {
     }
 
     /// Whether the ledger can survive losing one disk now. That requires a leader with a majority, which lists
-    /// every member as a voter on its current disk.
+    /// every member as a voter on its current disk. An unfinished removal leaves two voters, which need both disks.
     pub(crate) fn bears_a_wipe(&self) -> bool {
         let Some(leader) = self.leading() else {
             return false;
@@ -141,9 +141,10 @@ impl World {
         listed.len() == MEMBERS.len()
             && listed.iter().all(|row| {
                 row.role == "voter"
-                    && self
-                        .running(row.member)
-                        .is_some_and(|running| Some(running.core.storage()) == row.storage)
+                    && self.running(row.member).is_some_and(|running| {
+                        Some(running.core.storage()) == row.storage
+                            && !running.core.is_changing_voters()
+                    })
             })
     }
 

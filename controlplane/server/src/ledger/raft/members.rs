@@ -505,6 +505,13 @@ impl Core {
         }
     }
 
+    /// Whether this member's log has a change of voters that is not finished. Both sets then need their majority.
+    #[must_use]
+    pub fn is_changing_voters(&self) -> bool {
+        let stored = self.metrics().membership_config;
+        stored.membership().get_joint_config().len() > 1
+    }
+
     /// Lists the members that this member knows of.
     #[must_use]
     pub fn members(&self) -> Vec<Listed> {
