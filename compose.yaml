@@ -115,6 +115,7 @@ services:
       FELIX_CONTROLPLANE_METRICS_BIND: 127.0.0.1:8081
       FELIX_CONTROLPLANE_DATA_DIR: /var/lib/felix/controlplane/data
       FELIX_CONTROLPLANE_POSTGRES_URL_FILE: /etc/felix/secrets/postgres.url
+      FELIX_CONTROLPLANE_FAILURE_TIMEOUT_MS: ${FELIX_FAILURE_TIMEOUT_MS:-1500}
       FELIX_BOOTSTRAP_ENABLED: "true"
       FELIX_BOOTSTRAP_DEV_TOKENS: "true"
       FELIX_BOOTSTRAP_TOKEN_FILE: /etc/felix/secrets/bootstrap

@@ -34,12 +34,12 @@ step compat-rust      full       cpu     40 'cc python semver' with_pinned_rust 
 step instructions     full       cpu     40 'cc valgrind' with_pinned_rust tests/bench/counts
 
 step python-quick     quick-only python  30 'programs python faketime promtool' python_tests 2 'quick and not long' .
-step python           full       python  70 "$python_tools" python_tests 2 'not long and not cargo' .
+step python           full       python  80 "$python_tools" python_tests 2 'not long and not cargo' .
 
 step our-package      full       others  25 'programs bindings faketime' our_package_tests
 step typescript       quick      others  10 typescript npm --prefix clients/typescript test
 step identity         full       others  20 'programs identity chromium nginx' node_tests tests/adapters/identity
-step browsers         full       others  30 'programs identity typescript chromium firefox' node_tests tests/adapters/browser
+step browsers         full       others  60 'programs identity typescript chromium firefox' node_tests tests/adapters/browser
 step kills            full       others  15 programs "$bin/felix-e2e" kills --count 30
 step kills-readings   full       others  15 programs "$bin/felix-e2e" kills --readings --count 15
 

@@ -29,6 +29,7 @@ APART = "setpriv --pdeathsig KILL unshare --mount --ipc --pid --fork --kill-chil
 HIDE_AND_RUN = ["sh", "-c", 'mount -t tmpfs tmpfs /run && mount -t tmpfs tmpfs /etc/docker && "$@"; exit', "sh"]
 # Bytes that images and containers take at most: with a driver that shares what is equal, and with one that copies.
 ROOM, ROOM_OF_COPIES = 4 << 30, 30 << 30
+CONTAINERS = 10
 # Each is tried in turn. Published ports pass through docker-proxy, so the second way is enough for this test.
 WAYS = ([], ["--iptables=false", "--ip6tables=false"])
 
@@ -57,12 +58,23 @@ def place():
         fcntl.flock(lock, fcntl.LOCK_EX)
     free = shutil.disk_usage(directory).free
     try:
+        raise_cpu_share(directory.name)
         if free < ROOM:
             no_engine(f"{free >> 20} MiB are free below {CACHE}, and {ROOM >> 20} are needed")
         yield directory
     finally:
         remove(directory)
         lock.close()
+
+
+def raise_cpu_share(cgroup):
+    """By default, the kernel gives all containers together only as much of a busy CPU as one thread of another test."""
+    # The files and default weights of cgroups v1 and v2. A machine has one of them.
+    for root, file, usual in (("/sys/fs/cgroup/cpu", "cpu.shares", 1024), ("/sys/fs/cgroup", "cpu.weight", 100)):
+        if Path(root, "cgroup.procs").exists():
+            with contextlib.suppress(OSError):
+                Path(root, cgroup).mkdir()
+                Path(root, cgroup, file).write_text(str(usual * CONTAINERS))
 
 
 def remove(directory):

@@ -17,6 +17,7 @@ from deploy.compose import engine, images
 from deploy.compose.engine import docker, inspect
 from deploy.compose.people import join, let_in, start_provider
 from deploy.compose.stack import GRAFANA, SERVICES, Stack, privately
+from rig.cluster import STRETCHED
 from rig.processes import PROGRAMS, ROOT
 from rig.waiting import Pending, nothing, until
 
@@ -57,6 +58,7 @@ def project():
             base = images.base(environment, archive)
             settings = {"FELIX_BASE_IMAGE": base, "FELIX_RUST_IMAGE": images.ready_made(environment, base, PROGRAMS)}
             settings |= {"FELIX_OIDC_ALLOW_PRIVATE": "true", "FELIX_OIDC_ALLOW_HTTP": "true"}
+            settings |= {"FELIX_FAILURE_TIMEOUT_MS": str(STRETCHED)}
             stack = Stack(environment, root, directory, settings)
             stack.with_grafana = images.grafana(environment, GRAFANA)
             try:
