@@ -33,6 +33,20 @@ groups:
         annotations:
           summary: "writes are refused because the disk of {{ $labels.instance }} is full"
           action: "Grow the disk, or run `felixctl stream set STREAM --retention-size SIZE`."
+      - alert: FelixDiskOutOfSpace
+        expr: felix_storage_disk_full == 1
+        for: 1m
+        labels: { severity: page }
+        annotations:
+          summary: "the disk of {{ $labels.instance }} is full, so its copies fall behind"
+          action: "Grow the disk, or run `felixctl stream set STREAM --retention-size SIZE`."
+      - alert: FelixDiskSlow
+        expr: felix_storage_flush_latency_seconds > 0.5
+        for: 5m
+        labels: { severity: warn }
+        annotations:
+          summary: "a flush takes {{ $value | humanizeDuration }} on {{ $labels.instance }}"
+          action: "Look for disk errors in the kernel log, and for other programs that use the disk."
       - alert: FelixDiskFillsUp
         expr: predict_linear(felix_storage_free_bytes[1h], 4 * 3600) < 0
         for: 15m
@@ -99,6 +113,27 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot renew its credential and will learn nothing new"
           action: "Read its log. A host keeps trying by itself; give any other server a new credential."
+      - alert: FelixCertificateExpires
+        expr: (felix_broker_certificate_expiry_timestamp_seconds > 0) - time() < 7 * 86400
+        for: 5m
+        labels: { severity: page }
+        annotations:
+          summary: "the certificate of {{ $labels.instance }} expires within a week"
+          action: "Replace the file; no restart is needed. A host renews its own, so read that host's log."
+      - alert: FelixMemoryLow
+        expr: felix_broker_memory_bytes / (felix_broker_memory_limit_bytes > 0) > 0.9
+        for: 5m
+        labels: { severity: warn }
+        annotations:
+          summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its memory"
+          action: "Give it more memory, or add a broker."
+      - alert: FelixOpenFilesLow
+        expr: felix_broker_open_files / (felix_broker_open_files_limit > 0) > 0.9
+        for: 5m
+        labels: { severity: warn }
+        annotations:
+          summary: "{{ $labels.instance }} has {{ $value | humanizePercentage }} of its allowed files open"
+          action: "Raise LimitNOFILE or `ulimit -Hn`, and restart it."
       - alert: FelixClockOff
         expr: abs(felix_broker_clock_skew_seconds) > 0
         for: 1m
@@ -140,17 +175,21 @@ groups:
         annotations:
           summary: "the gateway gives up on browsers that do not keep up"
           action: "Send fewer or smaller events to browsers, or check the network in front of the gateway."
+  # A control plane that takes no writes has an old view of the cluster, so the rules about outages leave it out.
   - name: felix-cluster
     rules:
       - alert: FelixShardsUnavailable
-        expr: max(felix_cluster_shards_unavailable) > 0 or max(felix_broker_shards_unavailable) > 0
+        expr: >-
+          max(felix_cluster_shards_unavailable and ignoring (kind) felix_controlplane_ledger_ready == 1) > 0
+          or (max(felix_broker_shards_unavailable) > 0
+          unless max(felix_cluster_shards_unknown and ignoring (kind) felix_controlplane_ledger_ready == 1) == 0)
         for: 1m
         labels: { severity: page }
         annotations:
           summary: "{{ $value }} shards cannot serve"
           action: "Run `felixctl doctor`, which gives the reason and the command. Use `shard promote` only if disks are lost."
       - alert: FelixShardsRefuseWrites
-        expr: max(felix_cluster_shards_full) > 0
+        expr: max(felix_cluster_shards_full and ignoring (kind) felix_controlplane_ledger_ready == 1) > 0
         labels: { severity: page }
         annotations:
           summary: "{{ $value }} shards refuse writes for lack of space"
@@ -181,12 +220,19 @@ groups:
           summary: "the replicas of {{ $value }} logs led by {{ $labels.instance }} hold different records"
           action: "That broker's log names the shard and the followers. Replace the odd copy: see Troubleshooting in docs/operating.md."
       - alert: FelixBrokerDown
-        expr: max(felix_cluster_brokers_down) > 0
+        expr: max(felix_cluster_brokers_down and ignoring (kind) felix_controlplane_ledger_ready == 1) > 0
         for: 5m
         labels: { severity: page }
         annotations:
           summary: "{{ $value }} brokers are down"
           action: "Start them. If one is lost for good, run `felixctl cluster invite --replace NAME`."
+      - alert: FelixBrokerImpaired
+        expr: max(felix_cluster_brokers_impaired) > 0
+        for: 5m
+        labels: { severity: warn }
+        annotations:
+          summary: "{{ $value }} brokers have a closed port, a slow link or a slow disk"
+          action: "Run `felixctl doctor`, which names the host and the cause."
       - alert: FelixShardsUnderReplicated
         expr: max(felix_cluster_shards_under_replicated) > 0 or max(felix_broker_shards_under_replicated) > 0
         for: 15m
@@ -223,7 +269,7 @@ groups:
           summary: "shards have been moving for six hours"
           action: "Check their progress with `felixctl shard moves`. Resume them if they are paused, or cancel them."
       - alert: FelixMemberMissing
-        expr: sum(felix_meta_raft_leader_known) < max(felix_meta_raft_voters)
+        expr: sum(felix_controlplane_ledger_ready{kind="raft"}) < max(felix_meta_raft_voters)
         for: 5m
         labels: { severity: page }
         annotations:

@@ -2,8 +2,8 @@
 
 use std::net::SocketAddr;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use felix_controlplane_client::{
@@ -63,6 +63,16 @@ pub(crate) struct Shared {
     pub(crate) anonymous: Option<AnonymousLogin>,
     secure: bool,
     serving: AtomicBool,
+    broker_readiness: OnceLock<Readiness>,
+}
+
+/// Says why the broker in the same process is not ready.
+struct Readiness(Box<dyn Fn() -> Result<(), String> + Send + Sync>);
+
+impl std::fmt::Debug for Readiness {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        out.write_str("Readiness")
+    }
 }
 
 /// Extra options for a process that embeds the listener.
@@ -172,6 +182,7 @@ async fn launch(config: Config, embedding: Embedding) -> Result<Running, StartRe
         draining: CancellationToken::new(),
         secure: tls.is_some(),
         serving: AtomicBool::new(true),
+        broker_readiness: OnceLock::new(),
         names,
         lagging: Lagging::new(control.clone()),
         control,
@@ -205,6 +216,13 @@ impl Running {
     #[must_use]
     pub fn metrics_address(&self) -> SocketAddr {
         self.metrics_address
+    }
+
+    /// Makes `/ready` fail whenever the broker in the same process is not ready. Later calls are ignored.
+    pub fn require_ready(&self, broker: impl Fn() -> Result<(), String> + Send + Sync + 'static) {
+        self.shared
+            .broker_readiness
+            .get_or_init(|| Readiness(Box::new(broker)));
     }
 
     /// Stops reading requests, answers the pending ones and closes. Returns `true` if all were answered in time.
@@ -256,6 +274,9 @@ impl Shared {
     pub(crate) fn readiness(&self) -> Result<(), String> {
         if !self.serving.load(Ordering::Relaxed) {
             return Err("the listener is shutting down".into());
+        }
+        if let Some(Readiness(check)) = self.broker_readiness.get() {
+            check()?;
         }
         match self.names.state() {
             FollowerState::TooOld { why } => Err(why),

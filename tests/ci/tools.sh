@@ -90,7 +90,7 @@ tool_cluster() {
 
 tool_hosts() {
   debian ip iproute2 && debian iptables iptables && debian kcat kcat && debian curl curl && debian openssl openssl &&
-    debian socat socat
+    debian socat socat && debian strace strace && debian mkfs.ext4 e2fsprogs && tool_promtool
 }
 tool_guides() { debian kcat kcat && debian curl curl && debian openssl openssl && debian jq jq; }
 tool_packages() { debian dpkg-shlibdeps dpkg-dev && debian systemd-analyze systemd && tool_helm; }

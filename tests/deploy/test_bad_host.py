@@ -1,22 +1,20 @@
-"""A host with a firewall or a wrong clock harms no other, and `doctor` names it."""
+"""A host with a faulty network, disk or clock harms no other, and `doctor` names it."""
 
 import json
 
 import pytest
 
+from deploy.alerts import firing_on
 from deploy.checks import kcat
+from deploy.faults import FAULTS, cut_off
+from deploy.writers import SHARDS, Writers
 from rig.cluster import USUAL
 from rig.faketime import Clock
 from rig.hosts import NAMES
-from rig.waiting import nothing, until
+from rig.waiting import Pending, nothing, until
 
-PORTS = [5000, 5001, 8443, 8444, 8445, 9092]
-TO_FELIX = [f"INPUT -i eth0 -p tcp --dport {port}" for port in PORTS]
-FIREWALLS = {
-    "all-incoming": [*TO_FELIX, "INPUT -i eth0 -p udp --dport 5000"],
-    "new-connections": [*(f"{rule} --syn" for rule in TO_FELIX), "INPUT -i eth0 -p udp --dport 5000"],
-}
-SHARDS = 6
+# These alerts say that users are affected.
+OUTAGES = {"ShardsUnavailable", "ShardsRefuseWrites", "LedgerTakesNoWrites"}
 
 
 def with_role(role, hosts):
@@ -26,53 +24,101 @@ def with_role(role, hosts):
     return next(host for host in hosts if leader["address"].startswith(f"{host.address}:") == (role == "leader"))
 
 
-def publish(host, text, options="", **variables):
+def publish(host, stream, text, options="", **variables):
     """Uses enough keys to reach every shard, and returns the records."""
     values = {f"native-{text}-{number}" for number in range(10 * SHARDS)}
     lines = "\n".join(json.dumps({"key": value, "value": value}) for value in values)
-    host.run(f"felixctl pub orders --ndjson --idempotent --timeout 60s {options}", stdin=lines, **variables)
+    host.run(f"felixctl pub {stream} --ndjson --idempotent --timeout 60s {options}", stdin=lines, **variables)
     return values
 
 
-def write_to_every_shard(host, text):
-    """Uses new native and Kafka clients, and returns the records."""
-    record, written = host.log.with_name("record"), publish(host, text)
+def write_with_new_clients(host):
+    """Writes to every shard of the stream `fresh`, natively and through Kafka."""
+    record, written = host.log.with_name("record"), publish(host, "fresh", "new")
     for shard in range(SHARDS):
-        record.write_text(f"kafka-{text}-{shard}")
-        kcat(host, f"-P -t orders -p {shard} {record}")
+        record.write_text(f"kafka-{shard}")
+        kcat(host, f"-P -t fresh -p {shard} {record}")
         written.add(record.read_text())
     return written
 
 
-@pytest.mark.parametrize(
-    ("count", "role", "firewall"),
-    [
-        (3, "leader", "all-incoming"),
-        (3, "follower", "new-connections"),
-        pytest.param(3, "leader", "new-connections", marks=pytest.mark.long),
-        pytest.param(3, "follower", "all-incoming", marks=pytest.mark.long),
-        *(pytest.param(5, role, it, marks=pytest.mark.long) for role in ("leader", "broker") for it in FIREWALLS),
-    ],
-)
-def test_the_others_serve_every_shard_while_a_host_accepts_no_connections(network, count, role, firewall):
-    network.failure_timeout = USUAL
-    hosts = network.cluster(*NAMES[:count])
-    hosts[0].run(f"felixctl stream create orders --shards {SHARDS}")
-    hosts[0].await_health()
-    written = write_to_every_shard(hosts[0], "before")
-    blocked = with_role(role, hosts)
-    other = next(host for host in hosts if host is not blocked)
+def await_problem(client, host, reason, **fields):
+    """Waits until `doctor` finds this problem on the host, and none on any other."""
 
-    with blocked.firewall(*FIREWALLS[firewall]):
-        found = until(lambda: other.problems("incoming_blocked"), "doctor to name the host")
-        assert {check: it["ports"] for check, it in found.items()} == {f"broker {blocked.name}": PORTS}
-        until(
-            lambda: nothing([it for it in other.items("felixctl shard ls") if it["leader"] == blocked.name]),
-            "the others to lead",
-        )
-        written |= write_to_every_shard(other, "during")
-    other.await_health()
-    assert set(other.run("felixctl read orders").split()) == written
+    def is_named():
+        found = [it for it in client.findings() if it["check"].startswith("broker ") and it["status"] == "problem"]
+        has_cause = any((fields | {"reason": reason}).items() <= (it["problem"] or {}).items() for it in found)
+        causes = [(it["check"], (it["problem"] or {}).get("reason")) for it in found]
+        return (has_cause and {it["check"] for it in found} == {f"broker {host.name}"}) or Pending(causes)
+
+    until(is_named, f"doctor to find {reason} on {host.name}")
+
+
+def survive(network, count, role, fault):
+    """Applies a fault to the host with this role in the control plane. Returns each writer's longest delay."""
+    network.failure_timeout = USUAL
+    for name in NAMES[:count]:
+        fault.prepare(network.add(name))
+    hosts, laptop = network.cluster(*NAMES[:count]), network.add("laptop")
+    laptop.environment |= {
+        "HOME": hosts[0].environment["HOME"],
+        "FELIX_BROKERS": ",".join(f"{host.address}:5000" for host in hosts),
+        "FELIX_CONTROLPLANE_URL": ",".join(f"https://{host.address}:8443" for host in hosts[:3]),
+    }
+    laptop.run(f"felixctl stream create fresh --shards {SHARDS}")
+    with Writers(laptop, hosts) as writers:
+        writers.start()
+        bad = with_role(role, hosts)
+        other = next(host for host in hosts if host is not bad)
+        with fault.apply(bad):
+            writers.await_progress()
+            await_problem(other, bad, fault.reason, **fault.fields)
+            if fault.moves_leaders:
+                until(
+                    lambda: nothing([it for it in other.items("felixctl shard ls") if it["leader"] == bad.name]),
+                    "the others to lead",
+                )
+            written = write_with_new_clients(other)
+            until(lambda: nothing(firing_on(hosts) & OUTAGES), "no alert of an outage")
+            writers.await_progress()
+        other.await_health()
+        assert set(other.run("felixctl read fresh").split()) == written
+        return writers.finish()
+
+
+@pytest.mark.parametrize(("role", "fault"), [("leader", "all-incoming"), ("follower", "new-connections")])
+def test_the_others_serve_every_shard_and_doctor_names_the_bad_host(network, role, fault):
+    survive(network, 3, role, FAULTS[fault])
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("fault", FAULTS)
+@pytest.mark.parametrize(("count", "role"), [(3, "leader"), (3, "follower"), (5, "leader"), (5, "broker")])
+def test_no_fault_of_one_host_delays_a_record_by_15_seconds(network, count, role, fault):
+    """This measures, so it needs a quiet machine."""
+    delays = survive(network, count, role, FAULTS[fault])
+    print(f"\n{count} hosts, {role}, {fault}:", ", ".join(f"{kind} {it:.1f} s" for kind, it in delays.items()))
+    assert max(delays.values()) < 15
+
+
+def test_a_host_that_is_cut_off_is_not_ready_and_doctor_tells_it_from_a_stopped_one(network):
+    hosts = network.cluster(*NAMES[:3])
+    hosts[0].await_health()
+    bad = with_role("leader", hosts)
+    other = next(host for host in hosts if host is not bad)
+
+    def readiness():
+        urls = " ".join(f"-o /dev/null http://127.0.0.1:{port}/ready" for port in (8080, 8081, 8082))
+        return bad.run(f"curl --silent -w '%{{http_code}} ' {urls}").split()
+
+    with cut_off(bad):
+        await_problem(other, bad, "unreachable")
+        until(lambda: (now := readiness()) == ["503"] * 3 or Pending(now), "the host to be unready")
+        pages = OUTAGES | {"MemberMissing"}
+        until(lambda: (now := firing_on(hosts) & pages) == {"MemberMissing"} or Pending(now), "the alerts")
+    until(lambda: readiness() == ["200"] * 3, "the host to be ready")
+    bad.kill()
+    await_problem(other, bad, "stopped")
 
 
 def test_a_member_whose_clock_is_off_starts_and_issues_tokens_that_all_hosts_accept(network):
@@ -87,13 +133,14 @@ def test_a_member_whose_clock_is_off_starts_and_issues_tokens_that_all_hosts_acc
     clock.set_ahead(-1200)
     assert [*until(lambda: two.problems("clock_off"), "doctor to name the host")] == ["broker one"]
     laptop = network.add("laptop")
-    written = publish(laptop, "slow", f"--controlplane-url https://{one.address}:8443", FELIX_CREDENTIALS=str(file))
+    through_one = f"--controlplane-url https://{one.address}:8443"
+    written = publish(laptop, "orders", "slow", through_one, FELIX_CREDENTIALS=str(file))
     assert set(two.run("felixctl read orders").split()) == written
     for starts, seconds in ((2, -1200), (3, 1200)):
         one.stop()
         clock.set_ahead(seconds)
         one.start()
         until(lambda starts=starts: one.log.read_text().count("the host is ready") == starts, "the host to start")
-        publish(laptop, seconds, f"--controlplane-url https://{one.address}:8443", FELIX_CREDENTIALS=str(file))
+        publish(laptop, "orders", seconds, through_one, FELIX_CREDENTIALS=str(file))
     clock.set_ahead(0)
     two.await_health()

@@ -4,13 +4,13 @@ import json
 import re
 import shutil
 import subprocess
-import tempfile
 
 import pytest
 from grafana_foundation_sdk.cog.encoder import JSONEncoder
 from grafana_foundation_sdk.cog.plugins import register_default_plugins
 from grafana_foundation_sdk.models.dashboard import Dashboard
 
+from deploy.alerts import ALERTS, firing
 from rig.processes import ROOT
 
 pytestmark = pytest.mark.quick
@@ -20,7 +20,6 @@ COMPOSE = ROOT / "compose.yaml"
 GRAFANA = ROOT / "deploy/grafana"
 DASHBOARD = GRAFANA / "dashboards/felix.json"
 PROMETHEUS = ROOT / "deploy/prometheus/prometheus.yml"
-ALERTS = ROOT / "deploy/prometheus/alerts.yml"
 # Metrics that Prometheus makes itself.
 OF_PROMETHEUS = {"up"}
 # The series of a histogram.
@@ -129,15 +128,31 @@ def test_each_alert_of_history_fires_on_its_fault_and_none_while_uploads_keep_up
         ("StoreLosesObjects", {"history_repaired_objects_total": "0x40 1x30"}),
         ("DeletionPaused", {"history_shards_paused": "1x70"}),
     ]
-    firing, tests = 'count by (alertname) (ALERTS{alertname=~"FelixHistory.*", alertstate="firing"})', []
     for alert, changed in faults:
-        series = [{"series": f"felix_{name}", "values": values} for name, values in (healthy | changed).items()]
-        samples = [{"labels": f'{{alertname="FelixHistory{alert}"}}', "value": 1}] if alert else []
-        query = {"expr": firing, "eval_time": "65m", "exp_samples": samples}
-        tests.append({"interval": "1m", "input_series": series, "promql_expr_test": [query]})
-    with tempfile.NamedTemporaryFile("w") as file:
-        print(json.dumps({"rule_files": [str(ALERTS)], "tests": tests}), file=file, flush=True)
-        subprocess.run(["promtool", "test", "rules", file.name], check=True)
+        found = firing({f"felix_{name}": values for name, values in (healthy | changed).items()})
+        assert found - {"DiskFillsUp"} == ({f"History{alert}"} if alert else set())
+
+
+@needs_promtool
+@pytest.mark.parametrize(
+    ("alert", "metric", "healthy", "faulty"),
+    [
+        ("DiskOutOfSpace", "storage_disk_full", 0, 1),
+        ("DiskSlow", "storage_flush_latency_seconds", 0.02, 1.5),
+        ("ClockOff", "broker_clock_skew_seconds", 0, -1200),
+        ("CertificateExpires", "broker_certificate_expiry_timestamp_seconds", 0, 86400),
+        ("CertificateExpires", "broker_certificate_expiry_timestamp_seconds", 30 * 86400, 1),
+        ("MemoryLow", "broker_memory_bytes", 80, 95),
+        ("OpenFilesLow", "broker_open_files", 80, 95),
+        ("BrokerImpaired", "cluster_brokers_impaired", 0, 1),
+        ("ShardsUnavailable", "cluster_shards_unavailable", 0, 1),
+        ("ShardsUnavailable", "broker_shards_unavailable", 0, 1),
+    ],
+)
+def test_an_alert_fires_only_on_its_fault(alert, metric, healthy, faulty):
+    usual = {"broker_memory_limit_bytes": 100, "broker_open_files_limit": 100, 'controlplane_ledger_ready{kind="raft"}': 1}
+    for value, expected in ((healthy, set()), (faulty, {alert})):
+        assert firing({f"felix_{name}": f"{it}x10" for name, it in (usual | {metric: value}).items()}, 10) == expected
 
 
 def check(expressions):

@@ -42,7 +42,8 @@ def shell(command, **options):
 class Host:
     """A machine with its own address, name and files. It runs programs from a directory, or in its own root."""
 
-    def __init__(self, name, number, scratch, programs, root=None):
+    def __init__(self, name, number, network, programs, root=None):
+        self.network, scratch = network, network.home
         self.name, self.address, self.root, self.service = name, f"10.0.0.{number}", root, None
         self.log = scratch / f"{name}.log"
         self.dir = root / "var/lib/felix-host" if root else scratch / name / "host"
@@ -147,7 +148,7 @@ class Host:
         if "FAKETIME" in self.environment:
             # A certificate's age comes from its file's time, which libfaketime does not move.
             found = [one for one in found if "its certificate expires" not in one["detail"]]
-        return [one for one in found if one["status"] != "ok" and "its disk" not in one["detail"]]
+        return [one for one in found if one["status"] != "ok" and (one.get("problem") or "its disk" not in one["detail"])]
 
     def problems(self, reason):
         """The fields of each problem that `doctor` finds with this reason, by its check."""
@@ -175,7 +176,7 @@ class Network(Home):
 
     def add(self, name, programs=None, root=None):
         number = NAMES.index(name) + 1 if name in NAMES else len(NAMES) + len(self.hosts) + 1
-        host = self.hosts[name] = Host(name, number, self.home, programs or self.programs, root)
+        host = self.hosts[name] = Host(name, number, self, programs or self.programs, root)
         self.cleanup.callback(host.destroy)
         host.plug_in()
         # Released programs refuse the variable.

@@ -36,7 +36,10 @@ impl Broker {
         kafka.brokers = vec![advertised.unwrap_or_else(|| broker.address().to_string())];
         embedding.near = Some(Arc::new(InProcess(broker.in_process())));
         match felix_kafka::start(kafka, embedding).await {
-            Ok(kafka) => Ok(Self { kafka, broker }),
+            Ok(kafka) => {
+                kafka.require_ready(broker.readiness());
+                Ok(Self { kafka, broker })
+            }
             Err(error) => {
                 // Stop the broker, so that its ports and directory are free if the caller tries again.
                 broker.shutdown().await;

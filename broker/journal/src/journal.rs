@@ -25,6 +25,7 @@ use crate::log::{
 };
 use crate::reader::LogReader;
 
+mod activity;
 mod ballast;
 mod follow;
 mod metered;
@@ -35,6 +36,7 @@ mod queued_log;
 mod retain;
 mod room;
 
+pub use activity::DiskActivity;
 pub use metered::disk_with_ballast;
 use pool::Pool;
 use queued_log::QueuedLog;
@@ -184,6 +186,12 @@ impl Journal {
     #[must_use]
     pub fn space(&self) -> Space {
         self.pool.room().space()
+    }
+
+    /// The calls that the disk has got so far.
+    #[must_use]
+    pub fn activity(&self) -> DiskActivity {
+        self.pool.room().activity.read()
     }
 
     /// The tracker of the disk's free space.

@@ -28,7 +28,7 @@ pub use data_dir::{DataDir, DataDirRefused, Identity, LogLocation};
 pub use disk::{Disk, DiskError, DiskFile, Entry, RealDisk, SimDisk, Space};
 pub use inspect::{Inspection, Verdict, inspect};
 pub use journal::{
-    Completions, Journal, JournalOptions, LogHandle, Room, SyncMode, WriteFailure,
+    Completions, DiskActivity, Journal, JournalOptions, LogHandle, Room, SyncMode, WriteFailure,
     disk_with_ballast,
 };
 pub use log::{

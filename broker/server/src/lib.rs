@@ -25,7 +25,7 @@ pub use config::{Config, ConfigRefused, ENVIRONMENT, PublishQuota, TenantRate};
 pub use limits::STREAM_RECORD_BYTES_MAX;
 pub use metrics::CATALOGUE as METRICS;
 pub use server::shard_copy::{CopyFailed, ShardCopier};
-pub use server::{Embedding, Running, StartRefused, Stopped, start};
+pub use server::{Embedding, OwnProblems, Running, StartRefused, Stopped, start};
 pub use transport::in_process::{InProcess, InProcessCall};
 pub use transport::tls::{Identity, TlsRefused};
 

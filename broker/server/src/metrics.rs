@@ -144,6 +144,20 @@ felix_process::metrics! {
         "Reads from the history store that failed.";
     history_deleted_objects = "counter" "felix_history_deleted_objects_total"
         "Objects that were deleted from the history store.";
+    memory = "gauge" "felix_broker_memory_bytes"
+        "Resident memory of the broker's process.";
+    memory_limit = "gauge" "felix_broker_memory_limit_bytes"
+        "The machine's memory, or the limit of the process's cgroup if that is lower.";
+    open_files = "gauge" "felix_broker_open_files"
+        "Files and sockets that the broker's process has open.";
+    open_files_limit = "gauge" "felix_broker_open_files_limit"
+        "How many files and sockets the broker's process may open.";
+    certificate_expiry = "gauge" "felix_broker_certificate_expiry_timestamp_seconds"
+        "The Unix time at which a certificate in `tls_cert` first expires, or 0 without that file.";
+    flush_latency = "gauge" "felix_storage_flush_latency_seconds"
+        "How long recent flushes took, or how long the disk has been stalled. 0 while it is idle.";
+    disk_full = "gauge" "felix_storage_disk_full"
+        "1 while this broker's disk takes no new records.";
     free_bytes = "gauge" "felix_storage_free_bytes"
         "Free bytes on the filesystem of the data directory.";
     catalogue_revision = "gauge" "felix_broker_catalogue_revision"

@@ -177,7 +177,11 @@ impl Brokers {
             && extensions.contains(Extension::Requests);
         let mut live = None;
         if may_be_direct {
-            let asked = timeout(self.config.detour_timeout(), self.topology(&link)).await;
+            let asked = timeout(
+                self.config.detour_timeout(),
+                self.topology(&link.connection),
+            )
+            .await;
             live = asked.ok().flatten();
             let is_alone = live.as_ref().is_some_and(|live| live.len() < 2);
             self.is_direct.store(!is_alone, Ordering::Relaxed);
@@ -454,7 +458,7 @@ impl Brokers {
         if link.granted.features.contains(Features::TOPOLOGY) {
             let (this, link) = (Arc::clone(self), Arc::clone(link));
             tokio::spawn(async move {
-                if let Some(live) = this.topology(&link).await {
+                if let Some(live) = this.topology(&link.connection).await {
                     this.lock().candidates.learn(live);
                 }
             });

@@ -130,6 +130,15 @@ impl Addresses {
         });
     }
 
+    /// Sends calls to `url` until one fails there. It need not be one of the known addresses.
+    pub fn switch_to(&self, url: &str) {
+        self.current.send_if_modified(|current| {
+            current
+                .replace(url.to_owned())
+                .is_none_or(|before| before != url)
+        });
+    }
+
     /// Whether a URL, or a `host:port`, names this machine.
     #[must_use]
     pub fn is_loopback(address: &str) -> bool {

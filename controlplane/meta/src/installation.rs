@@ -4,9 +4,11 @@
 //! Only clusters run by `felix-host` have this tenant. In other clusters, the bootstrap listener decides who has rights
 //! on the cluster.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crate::catalogue::{Catalogue, TenantEntry};
+use crate::cluster::BrokerSpec;
 use crate::identity::{
     RevocationRecord, Revocations, RevokedKind, ServiceAccountRecord, ServiceKey,
 };
@@ -84,16 +86,38 @@ pub const TCP_PORTS: [u16; 6] = [
 /// layout.
 #[must_use]
 pub fn host_url(client_addr: &str, kafka_addr: Option<&str>) -> Option<String> {
-    let (name, port) = client_addr.rsplit_once(':')?;
-    let port: u16 = port.parse().ok()?;
-    let moved = |default: u16| {
-        Some(format!(
-            "{name}:{}",
-            port.checked_add(default - CLIENT_PORT)?
-        ))
-    };
+    let port: u16 = client_addr.rsplit_once(':')?.1.parse().ok()?;
+    let moved = |default| host_address(client_addr, default);
     let is_host = port == CLIENT_PORT || moved(KAFKA_PORT).as_deref() == kafka_addr;
     Some(format!("https://{}", moved(HOST_PORT).filter(|_| is_host)?))
+}
+
+impl BrokerSpec {
+    /// The address of one of the broker's [`TCP_PORTS`]. Those that it does not advertise are assumed to be a host's.
+    #[must_use]
+    pub fn address(&self, default_port: u16) -> Option<String> {
+        match default_port {
+            PEER_PORT => Some(self.peer_addr.clone()),
+            KAFKA_PORT => self.kafka_addr.clone(),
+            _ => host_address(&self.client_addr, default_port),
+        }
+    }
+
+    /// The numbers that some of the [`TCP_PORTS`] have on this broker.
+    #[must_use]
+    pub fn ports(&self, defaults: &BTreeSet<u16>) -> BTreeSet<u16> {
+        let port = |default: &u16| self.address(*default)?.rsplit(':').next()?.parse().ok();
+        defaults.iter().filter_map(port).collect()
+    }
+}
+
+fn host_address(client_addr: &str, default_port: u16) -> Option<String> {
+    let (name, port) = client_addr.rsplit_once(':')?;
+    let offset = default_port.checked_sub(CLIENT_PORT)?;
+    Some(format!(
+        "{name}:{}",
+        offset.checked_add(port.parse().ok()?)?
+    ))
 }
 
 impl Catalogue {

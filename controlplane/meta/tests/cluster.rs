@@ -9,6 +9,7 @@
 mod certificates;
 mod health;
 mod history;
+mod impaired;
 mod moves;
 mod recent;
 mod restore;

@@ -9,14 +9,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use felix_meta::{
-    BrokerId, BrokerMode, BrokerState, Catalogue, Cluster, ClusterCommand, Command, MoveReason,
-    Position,
+    BrokerId, BrokerMode, BrokerState, Catalogue, Cluster, ClusterCommand, Command, Impairment,
+    MoveReason, Position,
 };
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::app::App;
 use crate::authority::WriteFailed;
-use crate::limits::{MOVE_PAUSE, REBALANCE_AFTER, RECOVERY_TIME, REPAIR_PAUSE};
+use crate::limits::{MOVE_PAUSE, REBALANCE_AFTER, RECOVERY_TIME, REPAIR_PAUSE, REPORT_ROUND};
 
 /// Runs until the control plane stops. It sleeps until the first broker registers.
 pub(crate) async fn run(app: App) {
@@ -25,23 +25,52 @@ pub(crate) async fn run(app: App) {
         if app.authority.watch().wait_for(has_brokers).await.is_err() {
             return;
         }
-        let mut timers = Timers::new(Duration::from_millis(app.config.shard_restore_after_ms));
-        let (mut checked, mut began) = (Checked::default(), Instant::now());
-        loop {
-            drop(timeout(REPAIR_PAUSE, app.placement_changed.notified()).await);
-            let elapsed = std::mem::replace(&mut began, Instant::now()).elapsed();
-            let due = timers.advance(app.authority.catalogue().cluster(), elapsed);
-            if let Err(error) = step(&app, due, &mut checked).await {
-                tracing::debug!(%error, "cannot check the shard assignments");
-            }
-            sleep(MOVE_PAUSE).await;
-        }
+        tokio::join!(keep_placing(&app), watch_impaired(&app));
     };
     app.stopping.run_until_cancelled(work).await;
 }
 
-/// The catalogue's position and each disk's free space at the last check.
-type Checked = (Position, BTreeMap<BrokerId, u64>);
+async fn keep_placing(app: &App) {
+    let mut timers = Timers::new(Duration::from_millis(app.config.shard_restore_after_ms));
+    let (mut checked, mut began) = (Checked::default(), Instant::now());
+    loop {
+        drop(timeout(REPAIR_PAUSE, app.placement_changed.notified()).await);
+        let elapsed = std::mem::replace(&mut began, Instant::now()).elapsed();
+        let mut due = timers.advance(app.authority.catalogue().cluster(), elapsed);
+        if app.heartbeats.impaired.lock().delays_rebalance() {
+            due.retain(|command| *command != ClusterCommand::Rebalance);
+        }
+        if let Err(error) = step(app, due, &mut checked).await {
+            tracing::debug!(%error, "cannot check the shard assignments");
+        }
+        sleep(MOVE_PAUSE).await;
+    }
+}
+
+async fn watch_impaired(app: &App) {
+    let patience = Duration::from_millis(app.config.failure_timeout_ms);
+    loop {
+        sleep(REPORT_ROUND).await;
+        let health = app.heartbeats.reports.health(&app.authority);
+        let (found, mut impaired) = (health.impaired(), app.heartbeats.impaired.lock());
+        if impaired.observe(found, REPORT_ROUND, patience) {
+            let name = |id: &BrokerId| health.catalogue().cluster().label(*id);
+            let brokers = Vec::from_iter(impaired.confirmed().keys().map(name));
+            tracing::warn!(
+                ?brokers,
+                "the list of brokers with a faulty network or disk has changed"
+            );
+            app.placement_changed.notify_one();
+        }
+    }
+}
+
+/// The catalogue's position, each disk's free space and the impaired brokers at the last check.
+type Checked = (
+    Position,
+    BTreeMap<BrokerId, u64>,
+    BTreeMap<BrokerId, Impairment>,
+);
 
 async fn step(
     app: &App,
@@ -59,6 +88,7 @@ async fn step(
     let now = (
         app.authority.catalogue().position(),
         observed.room_mib.clone(),
+        observed.impaired.clone(),
     );
     if now != *checked {
         let copies_max = app.config.shard_moves_max_concurrent.max(1);

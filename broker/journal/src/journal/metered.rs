@@ -42,7 +42,7 @@ pub fn disk_with_ballast(inner: Arc<dyn Disk>, root: &Path) -> Result<Arc<dyn Di
 /// use it for a sync, which must not be retried.
 fn with_ballast<T>(room: &Room, call: impl Fn() -> io::Result<T>) -> io::Result<T> {
     loop {
-        match call() {
+        match room.activity.count(&call) {
             Err(error) if is_full(error.kind()) && room.release_ballast() => {}
             result => return result,
         }
@@ -161,7 +161,8 @@ impl DiskFile for MeteredFile {
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        self.inner.sync_data().inspect_err(|error| {
+        let synced = self.room.activity.count_flush(|| self.inner.sync_data());
+        synced.inspect_err(|error| {
             // Some file systems allocate space only at the sync. Release some preallocated space for the caller's next
             // attempt.
             if is_full(error.kind()) {

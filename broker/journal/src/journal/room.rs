@@ -26,6 +26,7 @@ use felix_model::transaction::{Control, Outcome, Step};
 use felix_model::{BatchHeader, Record, Records};
 use parking_lot::{Mutex, MutexGuard};
 
+use super::activity::Counters;
 use super::ballast::Ballast;
 use crate::disk::{Disk, DiskError, Doing, Space};
 use crate::{data_dir, limits};
@@ -51,6 +52,7 @@ pub struct Room {
     overdraft: AtomicU64,
     full: AtomicBool,
     low: AtomicBool,
+    pub(super) activity: Counters,
     on_change: OnceLock<Box<dyn Fn() + Send + Sync>>,
 }
 
@@ -95,6 +97,7 @@ impl Room {
             overdraft: AtomicU64::default(),
             full: AtomicBool::default(),
             low: AtomicBool::default(),
+            activity: Counters::default(),
             on_change: OnceLock::new(),
         })
     }

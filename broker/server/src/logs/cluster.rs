@@ -3,7 +3,7 @@
 use std::collections::{HashMap, HashSet};
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use felix_controlplane_client::{Follower, FollowerState};
@@ -20,6 +20,7 @@ use tokio::sync::{Notify, mpsc};
 use tokio_util::task::TaskTracker;
 
 use super::lease::Lease;
+use super::ports::Ports;
 use super::reachability::Reachability;
 use super::report::Followers;
 use crate::clock::steady;
@@ -149,6 +150,11 @@ pub(crate) struct Cluster {
     pub(super) state: Mutex<State>,
     pub(super) followers: Mutex<Followers>,
     pub(crate) reachability: Mutex<Reachability>,
+    pub(crate) ports: Mutex<Ports>,
+    /// Whether the brokers run in `felix-host`, and so have all the ports of a host.
+    pub(crate) is_on_hosts: AtomicBool,
+    /// Whether this broker cannot learn the changes that the rest of its cluster makes.
+    pub(crate) is_cut_off: AtomicBool,
     started_leading: Notify,
 }
 
@@ -215,6 +221,9 @@ impl Cluster {
             state: Mutex::default(),
             followers: Mutex::default(),
             reachability: Mutex::default(),
+            ports: Mutex::default(),
+            is_on_hosts: AtomicBool::default(),
+            is_cut_off: AtomicBool::default(),
             started_leading: Notify::new(),
         }
     }

@@ -70,20 +70,6 @@ impl Cluster {
         }
     }
 
-    /// Gives up every shard that another live broker can lead, without waiting for that broker to catch up.
-    pub(crate) fn resign_all(&self) {
-        let catalogue = self.catalogue.current();
-        let can_lead = |id: &BrokerId| *id != self.me && catalogue.cluster().is_live(*id);
-        for key in self.state.lock().shards.keys() {
-            if let Some(shard) = key.assignment(&catalogue)
-                && shard.leader == self.me
-                && shard.replicas.iter().any(can_lead)
-            {
-                self.ask(key, shard.generation, ShardChange::Resign);
-            }
-        }
-    }
-
     /// Whether clients have another broker to go to.
     pub(crate) fn reaches_another_broker(&self) -> bool {
         let catalogue = self.catalogue.current();

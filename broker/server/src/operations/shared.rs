@@ -8,8 +8,10 @@ use felix_auth::{Action, Principal, Resource};
 use felix_controlplane_client::FollowerState;
 use felix_engine::groups::Totals;
 use felix_meta::ResourceId;
+use felix_meta::health::DiskSpeed;
 use felix_model::{CacheId, StreamId, TenantId};
 use felix_wire::error::{Code, Failure};
+use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use super::catalogue::Names;
@@ -21,6 +23,7 @@ use crate::config::Config;
 use crate::logs::cache::{CacheHandle, CacheSpec, Caches};
 use crate::logs::cluster::Cluster;
 use crate::logs::coordinator::Coordinators;
+use crate::logs::disk_speed::DiskMonitor;
 use crate::logs::report::Survey;
 use crate::logs::stream::{StreamHandle, Streams};
 use crate::logs::transactions::Transactions;
@@ -43,6 +46,7 @@ pub(crate) struct Shared {
     pub(crate) peers: OnceLock<Box<dyn Tunnels>>,
     pub(crate) connections: Arc<OpenConnections>,
     pub(crate) quotas: Quotas,
+    pub(crate) disk: Mutex<DiskMonitor>,
     pub(crate) port: u16,
     /// Cancelled when the broker asks its clients to leave. The broker still serves the clients that remain connected.
     pub(crate) leaving: CancellationToken,
@@ -68,10 +72,21 @@ impl Shared {
         self.draining.load(Ordering::Relaxed)
     }
 
-    /// Whether the broker accepts new clients. The error says why not.
+    /// Whether the broker can serve new clients. The error says why not.
     pub(crate) fn readiness(&self) -> Result<(), String> {
         if self.leaving.is_cancelled() {
             return Err("draining".into());
+        }
+        if self.disk_speed().stall().is_some() {
+            return Err("the disk is stalled".into());
+        }
+        if let Some(cluster) = self.shards.cluster() {
+            if cluster.is_cut_off.load(Ordering::Relaxed) {
+                return Err("cut off from the cluster".into());
+            }
+            if cluster.reachability.lock().is_blocked() {
+                return Err("most brokers cannot connect to this one".into());
+            }
         }
         match &*self.names.follower().state().borrow() {
             // While the control plane is unreachable, the broker serves from its own copy of the catalogue.
@@ -217,6 +232,10 @@ impl Shared {
         store.is_some_and(|store| store.journal.is_full())
     }
 
+    pub(crate) fn disk_speed(&self) -> DiskSpeed {
+        self.disk.lock().speed()
+    }
+
     /// Samples the current values of the gauges.
     pub(crate) fn refresh_gauges(&self) {
         self.caches.refresh_gauges();
@@ -227,6 +246,8 @@ impl Shared {
             cluster.measure(&self.survey(cluster), metrics);
         }
         metrics.clock_skew.set(crate::clock::skew().unwrap_or(0.0));
+        metrics.flush_latency.set(self.disk_speed().latency());
+        metrics.disk_full.set(u8::from(self.is_disk_full()));
         let paths = self.connections.measure();
         metrics.path_mtu.set(as_gauge(paths.mtu_bytes));
         metrics.path_black_holes.absolute(paths.black_holes);

@@ -46,6 +46,7 @@ async fn ready(State(shared): State<Arc<Shared>>) -> Response {
 
 async fn metrics(State(shared): State<Arc<Shared>>) -> Response {
     shared.refresh_gauges();
+    super::resources::measure(&shared.metrics, shared.config.tls_cert.as_deref());
     (
         [("content-type", "text/plain; version=0.0.4")],
         shared
@@ -65,7 +66,7 @@ async fn shards(State(shared): State<Arc<Shared>>) -> Response {
         "shards": shards,
         "disk_full": shared.is_disk_full(),
         "losses": shared.losses(),
-        "problems": Vec::from_iter(crate::clock::problem()),
+        "problems": Vec::from_iter(crate::clock::problem().into_iter().chain(shared.disk_speed().stall())),
     }))
     .into_response()
 }

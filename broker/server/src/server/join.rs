@@ -14,10 +14,10 @@ use felix_model::{NodeId, Offset};
 use felix_replication::{Event, LogId, Options, Replicas, Snapshots};
 use tokio::sync::mpsc;
 
-use super::probes;
 use super::refused::StartRefused;
 use super::report::send_reports;
 use super::requests::send_requests;
+use super::{port_probes, probes};
 use crate::config::ConfigRefused;
 use crate::logs::cluster::{Cluster, Stalled};
 use crate::logs::log::Store;
@@ -229,6 +229,7 @@ impl Member {
             stalled,
             comparison,
             probes::keep_probing(&self.cluster),
+            port_probes::keep_probing(&self.cluster),
             self.cluster.keep_lease()
         );
     }

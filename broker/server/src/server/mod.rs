@@ -10,11 +10,14 @@ mod history_store;
 mod isolation;
 mod join;
 mod linger;
+mod own_problems;
 mod periodic;
+mod port_probes;
 mod probes;
 mod refused;
 mod report;
 mod requests;
+mod resources;
 pub(crate) mod shard_copy;
 
 use std::net::SocketAddr;
@@ -28,12 +31,14 @@ use felix_controlplane_client::{CredentialEvent, Held};
 use felix_journal::{DataDir, Journal, JournalOptions, RealDisk};
 use felix_model::{ClusterId, NodeId};
 use felix_store::Keys;
+use parking_lot::Mutex;
 use quinn::{Endpoint, VarInt};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use self::follow::follow_changes;
+pub use self::own_problems::OwnProblems;
 pub use self::refused::StartRefused;
 use crate::config::{Config, ConfigRefused};
 use crate::limits::DRAIN_TIMEOUT;
@@ -176,6 +181,7 @@ async fn launch(config: Config, embedding: Embedding) -> Result<Running, StartRe
         subscriptions: Subscriptions::default(),
         connections: Arc::default(),
         quotas: Quotas::new(config.publish_quota.clone()),
+        disk: Mutex::default(),
         port: address.port(),
         leaving: CancellationToken::new(),
         draining: AtomicBool::new(false),
@@ -296,6 +302,30 @@ impl Running {
     pub fn renewal_counter(&self) -> impl Fn(CredentialEvent) + Send + Sync + use<> {
         let metrics = Arc::clone(&self.shared.metrics);
         move |event| metrics.credential(event)
+    }
+
+    /// Returns a function that says why the broker is not ready, as `/ready` does.
+    pub fn readiness(&self) -> impl Fn() -> Result<(), String> + Send + Sync + use<> {
+        let shared = Arc::downgrade(&self.shared);
+        move || {
+            shared
+                .upgrade()
+                .ok_or("the broker has stopped")?
+                .readiness()
+        }
+    }
+
+    /// Makes the broker check all ports of the other hosts, for a cluster whose brokers run in `felix-host`.
+    pub fn probe_host_ports(&self) {
+        if let Some(cluster) = self.shared.shards.cluster() {
+            cluster.is_on_hosts.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// A handle that reads the problems which this broker knows of itself.
+    #[must_use]
+    pub fn own_problems(&self) -> OwnProblems {
+        OwnProblems(Arc::downgrade(&self.shared))
     }
 
     /// Shuts down gracefully. The broker hands its shards to other brokers, stops taking clients, answers the accepted

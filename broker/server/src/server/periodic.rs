@@ -8,6 +8,7 @@ use felix_journal::data_dir;
 use super::Running;
 use crate::clock::token_now;
 use crate::limits::EXPIRY_LOOK_INTERVAL;
+use crate::logs::disk_speed;
 use crate::operations::shared::Shared;
 use crate::operations::transactions::{hanging, pinning, start_coordinators};
 
@@ -103,6 +104,14 @@ impl Running {
             loop {
                 tokio::time::sleep(PINNING_INTERVAL).await;
                 pinning::check(&shared).await;
+            }
+        });
+        // Not a chore, because a hung disk can take up all the blocking threads.
+        let shared = Arc::clone(&self.shared);
+        self.until_stopped(async move {
+            while let Some(store) = &shared.shards.store {
+                tokio::time::sleep(disk_speed::ROUND).await;
+                shared.disk.lock().observe(store.journal.activity());
             }
         });
     }

@@ -30,7 +30,7 @@ pub(super) async fn keep_probing(cluster: &Cluster) {
             was_off = clock::skew().is_some();
             if began >= next_round {
                 next_round = began + INTERVAL;
-                resign_if_blocked(cluster, answered);
+                update_reachability(cluster, answered);
             }
         }
         sleep(QUICK_INTERVAL).await;
@@ -81,8 +81,7 @@ async fn read_origin(
     }
 }
 
-/// Clients cannot reach a leader that accepts no connections, neither directly nor through another broker.
-fn resign_if_blocked(cluster: &Cluster, answered: BTreeMap<BrokerId, bool>) {
+fn update_reachability(cluster: &Cluster, answered: BTreeMap<BrokerId, bool>) {
     let round = answered.into_iter().map(|(id, outgoing)| {
         let incoming = cluster.replicas.take_probed(MemberId(id.0));
         (id, Probes { outgoing, incoming })
@@ -90,14 +89,7 @@ fn resign_if_blocked(cluster: &Cluster, answered: BTreeMap<BrokerId, bool>) {
     let mut reachability = cluster.reachability.lock();
     let was_blocked = reachability.is_blocked();
     reachability.observe(round);
-    if !reachability.is_blocked() {
-        return;
+    if reachability.is_blocked() && !was_blocked {
+        tracing::warn!("most brokers cannot connect to this one; check its firewall");
     }
-    drop(reachability);
-    if !was_blocked {
-        tracing::warn!(
-            "most brokers cannot connect to this one, so it gives up leading shards; check its firewall"
-        );
-    }
-    cluster.resign_all();
 }

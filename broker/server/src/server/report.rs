@@ -89,6 +89,8 @@ fn report(cluster: &Cluster, shared: &Shared, sequence: u64) -> BrokerReport {
         is_full: shared.is_disk_full(),
         unreachable: survey.unreachable,
         blocked: cluster.reachability.lock().blocked_peers(),
+        links: cluster.ports.lock().reports(),
+        disk: shared.disk_speed(),
         clock: crate::clock::problem(),
         set_aside: set_aside.map(|path| path.display().to_string()).collect(),
         retention_suspended: suspended.take(SUSPENDED_MAX).collect(),

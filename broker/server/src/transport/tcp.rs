@@ -130,7 +130,7 @@ async fn serve(
             return shared.metrics.handshake_failures.increment(1);
         }
         Some(Err(_)) => return shared.metrics.handshake_failures.increment(1),
-        None => return,
+        Some(Ok(Ok(Peer::Probe))) | None => return,
     };
     shared.metrics.tcp_connections_total.increment(1);
     let certificate = certificate.filter(|_| shared.config.tls_client_cert_bind_subject);
@@ -157,11 +157,16 @@ async fn serve(
 
 /// The other end of a connection, as its ALPN name says.
 enum Peer {
+    /// It closed the connection without a byte, as brokers and load balancers do to check the port.
+    Probe,
     Client(Arc<TcpLink>, Option<CertificateNames>),
     Backup(Box<dyn http::Stream>),
 }
 
 async fn run_handshake(socket: TcpStream, config: Arc<rustls::ServerConfig>) -> io::Result<Peer> {
+    if socket.peek(&mut [0]).await? == 0 {
+        return Ok(Peer::Probe);
+    }
     socket.set_nodelay(true)?;
     let local_ip = socket.local_addr()?.ip();
     let tls = match TlsAcceptor::from(config)

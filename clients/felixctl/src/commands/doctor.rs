@@ -245,33 +245,35 @@ async fn check_cluster(
         }
         let is_live = broker.pointer("/placement/routable") == Some(&Value::Bool(true));
         let mut problems = hosts::read(broker.pointer("/node/status/problems"));
-        if has_hosts && url_of_host(broker).is_some() {
-            hosts::probe(broker, is_live, &mut problems).await;
+        let url = url_of_host(broker).filter(|_| has_hosts);
+        if !is_live && let Some(url) = &url {
+            hosts::probe(
+                endpoint,
+                &host_api(app, settings, url).await?,
+                &mut problems,
+            )
+            .await;
         }
-        let is_out_of_reach = problems.iter().any(HostProblem::explains_down);
         hosts::report(name, problems, findings);
-        if is_out_of_reach {
-            continue;
-        }
+        let has_fault = hosts::still_runs(name, findings);
         if !is_live {
-            let command = if has_hosts {
-                "cluster invite --replace"
-            } else {
-                "broker remove"
-            };
-            let advice =
-                format!("start it; if it is permanently lost, run `felixctl {command} {name}`");
-            findings.add(
-                Status::Problem,
-                &check,
-                format!("it is down ({endpoint})"),
-                &advice,
-            );
+            if url.is_none() && !has_fault {
+                let advice = format!(
+                    "start it; if it is permanently lost, run `felixctl broker remove {name}`"
+                );
+                findings.add(
+                    Status::Problem,
+                    &check,
+                    format!("it is down ({endpoint})"),
+                    &advice,
+                );
+            }
             continue;
         }
         findings.add(Status::Ok, &check, format!("it is live at {endpoint}"), "");
         shards::check_broker(&check, broker, findings);
-        let Some(url) = url_of_host(broker).filter(|_| has_hosts) else {
+        // A host with such a fault would keep `doctor` waiting.
+        let Some(url) = url.filter(|_| !has_fault) else {
             continue;
         };
         let api = host_api(app, settings, &url).await?;

@@ -2,7 +2,7 @@
 //!
 //! A broker on a busy machine may be silent but alive, and closing its connection leaves the outcome of writes unknown.
 //! So when a broker is silent, the client asks another broker about it, and disconnects only once the cluster has
-//! marked it down. A slow broker that still acknowledges packets triggers no such checks.
+//! marked it down. Behind a slow link a broker is never silent, so a busy connection also times a request now and then.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
@@ -25,12 +25,19 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// When a broker is silent, the client asks the other brokers in turn whether it is down. Each has this long to answer.
 const WITNESS_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// How often a request is timed, on a connection that has carried [`BUSY_PACKETS`] since the last time.
+const TIMING_INTERVAL: Duration = Duration::from_secs(2);
+/// More than keep-alives and the timed request itself need.
+const BUSY_PACKETS: u64 = 20;
+/// A broker that takes this long to answer is treated like a silent one.
+const SLOW_ANSWER: Duration = Duration::from_millis(500);
+
 impl Brokers {
     /// The live brokers as this broker sees them, or `None` if it does not answer.
-    pub(super) async fn topology(&self, link: &Link) -> Option<Vec<Address>> {
+    pub(super) async fn topology(&self, connection: &Connection) -> Option<Vec<Address>> {
         let token = self.config.token.token().await.ok()?;
         let auth = Wants::default().auth(self.config.tenant.as_str(), &token);
-        let asked = ask(&link.connection, auth, Message::Topology);
+        let asked = ask(connection, auth, Message::Topology);
         let Ok(Ok(Message::TopologyView(view))) = timeout(self.config.request_timeout, asked).await
         else {
             return None;
@@ -60,7 +67,7 @@ impl Brokers {
         let later = Candidates::given(&later.cloned().collect::<Vec<_>>());
         let asked = async {
             let second = self.dial_any(later.in_order(), 0).await.ok()?;
-            Some((self.topology(&second).await?, second))
+            Some((self.topology(&second.connection).await?, second))
         };
         match timeout(self.config.detour_timeout(), asked).await {
             Ok(Some((theirs, second))) if !theirs.is_empty() && !theirs.contains(&name) => {
@@ -80,20 +87,25 @@ impl Brokers {
         }
     }
 
-    /// Closes the connection when its broker is silent and the cluster has marked it down. Does nothing while only one
-    /// broker is known.
+    /// Closes the connection when its broker is silent or slow, and the cluster has marked it down. Does nothing while
+    /// only one broker is known.
     pub(super) fn monitor(self: &Arc<Self>, link: &Link, slot: usize) {
         let (brokers, mut advertised) = (Arc::downgrade(self), self.advertised.subscribe());
         let (connection, broker) = (link.connection.clone(), link.broker.clone());
         tokio::spawn(async move {
             let monitor = async {
                 advertised.wait_for(|known| known.len() > 1).await.ok()?;
-                until_dead(&brokers, &connection, &broker, slot).await
+                tokio::select! {
+                    found = until_dead(&brokers, &connection, &broker, slot) => found?,
+                    found = until_too_slow(&brokers, &connection, &broker, slot) => found?,
+                }
+                brokers.upgrade()?.lock().candidates.put_last(&broker);
+                Some(())
             };
             tokio::select! {
                 () = connection.closed() => {}
                 Some(()) = monitor => {
-                    tracing::info!(%broker, "the broker is silent and marked down; disconnecting");
+                    tracing::info!(%broker, "the broker is silent or slow, and marked down; disconnecting");
                     connection.close("marked down");
                 }
             }
@@ -135,7 +147,7 @@ impl Brokers {
         };
         let asked = async {
             let link = self.to_candidate(witness, slot).await.ok()?;
-            self.topology(&link).await
+            self.topology(&link.connection).await
         };
         match timeout(WITNESS_TIMEOUT, asked).await {
             Ok(Some(live)) if !live.is_empty() => !live.contains(broker),
@@ -166,7 +178,38 @@ async fn until_dead(
         if brokers.is_marked_down(&name, slot, &mut unanswered).await
             && silence.lasts(connection.traffic())
         {
-            brokers.lock().candidates.put_last(broker);
+            return Some(());
+        }
+    }
+}
+
+/// Like [`until_dead`], for a broker whose packets arrive, but too slowly.
+async fn until_too_slow(
+    brokers: &Weak<Brokers>,
+    connection: &Connection,
+    broker: &Address,
+    slot: usize,
+) -> Option<()> {
+    let packets = || {
+        let Traffic { sent, received } = connection.traffic();
+        sent + received
+    };
+    let mut unanswered = 0;
+    loop {
+        let before = packets();
+        sleep(TIMING_INTERVAL).await;
+        if packets() - before < BUSY_PACKETS && connection.rtt() < SLOW_ANSWER {
+            continue;
+        }
+        let brokers = brokers.upgrade()?;
+        let name = brokers.listed_name(broker, connection);
+        // Renew the token first, so that the time for that is not held against the broker.
+        if brokers.config.token.token().await.is_ok()
+            && timeout(SLOW_ANSWER, brokers.topology(connection))
+                .await
+                .is_err()
+            && brokers.is_marked_down(&name, slot, &mut unanswered).await
+        {
             return Some(());
         }
     }

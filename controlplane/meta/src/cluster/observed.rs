@@ -13,6 +13,17 @@ pub struct Observed {
     /// The highest progress counter that each broker has reported. The counter rises as the broker's logs change, so a
     /// lower value reveals a restored disk.
     pub progress: BTreeMap<BrokerId, u64>,
+    /// The brokers that should lead no shard that another can lead.
+    pub impaired: BTreeMap<BrokerId, Impairment>,
+}
+
+/// How badly a broker that still sends heartbeats serves its clients.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Impairment {
+    /// It is slow, or some clients cannot reach it. It keeps its in-memory shards, which a move would empty.
+    Degraded,
+    /// Neither clients nor other brokers can reach it.
+    Unreachable,
 }
 
 /// The heartbeat data that one decision uses.
@@ -71,12 +82,18 @@ impl Cluster {
         self.observing.observed.room_mib.get(&broker) == Some(&0)
     }
 
+    pub(super) fn impairment(&self, broker: BrokerId) -> Option<Impairment> {
+        self.observing.observed.impaired.get(&broker).copied()
+    }
+
     /// Whether the control plane may hand a shard over to the follower `broker`. A follower with a full disk would fall
-    /// behind or hand the shard back. It is chosen only if the leader must leave and every live replica is full.
+    /// behind or hand the shard back. It is chosen only if the leader must leave and every live replica is full. An
+    /// impaired follower is chosen only if the leader must leave.
     pub(crate) fn may_take_over(&self, broker: BrokerId, shard: &Assignment) -> bool {
         let mut live = shard.replicas.iter().filter(|id| self.is_live(**id));
-        !self.is_full(broker)
-            || (!self.is_eligible(shard.leader) && live.all(|id| self.is_full(*id)))
+        let must_leave = !self.is_eligible(shard.leader);
+        (must_leave || self.impairment(broker).is_none())
+            && (!self.is_full(broker) || (must_leave && live.all(|id| self.is_full(*id))))
     }
 
     /// Whether a broker has disk space for a copy of the shard, in addition to the copies that it is already receiving.

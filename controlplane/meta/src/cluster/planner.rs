@@ -3,7 +3,7 @@
 use felix_model::routing::TRANSACTION_SHARDS;
 use felix_model::{CacheId, Incarnation, ShardIndex, StreamId};
 
-use super::observed::Incoming;
+use super::observed::{Impairment, Incoming};
 use super::{
     Assigned, Assignment, BrokerId, Cluster, DISK_RECOVERY, Loads, ResourceId, TRANSACTIONS,
 };
@@ -169,7 +169,7 @@ impl Planner<'_> {
         Some(first)
     }
 
-    /// Replaces a dead leader, advances a move by one step, and starts or abandons a change of the replica set.
+    /// Replaces a dead or impaired leader, advances a move by one step, and starts or abandons a change of the replica set.
     fn repair(&self, demand: &Demand, mut shard: Assignment) -> Assignment {
         let is_live = |id: &BrokerId| self.cluster.is_live(*id);
         if !is_live(&shard.leader) {
@@ -195,6 +195,8 @@ impl Planner<'_> {
                 };
             };
             shard.leader = successor;
+        } else if let Some(successor) = self.replacement_for_impaired(demand, &shard) {
+            shard.set_leader(successor);
         }
         if !demand.durable {
             return Assignment {
@@ -246,6 +248,27 @@ impl Planner<'_> {
         shard
     }
 
+    /// The broker that should take over if the shard's leader is impaired.
+    fn replacement_for_impaired(&self, demand: &Demand, shard: &Assignment) -> Option<BrokerId> {
+        let cluster = self.cluster;
+        let impairment = cluster.impairment(shard.leader)?;
+        let is_sound = |id: &BrokerId| {
+            cluster.is_live(*id) && cluster.impairment(*id).is_none() && !cluster.is_full(*id)
+        };
+        let is_worthwhile = match demand.durable {
+            // Otherwise every write would still wait for the impaired broker.
+            true => {
+                2 * shard.replicas.iter().copied().filter(is_sound).count() > shard.replicas.len()
+            }
+            false => impairment == Impairment::Unreachable,
+        };
+        let may_lead = |id: &BrokerId| {
+            cluster.is_eligible(*id) && (!demand.durable || shard.replicas.contains(id))
+        };
+        let candidates = self.all_brokers().filter(is_sound).filter(may_lead);
+        self.best_leader(candidates).filter(|_| is_worthwhile)
+    }
+
     /// Chooses a shard's replica set: first its leader, then brokers that already hold the shard, then other brokers.
     fn replica_set(&self, shard: &Assignment, copies: u32) -> Vec<BrokerId> {
         let mut set = vec![shard.leader];
@@ -285,6 +308,7 @@ impl Planner<'_> {
             (
                 !self.cluster.is_live(*id),
                 !self.cluster.is_eligible(*id),
+                self.cluster.impairment(*id).is_some(),
                 self.own.of(*id).leaders,
                 self.loads.of(*id).leaders,
             )

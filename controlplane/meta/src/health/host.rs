@@ -4,19 +4,46 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::ClusterHealth;
-use crate::cluster::BrokerRecord;
-
 /// A problem with a broker's machine. In JSON, `reason` names the variant.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "reason", rename_all = "snake_case")]
 pub enum HostProblem {
-    /// The broker opens connections to others, but accepts none of theirs.
+    /// The broker runs, but other brokers cannot connect to some of its ports.
     IncomingBlocked {
         /// The names of the brokers that saw this.
         witnesses: Vec<String>,
         /// The TCP ports that are known not to answer.
         ports: BTreeSet<u16>,
+    },
+    /// The broker cannot connect to some ports of any other broker.
+    OutgoingBlocked {
+        /// The TCP ports.
+        ports: BTreeSet<u16>,
+    },
+    /// Packets to or from the machine are lost or much delayed.
+    SlowLink {
+        /// The names of the brokers that saw this.
+        witnesses: Vec<String>,
+    },
+    /// The disk is far slower than those of the other brokers.
+    SlowDisk {
+        /// The usual time of a flush.
+        flush_ms: u64,
+    },
+    /// The disk finishes no write.
+    DiskStalled {
+        /// For how long.
+        seconds: u64,
+    },
+    /// The broker is marked down, and its machine refuses connections.
+    Stopped {
+        /// Its address for clients.
+        address: String,
+    },
+    /// The broker is marked down, and its machine does not answer.
+    Unreachable {
+        /// Its address for clients.
+        address: String,
     },
     /// The broker is marked down, although its process accepts connections.
     NoHeartbeats,
@@ -52,6 +79,14 @@ pub enum HostProblem {
 pub enum Remedy {
     /// Let connections to the host's ports through.
     OpenPorts,
+    /// Find out where packets are lost or delayed.
+    CheckNetwork,
+    /// Repair, relieve or replace the disk.
+    CheckDisk,
+    /// Start the broker, or replace it if its disk is lost.
+    StartHost,
+    /// Restore the machine's power or network, or replace it if it is lost.
+    ReconnectHost,
     /// Look for the cause on the host.
     InspectHost,
     /// Correct the machine's clock.
@@ -82,10 +117,40 @@ impl HostProblem {
                 "incoming_blocked",
                 Remedy::OpenPorts,
                 format!(
-                    "it runs and connects to {}, but incoming connections fail on these TCP ports: {}",
+                    "it runs, but incoming connections from {} fail on these TCP ports: {}",
                     witnesses.join(", "),
-                    Vec::from_iter(ports.iter().map(u16::to_string)).join(", ")
+                    list(ports)
                 ),
+            ),
+            Self::OutgoingBlocked { ports } => (
+                "outgoing_blocked",
+                Remedy::OpenPorts,
+                format!("its outgoing connections to the other brokers fail on these TCP ports: {}", list(ports)),
+            ),
+            Self::SlowLink { witnesses } => (
+                "slow_link",
+                Remedy::CheckNetwork,
+                format!("its network link is slow or loses packets, as seen from {}", witnesses.join(", ")),
+            ),
+            Self::SlowDisk { flush_ms } => (
+                "slow_disk",
+                Remedy::CheckDisk,
+                format!("its disk takes {flush_ms} ms for a flush, far longer than the others"),
+            ),
+            Self::DiskStalled { seconds } => (
+                "disk_stalled",
+                Remedy::CheckDisk,
+                format!("its disk has finished no write for {seconds} s"),
+            ),
+            Self::Stopped { address } => (
+                "stopped",
+                Remedy::StartHost,
+                format!("it is down ({address}); its machine answers, but refuses connections"),
+            ),
+            Self::Unreachable { address } => (
+                "unreachable",
+                Remedy::ReconnectHost,
+                format!("it is down ({address}); its machine is off or cut off"),
             ),
             Self::NoHeartbeats => (
                 "no_heartbeats",
@@ -131,7 +196,14 @@ impl HostProblem {
     /// Whether this is the cause if the broker is down. Its data is then intact, so it must not be replaced.
     #[must_use]
     pub const fn explains_down(&self) -> bool {
-        matches!(self, Self::IncomingBlocked { .. } | Self::NoHeartbeats)
+        matches!(
+            self,
+            Self::IncomingBlocked { .. }
+                | Self::OutgoingBlocked { .. }
+                | Self::SlowLink { .. }
+                | Self::DiskStalled { .. }
+                | Self::NoHeartbeats
+        )
     }
 }
 
@@ -140,25 +212,6 @@ fn skew(seconds_ahead: i64) -> String {
     format!("{} s {direction}", seconds_ahead.unsigned_abs())
 }
 
-impl ClusterHealth {
-    /// The problems of a broker's machine, by its own report and those of the others.
-    #[must_use]
-    pub fn host_problems(&self, broker: &BrokerRecord) -> Vec<HostProblem> {
-        let cluster = self.catalogue.cluster();
-        let is_witness = |other: &&BrokerRecord| {
-            let report = self.report(other.id);
-            report.is_some_and(|report| report.blocked.contains(&broker.id))
-        };
-        let witnesses = cluster.brokers().filter(is_witness);
-        let witnesses: Vec<_> = witnesses.map(|it| it.spec.node_id.to_string()).collect();
-        let mut problems = Vec::new();
-        // A single witness may have the fault itself.
-        if witnesses.len() > 1 {
-            let port = broker.spec.peer_addr.rsplit(':').next();
-            let ports = port.and_then(|it| it.parse().ok()).into_iter().collect();
-            problems.push(HostProblem::IncomingBlocked { witnesses, ports });
-        }
-        problems.extend(self.report(broker.id).and_then(|it| it.clock.clone()));
-        problems
-    }
+fn list(ports: &BTreeSet<u16>) -> String {
+    Vec::from_iter(ports.iter().map(u16::to_string)).join(", ")
 }

@@ -2,6 +2,7 @@
 //!
 //! Reports are soft state. They never enter the ledger, and brokers repeat them every few seconds.
 
+mod diagnose;
 mod host;
 mod problem;
 mod report;
@@ -13,10 +14,12 @@ use std::sync::Arc;
 
 use felix_model::ShardIndex;
 
+pub use self::diagnose::closed_everywhere;
 pub use self::host::{Description, HostProblem, Remedy};
 pub use self::problem::Problem;
 pub use self::report::{
-    BrokerReport, CopyReport, CopyState, Fault, LaggingCopies, LaggingShard, ShardReport,
+    BrokerReport, CopyReport, CopyState, DiskSpeed, Fault, LaggingCopies, LaggingShard, LinkReport,
+    ShardReport,
 };
 pub use self::shard::{ShardHealth, ShardState};
 pub use self::stop::Obstacle;

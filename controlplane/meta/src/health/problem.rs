@@ -7,6 +7,8 @@ use super::{ClusterHealth, CopyReport, CopyState, Fault, HostProblem};
 use crate::cluster::{Assignment, BrokerId, ResourceId};
 
 const FREE_SPACE: &str = "grow the disk, or run `felixctl stream set STREAM --retention-size SIZE`";
+const START_OR_REPLACE: &str =
+    "start or replace that broker; `felixctl broker remove NAME` removes it for good";
 
 /// A problem with a shard.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -152,10 +154,10 @@ impl Subject<'_> {
             CopyState::Down => Problem::new(
                 "copy_down",
                 format!("the copy on {name} is down"),
-match self.is_out_of_reach(copy.broker) {
-true => self.reconnect(copy.broker),
-false => "start or replace that broker; `felixctl broker remove NAME` removes it for good".to_owned(),
-},
+                match self.is_out_of_reach(copy.broker) {
+                    true => self.reconnect(copy.broker),
+                    false => START_OR_REPLACE.to_owned(),
+                },
             ),
             CopyState::Diverged => Problem::new(
                 "diverged",
@@ -239,7 +241,10 @@ false => "start or replace that broker; `felixctl broker remove NAME` removes it
     }
 
     fn reconnect(self, broker: BrokerId) -> String {
-        format!("open the ports of {}, which still runs", self.name(broker))
+        format!(
+            "repair the network of {}, which still runs",
+            self.name(broker)
+        )
     }
 
     fn promote(self) -> String {

@@ -1,11 +1,14 @@
 //! The report that a broker sends about the shards it leads.
 
+use std::collections::BTreeSet;
+
 use felix_model::ShardIndex;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::HostProblem;
 use crate::cluster::{BrokerId, Position, ResourceId, is_default};
+use crate::installation::TCP_PORTS;
 use crate::limits::{BROKERS_MAX, REPLICATION_FACTOR_MAX, SHARDS_REPORTED_MAX};
 
 /// A broker's report on the shards it leads. It lists only shards with problems. Every other shard that the broker led
@@ -31,6 +34,14 @@ pub struct BrokerReport {
     /// The brokers that connect to it, but do not accept its connections.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub blocked: Vec<BrokerId>,
+    /// The results of connecting to a few other brokers. Each has `broker`, `open`, `closed` and `is_slow`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schema(value_type = Vec<Object>)]
+    pub links: Vec<LinkReport>,
+    /// Its disk's `flush_micros` and `stalled_seconds`.
+    #[serde(default)]
+    #[schema(value_type = Object)]
+    pub disk: DiskSpeed,
     /// The problem with its clock, if any. `reason` names it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<Object>)]
@@ -65,12 +76,39 @@ impl BrokerReport {
         let copies_max = 2 * (REPLICATION_FACTOR_MAX as usize + 1);
         self.unreachable.len() <= BROKERS_MAX
             && self.blocked.len() <= BROKERS_MAX
+            && self.links.len() <= BROKERS_MAX
+            && self
+                .links
+                .iter()
+                .all(|it| it.open.len() + it.closed.len() <= TCP_PORTS.len())
             && self.version.as_ref().is_none_or(|it| it.len() <= 64)
             && self.set_aside.len() <= SHARDS_REPORTED_MAX
             && self.losses.len() <= SHARDS_REPORTED_MAX
             && self.shards.len() <= SHARDS_REPORTED_MAX
             && self.shards.iter().all(|it| it.copies.len() <= copies_max)
     }
+}
+
+/// The result of one broker's recent attempts to connect to another. Ports have their default numbers here.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LinkReport {
+    /// The other broker.
+    pub broker: BrokerId,
+    /// The ports that answered the last attempt.
+    pub open: BTreeSet<u16>,
+    /// The ports that have not answered for seconds, although the broker is live.
+    pub closed: BTreeSet<u16>,
+    /// Whether many answers were late.
+    pub is_slow: bool,
+}
+
+/// How fast a broker's disk is.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DiskSpeed {
+    /// The usual time of a recent flush, or 0 if the disk is idle.
+    pub flush_micros: u64,
+    /// For how long calls have waited without any returning.
+    pub stalled_seconds: u64,
 }
 
 /// A shard that is not fully served, or has a copy that is not current.

@@ -180,6 +180,11 @@ pub(super) fn measures(health: &ClusterHealth) -> Vec<Measure> {
             cluster.brokers().count() - live,
         ),
         gauge(
+            "felix_cluster_brokers_impaired",
+            "Brokers that should lead no shards, because of a closed port, a slow link or a slow disk.",
+            health.impaired().len(),
+        ),
+        gauge(
             "felix_cluster_brokers_draining",
             "Brokers that are drained or draining.",
             draining,

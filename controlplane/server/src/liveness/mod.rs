@@ -6,6 +6,7 @@
 
 mod detector;
 mod disks;
+mod impaired;
 mod members;
 mod reports;
 
@@ -19,6 +20,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::detector::{Detector, Round};
 use self::disks::Disks;
+use self::impaired::Impaired;
 pub(crate) use self::members::reachable_members;
 use self::reports::Reports;
 use crate::authority::Authority;
@@ -32,6 +34,7 @@ pub(crate) struct Heartbeats {
     round: Mutex<Round>,
     pub(crate) disks: Disks,
     pub(crate) reports: Reports,
+    pub(crate) impaired: Mutex<Impaired>,
 }
 
 impl Heartbeats {
@@ -56,7 +59,7 @@ impl Heartbeats {
         on_close.1.take();
     }
 
-    /// Returns each live broker's free space and progress, for placement decisions.
+    /// Returns each live broker's free space, progress and impairment, for placement decisions.
     pub(crate) fn observed(&self, authority: &Authority) -> Observed {
         let (health, mut observed) = (self.reports.health(authority), Observed::default());
         let brokers = health.catalogue().cluster().brokers();
@@ -68,6 +71,9 @@ impl Heartbeats {
             let progress = self.reports.progress(broker);
             observed.progress.insert(broker.id, progress);
         }
+        observed
+            .impaired
+            .clone_from(self.impaired.lock().confirmed());
         observed
     }
 

@@ -13,7 +13,7 @@ use axum::middleware::Next;
 use axum::response::Response;
 use axum::routing::{get, post};
 use axum::{Json, Router};
-use felix_broker::ShardCopier;
+use felix_broker::{OwnProblems, Running, ShardCopier};
 use felix_controlplane::{Authorized, HostOperation, HostRequest};
 use felix_meta::installation;
 use felix_model::NodeId;
@@ -42,6 +42,7 @@ pub(crate) struct Host {
     pub(crate) http: reqwest::Client,
     pub(crate) copier: ShardCopier,
     pub(crate) standing: Standing,
+    problems: OwnProblems,
 }
 
 /// How a host reaches the control plane.
@@ -58,14 +59,15 @@ impl Host {
         settings: Settings,
         http: reqwest::Client,
         standing: Standing,
-        copier: ShardCopier,
+        broker: &Running,
     ) -> Result<Self, Failure> {
         archive::clear_staging(&home)?;
         Ok(Self {
             home,
             settings,
             http,
-            copier,
+            copier: broker.copier(),
+            problems: broker.own_problems(),
             standing,
         })
     }
@@ -197,12 +199,12 @@ async fn status(State(host): State<Arc<Host>>, _: Caller) -> Result<Json<Value>,
             .is_some_and(|all| all.rotation.is_some())
     };
     let is_separate = |member: &Member| member.is_separate(&member.authority().catalogue());
-    let problem = match &host.standing {
-        Standing::Member(_) => None,
-        Standing::Broker(sign_in) => sign_in.problem().await,
-    };
+    let mut problems = host.problems.list();
+    if let Standing::Broker(sign_in) = &host.standing {
+        problems.extend(sign_in.problem().await);
+    }
     Ok(Json(json!({
-        "problems": Vec::from_iter(problem),
+        "problems": problems,
         "name": host.settings.name,
         "member": host.settings.member,
         "version": env!("CARGO_PKG_VERSION"),

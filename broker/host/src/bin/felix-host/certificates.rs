@@ -22,8 +22,8 @@ pub(crate) const DAY: Duration = Duration::from_secs(24 * 3600);
 /// How long a host's certificate is valid. A host renews it at every start and once a day.
 const HOST_DAYS: u32 = 90;
 const AUTHORITY_DAYS: u32 = 20 * 365;
-/// Certificates are dated this far back, because the issuer's clock may be ahead.
-const BACKDATED_DAYS: u32 = 30;
+/// Certificates are dated this far back, because the issuer's clock may be ahead, or a peer's behind.
+const BACKDATED_DAYS: u32 = 90;
 
 /// Every host's certificate holds this name until an operator removes it, because older clients expect it in every
 /// broker's certificate.

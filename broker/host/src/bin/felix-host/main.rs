@@ -12,6 +12,7 @@ mod certificates;
 mod challenge;
 mod client;
 mod failure;
+mod fallback;
 mod forward;
 mod gateway;
 mod home;

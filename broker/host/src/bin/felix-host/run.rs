@@ -25,7 +25,7 @@ use crate::home::{self, Home, Settings};
 use crate::member::Member;
 use crate::pod::Pod;
 use crate::sign_in::SignIn;
-use crate::{forward, listener, upkeep};
+use crate::{fallback, forward, listener, upkeep};
 
 const POLL: Duration = Duration::from_millis(200);
 const CHOICE_TIME: Duration = Duration::from_secs(5);
@@ -123,6 +123,10 @@ impl Servers {
             sleep(POLL).await;
         }
         let settings = home.settings()?;
+        if let Some(directory) = std::env::var_os("RUNTIME_DIRECTORY") {
+            self.tasks
+                .spawn(upkeep::publish_authorities(home.clone(), directory.into()));
+        }
         let http = client::trusting_file(&home.path(home::CA))?;
         connect_configs(home, &settings, &mut broker, &mut kafka);
         let standing = match settings.member {
@@ -150,13 +154,17 @@ impl Servers {
         };
         let started = start_broker(broker, kafka, Some(token.clone())).await?;
         let running = &self.broker.insert(started).broker;
-        let copier = running.copier();
-        if let Standing::Broker(sign_in) = &standing {
-            self.tasks
-                .spawn(Arc::clone(sign_in).keep_fresh(running.renewal_counter()));
-        }
+        running.probe_host_ports();
+        match &standing {
+            Standing::Member(member) => self
+                .tasks
+                .spawn(fallback::keep_choosing(Arc::clone(member))),
+            Standing::Broker(sign_in) => self
+                .tasks
+                .spawn(Arc::clone(sign_in).keep_fresh(running.renewal_counter())),
+        };
         let socket = listener::bind(settings.address.listen(port::HOST)).await?;
-        let host = Arc::new(Host::new(home.clone(), settings, http, standing, copier)?);
+        let host = Arc::new(Host::new(home.clone(), settings, http, standing, running)?);
         self.tasks.spawn(listener::serve(
             socket,
             home,

@@ -1,5 +1,8 @@
 //! Keeps a running host's certificate and credential current, and runs its part of a migration.
 
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -104,6 +107,21 @@ pub(crate) async fn keep_certificate(host: Arc<Host>, token: Held) {
         Ok(())
     };
     repeat("renew the host's certificate", step).await;
+}
+
+/// Keeps a copy of `ca.pem` that every user can read in `directory`, for a gateway that runs as another user.
+pub(crate) async fn publish_authorities(home: Home, directory: PathBuf) {
+    let (copy, next) = (directory.join(home::CA), directory.join("ca.next"));
+    let step = async move || {
+        let pem = home.read(home::CA)?;
+        if !fs::read_to_string(&copy).is_ok_and(|copied| copied == pem) {
+            fs::write(&next, pem)?;
+            fs::set_permissions(&next, Permissions::from_mode(0o644))?;
+            fs::rename(&next, &copy)?;
+        }
+        Ok(())
+    };
+    repeat("copy ca.pem to the runtime directory", step).await;
 }
 
 async fn report_to(

@@ -236,9 +236,17 @@ fn topology(state: &StreamState) -> Message {
     let shared = &state.conn.shared;
     let brokers = if let Some(cluster) = shared.shards.cluster() {
         let catalogue = shared.names.catalogue();
+        let links = cluster.ports.lock().reports();
+        // A client that waits for a broker leaves it once another broker stops listing it.
+        let is_hard_to_reach = |id| {
+            links
+                .iter()
+                .any(|it| it.broker == id && it.is_slower_than(&links))
+        };
         let live = catalogue
             .cluster()
             .brokers()
+            .filter(|broker| !is_hard_to_reach(broker.id))
             .filter(|broker| broker.is_live() && !(broker.id == cluster.me && shared.draining()));
         live.map(|broker| BrokerAddress {
             node_id: broker.spec.node_id.to_string(),

@@ -1,7 +1,9 @@
 //! Reports the problems of brokers' machines, and turns their remedies into advice.
 
+use std::io::ErrorKind;
 use std::time::Duration;
 
+use felix_controlplane_client::routes;
 use felix_meta::health::{HostProblem, Remedy};
 use felix_meta::installation::{CLIENT_PORT, TCP_PORTS};
 use serde::Deserialize as _;
@@ -10,9 +12,12 @@ use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::{CLOCK_SKEW_MS_MAX, Finding, Findings, Status, text};
+use super::{CLOCK_SKEW_MS_MAX, Finding, Findings, Status};
+use crate::api::Api;
 
 const CONNECT_TIME: Duration = Duration::from_secs(1);
+/// Long enough for TCP to repeat a lost packet.
+const ANSWER_TIME: Duration = Duration::from_secs(2);
 
 /// Reads a list of problems. Older releases send none.
 pub(super) fn read(list: Option<&Value>) -> Vec<HostProblem> {
@@ -22,22 +27,40 @@ pub(super) fn read(list: Option<&Value>) -> Vec<HostProblem> {
         .collect()
 }
 
-/// Connects to a host from this machine, to add what the cluster cannot see.
-pub(super) async fn probe(broker: &Value, is_live: bool, problems: &mut Vec<HostProblem>) {
-    let address = text(broker, "/node/spec/client_addr");
+/// Connects to a host that is down, to add what the cluster cannot see.
+pub(super) async fn probe(address: &str, host: &Api, problems: &mut Vec<HostProblem>) {
     for problem in problems.iter_mut() {
         if let HostProblem::IncomingBlocked { ports, .. } = problem {
-            return ports.extend(silent_ports(address).await.unwrap_or_default());
+            ports.extend(silent_ports(address).await.unwrap_or_default());
         }
     }
-    if !is_live
-        && matches!(
-            timeout(CONNECT_TIME, TcpStream::connect(address)).await,
-            Ok(Ok(_))
-        )
-    {
-        problems.push(HostProblem::NoHeartbeats);
+    if problems.iter().any(HostProblem::explains_down) {
+        return;
     }
+    let address = address.to_owned();
+    match timeout(ANSWER_TIME, TcpStream::connect(&address)).await {
+        Ok(Ok(_)) => {
+            if let Ok(Ok(status)) = timeout(ANSWER_TIME, host.call(routes::host_status())).await {
+                problems.extend(read(status.get("problems")));
+            }
+            if !problems.iter().any(HostProblem::explains_down) {
+                problems.push(HostProblem::NoHeartbeats);
+            }
+        }
+        Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => {
+            problems.push(HostProblem::Stopped { address })
+        }
+        Ok(Err(_)) | Err(_) => problems.push(HostProblem::Unreachable { address }),
+    }
+}
+
+/// Whether a broker was found to run, although it may be marked down.
+pub(super) fn still_runs(name: &str, findings: &Findings) -> bool {
+    let check = format!("broker {name}");
+    let found = findings.0.iter().filter(|it| it.check == check);
+    found
+        .filter_map(|it| it.problem.as_ref())
+        .any(HostProblem::explains_down)
 }
 
 /// The ports of a host that neither accept nor refuse a connection.
@@ -77,6 +100,12 @@ fn status(problem: &HostProblem) -> Status {
         }
         HostProblem::ClockUnconfirmed { .. } => Status::Warning,
         HostProblem::IncomingBlocked { .. }
+        | HostProblem::OutgoingBlocked { .. }
+        | HostProblem::SlowLink { .. }
+        | HostProblem::SlowDisk { .. }
+        | HostProblem::DiskStalled { .. }
+        | HostProblem::Stopped { .. }
+        | HostProblem::Unreachable { .. }
         | HostProblem::NoHeartbeats
         | HostProblem::KeyCopied { .. }
         | HostProblem::Unknown => Status::Problem,
@@ -84,7 +113,17 @@ fn status(problem: &HostProblem) -> Status {
 }
 
 fn advice(remedy: Remedy, name: &str) -> String {
+    let replace =
+        format!("if it is permanently lost, run `felixctl cluster invite --replace {name}`");
     match remedy {
+        Remedy::StartHost => format!("start it; {replace}"),
+        Remedy::ReconnectHost => format!("check its power and its network; {replace}"),
+        Remedy::CheckNetwork => {
+            "look for dropped packets with `ip -s link`, and for other traffic on its link".into()
+        }
+        Remedy::CheckDisk => {
+            "look for disk errors with `dmesg`, and for other programs that use the disk".into()
+        }
         Remedy::OpenPorts => {
             "open these ports in its firewall; it then returns by itself, with its data".into()
         }

@@ -3,6 +3,7 @@
 use felix_controlplane_client::routes;
 use serde_json::Value;
 
+use super::hosts::still_runs;
 use super::{Findings, Status, text};
 use crate::commands::App;
 use crate::commands::shard::{admin_api, health_of};
@@ -17,6 +18,7 @@ const MOVES: &str = "moves";
 const STREAMS_NAMED_MAX: usize = 5;
 const DISK_FREE_PERCENT_MIN: u64 = 10;
 
+const REPAIR_FIRST: &str = "repair the brokers named above; one that still runs has its data";
 const DISK_FULL: &str = "its disk is full";
 const NODE_FULL: &str = "writes are refused for lack of space";
 const AWAITS_SHARES: &str = "it serves nothing until every share of the restored backup has joined";
@@ -57,6 +59,19 @@ pub(super) fn check_shards(shards: &[Value], brokers: usize, findings: &mut Find
         let field = |pointer| text(&health, pointer);
         let (state, stuck) = (field("/state"), field("/stuck/reason"));
         let (reason, advice) = (field("/problem/reason"), field("/problem/advice"));
+        let copies = health.get("copies").and_then(Value::as_array);
+        let mut down = copies
+            .into_iter()
+            .flatten()
+            .filter(|it| text(it, "/state") == "down");
+        let advice = match field("/problem/code") {
+            "no_majority" | "copy_down"
+                if down.any(|it| still_runs(text(it, "/broker"), findings)) =>
+            {
+                REPAIR_FIRST
+            }
+            _ => advice,
+        };
         if !stuck.is_empty() {
             let mut advice = field("/stuck/advice").to_owned();
             // Suggest `shard cancel` only for a move. Other changes to the replica set cannot be cancelled.

@@ -20,6 +20,7 @@ use super::machine::{InstallFailed, Machine};
 use super::network::{Caller, Network};
 use super::raft_dir::{Draw, Identity, RaftDir, RaftDirRefused};
 use super::records::{Reach, RecordLog, RecordsFailed};
+use super::relay::Relay;
 use super::snapshot::Incoming;
 use super::stats::Counts;
 use super::transport::{Alone, Peer, Transport};
@@ -160,6 +161,7 @@ pub struct Core {
     pub(crate) counts: Counts,
     /// The heartbeat counters of all brokers. Other members send theirs here while this member leads.
     pub(crate) heartbeats: Mutex<crate::ledger::HeartbeatCounts>,
+    pub(crate) relay: Mutex<Relay>,
     /// The brokers' disk space, collected while this member leads.
     pub(crate) disks: Mutex<crate::ledger::DiskReports>,
     /// The brokers' shard reports, collected while this member leads.
@@ -215,7 +217,9 @@ impl Core {
         };
         let config = Arc::new(config(&options)?);
         let raft = Raft::new(options.member, config, network, log.clone(), machine).await?;
+        let relay = Relay::new(2 * options.timing.heartbeat, options.timing.election_max);
         let core = Arc::new(Self {
+            relay: Mutex::new(relay),
             identity,
             options,
             raft,

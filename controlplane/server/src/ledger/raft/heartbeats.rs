@@ -11,13 +11,15 @@ use crate::ledger::{DiskReports, HeartbeatCounts, PooledReport, ReportExchange};
 
 impl Core {
     pub(crate) async fn pool_heartbeats(&self, heard: &[BrokerId]) -> Option<HeartbeatCounts> {
-        if let Ok(counts) = self.pool_heartbeats_here(heard) {
-            return Some(counts);
-        }
-        let Reply::Heartbeats(counts) = self.ask_pool(Ask::Heartbeats(heard.to_vec())).await?
-        else {
+        let heard = self.relay.lock().begin_exchange(heard, Instant::now());
+        let reply = match self.pool_heartbeats_here(&heard) {
+            Ok(counts) => Reply::Heartbeats(counts),
+            Err(_) => self.ask_pool(Ask::Heartbeats(heard)).await?,
+        };
+        let Reply::Heartbeats(counts) = reply else {
             return None;
         };
+        self.relay.lock().on_delivered(Instant::now());
         Some(counts)
     }
 

@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use felix_meta::BrokerId;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -20,6 +21,9 @@ pub(crate) struct View {
     pub(crate) unreachable: BTreeSet<u64>,
     /// Whether the member leads or follows a working leader.
     pub(crate) has_leader: bool,
+    /// The brokers that the member hears, while it cannot tell the leader itself.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) undelivered: BTreeSet<BrokerId>,
 }
 
 /// The state of one member's links with the other voters.
@@ -194,7 +198,7 @@ mod tests {
     fn cannot_reach(member: u64) -> Option<View> {
         Some(View {
             unreachable: [member].into(),
-            has_leader: false,
+            ..View::default()
         })
     }
 }

@@ -24,6 +24,7 @@ mod probes;
 mod propose;
 mod raft_dir;
 mod records;
+mod relay;
 mod room;
 mod serve;
 mod snapshot;

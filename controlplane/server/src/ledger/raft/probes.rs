@@ -23,7 +23,7 @@ impl Core {
                 () = self.stopping.cancelled() => return,
                 Some(Ok((member, view))) = probes.join_next() => {
                     in_flight.remove(&member);
-                    self.links.lock().on_probe(member, view, Instant::now());
+                    self.on_probe(member, view);
                 }
                 _ = rounds.tick() => {
                     for member in self.update_voters() {
@@ -50,10 +50,23 @@ impl Core {
         let timeout = self.options.timing.election_min;
         let followed_at = *self.followed_at.lock();
         let has_leader = self.leads() || followed_at.is_some_and(|at| at.elapsed() <= timeout);
+        let undelivered = self.relay.lock().offer(Instant::now());
         View {
+            undelivered,
             unreachable: self.links.lock().unreachable(),
             has_leader,
         }
+    }
+
+    fn on_probe(&self, member: u64, view: Option<View>) {
+        // A member that cannot call this one either has the fault itself, and its brokers can change nothing through it.
+        if let Some(view) = view
+            .as_ref()
+            .filter(|it| !it.unreachable.contains(&self.member()))
+        {
+            self.relay.lock().accept(view.undelivered.clone());
+        }
+        self.links.lock().on_probe(member, view, Instant::now());
     }
 
     /// Returns the other voters.

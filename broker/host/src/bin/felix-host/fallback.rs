@@ -1,0 +1,58 @@
+//! Points the servers of a member host at another member while their own takes no writes. Its broker then stays live and
+//! keeps following the catalogue.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use felix_controlplane_client::Addresses;
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+use crate::address::port;
+use crate::client::send;
+use crate::member::Member;
+
+const INTERVAL: Duration = Duration::from_millis(200);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Runs until it is dropped.
+pub(crate) async fn keep_choosing(member: Arc<Member>) {
+    let own = member.settings.address.control_plane("");
+    let (addresses, mut other) = (Addresses::of(&own), None);
+    loop {
+        if member.authority().is_healthy() {
+            other = None;
+        } else if first_ready(&member, Vec::from_iter(other.clone()))
+            .await
+            .is_none()
+        {
+            other = first_ready(&member, other_hosts(&member)).await;
+            if let Some(url) = &other {
+                tracing::warn!(url, "this host's member takes no writes; using another");
+            }
+        }
+        addresses.switch_to(other.as_ref().unwrap_or(&own));
+        sleep(INTERVAL).await;
+    }
+}
+
+fn other_hosts(member: &Member) -> Vec<String> {
+    let catalogue = member.authority().catalogue();
+    let specs = catalogue.cluster().brokers().map(|broker| &broker.spec);
+    let others = specs.filter(|spec| spec.node_id != member.settings.name);
+    let addresses = others.filter_map(|spec| spec.address(port::CONTROL_PLANE));
+    addresses.map(|it| format!("https://{it}")).collect()
+}
+
+async fn first_ready(member: &Member, urls: Vec<String>) -> Option<String> {
+    let mut probes = JoinSet::new();
+    for url in urls {
+        let request = member.http.get(format!("{url}/v1/system/ready"));
+        probes.spawn(async { send(request.timeout(PROBE_TIMEOUT)).await.map(|_| url) });
+    }
+    loop {
+        if let Ok(Ok(url)) = probes.join_next().await? {
+            return Some(url);
+        }
+    }
+}

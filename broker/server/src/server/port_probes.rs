@@ -1,0 +1,90 @@
+//! Connects to the ports of a few other brokers each second. The other machine's kernel answers, so the result shows the
+//! state of the network however busy that broker is.
+
+use std::io::ErrorKind;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use felix_controlplane_client::Addresses;
+use felix_meta::installation::{
+    CLIENT_PORT, CONTROL_PLANE_PORT, KAFKA_PORT, PEER_PORT, RAFT_PORT, TCP_PORTS,
+};
+use felix_meta::{BrokerId, BrokerMode, BrokerRecord};
+use tokio::net::{TcpStream, lookup_host};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::logs::cluster::Cluster;
+use crate::logs::ports::Outcome;
+
+const INTERVAL: Duration = Duration::from_secs(1);
+/// Above a round trip between continents, and below the second after which TCP repeats a lost packet.
+const LATE_AFTER: Duration = Duration::from_millis(400);
+const TIMEOUT: Duration = Duration::from_millis(2500);
+/// Each broker probes this many of the next brokers by id, so its work does not grow with the cluster.
+const PEERS_MAX: usize = 4;
+
+/// Runs until it is dropped.
+pub(super) async fn keep_probing(cluster: &Arc<Cluster>) {
+    let mut probes = JoinSet::new();
+    for round in 0.. {
+        let catalogue = cluster.catalogue.current();
+        let peers = peers_of(cluster.me, catalogue.cluster());
+        let states = peers.iter().map(|it| (it.id, it.is_live())).collect();
+        cluster.ports.lock().begin_round(round, &states);
+        let ports: &[u16] = match cluster.is_on_hosts.load(Ordering::Relaxed) {
+            true => &TCP_PORTS,
+            false => &[CLIENT_PORT, PEER_PORT, KAFKA_PORT],
+        };
+        for peer in peers {
+            for &port in ports {
+                let address = peer.spec.address(port);
+                if let Some(address) = address.filter(|it| !Addresses::is_loopback(it)) {
+                    let (cluster, id) = (Arc::clone(cluster), peer.id);
+                    probes.spawn(async move {
+                        if let Some(outcome) = probe(&address, port).await {
+                            cluster.ports.lock().observe(round, id, port, outcome);
+                        }
+                    });
+                }
+            }
+        }
+        sleep(INTERVAL).await;
+        while probes.try_join_next().is_some() {}
+        // A lookup cannot be cancelled and holds a thread, so start no more while a name server hangs.
+        while probes.len() > 3 * PEERS_MAX * ports.len() {
+            probes.join_next().await;
+        }
+    }
+}
+
+fn peers_of(me: BrokerId, cluster: &felix_meta::Cluster) -> Vec<&BrokerRecord> {
+    let others = cluster
+        .brokers()
+        .filter(|it| it.id != me && it.mode != BrokerMode::Removed);
+    let mut peers: Vec<_> = others.collect();
+    peers.sort_by_key(|it| (it.id < me, it.id));
+    peers.truncate(PEERS_MAX);
+    peers
+}
+
+/// `None` if the name does not resolve here, which says nothing about the other machine.
+async fn probe(address: &str, default_port: u16) -> Option<Outcome> {
+    let resolved: Vec<_> = lookup_host(address).await.ok()?.collect();
+    let began = Instant::now();
+    let is_answered = match timeout(TIMEOUT, TcpStream::connect(resolved.as_slice())).await {
+        Ok(Ok(_)) => true,
+        // Only members of the control plane listen on these ports.
+        Ok(Err(error)) => {
+            error.kind() == ErrorKind::ConnectionRefused
+                && matches!(default_port, CONTROL_PLANE_PORT | RAFT_PORT)
+        }
+        Err(_) => false,
+    };
+    Some(match is_answered {
+        false => Outcome::Failed,
+        true if began.elapsed() > LATE_AFTER => Outcome::Late,
+        true => Outcome::Quick,
+    })
+}
