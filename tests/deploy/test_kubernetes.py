@@ -18,7 +18,7 @@ import pytest
 from deploy.kubelet import CLAIMS, NAMESPACE, PODS, SECRETS, SERVICES, kubernetes
 from rig.hosts import shell
 from rig.processes import ROOT
-from rig.waiting import until
+from rig.waiting import PATIENCE, until
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(1800)]
 
@@ -171,6 +171,39 @@ def test_pods_form_a_cluster_and_survive_a_rolling_restart_and_a_lost_volume(net
         assert founders(nodes) == 1 and nodes.api.secret("felix-ca") == authority
         logs = "".join(log.read_text() for log in network.home.glob("*.log"))
         assert "fsk_" not in logs and "unknown variable" not in logs
+
+
+def test_a_rollout_stops_no_pod_while_another_is_down(network):
+    with kubernetes(network) as nodes:
+        nodes.api.helm(f"install felix {CHART} {WAIT}")
+        machine, before = application(nodes), set(nodes.pods)
+
+        def take_down(name):
+            nodes.held.add(name)
+            nodes.api.call("DELETE", f"{PODS}/{name}", {"gracePeriodSeconds": 0})
+            await_ready(nodes, [it for it in FIRST if it != name])
+
+        def check_that_it_serves_until_the_other_returns(pod):
+            until(lambda: "keeps serving" in pod.host.log.read_text(), f"{pod.name} to be deleted")
+            machine.run("felixctl pub orders during --count 30 --idempotent --timeout 60s")
+            assert pod.host.service.poll() is None
+            nodes.held.clear()
+            assert pod.host.service.wait(PATIENCE) == 0
+
+        second, third = nodes.pod("felix-1"), nodes.pod("felix-2")
+        take_down("felix-0")
+        nodes.api.helm(f"upgrade felix {CHART} --reuse-values --set podAnnotations.restart=now")
+        check_that_it_serves_until_the_other_returns(third)
+        # The rollout now waits for minReadySeconds, during which a pod fails again.
+        await_ready(nodes)
+        take_down("felix-0")
+        check_that_it_serves_until_the_other_returns(second)
+        await_ready(nodes)
+        assert not before & set(nodes.pods)
+
+        take_down("felix-0")
+        nodes.api.helm(f"uninstall felix {WAIT}")
+        until(lambda: not nodes.pods, "the pods to go")
 
 
 def test_the_console_a_fourth_pod_and_a_rotation_reach_their_services_and_secret(network):

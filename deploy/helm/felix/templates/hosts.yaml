@@ -50,7 +50,8 @@ spec:
     spec:
       serviceAccountName: {{ .Release.Name }}-host
       automountServiceAccountToken: true
-      terminationGracePeriodSeconds: 120
+      # A deleted pod keeps serving until `broker can-stop` allows it to stop, which may take the repair of another pod.
+      terminationGracePeriodSeconds: 604800
       {{- include "felix.pod" . | nindent 6 }}
       {{- if .Values.oneHostPerNode }}
       affinity:
@@ -120,6 +121,7 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
+            terminationGracePeriodSeconds: 120
           resources: {{- toYaml .Values.resources | nindent 12 }}
           volumeMounts:
             - { name: data, mountPath: /var/lib/felix }

@@ -19,6 +19,7 @@ rules:
       {{- if (.Values.backup).enabled }}
       - {{ .Release.Name }}-backup
       {{- end }}
+  - { apiGroups: [apps], resources: [statefulsets], verbs: [get], resourceNames: [{{ .Release.Name | quote }}] }
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding

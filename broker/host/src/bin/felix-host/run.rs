@@ -92,11 +92,17 @@ pub(crate) async fn host(
         started = Box::pin(servers.start(&home, files)) => started,
         () = &mut stop => return servers.stop().await,
     };
-    if started.is_ok() {
+    // This drops the host, whose handle would keep the control plane from shutting down.
+    let served = async {
+        let (host, token) = started?;
         stop.await;
-    }
-    let stopped = servers.stop().await;
-    started.and(stopped)
+        if let Some(pod) = &servers.pod {
+            pod.wait_to_stop(&host, &token).await;
+        }
+        Ok(())
+    };
+    let served = Box::pin(served).await;
+    served.and(servers.stop().await)
 }
 
 /// The parts that have started so far.
@@ -111,7 +117,12 @@ struct Servers {
 }
 
 impl Servers {
-    async fn start(&mut self, home: &Home, files: &ConfigFiles) -> Result<(), Failure> {
+    /// Returns the running host and its broker's token.
+    async fn start(
+        &mut self,
+        home: &Home,
+        files: &ConfigFiles,
+    ) -> Result<(Arc<Host>, Held), Failure> {
         let (mut broker, mut kafka) = files.load()?;
         if let Some(pod) = &self.pod {
             pod.prepare(home, &mut self.tasks).await?;
@@ -179,12 +190,13 @@ impl Servers {
                 .spawn(forward::learn_peers(Arc::clone(&host), token.clone())),
         };
         if let Some(pod) = self.pod.clone() {
-            pod.start_tasks(&host, &token, &mut self.tasks);
+            pod.start_tasks(&host, &token, running, &mut self.tasks);
         }
-        self.tasks.spawn(upkeep::keep_certificate(host, token));
+        self.tasks
+            .spawn(upkeep::keep_certificate(Arc::clone(&host), token.clone()));
         self.ready = Some(lock(home, home::READY_LOCK).await?);
         tracing::info!("the host is ready");
-        Ok(())
+        Ok((host, token))
     }
 
     async fn start_member(

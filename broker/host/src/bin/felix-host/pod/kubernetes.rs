@@ -24,6 +24,7 @@ pub(super) struct Kubernetes {
     token_file: PathBuf,
     /// The common prefix of the API paths of this Helm release's Secrets.
     secrets: String,
+    stateful_set: String,
 }
 
 /// One version of a Secret. It has no `Debug`, because it holds secrets.
@@ -37,14 +38,16 @@ impl Kubernetes {
     pub(super) fn new(options: &Options) -> Result<Self, Failure> {
         let (directory, host, port) = (&options.account_dir, &options.api_host, options.api_port);
         let namespace = read(&directory.join("namespace"))?;
+        let release = &options.release;
         Ok(Self {
             http: client::trusting_file(&directory.join("ca.crt"))?,
             url: match host.parse() {
-                Ok(ip) => format!("https://{}/api/v1", SocketAddr::new(ip, port)),
-                Err(_) => format!("https://{host}:{port}/api/v1"),
+                Ok(ip) => format!("https://{}", SocketAddr::new(ip, port)),
+                Err(_) => format!("https://{host}:{port}"),
             },
             token_file: directory.join("token"),
-            secrets: format!("namespaces/{namespace}/secrets/{}-", options.release),
+            secrets: format!("api/v1/namespaces/{namespace}/secrets/{release}-"),
+            stateful_set: format!("apis/apps/v1/namespaces/{namespace}/statefulsets/{release}"),
         })
     }
 
@@ -84,8 +87,12 @@ impl Kubernetes {
         }
     }
 
+    pub(super) async fn stateful_set(&self) -> Result<Value, Failure> {
+        self.call(Method::GET, &self.stateful_set, None).await
+    }
+
     pub(super) async fn zone_of(&self, node: &str) -> Result<NodeId, Failure> {
-        let path = format!("nodes/{node}");
+        let path = format!("api/v1/nodes/{node}");
         let found = self.call(Method::GET, &path, None).await?;
         let labels = found.pointer("/metadata/labels");
         let zone = labels.and_then(|labels| labels.get(ZONE_LABEL)?.as_str()?.parse().ok());
@@ -112,7 +119,7 @@ impl Kubernetes {
         let answer = call(request.timeout(REQUEST_TIME)).await;
         answer.map_err(|failure| match failure.status {
             StatusCode::CONFLICT => failure,
-            status @ (StatusCode::NOT_FOUND | StatusCode::FORBIDDEN) => Failure::failed(format!(
+            status @ (StatusCode::NOT_FOUND | StatusCode::FORBIDDEN | StatusCode::UNAUTHORIZED) => Failure::failed(format!(
                 "Kubernetes answers {status} for {path}; `helm upgrade` restores the chart's Secrets and roles"
             )),
             _ => Failure::unavailable(format!("the Kubernetes API request for {path} failed: {failure}")),

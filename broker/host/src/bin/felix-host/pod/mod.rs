@@ -12,6 +12,7 @@ mod enrol;
 mod kubernetes;
 mod probes;
 mod publish;
+mod stop;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -114,12 +115,14 @@ impl Pod {
         self: Arc<Self>,
         host: &Arc<Host>,
         token: &Held,
+        broker: &felix_broker::Running,
         tasks: &mut JoinSet<()>,
     ) {
         let is_ready = Arc::clone(&self.is_ready);
         tasks.spawn(probes::update_readiness(
             Arc::clone(host),
             token.clone(),
+            broker.readiness(),
             is_ready,
         ));
         if let Standing::Member(member) = &host.standing {

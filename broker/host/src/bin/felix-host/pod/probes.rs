@@ -55,11 +55,22 @@ pub(super) async fn serve(
     })
 }
 
-/// Keeps `is_ready` up to date. The flag keeps its value while the control plane is unreachable, because the broker
-/// keeps serving.
-pub(super) async fn update_readiness(host: Arc<Host>, token: Held, is_ready: Arc<AtomicBool>) {
+/// Keeps `is_ready` up to date. The flag keeps its value while the control plane is unreachable, if the broker keeps
+/// serving.
+pub(super) async fn update_readiness(
+    host: Arc<Host>,
+    token: Held,
+    broker_readiness: impl Fn() -> Result<(), String>,
+    is_ready: Arc<AtomicBool>,
+) {
     let (mut waiting, mut has_caught_up) = (Waiting::default(), false);
     loop {
+        if let Err(why) = broker_readiness() {
+            is_ready.store(false, Ordering::Relaxed);
+            waiting.note("this pod is not ready", Err(Failure::unavailable(why)));
+            sleep(INTERVAL).await;
+            continue;
+        }
         let outcome = match obstacle(&host, &token, has_caught_up).await {
             // A control plane of an older release has no health report.
             Err(failure) if failure.status == StatusCode::NOT_FOUND => Ok(None),
@@ -114,7 +125,7 @@ async fn obstacle(
     Ok(is_behind.then_some("its copies are catching up"))
 }
 
-async fn get_json<T: DeserializeOwned>(
+pub(super) async fn get_json<T: DeserializeOwned>(
     host: &Host,
     token: &Held,
     path: &str,
