@@ -367,6 +367,9 @@ async fn accept(
         let _ = stream.set_nodelay(true);
         let (shared, tls) = (Arc::clone(&shared), tls.clone());
         connections.spawn(async move {
+            if felix_process::http::is_port_check(&stream).await {
+                return;
+            }
             shared.metrics.connections_total.increment(1);
             shared.metrics.connections.increment(1.0);
             serve(stream, peer, tls, Arc::clone(&shared)).await;

@@ -1,6 +1,7 @@
 """A host with a faulty network, disk or clock harms no other, and `doctor` names it."""
 
 import json
+import ssl
 
 import pytest
 
@@ -72,7 +73,11 @@ def survive(network, count, role, fault):
         other = next(host for host in hosts if host is not bad)
         with fault.apply(bad):
             writers.await_progress()
-            await_problem(other, bad, fault.reason, **fault.fields)
+            if role == "broker" and fault.reason == "outgoing_blocked" and 8443 in fault.fields["ports"]:
+                # It cannot have the token of `doctor` checked, and so tells it nothing.
+                await_problem(other, bad, "no_heartbeats")
+            else:
+                await_problem(other, bad, fault.reason, **fault.fields)
             if fault.moves_leaders:
                 until(
                     lambda: nothing([it for it in other.items("felixctl shard ls") if it["leader"] == bad.name]),
@@ -86,7 +91,10 @@ def survive(network, count, role, fault):
         return writers.finish()
 
 
-@pytest.mark.parametrize(("role", "fault"), [("leader", "all-incoming"), ("follower", "new-connections")])
+@pytest.mark.parametrize(
+    ("role", "fault"),
+    [("leader", "all-incoming"), ("follower", "new-connections"), ("follower", "slow-link"), ("follower", "hung-disk")],
+)
 def test_the_others_serve_every_shard_and_doctor_names_the_bad_host(network, role, fault):
     survive(network, 3, role, FAULTS[fault])
 
@@ -119,6 +127,26 @@ def test_a_host_that_is_cut_off_is_not_ready_and_doctor_tells_it_from_a_stopped_
     until(lambda: readiness() == ["200"] * 3, "the host to be ready")
     bad.kill()
     await_problem(other, bad, "stopped")
+
+
+def test_a_host_measures_its_memory_files_flushes_and_certificate(network):
+    [host] = network.cluster("one")
+    host.run("felixctl stream create orders --sync on_commit")
+
+    def metrics():
+        lines = host.run("curl --silent http://127.0.0.1:8080/metrics").splitlines()
+        return {name: float(value) for name, value in (it.rsplit(" ", 1) for it in lines if it.startswith("felix_"))}
+
+    def has_timed_flushes():
+        host.run("felixctl pub orders hello")
+        return metrics()["felix_storage_flush_latency_seconds"] > 0
+
+    until(has_timed_flushes, "the flushes to be timed")
+    found = metrics()
+    assert 10e6 < found["felix_broker_memory_bytes"] < found["felix_broker_memory_limit_bytes"]
+    assert 10 < found["felix_broker_open_files"] < found["felix_broker_open_files_limit"]
+    expiry = host.run(f"openssl x509 -noout -enddate -in {host.dir}/host.pem").strip().removeprefix("notAfter=")
+    assert found["felix_broker_certificate_expiry_timestamp_seconds"] == ssl.cert_time_to_seconds(expiry)
 
 
 def test_a_member_whose_clock_is_off_starts_and_issues_tokens_that_all_hosts_accept(network):

@@ -188,7 +188,10 @@ def test_an_administrator_cannot_lock_everybody_out(network):
 
 
 def test_names_and_the_authority_change_under_load(network):
-    one, *_ = hosts = [network.add(name).start() for name in ("one", "two", "three", "four")]
+    one, *_ = hosts = [network.add(name) for name in ("one", "two", "three", "four")]
+    one.environment["RUNTIME_DIRECTORY"] = str(network.home)
+    for host in hosts:
+        host.start()
     one.run(f"felixctl cluster init --address {one.address} --shared-name felix.example.com")
     for host in hosts[1:]:
         host.run(one.run("felixctl cluster invite"))
@@ -199,6 +202,9 @@ def test_names_and_the_authority_change_under_load(network):
     with traffic(*hosts):
         one.run("felixctl cluster names --add 10.0.0.100 --remove localhost")
         rotate(one, hosts)
+    for_gateway = network.home / "ca.pem"
+    until(lambda: for_gateway.read_text() == (one.dir / "ca.pem").read_text(), "the public copy of ca.pem")
+    assert for_gateway.stat().st_mode & 0o777 == 0o644
     assert "join-" not in one.run(f"{SYSTEM} service-account ls")
     assert names_in_certificate(hosts[3]) == {hosts[3].address, "felix.example.com", "10.0.0.100"}
     for host in hosts[:3]:

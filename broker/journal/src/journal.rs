@@ -36,7 +36,7 @@ mod queued_log;
 mod retain;
 mod room;
 
-pub use activity::DiskActivity;
+pub use activity::{Calls, DiskActivity};
 pub use metered::disk_with_ballast;
 use pool::Pool;
 use queued_log::QueuedLog;

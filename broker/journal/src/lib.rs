@@ -28,8 +28,8 @@ pub use data_dir::{DataDir, DataDirRefused, Identity, LogLocation};
 pub use disk::{Disk, DiskError, DiskFile, Entry, RealDisk, SimDisk, Space};
 pub use inspect::{Inspection, Verdict, inspect};
 pub use journal::{
-    Completions, DiskActivity, Journal, JournalOptions, LogHandle, Room, SyncMode, WriteFailure,
-    disk_with_ballast,
+    Calls, Completions, DiskActivity, Journal, JournalOptions, LogHandle, Room, SyncMode,
+    WriteFailure, disk_with_ballast,
 };
 pub use log::{
     AppendFailed, BatchFate, CompactFailed, CompactJob, CompactOptions, Compacted, Damage,

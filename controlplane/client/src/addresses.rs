@@ -38,8 +38,9 @@ impl Addresses {
     /// The addresses in a comma-separated list of URLs.
     #[must_use]
     pub fn of(list: &str) -> Arc<Self> {
+        let given: Vec<String> = Self::split(list).map(str::to_owned).collect();
+        let key = given.join(",");
         let new = || {
-            let given: Vec<String> = Self::split(list).map(str::to_owned).collect();
             Arc::new(Self {
                 known: Mutex::new(given.clone()),
                 given,
@@ -47,7 +48,7 @@ impl Addresses {
                 last_learned: Mutex::default(),
             })
         };
-        Arc::clone(BY_LIST.lock().entry(list.to_owned()).or_insert_with(new))
+        Arc::clone(BY_LIST.lock().entry(key).or_insert_with(new))
     }
 
     /// The URLs in a comma-separated list, without trailing slashes. There is always at least one, which may be empty.

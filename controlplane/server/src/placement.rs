@@ -36,8 +36,10 @@ async fn keep_placing(app: &App) {
     loop {
         drop(timeout(REPAIR_PAUSE, app.placement_changed.notified()).await);
         let elapsed = std::mem::replace(&mut began, Instant::now()).elapsed();
-        let mut due = timers.advance(app.authority.catalogue().cluster(), elapsed);
-        if app.heartbeats.impaired.lock().delays_rebalance() {
+        let catalogue = app.authority.catalogue();
+        let mut due = timers.advance(catalogue.cluster(), elapsed);
+        let is_eligible = |id| catalogue.cluster().is_eligible(id);
+        if app.heartbeats.impaired.lock().delays_rebalance(is_eligible) {
             due.retain(|command| *command != ClusterCommand::Rebalance);
         }
         if let Err(error) = step(app, due, &mut checked).await {

@@ -42,7 +42,7 @@ pub fn disk_with_ballast(inner: Arc<dyn Disk>, root: &Path) -> Result<Arc<dyn Di
 /// use it for a sync, which must not be retried.
 fn with_ballast<T>(room: &Room, call: impl Fn() -> io::Result<T>) -> io::Result<T> {
     loop {
-        match room.activity.count(&call) {
+        match room.activity.count_write(&call) {
             Err(error) if is_full(error.kind()) && room.release_ballast() => {}
             result => return result,
         }
@@ -105,7 +105,10 @@ impl Disk for MeteredDisk {
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        self.inner.sync_dir(dir)
+        match self.room.covers(dir) {
+            true => self.room.activity.count_flush(|| self.inner.sync_dir(dir)),
+            false => self.inner.sync_dir(dir),
+        }
     }
 
     fn space(&self, dir: &Path) -> io::Result<Space> {

@@ -155,6 +155,9 @@ impl Listener {
                 let limits = self.limits;
                 connections.spawn(async move {
                     let served = async {
+                        if tls.is_some() && is_port_check(&stream).await {
+                            return Ok(());
+                        }
                         let (stream, connection) = handshake(stream, connection, tls).await?;
                         serve_connection(stream, connection, limits, router, stop).await
                     };
@@ -184,6 +187,13 @@ async fn next(tcp: &TcpListener) -> (TcpStream, SocketAddr) {
         }
         tokio::time::sleep(ACCEPT_RETRY).await;
     }
+}
+
+/// Whether the peer closes the connection at once and without a byte, as brokers and load balancers do to check a port.
+pub async fn is_port_check(stream: &TcpStream) -> bool {
+    /// Short, because it adds to the time for which a silent client holds a connection.
+    const WAIT: Duration = Duration::from_millis(250);
+    matches!(timeout(WAIT, stream.peek(&mut [0])).await, Ok(Ok(0)))
 }
 
 async fn handshake(

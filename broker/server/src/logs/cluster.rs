@@ -374,6 +374,12 @@ impl Cluster {
         *self.catalogue.state().borrow() == FollowerState::Following
     }
 
+    /// Whether the rest of the cluster goes on without this broker, as far as it can tell.
+    pub(crate) fn is_left_out(&self) -> bool {
+        self.is_cut_off.load(Ordering::Relaxed)
+            || !self.catalogue.current().cluster().is_live(self.me)
+    }
+
     /// Whether this broker has peers, but can reach neither them nor the control plane.
     pub(crate) async fn is_isolated(&self) -> bool {
         let is_alone = || {

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use felix_journal::DiskActivity;
+use felix_journal::{Calls, DiskActivity};
 use felix_meta::health::DiskSpeed;
 
 /// The time between two calls of [`DiskMonitor::observe`]. Counting calls instead of time means that a pause of this
@@ -26,12 +26,14 @@ pub(crate) struct DiskMonitor {
 impl DiskMonitor {
     pub(crate) fn observe(&mut self, now: DiskActivity) {
         let last = std::mem::replace(&mut self.last, now);
-        let is_stalled = last.started > last.finished && now.finished == last.finished;
-        self.stalled = match is_stalled {
+        let hang =
+            |last: Calls, now: Calls| last.started > last.finished && now.finished == last.finished;
+        self.stalled = match hang(last.writes, now.writes) || hang(last.flushes, now.flushes) {
             true => self.stalled + ROUND,
             false => Duration::ZERO,
         };
-        let flushes = u32::try_from(now.flushes - last.flushes).unwrap_or(u32::MAX);
+        let flushes = now.flushes.finished - last.flushes.finished;
+        let flushes = u32::try_from(flushes).unwrap_or(u32::MAX);
         if let Some(mean) = (now.flush_time - last.flush_time).checked_div(flushes) {
             self.idle_rounds = 0;
             self.samples.push_front(mean);
@@ -62,7 +64,7 @@ mod tests {
     fn the_latency_follows_most_of_the_recent_flushes_and_is_forgotten_on_an_idle_disk() {
         let (mut monitor, mut activity) = (DiskMonitor::default(), DiskActivity::default());
         let latencies = [900, 900, 2, 2, 2, 900, 900, 900].map(|micros| {
-            activity.flushes += 2;
+            activity.flushes.finished += 2;
             activity.flush_time += 2 * Duration::from_micros(micros);
             monitor.observe(activity);
             monitor.speed().flush_micros
@@ -73,13 +75,12 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_is_stalled_while_calls_wait_and_none_returns() {
+    fn a_disk_is_stalled_while_flushes_wait_and_none_returns() {
         let mut monitor = DiskMonitor::default();
         let rounds = [(0, 0), (1, 0), (1, 0), (3, 0), (3, 1), (3, 3), (3, 3)];
         let stalls = rounds.map(|(started, finished)| {
             monitor.observe(DiskActivity {
-                started,
-                finished,
+                flushes: Calls { started, finished },
                 ..DiskActivity::default()
             });
             monitor.speed().stalled_seconds

@@ -81,7 +81,7 @@ impl Shared {
             return Err("the disk is stalled".into());
         }
         if let Some(cluster) = self.shards.cluster() {
-            if cluster.is_cut_off.load(Ordering::Relaxed) {
+            if cluster.is_left_out() {
                 return Err("cut off from the cluster".into());
             }
             if cluster.reachability.lock().is_blocked() {

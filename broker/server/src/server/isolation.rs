@@ -26,7 +26,8 @@ pub(super) async fn shed_clients(shared: Arc<Shared>) {
     let Some(cluster) = shared.shards.cluster() else {
         return;
     };
-    let (mut since, mut received, mut was_stuck) = (Instant::now(), 0, false);
+    let (mut since, mut received) = (Instant::now(), 0);
+    let (mut was_stuck, mut led_before_stall) = (false, 0);
     loop {
         sleep(CHECK_INTERVAL).await;
         let is_left_behind = is_left_behind(cluster).await;
@@ -44,9 +45,19 @@ pub(super) async fn shed_clients(shared: Arc<Shared>) {
             close_connections(&shared);
             since = Instant::now();
         }
+        let led = cluster
+            .catalogue
+            .current()
+            .cluster()
+            .load(cluster.me)
+            .leaders;
+        let disk = shared.disk_speed();
+        if disk.stalled_seconds == 0 {
+            led_before_stall = led;
+        }
+        // If all disks stall at once, no shard moves, and clients gain nothing by leaving.
+        let is_stuck = is_left_behind || (disk.stall().is_some() && led < led_before_stall);
         // Only once, because such a broker may still serve some shards.
-        let is_stuck = is_left_behind
-            || (shared.disk_speed().stall().is_some() && cluster.reaches_another_broker());
         if !std::mem::replace(&mut was_stuck, is_stuck) && is_stuck {
             close_connections(&shared);
         }

@@ -1,7 +1,6 @@
 //! Lets a host tell `doctor` of the problems that can keep its broker from reporting to the control plane.
 
 use std::sync::Weak;
-use std::sync::atomic::Ordering;
 
 use felix_meta::health::{HostProblem, closed_everywhere};
 
@@ -21,7 +20,7 @@ impl OwnProblems {
         let mut problems = Vec::from_iter(shared.disk_speed().stall());
         // Otherwise the control plane has this broker's report, and compares it with the others.
         if let Some(cluster) = shared.shards.cluster()
-            && cluster.is_cut_off.load(Ordering::Relaxed)
+            && cluster.is_left_out()
             && let Some(me) = cluster.catalogue.current().cluster().broker(cluster.me)
         {
             let ports = me

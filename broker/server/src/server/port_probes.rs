@@ -2,6 +2,7 @@
 //! state of the network however busy that broker is.
 
 use std::io::ErrorKind;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -71,9 +72,19 @@ fn peers_of(me: BrokerId, cluster: &felix_meta::Cluster) -> Vec<&BrokerRecord> {
 
 /// `None` if the name does not resolve here, which says nothing about the other machine.
 async fn probe(address: &str, default_port: u16) -> Option<Outcome> {
-    let resolved: Vec<_> = lookup_host(address).await.ok()?.collect();
+    let resolved = lookup_host(address).await.ok()?;
+    let mut attempts: JoinSet<_> = resolved.map(|it| connect(it, default_port)).collect();
+    while let Some(outcome) = attempts.join_next().await {
+        if !matches!(outcome, Ok(Outcome::Failed)) {
+            return outcome.ok();
+        }
+    }
+    Some(Outcome::Failed)
+}
+
+async fn connect(address: SocketAddr, default_port: u16) -> Outcome {
     let began = Instant::now();
-    let is_answered = match timeout(TIMEOUT, TcpStream::connect(resolved.as_slice())).await {
+    let is_answered = match timeout(TIMEOUT, TcpStream::connect(address)).await {
         Ok(Ok(_)) => true,
         // Only members of the control plane listen on these ports.
         Ok(Err(error)) => {
@@ -82,9 +93,9 @@ async fn probe(address: &str, default_port: u16) -> Option<Outcome> {
         }
         Err(_) => false,
     };
-    Some(match is_answered {
+    match is_answered {
         false => Outcome::Failed,
         true if began.elapsed() > LATE_AFTER => Outcome::Late,
         true => Outcome::Quick,
-    })
+    }
 }

@@ -28,12 +28,25 @@ pub(super) async fn send_reports(
     shared: &Arc<Shared>,
 ) {
     let (mut changes, mut is_failing) = (cluster.catalogue.watch(), false);
+    let mut unfinished = None;
     for sequence in crate::clock::now().0.. {
         changes.mark_unchanged();
         let began = Instant::now();
         let (of, with) = (Arc::clone(cluster), Arc::clone(shared));
-        let made = tokio::task::spawn_blocking(move || report(&of, &with, sequence));
-        let Ok(report) = made.await else { return };
+        let build = || tokio::task::spawn_blocking(move || report(&of, &with));
+        let mut building = unfinished.take().unwrap_or_else(build);
+        let mut report = loop {
+            match timeout(PAUSE, &mut building).await {
+                Ok(Ok(report)) => break report,
+                Ok(Err(_)) => return,
+                Err(_) if shared.disk_speed().stall().is_some() => {
+                    unfinished = Some(building);
+                    break machine_report(cluster, shared);
+                }
+                Err(_) => {}
+            }
+        };
+        report.sequence = sequence;
         let cost = began.elapsed() * 20 + Duration::from_millis(2) * report.shards.len() as u32;
         let outcome = membership.report(&report).await;
         if let Err(error) = outcome.as_ref()
@@ -51,8 +64,23 @@ pub(super) async fn send_reports(
     }
 }
 
-/// Builds one report. Blocking.
-fn report(cluster: &Cluster, shared: &Shared, sequence: u64) -> BrokerReport {
+/// The part of a report that needs no disk.
+fn machine_report(cluster: &Cluster, shared: &Shared) -> BrokerReport {
+    BrokerReport {
+        disk_id: cluster.replicas.fingerprint().to_owned(),
+        is_full: shared.is_disk_full(),
+        blocked: cluster.reachability.lock().blocked_peers(),
+        links: cluster.ports.lock().reports(),
+        disk: shared.disk_speed(),
+        clock: crate::clock::problem(),
+        is_partial: true,
+        version: Some(env!("CARGO_PKG_VERSION").to_owned()),
+        ..BrokerReport::default()
+    }
+}
+
+/// Builds a whole report. Blocking.
+fn report(cluster: &Cluster, shared: &Shared) -> BrokerReport {
     let survey = shared.survey(cluster);
     // The report already lists the unreachable brokers, so a shard with no other problem needs no
     // entry. Include such a shard only if it shows a lag and the report has room.
@@ -82,21 +110,14 @@ fn report(cluster: &Cluster, shared: &Shared, sequence: u64) -> BrokerReport {
         loss.push_str(more);
     }
     BrokerReport {
-        disk_id: cluster.replicas.fingerprint().to_owned(),
-        sequence,
         seen: survey.seen,
         progress: cluster.replicas.progress(),
-        is_full: shared.is_disk_full(),
         unreachable: survey.unreachable,
-        blocked: cluster.reachability.lock().blocked_peers(),
-        links: cluster.ports.lock().reports(),
-        disk: shared.disk_speed(),
-        clock: crate::clock::problem(),
         set_aside: set_aside.map(|path| path.display().to_string()).collect(),
         retention_suspended: suspended.take(SUSPENDED_MAX).collect(),
         losses,
         shards,
         is_partial,
-        version: Some(env!("CARGO_PKG_VERSION").to_owned()),
+        ..machine_report(cluster, shared)
     }
 }

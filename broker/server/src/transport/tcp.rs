@@ -113,6 +113,9 @@ async fn serve(
     backups: Router,
 ) {
     let (service, shared) = (&admission.service, &admission.service.shared);
+    if Box::pin(http::is_port_check(&socket)).await {
+        return;
+    }
     let handshake = Box::pin(run_handshake(socket, admission.configs.for_tcp()));
     let handshake = timeout(AUTHENTICATION_TIMEOUT, handshake);
     let (link, certificate) = match shared.leaving.run_until_cancelled(handshake).await {
@@ -130,7 +133,7 @@ async fn serve(
             return shared.metrics.handshake_failures.increment(1);
         }
         Some(Err(_)) => return shared.metrics.handshake_failures.increment(1),
-        Some(Ok(Ok(Peer::Probe))) | None => return,
+        None => return,
     };
     shared.metrics.tcp_connections_total.increment(1);
     let certificate = certificate.filter(|_| shared.config.tls_client_cert_bind_subject);
@@ -157,16 +160,11 @@ async fn serve(
 
 /// The other end of a connection, as its ALPN name says.
 enum Peer {
-    /// It closed the connection without a byte, as brokers and load balancers do to check the port.
-    Probe,
     Client(Arc<TcpLink>, Option<CertificateNames>),
     Backup(Box<dyn http::Stream>),
 }
 
 async fn run_handshake(socket: TcpStream, config: Arc<rustls::ServerConfig>) -> io::Result<Peer> {
-    if socket.peek(&mut [0]).await? == 0 {
-        return Ok(Peer::Probe);
-    }
     socket.set_nodelay(true)?;
     let local_ip = socket.local_addr()?.ip();
     let tls = match TlsAcceptor::from(config)

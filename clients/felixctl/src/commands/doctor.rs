@@ -272,11 +272,14 @@ async fn check_cluster(
         }
         findings.add(Status::Ok, &check, format!("it is live at {endpoint}"), "");
         shards::check_broker(&check, broker, findings);
-        // A host with such a fault would keep `doctor` waiting.
-        let Some(url) = url.filter(|_| !has_fault) else {
+        let Some(url) = url else {
             continue;
         };
         let api = host_api(app, settings, &url).await?;
+        if has_fault {
+            hosts.extend(hosts::status_if_quick(&api).await.map(|it| (name, it)));
+            continue;
+        }
         let asked = now_ms();
         match api.call(routes::host_status()).await {
             Ok(status) => {

@@ -113,7 +113,8 @@ impl Cluster {
                     .iter()
                     .copied()
                     .filter(|id| *id != broker && self.is_live(*id));
-                shard.set_leader(others.min_by_key(|id| (*id < broker, *id))?);
+                let order = |id: &BrokerId| (self.impairment(*id).is_some(), *id < broker, *id);
+                shard.set_leader(others.min_by_key(order)?);
                 return shard.after(current);
             }
             ShardChange::HandOver { to }

@@ -252,6 +252,9 @@ impl Planner<'_> {
     fn replacement_for_impaired(&self, demand: &Demand, shard: &Assignment) -> Option<BrokerId> {
         let cluster = self.cluster;
         let impairment = cluster.impairment(shard.leader)?;
+        if cluster.status.paused && impairment == Impairment::Degraded {
+            return None;
+        }
         let is_sound = |id: &BrokerId| {
             cluster.is_live(*id) && cluster.impairment(*id).is_none() && !cluster.is_full(*id)
         };

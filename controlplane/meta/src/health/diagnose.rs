@@ -11,7 +11,7 @@ use crate::cluster::{BrokerId, BrokerRecord, Impairment};
 use crate::installation::{CLIENT_PORT, KAFKA_PORT, PEER_PORT, TCP_PORTS};
 
 const WITNESSES_MIN: usize = 2;
-/// A disk is slow if a flush takes this long, and [`SLOW_FACTOR`] times as long as on most other brokers.
+/// A disk is slow if a flush takes this long, and [`SLOW_FACTOR`] times as long as on most busy brokers.
 const SLOW_FLUSH: Duration = Duration::from_millis(500);
 const SLOW_FACTOR: u32 = 10;
 const STALLED_SECONDS_MIN: u64 = 5;
@@ -123,13 +123,14 @@ impl ClusterHealth {
             ..Faults::default()
         };
         let is_live = self.catalogue.cluster().is_live(broker);
+        let peers = self.catalogue.cluster().brokers().skip(1).count();
         for port in TCP_PORTS {
             let witnesses = self.witnesses(|BrokerReport { links, blocked, .. }| {
                 let is_closed = links
                     .iter()
                     .any(|it| it.broker == broker && it.closed.contains(&port));
                 (is_live && is_closed && links.iter().any(|it| it.open.contains(&port)))
-                    || (port == PEER_PORT && blocked.contains(&broker))
+                    || (port == PEER_PORT && blocked.contains(&broker) && blocked.len() < peers)
             });
             faults.incoming.extend(witnesses.first().map(|_| port));
             faults.incoming_witnesses.extend(witnesses);
@@ -157,11 +158,13 @@ impl ClusterHealth {
 
     fn slow_disk(&self, disk: DiskSpeed) -> Option<HostProblem> {
         let flush = Duration::from_micros(disk.flush_micros);
-        let faster = self
-            .reports
-            .values()
-            .filter(|it| it.disk.latency() < flush / SLOW_FACTOR);
-        let is_slow = flush >= SLOW_FLUSH && 2 * faster.count() > self.reports.len();
+        let latencies = self.reports.values().map(|it| it.disk.latency());
+        // An idle disk may be just as slow.
+        let busy = latencies.filter(|latency| !latency.is_zero());
+        let faster = busy
+            .clone()
+            .filter(|latency| *latency < flush / SLOW_FACTOR);
+        let is_slow = flush >= SLOW_FLUSH && 2 * faster.count() > busy.count();
         let flush_ms = disk.flush_micros / 1000;
         is_slow.then_some(HostProblem::SlowDisk { flush_ms })
     }

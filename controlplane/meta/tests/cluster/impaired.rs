@@ -43,6 +43,7 @@ fn a_disk_is_slow_only_if_flushes_take_long_and_most_disks_are_far_faster() {
     let flushes =
         |ms: [u64; 3]| blamed(|id, report| report.disk.flush_micros = 1000 * ms[id as usize - 1]);
     assert_eq!(flushes([5, 1500, 5]), [(2, "slow_disk")]);
+    assert_eq!(flushes([0, 1500, 0]), []);
     assert_eq!(flushes([1, 400, 1]), []);
     assert_eq!(flushes([5, 1500, 900]), []);
 }

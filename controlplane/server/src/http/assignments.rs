@@ -128,7 +128,12 @@ pub(crate) async fn change(
             )));
         }
     }
-    submit(&app, ClusterCommand::ChangeShards(broker_id, requests)).await
+    let mut command = ClusterCommand::ChangeShards(broker_id, requests);
+    // Only the choice among impaired brokers needs this, and it takes a pass over all shards.
+    if !app.heartbeats.impaired.lock().confirmed().is_empty() {
+        command = command.observing(app.observed());
+    }
+    submit(&app, command).await
 }
 
 /// Takes the streams and caches that were created before the cluster was formed, and assigns them to this broker. Use

@@ -59,9 +59,9 @@ impl Impaired {
     }
 
     /// Whether a broker has recovered too recently to get shards back. One that is still impaired gets none anyway.
-    pub(crate) fn delays_rebalance(&self) -> bool {
-        let mut recent = self.recent.values();
-        recent.any(|it| !it.well_for.is_zero() && it.well_for < it.wait)
+    pub(crate) fn delays_rebalance(&self, is_eligible: impl Fn(BrokerId) -> bool) -> bool {
+        let mut recent = self.recent.iter().filter(|(id, _)| is_eligible(**id));
+        recent.any(|(_, it)| !it.well_for.is_zero() && it.well_for < it.wait)
     }
 }
 
@@ -90,7 +90,7 @@ mod tests {
             }
             (1..100).find(|_| {
                 impaired.observe(found(false), MINUTE, MINUTE);
-                !impaired.delays_rebalance()
+                !impaired.delays_rebalance(|_| true)
             })
         });
         assert_eq!(waits, [5, 10, 20].map(Some));

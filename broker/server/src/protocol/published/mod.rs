@@ -237,11 +237,12 @@ fn topology(state: &StreamState) -> Message {
     let brokers = if let Some(cluster) = shared.shards.cluster() {
         let catalogue = shared.names.catalogue();
         let links = cluster.ports.lock().reports();
-        // A client that waits for a broker leaves it once another broker stops listing it.
+        // Clients leave a broker that is not listed, so one with a slow link stays listed while it leads a shard.
         let is_hard_to_reach = |id| {
-            links
-                .iter()
-                .any(|it| it.broker == id && it.is_slower_than(&links))
+            catalogue.cluster().load(id).leaders == 0
+                && links
+                    .iter()
+                    .any(|it| it.broker == id && it.is_slower_than(&links))
         };
         let live = catalogue
             .cluster()

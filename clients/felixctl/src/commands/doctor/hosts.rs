@@ -40,7 +40,7 @@ pub(super) async fn probe(address: &str, host: &Api, problems: &mut Vec<HostProb
     let address = address.to_owned();
     match timeout(ANSWER_TIME, TcpStream::connect(&address)).await {
         Ok(Ok(_)) => {
-            if let Ok(Ok(status)) = timeout(ANSWER_TIME, host.call(routes::host_status())).await {
+            if let Some(status) = status_if_quick(host).await {
                 problems.extend(read(status.get("problems")));
             }
             if !problems.iter().any(HostProblem::explains_down) {
@@ -52,6 +52,12 @@ pub(super) async fn probe(address: &str, host: &Api, problems: &mut Vec<HostProb
         }
         Ok(Err(_)) | Err(_) => problems.push(HostProblem::Unreachable { address }),
     }
+}
+
+/// Asks a host with a fault, which must not keep `doctor` waiting.
+pub(super) async fn status_if_quick(host: &Api) -> Option<Value> {
+    let answer = timeout(ANSWER_TIME, host.call(routes::host_status())).await;
+    answer.ok()?.ok()
 }
 
 /// Whether a broker was found to run, although it may be marked down.
