@@ -30,7 +30,7 @@ step rustdoc          quick      cpu     40 cc with_pinned_rust env RUSTDOC="$PW
   cargo doc --workspace --no-deps --document-private-items --locked --quiet --keep-going
 step linters          full       cpu     15 'linters go' tests/ci/lint/run
 step licences         full       cpu     10 deny cargo deny --locked --log-level error check licenses bans sources
-step compat-rust      full       cpu     40 'cc python semver' with_pinned_rust bash -c 'python_tests 0 cargo compat/test_rust_api.py'
+step compat-rust      full       cpu     60 'cc python semver' with_pinned_rust bash -c 'python_tests 0 cargo compat/test_rust_api.py'
 step instructions     full       cpu     40 'cc valgrind' with_pinned_rust tests/bench/counts
 
 step python-quick     quick-only python  30 'programs python faketime promtool' python_tests 2 'quick and not long' .

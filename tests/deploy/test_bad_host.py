@@ -1,6 +1,7 @@
 """A host with a faulty network, disk or clock harms no other, and `doctor` names it."""
 
 import json
+import re
 import ssl
 
 import pytest
@@ -56,7 +57,7 @@ def await_problem(client, host, reason, **fields):
 
 
 def survive(network, count, role, fault):
-    """Applies a fault to the host with this role in the control plane. Returns each writer's longest delay."""
+    """Applies a fault to the host with this role in the control plane. Returns it, and each writer's longest delay."""
     network.failure_timeout = USUAL
     for name in NAMES[:count]:
         fault.prepare(network.add(name))
@@ -88,7 +89,7 @@ def survive(network, count, role, fault):
             writers.await_progress()
         other.await_health()
         assert set(other.run("felixctl read fresh").split()) == written
-        return writers.finish()
+        return bad, writers.finish()
 
 
 @pytest.mark.parametrize(
@@ -104,9 +105,11 @@ def test_the_others_serve_every_shard_and_doctor_names_the_bad_host(network, rol
 @pytest.mark.parametrize(("count", "role"), [(3, "leader"), (3, "follower"), (5, "leader"), (5, "broker")])
 def test_no_fault_of_one_host_delays_a_record_by_15_seconds(network, count, role, fault):
     """This measures, so it needs a quiet machine."""
-    delays = survive(network, count, role, FAULTS[fault])
+    bad, delays = survive(network, count, role, FAULTS[fault])
     print(f"\n{count} hosts, {role}, {fault}:", ", ".join(f"{kind} {it:.1f} s" for kind, it in delays.items()))
     assert max(delays.values()) < 15
+    logs = "".join(host.log.read_text() for host in network.hosts.values())
+    assert set(re.findall(r'"a broker is down","broker":"(\w+)"', logs)) <= {bad.name}
 
 
 def test_a_host_that_is_cut_off_is_not_ready_and_doctor_tells_it_from_a_stopped_one(network):

@@ -32,9 +32,17 @@ impl DiskSpeed {
 }
 
 impl LinkReport {
-    /// Whether this link is slow while another of the same broker's links works well.
+    /// Whether clients would wait for this broker, compared with those in the reporting broker's other links.
     #[must_use]
-    pub fn is_slower_than(&self, links: &[Self]) -> bool {
+    pub fn hinders_clients(&self, links: &[Self]) -> bool {
+        self.is_slower_than(links) || self.is_closed_unlike(links, CLIENT_PORT)
+    }
+
+    fn is_closed_unlike(&self, links: &[Self], port: u16) -> bool {
+        self.closed.contains(&port) && links.iter().any(|it| it.open.contains(&port))
+    }
+
+    fn is_slower_than(&self, links: &[Self]) -> bool {
         self.is_slow && links.iter().any(|it| !it.is_slow && !it.open.is_empty())
     }
 }
@@ -128,8 +136,8 @@ impl ClusterHealth {
             let witnesses = self.witnesses(|BrokerReport { links, blocked, .. }| {
                 let is_closed = links
                     .iter()
-                    .any(|it| it.broker == broker && it.closed.contains(&port));
-                (is_live && is_closed && links.iter().any(|it| it.open.contains(&port)))
+                    .any(|it| it.broker == broker && it.is_closed_unlike(links, port));
+                (is_live && is_closed)
                     || (port == PEER_PORT && blocked.contains(&broker) && blocked.len() < peers)
             });
             faults.incoming.extend(witnesses.first().map(|_| port));

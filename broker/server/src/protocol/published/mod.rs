@@ -237,12 +237,12 @@ fn topology(state: &StreamState) -> Message {
     let brokers = if let Some(cluster) = shared.shards.cluster() {
         let catalogue = shared.names.catalogue();
         let links = cluster.ports.lock().reports();
-        // Clients leave a broker that is not listed, so one with a slow link stays listed while it leads a shard.
+        // Clients leave a broker that is not listed, so one with a bad link stays listed while it leads a shard.
         let is_hard_to_reach = |id| {
             catalogue.cluster().load(id).leaders == 0
                 && links
                     .iter()
-                    .any(|it| it.broker == id && it.is_slower_than(&links))
+                    .any(|it| it.broker == id && it.hinders_clients(&links))
         };
         let live = catalogue
             .cluster()

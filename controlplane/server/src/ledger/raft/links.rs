@@ -11,6 +11,8 @@ use felix_meta::BrokerId;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
+use super::lateness::Lateness;
+
 /// One failed probe proves nothing, because this process may have been paused.
 const FAILED_PROBES_MIN: u32 = 2;
 
@@ -19,6 +21,9 @@ const FAILED_PROBES_MIN: u32 = 2;
 pub(crate) struct View {
     /// The voters that do not answer the member's probes.
     pub(crate) unreachable: BTreeSet<u64>,
+    /// The voters whose answers are often late or missing.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) poor: BTreeSet<u64>,
     /// Whether the member leads or follows a working leader.
     pub(crate) has_leader: bool,
     /// The brokers that the member hears, while it cannot tell the leader itself.
@@ -35,11 +40,12 @@ pub(crate) struct Links {
     /// The voters. During a membership change there are two sets, and a majority means one of each.
     voters: Vec<BTreeSet<u64>>,
     links: BTreeMap<u64, Link>,
+    pub(crate) lateness: Lateness,
 }
 
 #[derive(Debug)]
 struct Link {
-    called_at: Instant,
+    heartbeats_at: Instant,
     answered_at: Instant,
     failed_probes: u32,
     /// The voter's latest view, or `None` while it is unreachable.
@@ -47,12 +53,13 @@ struct Link {
 }
 
 impl Links {
-    pub(crate) const fn new(member: u64, timeout: Duration) -> Self {
+    pub(crate) fn new(member: u64, timeout: Duration) -> Self {
         Self {
             member,
             timeout,
             voters: Vec::new(),
             links: BTreeMap::new(),
+            lateness: Lateness::default(),
         }
     }
 
@@ -63,19 +70,20 @@ impl Links {
         self.links.retain(|member, _| others.contains(member));
         for member in &others {
             self.links.entry(*member).or_insert_with(|| Link {
-                called_at: now,
+                heartbeats_at: now,
                 answered_at: now,
                 failed_probes: 0,
                 view: Some(View::default()),
             });
         }
+        self.lateness.retain(&others);
         self.voters = voters;
         others
     }
 
-    pub(crate) fn on_call(&mut self, from: u64, now: Instant) {
+    pub(crate) fn on_heartbeats(&mut self, from: u64, now: Instant) {
         if let Some(link) = self.links.get_mut(&from) {
-            link.called_at = now;
+            link.heartbeats_at = now;
         }
     }
 
@@ -106,20 +114,28 @@ impl Links {
         self.links.get(&member).is_none_or(|it| self.is_two_way(it))
     }
 
-    /// Whether calls pass in both directions between this member and a majority.
+    /// Whether calls pass in both directions between this member and a majority, and no majority is better off
+    /// without it.
     pub(crate) fn may_lead(&self) -> bool {
-        self.has_majority(|link| self.is_two_way(link))
+        self.has_majority(|link| self.is_two_way(link)) && !self.should_give_way()
     }
 
     /// Whether such a majority also lacks a leader. Otherwise an election would only depose a leader that works.
     pub(crate) fn may_start_election(&self) -> bool {
         let lacks_leader = |link: &Link| link.view.as_ref().is_some_and(|view| !view.has_leader);
         self.has_majority(|link| self.is_two_way(link) && lacks_leader(link))
+            && !self.should_give_way()
     }
 
-    /// Whether a majority has called this member within the last `period`.
+    /// Whether a majority has passed on its heartbeats within the last `period`.
     pub(crate) fn hears_majority(&self, period: Duration, now: Instant) -> bool {
-        self.has_majority(|link| now - link.called_at <= period)
+        self.has_majority(|link| now - link.heartbeats_at <= period)
+    }
+
+    fn should_give_way(&self) -> bool {
+        let others = self.lateness.better_off_without(self.member);
+        let is_majority = |set: &BTreeSet<u64>| 2 * set.intersection(&others).count() > set.len();
+        !others.is_empty() && self.voters.iter().all(is_majority)
     }
 
     fn is_two_way(&self, link: &Link) -> bool {
@@ -165,6 +181,17 @@ mod tests {
     }
 
     #[test]
+    fn a_member_gives_way_only_to_a_majority_with_good_links_among_itself() {
+        let (mut links, _) = first_of(&[&[1, 2, 3]]);
+        links.lateness.on_probe(2, Some([1].into()), true);
+        assert!(links.may_lead());
+        links.lateness.on_probe(3, Some([1].into()), true);
+        assert!(!links.may_lead() && !links.may_start_election());
+        links.lateness.on_probe(3, Some([1, 2].into()), true);
+        assert!(links.may_lead() && links.may_start_election());
+    }
+
+    #[test]
     fn neither_a_pause_nor_a_short_outage_makes_a_voter_unreachable() {
         let (mut links, now) = first_of(&[&[1, 2, 3]]);
         links.on_probe(2, None, now + 100 * TIMEOUT);
@@ -180,10 +207,10 @@ mod tests {
     fn a_membership_change_needs_calls_from_both_majorities() {
         let (mut links, start) = first_of(&[&[1, 2, 3], &[1, 4, 5]]);
         let now = start + 2 * TIMEOUT;
-        links.on_call(2, now);
-        links.on_call(3, now);
+        links.on_heartbeats(2, now);
+        links.on_heartbeats(3, now);
         assert!(!links.hears_majority(TIMEOUT, now));
-        links.on_call(5, now);
+        links.on_heartbeats(5, now);
         assert!(links.hears_majority(TIMEOUT, now));
     }
 

@@ -12,6 +12,7 @@ mod codec;
 mod core;
 mod facade;
 mod heartbeats;
+mod lateness;
 mod links;
 mod log_failed;
 mod log_store;

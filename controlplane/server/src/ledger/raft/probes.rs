@@ -21,15 +21,15 @@ impl Core {
             tokio::select! {
                 biased;
                 () = self.stopping.cancelled() => return,
-                Some(Ok((member, view))) = probes.join_next() => {
+                Some(Ok((member, began, view))) = probes.join_next() => {
                     in_flight.remove(&member);
-                    self.on_probe(member, view);
+                    self.on_probe(member, began, view);
                 }
                 _ = rounds.tick() => {
                     for member in self.update_voters() {
                         if in_flight.insert(member) {
                             let core = Arc::clone(&self);
-                            probes.spawn(async move { (member, core.probe(member).await) });
+                            probes.spawn(async move { (member, Instant::now(), core.probe(member).await) });
                         }
                     }
                 }
@@ -51,14 +51,16 @@ impl Core {
         let followed_at = *self.followed_at.lock();
         let has_leader = self.leads() || followed_at.is_some_and(|at| at.elapsed() <= timeout);
         let undelivered = self.relay.lock().offer(Instant::now());
+        let links = self.links.lock();
         View {
             undelivered,
-            unreachable: self.links.lock().unreachable(),
+            unreachable: links.unreachable(),
+            poor: links.lateness.poor(),
             has_leader,
         }
     }
 
-    fn on_probe(&self, member: u64, view: Option<View>) {
+    fn on_probe(&self, member: u64, began: Instant, view: Option<View>) {
         // A member that cannot call this one either has the fault itself, and its brokers can change nothing through it.
         if let Some(view) = view
             .as_ref()
@@ -66,7 +68,11 @@ impl Core {
         {
             self.relay.lock().accept(view.undelivered.clone());
         }
-        self.links.lock().on_probe(member, view, Instant::now());
+        let is_late = began.elapsed() > self.options.timing.heartbeat;
+        let poor = view.as_ref().map(|it| it.poor.clone());
+        let mut links = self.links.lock();
+        links.lateness.on_probe(member, poor, is_late);
+        links.on_probe(member, view, Instant::now());
     }
 
     /// Returns the other voters.

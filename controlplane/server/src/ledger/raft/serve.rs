@@ -28,7 +28,9 @@ impl Core {
         let reply = match message::decode::<Call>(message) {
             Ok((call, body)) => match self.check(caller, &call) {
                 Ok(()) => {
-                    self.links.lock().on_call(call.from, Instant::now());
+                    if matches!(call.ask, Ask::Heartbeats(_)) {
+                        self.links.lock().on_heartbeats(call.from, Instant::now());
+                    }
                     self.dispatch(call.ask, body).await
                 }
                 Err(refused) => {
