@@ -57,7 +57,7 @@ pub fn closed_everywhere(links: &[LinkReport]) -> BTreeSet<u16> {
     TCP_PORTS.into_iter().filter(is_closed).collect()
 }
 
-/// What is wrong with one broker's network and disk. Ports have their default numbers.
+/// The faults of one broker's network and disk. Ports have their default numbers.
 #[derive(Default)]
 struct Faults {
     incoming: BTreeSet<u16>,
