@@ -1,6 +1,8 @@
-//! Runs the periodic background tasks, which write the audit log and delete expired sessions.
+//! Runs the background tasks that write the audit log, delete expired sessions and enable pre-vote.
 
-use felix_meta::Command;
+use std::sync::{Arc, Weak};
+
+use felix_meta::{Catalogue, Command, HOST_KEYS};
 use felix_model::TenantId;
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -28,6 +30,19 @@ pub(crate) async fn write_audit(app: App) {
         }
     }
     app.audit_buffer.write(&app.authority).await;
+}
+
+/// Enables Raft's pre-vote once the cluster is finalized.
+pub(crate) async fn enable_pre_vote(app: App) {
+    let is_finalized = |it: &Arc<Catalogue>| it.cluster().enabled_features().contains(HOST_KEYS);
+    let enable = async {
+        if app.authority.watch().wait_for(is_finalized).await.is_ok()
+            && let Some(member) = app.member.as_ref().and_then(Weak::upgrade)
+        {
+            member.enable_pre_vote();
+        }
+    };
+    app.stopping.run_until_cancelled(enable).await;
 }
 
 /// Periodically deletes expired sessions.

@@ -223,6 +223,7 @@ impl ControlPlane {
         let probes = tokio::spawn(probes);
         listeners.spawn(housekeeping::write_audit(app.clone()));
         listeners.spawn(housekeeping::expire_sessions(app.clone()));
+        listeners.spawn(housekeeping::enable_pre_vote(app.clone()));
         let heartbeats = Arc::clone(&app.heartbeats);
         let failure_timeout = Duration::from_millis(app.config.failure_timeout_ms);
         listeners.spawn(liveness::run(

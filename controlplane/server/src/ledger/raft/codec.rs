@@ -12,9 +12,10 @@
 //! Numbers are big-endian.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use openraft::{CommittedLeaderId, EntryPayload};
+use openraft::EntryPayload;
 
-use super::types::{Entry, LogId, Membership, Proposal, ProposalId};
+use super::frozen::Frozen;
+use super::types::{Entry, LogId, Membership, Proposal, ProposalId, log_id};
 
 const VERSION: u8 = 1;
 const BLANK: u8 = 0;
@@ -65,7 +66,7 @@ pub(crate) fn get_log_id(from: &mut impl Buf) -> Option<LogId> {
     let term = from.try_get_u64().ok()?;
     let leader = from.try_get_u64().ok()?;
     let index = from.try_get_u64().ok()?;
-    Some(LogId::new(CommittedLeaderId::new(term, leader), index))
+    Some(log_id(term, leader, index))
 }
 
 /// Encodes an entry for storage and for the network.
@@ -82,10 +83,11 @@ pub(crate) fn encode_entry(entry: &Entry) -> Result<Bytes, Malformed> {
         EntryPayload::Blank => {}
         EntryPayload::Normal(proposal) => put_proposal(&mut out, proposal),
         EntryPayload::Membership(membership) => {
-            let text = serde_json::to_vec(membership).map_err(|error| Malformed::Json {
-                what: "a membership",
-                why: error.to_string(),
-            })?;
+            let text =
+                serde_json::to_vec(&membership.to_form()).map_err(|error| Malformed::Json {
+                    what: "a membership",
+                    why: error.to_string(),
+                })?;
             out.put_slice(&text);
         }
     }
@@ -115,12 +117,9 @@ pub(crate) fn decode_entry(mut bytes: Bytes) -> Result<Entry, Malformed> {
         BLANK => EntryPayload::Blank,
         PROPOSAL => EntryPayload::Normal(get_proposal(&mut bytes)?),
         MEMBERSHIP => {
-            let membership: Membership =
-                serde_json::from_slice(&bytes).map_err(|error| Malformed::Json {
-                    what: "a membership",
-                    why: error.to_string(),
-                })?;
-            EntryPayload::Membership(membership)
+            let form = serde_json::from_slice(&bytes).map_err(|error| error.to_string());
+            let (membership, what) = (form.and_then(Membership::from_form), "a membership");
+            EntryPayload::Membership(membership.map_err(|why| Malformed::Json { what, why })?)
         }
         found => {
             return Err(Malformed::Unknown {
@@ -197,7 +196,7 @@ mod tests {
     use crate::ledger::raft::types::{Member, StorageId};
 
     fn entries() -> Vec<Entry> {
-        let id = |index| LogId::new(CommittedLeaderId::new(7, 2), index);
+        let id = |index| log_id(7, 2, index);
         let member = Member {
             address: "a:1".into(),
             storage: StorageId(5),
@@ -208,10 +207,7 @@ mod tests {
             expected: 41,
             records: vec![Bytes::from_static(b"one"), Bytes::new()],
         };
-        let membership = Membership::new(
-            vec![[1].into()],
-            std::collections::BTreeMap::from([(1, member)]),
-        );
+        let membership = Membership::from(std::collections::BTreeMap::from([(1, member)]));
         vec![
             Entry {
                 log_id: id(0),

@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use felix_journal::{Disk, LogOptions};
 use felix_model::ClusterId;
-use openraft::error::Fatal;
+use openraft::errors::Fatal;
+use openraft::rt::{Instant as _, WatchReceiver as _};
 use openraft::{Raft, RaftMetrics, ServerState, SnapshotPolicy};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
@@ -26,7 +27,7 @@ use super::stats::Counts;
 use super::transport::{Alone, Peer, Transport};
 use super::types::{Member, StorageId, Types};
 
-pub(crate) type Metrics = RaftMetrics<u64, Member>;
+pub(crate) type Metrics = RaftMetrics<Types>;
 
 /// A member's identity, peers and settings.
 #[derive(Clone)]
@@ -61,9 +62,9 @@ impl std::fmt::Debug for MemberOptions {
 /// A member's timeouts. They use a monotonic clock, and Raft's safety does not depend on them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timing {
-    /// The interval between a leader's heartbeats, which is also the timeout of a Raft RPC.
+    /// The interval between a leader's heartbeats.
     pub heartbeat: Duration,
-    /// The shortest election timeout.
+    /// The shortest election timeout, which is also the timeout of a Raft RPC.
     pub election_min: Duration,
     /// The longest election timeout (exclusive). At startup, a member picks a random timeout between `election_min` and
     /// this value.
@@ -140,8 +141,8 @@ pub enum MemberFailed {
     Options(String),
 }
 
-impl From<Fatal<u64>> for MemberFailed {
-    fn from(fatal: Fatal<u64>) -> Self {
+impl From<Fatal<Types>> for MemberFailed {
+    fn from(fatal: Fatal<Types>) -> Self {
         Self::Raft(fatal.to_string())
     }
 }
@@ -150,7 +151,7 @@ impl From<Fatal<u64>> for MemberFailed {
 pub struct Core {
     pub(crate) identity: Identity,
     pub(crate) options: MemberOptions,
-    pub(crate) raft: Raft<Types>,
+    pub(crate) raft: Raft<Types, Machine>,
     pub(crate) log: LogStore,
     pub(crate) records: Arc<RecordLog>,
     pub(crate) caller: Caller,
@@ -200,7 +201,7 @@ impl Core {
             Some(identity) => identity,
             None => create(&raft_dir, layout, &options)?,
         };
-        let log = LogStore::open(raft_dir.clone(), layout, identity.storage, options.member)?;
+        let log = LogStore::open(raft_dir.clone(), layout, identity.storage)?;
         let records = Arc::new(RecordLog::open(raft_dir.clone(), layout)?);
         let machine = Machine::open(Arc::clone(&records))?;
         log.agree_with(records.reach().applied)?;
@@ -216,7 +217,9 @@ impl Core {
             patience: options.timing.election_min,
         };
         let config = Arc::new(config(&options)?);
-        let raft = Raft::new(options.member, config, network, log.clone(), machine).await?;
+        let raft = Raft::new(options.member, config, network, log.clone(), machine)
+            .await
+            .map_err(|error| MemberFailed::Raft(error.to_string()))?;
         let relay = Relay::new(2 * options.timing.heartbeat, options.timing.election_max);
         let core = Arc::new(Self {
             relay: Mutex::new(relay),
@@ -259,9 +262,15 @@ impl Core {
             .with_raft_state(move |state| state.membership_state.effective().voter_ids().eq([own]))
             .await?;
         if is_alone {
-            self.raft.trigger().elect().await?;
+            self.raft.trigger().elect(false).await?;
         }
         Ok(())
+    }
+
+    /// From now on, raises this member's term only if a majority would vote for it. Older releases do not know the
+    /// message that asks them.
+    pub fn enable_pre_vote(&self) {
+        self.raft.runtime_config().pre_vote(true);
     }
 
     /// Probes openraft once per heartbeat and records when it responds.
@@ -304,7 +313,7 @@ impl Core {
     }
 
     pub(crate) fn metrics(&self) -> Metrics {
-        self.raft.metrics().borrow().clone()
+        self.raft.metrics().borrow_watched().clone()
     }
 
     /// This member's number.
@@ -372,9 +381,10 @@ impl Core {
                 .membership_config
                 .voter_ids()
                 .eq([self.options.member])
-                || metrics.millis_since_quorum_ack.is_some_and(|ms| {
-                    Duration::from_millis(ms) <= self.options.timing.election_max
-                }))
+                || metrics
+                    .last_quorum_acked
+                    .as_ref()
+                    .is_some_and(|at| at.elapsed() <= self.options.timing.election_max))
     }
 
     /// Returns the fatal error that stopped this member, if any.
@@ -440,7 +450,7 @@ fn config(options: &MemberOptions) -> Result<openraft::Config, MemberFailed> {
     let timing = options.timing;
     let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
     let (min, max) = (millis(timing.election_min), millis(timing.election_max));
-    // openraft picks a random election timeout once, at the start. Pick it here instead, so that `draw` is the member's
+    // Pick the election timeout here and not in openraft, so that `draw` is the member's
     // only source of randomness and simulations are deterministic.
     let election = min + (options.draw)() % max.saturating_sub(min).max(1);
     let config = openraft::Config {
@@ -454,6 +464,8 @@ fn config(options: &MemberOptions) -> Result<openraft::Config, MemberFailed> {
         snapshot_policy: SnapshotPolicy::LogsSinceLast(options.layout.snapshot_entries),
         max_in_snapshot_log_to_keep: options.layout.keep_entries,
         purge_batch_size: 64.min(options.layout.keep_entries.max(1)),
+        // A restarted leader would otherwise start an election at once, even if the others have a new leader.
+        enable_leader_restore: Some(false),
         ..openraft::Config::default()
     };
     config

@@ -2,10 +2,8 @@
 
 use felix_journal::{AppendFailed, OpenRefused, ReadRefused, SyncFailed, TruncateRefused};
 use felix_model::batch::BuildRefused;
-use openraft::{AnyError, ErrorSubject, ErrorVerb, StorageIOError};
 
 use super::raft_dir::RaftDirRefused;
-use super::types::StorageError;
 
 /// Why the log failed.
 #[derive(Debug, thiserror::Error)]
@@ -77,8 +75,8 @@ impl LogFailed {
         Self::Entry { index, why }
     }
 
-    pub(super) fn into_storage(self, subject: ErrorSubject<u64>, verb: ErrorVerb) -> StorageError {
+    pub(super) fn into_io(self) -> std::io::Error {
         tracing::error!(error = %self, "the raft log failed");
-        StorageIOError::new(subject, verb, AnyError::new(&self)).into()
+        std::io::Error::other(self)
     }
 }

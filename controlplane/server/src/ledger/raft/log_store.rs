@@ -5,6 +5,7 @@
 //! indexes. Journal offsets cannot have gaps, so such a purge starts a new directory.
 
 use std::fmt::Debug;
+use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -12,16 +13,17 @@ use std::sync::Arc;
 use bytes::Bytes;
 use felix_journal::{Log, LogOptions, LogReader, durable};
 use felix_model::{BatchBuilder, BatchOptions, BatchRefused, Generation, Offset, Records, patch};
-use openraft::storage::{LogFlushed, LogState, RaftLogStorage};
-use openraft::{ErrorSubject, ErrorVerb, OptionalSend, RaftLogReader};
+use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
+use openraft::{LogIdOptionExt as _, OptionalSend, RaftLogReader};
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 
 use super::codec::{self, Malformed};
+use super::frozen;
 use super::log_failed::LogFailed;
 use super::raft_dir::{RaftDir, RaftDirRefused};
 use super::room::when_there_is_room;
-use super::types::{Entry, LogId, StorageError, StorageId, Types, Vote};
+use super::types::{Entry, LogId, StorageId, Types, Vote};
 use crate::ledger::{NotWhole, whole};
 
 const VOTE: &str = "vote.json";
@@ -35,6 +37,7 @@ const READ_BYTES: usize = 1024 * 1024;
 #[derive(Debug, Serialize, Deserialize)]
 struct VoteFile {
     storage: StorageId,
+    #[serde(with = "frozen")]
     vote: Option<Vote>,
 }
 
@@ -47,6 +50,7 @@ struct LogFile {
     /// Index of the entry at offset 0.
     base: u64,
     /// Entries up to this one were applied and purged.
+    #[serde(with = "frozen")]
     purged: Option<LogId>,
 }
 
@@ -103,7 +107,6 @@ impl LogStore {
         raft_dir: RaftDir,
         options: LogOptions,
         storage: StorageId,
-        member: u64,
     ) -> Result<Self, LogFailed> {
         let partial = |file| RaftDirRefused::Partial {
             dir: raft_dir.root.clone(),
@@ -139,7 +142,7 @@ impl LogStore {
             reader: log.reader(),
             log,
             last: file.purged,
-            vote: vote.vote.map(|vote| without_leadership(vote, member)),
+            vote: vote.vote,
             raft_dir,
             options,
             file,
@@ -329,19 +332,6 @@ impl StoreState {
     }
 }
 
-/// If the stored vote says that this member is the leader, makes it a candidate instead. A restarted member then does
-/// not resume leading.
-///
-/// With its stored vote, openraft would let the member lead again at once. The member would then confirm reads from its
-/// applied state, which may lack writes that it acknowledged before it stopped. As a candidate it must win a new term,
-/// and it learns the commit index when that term's first entry commits.
-fn without_leadership(vote: Vote, member: u64) -> Vote {
-    match vote.is_committed() && vote.leader_id().node_id == member {
-        true => Vote::new(vote.leader_id().term, member),
-        false => vote,
-    }
-}
-
 fn directory(raft_dir: &RaftDir, number: u64) -> PathBuf {
     raft_dir.file(&format!("log-{number}"))
 }
@@ -401,7 +391,7 @@ impl RaftLogReader<Types> for LogStore {
     async fn try_get_log_entries<R: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: R,
-    ) -> Result<Vec<Entry>, StorageError> {
+    ) -> io::Result<Vec<Entry>> {
         let from = match range.start_bound() {
             Bound::Included(from) => *from,
             Bound::Excluded(before) => before + 1,
@@ -414,24 +404,24 @@ impl RaftLogReader<Types> for LogStore {
         };
         self.held()
             .read(from, until, usize::MAX)
-            .map_err(|failed| failed.into_storage(ErrorSubject::Logs, ErrorVerb::Read))
+            .map_err(LogFailed::into_io)
     }
 
-    async fn limited_get_log_entries(
-        &mut self,
-        start: u64,
-        end: u64,
-    ) -> Result<Vec<Entry>, StorageError> {
+    async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
+        Ok(self.held().vote)
+    }
+
+    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         self.held()
             .read(start, end, READ_BYTES)
-            .map_err(|failed| failed.into_storage(ErrorSubject::Logs, ErrorVerb::Read))
+            .map_err(LogFailed::into_io)
     }
 }
 
 impl RaftLogStorage<Types> for LogStore {
     type LogReader = Self;
 
-    async fn get_log_state(&mut self) -> Result<LogState<Types>, StorageError> {
+    async fn get_log_state(&mut self) -> io::Result<LogState<Types>> {
         let held = self.held();
         Ok(LogState {
             last_purged_log_id: held.file.purged,
@@ -443,21 +433,13 @@ impl RaftLogStorage<Types> for LogStore {
         self.clone()
     }
 
-    async fn save_vote(&mut self, vote: &Vote) -> Result<(), StorageError> {
+    async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         when_there_is_room(|| self.held().save_vote(*vote))
             .await
-            .map_err(|failed| failed.into_storage(ErrorSubject::Vote, ErrorVerb::Write))
+            .map_err(LogFailed::into_io)
     }
 
-    async fn read_vote(&mut self) -> Result<Option<Vote>, StorageError> {
-        Ok(self.held().vote)
-    }
-
-    async fn append<I>(
-        &mut self,
-        entries: I,
-        callback: LogFlushed<Types>,
-    ) -> Result<(), StorageError>
+    async fn append<I>(&mut self, entries: I, callback: IOFlushed<Types>) -> io::Result<()>
     where
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
@@ -466,25 +448,22 @@ impl RaftLogStorage<Types> for LogStore {
         // Read the next index once, before the first attempt. A retry then uses it to skip the entries that are already
         // written.
         let from = self.held().next();
-        let appended = when_there_is_room(|| self.held().append(from, &entries)).await;
-        match appended {
-            Ok(()) => {
-                callback.log_io_completed(Ok(()));
-                Ok(())
-            }
-            Err(failed) => Err(failed.into_storage(ErrorSubject::Logs, ErrorVerb::Write)),
-        }
-    }
-
-    async fn truncate(&mut self, log_id: LogId) -> Result<(), StorageError> {
-        when_there_is_room(|| self.held().truncate(log_id.index))
+        when_there_is_room(|| self.held().append(from, &entries))
             .await
-            .map_err(|failed| failed.into_storage(ErrorSubject::Logs, ErrorVerb::Delete))
+            .map_err(LogFailed::into_io)?;
+        callback.io_completed(Ok(()));
+        Ok(())
     }
 
-    async fn purge(&mut self, log_id: LogId) -> Result<(), StorageError> {
+    async fn truncate_after(&mut self, kept: Option<LogId>) -> io::Result<()> {
+        when_there_is_room(|| self.held().truncate(kept.next_index()))
+            .await
+            .map_err(LogFailed::into_io)
+    }
+
+    async fn purge(&mut self, log_id: LogId) -> io::Result<()> {
         when_there_is_room(|| self.held().purge(log_id))
             .await
-            .map_err(|failed| failed.into_storage(ErrorSubject::Logs, ErrorVerb::Delete))
+            .map_err(LogFailed::into_io)
     }
 }

@@ -3,27 +3,50 @@
 //! A snapshot is not a separate file. It is the record log up to a revision, and every member already has a prefix of
 //! that log. openraft handles only a short description of the snapshot, and `snapshot.rs` transfers the records.
 
-use std::io::Cursor;
+use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use openraft::storage::{RaftStateMachine, Snapshot, SnapshotMeta};
-use openraft::{
-    AnyError, EntryPayload, ErrorSubject, ErrorVerb, OptionalSend, RaftSnapshotBuilder,
-    StorageIOError,
-};
+use futures_util::{Stream, TryStreamExt as _};
+use openraft::storage::{EntryResponder, RaftStateMachine};
+use openraft::type_config::alias::{SnapshotMetaOf, SnapshotOf};
+use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
+use super::frozen;
 use super::raft_dir::{RaftDir, RaftDirRefused};
 use super::records::{RecordLog, RecordState, RecordsFailed};
 use super::room::when_there_is_room;
 use super::snapshot::{self, StageFailed, Staged};
-use super::types::{Answer, Entry, LogId, Member, StorageError, StoredMembership, Types};
+use super::types::{Answer, Entry, LogId, StoredMembership, Types};
 
-pub(crate) type Meta = SnapshotMeta<u64, Member>;
+pub(crate) type Snapshot = SnapshotOf<Types, Description>;
 
 const INSTALLING: &str = "installing.json";
+
+/// A snapshot's position in the Raft log.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Meta {
+    #[serde(with = "frozen")]
+    last_log_id: Option<LogId>,
+    #[serde(with = "frozen")]
+    last_membership: StoredMembership,
+    /// Names the snapshot during its transfer.
+    pub(crate) snapshot_id: String,
+}
+
+impl Meta {
+    pub(crate) fn new(meta: &SnapshotMetaOf<Types>, revision: u64) -> Self {
+        let at = meta.last_log_id.map(|it| (it.leader_id.term, it.index));
+        let (term, index) = at.unwrap_or_default();
+        Self {
+            last_log_id: meta.last_log_id,
+            last_membership: meta.last_membership.clone(),
+            snapshot_id: format!("{term}-{index}-{revision}"),
+        }
+    }
+}
 
 /// The description that openraft treats as a snapshot's data.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -54,9 +77,6 @@ pub enum InstallFailed {
     /// The received data is incomplete or corrupt.
     #[error(transparent)]
     Staged(#[from] StageFailed),
-    /// The description cannot be decoded.
-    #[error("cannot read the snapshot's description: {0}")]
-    Description(String),
 }
 
 /// The state machine. Clones share the records.
@@ -64,7 +84,7 @@ pub enum InstallFailed {
 pub(crate) struct Machine {
     records: Arc<RecordLog>,
     /// The last snapshot that was made or installed.
-    current: Arc<Mutex<Option<(Meta, Description)>>>,
+    current: Arc<Mutex<Option<Snapshot>>>,
 }
 
 impl Machine {
@@ -93,12 +113,13 @@ impl Machine {
         &self.records
     }
 
-    fn remember(&self, meta: &Meta, revision: u64) -> Description {
+    fn remember(&self, meta: SnapshotMetaOf<Types>, revision: u64) -> Snapshot {
         let staged = None;
-        let description = Description { revision, staged };
-        let mut current = self.current.lock();
-        *current = Some((meta.clone(), description.clone()));
-        description
+        let snapshot = Description { revision, staged };
+        self.current
+            .lock()
+            .insert(Snapshot { meta, snapshot })
+            .clone()
     }
 
     /// Applies one entry. If the disk is full, it changes nothing and can be retried.
@@ -151,119 +172,89 @@ fn install(
     Ok(())
 }
 
-fn describe(meta: Meta, description: &Description) -> Snapshot<Types> {
-    let text = serde_json::to_vec(description).unwrap_or_default();
+/// Describes a received snapshot to openraft.
+pub(crate) fn received(meta: Meta, revision: u64, staged: Staged) -> Snapshot {
+    let staged = Some(staged);
     Snapshot {
-        meta,
-        snapshot: Box::new(Cursor::new(text)),
+        meta: openraft::SnapshotMeta {
+            last_log_id: meta.last_log_id,
+            last_membership: meta.last_membership,
+        },
+        snapshot: Description { revision, staged },
     }
 }
 
-/// Decodes a snapshot's description.
-pub(crate) fn description_of(snapshot: &Cursor<Vec<u8>>) -> Result<Description, InstallFailed> {
-    serde_json::from_slice(snapshot.get_ref())
-        .map_err(|error| InstallFailed::Description(error.to_string()))
-}
-
-/// Wraps a received snapshot's description for openraft.
-pub(crate) fn received(meta: Meta, revision: u64, staged: Staged) -> Snapshot<Types> {
-    let staged = Some(staged);
-    describe(meta, &Description { revision, staged })
-}
-
-fn failed(
-    subject: ErrorSubject<u64>,
-    verb: ErrorVerb,
-    why: &(impl std::error::Error + 'static),
-) -> StorageError {
-    tracing::error!(error = %why, "the record log failed");
-    StorageIOError::new(subject, verb, AnyError::new(why)).into()
+fn failed(error: impl std::error::Error + Send + Sync + 'static) -> io::Error {
+    tracing::error!(%error, "the record log failed");
+    io::Error::other(error)
 }
 
 impl RaftStateMachine<Types> for Machine {
+    type SnapshotData = Description;
     type SnapshotBuilder = Self;
 
-    async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), StorageError> {
+    async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
         let held = self.records.held();
         Ok((held.applied, held.membership.clone()))
     }
 
-    async fn apply<I>(&mut self, entries: I) -> Result<Vec<Answer>, StorageError>
+    async fn apply<S>(&mut self, mut entries: S) -> io::Result<()>
     where
-        I: IntoIterator<Item = Entry> + OptionalSend,
-        I::IntoIter: OptionalSend,
+        S: Stream<Item = io::Result<EntryResponder<Types>>> + Unpin + OptionalSend,
     {
-        let mut answers = Vec::new();
-        for entry in entries {
+        while let Some((entry, responder)) = entries.try_next().await? {
             let applied = when_there_is_room(|| self.apply_one(&entry)).await;
-            let answer = applied
-                .map_err(|why| failed(ErrorSubject::StateMachine, ErrorVerb::Write, &why))?;
-            answers.push(answer);
+            let answer = applied.map_err(failed)?;
+            self.records.publish();
+            if let Some(responder) = responder {
+                responder.send(answer);
+            }
         }
-        self.records.publish();
-        Ok(answers)
+        Ok(())
     }
 
     async fn get_snapshot_builder(&mut self) -> Self {
         self.clone()
     }
 
-    async fn begin_receiving_snapshot(&mut self) -> Result<Box<Cursor<Vec<u8>>>, StorageError> {
-        Ok(Box::default())
-    }
-
     async fn install_snapshot(
         &mut self,
-        meta: &Meta,
-        snapshot: Box<Cursor<Vec<u8>>>,
-    ) -> Result<(), StorageError> {
-        let installed = match description_of(&snapshot) {
-            Err(why) => Err(why),
-            Ok(description) => {
-                when_there_is_room(|| {
-                    let mut held = self.records.held();
-                    let installing = Installing {
-                        meta: meta.clone(),
-                        description: description.clone(),
-                    };
-                    held.raft_dir.write(INSTALLING, &installing)?;
-                    install(&mut held, meta, &description)?;
-                    Ok(description.clone())
-                })
-                .await
-            }
+        meta: &SnapshotMetaOf<Types>,
+        description: Description,
+    ) -> io::Result<()> {
+        let installing = Installing {
+            meta: Meta::new(meta, description.revision),
+            description,
         };
+        let installed = when_there_is_room(|| {
+            let mut held = self.records.held();
+            held.raft_dir.write(INSTALLING, &installing)?;
+            install(&mut held, &installing.meta, &installing.description)
+        })
+        .await;
         self.records.publish();
-        match installed {
-            Ok(Description { revision, .. }) => {
-                self.remember(meta, revision);
-                Ok(())
-            }
-            Err(why) => Err(failed(ErrorSubject::Snapshot(None), ErrorVerb::Write, &why)),
-        }
+        installed.map_err(failed)?;
+        self.remember(meta.clone(), installing.description.revision);
+        Ok(())
     }
 
-    async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot<Types>>, StorageError> {
-        let current = self.current.lock();
-        Ok(current
-            .clone()
-            .map(|(meta, description)| describe(meta, &description)))
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
+        Ok(self.current.lock().clone())
     }
 }
 
 impl RaftSnapshotBuilder<Types> for Machine {
-    async fn build_snapshot(&mut self) -> Result<Snapshot<Types>, StorageError> {
+    type SnapshotData = Description;
+
+    async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
         let applied = when_there_is_room(|| self.records.held().checkpoint())
             .await
-            .map_err(|why| failed(ErrorSubject::Snapshot(None), ErrorVerb::Write, &why))?;
-        let at = applied.log_id.unwrap_or_default();
-        let meta = Meta {
+            .map_err(failed)?;
+        let meta = openraft::SnapshotMeta {
             last_log_id: applied.log_id,
             last_membership: applied.membership,
-            snapshot_id: format!("{}-{}-{}", at.leader_id.term, at.index, applied.revision),
         };
-        let description = self.remember(&meta, applied.revision);
-        Ok(describe(meta, &description))
+        Ok(self.remember(meta, applied.revision))
     }
 }
 

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::ChangeMembers;
-use openraft::error::{ChangeMembershipError, ClientWriteError, RaftError};
+use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
 use serde::Serialize;
 use tokio::time::{sleep, timeout};
 
@@ -346,10 +346,16 @@ impl Core {
                 Err(Refused::NotLeader { leader })
             }
             Ok(Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(error)))) => {
+                #[expect(
+                    clippy::wildcard_enum_match_arm,
+                    reason = "the other errors concern custom quorums"
+                )]
                 let code = match &error {
-                    ChangeMembershipError::InProgress(_) => "busy",
+                    ChangeMembershipError::InProgress(_)
+                    | ChangeMembershipError::UncommittedLeaderLog(_) => "busy",
                     ChangeMembershipError::EmptyMembership(_) => "last_voter",
                     ChangeMembershipError::LearnerNotFound(_) => "unknown_member",
+                    _ => "failed",
                 };
                 Err(Refused::not(code, error))
             }

@@ -8,11 +8,11 @@ use std::collections::BTreeMap;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use felix_meta::BrokerId;
 use felix_model::ClusterId;
-use openraft::raft::{VoteRequest, VoteResponse};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::codec::Malformed;
+use super::frozen;
 use super::links::View;
 use super::machine::Meta;
 use super::types::{Answer, LogId, StorageId, Vote};
@@ -36,18 +36,28 @@ pub(crate) struct Call {
 pub(crate) enum Ask {
     /// Raft: appends the list of entries in the body.
     Append {
+        #[serde(with = "frozen")]
         vote: Vote,
+        #[serde(with = "frozen")]
         prev: Option<LogId>,
+        #[serde(with = "frozen")]
         commit: Option<LogId>,
     },
     /// Raft: requests a vote.
-    Vote(VoteRequest<u64>),
+    Vote(Candidate),
+    /// Raft: asks whether the receiver would grant a vote. Older releases refuse it as malformed.
+    PreVote(Candidate),
     /// Raft: starts a snapshot transfer. The reply is [`Reply::Have`].
-    SnapshotBegin { vote: Vote, id: String },
+    SnapshotBegin {
+        #[serde(with = "frozen")]
+        vote: Vote,
+        id: String,
+    },
     /// Raft: carries a snapshot's next batches in the body.
     SnapshotChunk { id: String, after: u64, sum: u32 },
     /// Raft: ends a snapshot transfer.
     SnapshotEnd {
+        #[serde(with = "frozen")]
         vote: Vote,
         meta: Meta,
         revision: u64,
@@ -67,6 +77,15 @@ pub(crate) enum Ask {
     Disks(DiskReports),
     /// Exchanges shard reports with the leader.
     Reports(ReportExchange),
+}
+
+/// A member that asks for a vote.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Candidate {
+    #[serde(with = "frozen")]
+    pub(crate) vote: Vote,
+    #[serde(with = "frozen")]
+    pub(crate) last_log_id: Option<LogId>,
 }
 
 /// A membership change.
@@ -94,21 +113,27 @@ pub(crate) enum Reply {
     /// All entries were appended.
     Appended,
     /// The entries were appended up to this one.
-    PartlyAppended(Option<LogId>),
+    PartlyAppended(#[serde(with = "frozen")] Option<LogId>),
     /// The entry that precedes the sent entries does not match the receiver's log.
     Conflict,
     /// The receiver of an append or a snapshot knows a higher vote.
-    HigherVote(Vote),
+    HigherVote(#[serde(with = "frozen")] Vote),
     /// The reply to a vote request.
-    Vote(VoteResponse<u64>),
+    Vote {
+        #[serde(with = "frozen")]
+        vote: Vote,
+        vote_granted: bool,
+        #[serde(with = "frozen")]
+        last_log_id: Option<LogId>,
+    },
     /// The number of records that a snapshot's receiver has so far.
     Have(u64),
     /// The snapshot was installed. Carries the receiver's vote.
-    Installed(Vote),
+    Installed(#[serde(with = "frozen")] Vote),
     /// The outcome of a proposal.
     Decided(Answer),
     /// The read index.
-    Index(Option<LogId>),
+    Index(#[serde(with = "frozen")] Option<LogId>),
     /// The reply to a hello.
     Here(Here),
     /// The membership change was committed.

@@ -7,30 +7,25 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use felix_model::{ClusterId, batch};
-use openraft::error::{
-    Fatal, InstallSnapshotError, RPCError, RaftError, ReplicationClosed, StreamingError,
-    Unreachable,
-};
-use openraft::network::{Backoff, RPCOption, RaftNetwork, RaftNetworkFactory};
+use openraft::OptionalSend;
+use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
+use openraft::network::{Backoff, RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse,
-    SnapshotResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, VoteRequest, VoteResponse,
 };
-use openraft::{AnyError, OptionalSend, Snapshot};
 use parking_lot::{Mutex, MutexGuard};
 use sha2::{Digest, Sha256};
-use tokio::task::JoinHandle;
 
 use super::codec;
 use super::links::Links;
-use super::machine::description_of;
-use super::message::{self, Ask, Call, Refused, Reply};
+use super::machine::{Description, Meta, Snapshot};
+use super::message::{self, Ask, Call, Candidate, Refused, Reply};
 use super::records::RecordLog;
 use super::snapshot::{CHUNK_BYTES, hex};
 use super::transport::{CallFailed, Peer, Transport};
-use super::types::{LogId, Member, StorageId, Types, Vote};
+use super::types::{Member, StorageId, Types, Vote};
 
-type Rpc<E = RaftError<u64>> = RPCError<u64, Member, E>;
+type Rpc = RPCError<Types>;
 
 /// Why a call to another member failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -130,7 +125,7 @@ pub(crate) struct Network {
     pub(crate) links: Arc<Mutex<Links>>,
     /// How long to wait before retrying an unreachable member.
     pub(crate) backoff: Duration,
-    /// The timeout for sending entries. With a longer timeout, the follower could go without heartbeats for long enough
+    /// The timeout of a Raft RPC. With a longer timeout, the follower could go without heartbeats for long enough
     /// to start an election.
     pub(crate) patience: Duration,
 }
@@ -146,7 +141,6 @@ impl RaftNetworkFactory<Types> for Network {
                 address: node.address.clone(),
             },
             storage: node.storage,
-            sending: None,
         }
     }
 }
@@ -157,17 +151,6 @@ pub(crate) struct Connection {
     network: Network,
     peer: Peer,
     storage: StorageId,
-    /// The append in flight, kept across retries. openraft times out after one heartbeat interval and resends the same
-    /// entries. If each retry started over, a large append, or an append to a slow disk, would never finish.
-    sending: Option<Sending>,
-}
-
-#[derive(Debug)]
-struct Sending {
-    vote: Vote,
-    prev: Option<LogId>,
-    last: LogId,
-    answer: JoinHandle<Result<Reply, PeerFailed>>,
 }
 
 impl Connection {
@@ -179,53 +162,41 @@ impl Connection {
             .await
     }
 
-    /// Sends entries. If the same entries are already in flight, it waits for that reply instead.
-    async fn send(
-        &mut self,
-        vote: Vote,
-        prev: Option<LogId>,
-        last: LogId,
-        ask: Ask,
-        body: Bytes,
-    ) -> Result<Reply, PeerFailed> {
-        let same = |sending: &Sending| {
-            sending.vote == vote && sending.prev == prev && sending.last == last
+    async fn ask_for_vote(
+        &self,
+        kind: fn(Candidate) -> Ask,
+        rpc: &VoteRequest<Types>,
+    ) -> Result<VoteResponse<Types>, PeerFailed> {
+        let ask = kind(Candidate {
+            vote: rpc.vote,
+            last_log_id: rpc.last_log_id,
+        });
+        let reply = self.ask(ask, &[], self.network.patience).await?;
+        let Reply::Vote {
+            vote,
+            vote_granted,
+            last_log_id,
+        } = reply
+        else {
+            return Err(bad_reply(self.peer.member, &reply));
         };
-        if !self.sending.as_ref().is_some_and(same) {
-            let (caller, peer) = (self.network.caller.clone(), self.peer.clone());
-            let (storage, patience) = (Some(self.storage), self.network.patience);
-            let answer =
-                tokio::spawn(async move { caller.ask(&peer, storage, ask, &body, patience).await });
-            self.sending = Some(Sending {
-                vote,
-                prev,
-                last,
-                answer,
-            });
-        }
-        let member = self.peer.member;
-        let gone = |detail: String| PeerFailed::BadReply { member, detail };
-        let Some(sending) = &mut self.sending else {
-            return Err(gone("no append is in flight".into()));
-        };
-        let reply = (&mut sending.answer).await;
-        self.sending = None;
-        reply.unwrap_or_else(|error| Err(gone(error.to_string())))
+        Ok(VoteResponse::new(vote, last_log_id, vote_granted))
     }
 
     /// Sends the records that the member lacks, and waits until they are installed.
     async fn send_snapshot(
         &self,
         vote: Vote,
-        snapshot: Snapshot<Types>,
+        snapshot: Snapshot,
         deadline: Duration,
     ) -> Result<Reply, PeerFailed> {
         let own = |why: &dyn std::fmt::Display| PeerFailed::BadReply {
             member: self.network.caller.member,
             detail: why.to_string(),
         };
-        let id = snapshot.meta.snapshot_id.clone();
-        let description = description_of(&snapshot.snapshot).map_err(|error| own(&error))?;
+        let description = snapshot.snapshot;
+        let meta = Meta::new(&snapshot.meta, description.revision);
+        let id = meta.snapshot_id.clone();
         let begin = Ask::SnapshotBegin {
             vote,
             id: id.clone(),
@@ -262,7 +233,7 @@ impl Connection {
         }
         let end = Ask::SnapshotEnd {
             vote,
-            meta: snapshot.meta,
+            meta,
             revision: after.max(description.revision),
             sum: hex(&sum.finalize()),
         };
@@ -270,79 +241,77 @@ impl Connection {
     }
 }
 
-fn unreachable<E: std::error::Error>(failed: &PeerFailed) -> Rpc<E> {
-    tracing::debug!(error = %failed, "a call to a member failed");
-    RPCError::Unreachable(Unreachable::new(failed))
+fn unreachable(error: impl std::fmt::Display) -> Rpc {
+    tracing::debug!(%error, "a call to a member failed");
+    RPCError::Unreachable(Unreachable::from_string(error.to_string()))
 }
 
-impl RaftNetwork<Types> for Connection {
+impl RaftNetworkV2<Types> for Connection {
+    type SnapshotData = Description;
+
     async fn append_entries(
         &mut self,
         rpc: AppendEntriesRequest<Types>,
-        option: RPCOption,
-    ) -> Result<AppendEntriesResponse<u64>, Rpc> {
-        // openraft cannot make a leader step down. So the leader falls silent, and the others elect another.
+        _: RPCOption,
+    ) -> Result<AppendResult<Types>, Rpc> {
+        // A leader with poor links may be unable to name a successor. So it falls silent, and the others elect one.
         if !self.network.links.lock().may_lead() {
-            let error = AnyError::error("most members cannot call this leader");
-            return Err(RPCError::Unreachable(Unreachable::new(&error)));
+            return Err(unreachable("most members cannot call this leader"));
         }
+        let (prev, last) = (rpc.prev_log_id, rpc.last_log_id());
         let ask = Ask::Append {
             vote: rpc.vote,
-            prev: rpc.prev_log_id,
+            prev,
             commit: rpc.leader_commit,
         };
         let mut body = BytesMut::new();
         for entry in &rpc.entries {
-            let entry = codec::encode_entry(entry)
-                .map_err(|error| RPCError::Unreachable(Unreachable::new(&error)))?;
+            let entry = codec::encode_entry(entry).map_err(unreachable)?;
             codec::put_list(&mut body, &[entry]);
         }
-        let reply = match rpc.entries.last().map(|entry| entry.log_id) {
-            None => self.ask(ask, &body, option.hard_ttl()).await,
-            Some(last) => {
-                self.send(rpc.vote, rpc.prev_log_id, last, ask, body.freeze())
-                    .await
+        let reply = self.ask(ask, &body, self.network.patience).await;
+        match (reply.map_err(unreachable)?, prev) {
+            (Reply::Appended, _) => Ok(Ok(last)),
+            (Reply::PartlyAppended(upto), _) if (prev..=last).contains(&upto) => Ok(Ok(upto)),
+            (Reply::Conflict, Some(log_id)) => {
+                Ok(Err(AppendError::Conflict { log_id, hint: None }))
             }
-        };
-        match reply {
-            Ok(Reply::Appended) => Ok(AppendEntriesResponse::Success),
-            Ok(Reply::PartlyAppended(upto)) => Ok(AppendEntriesResponse::PartialSuccess(upto)),
-            Ok(Reply::Conflict) => Ok(AppendEntriesResponse::Conflict),
-            Ok(Reply::HigherVote(vote)) => Ok(AppendEntriesResponse::HigherVote(vote)),
-            Ok(reply) => Err(unreachable(&bad_reply(self.peer.member, &reply))),
-            Err(failed) => Err(unreachable(&failed)),
+            (Reply::HigherVote(vote), _) => Ok(Err(AppendError::HigherVote(vote))),
+            (reply, _) => Err(unreachable(bad_reply(self.peer.member, &reply))),
         }
-    }
-
-    async fn install_snapshot(
-        &mut self,
-        _rpc: InstallSnapshotRequest<Types>,
-        _option: RPCOption,
-    ) -> Result<InstallSnapshotResponse<u64>, Rpc<RaftError<u64, InstallSnapshotError>>> {
-        // Snapshots are sent by `full_snapshot`.
-        let error = AnyError::error("snapshots are not sent in openraft's chunks");
-        Err(RPCError::Unreachable(Unreachable::new(&error)))
     }
 
     async fn vote(
         &mut self,
-        rpc: VoteRequest<u64>,
-        option: RPCOption,
-    ) -> Result<VoteResponse<u64>, Rpc> {
-        match self.ask(Ask::Vote(rpc), &[], option.hard_ttl()).await {
-            Ok(Reply::Vote(response)) => Ok(response),
-            Ok(reply) => Err(unreachable(&bad_reply(self.peer.member, &reply))),
-            Err(failed) => Err(unreachable(&failed)),
+        rpc: VoteRequest<Types>,
+        _: RPCOption,
+    ) -> Result<VoteResponse<Types>, Rpc> {
+        self.ask_for_vote(Ask::Vote, &rpc)
+            .await
+            .map_err(unreachable)
+    }
+
+    async fn pre_vote(
+        &mut self,
+        rpc: VoteRequest<Types>,
+        _: RPCOption,
+    ) -> Result<VoteResponse<Types>, Rpc> {
+        match self.ask_for_vote(Ask::PreVote, &rpc).await {
+            // A member of an older release decides in the real election.
+            Err(PeerFailed::Refused(Refused::Not { code, .. })) if code == "malformed" => {
+                Ok(VoteResponse::new(rpc.vote, None, true))
+            }
+            answer => answer.map_err(unreachable),
         }
     }
 
     async fn full_snapshot(
         &mut self,
         vote: Vote,
-        snapshot: Snapshot<Types>,
+        snapshot: Snapshot,
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         option: RPCOption,
-    ) -> Result<SnapshotResponse<u64>, StreamingError<Types, Fatal<u64>>> {
+    ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
         let sent = self.send_snapshot(vote, snapshot, option.hard_ttl());
         let reply = tokio::select! {
             biased;
@@ -351,15 +320,12 @@ impl RaftNetwork<Types> for Connection {
         };
         match reply {
             Ok(Reply::Installed(vote) | Reply::HigherVote(vote)) => Ok(SnapshotResponse::new(vote)),
-            Ok(reply) => {
-                let failed = bad_reply(self.peer.member, &reply);
-                Err(StreamingError::Unreachable(Unreachable::new(&failed)))
-            }
-            Err(failed) => Err(StreamingError::Unreachable(Unreachable::new(&failed))),
+            Ok(reply) => Err(unreachable(bad_reply(self.peer.member, &reply)).into()),
+            Err(failed) => Err(unreachable(failed).into()),
         }
     }
 
-    fn backoff(&self) -> Backoff {
-        Backoff::new(std::iter::repeat(self.network.backoff))
+    fn backoff(&self) -> Option<Backoff> {
+        Some(Backoff::new(std::iter::repeat(self.network.backoff)))
     }
 }

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use felix_meta::Revision;
-use openraft::error::{CheckIsLeaderError, ClientWriteError, RaftError};
+use openraft::ReadPolicy;
+use openraft::errors::{ClientWriteError, LinearizableReadError, RaftError};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::codec;
@@ -163,9 +164,9 @@ impl Core {
             Ok(Ok(written)) => Ok(written.data),
             // This member is no longer the leader. The entry may still commit, because it may already be in some
             // members' logs.
-            Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_)))) => {
-                Err(Refused::unknown("leadership was lost"))
-            }
+            Ok(Err(RaftError::APIError(
+                ClientWriteError::ForwardToLeader(_) | ClientWriteError::LogEntryDiscarded(_),
+            ))) => Err(Refused::unknown("leadership was lost")),
             Ok(Err(error)) => Err(Refused::unknown(error)),
             Err(_) => Err(Refused::unknown("a majority did not answer in time")),
         }
@@ -235,12 +236,12 @@ impl Core {
 
     /// Confirms this member's leadership with a majority, and returns an index that includes every acknowledged write.
     pub(crate) async fn read_index_here(&self) -> Result<Option<LogId>, Refused> {
-        match timeout(TRY, self.raft.get_read_log_id()).await {
-            Ok(Ok((index, _))) => Ok(index),
-            Ok(Err(RaftError::APIError(CheckIsLeaderError::QuorumNotEnough(_)))) => Err(
+        match timeout(TRY, self.raft.get_read_log_id(ReadPolicy::ReadIndex)).await {
+            Ok(Ok((index, _))) => Ok(Some(*index.log_id())),
+            Ok(Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_)))) => Err(
                 Refused::unknown("most members do not answer; start those that are down"),
             ),
-            Ok(Err(RaftError::APIError(CheckIsLeaderError::ForwardToLeader(to)))) => {
+            Ok(Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(to)))) => {
                 let leader = to.leader_id;
                 Err(Refused::NotLeader { leader })
             }

@@ -23,9 +23,9 @@ use tokio::sync::{Notify, watch};
 
 use felix_meta::Revision;
 
-use super::codec;
 use super::raft_dir::{RaftDir, RaftDirRefused};
-use super::types::{Answer, LogId, Proposal, ProposalId, StoredMembership};
+use super::types::{Answer, LogId, Proposal, ProposalId, StoredMembership, log_id};
+use super::{codec, frozen};
 use crate::ledger::ReadFailed;
 use crate::ledger::archive::Archive;
 
@@ -75,7 +75,9 @@ pub enum RecordsFailed {
 /// `applied.json`: the last checkpoint. It is written after the records that it covers are durable.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Applied {
+    #[serde(with = "frozen")]
     pub(crate) log_id: Option<LogId>,
+    #[serde(with = "frozen")]
     pub(crate) membership: StoredMembership,
     /// The number of records that were durable at the checkpoint.
     pub(crate) revision: u64,
@@ -394,6 +396,6 @@ fn batch_of(at: LogId, proposal: &Proposal, base: u64) -> Result<Bytes, BuildRef
 
 /// Checks that a proposal fits in a batch, so that Raft never commits an entry that no member can apply.
 pub(crate) fn check_fit(proposal: &Proposal) -> Result<(), BuildRefused> {
-    let at = LogId::default();
+    let at = log_id(0, 0, 0);
     batch_of(at, proposal, proposal.expected).map(|_| ())
 }

@@ -70,7 +70,7 @@ impl Full for InstallFailed {
             Self::RaftDir(refused) | Self::Staged(StageFailed::RaftDir(refused)) => {
                 refused.is_full()
             }
-            Self::Staged(_) | Self::Description(_) => false,
+            Self::Staged(_) => false,
         }
     }
 }

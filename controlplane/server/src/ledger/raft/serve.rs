@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use openraft::error::RaftError;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest};
+use openraft::errors::RaftError;
+use openraft::raft::{AppendEntriesRequest, AppendError, VoteRequest, VoteResponse};
 use tokio::time::Instant;
 
 use super::codec;
@@ -113,7 +113,16 @@ impl Core {
     async fn dispatch(self: &Arc<Self>, ask: Ask, body: Bytes) -> Result<Reply, Refused> {
         match ask {
             Ask::Append { vote, prev, commit } => self.take_entries(vote, prev, commit, body).await,
-            Ask::Vote(request) => self.take_vote(request).await,
+            Ask::Vote(it) => vote_reply(
+                self.raft
+                    .vote(VoteRequest::new(it.vote, it.last_log_id))
+                    .await,
+            ),
+            Ask::PreVote(it) => vote_reply(
+                self.raft
+                    .pre_vote(VoteRequest::new(it.vote, it.last_log_id))
+                    .await,
+            ),
             Ask::SnapshotBegin { vote, id } => self.begin_snapshot(vote, &id),
             Ask::SnapshotChunk { id, after, sum } => self.take_chunk(&id, after, sum, &body),
             Ask::SnapshotEnd {
@@ -175,25 +184,16 @@ impl Core {
             entries,
             leader_commit: commit,
         };
+        let last = request.last_log_id();
         let response = self.raft.append_entries(request).await;
-        if !matches!(response, Ok(AppendEntriesResponse::HigherVote(_)) | Err(_)) {
-            *self.followed_at.lock() = Some(Instant::now());
-        }
-        match response {
-            Ok(AppendEntriesResponse::Success) => Ok(Reply::Appended),
-            Ok(AppendEntriesResponse::PartialSuccess(upto)) => Ok(Reply::PartlyAppended(upto)),
-            Ok(AppendEntriesResponse::Conflict) => Ok(Reply::Conflict),
-            Ok(AppendEntriesResponse::HigherVote(vote)) => Ok(Reply::HigherVote(vote)),
-            Err(error) => Err(Refused::unknown(error)),
-        }
-    }
-
-    async fn take_vote(&self, request: VoteRequest<u64>) -> Result<Reply, Refused> {
-        match self.raft.vote(request).await {
-            Ok(response) => Ok(Reply::Vote(response)),
-            Err(RaftError::APIError(never)) => match never {},
-            Err(error @ RaftError::Fatal(_)) => Err(Refused::unknown(error)),
-        }
+        let reply = match response.map_err(Refused::unknown)? {
+            Ok(upto) if upto == last => Reply::Appended,
+            Ok(upto) => Reply::PartlyAppended(upto),
+            Err(AppendError::Conflict { .. }) => Reply::Conflict,
+            Err(AppendError::HigherVote(vote)) => return Ok(Reply::HigherVote(vote)),
+        };
+        *self.followed_at.lock() = Some(Instant::now());
+        Ok(reply)
     }
 
     fn begin_snapshot(&self, vote: Vote, id: &str) -> Result<Reply, Refused> {
@@ -276,11 +276,21 @@ impl Core {
     }
 }
 
+fn vote_reply(response: Result<VoteResponse<Types>, RaftError<Types>>) -> Result<Reply, Refused> {
+    let response = response.map_err(Refused::unknown)?;
+    Ok(Reply::Vote {
+        vote: response.vote,
+        vote_granted: response.vote_granted,
+        last_log_id: response.last_log_id,
+    })
+}
+
 /// Whether a call is a Raft RPC, which relies on the receiver's stored vote and log.
 fn is_protocol(ask: &Ask) -> bool {
     match ask {
         Ask::Append { .. }
         | Ask::Vote(_)
+        | Ask::PreVote(_)
         | Ask::SnapshotBegin { .. }
         | Ask::SnapshotChunk { .. }
         | Ask::SnapshotEnd { .. } => true,

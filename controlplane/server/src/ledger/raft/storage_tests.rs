@@ -1,34 +1,34 @@
 //! Runs openraft's own storage tests on our log and state machine.
 
-use std::fmt::Debug;
-use std::ops::RangeBounds;
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
 use felix_journal::{LogOptions, SimDisk};
-use openraft::storage::{LogFlushed, LogState, RaftLogStorage};
-use openraft::testing::{StoreBuilder, Suite, blank_ent};
-use openraft::{LogIdOptionExt as _, OptionalSend, RaftLogReader};
+use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
+use openraft::testing::blank_ent;
+use openraft::testing::log::{StoreBuilder, Suite};
+use openraft::{LogIdOptionExt as _, OptionalSend, StorageError};
 
 use super::log_store::LogStore;
 use super::machine::Machine;
 use super::raft_dir::RaftDir;
 use super::records::RecordLog;
-use super::types::{Entry, LogId, StorageError, StorageId, Types, Vote};
+use super::types::{Entry, LogId, StorageId, Types, Vote};
 
-#[test]
-fn the_storage_passes_the_suite_of_openraft() {
-    assert_eq!(Suite::test_all(EmptyDisk), Ok(()));
+#[tokio::test(start_paused = true)]
+async fn the_storage_passes_the_suite_of_openraft() {
+    assert_eq!(Suite::test_all(EmptyDisk).await, Ok(()));
 }
 
 struct EmptyDisk;
 
 impl StoreBuilder<Types, Consecutive, Machine> for EmptyDisk {
-    async fn build(&self) -> Result<((), Consecutive, Machine), StorageError> {
+    async fn build(&self) -> Result<((), Consecutive, Machine), StorageError<Types>> {
         let raft_dir = RaftDir::new(Arc::new(SimDisk::new(1)), Path::new("/data"));
         let (options, storage) = (LogOptions::default(), StorageId(1));
         LogStore::create(&raft_dir, options, storage).unwrap();
-        let log = LogStore::open(raft_dir.clone(), options, storage, 1).unwrap();
+        let log = LogStore::open(raft_dir.clone(), options, storage).unwrap();
         let records = RecordLog::open(raft_dir, options).unwrap();
         Ok((
             (),
@@ -42,31 +42,10 @@ impl StoreBuilder<Types, Consecutive, Machine> for EmptyDisk {
 /// Raft never does and our log refuses. This wrapper fills the gaps with blank entries and skips purged entries.
 struct Consecutive(LogStore);
 
-impl RaftLogReader<Types> for Consecutive {
-    async fn try_get_log_entries<R: RangeBounds<u64> + Clone + Debug + OptionalSend>(
-        &mut self,
-        range: R,
-    ) -> Result<Vec<Entry>, StorageError> {
-        self.0.try_get_log_entries(range).await
-    }
-
-    async fn limited_get_log_entries(
-        &mut self,
-        start: u64,
-        end: u64,
-    ) -> Result<Vec<Entry>, StorageError> {
-        self.0.limited_get_log_entries(start, end).await
-    }
-}
-
 impl RaftLogStorage<Types> for Consecutive {
     type LogReader = LogStore;
 
-    async fn append<I>(
-        &mut self,
-        entries: I,
-        callback: LogFlushed<Types>,
-    ) -> Result<(), StorageError>
+    async fn append<I>(&mut self, entries: I, callback: IOFlushed<Types>) -> io::Result<()>
     where
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
@@ -81,7 +60,7 @@ impl RaftLogStorage<Types> for Consecutive {
         self.0.append(all, callback).await
     }
 
-    async fn get_log_state(&mut self) -> Result<LogState<Types>, StorageError> {
+    async fn get_log_state(&mut self) -> io::Result<LogState<Types>> {
         self.0.get_log_state().await
     }
 
@@ -89,19 +68,15 @@ impl RaftLogStorage<Types> for Consecutive {
         self.0.get_log_reader().await
     }
 
-    async fn save_vote(&mut self, vote: &Vote) -> Result<(), StorageError> {
+    async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         self.0.save_vote(vote).await
     }
 
-    async fn read_vote(&mut self) -> Result<Option<Vote>, StorageError> {
-        self.0.read_vote().await
+    async fn truncate_after(&mut self, kept: Option<LogId>) -> io::Result<()> {
+        self.0.truncate_after(kept).await
     }
 
-    async fn truncate(&mut self, log_id: LogId) -> Result<(), StorageError> {
-        self.0.truncate(log_id).await
-    }
-
-    async fn purge(&mut self, log_id: LogId) -> Result<(), StorageError> {
+    async fn purge(&mut self, log_id: LogId) -> io::Result<()> {
         self.0.purge(log_id).await
     }
 }

@@ -2,28 +2,31 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::io::Cursor;
 use std::str::FromStr;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 openraft::declare_raft_types!(
-    /// The openraft type configuration for our entries, members and snapshots.
+    /// The openraft type configuration for our entries and members.
     pub Types:
         D = Proposal,
         R = Answer,
         NodeId = u64,
         Node = Member,
-        SnapshotData = Cursor<Vec<u8>>,
+        AsyncRuntime = super::runtime::Runtime,
 );
 
-pub(crate) type LogId = openraft::LogId<u64>;
-pub(crate) type Vote = openraft::Vote<u64>;
-pub(crate) type Entry = openraft::Entry<Types>;
+pub(crate) type LeaderId = openraft::impls::leader_id_adv::LeaderId<u64, u64>;
+pub(crate) type LogId = openraft::LogId<LeaderId>;
+pub(crate) type Vote = openraft::Vote<LeaderId>;
+pub(crate) type Entry = openraft::type_config::alias::DefaultEntryOf<Types>;
 pub(crate) type Membership = openraft::Membership<u64, Member>;
-pub(crate) type StoredMembership = openraft::StoredMembership<u64, Member>;
-pub(crate) type StorageError = openraft::StorageError<u64>;
+pub(crate) type StoredMembership = openraft::StoredMembership<LeaderId, Membership>;
+
+pub(crate) fn log_id(term: u64, node_id: u64, index: u64) -> LogId {
+    LogId::new(LeaderId { term, node_id }, index)
+}
 
 /// Identifies a member's disk. An emptied directory gets a new id and counts as a different member, because it has lost
 /// the old disk's vote and log.
@@ -85,7 +88,7 @@ pub struct Member {
 }
 
 /// An append in the Raft log: records to add after a revision.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Proposal {
     /// A random id chosen by the proposer. If a proposal is resent and committed more than once, the id ensures that it
     /// is applied only once.
@@ -93,7 +96,6 @@ pub struct Proposal {
     /// The revision that the records must follow.
     pub expected: u64,
     /// The records, at least one.
-    #[serde(with = "as_bytes")]
     pub records: Vec<Bytes>,
 }
 
@@ -124,18 +126,4 @@ pub enum Answer {
         /// The newest revision at the time this proposal was applied.
         found: u64,
     },
-}
-
-mod as_bytes {
-    use bytes::Bytes;
-    use serde::{Deserialize, Deserializer, Serializer};
-
-    pub(super) fn serialize<S: Serializer>(records: &[Bytes], out: S) -> Result<S::Ok, S::Error> {
-        out.collect_seq(records.iter().map(AsRef::<[u8]>::as_ref))
-    }
-
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<Bytes>, D::Error> {
-        let records = Vec::<Vec<u8>>::deserialize(from)?;
-        Ok(records.into_iter().map(Bytes::from).collect())
-    }
 }
