@@ -41,11 +41,24 @@ pub(crate) struct Account {
     pub(crate) known: Mutex<Known>,
 }
 
-/// The addresses that the control plane has reported for its members.
+/// What the control plane has told this client: its members' addresses, and a session.
 #[derive(Debug, Default)]
 pub(crate) struct Known {
     last_good: Option<String>,
     learned: Vec<String>,
+    session: Option<Session>,
+}
+
+/// A session, and the key that opened it.
+struct Session {
+    key: String,
+    refresh_token: String,
+}
+
+impl std::fmt::Debug for Session {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        out.debug_struct("Session").finish_non_exhaustive()
+    }
 }
 
 /// Why the request to one address failed.
@@ -64,6 +77,9 @@ impl Account {
             Key::File(path) => text::read(path)?.trim().to_owned(),
             Key::Credentials(file) => file.current().key,
         };
+        if let Some(answer) = self.refresh(&key).await {
+            return self.accept(&key, &answer);
+        }
         let path = format!("/v1/tenants/{}/token/exchange", self.tenant);
         let build = |client: &Client, url: &str| {
             let request = client.post(format!("{url}{path}")).bearer_auth(&key);
@@ -72,11 +88,7 @@ impl Account {
         let mut pauses = PAUSES.into_iter();
         loop {
             match (self.ask(&build).await, pauses.next()) {
-                (Ok(answer), _) => {
-                    let token = answer.get("felix_token").and_then(Value::as_str);
-                    let token = token.ok_or("the control plane's answer contains no token")?;
-                    return Ok(token.to_owned());
-                }
+                (Ok(answer), _) => return self.accept(&key, &answer),
                 (Err(Failed::Unavailable(_)), Some(pause)) => sleep(pause).await,
                 (Err(Failed::Refused(why)), _) => {
                     return Err(format!(
@@ -89,6 +101,32 @@ impl Account {
                 }
             }
         }
+    }
+
+    /// Tries to refresh the session, because each new one stays in the audit log for ever. A refresh token that
+    /// arrives twice ends its session, so there is only one attempt.
+    async fn refresh(&self, key: &str) -> Option<Value> {
+        let session = self
+            .known
+            .lock()
+            .session
+            .take()
+            .filter(|it| it.key == key)?;
+        let urls = self.urls_in_order();
+        let url = format!("{}/v1/tenants/{}/token/refresh", urls.first()?, self.tenant);
+        let request = self.client(&urls).ok()?.post(url).bearer_auth(key);
+        let body = json!({ "refresh_token": session.refresh_token });
+        send(request.json(&body).timeout(STAGGER)).await.ok()
+    }
+
+    /// Keeps an answer's session, and returns its token.
+    fn accept(&self, key: &str, answer: &Value) -> Result<String, String> {
+        let field = |name: &str| Some(answer.get(name)?.as_str()?.to_owned());
+        self.known.lock().session = field("refresh_token").map(|refresh_token| Session {
+            key: key.to_owned(),
+            refresh_token,
+        });
+        field("felix_token").ok_or_else(|| "the control plane's answer contains no token".into())
     }
 
     /// Fetches the addresses of all control plane members. Older control planes refuse this request, which is not

@@ -226,6 +226,8 @@ pub enum Command {
     },
     /// Forget sessions that have expired.
     ExpireSessions {
+        /// The sessions to consider, or none for all.
+        only: Vec<String>,
         /// The tenant.
         tenant_id: TenantId,
         /// The current time.

@@ -353,6 +353,9 @@ pub enum Event {
         tenant_id: TenantId,
         /// Sessions that expired at or before this time are removed.
         before_ms: TimeMs,
+        /// Unless this is empty, other sessions stay. They may have been refreshed without an event.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        only: Vec<String>,
     },
     /// Tokens were revoked explicitly. This also ends the matching sessions.
     Revoked {

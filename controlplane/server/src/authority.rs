@@ -17,19 +17,20 @@ use felix_meta::{
 };
 use felix_model::TenantId;
 use parking_lot::{Mutex, MutexGuard, RwLock};
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
 use crate::history::History;
 use crate::ledger::{
-    ConfirmFailed, DiskReports, HeartbeatCounts, Ledger, LedgerStatus, Measure, PooledReport,
-    ReadFailed, ReportExchange,
+    AppendRefused, ConfirmFailed, DiskReports, HeartbeatCounts, Ledger, LedgerStatus, Measure,
+    PooledReport, ReadFailed, ReportExchange,
 };
-use crate::limits::{COMMANDS_WAITING_MAX, CONFIRM_TIME, READS_WAITING_MAX};
+use crate::limits::{COMMANDS_WAITING_MAX, CONFIRM_TIME, READS_WAITING_MAX, REFRESH_THREADS_MAX};
 use crate::request;
 use crate::vault::{StoredKey, Vault};
 
 mod reader;
 mod record;
+mod sessions;
 mod writer;
 
 use reader::Ask;
@@ -57,6 +58,17 @@ pub enum WriteFailed {
     /// The process is shutting down and did not try the command.
     #[error("the control plane is shutting down")]
     Stopping,
+}
+
+impl From<AppendRefused> for WriteFailed {
+    fn from(refused: AppendRefused) -> Self {
+        match refused {
+            AppendRefused::Full => Self::Full,
+            AppendRefused::Unfit(_) | AppendRefused::Raced { .. } => Self::Busy,
+            AppendRefused::Unreachable(_) => Self::Unreachable,
+            AppendRefused::Unconfirmed(_) | AppendRefused::Failed(_) => Self::Unconfirmed,
+        }
+    }
 }
 
 /// Why the state could not be read from the ledger.
@@ -105,6 +117,8 @@ pub struct Authority {
     trouble: watch::Receiver<Option<String>>,
     /// A weak reference, so that the writer can close the ledger when the last `Authority` is dropped.
     ledger: Weak<Box<dyn Ledger>>,
+    /// Limits the threads that read and write refreshes.
+    threads: Arc<Semaphore>,
 }
 
 impl Authority {
@@ -140,6 +154,7 @@ impl Authority {
             history,
             trouble,
             ledger: weak,
+            threads: Arc::new(Semaphore::new(REFRESH_THREADS_MAX)),
         })
     }
 

@@ -1,14 +1,16 @@
 //! Runs the background tasks that write the audit log, delete expired sessions and enable pre-vote.
 
+use std::collections::BTreeMap;
+use std::error::Error;
 use std::sync::{Arc, Weak};
 
 use felix_meta::{Catalogue, Command, HOST_KEYS};
-use felix_model::TenantId;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::app::App;
 use crate::clock::now;
-use crate::limits::{AUDIT_NEW_PAUSE, EXPIRY_PAUSE};
+use crate::ledger::RefreshChange;
+use crate::limits::{AUDIT_NEW_PAUSE, EXPIRY_PAUSE, REFRESHES_PER_CHANGE};
 
 /// Writes buffered audit events: new ones almost at once, repeats after each flush interval, and the rest at shutdown.
 pub(crate) async fn write_audit(app: App) {
@@ -52,42 +54,66 @@ pub(crate) async fn expire_sessions(app: App) {
             () = sleep(EXPIRY_PAUSE) => {}
             () = app.stopping.cancelled() => return,
         }
-        expire_once(&app).await;
+        if let Err(error) = expire_once(&app).await {
+            tracing::warn!(%error, "cannot delete expired sessions; the next sweep tries again");
+        }
     }
 }
 
-async fn expire_once(app: &App) {
-    let now_ms = now();
-    let catalogue = app.authority.catalogue();
-    let expired = |entry: &felix_meta::TenantEntry| {
-        let mut sessions = entry.sessions.iter();
-        sessions.any(|session| session.expires_at_ms <= now_ms)
-    };
-    let tenants: Vec<TenantId> = catalogue
-        .tenants()
-        .filter(|(_, entry)| expired(entry))
-        .map(|(tenant, _)| tenant.clone())
-        .collect();
-    drop(catalogue);
-    for tenant_id in tenants {
-        let command = Command::ExpireSessions { tenant_id, now_ms };
-        if let Err(error) = app.authority.submit(command).await {
-            // The next sweep finds these sessions again and retries.
-            tracing::debug!(%error, "cannot delete expired sessions");
+async fn expire_once(app: &App) -> Result<(), Box<dyn Error + Send + Sync>> {
+    let (now_ms, authority) = (now(), &app.authority);
+    authority.confirmed().await?;
+    let refreshes = authority.refreshes(None).await?;
+    let mut expiries = BTreeMap::from_iter(
+        refreshes
+            .into_iter()
+            .map(|it| (it.session_id, it.expires_at_ms)),
+    );
+    // This catalogue is newer than the refreshes, so a session that it lacks has ended.
+    let catalogue = authority.confirmed().await?;
+    let mut commands = Vec::new();
+    for (tenant, entry) in catalogue.tenants() {
+        let (mut expired, mut is_any_prolonged) = (Vec::new(), false);
+        for session in entry.sessions.iter() {
+            let is_prolonged = expiries.remove(&session.session_id) > Some(now_ms);
+            if session.expires_at_ms <= now_ms {
+                is_any_prolonged |= is_prolonged;
+                expired.extend((!is_prolonged).then(|| session.session_id.clone()));
+            }
+        }
+        let expire = |only: &[String]| Command::ExpireSessions {
+            only: only.to_vec(),
+            tenant_id: tenant.clone(),
+            now_ms,
+        };
+        if is_any_prolonged {
+            commands.extend(expired.chunks(REFRESHES_PER_CHANGE).map(expire));
+        } else if !expired.is_empty() {
+            commands.push(expire(&[]));
         }
     }
+    for command in commands {
+        authority.submit(command).await?;
+    }
+    for ended in Vec::from_iter(expiries.into_keys()).chunks(REFRESHES_PER_CHANGE) {
+        authority
+            .change_refreshes(RefreshChange::Forget(ended.to_vec()))
+            .await?;
+    }
+    Ok(())
 }
 
 #[cfg(test)]
 mod tests {
     use felix_meta::{SessionAsk, SessionRecord, TenantRecord};
-    use felix_model::TimeMs;
+    use felix_model::{TenantId, TimeMs};
 
     use super::*;
     use crate::audit::Note;
     use crate::authority::Authority;
     use crate::config::Config;
     use crate::ledger::MemoryLedger;
+    use crate::ledger::contract::refresh;
 
     #[tokio::test(start_paused = true)]
     async fn a_new_refusal_reaches_the_ledger_promptly() {
@@ -120,28 +146,67 @@ mod tests {
 
     #[tokio::test]
     async fn only_expired_sessions_are_deleted() {
+        let app = with_refreshes(&[]).await;
+        open(&app, "old", 2).await;
+        open(&app, "new", u64::MAX).await;
+        expire_once(&app).await.unwrap();
+        assert_eq!(sessions(&app), ["new"]);
+    }
+
+    #[tokio::test]
+    async fn a_refreshed_session_outlives_its_record_and_an_ended_one_leaves_no_refresh() {
+        let app = with_refreshes(&["ended", "refreshed"]).await;
+        open(&app, "old", 2).await;
+        open(&app, "refreshed", 2).await;
+        for _ in 0..2 {
+            expire_once(&app).await.unwrap();
+            assert_eq!(sessions(&app), ["refreshed"]);
+        }
+        let kept = app.authority.refreshes(None).await;
+        assert_eq!(kept, Ok(vec![refresh("refreshed", 1)]));
+    }
+
+    #[tokio::test]
+    async fn a_principal_with_too_many_sessions_keeps_the_refreshed_one() {
+        let app = with_refreshes(&["000"]).await;
+        for number in 0..=felix_meta::limits::SESSIONS_PER_PRINCIPAL_MAX {
+            open(&app, &format!("{number:03}"), u64::MAX).await;
+        }
+        assert_eq!(sessions(&app)[..2], ["000", "002"]);
+    }
+
+    async fn with_refreshes(sessions: &[&str]) -> App {
         let authority = Authority::start(Box::new(MemoryLedger::new())).unwrap();
-        let app = App::new(authority, Config::default());
-        let tenant: TenantId = "t".parse().unwrap();
         let record = TenantRecord {
-            tenant_id: tenant.clone(),
+            tenant_id: tenant(),
             display_name: String::new(),
         };
-        let make = Command::CreateTenant(record);
-        app.authority.submit(make).await.unwrap();
-        for (id, expires_at_ms) in [("old", TimeMs(2)), ("new", TimeMs(u64::MAX))] {
-            let command = Command::OpenSession {
-                tenant_id: tenant.clone(),
-                session: session(id, expires_at_ms),
-                principal: None,
-            };
-            app.authority.submit(command).await.unwrap();
-        }
-        expire_once(&app).await;
+        authority
+            .submit(Command::CreateTenant(record))
+            .await
+            .unwrap();
+        let change = RefreshChange::Store(sessions.iter().map(|id| refresh(id, 1)).collect());
+        authority.change_refreshes(change).await.unwrap();
+        App::new(authority, Config::default())
+    }
+
+    async fn open(app: &App, id: &str, expires_at_ms: u64) {
+        let command = Command::OpenSession {
+            tenant_id: tenant(),
+            session: session(id, TimeMs(expires_at_ms)),
+            principal: None,
+        };
+        app.authority.submit(command).await.unwrap();
+    }
+
+    fn sessions(app: &App) -> Vec<String> {
         let catalogue = app.authority.catalogue();
-        let left = catalogue.tenant("t").unwrap().sessions.iter();
-        let left: Vec<_> = left.map(|session| session.session_id.clone()).collect();
-        assert_eq!(left, ["new"]);
+        let all = catalogue.tenant("t").unwrap().sessions.iter();
+        all.map(|session| session.session_id.clone()).collect()
+    }
+
+    fn tenant() -> TenantId {
+        "t".parse().unwrap()
     }
 
     fn session(id: &str, expires_at_ms: TimeMs) -> SessionRecord {

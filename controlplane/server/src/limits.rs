@@ -179,6 +179,12 @@ pub const BACKUP_HEAD_BYTES_MAX: u64 = 4096;
 /// The largest record in a backup, in bytes. A record comes from one request, which is far smaller.
 pub const BACKUP_RECORD_BYTES_MAX: u32 = 64 * 1024 * 1024;
 
+/// The most refreshes of sessions in one write, which is about 200 kB.
+pub const REFRESHES_PER_CHANGE: usize = 1000;
+
+/// The most threads that read or write refreshes at once. A stalled ledger must not take all of the process's.
+pub const REFRESH_THREADS_MAX: usize = 32;
+
 /// How often expired sessions are deleted.
 pub const EXPIRY_PAUSE: Duration = Duration::from_secs(3600);
 

@@ -1,7 +1,7 @@
 //! Backs up, restores and migrates the ledger.
 //!
-//! All three operations copy every record since the first, private keys included. The copy is read back and checked, so
-//! success means that it is identical byte for byte.
+//! All three operations copy every record since the first, private keys included, and the sessions' refreshes.
+//! The records are read back and checked, so success means that they are identical byte for byte.
 
 use std::path::Path;
 
@@ -14,7 +14,9 @@ use sha2::{Digest, Sha256};
 
 use crate::authority::{Authority, StartFailed};
 use crate::config::{Config, StorageBackend};
-use crate::ledger::{AppendRefused, ConfirmFailed, DiskLedger, Ledger, ReadFailed};
+use crate::ledger::{
+    AppendRefused, ConfirmFailed, DiskLedger, Ledger, ReadFailed, RefreshChange, store_refreshes,
+};
 use crate::limits::REPLAY_BYTES;
 use crate::server::RunFailed;
 use crate::storage;
@@ -115,8 +117,12 @@ pub fn backup(config: &Config, file: &Path) -> Result<Transferred, TransferFaile
     if revision == Revision(0) {
         return Err(TransferFailed::Nothing(config.backend()));
     }
-    let mut writing = Writing::create(file, &config.cluster_id, revision)?;
+    let refreshes = Vec::from_iter(RefreshChange::storing(&ledger.refreshes(None)?));
+    let mut writing = Writing::create(file, &config.cluster_id, revision, refreshes.len())?;
     let done = for_all(&*ledger, revision, |record| writing.record(record))?;
+    for change in refreshes {
+        writing.record(&change.to_json().into())?;
+    }
     writing.finish()?;
     ledger.close();
     Ok(done)
@@ -138,6 +144,9 @@ pub fn restore(config: &Config, file: &Path) -> Result<Transferred, TransferFail
     let ledger = storage::open(config, config.backend())?;
     let mut reading = Reading::open(file)?;
     let done = fill(&*ledger, head.revision, &mut || reading.page())?;
+    for _ in 0..head.refresh_pages {
+        ledger.change_refreshes(&reading.refreshes()?)?;
+    }
     let marks = crate::authority::mark_restored(&*ledger)?;
     if !marks.is_empty() {
         ledger.append(done.revision, &marks)?;
@@ -176,6 +185,7 @@ pub fn migrate(
     if after != before {
         return Err(TransferFailed::Moved { before, after });
     }
+    store_refreshes(&*target, &source.refreshes(None)?)?;
     source.close();
     target.close();
     Ok(done)
@@ -250,7 +260,9 @@ pub(crate) async fn copy_live(
         })
         .await?;
     }
+    let refreshes = authority.refreshes(None).await?;
     blocking(move || {
+        store_refreshes(&*target, &refreshes)?;
         if let Some(target) = std::sync::Arc::into_inner(target) {
             Box::new(target).close();
         }

@@ -16,6 +16,16 @@ use crate::limits::{
 };
 use crate::lookup::{Kind, Missing};
 
+impl SessionRecord {
+    /// When a refresh token that is issued now expires. It lives as long as the previous one, but not beyond `ends`.
+    #[must_use]
+    pub fn next_expiry(&self, now: TimeMs, ends: Option<TimeMs>) -> TimeMs {
+        let life = self.expires_at_ms.0.saturating_sub(self.refreshed_at_ms.0);
+        let expires = TimeMs(now.0.saturating_add(life));
+        ends.map_or(expires, |ends| ends.min(expires))
+    }
+}
+
 impl Catalogue {
     /// Decides commands about sessions. The callers have handled all other commands.
     #[expect(
@@ -47,17 +57,13 @@ impl Catalogue {
                     }
                     .into());
                 }
-                // Each refresh token gets the same lifetime as the previous one, but expires no later than
-                // `ends_at_ms`.
-                let life = held.expires_at_ms.0.saturating_sub(held.refreshed_at_ms.0);
-                let expires = TimeMs(now_ms.0.saturating_add(life));
                 Ok(Decision::Change(Event::SessionRefreshed {
                     tenant_id: tenant_id.clone(),
                     session_id: session_id.clone(),
                     generation: held.generation.saturating_add(1),
                     secret_sha256: secret_sha256.clone(),
                     refreshed_at_ms: *now_ms,
-                    expires_at_ms: ends_at_ms.map_or(expires, |ends| ends.min(expires)),
+                    expires_at_ms: held.next_expiry(*now_ms, *ends_at_ms),
                 }))
             }
             Command::EndSession {
@@ -66,7 +72,11 @@ impl Catalogue {
                 reason,
                 now_ms,
             } => self.end_session(tenant_id, session_id, reason, *now_ms),
-            Command::ExpireSessions { tenant_id, now_ms } => {
+            Command::ExpireSessions {
+                tenant_id,
+                now_ms,
+                only,
+            } => {
                 let entry = self.find_tenant(tenant_id.as_ref())?;
                 let mut sessions = entry.sessions.iter();
                 if !sessions.any(|session| session.expires_at_ms <= *now_ms) {
@@ -75,6 +85,7 @@ impl Catalogue {
                 Ok(Decision::Change(Event::SessionsExpired {
                     tenant_id: tenant_id.clone(),
                     before_ms: *now_ms,
+                    only: only.clone(),
                 }))
             }
             _ => Ok(Decision::Unchanged),

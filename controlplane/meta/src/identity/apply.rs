@@ -103,7 +103,9 @@ impl TenantEntry {
                 self.sessions.end(session_id);
                 self.add_revocations(revocations);
             }
-            Event::SessionsExpired { before_ms, .. } => self.expire(*before_ms),
+            Event::SessionsExpired {
+                before_ms, only, ..
+            } => self.expire(*before_ms, only),
             _ => {}
         }
     }
@@ -235,8 +237,11 @@ impl TenantEntry {
         }
     }
 
-    fn expire(&mut self, before: TimeMs) {
-        self.sessions
-            .end_where(|session| session.expires_at_ms <= before);
+    fn expire(&mut self, before: TimeMs, only: &[String]) {
+        let only = std::collections::BTreeSet::from_iter(only);
+        self.sessions.end_where(|session| {
+            session.expires_at_ms <= before
+                && (only.is_empty() || only.contains(&session.session_id))
+        });
     }
 }

@@ -128,7 +128,7 @@ fn command() -> impl Strategy<Value = Command> {
             reason: "logout".into(),
             now_ms: TimeMs(now),
         }),
-        1 => (t(), at()).prop_map(|(t, now)| Command::ExpireSessions {
+        1 => (t(), at()).prop_map(|(t, now)| Command::ExpireSessions { only: vec![],
             tenant_id: n(t),
             now_ms: TimeMs(now),
         }),

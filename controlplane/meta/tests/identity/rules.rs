@@ -48,7 +48,14 @@ fn an_expired_session_gives_the_same_error_as_an_unknown_one() {
     assert_eq!(late.to_string().replace("s1", "s2"), never.to_string());
     let now_ms = TimeMs(1010);
     let tenant_id = n("t");
-    run(&mut state, &Command::ExpireSessions { tenant_id, now_ms });
+    run(
+        &mut state,
+        &Command::ExpireSessions {
+            only: vec![],
+            tenant_id,
+            now_ms,
+        },
+    );
     assert!(state.tenant("t").unwrap().sessions.is_empty());
 }
 

@@ -7,14 +7,14 @@ use std::thread::JoinHandle;
 use crate::clock::now;
 use bytes::Bytes;
 use felix_meta::{
-    By, Catalogue, Change, Command, Decision, Entry, Event, Observed, Refused, Revision, changes,
+    By, Catalogue, Change, Command, Decision, Entry, Event, Observed, Revision, changes,
 };
 use parking_lot::{Mutex, RwLock};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{mpsc, oneshot, watch};
 
-use super::record;
 use super::{StartFailed, WriteFailed};
+use super::{record, sessions};
 use crate::history::History;
 use crate::ledger::{AppendRefused, Ledger};
 use crate::limits::{
@@ -49,7 +49,7 @@ pub(super) struct Writer {
 /// A queued command and the result of checking it against the catalogue.
 struct Decided {
     job: Job,
-    outcome: Result<Option<Staged>, Refused>,
+    outcome: Result<Option<Staged>, WriteFailed>,
 }
 
 /// An accepted change, which may not be durable yet.
@@ -222,11 +222,29 @@ impl Writer {
         (decided, records)
     }
 
-    fn decide_one(&mut self, job: &Job) -> Result<Option<Staged>, Refused> {
-        let decision = match &job.observed {
+    fn decide_one(&mut self, job: &Job) -> Result<Option<Staged>, WriteFailed> {
+        let mut decision = match &job.observed {
             Some(observed) => self.staged.observing(observed).decide(&job.command),
             None => self.staged.decide(&job.command),
         };
+        if let Ok(Decision::Change(Event::SessionOpened {
+            tenant_id,
+            session,
+            ended,
+            ..
+        })) = &decision
+            && !ended.is_empty()
+        {
+            let current = sessions::with_competitors(
+                &**self.ledger,
+                &self.staged,
+                tenant_id,
+                &session.principal_id,
+            );
+            decision = current
+                .map_err(|_| WriteFailed::Unreachable)?
+                .decide(&job.command);
+        }
         let event = match decision? {
             Decision::Change(event) => event,
             Decision::Unchanged => return Ok(None),
@@ -264,12 +282,7 @@ impl Writer {
             return Err(Unwritten::Raced);
         }
         tracing::error!(error = %refused, "cannot append to the ledger");
-        Err(Unwritten::Failed(match refused {
-            AppendRefused::Full => WriteFailed::Full,
-            AppendRefused::Unfit(_) | AppendRefused::Raced { .. } => WriteFailed::Busy,
-            AppendRefused::Unreachable(_) => WriteFailed::Unreachable,
-            AppendRefused::Unconfirmed(_) | AppendRefused::Failed(_) => WriteFailed::Unconfirmed,
-        }))
+        Err(Unwritten::Failed(refused.into()))
     }
 
     /// Checks that the ledger has no record newer than `decided_at`. Otherwise a command could be refused, or treated
@@ -295,7 +308,7 @@ impl Writer {
                     Ok(Some(event))
                 }
                 Ok(None) => Ok(None),
-                Err(refused) => Err(refused.into()),
+                Err(failed) => Err(failed),
             };
             answers.push((job.answer, answer));
         }

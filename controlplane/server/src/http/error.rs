@@ -152,6 +152,13 @@ impl From<TokenRefused> for Refusal {
     }
 }
 
+impl From<crate::ledger::ReadFailed> for Refusal {
+    fn from(error: crate::ledger::ReadFailed) -> Self {
+        tracing::warn!(%error, "cannot read the ledger");
+        WriteFailed::Unreachable.into()
+    }
+}
+
 impl From<WriteFailed> for Refusal {
     fn from(failed: WriteFailed) -> Self {
         let message = failed.to_string();

@@ -36,7 +36,7 @@ impl<S: Send + Sync> FromRequestParts<S> for Paging {
 
 /// The parsed paging parameters.
 pub(crate) struct Window {
-    limit: usize,
+    pub(crate) limit: usize,
     /// The last key of the previous page.
     after: Option<String>,
 }
@@ -79,6 +79,10 @@ impl Paging {
 }
 
 impl Window {
+    pub(crate) fn follows_cursor(&self, key: &str) -> bool {
+        self.after.as_deref().is_none_or(|after| key > after)
+    }
+
     /// Selects all items, for listings without paging.
     pub(crate) const fn all() -> Self {
         Self {
@@ -90,8 +94,7 @@ impl Window {
     /// Takes one page from items sorted by key. Callers must filter the items by permission first, so that every page
     /// but the last is full.
     pub(crate) fn cut<T>(&self, items: impl Iterator<Item = (String, T)>) -> Page<T> {
-        let mut rest =
-            items.skip_while(|(key, _)| self.after.as_ref().is_some_and(|after| key <= after));
+        let mut rest = items.skip_while(|(key, _)| !self.follows_cursor(key));
         let mut page = Vec::new();
         let mut last = None;
         while page.len() < self.limit

@@ -18,6 +18,7 @@ use super::error::Refusal;
 use super::page::Paging;
 use crate::app::App;
 use crate::clock::now;
+use crate::limits::REFRESHES_PER_CHANGE;
 
 /// Filters sessions by principal.
 #[derive(Debug, Default, Deserialize)]
@@ -55,15 +56,24 @@ pub(crate) async fn list(
     let at = now();
     let own = (!manages(&caller, &tenant)).then_some(&*caller.principal().subject);
     // Use the per-principal index if possible, because a tenant may have a million sessions.
-    let sessions: Box<dyn Iterator<Item = &Arc<SessionRecord>> + Send> =
-        match filter.principal.as_deref().or(own) {
-            Some(principal) => Box::new(entry.sessions.of(principal)),
-            None => Box::new(entry.sessions.iter()),
-        };
-    let sessions = sessions
-        .filter(|session| session.expires_at_ms > at && may_see(&caller, &tenant, session))
-        .map(|session| (session.session_id.clone(), item(entry, session)));
-    Ok(Json(window.cut(sessions)))
+    let mut sessions: Vec<&Arc<SessionRecord>> = match filter.principal.as_deref().or(own) {
+        Some(principal) => entry.sessions.of(principal).collect(),
+        None => entry.sessions.iter().collect(),
+    };
+    sessions.retain(|it| window.follows_cursor(&it.session_id) && may_see(&caller, &tenant, it));
+    let (mut chunks, mut items) = (sessions.chunks(REFRESHES_PER_CHANGE), Vec::new());
+    while items.len() <= window.limit
+        && let Some(chunk) = chunks.next()
+    {
+        let mut some = Vec::from_iter(chunk.iter().map(|it| SessionRecord::clone(it)));
+        app.authority.apply_refreshes(&mut some).await?;
+        some.retain(|it| it.expires_at_ms > at);
+        items.extend(
+            some.iter()
+                .map(|it| (it.session_id.clone(), item(entry, it))),
+        );
+    }
+    Ok(Json(window.cut(items.into_iter())))
 }
 
 /// Ends a session and revokes its tokens.

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use felix_meta::http::DiskSpace;
 use felix_meta::{BrokerId, Revision};
 
-use super::{AppendRefused, DiskReports, Ledger, ReadFailed};
+use super::{AppendRefused, DiskReports, Ledger, ReadFailed, Refresh, RefreshChange};
 
 /// The storage under a ledger in a test.
 pub(crate) trait Stand {
@@ -57,6 +57,7 @@ promises!(
     exactly_one_of_two_competing_appends_wins
     racing_writers_neither_lose_nor_duplicate_records
     a_heartbeat_at_one_instance_is_seen_by_another
+    the_first_refresh_of_the_highest_generation_is_kept_and_makes_no_revision
 );
 pub(crate) use ledger_contract;
 
@@ -72,6 +73,43 @@ pub(crate) fn keeps(stand: &dyn Stand, promise: fn(&dyn Stand)) {
         records += page.len() as u64;
     }
     assert_eq!(Revision(records), newest);
+}
+
+pub(crate) fn refresh(session: &str, generation: u64) -> Refresh {
+    Refresh {
+        session_id: session.to_owned(),
+        generation,
+        secret_sha256: "ab".repeat(32),
+        refreshed_at_ms: felix_model::TimeMs(5),
+        expires_at_ms: felix_model::TimeMs(u64::MAX),
+    }
+}
+
+pub(crate) fn the_first_refresh_of_the_highest_generation_is_kept_and_makes_no_revision(
+    stand: &dyn Stand,
+) {
+    let ledger = stand.open();
+    assert_eq!(ledger.refreshes(None), Ok(vec![]));
+    let rival = Refresh {
+        secret_sha256: "cd".repeat(32),
+        ..refresh("a", 2)
+    };
+    for change in [
+        RefreshChange::Store(vec![refresh("a", 1), refresh("b", 1)]),
+        RefreshChange::Store(vec![refresh("a", 2)]),
+        RefreshChange::Store(vec![rival]),
+        RefreshChange::Store(vec![refresh("a", 1)]),
+        RefreshChange::Forget(vec!["b".into()]),
+    ] {
+        ledger.change_refreshes(&change).unwrap();
+    }
+    ledger.close();
+    let ledger = stand.open();
+    assert_eq!(ledger.confirm(), Ok(Revision(0)));
+    for sessions in [None, Some(&["a".into(), "b".into()][..])] {
+        assert_eq!(ledger.refreshes(sessions), Ok(vec![refresh("a", 2)]));
+    }
+    ledger.close();
 }
 
 pub(crate) fn an_empty_ledger_is_at_revision_0_and_reads_as_nothing(stand: &dyn Stand) {

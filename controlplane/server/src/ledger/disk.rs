@@ -5,6 +5,7 @@
 //!   <data_dir>/ledger.archive/                    the records that were trimmed from it
 //!   <data_dir>/ledger.snapshot                    the revision in decimal, a line end, the state; replaced as a whole
 //!   <data_dir>/ledger.lost                        exists if the disk lost acknowledged records
+//!   <data_dir>/refreshes/                         the latest refresh of each session
 //! ```
 
 use std::path::PathBuf;
@@ -19,12 +20,17 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
 use super::archive::Archive;
+use super::refresh_log::RefreshLog;
 use super::{
-    AppendRefused, ConfirmFailed, Ledger, LedgerStatus, NotWhole, ReadFailed, snapshot_file, whole,
+    AppendRefused, ConfirmFailed, Ledger, LedgerStatus, NotWhole, ReadFailed, Refresh,
+    RefreshChange, snapshot_file, whole,
 };
 
 /// The directory of the log.
 const LEDGER: &str = "ledger";
+
+/// The directory of the sessions' refreshes.
+pub(super) const REFRESHES: &str = "refreshes";
 
 /// The marker file that records data loss in the log; see the `whole` module.
 pub(super) const LOST: &str = "ledger.lost";
@@ -41,7 +47,7 @@ pub enum OpenFailed {
     /// The log lost acknowledged records.
     #[error(transparent)]
     NotWhole(#[from] NotWhole),
-    /// The archive cannot be listed.
+    /// The archive cannot be listed, or the refreshes cannot be read.
     #[error(transparent)]
     Archive(#[from] ReadFailed),
 }
@@ -52,6 +58,7 @@ pub struct DiskLedger {
     disk: Arc<dyn Disk>,
     writing: Mutex<Writing>,
     reader: Archive,
+    refreshes: Mutex<RefreshLog>,
     /// The newest acknowledged revision.
     moved: watch::Sender<Revision>,
     snapshot_file: PathBuf,
@@ -107,6 +114,7 @@ impl DiskLedger {
         };
         Ok(Self {
             reader: Archive::open(Arc::clone(&disk), &dir, log.reader(), log.start())?,
+            refreshes: RefreshLog::open(Arc::clone(&disk), data_dir.root().join(REFRESHES))?.into(),
             moved: watch::Sender::new(Revision(log.end().0)),
             writing: Mutex::new(Writing {
                 log,
@@ -192,6 +200,14 @@ impl Ledger for DiskLedger {
             .map_err(ReadFailed::from_error)
     }
 
+    fn change_refreshes(&self, change: &RefreshChange) -> Result<(), AppendRefused> {
+        self.refreshes.lock().change(change)
+    }
+
+    fn refreshes(&self, sessions: Option<&[String]>) -> Result<Vec<Refresh>, ReadFailed> {
+        Ok(self.refreshes.lock().get(sessions))
+    }
+
     fn standing(&self) -> LedgerStatus {
         // Do not wait for the lock. A held lock only means that a flush is running, and a health probe must not block.
         let failed = self
@@ -218,7 +234,7 @@ impl Ledger for DiskLedger {
 }
 
 /// Puts all records of an append into one batch, so that they are written atomically.
-fn batch_of(
+pub(super) fn batch_of(
     records: &[Bytes],
     base: Offset,
     generation: Generation,

@@ -7,6 +7,7 @@ use felix_meta::Revision;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
+use super::refreshes::{Refresh, RefreshChange, RefreshTable};
 use super::{AppendRefused, ConfirmFailed, Ledger, LedgerStatus, ReadFailed};
 
 /// Holds records in a vector. Clones share them, like instances that share one database.
@@ -19,6 +20,7 @@ pub struct MemoryLedger {
 #[derive(Debug, Default)]
 struct Kept {
     records: Vec<Bytes>,
+    refreshes: RefreshTable,
     snapshot: Option<(Revision, Vec<u8>)>,
 }
 
@@ -86,6 +88,15 @@ impl Ledger for MemoryLedger {
 
     fn snapshot(&self) -> Result<Option<(Revision, Vec<u8>)>, ReadFailed> {
         Ok(self.kept().snapshot.clone())
+    }
+
+    fn change_refreshes(&self, change: &RefreshChange) -> Result<(), AppendRefused> {
+        self.kept().refreshes.apply(change);
+        Ok(())
+    }
+
+    fn refreshes(&self, sessions: Option<&[String]>) -> Result<Vec<Refresh>, ReadFailed> {
+        Ok(self.kept().refreshes.get(sessions))
     }
 
     fn standing(&self) -> LedgerStatus {

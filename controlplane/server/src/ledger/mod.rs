@@ -20,12 +20,16 @@ mod disk;
 mod memory;
 mod postgres;
 pub mod raft;
+mod refresh_log;
+mod refreshes;
 mod snapshot_file;
 mod whole;
 
 pub use disk::{DiskLedger, OpenFailed};
 pub use memory::MemoryLedger;
 pub use postgres::{Address, AddressRefused, PostgresLedger, PostgresRefused};
+pub(crate) use refreshes::store_refreshes;
+pub use refreshes::{Refresh, RefreshChange};
 pub use whole::NotWhole;
 
 /// A heartbeat counter per broker. It changes whenever any control plane instance receives a heartbeat from that
@@ -107,6 +111,23 @@ pub trait Ledger: Send + Sync + Debug + 'static {
     /// # Errors
     /// [`ReadFailed`] when the snapshot exists but cannot be read.
     fn snapshot(&self) -> Result<Option<(Revision, Vec<u8>)>, ReadFailed>;
+
+    /// Changes the sessions' refreshes, as durably as an append. It makes no revision.
+    ///
+    /// # Errors
+    /// [`AppendRefused`], whose variant says whether the change may have been made anyway.
+    fn change_refreshes(&self, _change: &RefreshChange) -> Result<(), AppendRefused> {
+        Err(AppendRefused::Failed("it stores no refreshes".into()))
+    }
+
+    /// Returns the refreshes of some sessions, or of all. They include every change that was acknowledged before the
+    /// last [`Ledger::confirm`].
+    ///
+    /// # Errors
+    /// [`ReadFailed`] when they cannot be read.
+    fn refreshes(&self, _sessions: Option<&[String]>) -> Result<Vec<Refresh>, ReadFailed> {
+        Ok(Vec::new())
+    }
 
     /// Shares the broker heartbeats that this instance has received. Returns the heartbeat counts of all instances
     /// together, or `None` if they cannot be fetched. The counts are not durable. A single-process ledger has nothing

@@ -2,8 +2,9 @@
 //!
 //! ```text
 //!   FELIX LEDGER 1\n
-//!   {"cluster_id": .., "revision": .., "taken_at_ms": ..}\n
+//!   {"cluster_id": .., "revision": .., "taken_at_ms": .., "refresh_pages": ..}\n
 //!   one for each revision:  length (u32, big endian)  record
+//!   one for each page:      length (u32, big endian)  refreshes of sessions, JSON
 //!   SHA-256 over everything before (32 bytes)
 //! ```
 //!
@@ -23,6 +24,7 @@ use sha2::{Digest, Sha256};
 
 use super::{TransferFailed, record_checker};
 use crate::clock;
+use crate::ledger::RefreshChange;
 use crate::limits::{BACKUP_HEAD_BYTES_MAX, BACKUP_RECORD_BYTES_MAX, REPLAY_BYTES};
 
 /// The header of a backup file.
@@ -34,6 +36,9 @@ pub(super) struct Head {
     pub(super) revision: Revision,
     /// When the backup started, in Unix ms.
     taken_at_ms: u64,
+    /// How many pages of refreshes follow the records. Older releases write none.
+    #[serde(default)]
+    pub(super) refresh_pages: usize,
 }
 
 /// A backup file being written. It gets its final name only when it is complete.
@@ -58,6 +63,7 @@ impl Writing {
         file: &Path,
         cluster: &ClusterId,
         revision: Revision,
+        refresh_pages: usize,
     ) -> Result<Self, TransferFailed> {
         if file.exists() {
             return Err(failed(file, &"it already exists"));
@@ -90,6 +96,7 @@ impl Writing {
             cluster_id: cluster.to_string(),
             revision,
             taken_at_ms: clock::now().0,
+            refresh_pages,
         };
         let head = serde_json::to_string(&head).map_err(|error| failed(file, &error))?;
         writing.put(LEDGER_MAGIC.as_bytes())?;
@@ -156,6 +163,9 @@ impl Reading {
         while reading.left > 0 {
             check(&reading.record()?)?;
         }
+        for _ in 0..head.refresh_pages {
+            reading.refreshes()?;
+        }
         let digest = reading.digest.clone().finalize();
         let mut found = [0; 32];
         reading.take(&mut found)?;
@@ -201,7 +211,18 @@ impl Reading {
         Ok(page)
     }
 
+    /// Reads a page of refreshes. They follow the last record.
+    pub(super) fn refreshes(&mut self) -> Result<RefreshChange, TransferFailed> {
+        serde_json::from_slice(&self.item()?)
+            .map_err(|error| failed(&self.file, &format!("it is damaged: {error}")))
+    }
+
     fn record(&mut self) -> Result<Bytes, TransferFailed> {
+        self.left -= 1;
+        self.item()
+    }
+
+    fn item(&mut self) -> Result<Bytes, TransferFailed> {
         let mut length = [0; 4];
         self.take(&mut length)?;
         self.digest.update(length);
@@ -221,7 +242,6 @@ impl Reading {
             return Err(failed(&self.file, &"it is damaged: it is truncated"));
         }
         self.digest.update(&record);
-        self.left -= 1;
         Ok(record.into())
     }
 

@@ -31,6 +31,23 @@ fn a_backup_restored_elsewhere_has_every_record_byte_for_byte() {
 }
 
 #[test]
+fn backups_and_a_move_to_raft_keep_the_refreshes_of_sessions() {
+    let place = Scratch::new();
+    let [old, live, new] = ["old", "live", "new"].map(|name| place.config(name));
+    write_some(&old);
+    let all =
+        Vec::from_iter((0..1001).map(|n| crate::ledger::contract::refresh(&format!("{n:04}"), 7)));
+    let authority = start(&old);
+    block_on(authority.change_refreshes(RefreshChange::Store(all.clone()))).unwrap();
+    block_on(copy_live(&authority, &old.cluster_id, &live.data_dir)).unwrap();
+    end(authority);
+    backup(&live, &place.file("backup")).unwrap();
+    restore(&new, &place.file("backup")).unwrap();
+    let ledger = storage::open(&new, StorageBackend::Raft).unwrap();
+    assert_eq!(ledger.refreshes(None), Ok(all));
+}
+
+#[test]
 fn a_backup_of_the_wrong_directory_is_not_reported_as_good() {
     let place = Scratch::new();
     let refused = backup(&place.config("mistyped"), &place.file("backup"));

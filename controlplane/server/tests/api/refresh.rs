@@ -45,6 +45,24 @@ async fn a_refresh_token_is_good_once_and_using_it_twice_ends_the_session_for_bo
 }
 
 #[tokio::test]
+async fn refreshes_add_no_record_to_the_ledger() {
+    let login = Login::new().await;
+    let (plane, mut answer) = (&login.world.plane, login.sign_in(&json!({})).await);
+    plane.write_audit().await;
+    let before = plane.authority().catalogue().revision();
+    for _ in 0..20 {
+        answer = login
+            .refresh(answer["refresh_token"].as_str().unwrap())
+            .await
+            .body;
+    }
+    plane.write_audit().await;
+    assert_eq!(plane.authority().catalogue().revision(), before);
+    let listed = &login.world.get("/v1/tenants/acme/sessions").await.body["items"][0];
+    assert!(listed["refreshed_at_ms"].as_u64() > listed["created_at_ms"].as_u64());
+}
+
+#[tokio::test]
 async fn a_wrong_secret_spends_the_token_it_was_guessed_for() {
     let login = Login::new().await;
     let token = login.sign_in(&json!({})).await;

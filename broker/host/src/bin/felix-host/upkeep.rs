@@ -178,6 +178,9 @@ async fn keep_session(member: &Member, token: &Held) -> Result<(), Failure> {
     let entry = catalogue.tenant(member.accounts().tenant.as_str());
     let found = entry.zip(claims);
     let session = found.and_then(|(entry, claims)| entry.sessions.get(&claims.sid));
+    let mut session = session.map(|it| felix_meta::SessionRecord::clone(it));
+    let current = member.authority().apply_refreshes(session.as_mut_slice());
+    current.await.map_err(Failure::failed)?;
     if session.is_none_or(|session| session.expires_at_ms <= now()) {
         let credential = member.credential(&member.settings.name).await?;
         member.home.save_credential(&credential)?;

@@ -232,7 +232,11 @@ async fn refuse_untrusted(app: &App, token: &UpstreamToken) -> Refusal {
 /// Authenticates a service account by its key. A key normally works only for the tenant that it names. If the account
 /// is in the system tenant, its key works for every tenant. Such a key need not name the system tenant, because some
 /// hosts got their keys before that tenant existed.
-async fn account(app: &App, tenant: &str, bearer: &str) -> Result<Authenticated, Refusal> {
+pub(super) async fn account(
+    app: &App,
+    tenant: &str,
+    bearer: &str,
+) -> Result<Authenticated, Refusal> {
     let credential = ServiceCredential::from_text(bearer).map_err(|_| {
         app.stats.auth_rejected("service_key_malformed");
         Refusal::unauthorized("not a service account key")

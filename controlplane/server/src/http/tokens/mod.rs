@@ -84,28 +84,33 @@ pub(super) fn failed(app: &App) {
     }
 }
 
-/// Runs a login under the throttle. Audits a success, and counts a failure against the address.
+/// Runs a login under the throttle, and audits a success.
 async fn login(
     app: &App,
     tenant: &str,
     act: impl Future<Output = Result<TokenAnswer, Refusal>>,
 ) -> Result<TokenAnswer, Refusal> {
+    let answer = throttled(app, act).await?;
+    app.audit_buffer.note(Note {
+        tenant: tenant.parse().ok().as_ref(),
+        what: "login",
+        reason: match answer.refresh_token {
+            Some(_) => "session",
+            None => "token",
+        },
+    });
+    Ok(answer)
+}
+
+/// Runs a request for a token under the throttle, and counts a failure against the address.
+async fn throttled(
+    app: &App,
+    act: impl Future<Output = Result<TokenAnswer, Refusal>>,
+) -> Result<TokenAnswer, Refusal> {
     may_pass(app).await?;
     let outcome = act.await;
-    match &outcome {
-        Ok(answer) => {
-            let tenant = tenant.parse().ok();
-            app.audit_buffer.note(Note {
-                tenant: tenant.as_ref(),
-                what: "login",
-                reason: match answer.refresh_token {
-                    Some(_) => "session",
-                    None => "token",
-                },
-            });
-        }
-        Err(refusal) if proves_nothing(refusal) => failed(app),
-        Err(_) => {}
+    if outcome.as_ref().is_err_and(proves_nothing) {
+        failed(app);
     }
     outcome
 }

@@ -3,23 +3,25 @@
 //! A refresh token that is used twice is treated as stolen. The server cannot tell the owner from the thief, so the
 //! session ends for both. All refusals look the same.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
-use felix_auth::{RefreshToken, Secret};
+use felix_auth::{RefreshToken, SERVICE_KEY_PREFIX, Secret};
 use felix_meta::http::{RefreshSpec, RevokeTokenSpec, TokenAnswer};
-use felix_meta::{Command, Event, ServiceKey, SessionRecord, TenantEntry, installation};
+use felix_meta::{Command, HOST_KEYS, ServiceKey, SessionRecord, TenantEntry, installation};
 use felix_model::{TenantId, TimeMs};
 
 use super::ask::{TokenScope, read_audience};
 use super::mint::{Holder, Terms, mint_again, mint_for, token_life};
-use super::{login, newest};
+use super::{newest, throttled};
 use crate::app::App;
 use crate::authority::WriteFailed;
 use crate::clock::now;
 use crate::http::body::{NoStore, Raw};
+use crate::http::caller::Credentials;
 use crate::http::error::Refusal;
+use crate::ledger::{Refresh, RefreshChange};
 use crate::request;
 
 fn ended() -> Refusal {
@@ -37,17 +39,27 @@ fn ends_at(app: &App, session: &SessionRecord) -> Option<TimeMs> {
 
 /// Refreshes a session. The refresh token in the body is the credential. It works only once, and the response holds its
 /// replacement. Permissions are looked up again, and narrowed to the audience and permissions requested at sign-in.
+/// If the request has a service account's key as its bearer token, that key must still be valid.
 #[utoipa::path(post, path = "/v1/tenants/{tenant_id}/token/refresh", tag = "tokens", security(()),
     params(("tenant_id" = String, Path)), request_body = RefreshSpec,
     responses((status = 200, body = TokenAnswer)))]
 pub(crate) async fn refresh(
     State(app): State<App>,
     Path(tenant): Path<String>,
+    credentials: Credentials,
     body: Raw,
 ) -> Result<NoStore<TokenAnswer>, Refusal> {
     let refreshing = async {
         let spec: RefreshSpec = body.read_secret()?;
         let audience = spec.audience.as_deref();
+        let mut key_expiry = None;
+        if let Some(key) = credentials
+            .bearer()
+            .filter(|it| it.starts_with(SERVICE_KEY_PREFIX))
+        {
+            let (.., identity) = super::exchange::account(&app, &tenant, key).await?;
+            key_expiry = identity.key_expiry;
+        }
         let found = find(&app, &tenant, &spec.refresh_token.0).await?;
         if let Some(asked) = audience
             && read_audience(Some(asked))?.name() != found.session.audience
@@ -58,9 +70,9 @@ pub(crate) async fn refresh(
             );
             return Err(Refusal::invalid(message));
         }
-        rotate(&app, &found).await
+        rotate(&app, &found, key_expiry).await
     };
-    login(&app, &tenant, refreshing).await.map(NoStore)
+    throttled(&app, refreshing).await.map(NoStore)
 }
 
 /// Signs out by ending the refresh token's session. An invalid token gets the same response as a valid one.
@@ -86,7 +98,7 @@ pub(crate) async fn revoke(
 struct FoundSession {
     tenant: TenantId,
     entry: Arc<TenantEntry>,
-    session: Arc<SessionRecord>,
+    session: SessionRecord,
 }
 
 /// Finds a refresh token's session. Ends the session if the token was already used or has the wrong secret.
@@ -104,6 +116,11 @@ async fn find(app: &App, tenant: &str, text: &str) -> Result<FoundSession, Refus
     }
     let held = token.as_ref().zip(entry.as_ref());
     let session = held.and_then(|(token, entry)| entry.sessions.get(&token.session_id));
+    let mut session = session.map(|it| SessionRecord::clone(it));
+    app.authority
+        .apply_refreshes(session.as_mut_slice())
+        .await?;
+    let session = session.as_ref();
     let digest = session.map(|session| session.secret_sha256.as_str());
     let fits = match &token {
         Some(token) => token.secret.fits(digest),
@@ -118,7 +135,7 @@ async fn find(app: &App, tenant: &str, text: &str) -> Result<FoundSession, Refus
     let found = FoundSession {
         tenant,
         entry: Arc::clone(entry),
-        session: Arc::clone(session),
+        session: session.clone(),
     };
     request::identify_as(
         &session.principal_id,
@@ -148,7 +165,11 @@ async fn find(app: &App, tenant: &str, text: &str) -> Result<FoundSession, Refus
     Err(ended())
 }
 
-async fn rotate(app: &App, found: &FoundSession) -> Result<TokenAnswer, Refusal> {
+async fn rotate(
+    app: &App,
+    found: &FoundSession,
+    key_expiry: Option<TimeMs>,
+) -> Result<TokenAnswer, Refusal> {
     let FoundSession {
         tenant,
         entry,
@@ -168,7 +189,10 @@ async fn rotate(app: &App, found: &FoundSession) -> Result<TokenAnswer, Refusal>
         issuer: session.issuer.clone(),
     };
     let wanted = TokenScope::read(Some(&session.audience), &session.ask)?;
-    let life = token_life(app, last_key_expiry(entry, session));
+    let expiries = key_expiry
+        .into_iter()
+        .chain(last_key_expiry(entry, session));
+    let life = token_life(app, expiries.min());
     let terms = Terms {
         session: Some(&session.session_id),
         may_act: session.may_act.as_deref(),
@@ -191,28 +215,21 @@ async fn rotate(app: &App, found: &FoundSession) -> Result<TokenAnswer, Refusal>
             Refusal::internal()
         })?,
     };
-    let command = Command::RefreshSession {
-        tenant_id: tenant.clone(),
+    let refresh = Refresh {
         session_id: session.session_id.clone(),
-        expected_generation: session.generation,
+        generation: next.generation,
         secret_sha256: next.secret.digest(),
-        ends_at_ms: ends_at(app, session),
-        now_ms: at,
+        refreshed_at_ms: at,
+        expires_at_ms: session.next_expiry(at, ends_at(app, session)),
     };
-    let until = match app.authority.submit(command).await {
-        Ok(Some(Event::SessionRefreshed { expires_at_ms, .. })) => expires_at_ms,
-        Ok(_) => session.expires_at_ms,
-        // Another request used the same token first.
-        Err(WriteFailed::Refused(_)) => {
-            app.stats.auth_rejected("refresh_replayed");
-            end(app, found, "a refresh token was used twice").await?;
-            return Err(ended());
-        }
-        Err(failed) => return Err(failed.into()),
-    };
+    if !spend(app, found, &refresh).await? {
+        app.stats.auth_rejected("refresh_replayed");
+        end(app, found, "a refresh token was used twice").await?;
+        return Err(ended());
+    }
     let minted = (entry.as_ref(), felix_token);
     let felix_token = mint_again(app, tenant, minted, &holder, &wanted, &terms)?;
-    let left = until.0.saturating_sub(at.0) / 1000;
+    let left = refresh.expires_at_ms.0.saturating_sub(at.0) / 1000;
     Ok(TokenAnswer {
         felix_token,
         expires_in: life,
@@ -220,6 +237,47 @@ async fn rotate(app: &App, found: &FoundSession) -> Result<TokenAnswer, Refusal>
         refresh_token: Some(next.to_text()),
         refresh_expires_in: Some(left),
     })
+}
+
+/// Stores a refresh. Returns `false` if another request used the same token first, or the session has ended.
+async fn spend(app: &App, found: &FoundSession, refresh: &Refresh) -> Result<bool, Refusal> {
+    let (id, generation) = (&refresh.session_id, found.session.generation);
+    let recorded = found.entry.sessions.get(id);
+    if recorded.is_some_and(|it| it.generation == generation) && may_have_older_instances(app) {
+        let command = Command::RefreshSession {
+            tenant_id: found.tenant.clone(),
+            session_id: id.clone(),
+            expected_generation: generation,
+            secret_sha256: refresh.secret_sha256.clone(),
+            ends_at_ms: ends_at(app, &found.session),
+            now_ms: refresh.refreshed_at_ms,
+        };
+        return match app.authority.submit(command).await {
+            Err(WriteFailed::Refused(_)) => Ok(false),
+            submitted => Ok(submitted.map(|_| true)?),
+        };
+    }
+    let change = RefreshChange::Store(vec![refresh.clone()]);
+    app.authority.change_refreshes(change).await?;
+    // The session may have been revoked just before the new token was minted, which that revocation does not cover.
+    let entry = newest(app, found.tenant.as_ref()).await?;
+    let mut session = entry.and_then(|it| Some(SessionRecord::clone(it.sessions.get(id)?)));
+    app.authority
+        .apply_refreshes(session.as_mut_slice())
+        .await?;
+    Ok(session.is_some_and(|it| it.secret_sha256 == refresh.secret_sha256))
+}
+
+/// Whether an older release may read this ledger. It finds refreshes only among the records.
+fn may_have_older_instances(app: &App) -> bool {
+    let catalogue = app.authority.catalogue();
+    if catalogue.cluster().is_formed() {
+        return catalogue.cluster().awaits_finalize(HOST_KEYS);
+    }
+    match app.member.as_ref().and_then(Weak::upgrade) {
+        Some(member) => member.members().len() > 1,
+        None => app.config.backend() == crate::StorageBackend::Postgres,
+    }
 }
 
 /// Whether the session's issuer is still trusted, or its account can still sign in. An account that is disabled or has

@@ -8,7 +8,7 @@ use sqlx::{Error, PgConnection};
 
 use crate::ledger::{DiskReports, HeartbeatCounts, PooledReport, ReportExchange};
 
-const UNDEFINED_TABLE: &str = "42P01";
+pub(super) const UNDEFINED_TABLE: &str = "42P01";
 const CREATE: &str = "CREATE UNLOGGED TABLE IF NOT EXISTS felix_heartbeat (broker bigint PRIMARY KEY, beats bigint NOT NULL)";
 const CREATE_DISKS: &str = "CREATE UNLOGGED TABLE IF NOT EXISTS felix_disk (broker bigint PRIMARY KEY, free bigint NOT NULL, total bigint NOT NULL)";
 const CREATE_REPORTS: &str = "CREATE UNLOGGED TABLE IF NOT EXISTS felix_report (broker bigint PRIMARY KEY, sequence bigint NOT NULL, report text NOT NULL)";

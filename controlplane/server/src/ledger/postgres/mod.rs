@@ -21,7 +21,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::{
     AppendRefused, ConfirmFailed, DiskReports, HeartbeatCounts, Ledger, LedgerStatus, Measure,
-    PooledReport, ReadFailed, ReportExchange,
+    PooledReport, ReadFailed, Refresh, RefreshChange, ReportExchange,
 };
 use crate::limits::{
     POSTGRES_APPEND_BYTES_MAX, POSTGRES_PAUSE, POSTGRES_READ_TIME, POSTGRES_RECORDS_KEPT,
@@ -33,6 +33,7 @@ mod archive;
 mod core;
 mod follow;
 mod heartbeats;
+mod refreshes;
 mod rows;
 mod schema;
 mod stats;
@@ -249,13 +250,21 @@ impl PostgresLedger {
         self.core.see(&known, seen).map_err(ConfirmFailed)
     }
 
-    /// Runs an idempotent query, and retries once if it fails on a cached connection.
     async fn read<T>(
         &self,
         ask: impl AsyncFn(&mut PgConnection) -> Result<T, Error>,
     ) -> Result<T, String> {
-        let mut reading = self.reading.lock().await;
-        let kept = reading.take();
+        self.query(&self.reading, ask).await
+    }
+
+    /// Runs an idempotent query, and retries once if it fails on a cached connection.
+    async fn query<T>(
+        &self,
+        cached: &Mutex<Option<PgConnection>>,
+        ask: impl AsyncFn(&mut PgConnection) -> Result<T, Error>,
+    ) -> Result<T, String> {
+        let mut cached = cached.lock().await;
+        let kept = cached.take();
         let was_kept = kept.is_some();
         let mut connection = match kept {
             Some(connection) => connection,
@@ -268,7 +277,7 @@ impl PostgresLedger {
         }
         match answered {
             Ok(Ok(answer)) => {
-                *reading = Some(connection);
+                *cached = Some(connection);
                 Ok(answer)
             }
             Ok(Err(error)) => Err(error.to_string()),
@@ -428,6 +437,24 @@ impl Ledger for PostgresLedger {
                 |error| tracing::debug!(%error, "cannot share reports with other instances"),
             )
             .ok()
+    }
+
+    fn change_refreshes(&self, change: &RefreshChange) -> Result<(), AppendRefused> {
+        let write = self.query(&self.writing, async |it| {
+            refreshes::change(it, change).await
+        });
+        let closed = || Err("the ledger is closed".into());
+        self.block_on(write)
+            .unwrap_or_else(closed)
+            .map_err(AppendRefused::Unconfirmed)
+    }
+
+    fn refreshes(&self, sessions: Option<&[String]>) -> Result<Vec<Refresh>, ReadFailed> {
+        let read = self.read(async |connection| refreshes::get(connection, sessions).await);
+        let closed = || Err("the ledger is closed".into());
+        self.block_on(read)
+            .unwrap_or_else(closed)
+            .map_err(ReadFailed)
     }
 
     fn standing(&self) -> LedgerStatus {

@@ -9,8 +9,9 @@ use felix_journal::{Disk, DiskError, LogOptions, OpenRefused, durable};
 use felix_meta::Revision;
 
 use crate::ledger::archive::Archive;
-use crate::ledger::disk::LOST;
-use crate::ledger::{AppendRefused, Ledger, NotWhole, ReadFailed, whole};
+use crate::ledger::disk::{LOST, REFRESHES};
+use crate::ledger::refresh_log::RefreshLog;
+use crate::ledger::{AppendRefused, Ledger, NotWhole, ReadFailed, store_refreshes, whole};
 
 /// The disk ledger's directory, before and after the migration.
 const OLD: &str = "ledger";
@@ -99,11 +100,16 @@ pub(crate) fn adopt(
     }
     drop(reader);
     drop(log);
+    let refreshes = RefreshLog::open(Arc::clone(disk), root.join(REFRESHES));
+    store_refreshes(ledger, &refreshes.map_err(AdoptFailed::Old)?.get(None))?;
     // Only rename the directory. The old copy stays until an operator removes it.
     let (old, adopted) = (root.join(OLD), root.join(ADOPTED));
     durable::rename(&**disk, &old, &adopted)?;
     if disk.list(&Archive::dir(&old)).is_ok() {
         durable::rename(&**disk, &Archive::dir(&old), &adopted.join("archive"))?;
+    }
+    if disk.list(&root.join(REFRESHES)).is_ok() {
+        durable::rename(&**disk, &root.join(REFRESHES), &adopted.join(REFRESHES))?;
     }
     Ok(())
 }

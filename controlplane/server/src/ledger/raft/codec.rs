@@ -5,6 +5,7 @@
 //!     kind 0   nothing
 //!     kind 1   a proposal
 //!     kind 2   a membership, JSON
+//!     kind 3   a change of refreshes, JSON
 //!   proposal   id u64 u64 | expected u64 | count u32 | count times: length u32, bytes
 //!   list       for each item: length u32, bytes
 //! ```
@@ -15,12 +16,13 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use openraft::EntryPayload;
 
 use super::frozen::Frozen;
-use super::types::{Entry, LogId, Membership, Proposal, ProposalId, log_id};
+use super::types::{Entry, LogId, Membership, Proposal, ProposalId, Write, log_id};
 
 const VERSION: u8 = 1;
 const BLANK: u8 = 0;
 const PROPOSAL: u8 = 1;
 const MEMBERSHIP: u8 = 2;
+const REFRESHES: u8 = 3;
 
 /// Bytes before an entry's body.
 const HEAD: usize = 2 + 3 * 8;
@@ -75,13 +77,15 @@ pub(crate) fn encode_entry(entry: &Entry) -> Result<Bytes, Malformed> {
     out.put_u8(VERSION);
     out.put_u8(match &entry.payload {
         EntryPayload::Blank => BLANK,
-        EntryPayload::Normal(_) => PROPOSAL,
+        EntryPayload::Normal(Write::Append(_)) => PROPOSAL,
+        EntryPayload::Normal(Write::Refreshes(_)) => REFRESHES,
         EntryPayload::Membership(_) => MEMBERSHIP,
     });
     put_log_id(&mut out, &entry.log_id);
     match &entry.payload {
         EntryPayload::Blank => {}
-        EntryPayload::Normal(proposal) => put_proposal(&mut out, proposal),
+        EntryPayload::Normal(Write::Append(proposal)) => put_proposal(&mut out, proposal),
+        EntryPayload::Normal(Write::Refreshes(change)) => out.put_slice(&change.to_json()),
         EntryPayload::Membership(membership) => {
             let text =
                 serde_json::to_vec(&membership.to_form()).map_err(|error| Malformed::Json {
@@ -115,7 +119,14 @@ pub(crate) fn decode_entry(mut bytes: Bytes) -> Result<Entry, Malformed> {
     let log_id = get_log_id(&mut bytes).ok_or_else(short)?;
     let payload = match kind {
         BLANK => EntryPayload::Blank,
-        PROPOSAL => EntryPayload::Normal(get_proposal(&mut bytes)?),
+        PROPOSAL => EntryPayload::Normal(Write::Append(get_proposal(&mut bytes)?)),
+        REFRESHES => {
+            let change = serde_json::from_slice(&bytes).map_err(|error| Malformed::Json {
+                what: "a change of refreshes",
+                why: error.to_string(),
+            })?;
+            EntryPayload::Normal(Write::Refreshes(change))
+        }
         MEMBERSHIP => {
             let form = serde_json::from_slice(&bytes).map_err(|error| error.to_string());
             let (membership, what) = (form.and_then(Membership::from_form), "a membership");
@@ -193,6 +204,7 @@ pub(crate) fn get_list(from: &mut Bytes) -> Result<Vec<Bytes>, Malformed> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::ledger::RefreshChange;
     use crate::ledger::raft::types::{Member, StorageId};
 
     fn entries() -> Vec<Entry> {
@@ -215,11 +227,17 @@ mod tests {
             },
             Entry {
                 log_id: id(1),
-                payload: EntryPayload::Normal(proposal),
+                payload: EntryPayload::Normal(Write::Append(proposal)),
             },
             Entry {
                 log_id: id(2),
                 payload: EntryPayload::Membership(membership),
+            },
+            Entry {
+                log_id: id(3),
+                payload: EntryPayload::Normal(Write::Refreshes(RefreshChange::Forget(vec![
+                    "s".into(),
+                ]))),
             },
         ]
     }

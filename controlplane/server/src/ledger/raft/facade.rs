@@ -18,7 +18,7 @@ use super::peers::{HttpTransport, PeerListener, PeerSecurity, ServeFailed, TlsRe
 use super::transport::Transport;
 use crate::ledger::{
     AppendRefused, ConfirmFailed, DiskReports, HeartbeatCounts, Ledger, LedgerStatus, Measure,
-    PooledReport, ReadFailed, ReportExchange, snapshot_file,
+    PooledReport, ReadFailed, Refresh, RefreshChange, ReportExchange, snapshot_file,
 };
 
 /// Worker threads of a member's runtime. The log, the records and RPCs may each block one.
@@ -280,6 +280,14 @@ impl Ledger for RaftLedger {
 
     fn pool_reports(&self, exchange: &ReportExchange) -> Option<Vec<PooledReport>> {
         self.wait(self.core.pool_reports(exchange))
+    }
+
+    fn change_refreshes(&self, change: &RefreshChange) -> Result<(), AppendRefused> {
+        self.wait(self.core.change_refreshes(change.clone()))
+    }
+
+    fn refreshes(&self, sessions: Option<&[String]>) -> Result<Vec<Refresh>, ReadFailed> {
+        Ok(self.core.refreshes(sessions))
     }
 
     fn standing(&self) -> LedgerStatus {

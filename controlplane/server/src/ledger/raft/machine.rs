@@ -19,7 +19,7 @@ use super::raft_dir::{RaftDir, RaftDirRefused};
 use super::records::{RecordLog, RecordState, RecordsFailed};
 use super::room::when_there_is_room;
 use super::snapshot::{self, StageFailed, Staged};
-use super::types::{Answer, Entry, LogId, StoredMembership, Types};
+use super::types::{Answer, Entry, LogId, StoredMembership, Types, Write};
 
 pub(crate) type Snapshot = SnapshotOf<Types, Description>;
 
@@ -127,7 +127,11 @@ impl Machine {
         let mut held = self.records.held();
         let answer = match &entry.payload {
             EntryPayload::Blank => Answer::Nothing,
-            EntryPayload::Normal(proposal) => held.apply(entry.log_id, proposal)?,
+            EntryPayload::Normal(Write::Append(proposal)) => held.apply(entry.log_id, proposal)?,
+            EntryPayload::Normal(Write::Refreshes(change)) => {
+                self.records.refreshes.lock().change(change)?;
+                Answer::Nothing
+            }
             EntryPayload::Membership(membership) => {
                 let before = (held.membership.clone(), held.applied);
                 held.membership = StoredMembership::new(Some(entry.log_id), membership.clone());

@@ -16,7 +16,7 @@ use super::frozen;
 use super::links::View;
 use super::machine::Meta;
 use super::types::{Answer, LogId, StorageId, Vote};
-use crate::ledger::{DiskReports, HeartbeatCounts, PooledReport, ReportExchange};
+use crate::ledger::{DiskReports, HeartbeatCounts, PooledReport, RefreshChange, ReportExchange};
 
 /// The head of a call.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -55,6 +55,8 @@ pub(crate) enum Ask {
     },
     /// Raft: carries a snapshot's next batches in the body.
     SnapshotChunk { id: String, after: u64, sum: u32 },
+    /// Raft: carries some of a snapshot's refreshes. The reply is [`Reply::Appended`].
+    SnapshotRefreshes(RefreshChange),
     /// Raft: ends a snapshot transfer.
     SnapshotEnd {
         #[serde(with = "frozen")]
@@ -65,6 +67,8 @@ pub(crate) enum Ask {
     },
     /// Forwards the proposal in the body to the leader.
     Propose { wait_ms: u64 },
+    /// Forwards a change of refreshes to the leader.
+    ProposeRefreshes { wait_ms: u64, change: RefreshChange },
     /// Asks the leader for a log index that includes every acknowledged write.
     ReadIndex,
     /// Asks a member to identify itself.

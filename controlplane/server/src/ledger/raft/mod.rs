@@ -51,7 +51,7 @@ pub use raft_dir::{Draw, Identity, RAFT, RaftDirRefused, member_of};
 pub use records::{Reach, RecordLog, RecordsFailed};
 pub use snapshot::StageFailed;
 pub use transport::{Alone, CallFailed, Calling, Peer, Transport};
-pub use types::{Answer, Member, Proposal, ProposalId, StorageId, Types};
+pub use types::{Answer, Member, Proposal, ProposalId, StorageId, Types, Write};
 
 /// The former name of [`RaftDirRefused`].
 #[deprecated]

@@ -24,6 +24,7 @@ use super::records::RecordLog;
 use super::snapshot::{CHUNK_BYTES, hex};
 use super::transport::{CallFailed, Peer, Transport};
 use super::types::{Member, StorageId, Types, Vote};
+use crate::ledger::RefreshChange;
 
 type Rpc = RPCError<Types>;
 
@@ -230,6 +231,12 @@ impl Connection {
                 return Err(bad_reply(self.peer.member, &taken));
             }
             after = revision;
+        }
+        // These may be newer than the snapshot. That is safe, because they are committed and older ones replace none.
+        let refreshes = self.network.records.refreshes.lock().get(None);
+        for change in RefreshChange::storing(&refreshes) {
+            self.ask(Ask::SnapshotRefreshes(change), &[], deadline)
+                .await?;
         }
         let end = Ask::SnapshotEnd {
             vote,

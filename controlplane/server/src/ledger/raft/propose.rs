@@ -15,8 +15,8 @@ use super::network::{PeerFailed, bad_reply};
 use super::records::{Reach, check_fit};
 use super::stats::Counts;
 use super::transport::CallFailed;
-use super::types::{Answer, LogId, Proposal, ProposalId};
-use crate::ledger::{AppendRefused, ConfirmFailed};
+use super::types::{Answer, LogId, Proposal, ProposalId, Write};
+use crate::ledger::{AppendRefused, ConfirmFailed, Refresh, RefreshChange};
 
 /// The pause before a retry.
 const AGAIN: Duration = Duration::from_millis(50);
@@ -59,10 +59,29 @@ impl Core {
         };
         check_fit(&proposal).map_err(|error| AppendRefused::Unfit(error.to_string()))?;
         let deadline = Instant::now() + self.options.timing.answer;
+        let answer = self.commit(&Write::Append(proposal), deadline).await?;
+        self.settle(expected, answer, deadline).await
+    }
+
+    /// Changes the sessions' refreshes. On success the change is durable on a majority.
+    pub async fn change_refreshes(&self, change: RefreshChange) -> Result<(), AppendRefused> {
+        let deadline = Instant::now() + self.options.timing.answer;
+        self.commit(&Write::Refreshes(change), deadline)
+            .await
+            .map(drop)
+    }
+
+    /// This member's copy of the refreshes of some sessions, or of all.
+    #[must_use]
+    pub fn refreshes(&self, sessions: Option<&[String]>) -> Vec<Refresh> {
+        self.records.refreshes.lock().get(sessions)
+    }
+
+    async fn commit(&self, write: &Write, deadline: Instant) -> Result<Answer, AppendRefused> {
         let (mut unsure, mut why) = (None, "no leader is known".to_owned());
         while Instant::now() < deadline {
-            match self.try_append(&proposal, deadline).await {
-                Tried::Decided(answer) => return self.settle(expected, answer, deadline).await,
+            match self.try_commit(write, deadline).await {
+                Tried::Decided(answer) => return Ok(answer),
                 Tried::Not(detail) => why = detail,
                 Tried::Unsure(detail) => unsure = Some(detail),
                 Tried::Refused(refused) if unsure.is_none() => return Err(refused),
@@ -114,13 +133,13 @@ impl Core {
         }
     }
 
-    async fn try_append(&self, proposal: &Proposal, deadline: Instant) -> Tried {
+    async fn try_commit(&self, write: &Write, deadline: Instant) -> Tried {
         let wait = deadline.saturating_duration_since(Instant::now()).min(TRY);
         let Some(leader) = self.leader() else {
             return Tried::Not("no leader is known".into());
         };
         if leader == self.options.member {
-            return tried(self.propose_here(proposal.clone(), wait).await);
+            return tried(self.propose_here(write.clone(), wait).await);
         }
         let Some(peer) = self.peer(leader) else {
             return Tried::Not(format!(
@@ -129,11 +148,18 @@ impl Core {
         };
         Counts::add(&self.counts.forwarded);
         let mut body = BytesMut::new();
-        codec::put_proposal(&mut body, proposal);
         let wait_ms = u64::try_from(wait.as_millis()).unwrap_or(u64::MAX);
-        let asked = self
-            .caller
-            .ask(&peer, None, Ask::Propose { wait_ms }, &body, wait);
+        let ask = match write {
+            Write::Append(proposal) => {
+                codec::put_proposal(&mut body, proposal);
+                Ask::Propose { wait_ms }
+            }
+            Write::Refreshes(change) => Ask::ProposeRefreshes {
+                wait_ms,
+                change: change.clone(),
+            },
+        };
+        let asked = self.caller.ask(&peer, None, ask, &body, wait);
         match asked.await {
             Ok(Reply::Decided(answer)) => Tried::Decided(answer),
             Ok(reply) => Tried::Unsure(bad_reply(leader, &reply).to_string()),
@@ -145,22 +171,27 @@ impl Core {
         }
     }
 
-    /// Proposes an append if this member leads.
+    /// Proposes a write if this member leads.
     pub(crate) async fn propose_here(
         &self,
-        proposal: Proposal,
+        write: Write,
         wait: Duration,
     ) -> Result<Answer, Refused> {
         let leader = self.leader();
         if leader != Some(self.options.member) {
             return Err(Refused::NotLeader { leader });
         }
-        check_fit(&proposal).map_err(|error| Refused::not("unfit", error))?;
-        let bytes: usize = proposal.records.iter().map(Bytes::len).sum();
+        let bytes = match &write {
+            Write::Append(proposal) => {
+                check_fit(proposal).map_err(|error| Refused::not("unfit", error))?;
+                proposal.records.iter().map(Bytes::len).sum()
+            }
+            Write::Refreshes(change) => change.to_json().len(),
+        };
         if !self.has_room(bytes as u64) {
             return Err(Refused::not("full", "the disk is full"));
         }
-        match timeout(wait, self.raft.client_write(proposal)).await {
+        match timeout(wait, self.raft.client_write(write)).await {
             Ok(Ok(written)) => Ok(written.data),
             // This member is no longer the leader. The entry may still commit, because it may already be in some
             // members' logs.

@@ -7,6 +7,7 @@
 //!   <data_dir>/raft/log-<n>/          the raft log, a log of felix-journal: one entry per batch
 //!   <data_dir>/raft/records/          the record log: revision r is the record at offset r - 1
 //!   <data_dir>/raft/records.archive/  the records that were trimmed from it
+//!   <data_dir>/raft/refreshes/        the latest refresh of each session
 //!   <data_dir>/raft/applied.json      the last checkpoint: membership and minimum revision
 //!   <data_dir>/raft/installing.json   a snapshot that is complete and being installed
 //!   <data_dir>/raft/incoming          a snapshot that is being received

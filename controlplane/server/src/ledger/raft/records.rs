@@ -26,8 +26,10 @@ use felix_meta::Revision;
 use super::raft_dir::{RaftDir, RaftDirRefused};
 use super::types::{Answer, LogId, Proposal, ProposalId, StoredMembership, log_id};
 use super::{codec, frozen};
-use crate::ledger::ReadFailed;
 use crate::ledger::archive::Archive;
+use crate::ledger::disk::REFRESHES;
+use crate::ledger::refresh_log::RefreshLog;
+use crate::ledger::{AppendRefused, ReadFailed};
 
 pub(crate) const APPLIED: &str = "applied.json";
 const HEADER: &[u8] = b"raft";
@@ -51,6 +53,9 @@ pub enum RecordsFailed {
     /// A metadata file could not be read or written.
     #[error(transparent)]
     RaftDir(#[from] RaftDirRefused),
+    /// The sessions' refreshes could not be written.
+    #[error(transparent)]
+    Refreshes(#[from] AppendRefused),
     /// An append is too large.
     #[error("the records do not fit in one batch: {0}")]
     Unfit(#[from] BuildRefused),
@@ -104,6 +109,8 @@ impl Reach {
 #[derive(Debug)]
 pub struct RecordLog {
     held: Mutex<RecordState>,
+    /// Each change is synced at once, because a restart applies only the entries after the last record.
+    pub(crate) refreshes: Mutex<RefreshLog>,
     reader: Arc<Archive>,
     /// The applied position that readers see. It may briefly lag behind `held`.
     published: Mutex<Reach>,
@@ -145,6 +152,7 @@ impl RecordLog {
             0 => None,
             end => Some(stamp_at(&reader, end - 1)?.log_id),
         };
+        let refreshes = RefreshLog::open(Arc::clone(&raft_dir.disk), raft_dir.file(REFRESHES))?;
         let held = RecordState {
             raft_dir,
             log,
@@ -156,6 +164,7 @@ impl RecordLog {
         Ok(Self {
             published: Mutex::new(held.reach()),
             held: Mutex::new(held),
+            refreshes: Mutex::new(refreshes),
             reader,
             moved: Notify::new(),
             revision: watch::channel(Revision(found)).0,

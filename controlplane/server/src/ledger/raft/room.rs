@@ -13,6 +13,7 @@ use super::machine::InstallFailed;
 use super::raft_dir::RaftDirRefused;
 use super::records::RecordsFailed;
 use super::snapshot::StageFailed;
+use crate::ledger::AppendRefused;
 
 /// The pause between attempts.
 const AGAIN: Duration = Duration::from_millis(250);
@@ -53,6 +54,7 @@ impl Full for RecordsFailed {
         match self {
             Self::Append(failed) => *failed == AppendFailed::Full,
             Self::RaftDir(refused) => refused.is_full(),
+            Self::Refreshes(refused) => *refused == AppendRefused::Full,
             Self::Open(_)
             | Self::Read(_)
             | Self::Sync(_)

@@ -14,7 +14,7 @@ use super::machine::{self, Meta};
 use super::message::{self, Ask, Call, Here, Refused, Reply};
 use super::snapshot::Incoming;
 use super::stats::Counts;
-use super::types::{Entry, LogId, Types, Vote};
+use super::types::{Entry, LogId, Types, Vote, Write};
 
 /// The most entries accepted in one call. openraft sends fewer.
 const ENTRIES_MAX: usize = 4096;
@@ -125,6 +125,11 @@ impl Core {
             ),
             Ask::SnapshotBegin { vote, id } => self.begin_snapshot(vote, &id),
             Ask::SnapshotChunk { id, after, sum } => self.take_chunk(&id, after, sum, &body),
+            Ask::SnapshotRefreshes(change) => {
+                let stored = self.records.refreshes.lock().change(&change);
+                stored.map_err(|error| Refused::not("failed", error))?;
+                Ok(Reply::Appended)
+            }
             Ask::SnapshotEnd {
                 vote,
                 meta,
@@ -135,8 +140,10 @@ impl Core {
                 let mut body = body;
                 let proposal = codec::get_proposal(&mut body)
                     .map_err(|error| Refused::not("malformed", error))?;
-                let wait = Duration::from_millis(wait_ms).min(WAIT_MAX);
-                Ok(Reply::Decided(self.propose_here(proposal, wait).await?))
+                self.take_write(Write::Append(proposal), wait_ms).await
+            }
+            Ask::ProposeRefreshes { wait_ms, change } => {
+                self.take_write(Write::Refreshes(change), wait_ms).await
             }
             Ask::ReadIndex => Ok(Reply::Index(self.read_index_here().await?)),
             Ask::Heartbeats(heard) => self.pool_heartbeats_here(&heard).map(Reply::Heartbeats),
@@ -148,6 +155,11 @@ impl Core {
                 Ok(Reply::Changed)
             }
         }
+    }
+
+    async fn take_write(&self, write: Write, wait_ms: u64) -> Result<Reply, Refused> {
+        let wait = Duration::from_millis(wait_ms).min(WAIT_MAX);
+        Ok(Reply::Decided(self.propose_here(write, wait).await?))
     }
 
     async fn take_entries(
@@ -293,8 +305,10 @@ fn is_protocol(ask: &Ask) -> bool {
         | Ask::PreVote(_)
         | Ask::SnapshotBegin { .. }
         | Ask::SnapshotChunk { .. }
+        | Ask::SnapshotRefreshes(_)
         | Ask::SnapshotEnd { .. } => true,
         Ask::Propose { .. }
+        | Ask::ProposeRefreshes { .. }
         | Ask::ReadIndex
         | Ask::Hello
         | Ask::Change(_)

@@ -12,7 +12,9 @@ use tokio::sync::watch;
 
 use super::*;
 use crate::ledger::contract::{Stand, append, keeps, ledger_contract, read_all};
-use crate::ledger::{AppendRefused, ConfirmFailed, Ledger, LedgerStatus, ReadFailed};
+use crate::ledger::{
+    AppendRefused, ConfirmFailed, Ledger, LedgerStatus, ReadFailed, Refresh, RefreshChange,
+};
 
 struct One(tempfile::TempDir);
 
@@ -321,6 +323,14 @@ impl Ledger for Shared {
         exchange: &crate::ledger::ReportExchange,
     ) -> Option<Vec<crate::ledger::PooledReport>> {
         self.0.pool_reports(exchange)
+    }
+
+    fn change_refreshes(&self, change: &RefreshChange) -> Result<(), AppendRefused> {
+        self.0.change_refreshes(change)
+    }
+
+    fn refreshes(&self, sessions: Option<&[String]>) -> Result<Vec<Refresh>, ReadFailed> {
+        self.0.refreshes(sessions)
     }
 
     fn standing(&self) -> LedgerStatus {

@@ -7,10 +7,12 @@ use std::str::FromStr;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::ledger::RefreshChange;
+
 openraft::declare_raft_types!(
     /// The openraft type configuration for our entries and members.
     pub Types:
-        D = Proposal,
+        D = Write,
         R = Answer,
         NodeId = u64,
         Node = Member,
@@ -85,6 +87,24 @@ pub struct Member {
     /// that the next leader can finish adding them.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub expects: BTreeMap<u64, String>,
+}
+
+/// The content of an entry in the Raft log.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Write {
+    /// Adds records.
+    Append(Proposal),
+    /// Changes the sessions' refreshes.
+    Refreshes(RefreshChange),
+}
+
+impl fmt::Display for Write {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Append(proposal) => proposal.fmt(out),
+            Self::Refreshes(change) => write!(out, "{} refreshes", change.len()),
+        }
+    }
 }
 
 /// An append in the Raft log: records to add after a revision.

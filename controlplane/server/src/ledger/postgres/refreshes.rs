@@ -1,0 +1,63 @@
+//! Keeps the sessions' refreshes in the table `felix_refresh`. It is created on first use, without a new version of the
+//! tables, so that an older build can share the database until then.
+
+use sqlx::{Error, PgConnection};
+
+use super::heartbeats::UNDEFINED_TABLE;
+use super::warning;
+use crate::ledger::{Refresh, RefreshChange};
+
+const CREATE: &str = "CREATE TABLE IF NOT EXISTS felix_refresh (session text PRIMARY KEY, generation bigint NOT NULL, refresh text NOT NULL)";
+
+/// A repeated refresh is written again, so that its commit waits for the synchronous standbys.
+const STORE: &str = "INSERT INTO felix_refresh AS stored \
+    SELECT it->>'session_id', (it->>'generation')::bigint, it::text \
+    FROM json_array_elements(convert_from($1, 'UTF8')::json->'store') AS it \
+    ON CONFLICT (session) DO UPDATE SET generation = excluded.generation, refresh = excluded.refresh \
+    WHERE stored.generation < excluded.generation OR stored.refresh = excluded.refresh";
+
+pub(super) async fn change(
+    connection: &mut PgConnection,
+    change: &RefreshChange,
+) -> Result<(), Error> {
+    match write(connection, change).await {
+        Err(error) if lacks_table(&error) => {
+            sqlx::query(CREATE).execute(&mut *connection).await?;
+            write(connection, change).await
+        }
+        written => written,
+    }
+}
+
+pub(super) async fn get(
+    connection: &mut PgConnection,
+    sessions: Option<&[String]>,
+) -> Result<Vec<Refresh>, Error> {
+    let query = match sessions {
+        Some(ids) => {
+            sqlx::query_scalar("SELECT refresh FROM felix_refresh WHERE session = ANY($1)")
+                .bind(ids)
+        }
+        None => sqlx::query_scalar("SELECT refresh FROM felix_refresh"),
+    };
+    let rows: Vec<String> = match query.fetch_all(connection).await {
+        Err(error) if lacks_table(&error) => Vec::new(),
+        rows => rows?,
+    };
+    let decode = |row: &String| serde_json::from_str(row).map_err(|it| Error::Decode(it.into()));
+    rows.iter().map(decode).collect()
+}
+
+async fn write(connection: &mut PgConnection, change: &RefreshChange) -> Result<(), Error> {
+    let query = match change {
+        RefreshChange::Store(_) => sqlx::query(STORE).bind(change.to_json()),
+        RefreshChange::Forget(ids) => {
+            sqlx::query("DELETE FROM felix_refresh WHERE session = ANY($1)").bind(ids)
+        }
+    };
+    warning::as_error(query.execute(connection)).await.map(drop)
+}
+
+fn lacks_table(error: &Error) -> bool {
+    matches!(error, Error::Database(it) if it.code().as_deref() == Some(UNDEFINED_TABLE))
+}
