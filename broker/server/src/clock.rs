@@ -1,18 +1,17 @@
 //! Reads the time that the brokers agree on, and derives two clocks from it that never go back.
 
-mod agreement;
-
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use felix_journal::RealDisk;
 use felix_meta::health::HostProblem;
+use felix_meta::health::clocks::{Agreement, Reading, TOLERANCE};
 use felix_model::TimeMs;
 use felix_process::clock::{CLUSTER_TIME, ReferenceClock, system_time, uptime};
 use parking_lot::Mutex;
 
-use self::agreement::{Agreement, Reading};
+const _: () = assert!(TOLERANCE.as_millis() == felix_process::clock::TOLERANCE.as_millis());
 
 static AGREEMENT: Mutex<Agreement> = Mutex::new(Agreement::new());
 
@@ -44,6 +43,11 @@ pub(crate) fn steady() -> TimeMs {
 /// lasts about as long as it should.
 pub(crate) fn expiry_now() -> TimeMs {
     EXPIRY.read(record_time(), uptime())
+}
+
+/// [`now`], if a majority of several brokers has agreed on it.
+pub(crate) fn agreed() -> Option<TimeMs> {
+    AGREEMENT.lock().is_agreed().then(now)
 }
 
 /// Whether the time may be used to delete records.

@@ -161,6 +161,14 @@ impl Addresses {
         known.extend(learned);
     }
 
+    /// Makes the next call prefer another address, if one is known.
+    pub(crate) fn leave(&self) {
+        let current = self.current.borrow().clone();
+        if let Some(url) = current.filter(|_| self.known.lock().len() > 1) {
+            self.put_last(&url);
+        }
+    }
+
     fn put_last(&self, url: &str) {
         self.known.lock().sort_by_key(|known| known == url);
         self.current

@@ -220,6 +220,10 @@ impl Caller {
         self.addresses.learn(&self.client, token);
     }
 
+    pub(crate) fn leave_address(&self) {
+        self.addresses.leave();
+    }
+
     pub(crate) const fn token(&self) -> &TokenSource {
         &self.token
     }

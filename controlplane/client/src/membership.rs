@@ -288,6 +288,9 @@ async fn heartbeat(
     let mut route = routes::heartbeat(&spec.node_id, &beat);
     route.request.timeout = HEARTBEAT_TIMEOUT;
     let answer = api.caller.read(route).await?;
+    if answer.try_another {
+        api.caller.leave_address();
+    }
     if answer.lifecycle != BrokerState::Live {
         api.register(registration).await?;
         tracing::info!("this broker was marked down and has registered again");

@@ -12,27 +12,24 @@ use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use felix_auth::SigningKey;
-use felix_meta::{
-    BrokerId, Catalogue, Command, Entry, EntryRefused, Event, Observed, Refused, Revision,
-};
+use felix_meta::{Catalogue, Command, Entry, EntryRefused, Event, Observed, Refused, Revision};
 use felix_model::TenantId;
 use parking_lot::{Mutex, MutexGuard, RwLock};
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
 use crate::history::History;
-use crate::ledger::{
-    AppendRefused, ConfirmFailed, DiskReports, HeartbeatCounts, Ledger, LedgerStatus, Measure,
-    PooledReport, ReadFailed, ReportExchange,
-};
+use crate::ledger::{AppendRefused, ConfirmFailed, Ledger, LedgerStatus, Measure, ReadFailed};
 use crate::limits::{COMMANDS_WAITING_MAX, CONFIRM_TIME, READS_WAITING_MAX, REFRESH_THREADS_MAX};
 use crate::request;
 use crate::vault::{StoredKey, Vault};
 
+mod instance;
 mod reader;
 mod record;
 mod sessions;
 mod writer;
 
+pub use instance::Instance;
 use reader::Ask;
 pub(crate) use record::{check_next, mark_restored};
 use writer::{Job, Writer};
@@ -186,27 +183,6 @@ impl Authority {
         tokio::time::timeout(CONFIRM_TIME, confirmed)
             .await
             .map_err(late)?
-    }
-
-    /// Shares broker heartbeats with the other instances; see [`Ledger::pool_heartbeats`].
-    pub(crate) async fn pool_heartbeats(&self, heard: Vec<BrokerId>) -> Option<HeartbeatCounts> {
-        let (answer, answered) = oneshot::channel();
-        self.asks.send(Ask::Heartbeats(heard, answer)).await.ok()?;
-        answered.await.ok()?
-    }
-
-    /// Shares the brokers' disk space with the other instances; see [`Ledger::pool_disks`].
-    pub(crate) async fn pool_disks(&self, reports: DiskReports) -> Option<DiskReports> {
-        let (answer, answered) = oneshot::channel();
-        self.asks.send(Ask::Disks(reports, answer)).await.ok()?;
-        answered.await.ok()?
-    }
-
-    /// Shares the brokers' shard reports with the other instances; see [`Ledger::pool_reports`].
-    pub(crate) async fn pool_reports(&self, exchange: ReportExchange) -> Option<Vec<PooledReport>> {
-        let (answer, answered) = oneshot::channel();
-        self.asks.send(Ask::Reports(exchange, answer)).await.ok()?;
-        answered.await.ok()?
     }
 
     /// Subscribes to changes of the catalogue.

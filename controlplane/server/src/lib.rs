@@ -34,10 +34,12 @@ mod throttle;
 pub mod transfer;
 mod vault;
 
-pub use authority::{Authority, StartFailed, WriteFailed};
+pub use authority::{Authority, Instance, StartFailed, WriteFailed};
 pub use config::{Config, ConfigRefused, RaftState, Secret, StorageBackend};
 pub use felix_process::LogFormat;
 pub use http::{Authorized, HostOperation, HostRequest};
 pub use installation::Installation;
 pub use listeners::TlsRefused;
+pub use liveness::Heartbeats;
+pub use placement::Supervisor;
 pub use server::{Addresses, CallRefused, ControlPlane, DevTokens, RunFailed};

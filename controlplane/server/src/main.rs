@@ -100,7 +100,8 @@ fn main() -> ExitCode {
 
 async fn run(config: Config) -> Result<(), Box<dyn Error>> {
     let mut first = Some(stop_signal());
-    let control_plane = ControlPlane::start(config).await?;
+    let mut control_plane = ControlPlane::start(config).await?;
+    control_plane.follow_brokers_time();
     let signal = || first.take().unwrap_or_else(stop_signal);
     control_plane.run_until(signal).await;
     Ok(())

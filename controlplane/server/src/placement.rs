@@ -9,61 +9,114 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use felix_meta::{
-    BrokerId, BrokerMode, BrokerState, Catalogue, Cluster, ClusterCommand, Command, Impairment,
-    MoveReason, Position,
+    BrokerId, BrokerMode, BrokerState, Catalogue, Cluster, ClusterCommand, Impairment, MoveReason,
+    Position,
 };
+use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::app::App;
-use crate::authority::WriteFailed;
+use crate::authority::{Instance, WriteFailed};
+use crate::config::Config;
 use crate::limits::{MOVE_PAUSE, REBALANCE_AFTER, RECOVERY_TIME, REPAIR_PAUSE, REPORT_ROUND};
+use crate::liveness::{self, Heartbeats};
 
-/// Runs until the control plane stops. It sleeps until the first broker registers.
-pub(crate) async fn run(app: App) {
-    let work = async {
-        let has_brokers = |catalogue: &Arc<Catalogue>| !catalogue.cluster().is_empty();
-        if app.authority.watch().wait_for(has_brokers).await.is_err() {
-            return;
-        }
-        tokio::join!(keep_placing(&app), watch_impaired(&app));
-    };
-    app.stopping.run_until_cancelled(work).await;
+/// The tasks of one instance that watch brokers and assign shards.
+#[derive(Debug)]
+pub struct Supervisor<'a, I> {
+    /// The instance.
+    pub instance: &'a I,
+    /// The heartbeats and reports that have reached it.
+    pub heartbeats: &'a Heartbeats,
+    /// Its settings.
+    pub config: &'a Config,
+    /// Starts the next check of the assignments early.
+    pub placement_changed: &'a Notify,
 }
 
-async fn keep_placing(app: &App) {
-    let mut timers = Timers::new(Duration::from_millis(app.config.shard_restore_after_ms));
-    let (mut checked, mut began) = (Checked::default(), Instant::now());
-    loop {
-        drop(timeout(REPAIR_PAUSE, app.placement_changed.notified()).await);
-        let elapsed = std::mem::replace(&mut began, Instant::now()).elapsed();
-        let catalogue = app.authority.catalogue();
-        let mut due = timers.advance(catalogue.cluster(), elapsed);
-        let is_eligible = |id| catalogue.cluster().is_eligible(id);
-        if app.heartbeats.impaired.lock().delays_rebalance(is_eligible) {
-            due.retain(|command| *command != ClusterCommand::Rebalance);
-        }
-        if let Err(error) = step(app, due, &mut checked).await {
-            tracing::debug!(%error, "cannot check the shard assignments");
-        }
-        sleep(MOVE_PAUSE).await;
+impl<I: Instance> Supervisor<'_, I> {
+    /// Runs until it is dropped.
+    pub async fn run(self) {
+        let failure_timeout = Duration::from_millis(self.config.failure_timeout_ms);
+        tokio::join!(
+            liveness::run(self.instance, self.heartbeats, failure_timeout),
+            self.keep_placing(),
+            self.watch_impaired(failure_timeout),
+        );
     }
-}
 
-async fn watch_impaired(app: &App) {
-    let patience = Duration::from_millis(app.config.failure_timeout_ms);
-    loop {
-        sleep(REPORT_ROUND).await;
-        let health = app.heartbeats.reports.health(&app.authority);
-        let (found, mut impaired) = (health.impaired(), app.heartbeats.impaired.lock());
-        if impaired.observe(found, REPORT_ROUND, patience) {
-            let name = |id: &BrokerId| health.catalogue().cluster().label(*id);
-            let brokers = Vec::from_iter(impaired.confirmed().keys().map(name));
-            tracing::warn!(
-                ?brokers,
-                "the list of brokers with a faulty network or disk has changed"
-            );
-            app.placement_changed.notify_one();
+    async fn keep_placing(&self) {
+        let mut timers = Timers::new(Duration::from_millis(self.config.shard_restore_after_ms));
+        let (mut checked, mut began) = (Checked::default(), Instant::now());
+        loop {
+            drop(timeout(REPAIR_PAUSE, self.placement_changed.notified()).await);
+            let elapsed = std::mem::replace(&mut began, Instant::now()).elapsed();
+            let catalogue = self.instance.catalogue();
+            let mut due = timers.advance(catalogue.cluster(), elapsed);
+            let is_eligible = |id| catalogue.cluster().is_eligible(id);
+            if self
+                .heartbeats
+                .impaired
+                .lock()
+                .delays_rebalance(is_eligible)
+            {
+                due.retain(|command| *command != ClusterCommand::Rebalance);
+            }
+            if let Err(error) = self.step(due, &mut checked).await {
+                tracing::debug!(%error, "cannot check the shard assignments");
+            }
+            sleep(MOVE_PAUSE).await;
         }
+    }
+
+    async fn watch_impaired(&self, patience: Duration) {
+        loop {
+            sleep(REPORT_ROUND).await;
+            let health = self.heartbeats.reports.health(self.instance);
+            let (found, mut impaired) = (health.impaired(), self.heartbeats.impaired.lock());
+            if impaired.observe(found, REPORT_ROUND, patience) {
+                let name = |id: &BrokerId| health.catalogue().cluster().label(*id);
+                let brokers = Vec::from_iter(impaired.confirmed().keys().map(name));
+                tracing::warn!(
+                    ?brokers,
+                    "the list of brokers with a faulty network or disk has changed"
+                );
+                self.placement_changed.notify_one();
+            }
+        }
+    }
+
+    async fn step(
+        &self,
+        due: Vec<ClusterCommand>,
+        checked: &mut Checked,
+    ) -> Result<(), WriteFailed> {
+        let observed = self.heartbeats.observed(self.instance);
+        let submit = |command: ClusterCommand| {
+            let command = command.observing(observed.clone());
+            self.instance.change_cluster(command)
+        };
+        for command in due {
+            submit(command).await?;
+        }
+        let now = (
+            self.instance.catalogue().position(),
+            observed.room_mib.clone(),
+            observed.impaired.clone(),
+        );
+        if now != *checked {
+            let copies_max = self.config.shard_moves_max_concurrent.max(1);
+            let repaired = submit(ClusterCommand::Repair).await?;
+            if submit(ClusterCommand::StartMoves { copies_max })
+                .await?
+                .or(repaired)
+                .is_some()
+            {
+                self.placement_changed.notify_one();
+            }
+            *checked = now;
+        }
+        Ok(())
     }
 }
 
@@ -74,37 +127,21 @@ type Checked = (
     BTreeMap<BrokerId, Impairment>,
 );
 
-async fn step(
-    app: &App,
-    due: Vec<ClusterCommand>,
-    checked: &mut Checked,
-) -> Result<(), WriteFailed> {
-    let observed = app.observed();
-    let submit = |command: ClusterCommand| {
-        let command = command.observing(observed.clone());
-        app.authority.submit(Command::Cluster(command))
+/// Runs until the control plane stops. It sleeps until the first broker registers.
+pub(crate) async fn run(app: App) {
+    let supervisor = Supervisor {
+        instance: &app.authority,
+        heartbeats: &app.heartbeats,
+        config: &app.config,
+        placement_changed: &app.placement_changed,
     };
-    for command in due {
-        submit(command).await?;
-    }
-    let now = (
-        app.authority.catalogue().position(),
-        observed.room_mib.clone(),
-        observed.impaired.clone(),
-    );
-    if now != *checked {
-        let copies_max = app.config.shard_moves_max_concurrent.max(1);
-        let repaired = submit(ClusterCommand::Repair).await?;
-        if submit(ClusterCommand::StartMoves { copies_max })
-            .await?
-            .or(repaired)
-            .is_some()
-        {
-            app.placement_changed.notify_one();
+    let work = async {
+        let has_brokers = |catalogue: &Arc<Catalogue>| !catalogue.cluster().is_empty();
+        if app.authority.watch().wait_for(has_brokers).await.is_ok() {
+            Box::pin(supervisor.run()).await;
         }
-        *checked = now;
-    }
-    Ok(())
+    };
+    app.stopping.run_until_cancelled(work).await;
 }
 
 /// Measures how long each broker and the cluster have been in their current state. A restart resets the timers. That is
@@ -173,7 +210,7 @@ impl Timers {
 
 #[cfg(test)]
 mod tests {
-    use felix_meta::{BrokerSpec, Decision, ResourceId};
+    use felix_meta::{BrokerSpec, Command, Decision, ResourceId};
     use felix_model::{ShardIndex, StreamId};
 
     use super::*;

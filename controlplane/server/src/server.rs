@@ -23,7 +23,7 @@ use crate::ledger::raft::{Core, RaftRefused};
 use crate::ledger::{AddressRefused, MemoryLedger, OpenFailed, PostgresRefused};
 use crate::limits::DRAIN_TIME;
 use crate::listeners::{TlsRefused, certificates, serve};
-use crate::liveness;
+use crate::liveness::time::follow_brokers;
 use crate::placement;
 use crate::storage;
 
@@ -224,14 +224,6 @@ impl ControlPlane {
         listeners.spawn(housekeeping::write_audit(app.clone()));
         listeners.spawn(housekeeping::expire_sessions(app.clone()));
         listeners.spawn(housekeeping::enable_pre_vote(app.clone()));
-        let heartbeats = Arc::clone(&app.heartbeats);
-        let failure_timeout = Duration::from_millis(app.config.failure_timeout_ms);
-        listeners.spawn(liveness::run(
-            app.authority.clone(),
-            heartbeats,
-            failure_timeout,
-            stop(),
-        ));
         listeners.spawn(placement::run(app.clone()));
         tracing::info!(
             api = %addresses.api,
@@ -246,6 +238,16 @@ impl ControlPlane {
             probes,
             probes_end: probes_end.drop_guard(),
         })
+    }
+
+    /// Makes this process use the brokers' time while its own clock is far off. Call it only if the process has no broker,
+    /// which would do so itself.
+    pub fn follow_brokers_time(&mut self) {
+        let app = self.app.clone();
+        self.listeners.spawn(async move {
+            let following = follow_brokers(&app.authority, &app.heartbeats);
+            app.stopping.run_until_cancelled(following).await;
+        });
     }
 
     /// Returns the bound addresses.

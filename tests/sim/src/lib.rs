@@ -7,7 +7,7 @@
 //! The crate never reimplements the code under test, and uses no real clock, thread, socket or unseeded randomness.
 //! [`cluster`] simulates a network for the replicas of a log, and [`ledger`] for the members of a raft ledger.
 //! [`moves`] runs the control plane's planner, and [`transactions`] the coordinators and participants of transactions.
-//! [`remote`] keeps a log's history in a faulty object store.
+//! [`hosts`] runs the whole control plane over faulty links, and [`remote`] keeps a log's history in a faulty object store.
 //!
 //! Start with [`Plan`], which holds a seed's settings, and [`run`], which runs it. `world/steps.rs` lists the
 //! events, `world/lives.rs` stops and restarts the broker, and `oracle.rs` checks the results. [`Twin`] lists the
@@ -18,6 +18,7 @@ mod check;
 pub mod cluster;
 mod faults;
 pub mod history;
+pub mod hosts;
 pub mod leases;
 pub mod ledger;
 pub mod moves;

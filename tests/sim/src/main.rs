@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use clap::{Parser, Subcommand, ValueEnum};
 use felix_sim::campaign::Campaign;
 use felix_sim::readings::{self, Kind};
-use felix_sim::{Mode, Plan, cluster, ledger, moves, remote, run_twice, transactions};
+use felix_sim::{Mode, Plan, cluster, hosts, ledger, moves, remote, run_twice, transactions};
 
 /// Simulates a broker from seeds and checks every promise it makes about its log.
 #[derive(Debug, Parser)]
@@ -53,6 +53,21 @@ enum Command {
         /// The first seed.
         #[arg(long, default_value_t = 1)]
         seed: u64,
+        /// Run the first seed only, and print what happens.
+        #[arg(long)]
+        print: bool,
+    },
+    /// Runs seeds with the control plane of three and five hosts, over faulty links. Lists every broken promise.
+    Hosts {
+        /// How many seeds.
+        #[arg(long, default_value_t = 1_000)]
+        seeds: u64,
+        /// The first seed.
+        #[arg(long, default_value_t = 1)]
+        seed: u64,
+        /// A rule to leave out.
+        #[arg(long, value_enum)]
+        twin: Vec<hosts::Twin>,
         /// Run the first seed only, and print what happens.
         #[arg(long)]
         print: bool,
@@ -194,6 +209,20 @@ fn main() -> ExitCode {
             print: false,
         } => ledgers(seeds, seed),
         Command::Ledger { seed, .. } => show_ledger(seed),
+        Command::Hosts {
+            seeds,
+            seed,
+            twin,
+            print,
+        } => {
+            let seeds = (seed..=u64::MAX).take(if print { 1 } else { seeds as usize });
+            let twins = &*twin.leak();
+            bad_hosts(seeds.map(|seed| hosts::Plan {
+                seed,
+                twins,
+                is_printed: print,
+            }))
+        }
         Command::Cluster { seeds, seed, print } => {
             let seeds = (seed..=u64::MAX).take(if print { 1 } else { seeds as usize });
             clusters(seeds.map(|seed| cluster::Plan {
@@ -260,6 +289,31 @@ fn ledgers(seeds: u64, seed: u64) -> ExitCode {
     let summary = ledger::Campaign { seeds, seed, twin }.run(&mut std::io::stderr());
     println!("{summary}");
     exit(summary.broken.is_none())
+}
+
+fn bad_hosts(plans: impl Iterator<Item = hosts::Plan>) -> ExitCode {
+    let (mut runs, mut broken, mut longest) = (0, 0, (std::time::Duration::ZERO, 0));
+    for plan in plans {
+        let outcome = hosts::run(plan);
+        runs += 1;
+        if let Ok(outcome) = &outcome
+            && outcome.violations.is_empty()
+        {
+            longest = longest.max((outcome.longest_pause, plan.seed));
+        } else {
+            broken += 1;
+            println!(
+                "felix-sim hosts --print --seed {}: {:?}",
+                plan.seed,
+                outcome.map(|it| it.violations)
+            );
+        }
+    }
+    let (pause, seed) = longest;
+    println!(
+        "{broken} of {runs} runs broke a promise; otherwise a shard paused for up to {pause:?} (seed {seed})"
+    );
+    exit(broken == 0)
 }
 
 fn clusters(plans: impl Iterator<Item = cluster::Plan>) -> ExitCode {

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use felix_controlplane_client::{Follower, FollowerState};
 use felix_engine::routing::Outage;
+use felix_meta::health::ports::Ports;
 use felix_meta::{
     Assignment, BrokerId, BrokerRecord, Catalogue, DISK_RECOVERY, ResourceId, ShardChange,
     ShardRequest,
@@ -20,7 +21,6 @@ use tokio::sync::{Notify, mpsc};
 use tokio_util::task::TaskTracker;
 
 use super::lease::Lease;
-use super::ports::Ports;
 use super::reachability::Reachability;
 use super::report::Followers;
 use crate::clock::steady;

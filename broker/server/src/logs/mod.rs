@@ -23,7 +23,6 @@ mod losses;
 pub(crate) mod mailbox;
 pub(crate) mod object_store;
 pub(crate) mod open_failed;
-pub(crate) mod ports;
 pub(crate) mod position;
 pub(crate) mod reachability;
 pub(crate) mod readers;

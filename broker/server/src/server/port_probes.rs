@@ -5,9 +5,9 @@ use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use felix_controlplane_client::Addresses;
+use felix_meta::health::ports::{INTERVAL, LATE_AFTER, Outcome, TIMEOUT};
 use felix_meta::installation::{
     CLIENT_PORT, CONTROL_PLANE_PORT, KAFKA_PORT, PEER_PORT, RAFT_PORT, TCP_PORTS,
 };
@@ -17,12 +17,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::logs::cluster::Cluster;
-use crate::logs::ports::Outcome;
 
-const INTERVAL: Duration = Duration::from_secs(1);
-/// Above a round trip between continents, and below the second after which TCP repeats a lost packet.
-const LATE_AFTER: Duration = Duration::from_millis(400);
-const TIMEOUT: Duration = Duration::from_millis(2500);
 /// Each broker probes this many of the next brokers by id, so its work does not grow with the cluster.
 const PEERS_MAX: usize = 4;
 

@@ -47,6 +47,7 @@ pub(super) async fn send_reports(
             }
         };
         report.sequence = sequence;
+        report.agreed_time_ms = crate::clock::agreed().map(|it| it.0);
         let cost = began.elapsed() * 20 + Duration::from_millis(2) * report.shards.len() as u32;
         let outcome = membership.report(&report).await;
         if let Err(error) = outcome.as_ref()

@@ -2,8 +2,10 @@
 //!
 //! Reports are soft state. They never enter the ledger, and brokers repeat them every few seconds.
 
+pub mod clocks;
 mod diagnose;
 mod host;
+pub mod ports;
 mod problem;
 mod report;
 mod shard;

@@ -46,6 +46,9 @@ pub struct BrokerReport {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<Object>)]
     pub clock: Option<HostProblem>,
+    /// Its time in Unix milliseconds, if a majority of the brokers agreed on it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub agreed_time_ms: Option<u64>,
     /// Directories in which the broker saved records that it truncated from a log.
     #[serde(default)]
     pub set_aside: Vec<String>,

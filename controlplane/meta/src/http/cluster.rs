@@ -53,6 +53,9 @@ pub struct DiskSpace {
 pub struct HeartbeatAnswer {
     /// Unless this is `live`, the broker must register again.
     pub lifecycle: BrokerState,
+    /// This instance cannot pass heartbeats on to the others, so the broker should use another.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub try_another: bool,
 }
 
 /// A leader's requests about its shards.

@@ -99,7 +99,10 @@ pub(crate) async fn heartbeat(
         }
         _ => BrokerState::Down,
     };
-    Ok(Json(HeartbeatAnswer { lifecycle }))
+    Ok(Json(HeartbeatAnswer {
+        lifecycle,
+        try_another: app.heartbeats.are_stuck(),
+    }))
 }
 
 /// The registered brokers, by name. Needs `node.view` over the cluster.

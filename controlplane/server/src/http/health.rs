@@ -42,7 +42,7 @@ pub(crate) async fn report(
             "no broker `{node}` is registered with this disk id"
         ))
     })?;
-    app.heartbeats.reports.insert(broker.id, report);
+    app.heartbeats.record_report(broker.id, report);
     Ok(StatusCode::NO_CONTENT)
 }
 

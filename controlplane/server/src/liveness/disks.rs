@@ -4,7 +4,7 @@ use felix_meta::BrokerId;
 use felix_meta::http::DiskSpace;
 use parking_lot::{Mutex, MutexGuard};
 
-use crate::authority::Authority;
+use crate::authority::Instance;
 use crate::ledger::DiskReports;
 use crate::limits::DISK_ROUND;
 
@@ -44,11 +44,11 @@ impl Disks {
         (total > 0).then_some(room / step * step)
     }
 
-    pub(super) async fn keep_sharing(&self, authority: &Authority) {
+    pub(super) async fn keep_sharing(&self, instance: &impl Instance) {
         loop {
             tokio::time::sleep(DISK_ROUND).await;
             let unshared = std::mem::take(&mut self.lock().unshared);
-            if let Some(pooled) = authority.pool_disks(unshared).await {
+            if let Some(pooled) = instance.pool_disks(unshared).await {
                 self.lock().known.extend(pooled);
             }
         }

@@ -9,39 +9,52 @@ mod disks;
 mod impaired;
 mod members;
 mod reports;
+pub(crate) mod time;
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use felix_meta::{BrokerId, Catalogue, ClusterCommand, Command, Observed};
+use felix_meta::health::BrokerReport;
+use felix_meta::{BrokerId, ClusterCommand, Observed};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::{Instant, sleep, timeout};
-use tokio_util::sync::CancellationToken;
 
 use self::detector::{Detector, Round};
 use self::disks::Disks;
 use self::impaired::Impaired;
 pub(crate) use self::members::reachable_members;
 use self::reports::Reports;
-use crate::authority::Authority;
+use crate::authority::Instance;
 use crate::ledger::HeartbeatCounts;
 use crate::limits::{LIVENESS_ROUND, QUORUM_WAIT};
 
 /// The broker state that this instance has learned from heartbeats.
 #[derive(Debug, Default)]
-pub(crate) struct Heartbeats {
+pub struct Heartbeats {
     /// The heartbeats since the last liveness check.
     round: Mutex<Round>,
+    /// When the next exchange with the other instances is overdue.
+    stuck_at: Mutex<Option<Instant>>,
     pub(crate) disks: Disks,
     pub(crate) reports: Reports,
     pub(crate) impaired: Mutex<Impaired>,
 }
 
 impl Heartbeats {
-    pub(crate) fn record_heartbeat(&self, id: BrokerId) {
+    /// Keeps a broker's latest report.
+    pub fn record_report(&self, id: BrokerId, report: BrokerReport) {
+        self.reports.insert(id, report);
+    }
+
+    /// Notes that a broker is alive.
+    pub fn record_heartbeat(&self, id: BrokerId) {
         let mut round = self.round();
         round.heard.insert(id);
         round.closed.remove(&id);
+    }
+
+    /// Whether heartbeats that arrive here no longer reach the other instances, which will soon mark their senders down.
+    pub fn are_stuck(&self) -> bool {
+        self.stuck_at.lock().is_some_and(|at| at <= Instant::now())
     }
 
     /// Records a heartbeat, then awaits `wait`. If the connection closes first, the server drops this future, and a
@@ -60,8 +73,8 @@ impl Heartbeats {
     }
 
     /// Returns each live broker's free space, progress and impairment, for placement decisions.
-    pub(crate) fn observed(&self, authority: &Authority) -> Observed {
-        let (health, mut observed) = (self.reports.health(authority), Observed::default());
+    pub fn observed(&self, instance: &impl Instance) -> Observed {
+        let (health, mut observed) = (self.reports.health(instance), Observed::default());
         let brokers = health.catalogue().cluster().brokers();
         for broker in brokers.filter(|broker| broker.is_live()) {
             let full = health.is_full(broker.id).then_some(0);
@@ -82,29 +95,20 @@ impl Heartbeats {
     }
 }
 
-/// Watches the brokers until the control plane stops. It sleeps until the first one registers.
+/// Watches the brokers until it is dropped.
 pub(crate) async fn run(
-    authority: Authority,
-    heartbeats: Arc<Heartbeats>,
+    instance: &impl Instance,
+    heartbeats: &Heartbeats,
     failure_timeout: Duration,
-    stop: CancellationToken,
 ) {
-    stop.run_until_cancelled(async {
-        let has_brokers = |catalogue: &Arc<Catalogue>| !catalogue.cluster().is_empty();
-        if authority.watch().wait_for(has_brokers).await.is_ok() {
-            let disks = heartbeats.disks.keep_sharing(&authority);
-            let reports = heartbeats.reports.keep_sharing(&authority);
-            tokio::join!(
-                judge(&authority, &heartbeats, failure_timeout),
-                disks,
-                reports
-            );
-        }
-    })
-    .await;
+    tokio::join!(
+        judge(instance, heartbeats, failure_timeout),
+        heartbeats.disks.keep_sharing(instance),
+        heartbeats.reports.keep_sharing(instance),
+    );
 }
 
-async fn judge(authority: &Authority, heartbeats: &Heartbeats, failure_timeout: Duration) {
+async fn judge(instance: &impl Instance, heartbeats: &Heartbeats, failure_timeout: Duration) {
     let mut detector = Detector::new(failure_timeout);
     let mut counts = HeartbeatCounts::new();
     // Mark brokers down in a background task, so that this loop keeps sharing heartbeats with the other instances.
@@ -114,13 +118,18 @@ async fn judge(authority: &Authority, heartbeats: &Heartbeats, failure_timeout: 
         sleep(LIVENESS_ROUND).await;
         let mut round = std::mem::take(&mut *heartbeats.round());
         let heard = round.heard.iter().copied().collect();
-        let Some(pooled) = authority.pool_heartbeats(heard).await else {
+        heartbeats
+            .stuck_at
+            .lock()
+            .get_or_insert(began + failure_timeout / 3);
+        let Some(pooled) = instance.pool_heartbeats(heard).await else {
             // The exchange of heartbeats failed, so this instance may have missed heartbeats that reached other
             // instances. Restart every broker's timeout.
             detector = Detector::new(failure_timeout);
             continue;
         };
-        let catalogue = authority.catalogue();
+        heartbeats.stuck_at.lock().take();
+        let catalogue = instance.catalogue();
         let live = catalogue
             .cluster()
             .brokers()
@@ -133,21 +142,21 @@ async fn judge(authority: &Authority, heartbeats: &Heartbeats, failure_timeout: 
         let down = detector.judge(&live, &round, began.elapsed());
         writing.try_join_next();
         if !down.is_empty() && writing.is_empty() {
-            let observed = heartbeats.observed(authority);
-            writing.spawn(mark_down(authority.clone(), down, observed));
+            let observed = heartbeats.observed(instance);
+            writing.spawn(mark_down(instance.clone(), down, observed));
         }
     }
 }
 
-async fn mark_down(authority: Authority, brokers: Vec<BrokerId>, observed: Observed) {
+async fn mark_down(instance: impl Instance, brokers: Vec<BrokerId>, observed: Observed) {
     // Confirm that a quorum exists before marking any broker down. A Raft leader that is cut off from the majority sees
     // only some of the heartbeats.
-    if !matches!(timeout(QUORUM_WAIT, authority.confirmed()).await, Ok(Ok(_))) {
+    if timeout(QUORUM_WAIT, instance.has_quorum()).await != Ok(true) {
         return;
     }
     for id in brokers {
         let command = ClusterCommand::MarkDown(id).observing(observed.clone());
-        match authority.submit(Command::Cluster(command)).await {
+        match instance.change_cluster(command).await {
             Ok(Some(felix_meta::Event::BrokerDown { node_id, .. })) => {
                 tracing::warn!(broker = %node_id, "a broker is down")
             }

@@ -1,13 +1,14 @@
 //! Keeps the brokers' reports and progress counters, and shares them with the other instances.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use felix_meta::health::{BrokerReport, ClusterHealth};
 use felix_meta::{BrokerId, BrokerRecord};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::{Instant, sleep};
 
-use crate::authority::Authority;
+use crate::authority::Instance;
 use crate::ledger::{PooledReport, ReportExchange};
 use crate::limits::{REPORT_AGE_MAX, REPORT_ROUND};
 
@@ -25,6 +26,8 @@ struct State {
     /// The highest progress counter reported for each disk id. A broker increases its counter as it writes. Entries are
     /// kept even after the broker's reports expire.
     progress: BTreeMap<String, u64>,
+    /// The agreed time in each broker's latest report, and when that arrived.
+    times: BTreeMap<BrokerId, (Duration, Instant)>,
 }
 
 impl Reports {
@@ -50,9 +53,9 @@ impl Reports {
     }
 
     /// Returns the cluster's health, built from the newest catalogue and the reports that have not expired.
-    pub(crate) fn health(&self, authority: &Authority) -> ClusterHealth {
+    pub(crate) fn health(&self, instance: &impl Instance) -> ClusterHealth {
         let State { health, latest, .. } = &mut *self.lock();
-        health.follow(&authority.catalogue());
+        health.follow(&instance.catalogue());
         for (broker, (_, at)) in &*latest {
             if at.elapsed() > REPORT_AGE_MAX {
                 health.forget(*broker);
@@ -61,21 +64,31 @@ impl Reports {
         health.clone()
     }
 
-    pub(super) async fn keep_sharing(&self, authority: &Authority) {
+    /// The present time according to each broker that has just reported one.
+    pub(crate) fn times(&self) -> Vec<Duration> {
+        let times = &mut self.lock().times;
+        times.retain(|_, (_, at)| at.elapsed() <= REPORT_AGE_MAX);
+        times
+            .values()
+            .map(|(time, at)| *time + at.elapsed())
+            .collect()
+    }
+
+    pub(super) async fn keep_sharing(&self, instance: &impl Instance) {
         loop {
             sleep(REPORT_ROUND).await;
-            self.share(authority).await;
+            self.share(instance).await;
         }
     }
 
     /// Sends the reports that this instance received to the other instances, and fetches the reports that they
     /// received.
-    pub(crate) async fn share(&self, authority: &Authority) {
+    pub(crate) async fn share(&self, instance: &impl Instance) {
         let exchange = {
             let mut state = self.lock();
             // Apply catalogue changes on every call. After a leader change, a shard then shows as having no report only
             // for a short time.
-            state.health.follow(&authority.catalogue());
+            state.health.follow(&instance.catalogue());
             let known = state
                 .latest
                 .iter()
@@ -85,8 +98,8 @@ impl Reports {
                 new: std::mem::take(&mut state.unshared).into_values().collect(),
             }
         };
-        let pooled = authority.pool_reports(exchange).await.unwrap_or_default();
-        let catalogue = authority.catalogue();
+        let pooled = instance.pool_reports(exchange).await.unwrap_or_default();
+        let catalogue = instance.catalogue();
         for PooledReport { broker, json, .. } in pooled {
             let Ok(report) = serde_json::from_str::<BrokerReport>(&json) else {
                 continue;
@@ -116,8 +129,15 @@ impl Reports {
 impl State {
     fn insert(&mut self, broker: BrokerId, report: BrokerReport) {
         self.note_progress(&report.disk_id, report.progress);
-        self.latest
+        let before = self
+            .latest
             .insert(broker, (report.sequence, Instant::now()));
+        // The first report may have been in the shared table for days.
+        let is_fresh = before.is_some_and(|(_, at)| at.elapsed() <= REPORT_AGE_MAX);
+        if let Some(ms) = report.agreed_time_ms.filter(|_| is_fresh) {
+            self.times
+                .insert(broker, (Duration::from_millis(ms), Instant::now()));
+        }
         self.health.insert(broker, report);
     }
 

@@ -73,6 +73,8 @@ pub(crate) struct History {
     appends: Vec<Appended>,
     /// The newest revision that any client has had acknowledged or confirmed.
     known: u64,
+    /// The highest acknowledged generation of each session.
+    pub(crate) refreshed: BTreeMap<String, u64>,
     pub(crate) violations: Vec<Violation>,
 }
 

@@ -4,8 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use felix_controlplane::ledger::AppendRefused;
+use felix_controlplane::ledger::{AppendRefused, Refresh, RefreshChange};
 use felix_meta::Revision;
+use felix_model::TimeMs;
 use tokio::time::sleep;
 
 use super::check::{Appended, Told};
@@ -28,6 +29,8 @@ pub(crate) async fn live(world: Arc<World>, member: u64, number: u64) {
         };
         if random.percent(25) {
             confirm(&world, member, &running).await;
+        } else if random.percent(10) {
+            refresh(&world, &running, format!("s{}", random.below(8))).await;
         } else {
             names += 1;
             append(
@@ -44,6 +47,7 @@ pub(crate) async fn live(world: Arc<World>, member: u64, number: u64) {
 /// Makes one confirmed read, and returns whether it succeeded.
 pub(crate) async fn confirm(world: &World, member: u64, running: &Running) -> bool {
     let known = world.history().known();
+    let mut missing = world.history().refreshed.clone();
     let confirmed = match world.plan.twin {
         Twin::ConfirmFromLocal => Some(running.core.reach().revision),
         Twin::Sound
@@ -64,9 +68,41 @@ pub(crate) async fn confirm(world: &World, member: u64, running: &Running) -> bo
         let detail = format!("member {member} confirmed revision {revision}, but cannot read it");
         world.violate(Check::Confirmed, detail);
     }
+    let stored = running.core.refreshes(None);
+    missing.retain(|id, generation| {
+        !stored
+            .iter()
+            .any(|it| it.session_id == *id && it.generation >= *generation)
+    });
+    if !missing.is_empty() {
+        world.violate(
+            Check::Confirmed,
+            format!("member {member} lacks the refreshes {missing:?}"),
+        );
+    }
     world.show(member, running);
     world.history().confirmed(member, known, revision);
     true
+}
+
+async fn refresh(world: &World, running: &Running, session_id: String) {
+    let generation = world
+        .history()
+        .refreshed
+        .get(&session_id)
+        .map_or(1, |it| it + 1);
+    let change = RefreshChange::Store(vec![Refresh {
+        session_id: session_id.clone(),
+        generation,
+        secret_sha256: String::new(),
+        refreshed_at_ms: TimeMs(0),
+        expires_at_ms: TimeMs(0),
+    }]);
+    if while_running(running, running.core.change_refreshes(change)).await == Some(Ok(())) {
+        let mut history = world.history();
+        let known = history.refreshed.entry(session_id).or_default();
+        *known = generation.max(*known);
+    }
 }
 
 async fn append(world: &World, running: &Running, random: &mut Random, name: String) {

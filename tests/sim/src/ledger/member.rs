@@ -86,6 +86,9 @@ impl World {
                     "member {member} starts, life {life}, disk {}",
                     core.storage()
                 ));
+                if self.plan.seed.is_multiple_of(2) {
+                    core.enable_pre_vote();
+                }
                 self.net.join(member, life, Arc::clone(&core));
                 self.slot(member, |slot| {
                     slot.running = Some(Running { core, alive });

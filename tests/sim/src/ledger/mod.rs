@@ -21,5 +21,6 @@ mod world;
 
 pub use campaign::{Campaign, Summary};
 pub use check::{Check, Violation};
+pub(crate) use net::without_field;
 pub use twin::Twin;
 pub use world::{Outcome, Plan, Tally, run, run_twice};

@@ -182,7 +182,7 @@ impl Net {
         tokio::spawn(async move {
             let mut answer = core.answer(Some(from), message).await;
             if twin == Twin::NoViews {
-                answer = without_view(answer);
+                answer = without_field(answer, "view");
             }
             if net.is_here(to, life) {
                 // The caller may have stopped waiting.
@@ -213,10 +213,10 @@ fn with_receivers_disk_id(message: Bytes, core: &Core) -> Bytes {
     message.freeze()
 }
 
-/// Renames the view in the answer to a probe, so that the caller does not find it.
-fn without_view(answer: Bytes) -> Bytes {
-    const FIELD: &[u8] = b"\"view\":";
-    let found = answer.windows(FIELD.len()).position(|some| some == FIELD);
+/// Renames a field in an answer, so that the caller does not find it.
+pub(crate) fn without_field(answer: Bytes, name: &str) -> Bytes {
+    let field = format!("\"{name}\":").into_bytes();
+    let found = answer.windows(field.len()).position(|some| some == field);
     let mut answer = BytesMut::from(answer);
     if let Some(letter) = found.and_then(|at| answer.get_mut(at + 1)) {
         *letter = b'_';

@@ -322,6 +322,12 @@ impl Core {
         self.options.member
     }
 
+    /// This member's Raft term.
+    #[must_use]
+    pub fn term(&self) -> u64 {
+        self.metrics().current_term
+    }
+
     /// The id of this member's disk.
     #[must_use]
     pub fn storage(&self) -> StorageId {

@@ -10,7 +10,8 @@ use super::message::{Ask, Refused, Reply};
 use crate::ledger::{DiskReports, HeartbeatCounts, PooledReport, ReportExchange};
 
 impl Core {
-    pub(crate) async fn pool_heartbeats(&self, heard: &[BrokerId]) -> Option<HeartbeatCounts> {
+    /// See [`crate::ledger::Ledger::pool_heartbeats`].
+    pub async fn pool_heartbeats(&self, heard: &[BrokerId]) -> Option<HeartbeatCounts> {
         let heard = self.relay.lock().begin_exchange(heard, Instant::now());
         let reply = match self.pool_heartbeats_here(&heard) {
             Ok(counts) => Reply::Heartbeats(counts),
@@ -23,7 +24,8 @@ impl Core {
         Some(counts)
     }
 
-    pub(crate) async fn pool_disks(&self, reports: &DiskReports) -> Option<DiskReports> {
+    /// See [`crate::ledger::Ledger::pool_disks`].
+    pub async fn pool_disks(&self, reports: &DiskReports) -> Option<DiskReports> {
         if let Ok(pooled) = self.pool_disks_here(reports) {
             return Some(pooled);
         }
@@ -33,10 +35,8 @@ impl Core {
         Some(pooled)
     }
 
-    pub(crate) async fn pool_reports(
-        &self,
-        exchange: &ReportExchange,
-    ) -> Option<Vec<PooledReport>> {
+    /// See [`crate::ledger::Ledger::pool_reports`].
+    pub async fn pool_reports(&self, exchange: &ReportExchange) -> Option<Vec<PooledReport>> {
         if let Ok(pooled) = self.pool_reports_here(exchange) {
             return Some(pooled);
         }

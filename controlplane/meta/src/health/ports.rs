@@ -1,9 +1,17 @@
-//! Sums up this broker's recent attempts to connect to other brokers' ports. This module has no IO and no clock.
+//! Sums up a broker's recent attempts to connect to other brokers' ports. This module has no IO and no clock.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
-use felix_meta::BrokerId;
-use felix_meta::health::LinkReport;
+use super::LinkReport;
+use crate::cluster::BrokerId;
+
+/// The pause between rounds.
+pub const INTERVAL: Duration = Duration::from_secs(1);
+/// Above a round trip between continents, and below the second after which TCP repeats a lost packet.
+pub const LATE_AFTER: Duration = Duration::from_millis(400);
+/// How long an attempt may take.
+pub const TIMEOUT: Duration = Duration::from_millis(2500);
 
 /// A port counts as closed after this many failures in a row.
 const FAILURES_MIN: u32 = 3;
@@ -14,16 +22,18 @@ const WINDOW: u64 = 10;
 
 /// The result of one attempt to connect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Outcome {
+pub enum Outcome {
+    /// The port answered in time.
     Quick,
     /// A packet was lost or waited in a long queue.
     Late,
+    /// The port did not answer.
     Failed,
 }
 
 /// The links to the brokers that this one probes.
 #[derive(Debug, Default)]
-pub(crate) struct Ports(BTreeMap<BrokerId, Link>);
+pub struct Ports(BTreeMap<BrokerId, Link>);
 
 #[derive(Debug, Default)]
 struct Link {
@@ -35,7 +45,7 @@ struct Link {
 
 impl Ports {
     /// `peers` has the brokers that this round probes, and whether each is live.
-    pub(crate) fn begin_round(&mut self, round: u64, peers: &BTreeMap<BrokerId, bool>) {
+    pub fn begin_round(&mut self, round: u64, peers: &BTreeMap<BrokerId, bool>) {
         self.0.retain(|id, _| peers.contains_key(id));
         for (id, is_live) in peers {
             let link = self.0.entry(*id).or_default();
@@ -47,7 +57,8 @@ impl Ports {
         }
     }
 
-    pub(crate) fn observe(&mut self, round: u64, peer: BrokerId, port: u16, outcome: Outcome) {
+    /// Records an attempt that began in `round`.
+    pub fn observe(&mut self, round: u64, peer: BrokerId, port: u16, outcome: Outcome) {
         let Some(link) = self.0.get_mut(&peer) else {
             return;
         };
@@ -61,7 +72,9 @@ impl Ports {
         }
     }
 
-    pub(crate) fn reports(&self) -> Vec<LinkReport> {
+    /// The state of each link.
+    #[must_use]
+    pub fn reports(&self) -> Vec<LinkReport> {
         let reports = self.0.iter().map(|(broker, link)| {
             let ports = |wanted: fn(u32) -> bool| {
                 let found = link.failures.iter().filter(|(_, count)| wanted(**count));

@@ -5,8 +5,10 @@
 
 use std::time::Duration;
 
-use felix_meta::health::HostProblem;
-use felix_process::clock::TOLERANCE;
+use super::HostProblem;
+
+/// Clocks that differ by no more than this agree.
+pub const TOLERANCE: Duration = Duration::from_secs(2);
 
 /// How long a broker doubts a time that no majority confirms: after its start, and after a lone broker's clock jumps.
 const HOLD: Duration = Duration::from_secs(10 * 60);
@@ -16,12 +18,13 @@ const START_TIME: Duration = Duration::from_secs(10);
 
 /// This machine's clocks at one moment.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Reading {
+pub struct Reading {
     /// The origin of the system's clock.
-    pub(super) own: Duration,
-    pub(super) uptime: Duration,
+    pub own: Duration,
+    /// The monotonic time since this process began.
+    pub uptime: Duration,
     /// The time since the machine's start, including suspensions.
-    pub(super) since_boot: Option<Duration>,
+    pub since_boot: Option<Duration>,
 }
 
 impl Reading {
@@ -33,11 +36,10 @@ impl Reading {
     }
 }
 
-#[derive(Debug)]
-pub(super) struct Agreement {
-    /// The origin of the time in use, or `None` while no time is trusted.
+/// One broker's choice of the time.
+#[derive(Debug, Default)]
+pub struct Agreement {
     origin: Option<Duration>,
-    /// Whether a majority of several brokers confirmed `origin`.
     is_agreed: bool,
     /// The uptime since which the system's clock has been in doubt.
     doubted_since: Option<Duration>,
@@ -45,7 +47,9 @@ pub(super) struct Agreement {
 }
 
 impl Agreement {
-    pub(super) const fn new() -> Self {
+    /// Trusts no time yet.
+    #[must_use]
+    pub const fn new() -> Self {
         Self {
             origin: None,
             is_agreed: false,
@@ -54,16 +58,20 @@ impl Agreement {
         }
     }
 
-    pub(super) const fn origin(&self) -> Option<Duration> {
+    /// The origin of the time in use, or `None` while no time is trusted.
+    #[must_use]
+    pub const fn origin(&self) -> Option<Duration> {
         self.origin
     }
 
-    pub(super) const fn is_agreed(&self) -> bool {
+    /// Whether a majority of several brokers confirmed the time in use.
+    #[must_use]
+    pub const fn is_agreed(&self) -> bool {
         self.is_agreed
     }
 
     /// `others` has the origins of the other brokers that answered, and `brokers` counts all brokers.
-    pub(super) fn observe(&mut self, reading: Reading, others: &[Duration], brokers: usize) {
+    pub fn observe(&mut self, reading: Reading, others: &[Duration], brokers: usize) {
         let earlier = self.latest.replace(reading);
         if let Some(suspended) = earlier.and_then(|it| reading.suspended_since(it)) {
             self.origin = self.origin.map(|origin| origin + suspended);
@@ -85,7 +93,9 @@ impl Agreement {
         }
     }
 
-    pub(super) fn problem(&self) -> Option<HostProblem> {
+    /// The problem of this machine's clock, if any.
+    #[must_use]
+    pub fn problem(&self) -> Option<HostProblem> {
         let reading = self.latest?;
         let doubted = self
             .doubted_since
