@@ -17,7 +17,7 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[2]
 WEB_STEPS = ["identity", "browsers"]
 STEPS_OF_CRATE = {
-    "felix-sim": ["sim-crashes", "sim-readings", "sim-ledger", "sim-cluster", "sim-transactions"],
+    "felix-sim": ["sim-crashes", "sim-readings", "sim-ledger", "sim-hosts", "sim-cluster", "sim-transactions"],
     "felix-e2e": ["over-tcp", "kills", "kills-readings"],
     "felix-bench": ["instructions"],
     "felix-client": ["compat-rust"],

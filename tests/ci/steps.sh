@@ -20,6 +20,7 @@ step over-tcp         full       second  10 'programs nextest' rust_tests_over_t
 step sim-crashes      full       cpu     30 programs "$bin/felix-sim" campaign --crashes 300
 step sim-readings     full       cpu     30 programs "$bin/felix-sim" readings --seeds 50
 step sim-ledger       full       cpu     30 programs "$bin/felix-sim" ledger --seeds 150
+step sim-hosts        full       cpu     30 programs "$bin/felix-sim" hosts --seeds 30
 step sim-cluster      full       cpu     30 programs "$bin/felix-sim" cluster --seeds 200
 step sim-transactions full       cpu     30 programs "$bin/felix-sim" transactions --seeds 300
 step model            full       cpu     30 'cc spin' tests/sim/model/run
@@ -47,7 +48,9 @@ step kills-readings   full       others  15 programs "$bin/felix-e2e" kills --re
 optimised=(--config profile.dev.opt-level=1 --locked --quiet)
 step long-crashes       long  first   240 cc cargo run "${optimised[@]}" -p felix-sim -- campaign --crashes 10000
 step long-readings      long  first   240 cc cargo run "${optimised[@]}" -p felix-sim -- readings --seeds 5000
-step long-ledger        long  first   240 cc cargo run "${optimised[@]}" -p felix-sim -- ledger --seeds 500
+step long-ledger        long  first   240 cc cargo run "${optimised[@]}" --config profile.dev.package.validit.debug-assertions=true \
+  -p felix-sim -- ledger --seeds 500
+step long-sim-hosts     long  first   240 cc cargo run "${optimised[@]}" -p felix-sim -- hosts --seeds 10000
 step long-sim-cluster   long  first   240 cc cargo run "${optimised[@]}" -p felix-sim -- cluster --seeds 10000
 step long-sim-history   long  first    60 cc cargo run "${optimised[@]}" -p felix-sim -- history --seeds 10000
 step long-sim-moves     long  first   240 cc cargo run "${optimised[@]}" -p felix-sim -- moves --seeds 400

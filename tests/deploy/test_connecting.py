@@ -115,6 +115,17 @@ class Workers:
         until(lambda: (now := newest()) and all(now[kind] > before[kind] for kind in self.logs), "new tokens")
 
 
+def test_a_client_library_renews_its_token_without_a_new_session(network: Network, commands: dict[str, str]) -> None:
+    [one], _ = set_up(network, "one")
+    workers = Workers(network, one, {"python": commands["python"]})
+
+    def is_refreshed(session: dict) -> bool:
+        return session["service_account"] == "python" and session["refreshed_at_ms"] > session["created_at_ms"]
+
+    until(lambda: any(map(is_refreshed, one.items("felixctl session ls"))), "a refresh")
+    workers.await_job(one)
+
+
 def test_workers_and_new_clients_outlive_a_frozen_host(network: Network, commands: dict[str, str]) -> None:
     network.failure_timeout = USUAL
     (one, two, _), laptop = set_up(network, "one", "two", "three")

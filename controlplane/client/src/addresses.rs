@@ -32,6 +32,7 @@ pub struct Addresses {
     /// The address in use, until it fails.
     current: watch::Sender<Option<String>>,
     last_learned: Mutex<Option<Instant>>,
+    last_left: Mutex<Option<Instant>>,
 }
 
 impl Addresses {
@@ -46,6 +47,7 @@ impl Addresses {
                 given,
                 current: watch::Sender::default(),
                 last_learned: Mutex::default(),
+                last_left: Mutex::default(),
             })
         };
         Arc::clone(BY_LIST.lock().entry(key).or_insert_with(new))
@@ -161,12 +163,23 @@ impl Addresses {
         known.extend(learned);
     }
 
-    /// Makes the next call prefer another address, if one is known.
-    pub(crate) fn leave(&self) {
-        let current = self.current.borrow().clone();
-        if let Some(url) = current.filter(|_| self.known.lock().len() > 1) {
-            self.put_last(&url);
+    /// Looks for another address that is ready, and switches to it. Calls stay where they are meanwhile, because during
+    /// an election no other is better. A switch interrupts reads, so it is not repeated at once.
+    pub(crate) fn leave(self: &Arc<Self>, client: &Client) {
+        let (mut others, mut last) = (self.known.lock().clone(), self.last_left.lock());
+        if others.len() < 2 || last.is_some_and(|last| last.elapsed() < PROBE_TIMEOUT) {
+            return;
         }
+        *last = Some(Instant::now());
+        let current = self.current.borrow().clone();
+        others.retain(|url| Some(url) != current.as_ref());
+        let (this, client) = (Arc::clone(self), client.clone());
+        tokio::spawn(async move {
+            if let Ok((url, true)) = first_ready(&client, others).await {
+                current.iter().for_each(|left| this.put_last(left));
+                this.switch_to(&url);
+            }
+        });
     }
 
     fn put_last(&self, url: &str) {
@@ -191,7 +204,7 @@ impl Addresses {
             [only] if tried.is_empty() => only.clone(),
             _ => {
                 urls.retain(|url| !tried.contains(url));
-                first_ready(client, urls).await?
+                first_ready(client, urls).await?.0
             }
         };
         // If several calls probed at the same time, they all use the address that the first one found.
@@ -203,8 +216,8 @@ impl Addresses {
     }
 }
 
-/// Probes the addresses with staggered starts. If none is ready, returns one that at least answers.
-async fn first_ready(client: &Client, urls: Vec<String>) -> Result<String, HttpFailed> {
+/// Probes the addresses with staggered starts. Returns one that is ready, or else one that answers, and whether it is ready.
+async fn first_ready(client: &Client, urls: Vec<String>) -> Result<(String, bool), HttpFailed> {
     let (mut waiting, mut probes) = (urls.into_iter(), JoinSet::new());
     let (mut unready, mut failures) = (None, Vec::new());
     loop {
@@ -218,11 +231,11 @@ async fn first_ready(client: &Client, urls: Vec<String>) -> Result<String, HttpF
             () = sleep(PROBE_STAGGER), if waiting.len() > 0 => continue,
         };
         match probed {
-            Some(Ok((url, Ok(_)))) => return Ok(url),
+            Some(Ok((url, Ok(_)))) => return Ok((url, true)),
             Some(Ok((url, Err(HttpFailed::Unreachable(why) | HttpFailed::NoAnswer(why))))) => {
                 failures.push(format!("{url}: {why}"));
             }
-            Some(Ok((url, Err(_)))) => unready = unready.or(Some(url)),
+            Some(Ok((url, Err(_)))) => unready = unready.or(Some((url, false))),
             Some(Err(error)) => failures.push(error.to_string()),
             None => return unready.ok_or_else(|| HttpFailed::Unreachable(failures.join("; "))),
         }

@@ -221,7 +221,7 @@ impl Caller {
     }
 
     pub(crate) fn leave_address(&self) {
-        self.addresses.leave();
+        self.addresses.leave(&self.client);
     }
 
     pub(crate) const fn token(&self) -> &TokenSource {

@@ -5,6 +5,7 @@ use std::error::Error;
 use std::sync::{Arc, Weak};
 
 use felix_meta::{Catalogue, Command, HOST_KEYS};
+use felix_model::TimeMs;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::app::App;
@@ -61,7 +62,9 @@ pub(crate) async fn expire_sessions(app: App) {
 }
 
 async fn expire_once(app: &App) -> Result<(), Box<dyn Error + Send + Sync>> {
-    let (now_ms, authority) = (now(), &app.authority);
+    // A session goes only once it has expired by both the brokers' time and this machine's.
+    let own = TimeMs(felix_process::clock::system_time().as_millis() as u64);
+    let (now_ms, authority) = (now().min(own), &app.authority);
     authority.confirmed().await?;
     let refreshes = authority.refreshes(None).await?;
     let mut expiries = BTreeMap::from_iter(
@@ -106,7 +109,7 @@ async fn expire_once(app: &App) -> Result<(), Box<dyn Error + Send + Sync>> {
 #[cfg(test)]
 mod tests {
     use felix_meta::{SessionAsk, SessionRecord, TenantRecord};
-    use felix_model::{TenantId, TimeMs};
+    use felix_model::TenantId;
 
     use super::*;
     use crate::audit::Note;

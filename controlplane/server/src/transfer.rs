@@ -231,6 +231,7 @@ pub(crate) async fn copy_live(
     to: &Path,
 ) -> Result<Transferred, TransferFailed> {
     let revision = authority.confirmed().await?.revision();
+    let refreshes = authority.refreshes(None).await?;
     let (dir, cluster) = (to.to_owned(), cluster.clone());
     let target = blocking(move || -> Result<DiskLedger, TransferFailed> {
         let target = storage::open_dir(&dir, &cluster)?;
@@ -260,7 +261,6 @@ pub(crate) async fn copy_live(
         })
         .await?;
     }
-    let refreshes = authority.refreshes(None).await?;
     blocking(move || {
         store_refreshes(&*target, &refreshes)?;
         if let Some(target) = std::sync::Arc::into_inner(target) {

@@ -1,6 +1,8 @@
 //! The crate's integration tests, linked as one program.
 
 mod api;
+#[cfg(test)]
+mod bad_instance;
 mod instances;
 mod kill;
 mod member_certificates;

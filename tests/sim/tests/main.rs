@@ -2,6 +2,7 @@
 
 mod cluster;
 mod copies;
+mod hosts;
 mod ledger;
 mod lost_tail;
 mod moves;

@@ -12,15 +12,22 @@ use crate::limits::{REPORT_AGE_MAX, REPORT_ROUND};
 /// Reports take a while to arrive, so smaller differences prove nothing.
 const TOLERANCE: Duration = REPORT_AGE_MAX.saturating_mul(2);
 
-/// Runs until it is dropped. Without a majority of reports, the last choice stays.
+/// How long a time is kept without reports. A wrong one may have expired the tokens with which brokers would correct it.
+const HOLD: Duration = Duration::from_secs(10 * 60);
+
+/// Runs until it is dropped.
 pub(crate) async fn follow_brokers(authority: &Authority, heartbeats: &Heartbeats) {
-    let mut chosen = None;
+    let (mut chosen, mut reported_at) = (None, uptime());
     loop {
         sleep(REPORT_ROUND).await;
         let brokers = authority.catalogue().cluster().brokers().count();
         let Some(time) = majority(heartbeats.reports.times(), brokers) else {
+            if uptime() > reported_at + HOLD && chosen.take().is_some() {
+                CLUSTER_TIME.set_origin(None);
+            }
             continue;
         };
+        reported_at = uptime();
         let origin = time.saturating_sub(uptime());
         if agree(time, system_time()) {
             chosen = None;
@@ -44,7 +51,7 @@ fn majority(mut times: Vec<Duration>, brokers: usize) -> Option<Duration> {
     times.sort_unstable();
     let median = *times.get(times.len() / 2)?;
     times.retain(|it| agree(*it, median));
-    (2 * times.len() > brokers).then_some(median)
+    (2 * times.len() > brokers.max(2)).then_some(median)
 }
 
 fn agree(one: Duration, other: Duration) -> bool {
@@ -56,9 +63,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_time_needs_a_majority_of_all_brokers() {
+    fn a_time_needs_a_majority_of_several_brokers() {
         let times = [9000, 100, 101].map(Duration::from_secs).to_vec();
         assert_eq!(majority(times.clone(), 3), Some(Duration::from_secs(101)));
         assert_eq!(majority(times, 4), None);
+        assert_eq!(majority(vec![Duration::ZERO], 1), None);
     }
 }

@@ -151,6 +151,26 @@ async fn a_token_ends_no_later_than_its_key() {
     }
 }
 
+#[tokio::test]
+async fn a_refresh_that_shows_a_key_is_bound_by_that_key() {
+    let login = Login::new().await;
+    login.world.post(ACCOUNTS, &json!({"name": "ingest"})).await;
+    login.give("sa:ingest", "role:writer").await;
+    new_key(&login.world, &json!({})).await;
+    let (_, key) = new_key(
+        &login.world,
+        &json!({"expires_at_ms": (now() + 300) * 1000}),
+    )
+    .await;
+    let first = login.exchange(&key, &json!({})).await.body;
+    let body = json!({"refresh_token": first["refresh_token"]});
+    let next = login
+        .world
+        .call("POST", "/v1/tenants/acme/token/refresh", &key, Some(&body))
+        .await;
+    assert!(next.body["expires_in"].as_u64().unwrap() <= 300, "{next:?}");
+}
+
 fn session_of_the_account(refresh: &RefreshToken) -> SessionRecord {
     let at = TimeMs(now() * 1000);
     SessionRecord {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use felix_controlplane::Instance;
 use felix_controlplane::limits::HEARTBEAT_INTERVAL;
 use felix_controlplane_client::limits::{
-    CALL_TIMEOUT, HEARTBEAT_RETRY, HEARTBEAT_TIMEOUT, PROBE_STAGGER,
+    CALL_TIMEOUT, HEARTBEAT_RETRY, HEARTBEAT_TIMEOUT, PROBE_STAGGER, PROBE_TIMEOUT,
 };
 use felix_meta::health::BrokerReport;
 use felix_meta::health::clocks::{Agreement, Reading};
@@ -88,6 +88,15 @@ impl Broker {
         Some(*self.using.lock().get_or_insert(ready))
     }
 
+    async fn switch(self: Arc<Self>) {
+        let (using, mut others) = (*self.using.lock(), self.known.lock().clone());
+        others.retain(|it| Some(*it) != using);
+        if let Some(ready) = self.first_ready(others, PROBE_STAGGER).await {
+            self.leave();
+            *self.using.lock() = Some(ready);
+        }
+    }
+
     fn leave(&self) {
         let left = self.using.lock().take();
         self.known.lock().sort_by_key(|it| Some(*it) == left);
@@ -160,13 +169,16 @@ impl Broker {
             }
             Some((is_live, member.heartbeats.are_stuck()))
         };
+        let mut next_switch = Instant::now();
         loop {
             let (is_live, try_another) = self.call(HEARTBEAT_TIMEOUT, handler).await.unzip();
             if try_another == Some(true)
                 && self.world.member(id.0).is_none()
                 && !self.world.plan.is(Twin::NoLeaving)
+                && Instant::now() >= next_switch
             {
-                self.leave();
+                next_switch = Instant::now() + PROBE_TIMEOUT;
+                tokio::spawn(Arc::clone(&self).switch());
             }
             if is_live == Some(false)
                 && let Some(record) = self.world.first.cluster().broker(id)

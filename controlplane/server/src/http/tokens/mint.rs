@@ -98,6 +98,13 @@ pub(super) fn mint_again(
 ) -> Result<String, Refusal> {
     let catalogue = app.authority.catalogue();
     let entry = catalogue.tenant(tenant.as_ref()).ok_or_else(nothing_left)?;
+    // A new token would be dated after the revocation that ended the session.
+    if terms
+        .session
+        .is_some_and(|id| entry.sessions.get(id).is_none())
+    {
+        return Err(super::refresh::ended());
+    }
     let same = Arc::ptr_eq(&known.policies, &entry.policies)
         && Arc::ptr_eq(&known.groupings, &entry.groupings)
         && known.revocations == entry.revocations

@@ -24,7 +24,7 @@ use crate::http::error::Refusal;
 use crate::ledger::{Refresh, RefreshChange};
 use crate::request;
 
-fn ended() -> Refusal {
+pub(super) fn ended() -> Refusal {
     Refusal::sign_in_again("the refresh token is not valid; sign in again")
 }
 
@@ -260,11 +260,12 @@ async fn spend(app: &App, found: &FoundSession, refresh: &Refresh) -> Result<boo
     let change = RefreshChange::Store(vec![refresh.clone()]);
     app.authority.change_refreshes(change).await?;
     // The session may have been revoked just before the new token was minted, which that revocation does not cover.
-    let entry = newest(app, found.tenant.as_ref()).await?;
+    let entry = newest(app, found.tenant.as_ref())
+        .await
+        .map_err(|_| WriteFailed::Unconfirmed)?;
     let mut session = entry.and_then(|it| Some(SessionRecord::clone(it.sessions.get(id)?)));
-    app.authority
-        .apply_refreshes(session.as_mut_slice())
-        .await?;
+    let read = app.authority.apply_refreshes(session.as_mut_slice()).await;
+    read.map_err(|_| WriteFailed::Unconfirmed)?;
     Ok(session.is_some_and(|it| it.secret_sha256 == refresh.secret_sha256))
 }
 

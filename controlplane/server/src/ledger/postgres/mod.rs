@@ -25,7 +25,7 @@ use super::{
 };
 use crate::limits::{
     POSTGRES_APPEND_BYTES_MAX, POSTGRES_PAUSE, POSTGRES_READ_TIME, POSTGRES_RECORDS_KEPT,
-    POSTGRES_SETTLE_TIME, POSTGRES_START_TIME, POSTGRES_WRITE_TIME,
+    POSTGRES_SETTLE_TIME, POSTGRES_START_TIME, POSTGRES_WRITE_TIME, REFRESHES_PER_CHANGE,
 };
 
 mod address;
@@ -86,6 +86,8 @@ pub struct PostgresLedger {
     /// Connections are opened on demand, and dropped after any error or timeout.
     writing: Mutex<Option<PgConnection>>,
     reading: Mutex<Option<PgConnection>>,
+    /// Refreshes have their own, so that they delay no heartbeats.
+    refreshing: Mutex<Option<PgConnection>>,
     /// The runtime for queries. It is an `Option` so that `Drop` can take it.
     runtime: Option<Runtime>,
 }
@@ -115,6 +117,7 @@ impl PostgresLedger {
         Ok(Self {
             core,
             writing: Mutex::new(None),
+            refreshing: Mutex::new(None),
             reading: Mutex::new(Some(reading)),
             runtime: Some(runtime),
         })
@@ -237,6 +240,32 @@ impl PostgresLedger {
                 return Err(AppendRefused::Unconfirmed(why));
             }
             tokio::time::sleep(POSTGRES_PAUSE.0).await;
+        }
+    }
+
+    /// Reads page by page, because a million rows would take too long for one query.
+    async fn read_refreshes(&self, sessions: Option<&[String]>) -> Result<Vec<Refresh>, String> {
+        let mut found = Vec::new();
+        if let Some(sessions) = sessions {
+            for ids in sessions.chunks(REFRESHES_PER_CHANGE) {
+                found.extend(
+                    self.query(&self.refreshing, async |it| refreshes::of(it, ids).await)
+                        .await?,
+                );
+            }
+            return Ok(found);
+        }
+        loop {
+            let last = found.last().map_or("", |it: &Refresh| &it.session_id);
+            let page = self
+                .query(&self.refreshing, async |it| {
+                    refreshes::after(it, last).await
+                })
+                .await?;
+            if page.is_empty() {
+                return Ok(found);
+            }
+            found.extend(page);
         }
     }
 
@@ -440,7 +469,7 @@ impl Ledger for PostgresLedger {
     }
 
     fn change_refreshes(&self, change: &RefreshChange) -> Result<(), AppendRefused> {
-        let write = self.query(&self.writing, async |it| {
+        let write = self.query(&self.refreshing, async |it| {
             refreshes::change(it, change).await
         });
         let closed = || Err("the ledger is closed".into());
@@ -450,7 +479,7 @@ impl Ledger for PostgresLedger {
     }
 
     fn refreshes(&self, sessions: Option<&[String]>) -> Result<Vec<Refresh>, ReadFailed> {
-        let read = self.read(async |connection| refreshes::get(connection, sessions).await);
+        let read = self.read_refreshes(sessions);
         let closed = || Err("the ledger is closed".into());
         self.block_on(read)
             .unwrap_or_else(closed)
@@ -470,7 +499,8 @@ impl Ledger for PostgresLedger {
     }
 
     fn close(mut self: Box<Self>) {
-        let connections = [self.writing.get_mut().take(), self.reading.get_mut().take()];
+        let connections = [&mut self.writing, &mut self.reading, &mut self.refreshing]
+            .map(|it| it.get_mut().take());
         let said_goodbye = async {
             for connection in connections.into_iter().flatten() {
                 let _ = timeout(Duration::from_secs(1), connection.close()).await;

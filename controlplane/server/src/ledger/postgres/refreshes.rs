@@ -6,6 +6,7 @@ use sqlx::{Error, PgConnection};
 use super::heartbeats::UNDEFINED_TABLE;
 use super::warning;
 use crate::ledger::{Refresh, RefreshChange};
+use crate::limits::POSTGRES_PAGE_RECORDS;
 
 const CREATE: &str = "CREATE TABLE IF NOT EXISTS felix_refresh (session text PRIMARY KEY, generation bigint NOT NULL, refresh text NOT NULL)";
 
@@ -29,18 +30,28 @@ pub(super) async fn change(
     }
 }
 
-pub(super) async fn get(
+pub(super) async fn of(
     connection: &mut PgConnection,
-    sessions: Option<&[String]>,
+    sessions: &[String],
 ) -> Result<Vec<Refresh>, Error> {
-    let query = match sessions {
-        Some(ids) => {
-            sqlx::query_scalar("SELECT refresh FROM felix_refresh WHERE session = ANY($1)")
-                .bind(ids)
-        }
-        None => sqlx::query_scalar("SELECT refresh FROM felix_refresh"),
-    };
-    let rows: Vec<String> = match query.fetch_all(connection).await {
+    let query = sqlx::query_scalar("SELECT refresh FROM felix_refresh WHERE session = ANY($1)");
+    decode(query.bind(sessions).fetch_all(connection).await)
+}
+
+/// The next page of all refreshes.
+pub(super) async fn after(
+    connection: &mut PgConnection,
+    session: &str,
+) -> Result<Vec<Refresh>, Error> {
+    let query = "SELECT refresh FROM felix_refresh WHERE session > $1 ORDER BY session LIMIT $2";
+    let query = sqlx::query_scalar(query)
+        .bind(session)
+        .bind(POSTGRES_PAGE_RECORDS);
+    decode(query.fetch_all(connection).await)
+}
+
+fn decode(rows: Result<Vec<String>, Error>) -> Result<Vec<Refresh>, Error> {
+    let rows = match rows {
         Err(error) if lacks_table(&error) => Vec::new(),
         rows => rows?,
     };

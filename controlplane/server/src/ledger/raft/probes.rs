@@ -35,7 +35,10 @@ impl Core {
                 }
             }
             let links = self.links.lock();
-            self.raft.runtime_config().elect(links.may_start_election());
+            let (switches, may_elect) = (self.raft.runtime_config(), links.may_start_election());
+            if switches.is_elect_enabled() != may_elect {
+                switches.elect(may_elect);
+            }
             let unreachable = links.unreachable();
             drop(links);
             for member in unreachable.difference(&logged) {

@@ -152,7 +152,9 @@ impl RecordLog {
             0 => None,
             end => Some(stamp_at(&reader, end - 1)?.log_id),
         };
-        let refreshes = RefreshLog::open(Arc::clone(&raft_dir.disk), raft_dir.file(REFRESHES))?;
+        let refreshes = RefreshLog::open(Arc::clone(&raft_dir.disk), raft_dir.file(REFRESHES));
+        let advice = "If there are other members, remove the whole raft directory instead, and this member rejoins";
+        let refreshes = refreshes.map_err(|why| ReadFailed(format!("{why}. {advice}")))?;
         let held = RecordState {
             raft_dir,
             log,
