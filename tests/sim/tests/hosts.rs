@@ -1,6 +1,6 @@
 //! Runs the control plane over faulty links, with each of its rules left out in turn.
 
-use felix_sim::hosts::{Plan, run};
+use felix_sim::hosts::{Check, Plan, Twin, run};
 
 #[test]
 fn the_same_seed_gives_an_identical_run() {
@@ -9,4 +9,61 @@ fn the_same_seed_gives_an_identical_run() {
         ..Plan::default()
     };
     assert_eq!(run(plan).unwrap(), run(plan).unwrap());
+}
+
+#[test]
+fn a_leader_that_takes_no_calls_and_stays_is_caught() {
+    is_caught(83, &[Twin::NoViews], Check::GivesWay);
+}
+
+#[test]
+fn a_slow_leader_that_stays_is_caught() {
+    is_caught(8, &[Twin::NoLateness], Check::GivesWay);
+}
+
+#[test]
+fn a_broker_that_leads_behind_a_firewall_is_caught() {
+    is_caught(145, &[Twin::NoPortProbes], Check::GivesWay);
+}
+
+#[test]
+fn marking_down_a_broker_that_another_member_hears_is_caught() {
+    is_caught(33, &[Twin::NoRelay], Check::Blame);
+}
+
+#[test]
+fn a_host_that_uses_only_its_own_member_is_caught() {
+    is_caught(33, &[Twin::NoFallback], Check::Writes);
+}
+
+#[test]
+fn a_broker_that_stays_with_a_stuck_member_is_caught() {
+    is_caught(23, &[Twin::NoLeaving], Check::Blame);
+}
+
+#[test]
+fn a_broker_that_believes_its_own_clock_is_caught() {
+    is_caught(49, &[Twin::OwnClock], Check::Clock);
+}
+
+#[test]
+fn a_returning_member_that_deposes_the_leader_is_caught() {
+    // The views alone prevent this too.
+    is_caught(49, &[Twin::NoPreVote, Twin::NoViews], Check::Stable);
+}
+
+/// The seed breaks the promise with all the twins, and none without the first.
+fn is_caught(seed: u64, twins: &'static [Twin], by: Check) {
+    let is_printed = false;
+    let violations = |twins| {
+        run(Plan {
+            seed,
+            twins,
+            is_printed,
+        })
+        .unwrap()
+        .violations
+    };
+    assert!(violations(twins).contains_key(&by));
+    assert_eq!(violations(&twins[1..]), [].into());
 }

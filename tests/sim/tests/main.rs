@@ -2,6 +2,7 @@
 
 mod cluster;
 mod copies;
+#[cfg(test)]
 mod hosts;
 mod ledger;
 mod lost_tail;

@@ -28,7 +28,7 @@ const CLOCK_TIMEOUT: Duration = Duration::from_millis(1500);
 
 pub(super) struct Broker {
     world: Arc<World>,
-    id: BrokerId,
+    pub(super) id: BrokerId,
     /// The member that gets this broker's calls, until one fails.
     using: Mutex<Option<u32>>,
     /// The members, in the order in which they are tried.
@@ -40,7 +40,7 @@ pub(super) struct Broker {
 }
 
 impl Broker {
-    pub(super) fn start(world: &Arc<World>, host: u32) {
+    pub(super) fn start(world: &Arc<World>, host: u32) -> Arc<Self> {
         let broker = Arc::new(Self {
             world: Arc::clone(world),
             id: BrokerId(host),
@@ -60,7 +60,15 @@ impl Broker {
         tokio::spawn(Arc::clone(&broker).send_reports());
         tokio::spawn(Arc::clone(&broker).send_resignations());
         tokio::spawn(Arc::clone(&broker).compare_clocks());
-        tokio::spawn(broker.write_and_probe());
+        tokio::spawn(Arc::clone(&broker).write_and_probe());
+        broker
+    }
+
+    /// Returns once the control plane has accepted a command.
+    pub(super) async fn await_write(&self) {
+        while !self.submit(ClusterCommand::Repair).await {
+            sleep(HEARTBEAT_RETRY).await;
+        }
     }
 
     /// Uses another member while this host's own is not ready.

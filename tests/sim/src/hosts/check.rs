@@ -7,22 +7,25 @@ use felix_controlplane::Instance;
 use felix_meta::health::clocks::TOLERANCE;
 use felix_meta::{BrokerId, Catalogue};
 use felix_model::{Generation, ShardIndex};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
+use super::broker::Broker;
 use super::member::Member;
 use super::scenario::{Fault, ORIGIN};
 use super::world::World;
 
-/// The longest pause of a shard if one host has the same fault on all its links.
+/// The longest pause of a shard if one host is bad.
 const PAUSE_MAX: Duration = Duration::from_secs(15);
-/// The longest pause of a shard under any faults of a minority.
-const MIXED_PAUSE_MAX: Duration = Duration::from_secs(30);
+/// The longest pause of a shard if two are.
+const PAUSE_OF_TWO_MAX: Duration = Duration::from_secs(30);
 
 /// A promise.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Check {
     /// A shard is served again in time if most of its copies are on good hosts.
     Served,
+    /// The brokers of good hosts can change the catalogue.
+    Writes,
     /// One bad host gets no other broker marked down or impaired.
     Blame,
     /// A host that is cut off or very slow leads neither shards nor the control plane.
@@ -48,7 +51,10 @@ pub struct Outcome {
 
 impl World {
     pub(super) fn pause_max(&self) -> Duration {
-        self.scenario.uniform.map_or(MIXED_PAUSE_MAX, |_| PAUSE_MAX)
+        match self.scenario.bad.len() {
+            1 => PAUSE_MAX,
+            _ => PAUSE_OF_TWO_MAX,
+        }
     }
 
     /// A leader's write counts unless a later leader has taken over.
@@ -89,7 +95,7 @@ impl World {
                 *longest = pause.max(*longest);
             }
         }
-        if self.scenario.uniform.is_some() {
+        if self.scenario.bad.len() == 1 {
             let down = cluster.brokers().filter(|it| !it.is_live()).map(|it| it.id);
             let impaired = self
                 .members()
@@ -97,6 +103,16 @@ impl World {
             if let Some(id) = down.chain(impaired).find(is_good) {
                 self.violate(Check::Blame, format!("broker {id} is down or impaired"));
             }
+        }
+    }
+
+    pub(super) async fn check_writes(&self, broker: &Broker) {
+        if !self.scenario.bad.contains(&broker.id.0)
+            && timeout(self.pause_max(), Box::pin(broker.await_write()))
+                .await
+                .is_err()
+        {
+            self.violate(Check::Writes, format!("broker {} cannot write", broker.id));
         }
     }
 

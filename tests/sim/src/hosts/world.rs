@@ -74,13 +74,17 @@ pub fn run(plan: Plan) -> Result<Outcome, Failed> {
             transcript: Transcript::new(plan.is_printed).into(),
             began: Instant::now(),
         });
-        Box::pin(world.start()).await?;
+        let brokers = Box::pin(world.start()).await?;
         let leader = world
             .members()
             .find(|it| it.core.leads())
             .ok_or("no member leads")?;
         let term = leader.core.term();
         world.apply_faults().await;
+        for broker in brokers {
+            world.check_writes(&broker).await;
+        }
+        world.net.faults.lock().clear();
         world.await_health().await;
         world.check_term(leader, term);
         let hash = world.transcript.lock().hash();
@@ -113,22 +117,22 @@ impl World {
         self.transcript.lock().say(format_args!("{ms:>6} {line}"));
     }
 
-    async fn start(self: &Arc<Self>) -> Result<(), Failed> {
-        let mut members = BTreeMap::new();
+    async fn start(self: &Arc<Self>) -> Result<Vec<Arc<Broker>>, Failed> {
+        let (mut members, mut brokers) = (BTreeMap::new(), Vec::new());
         for host in self.scenario.members.clone() {
             members.insert(host, Member::start(self, host).await?);
         }
         self.members.get_or_init(|| members);
         self.await_health().await;
         for host in self.scenario.hosts.clone() {
-            Broker::start(self, host);
+            brokers.push(Broker::start(self, host));
             self.pause().await;
         }
         for member in self.members() {
             tokio::spawn(member.clone().supervise());
             self.pause().await;
         }
-        Ok(())
+        Ok(brokers)
     }
 
     /// Keeps the hosts' timers out of step.
@@ -158,7 +162,6 @@ impl World {
             self.check_service(&newest);
         }
         self.check_leaders(&newest);
-        self.net.faults.lock().clear();
     }
 
     async fn await_health(&self) {
