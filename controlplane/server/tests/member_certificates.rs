@@ -252,7 +252,7 @@ async fn every_message_is_answered_only_for_current_members() {
 fn example(name: &str) -> Value {
     let vote = json!({ "leader_id": { "term": 0, "node_id": 2 }, "committed": true });
     let fields = match name {
-        "append" | "vote" => json!({ "vote": vote }),
+        "append" | "vote" | "pre_vote" => json!({ "vote": vote }),
         "snapshot_begin" => json!({ "vote": vote, "id": "a" }),
         "snapshot_chunk" => json!({ "id": "a", "after": 0, "sum": 0 }),
         "snapshot_end" => {
@@ -261,6 +261,8 @@ fn example(name: &str) -> Value {
             json!({ "vote": vote, "meta": meta, "revision": 0, "sum": "" })
         }
         "propose" => json!({ "wait_ms": 0 }),
+        "propose_refreshes" => json!({ "wait_ms": 0, "change": { "store": [] } }),
+        "snapshot_refreshes" => json!({ "store": [] }),
         "read_index" | "hello" => Value::Null,
         "change" => json!({ "change": "remove", "member": 9 }),
         "heartbeats" => json!([]),

@@ -89,7 +89,7 @@ impl Broker {
 
     async fn choose(&self) -> Option<u32> {
         let (using, known) = (*self.using.lock(), self.known.lock().clone());
-        if let Some(member) = using.or(self.world.member(self.id.0).map(|_| self.id.0)) {
+        if let Some(member) = using.or_else(|| self.world.member(self.id.0).map(|_| self.id.0)) {
             return Some(member);
         }
         let ready = self.first_ready(known, PROBE_STAGGER).await?;

@@ -116,7 +116,7 @@ impl Frozen for Membership {
 
 #[derive(Serialize, Deserialize)]
 pub(crate) struct StoredMembershipForm {
-    #[serde(with = "frozen")]
+    #[serde(default, with = "frozen")]
     log_id: Option<LogId>,
     #[serde(with = "frozen")]
     membership: Membership,
@@ -154,13 +154,13 @@ mod tests {
         let members = json!({ "log_id": id, "membership": { "configs": [[2]], "nodes": nodes } });
         let meta =
             json!({ "last_log_id": id, "last_membership": members, "snapshot_id": "7-41-9" });
-        is_unchanged::<Vec<Ask>>(&json!([
+        assert_unchanged::<Vec<Ask>>(&json!([
             { "append": { "vote": vote, "prev": id, "commit": null } },
             { "vote": { "vote": vote, "last_log_id": id } },
             { "snapshot_begin": { "vote": vote, "id": "7-41-9" } },
             { "snapshot_end": { "vote": vote, "meta": meta, "revision": 9, "sum": "00" } },
         ]));
-        is_unchanged::<Vec<Reply>>(&json!([
+        assert_unchanged::<Vec<Reply>>(&json!([
             "appended",
             "conflict",
             { "partly_appended": id },
@@ -174,10 +174,12 @@ mod tests {
     #[test]
     fn the_checkpoint_of_a_member_that_never_joined_is_read() {
         let members = json!({ "log_id": null, "membership": { "configs": [], "nodes": {} } });
-        is_unchanged::<Applied>(&json!({ "log_id": null, "membership": members, "revision": 0 }));
+        assert_unchanged::<Applied>(
+            &json!({ "log_id": null, "membership": members, "revision": 0 }),
+        );
     }
 
-    fn is_unchanged<T: Serialize + DeserializeOwned>(written: &Value) {
+    fn assert_unchanged<T: Serialize + DeserializeOwned>(written: &Value) {
         let read: T = serde_json::from_str(&written.to_string()).unwrap();
         assert_eq!(&serde_json::to_value(read).unwrap(), written);
     }

@@ -37,7 +37,7 @@ const READ_BYTES: usize = 1024 * 1024;
 #[derive(Debug, Serialize, Deserialize)]
 struct VoteFile {
     storage: StorageId,
-    #[serde(with = "frozen")]
+    #[serde(default, with = "frozen")]
     vote: Option<Vote>,
 }
 
@@ -50,7 +50,7 @@ struct LogFile {
     /// Index of the entry at offset 0.
     base: u64,
     /// Entries up to this one were applied and purged.
-    #[serde(with = "frozen")]
+    #[serde(default, with = "frozen")]
     purged: Option<LogId>,
 }
 

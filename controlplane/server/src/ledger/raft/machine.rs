@@ -28,7 +28,7 @@ const INSTALLING: &str = "installing.json";
 /// A snapshot's position in the Raft log.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Meta {
-    #[serde(with = "frozen")]
+    #[serde(default, with = "frozen")]
     last_log_id: Option<LogId>,
     #[serde(with = "frozen")]
     last_membership: StoredMembership,

@@ -38,9 +38,9 @@ pub(crate) enum Ask {
     Append {
         #[serde(with = "frozen")]
         vote: Vote,
-        #[serde(with = "frozen")]
+        #[serde(default, with = "frozen")]
         prev: Option<LogId>,
-        #[serde(with = "frozen")]
+        #[serde(default, with = "frozen")]
         commit: Option<LogId>,
     },
     /// Raft: requests a vote.
@@ -88,7 +88,7 @@ pub(crate) enum Ask {
 pub(crate) struct Candidate {
     #[serde(with = "frozen")]
     pub(crate) vote: Vote,
-    #[serde(with = "frozen")]
+    #[serde(default, with = "frozen")]
     pub(crate) last_log_id: Option<LogId>,
 }
 
@@ -127,7 +127,7 @@ pub(crate) enum Reply {
         #[serde(with = "frozen")]
         vote: Vote,
         vote_granted: bool,
-        #[serde(with = "frozen")]
+        #[serde(default, with = "frozen")]
         last_log_id: Option<LogId>,
     },
     /// The number of records that a snapshot's receiver has so far.

@@ -28,6 +28,9 @@ use crate::ledger::RefreshChange;
 
 type Rpc = RPCError<Types>;
 
+/// An append gets one more timeout for each of this many bytes.
+const BYTES_PER_TIMEOUT: usize = 256 * 1024;
+
 /// Why a call to another member failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum PeerFailed {
@@ -276,7 +279,9 @@ impl RaftNetworkV2<Types> for Connection {
             let entry = codec::encode_entry(entry).map_err(unreachable)?;
             codec::put_list(&mut body, &[entry]);
         }
-        let reply = self.ask(ask, &body, self.network.patience).await;
+        // A large append to a slow member would otherwise start over for ever. Heartbeats do not wait for it.
+        let deadline = self.network.patience * (1 + body.len() / BYTES_PER_TIMEOUT) as u32;
+        let reply = self.ask(ask, &body, deadline).await;
         match (reply.map_err(unreachable)?, prev) {
             (Reply::Appended, _) => Ok(Ok(last)),
             (Reply::PartlyAppended(upto), _) if (prev..=last).contains(&upto) => Ok(Ok(upto)),

@@ -80,7 +80,7 @@ pub enum RecordsFailed {
 /// `applied.json`: the last checkpoint. It is written after the records that it covers are durable.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Applied {
-    #[serde(with = "frozen")]
+    #[serde(default, with = "frozen")]
     pub(crate) log_id: Option<LogId>,
     #[serde(with = "frozen")]
     pub(crate) membership: StoredMembership,

@@ -369,7 +369,10 @@ fn options(member: u64, peers: BTreeMap<u64, String>, forms: bool) -> MemberOpti
         member,
         peers,
         forms,
-        timing: Timing::default(),
+        timing: Timing {
+            answer: Duration::from_secs(60),
+            ..Timing::default()
+        },
         layout: Layout::default(),
         draw: Arc::new(|| {
             let mut bytes = [0; 8];
