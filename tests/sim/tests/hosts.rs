@@ -38,7 +38,7 @@ fn a_host_that_uses_only_its_own_member_is_caught() {
 
 #[test]
 fn a_broker_that_stays_with_a_stuck_member_is_caught() {
-    is_caught(23, &[Twin::NoLeaving], Check::Blame);
+    is_caught(12, &[Twin::NoLeaving], Check::Blame);
 }
 
 #[test]

@@ -63,7 +63,15 @@ fn a_confirmed_read_answered_from_local_state_is_caught() {
 
 #[test]
 fn a_leader_that_keeps_leading_although_it_takes_no_calls_is_caught() {
-    is_caught(Twin::NoViews, &[Check::Liveness]);
+    // Only the last check of a run can catch it, so the random faults are left out.
+    let outcomes = (1..200).map(|seed| {
+        run(Plan {
+            ms: 0,
+            ..Plan::of(seed).broken(Twin::NoViews)
+        })
+    });
+    let mut violations = outcomes.flat_map(|outcome| outcome.violations);
+    assert!(violations.any(|it| it.check == Check::Liveness));
 }
 
 /// Panics unless one of these checks catches the twin with some seed.

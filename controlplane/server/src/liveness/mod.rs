@@ -128,7 +128,10 @@ async fn judge(instance: &impl Instance, heartbeats: &Heartbeats, failure_timeou
             detector = Detector::new(failure_timeout);
             continue;
         };
-        heartbeats.stuck_at.lock().take();
+        // After a slow exchange, the next is probably slow too.
+        if began.elapsed() < failure_timeout / 3 {
+            heartbeats.stuck_at.lock().take();
+        }
         let catalogue = instance.catalogue();
         let live = catalogue
             .cluster()

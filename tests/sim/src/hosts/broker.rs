@@ -41,11 +41,14 @@ pub(super) struct Broker {
 
 impl Broker {
     pub(super) fn start(world: &Arc<World>, host: u32) -> Arc<Self> {
+        let mut known = Vec::from_iter(world.scenario.members.clone());
+        let first = world.plan.seed.wrapping_add(host.into()) as usize % known.len();
+        known.rotate_left(first);
         let broker = Arc::new(Self {
             world: Arc::clone(world),
             id: BrokerId(host),
             using: Mutex::default(),
-            known: Mutex::new(world.scenario.members.clone().collect()),
+            known: Mutex::new(known),
             catalogue: Mutex::new(Arc::clone(&world.first)),
             ports: Mutex::default(),
             resignations: Mutex::default(),

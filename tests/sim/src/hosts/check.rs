@@ -19,6 +19,9 @@ const PAUSE_MAX: Duration = Duration::from_secs(15);
 /// The longest pause of a shard if two are.
 const PAUSE_OF_TWO_MAX: Duration = Duration::from_secs(30);
 
+/// A host that is no member may be reporting to the bad one, and be marked down before it has left.
+const LEAVE_MAX: Duration = Duration::from_secs(10);
+
 /// A promise.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Check {
@@ -26,7 +29,7 @@ pub enum Check {
     Served,
     /// The brokers of good hosts can change the catalogue.
     Writes,
-    /// One bad host gets no other broker marked down or impaired.
+    /// One bad host gets no other broker marked down or impaired, except while that broker leaves its member.
     Blame,
     /// A host that is cut off or very slow leads neither shards nor the control plane.
     GivesWay,
@@ -74,7 +77,7 @@ impl World {
         }
     }
 
-    pub(super) fn check_service(&self, catalogue: &Catalogue) {
+    pub(super) fn check_service(&self, catalogue: &Catalogue, faulty_for: Duration) {
         let (cluster, is_good) = (catalogue.cluster(), |id: &BrokerId| {
             !self.scenario.bad.contains(&id.0)
         });
@@ -97,6 +100,7 @@ impl World {
         }
         if self.scenario.bad.len() == 1 {
             let down = cluster.brokers().filter(|it| !it.is_live()).map(|it| it.id);
+            let down = down.filter(|id| self.member(id.0).is_some() || faulty_for > LEAVE_MAX);
             let impaired = self
                 .members()
                 .flat_map(|it| it.heartbeats.observed(it).impaired.into_keys());

@@ -145,7 +145,8 @@ impl World {
         self.say(format_args!("{:?}", self.scenario));
         self.net.faults.lock().clone_from(&self.scenario.faults);
         self.are_clocks_off.store(true, Ordering::Relaxed);
-        let end = Instant::now() + self.pause_max() + Duration::from_secs(5);
+        let began = Instant::now();
+        let end = began + self.pause_max() + Duration::from_secs(5);
         let (mut newest, mut said) = (Arc::clone(&self.first), String::new());
         while Instant::now() < end {
             sleep(CHECK_INTERVAL).await;
@@ -159,7 +160,7 @@ impl World {
                 self.say(format_args!("{state}"));
                 said = state;
             }
-            self.check_service(&newest);
+            self.check_service(&newest, began.elapsed());
         }
         self.check_leaders(&newest);
     }
