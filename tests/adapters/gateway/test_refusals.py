@@ -123,8 +123,8 @@ def test_throttle_holds_events_back_and_drops_none(world: World) -> None:
             reader.say("subscribe", stream="edits", **{"from": "live"})
             reader.expect("subscribed")
             reader.say("throttle", bits_per_second=16000)
-            written = [publish(writer, b"x" * 100, number) for number in range(20)]
             began = time.monotonic()
+            written = [publish(writer, b"x" * 100, number) for number in range(20)]
             assert offsets(reader.events(20)) == written
             assert time.monotonic() - began > 0.8, "twenty events are four thousand bytes"
             reader.say("throttle", bits_per_second=None)
