@@ -41,7 +41,7 @@ pub(crate) struct Account {
     pub(crate) known: Mutex<Known>,
 }
 
-/// What the control plane has told this client: its members' addresses, and a session.
+/// The control plane's addresses, and this client's session.
 #[derive(Debug, Default)]
 pub(crate) struct Known {
     last_good: Option<String>,

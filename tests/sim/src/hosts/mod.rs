@@ -4,6 +4,8 @@
 //! and the members' HTTP handlers are models. A shard counts as served when its leader gets answers from a majority of
 //! its copies; [`crate::cluster`] simulates the replication itself.
 //!
+//! The clock is tokio's paused clock, so a sleep takes no real time.
+//!
 //! Begin with `scenario.rs`, which draws the faults, and `check.rs`, which lists the promises.
 
 mod broker;
