@@ -23,7 +23,8 @@ function publisher(): { client: FelixClient; sent: string[]; answers: Map<string
   return { client: { publish } as unknown as FelixClient, sent, answers };
 }
 
-test("what takes an edit back goes out after that edit is in the log, for before it it would count for nothing", async () => {
+test("what takes an edit back goes out after that edit is in the log, for before it it would count for nothing", async (context) => {
+  context.mock.timers.enable({ apis: ["setTimeout"] });
   const { client, sent, answers } = publisher();
   const outbox = new Outbox(client, "edits", () => undefined);
   for (const edit of [line("a"), line("b"), undo("c", "b"), line("d")]) outbox.add(edit);
@@ -31,7 +32,9 @@ test("what takes an edit back goes out after that edit is in the log, for before
   answers.get("b")?.reject(new RateLimitedError("too many bytes", 1));
   answers.get("a")?.resolve();
   outbox.confirm("a");
-  await new Promise((passed) => setTimeout(passed, 20));
+  await settle();
+  assert.deepEqual(sent, ["a", "b"], "nothing until the retry is due");
+  context.mock.timers.tick(1);
   assert.deepEqual(sent, ["a", "b", "b"], "the line again, and nothing before it");
   answers.get("b")?.resolve();
   await settle();
