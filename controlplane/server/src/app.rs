@@ -7,7 +7,7 @@ use felix_auth::fetch::HttpFetch;
 use felix_auth::oidc::{Fetch, Verifier};
 use felix_meta::health::ClusterHealth;
 use felix_meta::{Command, Observed};
-use tokio::sync::Notify;
+use tokio::sync::{Mutex, Notify};
 use tokio_util::sync::CancellationToken;
 
 use crate::audit::{AuditBuffer, Index};
@@ -38,6 +38,8 @@ pub(crate) struct App {
     pub(crate) fetch: Arc<HttpFetch>,
     /// Slows down addresses that fail to authenticate.
     pub(crate) throttle: Throttle,
+    /// Held while this instance catches up for a token with an unknown signing key.
+    pub(crate) fetching_key: Arc<Mutex<()>>,
     pub(crate) heartbeats: Arc<Heartbeats>,
     /// Wakes the task that repairs assignments and starts moves.
     pub(crate) placement_changed: Arc<Notify>,
@@ -54,6 +56,7 @@ impl App {
             verifier: Verifier::new(Arc::clone(&fetch) as Arc<dyn Fetch>, algorithms),
             fetch,
             throttle: Throttle::default(),
+            fetching_key: Arc::default(),
             authority,
             config: Arc::new(config),
             stats: Arc::default(),

@@ -7,7 +7,7 @@ use axum::http::header::AUTHORIZATION;
 use axum::http::request::Parts;
 use felix_auth::{
     Action, Audience, KeySet, Permissions, Principal, PublicKey, Resource, RevokedBy, TokenRefused,
-    claimed_tenant, verify,
+    claimed_key, claimed_tenant, verify,
 };
 use felix_meta::TenantEntry;
 use felix_model::TenantId;
@@ -177,6 +177,17 @@ impl App {
             Err(AuthFailed::Token(TokenRefused::UnknownKey)) => Ok(false),
             outcome => self.counted(outcome).map(|_| true),
         }
+    }
+
+    /// Whether the request has a Felix token whose signing key is not in the local catalogue. Checks no signature.
+    pub(crate) fn lacks_key_of(&self, credentials: &Credentials) -> bool {
+        let token = credentials.bearer().unwrap_or_default();
+        let (Ok(kid), Ok(tenant)) = (claimed_key(token), claimed_tenant(token)) else {
+            return false;
+        };
+        let catalogue = self.authority.catalogue();
+        let entry = catalogue.tenant(tenant.as_ref());
+        !entry.is_some_and(|entry| entry.keys.iter().any(|key| key.kid == kid))
     }
 
     /// Authorises a call about one tenant. The caller must belong to that tenant or have `action` on all tenants. Any

@@ -1,8 +1,11 @@
-//! Handles `?consistency=linearizable`, which makes any GET read the newest state.
+//! Brings this instance up to date for the requests that need it.
 //!
+//! `?consistency=linearizable` makes any GET read the newest state.
 //! Without it, a read uses this instance's catalogue, which may lag slightly behind other instances. Confirming the
 //! newest revision causes work on every Raft member, so a request with this parameter needs a token even on public
 //! paths.
+
+use std::time::Duration;
 
 use axum::extract::{Request, State};
 use axum::http::Method;
@@ -18,15 +21,32 @@ use crate::app::App;
 pub(super) const PARAMETER: &str = "consistency";
 pub(super) const VALUES: [&str; 2] = ["local", "linearizable"];
 
+/// How long a request waits for its token's signing key to arrive.
+const KEY_WAIT_MAX: Duration = Duration::from_secs(2);
+
 pub(super) async fn confirm(State(app): State<App>, request: Request, next: Next) -> Response {
-    if !matches!(*request.method(), Method::GET | Method::HEAD) {
-        return next.run(request).await;
-    }
     let (parts, body) = request.into_parts();
-    match confirm_if_asked(&app, parts.uri.query(), &Credentials::of(&parts)).await {
-        Ok(()) => next.run(Request::from_parts(parts, body)).await,
-        Err(refusal) => refusal.into_response(),
+    let credentials = Credentials::of(&parts);
+    if matches!(parts.method, Method::GET | Method::HEAD)
+        && let Err(refusal) = confirm_if_asked(&app, parts.uri.query(), &credentials).await
+    {
+        return refusal.into_response();
     }
+    if app.lacks_key_of(&credentials) {
+        // If the key does not arrive, the handler refuses the token.
+        let _ = tokio::time::timeout(KEY_WAIT_MAX, fetch_key(&app, &credentials)).await;
+    }
+    next.run(Request::from_parts(parts, body)).await
+}
+
+/// Catches up, because another instance may have just created the token's signing key. Anyone can name an unknown key,
+/// so such requests take turns.
+async fn fetch_key(app: &App, credentials: &Credentials) -> Result<(), Refusal> {
+    let _turn = app.fetching_key.lock().await;
+    if app.lacks_key_of(credentials) {
+        app.catch_up().await?;
+    }
+    Ok(())
 }
 
 async fn confirm_if_asked(
