@@ -13,6 +13,7 @@ use std::fmt;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use felix_model::TenantId;
+use sha2::{Digest as _, Sha256};
 
 use crate::digest::hex_digest;
 
@@ -45,6 +46,13 @@ impl Secret {
         let mut bytes = [0; SECRET_BYTES];
         getrandom::fill(&mut bytes).map_err(|_| NoRandomness)?;
         Ok(Self(URL_SAFE_NO_PAD.encode(bytes)))
+    }
+
+    /// A secret that can be computed only from both this one and `key`.
+    #[must_use]
+    pub fn derive(&self, key: &[u8]) -> Self {
+        let input = [b"derived from ", self.0.as_bytes(), key].concat();
+        Self(URL_SAFE_NO_PAD.encode(Sha256::digest(input)))
     }
 
     /// The digest to store: its SHA-256 in lowercase hexadecimal.
@@ -95,6 +103,9 @@ pub struct RefreshToken {
 }
 
 impl RefreshToken {
+    /// The HTTP header that makes a refresh safe to repeat. The next secret is derived from its value.
+    pub const RETRY_KEY_HEADER: &str = "x-felix-retry-key";
+
     /// The string that is given to the client.
     #[must_use]
     pub fn to_text(&self) -> String {

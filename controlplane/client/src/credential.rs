@@ -6,10 +6,11 @@
 use std::io::Write as _;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use felix_process::text::read_secret;
 use parking_lot::Mutex;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::call::{BadEndpoint, CallFailed};
 use crate::held::Held;
@@ -17,6 +18,9 @@ use crate::limits::CREDENTIAL_LOOK_INTERVAL;
 use crate::renew::Renewal;
 use crate::token::TokenSource;
 use crate::trust::Trust;
+
+/// How long to wait for new credentials before a refused refresh token is tried again.
+const REPLACEMENT_WAIT: Duration = Duration::from_secs(60);
 
 /// A credential that is kept fresh.
 #[derive(Debug)]
@@ -149,7 +153,7 @@ enum NotRenewed {
 }
 
 impl NotRenewed {
-    /// Whether this refresh token will never work.
+    /// Whether the control plane refused the refresh token itself.
     const fn is_final(&self) -> bool {
         matches!(
             self,
@@ -230,8 +234,11 @@ impl Credential {
     }
 
     /// Waits for a new token or refresh token in the files. Returns `true` if it adopted a new token.
+    ///
+    /// The wait is limited, because the refusal may have come from one instance whose clock is wrong.
     async fn wait_for_replacement(&self, spent: &str) -> bool {
-        loop {
+        let began = Instant::now();
+        while began.elapsed() < REPLACEMENT_WAIT {
             let token = self.read_token().await;
             let fresh = token.filter(|token| self.given.lock().as_ref() != Some(token));
             if let Some(token) = fresh {
@@ -246,6 +253,7 @@ impl Credential {
             }
             sleep(CREDENTIAL_LOOK_INTERVAL).await;
         }
+        false
     }
 
     async fn renew(&self) -> Result<(), (NotRenewed, String)> {

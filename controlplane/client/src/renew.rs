@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use felix_auth::{RefreshToken, Secret};
 use felix_meta::http::{Hidden, RefreshSpec};
 use felix_model::TenantId;
 use serde::Deserialize;
@@ -16,6 +17,8 @@ use crate::trust::Trust;
 pub struct Renewal {
     caller: Caller,
     tenant: TenantId,
+    /// The source of retry keys. It is never stored, so a copy of a spent refresh token is still refused.
+    secret: Option<Secret>,
 }
 
 /// The result of a renewal. `Debug` hides both tokens.
@@ -44,17 +47,25 @@ impl Renewal {
     /// [`BadEndpoint`] if the address, the roots or the client certificate cannot be used.
     pub fn new(url: &str, tenant: TenantId, trust: &Trust) -> Result<Self, BadEndpoint> {
         let caller = Caller::new(url, TokenSource::None, trust)?;
-        Ok(Self { caller, tenant })
+        Ok(Self {
+            caller,
+            tenant,
+            secret: Secret::generate().ok(),
+        })
     }
 
     /// Trades a refresh token for new tokens.
     ///
     /// # Errors
-    /// [`CallFailed`]. A refused refresh token never works again. If no answer came, it may have been used up.
+    /// [`CallFailed`]. If no answer came, repeat the call on the same `Renewal`.
     pub async fn renew(&self, refresh_token: &str) -> Result<Renewed, CallFailed> {
-        let route = routes::tenant(&self.tenant).refresh_token(&RefreshSpec {
+        let mut route = routes::tenant(&self.tenant).refresh_token(&RefreshSpec {
             refresh_token: Hidden(refresh_token.to_owned()),
             audience: None,
+        });
+        route.request.header = self.secret.as_ref().map(|secret| {
+            let key = secret.derive(refresh_token.as_bytes()).digest();
+            (RefreshToken::RETRY_KEY_HEADER, key.into())
         });
         Ok(self.caller.call(route.request).await?.1)
     }

@@ -1,12 +1,13 @@
 //! Refreshes sessions. Each refresh token works once.
 //!
 //! A refresh token that is used twice is treated as stolen. The server cannot tell the owner from the thief, so the
-//! session ends for both. All refusals look the same.
+//! session ends for both. All refusals look the same. Only a request with the same retry key as the first is a repeat
+//! by the owner, and gets the same next token.
 
 use std::sync::{Arc, Weak};
 
 use axum::extract::{Path, State};
-use axum::http::StatusCode;
+use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use felix_auth::{RefreshToken, SERVICE_KEY_PREFIX, Secret};
 use felix_meta::http::{RefreshSpec, RevokeTokenSpec, TokenAnswer};
 use felix_meta::{Command, HOST_KEYS, ServiceKey, SessionRecord, TenantEntry, installation};
@@ -24,6 +25,8 @@ use crate::http::error::Refusal;
 use crate::ledger::{Refresh, RefreshChange};
 use crate::request;
 
+const RETRY_KEY_BYTES_MIN: usize = 32;
+
 pub(super) fn ended() -> Refusal {
     Refusal::sign_in_again("the refresh token is not valid; sign in again")
 }
@@ -40,6 +43,7 @@ fn ends_at(app: &App, session: &SessionRecord) -> Option<TimeMs> {
 /// Refreshes a session. The refresh token in the body is the credential. It works only once, and the response holds its
 /// replacement. Permissions are looked up again, and narrowed to the audience and permissions requested at sign-in.
 /// If the request has a service account's key as its bearer token, that key must still be valid.
+/// A request with a random `X-Felix-Retry-Key` header of at least 32 characters can be repeated if its response is lost.
 #[utoipa::path(post, path = "/v1/tenants/{tenant_id}/token/refresh", tag = "tokens", security(()),
     params(("tenant_id" = String, Path)), request_body = RefreshSpec,
     responses((status = 200, body = TokenAnswer)))]
@@ -47,6 +51,7 @@ pub(crate) async fn refresh(
     State(app): State<App>,
     Path(tenant): Path<String>,
     credentials: Credentials,
+    headers: HeaderMap,
     body: Raw,
 ) -> Result<NoStore<TokenAnswer>, Refusal> {
     let refreshing = async {
@@ -60,7 +65,7 @@ pub(crate) async fn refresh(
             let (.., identity) = super::exchange::account(&app, &tenant, key).await?;
             key_expiry = identity.key_expiry;
         }
-        let found = find(&app, &tenant, &spec.refresh_token.0).await?;
+        let found = find(&app, &tenant, &spec.refresh_token.0, retry_key(&headers)?).await?;
         if let Some(asked) = audience
             && read_audience(Some(asked))?.name() != found.session.audience
         {
@@ -75,6 +80,16 @@ pub(crate) async fn refresh(
     throttled(&app, refreshing).await.map(NoStore)
 }
 
+fn retry_key(headers: &HeaderMap) -> Result<Option<&[u8]>, Refusal> {
+    let key = headers.get(RefreshToken::RETRY_KEY_HEADER);
+    if key.is_some_and(|key| key.len() < RETRY_KEY_BYTES_MIN) {
+        return Err(Refusal::invalid(format!(
+            "X-Felix-Retry-Key must have at least {RETRY_KEY_BYTES_MIN} random characters"
+        )));
+    }
+    Ok(key.map(HeaderValue::as_bytes))
+}
+
 /// Signs out by ending the refresh token's session. An invalid token gets the same response as a valid one.
 #[utoipa::path(post, path = "/v1/tenants/{tenant_id}/token/revoke", tag = "tokens", security(()),
     params(("tenant_id" = String, Path)), request_body = RevokeTokenSpec,
@@ -86,7 +101,7 @@ pub(crate) async fn revoke(
 ) -> Result<StatusCode, Refusal> {
     let spec: RevokeTokenSpec = body.read_secret()?;
     super::may_pass(&app).await?;
-    match find(&app, &tenant, &spec.refresh_token.0).await {
+    match find(&app, &tenant, &spec.refresh_token.0, None).await {
         Ok(found) => end(&app, &found, "signed out").await?,
         Err(refusal) if refusal.status == StatusCode::FORBIDDEN => super::failed(&app),
         Err(refusal) => return Err(refusal),
@@ -99,10 +114,19 @@ struct FoundSession {
     tenant: TenantId,
     entry: Arc<TenantEntry>,
     session: SessionRecord,
+    /// The next token's secret, if the request has a retry key.
+    next_secret: Option<Secret>,
+    /// Whether an earlier attempt of this request has already spent the token.
+    is_repeat: bool,
 }
 
 /// Finds a refresh token's session. Ends the session if the token was already used or has the wrong secret.
-async fn find(app: &App, tenant: &str, text: &str) -> Result<FoundSession, Refusal> {
+async fn find(
+    app: &App,
+    tenant: &str,
+    text: &str,
+    retry_key: Option<&[u8]>,
+) -> Result<FoundSession, Refusal> {
     let token = RefreshToken::from_text(text).ok();
     // Read the newest state. Otherwise a lagging instance would mistake a new token for a stolen one.
     let mut entry = newest(app, tenant).await?;
@@ -132,17 +156,23 @@ async fn find(app: &App, tenant: &str, text: &str) -> Result<FoundSession, Refus
         app.stats.auth_rejected("refresh_unknown");
         return Err(ended());
     };
+    let next_secret = retry_key.map(|key| token.secret.derive(key));
+    let is_repeat = token.generation.checked_add(1) == Some(session.generation)
+        && next_secret.as_ref().is_some_and(|next| next.fits(digest));
     let found = FoundSession {
         tenant,
         entry: Arc::clone(entry),
         session: session.clone(),
+        next_secret,
+        is_repeat,
     };
     request::identify_as(
         &session.principal_id,
         &found.tenant,
         Some(&session.session_id),
     );
-    let reason = match (token.generation == session.generation, fits) {
+    let is_current = token.generation == session.generation || is_repeat;
+    let reason = match (is_current, fits || is_repeat) {
         (true, true) => {
             if session.expires_at_ms <= now() {
                 app.stats.auth_rejected("refresh_expired");
@@ -174,6 +204,8 @@ async fn rotate(
         tenant,
         entry,
         session,
+        next_secret,
+        is_repeat,
     } = found;
     let at = now();
     if !is_vouched_for(entry, session, at) {
@@ -207,10 +239,11 @@ async fn rotate(
         }
         minted => minted?,
     };
+    let secret = next_secret.clone().map_or_else(Secret::generate, Ok);
     let next = RefreshToken {
         session_id: session.session_id.clone(),
-        generation: session.generation.saturating_add(1),
-        secret: Secret::generate().map_err(|error| {
+        generation: session.generation.saturating_add(u64::from(!is_repeat)),
+        secret: secret.map_err(|error| {
             tracing::error!(%error, "cannot generate the next refresh token");
             Refusal::internal()
         })?,
@@ -220,7 +253,10 @@ async fn rotate(
         generation: next.generation,
         secret_sha256: next.secret.digest(),
         refreshed_at_ms: at,
-        expires_at_ms: session.next_expiry(at, ends_at(app, session)),
+        expires_at_ms: match is_repeat {
+            true => session.expires_at_ms,
+            false => session.next_expiry(at, ends_at(app, session)),
+        },
     };
     if !spend(app, found, &refresh).await? {
         app.stats.auth_rejected("refresh_replayed");
@@ -241,6 +277,9 @@ async fn rotate(
 
 /// Stores a refresh. Returns `false` if another request used the same token first, or the session has ended.
 async fn spend(app: &App, found: &FoundSession, refresh: &Refresh) -> Result<bool, Refusal> {
+    if found.is_repeat {
+        return is_latest(app, found, refresh).await;
+    }
     let (id, generation) = (&refresh.session_id, found.session.generation);
     let recorded = found.entry.sessions.get(id);
     if recorded.is_some_and(|it| it.generation == generation) && may_have_older_instances(app) {
@@ -253,13 +292,19 @@ async fn spend(app: &App, found: &FoundSession, refresh: &Refresh) -> Result<boo
             now_ms: refresh.refreshed_at_ms,
         };
         return match app.authority.submit(command).await {
-            Err(WriteFailed::Refused(_)) => Ok(false),
+            Err(WriteFailed::Refused(_)) => is_latest(app, found, refresh).await,
             submitted => Ok(submitted.map(|_| true)?),
         };
     }
     let change = RefreshChange::Store(vec![refresh.clone()]);
     app.authority.change_refreshes(change).await?;
-    // The session may have been revoked just before the new token was minted, which that revocation does not cover.
+    is_latest(app, found, refresh).await
+}
+
+/// Whether the session still exists, with this refresh. It may have been revoked just before the new token was minted,
+/// which that revocation does not cover.
+async fn is_latest(app: &App, found: &FoundSession, refresh: &Refresh) -> Result<bool, Refusal> {
+    let id = &refresh.session_id;
     let entry = newest(app, found.tenant.as_ref())
         .await
         .map_err(|_| WriteFailed::Unconfirmed)?;
