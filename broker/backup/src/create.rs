@@ -17,6 +17,7 @@ use felix_meta::backup::{ALPN, Turn};
 use felix_meta::installation::host_url;
 use felix_meta::{BrokerRecord, Catalogue, ResourceId};
 use felix_model::ShardIndex;
+use felix_process::clock::{CLUSTER_TIME, uptime};
 use felix_process::tls;
 use serde_json::{Value, json};
 use tokio::sync::Mutex;
@@ -95,6 +96,9 @@ pub(crate) async fn run(
     if let Some(source) = history_source(&catalogue) {
         source.check_outside(to)?;
     }
+    if options.keep.is_some() {
+        retrying(|| cluster.adopt_time()).await?;
+    }
     let mut backup = Writer::begin(to, Kind::Cluster, options).await?;
     backup.set_cluster(catalogue.cluster().id());
     let mut attempts = 1;
@@ -161,6 +165,18 @@ impl<'a> Cluster<'a> {
             without_history,
             token: Mutex::default(),
         })
+    }
+
+    /// Makes this process use the cluster's time. `--keep` deletes the backups with the oldest dates, so a slow clock
+    /// would make it delete new ones first.
+    async fn adopt_time(&self) -> Result<(), Failure> {
+        let info = self.api.system_info().await;
+        let info = info.map_err(|error| Failure::Unavailable(error.to_string()))?;
+        // Older releases do not report their time.
+        let time_ms = info.get("time_ms").and_then(Value::as_u64);
+        CLUSTER_TIME
+            .set_origin(time_ms.map(|it| Duration::from_millis(it).saturating_sub(uptime())));
+        Ok(())
     }
 
     /// Whether any broker has a host's port open. Hosts of older releases leave no sign in the catalogue.

@@ -70,7 +70,13 @@ pub(crate) async fn prune(
     newest: &Newest<'_>,
 ) -> Result<(), Failure> {
     let mut names = location::open(parent)?.folders("").await?;
-    names.retain(|name| location::is_dated(name) && name.as_str() < newest.name);
+    names.retain(|name| location::is_dated(name));
+    if let Some(later) = names.iter().find(|name| name.as_str() > newest.name) {
+        eprintln!(
+            "warning: {later} is dated after this backup and is left alone; check this machine's clock"
+        );
+    }
+    names.retain(|name| name.as_str() < newest.name);
     let kind = newest.summary.kind;
     let (mut kept, mut has_full) = (1, newest.summary.pieces_left_out == 0);
     for name in names.iter().rev() {

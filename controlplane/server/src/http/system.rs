@@ -24,15 +24,16 @@ pub(crate) struct Region {
     display_name: String,
 }
 
-/// This control plane's region, API version and features.
+/// This control plane's region, API version, features and time.
 #[utoipa::path(get, path = "/v1/system/info", tag = "system", security(()),
-    responses((status = 200, body = Object, description = "region_id, api_version, features, default_replication_factor")))]
+    responses((status = 200, body = Object, description = "region_id, api_version, features, default_replication_factor, time_ms")))]
 pub(crate) async fn info(State(app): State<App>) -> Json<Value> {
     Json(json!({
         "region_id": app.config.region_id,
         "api_version": "v1",
         "features": { "durable_storage": true, "tiered_storage": app.authority.catalogue().history_store().is_some(), "bridges": false },
         "default_replication_factor": app.authority.catalogue().cluster().replication_factor_default(),
+        "time_ms": crate::clock::now().0,
     }))
 }
 
