@@ -163,7 +163,17 @@ impl Servers {
             Standing::Member(_) => Held::new(&home.read(home::NODE_TOKEN)?),
             Standing::Broker(sign_in) => sign_in.token.clone(),
         };
-        let started = start_broker(broker, kafka, Some(token.clone())).await?;
+        let started = loop {
+            let attempt = start_broker(broker.clone(), kafka.clone(), Some(token.clone())).await;
+            match (attempt, &standing) {
+                (Err(_), Standing::Member(member))
+                    if replace_ended_session(member, &token).await =>
+                {
+                    sleep(POLL).await;
+                }
+                (attempt, _) => break attempt?,
+            }
+        };
         let running = &self.broker.insert(started).broker;
         running.probe_host_ports();
         match &standing {
@@ -262,6 +272,13 @@ impl Servers {
         }
         stopped
     }
+}
+
+/// Returns whether the broker's session had ended. It is opened before the broker learns the cluster's time, so a very
+/// slow clock makes it expire at once.
+async fn replace_ended_session(member: &Member, token: &Held) -> bool {
+    let before = token.token();
+    upkeep::keep_session(member, token).await.is_ok() && token.token() != before
 }
 
 async fn start_broker(

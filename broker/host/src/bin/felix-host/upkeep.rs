@@ -168,7 +168,7 @@ pub(crate) async fn keep_member(member: Arc<Member>, token: Held) {
 }
 
 /// Gives the broker a new credential if its session has ended, or is not in the tenant that holds the hosts' accounts.
-async fn keep_session(member: &Member, token: &Held) -> Result<(), Failure> {
+pub(crate) async fn keep_session(member: &Member, token: &Held) -> Result<(), Failure> {
     #[derive(Deserialize)]
     struct Claims {
         sid: String,
