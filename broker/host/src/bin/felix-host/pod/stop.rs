@@ -16,6 +16,8 @@ use crate::api::Host;
 use crate::failure::Failure;
 
 const INTERVAL: Duration = Duration::from_secs(2);
+/// How often in a row the pod's token may be refused. An expired token is renewed in that time, and a removed host's is not.
+const REFUSALS_MAX: u32 = 30;
 /// The chart's grace period is long enough to repair another pod, so the host limits its own shutdown.
 const SHUTDOWN_TIME: Duration = Duration::from_secs(120);
 
@@ -23,9 +25,17 @@ impl Pod {
     /// Returns once the host may stop, and then ends the process if it takes too long for that.
     pub(crate) async fn wait_to_stop(&self, host: &Host, token: &Held) {
         let mut waiting = Waiting::default();
+        let mut refusals = 0;
         while self.will_be_replaced().await
             && let Err(obstacle) = check_can_stop(host, token).await
         {
+            refusals = match obstacle.status {
+                StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => refusals + 1,
+                _ => 0,
+            };
+            if refusals > REFUSALS_MAX {
+                break;
+            }
             let what = "this pod keeps serving until it can stop; `kubectl delete pod --now` ends it anyway";
             waiting.note(what, Err(obstacle));
             sleep(INTERVAL).await;
@@ -57,7 +67,7 @@ async fn check_can_stop(host: &Host, token: &Held) -> Result<(), Failure> {
     let path = format!("/v1/nodes/{}/can-stop", host.settings.name);
     let answer: Value = match get_json(host, token, &path).await {
         // The broker was removed, or the control plane runs an older release.
-        Err(failure) if failure.status.is_client_error() => return Ok(()),
+        Err(failure) if failure.status == StatusCode::NOT_FOUND => return Ok(()),
         answer => answer?,
     };
     let obstacles = answer.get("obstacles").and_then(Value::as_array);
