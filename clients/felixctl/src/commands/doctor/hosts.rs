@@ -62,11 +62,20 @@ pub(super) async fn status_if_quick(host: &Api) -> Option<Value> {
 
 /// Whether a broker was found to run, although it may be marked down.
 pub(super) fn still_runs(name: &str, findings: &Findings) -> bool {
+    has_problem(name, findings, HostProblem::explains_down)
+}
+
+/// Whether a broker's machine did not answer, so that nothing is known about its data.
+pub(super) fn is_unreachable(name: &str, findings: &Findings) -> bool {
+    has_problem(name, findings, |it| {
+        matches!(it, HostProblem::Unreachable { .. })
+    })
+}
+
+fn has_problem(name: &str, findings: &Findings, wanted: fn(&HostProblem) -> bool) -> bool {
     let check = format!("broker {name}");
     let found = findings.0.iter().filter(|it| it.check == check);
-    found
-        .filter_map(|it| it.problem.as_ref())
-        .any(HostProblem::explains_down)
+    found.filter_map(|it| it.problem.as_ref()).any(wanted)
 }
 
 /// The ports of a host that neither accept nor refuse a connection.

@@ -3,7 +3,7 @@
 use felix_controlplane_client::routes;
 use serde_json::Value;
 
-use super::hosts::still_runs;
+use super::hosts::{is_unreachable, still_runs};
 use super::{Findings, Status, text};
 use crate::commands::App;
 use crate::commands::shard::{admin_api, health_of};
@@ -19,6 +19,7 @@ const STREAMS_NAMED_MAX: usize = 5;
 const DISK_FREE_PERCENT_MIN: u64 = 10;
 
 const REPAIR_FIRST: &str = "repair the brokers named above; one that still runs has its data";
+const RECONNECT_FIRST: &str = "reconnect the brokers named above, which probably have their data; if their disks are destroyed, see `felixctl shard promote --help`";
 const DISK_FULL: &str = "its disk is full";
 const NODE_FULL: &str = "writes are refused for lack of space";
 const AWAITS_SHARES: &str = "it serves nothing until every share of the restored backup has joined";
@@ -63,13 +64,13 @@ pub(super) fn check_shards(shards: &[Value], brokers: usize, findings: &mut Find
         let mut down = copies
             .into_iter()
             .flatten()
-            .filter(|it| text(it, "/state") == "down");
+            .filter(|it| text(it, "/state") == "down")
+            .map(|it| text(it, "/broker"));
         let advice = match field("/problem/code") {
-            "no_majority" | "copy_down"
-                if down.any(|it| still_runs(text(it, "/broker"), findings)) =>
-            {
+            "no_majority" | "copy_down" if down.clone().any(|it| still_runs(it, findings)) => {
                 REPAIR_FIRST
             }
+            "no_majority" if down.any(|it| is_unreachable(it, findings)) => RECONNECT_FIRST,
             _ => advice,
         };
         if !stuck.is_empty() {
