@@ -1,4 +1,4 @@
-//! Reads the time that the brokers agree on, and derives two clocks from it that never go back.
+//! Reads the time that the brokers agree on, and derives the broker's other clocks from it.
 
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -48,6 +48,12 @@ pub(crate) fn expiry_now() -> TimeMs {
 /// [`now`], if a majority of several brokers has agreed on it.
 pub(crate) fn agreed() -> Option<TimeMs> {
     AGREEMENT.lock().is_agreed().then(now)
+}
+
+/// The clock for the grace periods of compaction. [`steady`] alone would keep the error of a clock that was wrong at the
+/// start.
+pub(crate) fn compaction_now() -> TimeMs {
+    agreed().unwrap_or_else(steady)
 }
 
 /// Whether the time may be used to delete records.
@@ -103,7 +109,9 @@ fn record_time() -> Duration {
     let Some(corrected) = RECORD_TIME.correct(system) else {
         return system;
     };
-    RealDisk::ignore_file_times();
+    // The floor runs ahead in whole minutes, so that it seldom has to be saved, and holds after a crash.
+    let floor = Duration::from_mins(corrected.as_secs() / 60 + 2);
+    RealDisk::raise_file_time_floor(TimeMs(micros(floor) / 1000));
     corrected
 }
 

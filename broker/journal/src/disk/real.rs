@@ -5,24 +5,30 @@ use std::io::{self, IoSlice};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use felix_model::TimeMs;
 use rustix::fs::FallocateFlags;
 
 use super::{Boot, Disk, DiskFile, Entry, Space};
 
-static IGNORES_FILE_TIMES: AtomicBool = AtomicBool::new(false);
+static FILE_TIME_FLOOR: AtomicU64 = AtomicU64::new(0);
 
 /// The machine's own disk. Paths are used as given.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RealDisk;
 
 impl RealDisk {
-    /// Treats all modification times as unknown until the process ends. Call this when the machine's clock is wrong,
-    /// because a slow clock would make new records look old.
-    pub fn ignore_file_times() {
-        IGNORES_FILE_TIMES.store(true, Ordering::Relaxed);
+    /// Treats every file as modified no earlier than `floor`. Call this while the machine's clock is wrong, because a
+    /// slow clock would make new records look old.
+    pub fn raise_file_time_floor(floor: TimeMs) {
+        FILE_TIME_FLOOR.fetch_max(floor.0, Ordering::Relaxed);
+    }
+
+    /// The highest floor that this process has set.
+    #[must_use]
+    pub fn file_time_floor() -> TimeMs {
+        TimeMs(FILE_TIME_FLOOR.load(Ordering::Relaxed))
     }
 }
 
@@ -123,16 +129,13 @@ impl Disk for RealDisk {
     }
 
     fn modified(&self, path: &Path) -> Option<TimeMs> {
-        if IGNORES_FILE_TIMES.load(Ordering::Relaxed) {
-            return None;
-        }
         let modified = fs::metadata(path).ok()?.modified().ok()?;
         let since = modified.duration_since(std::time::UNIX_EPOCH).ok()?;
         // Treat a time of zero as unknown, because some archives and images set every file time to zero.
         u64::try_from(since.as_millis())
             .ok()
             .filter(|ms| *ms > 0)
-            .map(TimeMs)
+            .map(|ms| TimeMs(ms).max(Self::file_time_floor()))
     }
 
     fn boot(&self) -> Option<Boot> {

@@ -17,7 +17,7 @@ use tokio::sync::mpsc;
 use super::refused::StartRefused;
 use super::report::send_reports;
 use super::requests::send_requests;
-use super::{port_probes, probes};
+use super::{file_times, port_probes, probes};
 use crate::config::ConfigRefused;
 use crate::logs::cluster::{Cluster, Stalled};
 use crate::logs::log::Store;
@@ -47,6 +47,9 @@ pub(super) async fn join(
     credential: Option<&Credential>,
     node_id: NodeId,
 ) -> Result<Option<Member>, StartRefused> {
+    if let Some(store) = &shared.shards.store {
+        file_times::load(store)?;
+    }
     let (config, follower) = (&shared.config, shared.names.follower());
     let (Some(listen), Some(store)) = (config.peer_listen, &shared.shards.store) else {
         if follower.current().cluster().is_formed() {

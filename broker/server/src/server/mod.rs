@@ -5,6 +5,7 @@ mod backup;
 mod backup_ends;
 mod backup_routes;
 mod file_limit;
+mod file_times;
 mod follow;
 mod history_store;
 mod isolation;

@@ -4,8 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use felix_journal::data_dir;
+use felix_model::TimeMs;
+use parking_lot::Mutex;
 
-use super::Running;
+use super::{Running, file_times};
 use crate::clock::token_now;
 use crate::limits::EXPIRY_LOOK_INTERVAL;
 use crate::logs::disk_speed;
@@ -26,6 +28,9 @@ const HISTORY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How often the records that open transactions keep on disk are measured.
 const PINNING_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How soon the broker saves that its clock is wrong.
+const FILE_TIMES_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How often compacted streams are checked.
 const COMPACTION_INTERVAL: Duration = Duration::from_secs(2);
@@ -59,6 +64,12 @@ impl Running {
                 keep_identity(shared, &identity)
             });
         }
+        let saved_floor = Arc::new(Mutex::new(TimeMs::ZERO));
+        self.every(FILE_TIMES_INTERVAL, move |shared| {
+            if let Some(store) = &shared.shards.store {
+                file_times::save(store, &mut saved_floor.lock());
+            }
+        });
         self.every(RETENTION_INTERVAL, Shared::watch_single_copies);
         self.every(REPAIR_INTERVAL, Shared::save_single_copies);
         self.every(STANDBY_INTERVAL, update_standbys);

@@ -21,7 +21,7 @@ use super::notes::NotesFile;
 use super::shard::StreamActor;
 use super::sift::NeededByState;
 use super::{Kind, StreamSpec, Streams};
-use crate::clock::{now, steady};
+use crate::clock::{self, compaction_now, now};
 use crate::limits::{COMPACT_WHEN_FULL_BYTES, COMPACTION_RETRY};
 use crate::logs::log::Log;
 
@@ -46,6 +46,10 @@ pub(crate) enum NotCompacted {
 impl Streams {
     /// Compacts the open shards of compacted streams, where compaction is due. Blocking, and rate-limited.
     pub(crate) fn compact(&self) {
+        // A pass dates tombstones, and drops the old ones.
+        if !clock::is_trusted() {
+            return;
+        }
         let compacted = self.open_shards_of(|spec| {
             matches!(
                 spec.kind,
@@ -114,11 +118,11 @@ impl Streams {
         let files = actor.abort_files();
         let file = files.as_ref().map(|files| NotesFile::passes(files.place()));
         let notes = file.as_ref().and_then(|file| file.load(&reader));
-        let mut passes = Passes::read(&notes.unwrap_or_default(), steady());
+        let mut passes = Passes::read(&notes.unwrap_or_default(), compaction_now());
         let grace_ms = spec.tombstone_grace_ms;
         let mut keep = gathered?
             .with_remembered(remembered(actor.produced()), now())
-            .with_tombstones_expired_below(passes.expired_below(steady(), grace_ms));
+            .with_tombstones_expired_below(passes.expired_below(compaction_now(), grace_ms));
         let options = CompactOptions {
             below: keep.covered(),
             ..options
@@ -134,7 +138,7 @@ impl Streams {
             self.compact_log((spec, actor), log, options, &mut keep)?
         };
         if let Some(file) = file {
-            passes.note(done.cleaned_to, steady(), grace_ms);
+            passes.note(done.cleaned_to, compaction_now(), grace_ms);
             file.save(&reader, actor.generation(), |to| passes.put(to));
         }
         Ok(done)
@@ -169,16 +173,16 @@ impl Streams {
                 .map(|files| NotesFile::emptied(files.place()));
             let earlier = actor.lock().emptied.take();
             let earlier =
-                earlier.or_else(|| Emptied::read(&file.as_ref()?.load(&reader)?, steady()));
+                earlier.or_else(|| Emptied::read(&file.as_ref()?.load(&reader)?, compaction_now()));
             let (earlier, last) = (
                 earlier.unwrap_or_default(),
                 remembered(actor.produced()).last,
             );
             let outcomes = Outcomes::new(actor, log);
-            let time = (steady(), grace_ms);
+            let time = (compaction_now(), grace_ms);
             let mut keep = WithTransactions::new(keep, &outcomes, &last, earlier, time);
             let done = log.compact(options, &mut keep, go_on);
-            let found = keep.finish(done.as_ref().ok(), steady());
+            let found = keep.finish(done.as_ref().ok(), compaction_now());
             if let Some(file) = file {
                 file.save(&reader, actor.generation(), |to| found.put(to));
             }
