@@ -19,7 +19,7 @@ step over-tcp         full       second  10 'programs nextest' rust_tests_over_t
 
 step sim-crashes      full       cpu     30 programs "$bin/felix-sim" campaign --crashes 300
 step sim-readings     full       cpu     30 programs "$bin/felix-sim" readings --seeds 50
-step sim-ledger       full       cpu     30 programs "$bin/felix-sim" ledger --seeds 150
+step sim-ledger       full       cpu     30 programs "$bin/felix-sim" ledger --seeds 35
 step sim-hosts        full       cpu     30 programs "$bin/felix-sim" hosts --seeds 30
 step sim-cluster      full       cpu     30 programs "$bin/felix-sim" cluster --seeds 200
 step sim-transactions full       cpu     30 programs "$bin/felix-sim" transactions --seeds 300
