@@ -25,14 +25,15 @@ step sim-cluster      full       cpu     30 programs "$bin/felix-sim" cluster --
 step sim-transactions full       cpu     30 programs "$bin/felix-sim" transactions --seeds 300
 step model            full       cpu     30 'cc spin' tests/sim/model/run
 
+# With an empty cache, these compile for long, and get a small share of the cores beside the Python tests.
 step doctests         quick      cpu     30 programs cargo test --workspace --doc --locked --quiet
-step clippy           quick      cpu     60 'cc clippy' with_pinned_rust cargo clippy --workspace --all-targets --locked --quiet -- -Dwarnings
-step rustdoc          quick      cpu     40 cc with_pinned_rust env RUSTDOC="$PWD/tests/ci/rustdoc" RUSTDOCFLAGS=-Dwarnings \
+step clippy           quick      cpu     85 'cc clippy' with_pinned_rust cargo clippy --workspace --all-targets --locked --quiet -- -Dwarnings
+step rustdoc          quick      cpu     85 cc with_pinned_rust env RUSTDOC="$PWD/tests/ci/rustdoc" RUSTDOCFLAGS=-Dwarnings \
   cargo doc --workspace --no-deps --document-private-items --locked --quiet --keep-going
 step linters          full       cpu     15 'linters go' tests/ci/lint/run
 step licences         full       cpu     10 deny cargo deny --locked --log-level error check licenses bans sources
-step compat-rust      full       cpu     60 'cc python semver' with_pinned_rust bash -c 'python_tests 0 cargo compat/test_rust_api.py'
-step instructions     full       cpu     40 'cc valgrind' with_pinned_rust tests/bench/counts
+step compat-rust      full       cpu     85 'cc python semver' with_pinned_rust bash -c 'python_tests 0 cargo compat/test_rust_api.py'
+step instructions     full       cpu     85 'cc valgrind' with_pinned_rust tests/bench/counts
 
 step python-quick     quick-only python  30 'programs python faketime promtool' python_tests 2 'quick and not long' .
 step python           full       python  80 "$python_tools" python_tests 2 'not long and not cargo' .
