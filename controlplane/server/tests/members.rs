@@ -130,6 +130,22 @@ async fn a_removed_member_can_be_added_again_with_an_empty_directory() {
 }
 
 #[tokio::test]
+async fn a_member_that_is_behind_never_calls_a_new_tenants_token_invalid() {
+    let http = http();
+    let mut cluster = formed(&http).await;
+    cluster.kill(3);
+    let token = tenant_with_operator(&http, cluster.process(1)).await;
+    cluster.kill(1);
+    cluster.kill(2);
+    cluster.start(3);
+    let alone = create(&http, &cluster.process(3).api, &token, "early").await;
+    assert_eq!(alone, Some(503));
+    cluster.start(1);
+    cluster.start(2);
+    made(&http, &cluster.process(3).api, &token, "later").await;
+}
+
+#[tokio::test]
 async fn the_peer_listener_serves_nothing_but_messages_of_members_that_know_the_token() {
     let http = http();
     let cluster = formed(&http).await;

@@ -1,10 +1,10 @@
 //! Brings this instance up to date for the requests that need it.
 //!
-//! `?consistency=linearizable` makes any GET read the newest state.
-//! Without it, a read uses this instance's catalogue, which may lag slightly behind other instances. Confirming the
-//! newest revision causes work on every Raft member, so a request with this parameter needs a token even on public
-//! paths.
+//! A read uses this instance's catalogue, which may lag slightly behind other instances, unless it has the parameter
+//! `?consistency=linearizable`. Confirming the newest revision causes work on every Raft member, so a request with this
+//! parameter needs a token even on public paths.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::{Request, State};
@@ -22,7 +22,8 @@ pub(super) const PARAMETER: &str = "consistency";
 pub(super) const VALUES: [&str; 2] = ["local", "linearizable"];
 
 /// How long a request waits for its token's signing key to arrive.
-const KEY_WAIT_MAX: Duration = Duration::from_secs(2);
+const KEY_WAIT_MAX: Duration = Duration::from_secs(5);
+const KEY_PAUSE: Duration = Duration::from_millis(10);
 
 pub(super) async fn confirm(State(app): State<App>, request: Request, next: Next) -> Response {
     let (parts, body) = request.into_parts();
@@ -33,20 +34,30 @@ pub(super) async fn confirm(State(app): State<App>, request: Request, next: Next
         return refusal.into_response();
     }
     if app.lacks_key_of(&credentials) {
-        // If the key does not arrive, the handler refuses the token.
-        let _ = tokio::time::timeout(KEY_WAIT_MAX, fetch_key(&app, &credentials)).await;
+        let fetched = tokio::time::timeout(KEY_WAIT_MAX, fetch_key(&app, &credentials)).await;
+        if fetched != Ok(true) && app.lacks_key_of(&credentials) {
+            let why = "this instance does not know the token's key, and may be behind the others; try again";
+            return Refusal::not_ready(why).into_response();
+        }
     }
     next.run(Request::from_parts(parts, body)).await
 }
 
 /// Catches up, because another instance may have just created the token's signing key. Anyone can name an unknown key,
-/// so such requests take turns.
-async fn fetch_key(app: &App, credentials: &Credentials) -> Result<(), Refusal> {
-    let _turn = app.fetching_key.lock().await;
-    if app.lacks_key_of(credentials) {
-        app.catch_up().await?;
+/// so such requests take turns, with a pause between them. Returns whether the token can now be judged.
+async fn fetch_key(app: &App, credentials: &Credentials) -> bool {
+    let turn = Arc::clone(&app.fetching_key).lock_owned().await;
+    if !app.lacks_key_of(credentials) {
+        return true;
     }
-    Ok(())
+    let app = app.clone();
+    // The task keeps the turn if the request ends first.
+    let fetching = tokio::spawn(async move {
+        let _turn = turn;
+        tokio::time::sleep(KEY_PAUSE).await;
+        app.catch_up().await.is_ok()
+    });
+    fetching.await.unwrap_or(false)
 }
 
 async fn confirm_if_asked(
