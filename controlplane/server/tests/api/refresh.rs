@@ -1,6 +1,7 @@
 //! Tests refreshing and ending sessions.
 
 use felix_auth::oidc::principal_id;
+use felix_controlplane_client::{Renewal, Trust};
 use felix_meta::{Command, RevokedKind};
 use felix_model::TimeMs;
 use serde_json::{Value, json};
@@ -42,6 +43,24 @@ async fn a_refresh_token_is_good_once_and_using_it_twice_ends_the_session_for_bo
         .sign_in(&json!({"audience": "felix-controlplane"}))
         .await;
     assert_eq!(own(again["felix_token"].clone()).await.status, 200);
+}
+
+#[tokio::test]
+async fn only_the_process_that_lost_an_answer_can_repeat_its_refresh() {
+    let login = Login::new().await;
+    let url = format!("http://{}", login.world.plane.addresses().api);
+    let process = || Renewal::new(&url, tenant("acme"), &Trust::roots(None)).unwrap();
+    let owner = process();
+    let renew = async |token: &str| owner.renew(token).await.unwrap().refresh_token.unwrap();
+    let signed_in = login.sign_in(&json!({})).await;
+    let first = signed_in["refresh_token"].as_str().unwrap();
+    let second = renew(first).await;
+    for _ in 0..2 {
+        assert_eq!(renew(first).await, second);
+    }
+    let third = renew(&second).await;
+    process().renew(&second).await.unwrap_err();
+    is_refused(&login.refresh(&third).await);
 }
 
 #[tokio::test]
