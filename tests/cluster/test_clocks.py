@@ -5,7 +5,7 @@ import os
 import time
 
 from cluster.retention import await_retention
-from rig.faketime import Clock
+from rig.faketime import Clock, clock_at
 from rig.waiting import until
 
 EIGHT_DAYS = 8 * 86400
@@ -42,6 +42,12 @@ def set_clock(cluster, clock, seconds):
     until(lambda: abs(cluster.brokers["dev"].metric("felix_broker_clock_skew_seconds") - seconds) < 5, "the skew")
 
 
+def backdate_segments(broker):
+    """The kernel would date the files by the slow clock too."""
+    for segment in broker.segments("ledger"):
+        os.utime(segment, (time.time() - EIGHT_DAYS,) * 2)
+
+
 def test_a_leader_whose_clock_is_fast_and_then_slow_uses_the_time_of_the_others(cluster):
     create(cluster)
     clock = Clock(cluster.home / "clock")
@@ -55,13 +61,38 @@ def test_a_leader_whose_clock_is_fast_and_then_slow_uses_the_time_of_the_others(
 
     set_clock(cluster, clock, -EIGHT_DAYS)
     store_for_a_week(cluster, "slow")
-    # The kernel would date the files by the slow clock too.
-    for segment in cluster.brokers["dev"].segments("ledger"):
-        os.utime(segment, (time.time() - EIGHT_DAYS,) * 2)
+    backdate_segments(cluster.brokers["dev"])
     await_retention(cluster, "dev")
     set_clock(cluster, clock, 0)
     check_kept(cluster, "before", "slow")
     await_problems(cluster)
+
+
+def test_records_that_a_follower_stored_under_a_slow_clock_are_kept_when_it_restarts_and_leads(cluster):
+    cluster.run("stream", "create", "ledger", "--retention-age", "7d")
+    cluster.make_leader("dev-2", "ledger")
+    cluster.stop("dev")
+    cluster.start("dev", variables=clock_at(time.time() - EIGHT_DAYS))
+    await_problems(cluster, ("broker dev", "clock_off"))
+    cluster.publish("ledger", ["fresh"])
+    follower = cluster.brokers["dev"]
+    until(lambda: any(b"fresh" in it.read_bytes() for it in follower.segments("ledger")), "the follower's copy")
+    cluster.stop("dev")
+    backdate_segments(follower)
+    cluster.start("dev")
+    cluster.await_shards()
+    cluster.make_leader("dev", "ledger")
+    await_retention(cluster, "dev")
+    assert cluster.read("ledger") == ["fresh"]
+
+
+def test_a_backup_from_a_machine_with_a_slow_clock_counts_as_the_newest(cluster, backup):
+    cluster.run("cluster", "backup", backup, "--keep", "1")
+    [first] = backup.iterdir()
+    cluster.environment |= clock_at(time.time() - 1200)
+    cluster.run("cluster", "backup", backup, "--keep", "1")
+    [second] = backup.iterdir()
+    assert second.name > first.name
 
 
 def test_a_single_node_waits_out_a_jump_of_its_clock_and_says_so(start, tmp_path):

@@ -20,6 +20,8 @@ pub(super) fn load(store: &Store) -> Result<(), DiskError> {
 
 /// Writes the floor if it differs from `saved`. Blocking.
 pub(super) fn save(store: &Store, saved: &mut TimeMs) {
+    // Reading the time raises the floor if the clock is wrong.
+    now();
     let floor = RealDisk::file_time_floor();
     if floor != *saved {
         match durable::replace(store.disk.as_ref(), &store.root.join(FILE), &encode(floor)) {

@@ -20,8 +20,11 @@ use crate::logs::stream::shard::Reply;
 
 impl Streams {
     /// Compacts the records below each open shard's start offset, if that frees enough space. Blocking, and
-    /// rate-limited.
+    /// rate-limited. Like any compaction of a stream, it needs a trusted time.
     pub(crate) fn sift(&self) {
+        if !crate::clock::is_trusted() {
+            return;
+        }
         for served in self.open_shards_of(|spec| spec.retention().is_some()) {
             let (handle, shard, actor) = &served;
             if actor.has_state()
