@@ -86,9 +86,11 @@ pub(super) async fn explain(
     (stream, shard): (&str, u32),
     failure: Failure,
 ) -> Failure {
-    if failure.code.as_deref() == Some("storage")
+    // The last retry may begin too close to the deadline to get the store's error.
+    if matches!(failure.code.as_deref(), Some("storage" | "unanswered"))
         && let Ok(raw) = client.raw().stream(settings.namespace(), stream)
-        && let Ok(found) = raw.history(shard).await
+        && let Ok(Ok(found)) =
+            tokio::time::timeout(store_wait::LEADER_TIMEOUT, raw.history(shard)).await
         && let Some(problem) = problem(&found)
     {
         return failure.with_hint(format!("history: {problem}"));

@@ -12,7 +12,7 @@ use crate::exit::{Exit, Failure};
 use crate::settings::Settings;
 
 /// How long to wait for a shard's leader, which may be down itself.
-const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 
 const ADVICE: &str = "try again, and if this lasts, `felixctl doctor` says what to repair";
 
