@@ -132,6 +132,18 @@ def test_a_host_that_is_cut_off_is_not_ready_and_doctor_tells_it_from_a_stopped_
     await_problem(other, bad, "stopped")
 
 
+def test_doctor_does_not_offer_to_give_up_the_only_copy_on_a_host_that_is_cut_off(network):
+    hosts = network.cluster(*NAMES[:3])
+    hosts[0].run("felixctl stream create single --replication 1")
+    hosts[0].run("felixctl pub single hello --idempotent --timeout 60s")
+    bad = network.hosts[json.loads(hosts[0].run("felixctl shard info single --json"))["leader"]]
+    other = next(host for host in hosts if host is not bad)
+    with cut_off(bad):
+        await_problem(other, bad, "unreachable")
+        found = until(lambda: [it for it in other.findings() if "single" in it["detail"]], "the shard's problem")
+        assert [(it["status"], "--accept-loss" in it["advice"]) for it in found] == [("problem", False)]
+
+
 def test_a_host_measures_its_memory_files_flushes_and_certificate(network):
     [host] = network.cluster("one")
     host.run("felixctl stream create orders --sync on_commit")
@@ -167,7 +179,7 @@ def test_a_member_whose_clock_is_off_starts_and_issues_tokens_that_all_hosts_acc
     through_one = f"--controlplane-url https://{one.address}:8443"
     written = publish(laptop, "orders", "slow", through_one, FELIX_CREDENTIALS=str(file))
     assert set(two.run("felixctl read orders").split()) == written
-    for starts, seconds in ((2, -1200), (3, 1200)):
+    for starts, seconds in enumerate((-1200, 1200, -40 * 86400, 40 * 86400), start=2):
         one.stop()
         clock.set_ahead(seconds)
         one.start()
