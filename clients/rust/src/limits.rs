@@ -65,6 +65,10 @@ pub(crate) const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
 /// answer to its subscribe request.
 pub(crate) const UNCLAIMED_STREAMS_MAX: usize = BROKER_STREAMS_MAX as usize;
 
+/// The least time that must remain for a retry, unless the request timeout is very short. A later retry would time out,
+/// and turn the broker's refusal into an unknown outcome.
+pub(crate) const RETRY_TIME_MIN: Duration = Duration::from_millis(500);
+
 /// The most redirects to follow for one request.
 pub(crate) const HOPS_MAX: usize = 3;
 

@@ -9,7 +9,7 @@ use crate::address::Address;
 use crate::backoff::{self, Backoff};
 use crate::config::Config;
 use crate::error::{CallFailed, Refused, Retry};
-use crate::limits::HOPS_MAX;
+use crate::limits::{HOPS_MAX, RETRY_TIME_MIN};
 use crate::session::RequestFailed;
 
 /// The retry policy of a call.
@@ -105,6 +105,7 @@ async fn repeat<R: Request>(
 ) -> Result<R::Answer, CallFailed> {
     let waits_until = started + how.patience;
     let deadline = waits_until + config.request_timeout;
+    let last_start = deadline - RETRY_TIME_MIN.min(config.request_timeout / 4);
     let (mut first, mut at) = (Some(first), None);
     let mut backoff = Backoff::new(config.reconnect);
     let mut hops = 0;
@@ -146,7 +147,7 @@ async fn repeat<R: Request>(
         }
         hops = 0;
         let wait = backoff.next(started.elapsed(), at_least, backoff::random());
-        let Some(wait) = wait.filter(|wait| Instant::now() + *wait < deadline) else {
+        let Some(wait) = wait.filter(|wait| Instant::now() + *wait < last_start) else {
             // An earlier attempt may have been applied, so report its unknown outcome rather than the last error.
             return Err(unconfirmed.or(unanswered).unwrap_or(failed));
         };

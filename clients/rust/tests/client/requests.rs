@@ -101,6 +101,21 @@ async fn a_read_is_repeated_until_the_shard_is_ready() {
 }
 
 #[tokio::test]
+async fn a_refusal_is_reported_if_too_little_time_would_remain_for_the_retry() {
+    let broker = FakeBroker::start();
+    let builder = broker.builder().request_timeout(Duration::from_secs(15));
+    let (client, conn, _pipe) = broker.connected(builder).await;
+    let answer = async {
+        let (_, mut stream) = conn.asked().await;
+        let busy = Failure::new(Code::Overloaded, "busy").with_retry_after_ms(14_600);
+        stream.say(Message::Error(busy)).await;
+        stream
+    };
+    let (width, _stream) = tokio::join!(client.stream_shards("orders"), answer);
+    assert_eq!(width.unwrap_err().code(), "overloaded");
+}
+
+#[tokio::test]
 async fn reading_a_deleted_offset_reports_the_oldest_one() {
     let broker = FakeBroker::start();
     let (client, conn, _pipe) = broker.client().await;
