@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use felix_journal::data_dir;
+use felix_meta::HOST_KEYS;
 use felix_model::TimeMs;
 use parking_lot::Mutex;
 
@@ -66,7 +67,13 @@ impl Running {
         }
         let saved_floor = Arc::new(Mutex::new(TimeMs::ZERO));
         self.every(FILE_TIMES_INTERVAL, move |shared| {
-            if let Some(store) = &shared.shards.store {
+            if let Some(store) = &shared.shards.store
+                && !shared
+                    .names
+                    .catalogue()
+                    .cluster()
+                    .awaits_finalize(HOST_KEYS)
+            {
                 file_times::save(store, &mut saved_floor.lock());
             }
         });

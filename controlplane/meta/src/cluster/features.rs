@@ -19,7 +19,7 @@ pub const INSTALLATION_TENANT: &str = "installation_tenant";
 pub const TRANSACTIONS: &str = "transactions";
 
 /// The catalogue holds the keys with which hosts sign in. Brokers with this feature also answer each other's probes,
-/// obey a hold on retention, and expire transactions that keep too much on disk.
+/// obey a hold on retention, save that their clock was wrong, and expire transactions that keep too much on disk.
 pub const HOST_KEYS: &str = "host_keys";
 
 /// The features of this release. A name is never removed.
