@@ -8,6 +8,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use felix_meta::http::Hidden;
 use felix_process::text::read_secret;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
@@ -28,10 +29,17 @@ pub struct Credential {
     held: Held,
     files: CredentialFiles,
     renewal: Renewal,
-    /// The next refresh token, if writing it to disk failed.
-    unsaved: Mutex<Option<String>>,
+    unsaved: Mutex<Option<Unsaved>>,
     /// The token that the token file held when it was last read.
     given: Mutex<Option<String>>,
+}
+
+/// A refresh token that could not be written to its file.
+#[derive(Clone, Debug)]
+struct Unsaved {
+    /// The spent token that is still in the file.
+    in_file: Hidden,
+    next: Hidden,
 }
 
 /// The files that hold a credential.
@@ -208,8 +216,8 @@ impl Credential {
         self.held.keep_fresh(renew).await;
     }
 
-    /// Tries one renewal and reports the outcome. If the refresh token was refused permanently, the error contains that
-    /// token.
+    /// Tries one renewal and reports the outcome. If the refresh token was refused permanently, the error contains the
+    /// token in the file.
     async fn renew_and_report(
         &self,
         report: &impl Fn(CredentialEvent),
@@ -258,50 +266,75 @@ impl Credential {
 
     async fn renew(&self) -> Result<(), (NotRenewed, String)> {
         let unsaved = self.unsaved.lock().clone();
-        let refresh = match unsaved {
-            Some(next) => next,
-            None => {
-                let read = read(&self.files.refresh).await;
-                read.map_err(|error| (error, String::new()))?
-            }
+        let (in_file, refresh) = match (read(&self.files.refresh).await, unsaved) {
+            (Ok(found), Some(unsaved)) if found == unsaved.in_file.0 => (found, unsaved.next.0),
+            (Ok(found), _) => (found.clone(), found),
+            (Err(_), Some(unsaved)) => (unsaved.in_file.0, unsaved.next.0),
+            (Err(error), None) => return Err((error, String::new())),
         };
-        let renewed = self.renewal.renew(&refresh).await;
-        let renewed = renewed.map_err(|error| {
-            let error = NotRenewed::from(error);
-            // Keep an unsaved refresh token unless the refusal is permanent. The refresh token in the file is already
-            // used up, so the unsaved one is the only way to renew.
-            if error.is_final() {
-                *self.unsaved.lock() = None;
-            }
-            (error, refresh)
-        })?;
+        let retry_key = self.retry_key(&refresh).await;
+        let renewed = self.renewal.renew_with_key(&refresh, retry_key).await;
+        let renewed = renewed.map_err(|error| (error.into(), in_file.clone()))?;
         if let Some(next) = renewed.refresh_token {
-            *self.unsaved.lock() = Some(next.clone());
-            match self.write(next).await {
-                Ok(()) => *self.unsaved.lock() = None,
-                Err(error) => tracing::error!(
-                    %error,
-                    "cannot save the next refresh token, so it is kept in memory only; a restart will need a new one"
-                ),
-            }
+            self.save(in_file, next).await;
         }
         self.held.replace(&renewed.felix_token);
         Ok(())
     }
 
+    /// The key stays in a file until the answer is saved, so that a restarted process can repeat the renewal.
+    async fn retry_key(&self, refresh: &str) -> Option<String> {
+        let (file, new) = (self.retry_file(), self.renewal.retry_key(refresh)?);
+        if let Ok(saved) = read(&file).await
+            && saved.len() == new.len()
+            && saved.bytes().all(|it| it.is_ascii_hexdigit())
+        {
+            return Some(saved);
+        }
+        if let Err(error) = write(&file, new.clone()).await {
+            tracing::warn!(%error, "cannot save the retry key; a restart during this renewal will need a new refresh token");
+        }
+        Some(new)
+    }
+
+    fn retry_file(&self) -> PathBuf {
+        let mut name = self.files.refresh.clone().into_os_string();
+        name.push(".retry");
+        name.into()
+    }
+
+    async fn save(&self, in_file: String, next: String) {
+        *self.unsaved.lock() = Some(Unsaved {
+            in_file: Hidden(in_file),
+            next: Hidden(next.clone()),
+        });
+        match write(&self.files.refresh, next).await {
+            Ok(()) => {
+                *self.unsaved.lock() = None;
+                // If the file stays, the next renewal uses the same key, which does no harm.
+                let file = self.retry_file();
+                let _ = tokio::task::spawn_blocking(|| std::fs::remove_file(file)).await;
+            }
+            Err(error) => tracing::error!(
+                %error,
+                "cannot save the next refresh token, so it is kept in memory only; a restart may need a new one"
+            ),
+        }
+    }
+
     async fn read_token(&self) -> Option<String> {
         read(self.files.token.as_deref()?).await.ok()
     }
+}
 
-    async fn write(&self, next: String) -> Result<(), NotRenewed> {
-        let file = self.files.refresh.clone();
-        let writing = tokio::task::spawn_blocking(move || write_private(&file, next.as_bytes()));
-        let written = writing.await.map_err(std::io::Error::other).flatten();
-        written.map_err(|source| NotRenewed::File {
-            file: self.files.refresh.clone(),
-            source,
-        })
-    }
+async fn write(file: &Path, secret: String) -> Result<(), NotRenewed> {
+    let path = file.to_owned();
+    let writing = tokio::task::spawn_blocking(move || write_private(&path, secret.as_bytes()));
+    let written = writing.await.map_err(std::io::Error::other).flatten();
+    written.map_err(|source| NotRenewed::File {
+        file: file.to_owned(),
+        source,
+    })
 }
 
 async fn read(file: &Path) -> Result<String, NotRenewed> {

@@ -17,7 +17,7 @@ use crate::trust::Trust;
 pub struct Renewal {
     caller: Caller,
     tenant: TenantId,
-    /// The source of retry keys. It is never stored, so a copy of a spent refresh token is still refused.
+    /// The source of retry keys. A spent refresh token is refused without its key.
     secret: Option<Secret>,
 }
 
@@ -59,14 +59,29 @@ impl Renewal {
     /// # Errors
     /// [`CallFailed`]. If no answer came, repeat the call on the same `Renewal`.
     pub async fn renew(&self, refresh_token: &str) -> Result<Renewed, CallFailed> {
+        self.renew_with_key(refresh_token, self.retry_key(refresh_token))
+            .await
+    }
+
+    pub(crate) fn retry_key(&self, refresh_token: &str) -> Option<String> {
+        Some(
+            self.secret
+                .as_ref()?
+                .derive(refresh_token.as_bytes())
+                .digest(),
+        )
+    }
+
+    pub(crate) async fn renew_with_key(
+        &self,
+        refresh_token: &str,
+        retry_key: Option<String>,
+    ) -> Result<Renewed, CallFailed> {
         let mut route = routes::tenant(&self.tenant).refresh_token(&RefreshSpec {
             refresh_token: Hidden(refresh_token.to_owned()),
             audience: None,
         });
-        route.request.header = self.secret.as_ref().map(|secret| {
-            let key = secret.derive(refresh_token.as_bytes()).digest();
-            (RefreshToken::RETRY_KEY_HEADER, key.into())
-        });
+        route.request.header = retry_key.map(|key| (RefreshToken::RETRY_KEY_HEADER, key.into()));
         Ok(self.caller.call(route.request).await?.1)
     }
 }

@@ -1,7 +1,7 @@
 //! Tests refreshing and ending sessions.
 
 use felix_auth::oidc::principal_id;
-use felix_controlplane_client::{Renewal, Trust};
+use felix_controlplane_client::{Credential, CredentialFiles, Held, Renewal, Trust};
 use felix_meta::{Command, RevokedKind};
 use felix_model::TimeMs;
 use serde_json::{Value, json};
@@ -61,6 +61,36 @@ async fn only_the_process_that_lost_an_answer_can_repeat_its_refresh() {
     let third = renew(&second).await;
     process().renew(&second).await.unwrap_err();
     is_refused(&login.refresh(&third).await);
+}
+
+#[tokio::test]
+async fn a_server_that_restarts_before_it_saves_the_answer_repeats_its_refresh() {
+    let login = Login::new().await;
+    let url = format!("http://{}", login.world.plane.addresses().api);
+    let directory = tempfile::tempdir().unwrap();
+    let refresh = directory.path().join("node.refresh");
+    let signed_in = login.sign_in(&json!({})).await;
+    let first = signed_in["refresh_token"].as_str().unwrap();
+    std::fs::write(&refresh, first).unwrap();
+    let renew_in_new_process = async || {
+        let files = CredentialFiles {
+            refresh: refresh.clone(),
+            token: None,
+        };
+        let renewal = Renewal::new(&url, tenant("acme"), &Trust::roots(None)).unwrap();
+        Credential::new(Held::new("expired"), files, renewal)
+            .renew_now(drop)
+            .await
+    };
+    // The next token is written here first.
+    let obstacle = refresh.with_extension("next");
+    std::fs::create_dir(&obstacle).unwrap();
+    assert!(renew_in_new_process().await);
+    assert_eq!(std::fs::read_to_string(&refresh).unwrap(), first);
+    std::fs::remove_dir(&obstacle).unwrap();
+    assert!(renew_in_new_process().await);
+    assert!(renew_in_new_process().await);
+    assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 1);
 }
 
 #[tokio::test]
