@@ -16,7 +16,15 @@ import pytest
 
 from compat.release import RELEASES, ROOT, Release
 from compat.upgrade_load import CACHE, STREAMS, Load
-from deploy.checks import check_that_a_tenant_reaches_nothing_outside, has_key, kcat, rotate, status, traffic
+from deploy.checks import (
+    check_that_a_tenant_reaches_nothing_outside,
+    has_key,
+    kcat,
+    rotate,
+    status,
+    traffic,
+    uses_pre_vote,
+)
 from rig import faketime
 from rig.cluster import USUAL
 from rig.hosts import NAMES, SYSTEM_PATH, Host, Network
@@ -175,7 +183,9 @@ def test_five_upgraded_hosts_return_after_400_days_with_every_record(old: Path, 
             await_health(one)
             load.await_progress()
         assert not has_key(one, four), "a key was stored in a format that the release cannot read"
+        assert not any(map(uses_pre_vote, hosts[:3]))
         assert finalize(one)["lacking"] == []
+        until(lambda: all(map(uses_pre_vote, hosts[:3])), "pre-vote")
         until(lambda: has_key(one, four) and has_key(one, five), "the keys to be enrolled")
         load.finish()
     for host in reversed(hosts):

@@ -104,6 +104,11 @@ def traffic(host, *others):
     assert stored == {f"{kind}-{number}" for kind in ("native", "kafka") for number in sent}
 
 
+def uses_pre_vote(member):
+    metrics = member.run("curl --silent http://127.0.0.1:8081/metrics").splitlines()
+    return int(next(line.split()[1] for line in metrics if line.startswith("felix_meta_raft_pre_vote "))) == 1
+
+
 def rotate(host, hosts):
     """Afterwards no host serves or trusts a certificate of the old authority."""
     old = host.log.with_name("old-ca.pem")

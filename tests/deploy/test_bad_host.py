@@ -7,7 +7,7 @@ import ssl
 import pytest
 
 from deploy.alerts import firing_on
-from deploy.checks import kcat
+from deploy.checks import kcat, uses_pre_vote
 from deploy.faults import FAULTS, cut_off
 from deploy.writers import SHARDS, Writers
 from rig.cluster import USUAL
@@ -102,7 +102,9 @@ def test_the_others_serve_every_shard_and_doctor_names_the_bad_host(network, rol
 
 @pytest.mark.long
 @pytest.mark.parametrize("fault", FAULTS)
-@pytest.mark.parametrize(("count", "role"), [(3, "leader"), (3, "follower"), (5, "leader"), (5, "broker")])
+@pytest.mark.parametrize(
+    ("count", "role"), [(3, "leader"), (3, "follower"), (5, "leader"), (5, "follower"), (5, "broker")]
+)
 def test_no_fault_of_one_host_delays_a_record_by_15_seconds(network, count, role, fault):
     """This measures, so it needs a quiet machine."""
     bad, delays = survive(network, count, role, FAULTS[fault])
@@ -115,6 +117,7 @@ def test_no_fault_of_one_host_delays_a_record_by_15_seconds(network, count, role
 def test_a_host_that_is_cut_off_is_not_ready_and_doctor_tells_it_from_a_stopped_one(network):
     hosts = network.cluster(*NAMES[:3])
     hosts[0].await_health()
+    until(lambda: all(map(uses_pre_vote, hosts)), "pre-vote")
     bad = with_role("leader", hosts)
     other = next(host for host in hosts if host is not bad)
 

@@ -199,12 +199,27 @@ def test_names_and_the_authority_change_under_load(network):
     one.refused("felixctl cluster names --add *.example.com", 2, "cannot name a host")
     one.refused("felixctl cluster rotate-ca --finish", 7, "no rotation")
     one.run("felixctl cluster invite")
+    for_gateway = network.home / "ca.pem"
+    until(for_gateway.exists, "the public copy of ca.pem")
+    gateway = network.add("gateway")
+    gateway.environment |= {
+        "GATEWAY_TENANT": "default",
+        "GATEWAY_OIDC_CLIENT_ID": "console",
+        "GATEWAY_FELIX_BROKERS": f"{one.address}:5000",
+        "GATEWAY_FELIX_SERVER_NAME": "felix.example.com",
+        "GATEWAY_FELIX_CA_FILE": str(for_gateway),
+        "GATEWAY_FELIX_CONTROL_PLANE": f"https://{one.address}:8443",
+    }
+    gateway.start("felix-gateway")
     with traffic(*hosts):
         one.run("felixctl cluster names --add 10.0.0.100 --remove localhost")
         rotate(one, hosts)
-    for_gateway = network.home / "ca.pem"
     until(lambda: for_gateway.read_text() == (one.dir / "ca.pem").read_text(), "the public copy of ca.pem")
     assert for_gateway.stat().st_mode & 0o777 == 0o644
+    # This is the gateway's first connection to a broker.
+    headers = f"authorization: Bearer {one.run('felixctl token show').strip()}\nx-felix-console: 1\n"
+    streams = "curl --silent --fail --header @- http://127.0.0.1:8787/console/api/ns/default/streams"
+    until(lambda: gateway.attempt(streams, headers).returncode == 0, "the gateway to trust the new authority")
     assert "join-" not in one.run(f"{SYSTEM} service-account ls")
     assert names_in_certificate(hosts[3]) == {hosts[3].address, "felix.example.com", "10.0.0.100"}
     for host in hosts[:3]:

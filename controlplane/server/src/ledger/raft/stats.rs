@@ -69,6 +69,12 @@ impl Core {
                 self.voters().len() as u64,
             ),
             measure(
+                "gauge",
+                "felix_meta_raft_pre_vote",
+                "1 once the cluster is finalized, and this member starts only elections that it can win.",
+                self.raft.runtime_config().is_pre_vote_enabled().into(),
+            ),
+            measure(
                 "counter",
                 "felix_meta_raft_forwarded_proposals_total",
                 "Appends sent to the leader.",
