@@ -31,6 +31,8 @@ pub struct Addresses {
     known: Mutex<Vec<String>>,
     /// The address in use, until it fails.
     current: watch::Sender<Option<String>>,
+    /// See [`Self::set_members`].
+    members: Mutex<Vec<String>>,
     last_learned: Mutex<Option<Instant>>,
     last_left: Mutex<Option<Instant>>,
 }
@@ -46,6 +48,7 @@ impl Addresses {
                 known: Mutex::new(given.clone()),
                 given,
                 current: watch::Sender::default(),
+                members: Mutex::default(),
                 last_learned: Mutex::default(),
                 last_left: Mutex::default(),
             })
@@ -142,6 +145,11 @@ impl Addresses {
         });
     }
 
+    /// Names the members among which this process chooses by other means. They get copies of heartbeats, and no calls.
+    pub fn set_members(&self, urls: Vec<String>) {
+        *self.members.lock() = urls;
+    }
+
     /// Whether a URL, or a `host:port`, names this machine.
     #[must_use]
     pub fn is_loopback(address: &str) -> bool {
@@ -163,16 +171,30 @@ impl Addresses {
         known.extend(learned);
     }
 
+    /// The addresses that get a copy of a heartbeat that may not count where it was sent.
+    pub(crate) fn for_copies(&self) -> Vec<String> {
+        [self.others(), self.members.lock().clone()].concat()
+    }
+
+    /// The alternatives to the address in use. A list of one has none, even after [`Self::switch_to`].
+    fn others(&self) -> Vec<String> {
+        let mut others = self.known.lock().clone();
+        if others.len() < 2 {
+            return Vec::new();
+        }
+        others.retain(|url| Some(url) != self.current.borrow().as_ref());
+        others
+    }
+
     /// Looks for another address that is ready, and switches to it. Calls stay where they are meanwhile, because during
     /// an election no other is better. A switch interrupts reads, so it is not repeated at once.
     pub(crate) fn leave(self: &Arc<Self>, client: &Client) {
-        let (mut others, mut last) = (self.known.lock().clone(), self.last_left.lock());
-        if others.len() < 2 || last.is_some_and(|last| last.elapsed() < PROBE_TIMEOUT) {
+        let (others, mut last) = (self.others(), self.last_left.lock());
+        if others.is_empty() || last.is_some_and(|last| last.elapsed() < PROBE_TIMEOUT) {
             return;
         }
         *last = Some(Instant::now());
         let current = self.current.borrow().clone();
-        others.retain(|url| Some(url) != current.as_ref());
         let (this, client) = (Arc::clone(self), client.clone());
         tokio::spawn(async move {
             if let Ok((url, true)) = first_ready(&client, others).await {

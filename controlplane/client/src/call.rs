@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use felix_meta::http::CatalogueSnapshot;
-use reqwest::{StatusCode, Url};
+use reqwest::{RequestBuilder, StatusCode, Url};
 use serde::de::DeserializeOwned;
 
 use crate::addresses::Addresses;
 use crate::http::{self, HttpFailed};
-use crate::limits::CONNECT_TIMEOUT;
+use crate::limits::{CONNECT_TIMEOUT, PROBE_TIMEOUT};
 use crate::route::{Request, Route};
 use crate::token::TokenSource;
 use crate::trust::Trust;
@@ -270,26 +270,27 @@ impl Caller {
         self.send(route.request).await.map(|_| ())
     }
 
+    /// Sends a request in the background to each address that is not in use, and ignores the outcomes.
+    pub(crate) fn copy_to_others(&self, request: &Request) {
+        let Ok(token) = self.token.read() else {
+            return;
+        };
+        for base in self.addresses.for_copies() {
+            // Wait long, because the control plane takes an abandoned heartbeat for a sign that its broker has died.
+            let copy = self
+                .build(&base, request, token.as_deref())
+                .timeout(PROBE_TIMEOUT);
+            tokio::spawn(http::send(copy, request.answer_bytes_max));
+        }
+    }
+
     async fn send(&self, request: Request) -> Result<(StatusCode, Vec<u8>), CallFailed> {
         let token = self.token.read();
         let token = token.map_err(|(path, error)| CallFailed::TokenFile {
             path: path.display().to_string(),
             detail: error.to_string(),
         })?;
-        let build = |base: &str| {
-            let url = locate(base, &request.target);
-            let mut builder = self.client.request(request.method.clone(), url);
-            if let Some(token) = &token {
-                builder = builder.bearer_auth(token);
-            }
-            if let Some((name, value)) = &request.header {
-                builder = builder.header(*name, &**value);
-            }
-            if let Some(body) = &request.body {
-                builder = builder.json(body);
-            }
-            builder.timeout(request.timeout)
-        };
+        let build = |base: &str| self.build(base, &request, token.as_deref());
         let (url, sent) = self.addresses.send(&self.client, &request, &build).await;
         if let (Ok(_), Some(token), false) = (&sent, &token, request.is_exchange()) {
             self.learn_addresses(token);
@@ -300,6 +301,21 @@ impl Caller {
             held.refused(token);
         }
         sent.map_err(|failed| self.failure(url, failed, request.answer_bytes_max))
+    }
+
+    fn build(&self, base: &str, request: &Request, token: Option<&str>) -> RequestBuilder {
+        let url = locate(base, &request.target);
+        let mut builder = self.client.request(request.method.clone(), url);
+        if let Some(token) = token {
+            builder = builder.bearer_auth(token);
+        }
+        if let Some((name, value)) = &request.header {
+            builder = builder.header(*name, &**value);
+        }
+        if let Some(body) = &request.body {
+            builder = builder.json(body);
+        }
+        builder.timeout(request.timeout)
     }
 
     fn failure(&self, url: String, failed: HttpFailed, limit: usize) -> CallFailed {

@@ -73,6 +73,10 @@ pub const REFUSED_PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duratio
 /// before the broker is marked down.
 pub const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// A heartbeat that has no answer after this long goes to the other addresses too. One slow answer and one lost
+/// heartbeat must together take less than the 1.5 s after which a broker is marked down.
+pub const HEARTBEAT_LATE: Duration = Duration::from_millis(500);
+
 /// The pause after a failed heartbeat. It is short because a broker whose connection has closed is marked down unless
 /// its next heartbeat arrives within half a second.
 pub const HEARTBEAT_RETRY: Duration = Duration::from_millis(100);

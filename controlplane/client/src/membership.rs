@@ -4,6 +4,7 @@
 //! resulting failover would add load to every broker.
 
 use std::error::Error;
+use std::pin::pin;
 use std::sync::Arc;
 
 use felix_meta::health::BrokerReport;
@@ -15,13 +16,14 @@ use felix_meta::{
 use felix_model::NodeId;
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::api::Api;
 use crate::call::{CallFailed, Retry};
 use crate::follower::Follower;
 use crate::limits::{
-    HEARTBEAT_RETRY, HEARTBEAT_TIMEOUT, REGISTER_ATTEMPTS, REGISTER_RETRY, STUCK_AFTER,
+    HEARTBEAT_LATE, HEARTBEAT_RETRY, HEARTBEAT_TIMEOUT, REGISTER_ATTEMPTS, REGISTER_RETRY,
+    STUCK_AFTER,
 };
 use crate::routes;
 
@@ -255,7 +257,7 @@ async fn send_heartbeats(
             (probe, probed_at) = (broker.spawn(async {}), Instant::now());
         }
         let state = disk();
-        let outcome = heartbeat(&api, &registration, follower.as_ref(), state).await;
+        let outcome = heartbeat(&api, &registration, follower.as_ref(), state, failing).await;
         if let Err(error) = &outcome {
             if !failing {
                 tracing::warn!(%error, "a heartbeat failed; other brokers may take over this broker's shards");
@@ -276,6 +278,7 @@ async fn heartbeat(
     registration: &Registration,
     follower: Option<&Follower>,
     disk: DiskState,
+    is_retry: bool,
 ) -> Result<(), CallFailed> {
     let spec = &registration.spec;
     let (disk_id, seen) = (spec.disk_id.clone(), follower.map(Follower::furthest));
@@ -287,8 +290,21 @@ async fn heartbeat(
     };
     let mut route = routes::heartbeat(&spec.node_id, &beat);
     route.request.timeout = HEARTBEAT_TIMEOUT;
-    let answer = api.caller.read(route).await?;
+    let request = route.request.clone();
+    let mut sending = pin!(api.caller.read(route));
+    // After a closed connection, the control plane waits only briefly.
+    if is_retry {
+        api.caller.copy_to_others(&request);
+    }
+    let answer = match timeout(HEARTBEAT_LATE, &mut sending).await {
+        Ok(answer) => answer?,
+        Err(_) => {
+            api.caller.copy_to_others(&request);
+            sending.await?
+        }
+    };
     if answer.try_another {
+        api.caller.copy_to_others(&request);
         api.caller.leave_address();
     }
     if answer.lifecycle != BrokerState::Live {

@@ -67,6 +67,10 @@ pub(crate) async fn heartbeat(
         progress,
     } = body.read()?;
     if let Some(seen) = seen.filter(|seen| *seen > app.authority.catalogue().position()) {
+        // During an election, the command below takes seconds.
+        if let Some(broker) = with_disk(app.authority.catalogue().cluster(), &node, &disk_id) {
+            app.heartbeats.record_heartbeat(broker.id);
+        }
         // The broker has seen a newer revision than this instance has, so the ledger may have been restored from a
         // backup. More often, this instance just lags behind another. In that case the `Restored` command changes
         // nothing.

@@ -32,6 +32,7 @@ pub(crate) async fn keep_choosing(member: Arc<Member>) {
             }
         }
         addresses.switch_to(other.as_ref().unwrap_or(&own));
+        addresses.set_members(other.iter().flat_map(|_| other_hosts(&member)).collect());
         sleep(INTERVAL).await;
     }
 }

@@ -4,8 +4,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use felix_controlplane_client::Held;
-use felix_meta::http::Page;
+use felix_controlplane_client::{Addresses, Held};
+use felix_meta::http::{ClusterAddresses, Page};
 use serde_json::Value;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
@@ -104,8 +104,20 @@ pub(crate) async fn learn_peers(host: Arc<Host>, token: Held) {
         if let Err(error) = save_peers(&host, &token).await {
             tracing::warn!(%error, "cannot update the list of hosts");
         }
+        if let Err(error) = learn_members(&host, &token).await {
+            tracing::warn!(%error, "cannot update the list of members");
+        }
         sleep(LEARN_INTERVAL).await;
     }
+}
+
+/// Lets the broker send its heartbeats past the chosen member, which may answer probes and still lose heartbeats.
+async fn learn_members(host: &Host, token: &Held) -> Result<(), Failure> {
+    let address = &host.settings.address;
+    let request = host.http.get(address.control_plane("/v1/addresses"));
+    let found: ClusterAddresses = call(request.bearer_auth(token.token())).await?;
+    Addresses::of(&address.control_plane("")).set_members(found.controlplane);
+    Ok(())
 }
 
 async fn save_peers(host: &Host, token: &Held) -> Result<(), Failure> {
