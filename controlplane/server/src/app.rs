@@ -71,8 +71,11 @@ impl App {
     }
 
     pub(crate) fn with_member(self, member: Option<&Arc<Core>>) -> Self {
-        let member = member.map(Arc::downgrade);
-        Self { member, ..self }
+        Self {
+            member: member.map(Arc::downgrade),
+            heartbeats: Arc::new(member.map(Heartbeats::of_member).unwrap_or_default()),
+            ..self
+        }
     }
 
     /// Fills in the configured default `sync` mode for new streams and caches that specify none. Existing streams and

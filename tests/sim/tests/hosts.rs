@@ -1,5 +1,7 @@
 //! Runs the control plane over faulty links, with each of its rules left out in turn.
 
+use std::collections::BTreeMap;
+
 use felix_sim::hosts::{Check, Plan, Twin, run};
 
 #[test]
@@ -9,6 +11,21 @@ fn the_same_seed_gives_an_identical_run() {
         ..Plan::default()
     };
     assert_eq!(run(plan).unwrap(), run(plan).unwrap());
+}
+
+#[test]
+fn a_leader_whose_appends_are_answered_too_late_is_replaced() {
+    assert_eq!(violations(325, &[]), [].into());
+}
+
+#[test]
+fn a_leader_that_reaches_one_member_slowly_and_the_other_not_at_all_gives_way() {
+    assert_eq!(violations(5618, &[]), [].into());
+}
+
+#[test]
+fn a_member_that_follows_a_deposed_leader_keeps_no_broker_live() {
+    assert_eq!(violations(2204, &[]), [].into());
 }
 
 #[test]
@@ -28,7 +45,7 @@ fn a_broker_that_leads_behind_a_firewall_is_caught() {
 
 #[test]
 fn marking_down_a_broker_that_another_member_hears_is_caught() {
-    is_caught(33, &[Twin::NoRelay], Check::Blame);
+    is_caught(33, &[Twin::NoWitnesses], Check::Blame);
 }
 
 #[test]
@@ -38,7 +55,12 @@ fn a_host_that_uses_only_its_own_member_is_caught() {
 
 #[test]
 fn a_broker_that_stays_with_a_stuck_member_is_caught() {
-    is_caught(12, &[Twin::NoLeaving], Check::Blame);
+    is_caught(113, &[Twin::NoLeaving], Check::Follows);
+}
+
+#[test]
+fn a_broker_that_sends_late_heartbeats_to_one_member_only_is_caught() {
+    is_caught(579, &[Twin::NoCopies], Check::Blame);
 }
 
 #[test]
@@ -54,16 +76,15 @@ fn a_returning_member_that_deposes_the_leader_is_caught() {
 
 /// The seed breaks the promise with all the twins, and none without the first.
 fn is_caught(seed: u64, twins: &'static [Twin], by: Check) {
-    let is_printed = false;
-    let violations = |twins| {
-        run(Plan {
-            seed,
-            twins,
-            is_printed,
-        })
-        .unwrap()
-        .violations
+    assert!(violations(seed, twins).contains_key(&by));
+    assert_eq!(violations(seed, &twins[1..]), [].into());
+}
+
+fn violations(seed: u64, twins: &'static [Twin]) -> BTreeMap<Check, String> {
+    let plan = Plan {
+        seed,
+        twins,
+        is_printed: false,
     };
-    assert!(violations(twins).contains_key(&by));
-    assert_eq!(violations(&twins[1..]), [].into());
+    run(plan).unwrap().violations
 }

@@ -23,6 +23,8 @@ pub(super) struct Detector {
     timeout: Duration,
     /// The time left until each live broker's heartbeat timeout.
     allowed: BTreeMap<BrokerId, Duration>,
+    /// The time since each live broker was heard or closed its connection.
+    silent: BTreeMap<BrokerId, Duration>,
     /// The time since the last heartbeat from any broker.
     all_silent: Duration,
 }
@@ -32,8 +34,15 @@ impl Detector {
         Self {
             timeout,
             allowed: BTreeMap::new(),
+            silent: BTreeMap::new(),
             all_silent: Duration::ZERO,
         }
+    }
+
+    /// How recently a witness must have heard a broker to prove this detector wrong.
+    pub(super) fn silence(&self, id: BrokerId) -> Duration {
+        let silent = self.silent.get(&id).copied().unwrap_or_default();
+        silent.clamp(self.timeout / 3, self.timeout)
     }
 
     /// The live brokers that should be marked down.
@@ -52,7 +61,13 @@ impl Detector {
             self.allowed.clear();
         }
         self.allowed.retain(|id, _| live.contains(id));
+        self.silent.retain(|id, _| live.contains(id));
         for id in live {
+            if round.heard.contains(id) || round.closed.contains(id) {
+                self.silent.remove(id);
+            } else {
+                *self.silent.entry(*id).or_default() += elapsed;
+            }
             let allowed = self.allowed.entry(*id).or_insert(self.timeout);
             *allowed = if round.heard.contains(id) {
                 self.timeout

@@ -11,6 +11,8 @@ mod members;
 mod reports;
 pub(crate) mod time;
 
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use felix_meta::health::BrokerReport;
@@ -25,6 +27,7 @@ pub(crate) use self::members::reachable_members;
 use self::reports::Reports;
 use crate::authority::Instance;
 use crate::ledger::HeartbeatCounts;
+use crate::ledger::raft::Core;
 use crate::limits::{LIVENESS_ROUND, QUORUM_WAIT};
 
 /// The broker state that this instance has learned from heartbeats.
@@ -34,12 +37,23 @@ pub struct Heartbeats {
     round: Mutex<Round>,
     /// When the next exchange with the other instances is overdue.
     stuck_at: Mutex<Option<Instant>>,
+    /// This instance's Raft member, if it has one.
+    member: Weak<Core>,
     pub(crate) disks: Disks,
     pub(crate) reports: Reports,
     pub(crate) impaired: Mutex<Impaired>,
 }
 
 impl Heartbeats {
+    /// For an instance with a Raft member, which asks the other members before it marks a broker down.
+    #[must_use]
+    pub fn of_member(member: &Arc<Core>) -> Self {
+        Self {
+            member: Arc::downgrade(member),
+            ..Self::default()
+        }
+    }
+
     /// Keeps a broker's latest report.
     pub fn record_report(&self, id: BrokerId, report: BrokerReport) {
         self.reports.insert(id, report);
@@ -47,6 +61,9 @@ impl Heartbeats {
 
     /// Notes that a broker is alive.
     pub fn record_heartbeat(&self, id: BrokerId) {
+        if let Some(member) = self.member.upgrade() {
+            member.last_heard.lock().on_heartbeat(id, Instant::now());
+        }
         let mut round = self.round();
         round.heard.insert(id);
         round.closed.remove(&id);
@@ -59,7 +76,7 @@ impl Heartbeats {
 
     /// Records a heartbeat, then awaits `wait`. If the connection closes first, the server drops this future, and a
     /// drop guard marks the broker as disconnected. So a killed broker is noticed at once.
-    pub(crate) async fn hold(&self, id: BrokerId, wait: impl Future) {
+    pub async fn hold(&self, id: BrokerId, wait: impl Future) {
         struct OnClose<'a>(&'a Heartbeats, Option<BrokerId>);
         impl Drop for OnClose<'_> {
             fn drop(&mut self) {
@@ -146,18 +163,40 @@ async fn judge(instance: &impl Instance, heartbeats: &Heartbeats, failure_timeou
         writing.try_join_next();
         if !down.is_empty() && writing.is_empty() {
             let observed = heartbeats.observed(instance);
-            writing.spawn(mark_down(instance.clone(), down, observed));
+            let silent_since = |id| Some((id, Instant::now().checked_sub(detector.silence(id))?));
+            let down = down.into_iter().filter_map(silent_since).collect();
+            writing.spawn(mark_down(
+                instance.clone(),
+                heartbeats.member.clone(),
+                down,
+                observed,
+            ));
         }
     }
 }
 
-async fn mark_down(instance: impl Instance, brokers: Vec<BrokerId>, observed: Observed) {
+async fn mark_down(
+    instance: impl Instance,
+    member: Weak<Core>,
+    mut silent_since: BTreeMap<BrokerId, Instant>,
+    observed: Observed,
+) {
     // Confirm that a quorum exists before marking any broker down. A Raft leader that is cut off from the majority sees
     // only some of the heartbeats.
     if timeout(QUORUM_WAIT, instance.has_quorum()).await != Ok(true) {
         return;
     }
-    for id in brokers {
+    if let Some(member) = member.upgrade() {
+        let Some(heard) = member.ask_witnesses().await else {
+            return;
+        };
+        for (id, at) in heard {
+            if silent_since.get(&id).is_some_and(|since| at > *since) {
+                silent_since.remove(&id);
+            }
+        }
+    }
+    for id in silent_since.into_keys() {
         let command = ClusterCommand::MarkDown(id).observing(observed.clone());
         match instance.change_cluster(command).await {
             Ok(Some(felix_meta::Event::BrokerDown { node_id, .. })) => {

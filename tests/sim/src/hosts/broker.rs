@@ -1,30 +1,35 @@
 //! Models a broker's loops, with the real one's timeouts. Clients keep writing to every shard that it leads.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::future::pending;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use felix_controlplane::Instance;
 use felix_controlplane::limits::HEARTBEAT_INTERVAL;
 use felix_controlplane_client::limits::{
-    CALL_TIMEOUT, HEARTBEAT_RETRY, HEARTBEAT_TIMEOUT, PROBE_STAGGER, PROBE_TIMEOUT,
+    CALL_TIMEOUT, HEARTBEAT_LATE, HEARTBEAT_RETRY, HEARTBEAT_TIMEOUT, PROBE_STAGGER, PROBE_TIMEOUT,
 };
 use felix_meta::health::BrokerReport;
 use felix_meta::health::clocks::{Agreement, Reading};
 use felix_meta::health::ports::{self, Outcome, Ports};
 use felix_meta::installation::{CLIENT_PORT, PEER_PORT};
-use felix_meta::{BrokerId, Catalogue, ClusterCommand, ShardChange, ShardRequest};
+use felix_meta::{BrokerId, Catalogue, ClusterCommand, Revision, ShardChange, ShardRequest};
 use parking_lot::Mutex;
+use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
-use super::Twin;
 use super::member::Member;
 use super::world::World;
+use super::{Twin, forward};
 
 const SECOND: Duration = Duration::from_secs(1);
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(5);
 const CLOCK_TIMEOUT: Duration = Duration::from_millis(1500);
+/// If there are three members, this host forwards its broker's connections. The fifth broker is a separate program.
+const FORWARDING_HOST: u32 = 4;
 
 pub(super) struct Broker {
     world: Arc<World>,
@@ -33,6 +38,8 @@ pub(super) struct Broker {
     using: Mutex<Option<u32>>,
     /// The members, in the order in which they are tried.
     known: Mutex<Vec<u32>>,
+    /// The member to which its host forwards, if it does.
+    forwarded_to: Option<watch::Sender<u32>>,
     catalogue: Mutex<Arc<Catalogue>>,
     ports: Mutex<Ports>,
     /// The requests that the control plane has not got yet.
@@ -44,11 +51,21 @@ impl Broker {
         let mut known = Vec::from_iter(world.scenario.members.clone());
         let first = world.plan.seed.wrapping_add(host.into()) as usize % known.len();
         known.rotate_left(first);
+        let is_forwarded = host == FORWARDING_HOST && world.member(host).is_none();
+        let forwarded_to = known
+            .first()
+            .copied()
+            .filter(|_| is_forwarded)
+            .map(watch::Sender::new);
+        if let Some(chosen) = forwarded_to.clone() {
+            tokio::spawn(forward::choose(Arc::clone(world), host, chosen));
+        }
         let broker = Arc::new(Self {
             world: Arc::clone(world),
             id: BrokerId(host),
             using: Mutex::default(),
             known: Mutex::new(known),
+            forwarded_to,
             catalogue: Mutex::new(Arc::clone(&world.first)),
             ports: Mutex::default(),
             resignations: Mutex::default(),
@@ -65,6 +82,12 @@ impl Broker {
         tokio::spawn(Arc::clone(&broker).compare_clocks());
         tokio::spawn(Arc::clone(&broker).write_and_probe());
         broker
+    }
+
+    pub(super) async fn await_revision(&self, revision: Revision) {
+        while self.catalogue.lock().revision() < revision {
+            sleep(HEARTBEAT_RETRY).await;
+        }
     }
 
     /// Returns once the control plane has accepted a command.
@@ -90,7 +113,22 @@ impl Broker {
         }
     }
 
+    fn is_separate(&self) -> bool {
+        self.forwarded_to.is_none() && self.world.member(self.id.0).is_none()
+    }
+
+    /// Returns when the host closes the connections that it has forwarded.
+    async fn disconnected(&self) {
+        match &self.forwarded_to {
+            Some(chosen) => drop(chosen.subscribe().changed().await),
+            None => pending().await,
+        }
+    }
+
     async fn choose(&self) -> Option<u32> {
+        if let Some(chosen) = &self.forwarded_to {
+            return Some(*chosen.borrow());
+        }
         let (using, known) = (*self.using.lock(), self.known.lock().clone());
         if let Some(member) = using.or_else(|| self.world.member(self.id.0).map(|_| self.id.0)) {
             return Some(member);
@@ -143,13 +181,12 @@ impl Broker {
         let to = self.choose().await?;
         let member = self.world.member(to)?;
         let work = async { Some((handler(member.clone()).await?, member.catalogue())) };
-        let Some((answer, newest)) = self
-            .world
-            .net
-            .call((self.id.0, to), limit, work)
-            .await
-            .flatten()
-        else {
+        let answer = tokio::select! {
+            biased;
+            () = self.disconnected() => None,
+            answer = self.world.net.call((self.id.0, to), limit, work) => answer.flatten(),
+        };
+        let Some((answer, newest)) = answer else {
             if *self.using.lock() == Some(to) {
                 self.leave();
             }
@@ -175,16 +212,26 @@ impl Broker {
         let handler = move |member: Member| async move {
             let is_live = member.catalogue().cluster().is_live(id);
             if is_live {
-                member.heartbeats.record_heartbeat(id);
-                sleep(HEARTBEAT_INTERVAL).await;
+                member.heartbeats.hold(id, sleep(HEARTBEAT_INTERVAL)).await;
             }
             Some((is_live, member.heartbeats.are_stuck()))
         };
         let mut next_switch = Instant::now();
         loop {
-            let (is_live, try_another) = self.call(HEARTBEAT_TIMEOUT, handler).await.unzip();
+            let mut sending = pin!(self.call(HEARTBEAT_TIMEOUT, handler));
+            let answer = match timeout(HEARTBEAT_LATE, &mut sending).await {
+                Ok(answer) => answer,
+                Err(_) => {
+                    self.copy_heartbeat();
+                    sending.await
+                }
+            };
+            let (is_live, try_another) = answer.unzip();
+            if try_another == Some(true) {
+                self.copy_heartbeat();
+            }
             if try_another == Some(true)
-                && self.world.member(id.0).is_none()
+                && self.is_separate()
                 && !self.world.plan.is(Twin::NoLeaving)
                 && Instant::now() >= next_switch
             {
@@ -200,6 +247,34 @@ impl Broker {
             if is_live != Some(true) {
                 sleep(HEARTBEAT_RETRY).await;
             }
+            if is_live.is_none() {
+                self.copy_heartbeat();
+            }
+        }
+    }
+
+    fn copy_heartbeat(&self) {
+        let (id, using) = (self.id, *self.using.lock());
+        let uses_own_member = self.world.member(id.0).is_some() && using.is_none();
+        if uses_own_member || self.world.plan.is(Twin::NoCopies) {
+            return;
+        }
+        for to in self
+            .world
+            .scenario
+            .members
+            .clone()
+            .filter(|it| Some(*it) != using)
+        {
+            let world = Arc::clone(&self.world);
+            tokio::spawn(async move {
+                let handler = async {
+                    world
+                        .member(to)
+                        .map(|it| it.heartbeats.record_heartbeat(id))
+                };
+                world.net.call((id.0, to), PROBE_TIMEOUT, handler).await
+            });
         }
     }
 

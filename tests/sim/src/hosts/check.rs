@@ -19,9 +19,6 @@ const PAUSE_MAX: Duration = Duration::from_secs(15);
 /// The longest pause of a shard if two are.
 const PAUSE_OF_TWO_MAX: Duration = Duration::from_secs(30);
 
-/// A host that is no member may be reporting to the bad one, and be marked down before it has left.
-const LEAVE_MAX: Duration = Duration::from_secs(10);
-
 /// A promise.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Check {
@@ -29,7 +26,9 @@ pub enum Check {
     Served,
     /// The brokers of good hosts can change the catalogue.
     Writes,
-    /// One bad host gets no other broker marked down or impaired, except while that broker leaves its member.
+    /// They also learn of its changes.
+    Follows,
+    /// One bad host gets no other broker marked down or impaired.
     Blame,
     /// A host that is cut off or very slow leads neither shards nor the control plane.
     GivesWay,
@@ -77,7 +76,7 @@ impl World {
         }
     }
 
-    pub(super) fn check_service(&self, catalogue: &Catalogue, faulty_for: Duration) {
+    pub(super) fn check_service(&self, catalogue: &Catalogue) {
         let (cluster, is_good) = (catalogue.cluster(), |id: &BrokerId| {
             !self.scenario.bad.contains(&id.0)
         });
@@ -100,7 +99,6 @@ impl World {
         }
         if self.scenario.bad.len() == 1 {
             let down = cluster.brokers().filter(|it| !it.is_live()).map(|it| it.id);
-            let down = down.filter(|id| self.member(id.0).is_some() || faulty_for > LEAVE_MAX);
             let impaired = self
                 .members()
                 .flat_map(|it| it.heartbeats.observed(it).impaired.into_keys());
@@ -110,11 +108,22 @@ impl World {
         }
     }
 
-    pub(super) async fn check_writes(&self, broker: &Broker) {
-        if !self.scenario.bad.contains(&broker.id.0)
-            && timeout(self.pause_max(), Box::pin(broker.await_write()))
-                .await
-                .is_err()
+    pub(super) async fn check_broker(&self, broker: &Broker) {
+        if self.scenario.bad.contains(&broker.id.0) {
+            return;
+        }
+        // This comes first, because a failed write makes a broker leave its member.
+        let newest = self.members().map(|it| it.catalogue().revision()).max();
+        let following = broker.await_revision(newest.unwrap_or_default());
+        if timeout(self.pause_max(), following).await.is_err() {
+            self.violate(
+                Check::Follows,
+                format!("broker {} has an old catalogue", broker.id),
+            );
+        }
+        if timeout(self.pause_max(), Box::pin(broker.await_write()))
+            .await
+            .is_err()
         {
             self.violate(Check::Writes, format!("broker {} cannot write", broker.id));
         }

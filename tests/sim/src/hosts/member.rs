@@ -74,8 +74,8 @@ impl Member {
             core.enable_pre_vote();
         }
         Ok(Self {
+            heartbeats: Arc::new(Heartbeats::of_member(&core)),
             core,
-            heartbeats: Arc::default(),
             catalogues: Arc::clone(&world.catalogues),
             applied: Arc::new(Mutex::new((Revision(0), Arc::clone(&world.first)))),
             reader: Arc::default(),
@@ -188,7 +188,7 @@ impl Wire {
         for (twin, field) in [
             (Twin::NoViews, "view"),
             (Twin::NoLateness, "poor"),
-            (Twin::NoRelay, "undelivered"),
+            (Twin::NoWitnesses, "heard"),
         ] {
             if world.plan.is(twin) {
                 answer = without_field(answer, field);

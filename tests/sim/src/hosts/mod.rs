@@ -10,6 +10,7 @@
 
 mod broker;
 mod check;
+mod forward;
 mod member;
 mod net;
 mod scenario;
@@ -42,14 +43,16 @@ pub enum Twin {
     NoViews,
     /// Members do not tell each other whose answers are late.
     NoLateness,
-    /// Members do not pass on each other's heartbeats.
-    NoRelay,
+    /// Members do not tell each other which brokers they hear.
+    NoWitnesses,
     /// A member starts an election without asking whether it could win.
     NoPreVote,
     /// The broker of a member's host reports only to that member.
     NoFallback,
     /// A broker stays with a member that cannot pass its heartbeats on.
     NoLeaving,
+    /// A broker sends each heartbeat to one member only.
+    NoCopies,
     /// Brokers do not probe each other's ports.
     NoPortProbes,
     /// Each broker believes its own clock.

@@ -82,7 +82,7 @@ pub fn run(plan: Plan) -> Result<Outcome, Failed> {
         let term = leader.core.term();
         world.apply_faults().await;
         for broker in brokers {
-            world.check_writes(&broker).await;
+            world.check_broker(&broker).await;
         }
         world.net.faults.lock().clear();
         world.await_health().await;
@@ -145,8 +145,7 @@ impl World {
         self.say(format_args!("{:?}", self.scenario));
         self.net.faults.lock().clone_from(&self.scenario.faults);
         self.are_clocks_off.store(true, Ordering::Relaxed);
-        let began = Instant::now();
-        let end = began + self.pause_max() + Duration::from_secs(5);
+        let end = Instant::now() + self.pause_max() + Duration::from_secs(5);
         let (mut newest, mut said) = (Arc::clone(&self.first), String::new());
         while Instant::now() < end {
             sleep(CHECK_INTERVAL).await;
@@ -160,7 +159,7 @@ impl World {
                 self.say(format_args!("{state}"));
                 said = state;
             }
-            self.check_service(&newest, began.elapsed());
+            self.check_service(&newest);
         }
         self.check_leaders(&newest);
     }

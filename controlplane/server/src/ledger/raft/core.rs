@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
+use super::last_heard::LastHeard;
 use super::links::Links;
 use super::log_failed::LogFailed;
 use super::log_store::LogStore;
@@ -21,7 +22,6 @@ use super::machine::{InstallFailed, Machine};
 use super::network::{Caller, Network};
 use super::raft_dir::{Draw, Identity, RaftDir, RaftDirRefused};
 use super::records::{Reach, RecordLog, RecordsFailed};
-use super::relay::Relay;
 use super::snapshot::Incoming;
 use super::stats::Counts;
 use super::transport::{Alone, Peer, Transport};
@@ -162,7 +162,7 @@ pub struct Core {
     pub(crate) counts: Counts,
     /// The heartbeat counters of all brokers. Other members send theirs here while this member leads.
     pub(crate) heartbeats: Mutex<crate::ledger::HeartbeatCounts>,
-    pub(crate) relay: Mutex<Relay>,
+    pub(crate) last_heard: Mutex<LastHeard>,
     /// The brokers' disk space, collected while this member leads.
     pub(crate) disks: Mutex<crate::ledger::DiskReports>,
     /// The brokers' shard reports, collected while this member leads.
@@ -220,9 +220,9 @@ impl Core {
         let raft = Raft::new(options.member, config, network, log.clone(), machine)
             .await
             .map_err(|error| MemberFailed::Raft(error.to_string()))?;
-        let relay = Relay::new(2 * options.timing.heartbeat, options.timing.election_max);
+        let last_heard = LastHeard::new(2 * options.timing.election_max);
         let core = Arc::new(Self {
-            relay: Mutex::new(relay),
+            last_heard: Mutex::new(last_heard),
             identity,
             options,
             raft,
@@ -415,6 +415,11 @@ impl Core {
         };
         if leader == self.options.member && !self.leads_by(&metrics) {
             return Some("this member was the leader but cannot reach a majority".into());
+        }
+        // A member that may not start an election keeps the name of a deposed leader.
+        let is_stale = |at: Instant| at.elapsed() > 2 * self.options.timing.election_max;
+        if leader != self.options.member && self.followed_at.lock().is_none_or(is_stale) {
+            return Some("the leader does not call this member".into());
         }
         let behind = metrics.last_log_index.map_or(0, |last| last + 1);
         let behind = behind.saturating_sub(self.reach().next_index());

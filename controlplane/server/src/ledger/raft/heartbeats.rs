@@ -12,15 +12,13 @@ use crate::ledger::{DiskReports, HeartbeatCounts, PooledReport, ReportExchange};
 impl Core {
     /// See [`crate::ledger::Ledger::pool_heartbeats`].
     pub async fn pool_heartbeats(&self, heard: &[BrokerId]) -> Option<HeartbeatCounts> {
-        let heard = self.relay.lock().begin_exchange(heard, Instant::now());
-        let reply = match self.pool_heartbeats_here(&heard) {
+        let reply = match self.pool_heartbeats_here(heard) {
             Ok(counts) => Reply::Heartbeats(counts),
-            Err(_) => self.ask_pool(Ask::Heartbeats(heard)).await?,
+            Err(_) => self.ask_pool(Ask::Heartbeats(heard.to_vec())).await?,
         };
         let Reply::Heartbeats(counts) = reply else {
             return None;
         };
-        self.relay.lock().on_delivered(Instant::now());
         Some(counts)
     }
 

@@ -41,9 +41,13 @@ impl Lateness {
     }
 
     /// The voters whose links are poor to `me`, but good among themselves. If they are a majority, they can elect one of
-    /// their own, and no other majority can ask that one to give way too.
-    pub(crate) fn better_off_without(&self, me: u64) -> BTreeSet<u64> {
-        let critics = self.0.iter().filter(|(_, it)| it.finds_poor.contains(&me));
+    /// their own, and no other majority can ask that one to give way too. The `unreachable` voters cannot complain, so
+    /// their links count as poor.
+    pub(crate) fn better_off_without(&self, me: u64, unreachable: &BTreeSet<u64>) -> BTreeSet<u64> {
+        let critics = self
+            .0
+            .iter()
+            .filter(|(member, it)| it.finds_poor.contains(&me) || unreachable.contains(member));
         let mut group: BTreeSet<u64> = critics.clone().map(|(member, _)| *member).collect();
         for (_, critic) in critics {
             group.retain(|member| !critic.finds_poor.contains(member));

@@ -7,10 +7,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use felix_meta::BrokerId;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
+use super::last_heard::Ages;
 use super::lateness::Lateness;
 
 /// One failed probe proves nothing, because this process may have been paused.
@@ -26,9 +26,9 @@ pub(crate) struct View {
     pub(crate) poor: BTreeSet<u64>,
     /// Whether the member leads or follows a working leader.
     pub(crate) has_leader: bool,
-    /// The brokers that the member hears, while it cannot tell the leader itself.
-    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    pub(crate) undelivered: BTreeSet<BrokerId>,
+    /// The brokers that the member has heard lately, itself or through another member.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) heard: Ages,
 }
 
 /// The state of one member's links with the other voters.
@@ -132,10 +132,16 @@ impl Links {
         self.has_majority(|link| now - link.heartbeats_at <= period)
     }
 
+    pub(crate) fn is_majority(&self, members: &BTreeSet<u64>) -> bool {
+        let mut sets = self.voters.iter();
+        sets.all(|set| 2 * set.intersection(members).count() > set.len())
+    }
+
     fn should_give_way(&self) -> bool {
-        let others = self.lateness.better_off_without(self.member);
-        let is_majority = |set: &BTreeSet<u64>| 2 * set.intersection(&others).count() > set.len();
-        !others.is_empty() && self.voters.iter().all(is_majority)
+        let others = self
+            .lateness
+            .better_off_without(self.member, &self.unreachable());
+        !others.is_empty() && self.is_majority(&others)
     }
 
     fn is_two_way(&self, link: &Link) -> bool {

@@ -3,10 +3,12 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use felix_meta::BrokerId;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, MissedTickBehavior, interval};
+use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
 use super::core::Core;
+use super::last_heard::times;
 use super::links::View;
 
 impl Core {
@@ -26,6 +28,9 @@ impl Core {
                     self.on_probe(member, began, view);
                 }
                 _ = rounds.tick() => {
+                    if self.why_not().is_none() {
+                        self.last_heard.lock().on_ready(Instant::now());
+                    }
                     for member in self.update_voters() {
                         if in_flight.insert(member) {
                             let core = Arc::clone(&self);
@@ -53,23 +58,49 @@ impl Core {
         let timeout = self.options.timing.election_min;
         let followed_at = *self.followed_at.lock();
         let has_leader = self.leads() || followed_at.is_some_and(|at| at.elapsed() <= timeout);
-        let undelivered = self.relay.lock().offer(Instant::now());
+        let heard = self.last_heard.lock().ages(Instant::now());
         let links = self.links.lock();
         View {
-            undelivered,
+            heard,
             unreachable: links.unreachable(),
             poor: links.lateness.poor(),
             has_leader,
         }
     }
 
+    /// Asks the voters when they last heard each broker. Returns `None` unless a majority answers.
+    pub(crate) async fn ask_witnesses(self: &Arc<Self>) -> Option<Vec<(BrokerId, Instant)>> {
+        let mut probes = JoinSet::new();
+        for member in self.update_voters() {
+            let core = Arc::clone(self);
+            probes.spawn(async move {
+                let view = core.stopping.run_until_cancelled(core.probe(member)).await;
+                (member, view.flatten())
+            });
+        }
+        let (mut witnesses, mut heard) = (BTreeSet::from([self.member()]), Vec::new());
+        while !self.links.lock().is_majority(&witnesses) {
+            if let Ok((member, Some(view))) = probes.join_next().await?
+                && self.is_witness(&view)
+            {
+                witnesses.insert(member);
+                heard.extend(times(&view.heard, Instant::now()));
+            }
+        }
+        // An abandoned call would close its connection.
+        probes.detach_all();
+        heard.extend(times(&self.view().heard, Instant::now()));
+        Some(heard)
+    }
+
+    /// A member that cannot call this one may have the fault itself. Its brokers can then change nothing through it.
+    fn is_witness(&self, view: &View) -> bool {
+        !view.unreachable.contains(&self.member())
+    }
+
     fn on_probe(&self, member: u64, began: Instant, view: Option<View>) {
-        // A member that cannot call this one either has the fault itself, and its brokers can change nothing through it.
-        if let Some(view) = view
-            .as_ref()
-            .filter(|it| !it.unreachable.contains(&self.member()))
-        {
-            self.relay.lock().accept(view.undelivered.clone());
+        if let Some(view) = view.as_ref().filter(|it| self.is_witness(it)) {
+            self.last_heard.lock().on_probe(&view.heard, began);
         }
         let is_late = began.elapsed() > self.options.timing.heartbeat;
         let poor = view.as_ref().map(|it| it.poor.clone());
@@ -85,7 +116,11 @@ impl Core {
         self.links.lock().set_voters(voters, Instant::now())
     }
 
+    /// Waits no longer than an append does. Otherwise a leader whose appends arrive, but are all answered too late,
+    /// would keep the others from electing another.
     async fn probe(&self, member: u64) -> Option<View> {
-        Some(self.hello(&self.peer(member)?).await.ok()?.view)
+        let peer = self.peer(member)?;
+        let answer = timeout(self.options.timing.election_min, self.hello(&peer)).await;
+        Some(answer.ok()?.ok()?.view)
     }
 }
