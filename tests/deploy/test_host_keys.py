@@ -10,7 +10,7 @@ import time
 from deploy.checks import SYSTEM, has_key, status
 from rig import faketime
 from rig.hosts import NAMES
-from rig.waiting import nothing, until
+from rig.waiting import PATIENCE, nothing, until
 
 RECORDS = [str(number) for number in range(20)]
 
@@ -71,6 +71,20 @@ def test_a_host_needs_no_answer_that_it_has_lost(network):
     assert "node:two" not in [it["principal_id"] for it in one.items(f"{SYSTEM} session ls")]
 
 
+def test_a_copy_that_started_while_the_host_was_off_exits_when_the_host_returns(network):
+    one, two = member_and_broker(network)
+    two.stop()
+    copy = network.add("three")
+    shutil.copytree(two.dir, copy.dir)
+    copy.start()
+    until(lambda: copy.attempt("curl -s http://127.0.0.1:8080/metrics").returncode == 0, "the copy's broker to start")
+    two.start()
+    assert copy.service.wait(PATIENCE) != 0
+    found = until(lambda: one.problems("key_copied"), "doctor to report the copy")
+    assert found == {"broker two": {"reason": "key_copied", "from": copy.address}}
+    await_records(one)
+
+
 def test_only_one_holder_of_the_key_signs_in_and_only_until_the_host_is_removed(network):
     one, two = member_and_broker(network)
     copy = network.add("three")
@@ -104,7 +118,10 @@ def test_a_host_without_its_key_returns_with_its_records_at_a_new_address(networ
     moved = network.add("three")
     shutil.move(two.dir.parent, moved.dir.parent)
     (moved.dir / "host.key").unlink()
-    moved.run(f"{invite_again(one, two)} --keep-data --address {moved.address}")
+    join = f"{invite_again(one, two)} --keep-data"
+    for mistake in ("", "--address 10.0.0.33"):
+        moved.refused(f"{join} {mistake}", 2, "8445")
+    moved.run(f"{join} --address {moved.address}")
     moved.start()
     await_records(one)
     until(lambda: has_key(one, two), "the new key to be enrolled")

@@ -64,7 +64,8 @@ impl Proof {
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct KeyHolder {
     pub(crate) process: String,
-    pub(crate) from: IpAddr,
+    /// `None` if the process asks by itself.
+    pub(crate) from: Option<IpAddr>,
 }
 
 impl Member {
@@ -104,7 +105,7 @@ impl Member {
         let url = address_of(&catalogue, name.as_str())?.url(port::HOST, "/v1/key-holder");
         let holder = KeyHolder {
             process: proof.process,
-            from,
+            from: Some(from),
         };
         let request = self.http.post(url).bearer_auth(&token).json(&holder);
         match send(request.timeout(CALL_BACK_TIME)).await {

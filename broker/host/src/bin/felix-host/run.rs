@@ -19,6 +19,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::address::{Address, port};
 use crate::api::{self, Host, Standing};
+use crate::challenge::KEY_IN_USE;
 use crate::client::{self, call, send};
 use crate::failure::Failure;
 use crate::home::{self, Home, Settings};
@@ -95,14 +96,23 @@ pub(crate) async fn host(
     // This drops the host, whose handle would keep the control plane from shutting down.
     let served = async {
         let (host, token) = started?;
-        stop.await;
+        match &host.standing {
+            Standing::Member(_) => stop.await,
+            Standing::Broker(sign_in) => tokio::select! {
+                () = stop => {}
+                failure = sign_in.superseded() => return Err(failure),
+            },
+        }
         if let Some(pod) = &servers.pod {
             pod.wait_to_stop(&host, &token).await;
         }
         Ok(())
     };
-    let served = Box::pin(served).await;
-    served.and(servers.stop().await)
+    match Box::pin(served).await {
+        // A clean stop would hand over the real host's shards.
+        Err(failure) if failure.code == KEY_IN_USE => Err(failure),
+        served => served.and(servers.stop().await),
+    }
 }
 
 /// The parts that have started so far.

@@ -263,17 +263,23 @@ pub(crate) async fn rejoin(
         return Err(Failure::refused("wrong_cluster", message));
     }
     let key = KeyPair::generate()?;
+    let address = host.address.unwrap_or(old.address);
+    let socket = match address.is_local() {
+        true => None,
+        false => Some(listener::bind(address.listen(port::HOST)).await?),
+    };
     let application = Application {
         token: token.to_text(),
         name: old.name,
-        address: host.address.unwrap_or(old.address),
+        address,
         public_key: PublicKey::of(&key),
-        call_back: false,
+        call_back: socket.is_some(),
         share: None,
         keeps_data: true,
     };
     let request = client::trusting(&ca)?.post(member.url(port::HOST, "/v1/join"));
     let grant: Grant = client::call(request.json(&application)).await?;
+    drop(socket);
     // Members of older releases do not check this.
     if grant.name != application.name {
         let message = format!(

@@ -1,6 +1,7 @@
 //! Keeps a host that is not a member signed in. The host proves its key. Until the cluster has that key, it uses the
 //! refresh token that it got when it joined.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -19,6 +20,8 @@ use crate::home::{self, Home, Settings};
 
 /// The timeout of a call, after which the next member is tried.
 const CALL_TIME: Duration = Duration::from_secs(5);
+/// How often a host checks that no other process answers at its address.
+const ADDRESS_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a second holder of the key is reported after its last attempt.
 const COPY_REPORT_TIME: Duration = Duration::from_secs(10 * 60);
 
@@ -33,7 +36,7 @@ pub(crate) struct SignIn {
     refresh: Credential,
     /// Tells this process from another that has a copy of its directory.
     process: String,
-    last_copy: Mutex<Option<(KeyHolder, Instant)>>,
+    last_copy: Mutex<Option<(IpAddr, Instant)>>,
 }
 
 impl SignIn {
@@ -95,12 +98,35 @@ impl SignIn {
         self.token.keep_fresh(renew).await;
     }
 
+    /// Returns if another holder of the key answers at this host's address. This process is then a copy, which signed in
+    /// while the host was stopped.
+    pub(crate) async fn superseded(&self) -> Failure {
+        let url = self.settings.address.url(port::HOST, "/v1/key-holder");
+        let holder = KeyHolder {
+            process: self.process.clone(),
+            from: None,
+        };
+        loop {
+            tokio::time::sleep(ADDRESS_CHECK_INTERVAL).await;
+            let request = self.http.post(&url).bearer_auth(self.token.token());
+            if let Err(failure) = send(request.json(&holder).timeout(CALL_TIME)).await
+                && failure.code == KEY_IN_USE
+            {
+                // The member refuses this, and has the copy reported with its address.
+                let _ = self.prove_key().await;
+                return failure;
+            }
+        }
+    }
+
     /// Refuses and remembers a holder of this host's key that is not this process.
     pub(crate) async fn check_holder(&self, holder: KeyHolder) -> Result<(), Failure> {
         if holder.process == self.process {
             return Ok(());
         }
-        *self.last_copy.lock().await = Some((holder, Instant::now()));
+        if let Some(from) = holder.from {
+            *self.last_copy.lock().await = Some((from, Instant::now()));
+        }
         let Settings { name, address, .. } = &self.settings;
         let message = format!(
             "host {name} is running at {address} with the same key; empty this copy of its directory, and join as a new host"
@@ -110,8 +136,8 @@ impl SignIn {
 
     pub(crate) async fn problem(&self) -> Option<HostProblem> {
         let last_copy = self.last_copy.lock().await;
-        let (holder, at) = last_copy.as_ref()?;
-        let from = holder.from.to_string();
+        let (from, at) = last_copy.as_ref()?;
+        let from = from.to_string();
         (at.elapsed() < COPY_REPORT_TIME).then_some(HostProblem::KeyCopied { from })
     }
 
