@@ -23,6 +23,7 @@ mod names;
 mod ops;
 mod routes;
 mod sasl;
+mod silence;
 mod topics;
 mod upstream;
 mod who;

@@ -25,8 +25,12 @@ pub(crate) const GATHERED_AT_ONCE: usize = 64;
 /// of partitions.
 pub(crate) const DESCRIBED_AT_ONCE: usize = 256;
 
-/// How long Metadata waits for leader epochs before it reports partitions as leaderless. Clients then ask again.
+/// How long Metadata waits for a broker's leader epochs.
 pub(crate) const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// How long it waits for a broker that has missed that time and not answered since. It is above a round trip between
+/// continents.
+pub(crate) const DESCRIBE_TIMEOUT_MIN: Duration = Duration::from_millis(500);
 
 /// Most unanswered requests on one connection. librdkafka allows a million by default, but sends only a few.
 pub(crate) const UNANSWERED_MAX: usize = 64;

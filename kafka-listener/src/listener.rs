@@ -27,6 +27,7 @@ use crate::metrics::Metrics;
 use crate::names::Names;
 use crate::ops;
 use crate::routes::Node;
+use crate::silence::Silence;
 use crate::upstream::{RootsRefused, Upstream};
 use crate::who::{Logins, Who};
 
@@ -48,6 +49,7 @@ pub(crate) struct Shared {
     pub(crate) metrics: Metrics,
     pub(crate) names: Names,
     pub(crate) lagging: Lagging,
+    pub(crate) silence: Silence,
     /// A control plane client with the listener's own token.
     pub(crate) control: felix_controlplane_client::Api,
     pub(crate) upstream: Upstream,
@@ -185,6 +187,7 @@ async fn launch(config: Config, embedding: Embedding) -> Result<Running, StartRe
         broker_readiness: OnceLock::new(),
         names,
         lagging: Lagging::new(control.clone()),
+        silence: Silence::default(),
         control,
         upstream,
         logins,

@@ -228,7 +228,9 @@ async fn found(ctx: &Ctx, topics: &[Arc<Topic>], operations: bool) -> Vec<Metada
             .with_name(Some(TopicName(text(&topic.name))))
             .with_topic_id(Uuid::from_bytes(topic.id));
         match described.next_if(|(next, _)| next.id == topic.id) {
-            Some((_, shards)) => answer.partitions = partitions(&routes, &lagging, topic, shards),
+            Some((_, shards)) => {
+                answer.partitions = partitions(ctx, &routes, &lagging, topic, shards)
+            }
             None => answer.error_code = POLICY_VIOLATION,
         }
         if operations {
@@ -249,6 +251,7 @@ fn takes(room: &mut usize, shards: u32) -> bool {
 }
 
 fn partitions(
+    ctx: &Ctx,
     routes: &Routes<'_>,
     lagging: &Copies,
     topic: &Topic,
@@ -272,10 +275,12 @@ fn partitions(
             .with_offline_replicas(offline.collect())
             .with_replica_nodes(all)
             .with_isr_nodes(routes.node_ids(live().filter(|broker| !lags(*broker))));
-        match shard {
-            Ok(shard) => {
-                partition.with_leader_epoch(shard.generation.try_into().unwrap_or(i32::MAX))
-            }
+        let epoch = match shard {
+            Ok(shard) => Ok(shard.generation),
+            Err(error) => shards::assigned_epoch(ctx, routes, topic, index).ok_or(error),
+        };
+        match epoch {
+            Ok(epoch) => partition.with_leader_epoch(epoch.try_into().unwrap_or(i32::MAX)),
             // Report no error here. The client's next request gets the authorisation error, which is more informative
             // than a missing leader.
             Err(CLUSTER_AUTHORIZATION_FAILED) => partition,

@@ -4,6 +4,8 @@ use std::sync::Arc;
 
 use felix_client::CallFailed;
 use felix_client::raw::{DescribedShard, DescribedStream, List, RawDescribe, StreamName};
+use felix_controlplane_client::FollowerState;
+use tokio::time::{Instant, timeout_at};
 
 use super::brokers::Route;
 use super::{Ctx, too_long};
@@ -46,10 +48,36 @@ pub(super) async fn describe_partitions(
     partitions: Vec<(Route, Partition)>,
 ) -> Vec<Described> {
     let described = ctx.scatter(partitions, |broker, share| async move {
-        let reply = tokio::time::timeout(DESCRIBE_TIMEOUT, ask(ctx, broker, &share)).await;
-        reply.unwrap_or_else(|_| Ok(vec![Err(LEADER_NOT_AVAILABLE); share.len()]))
+        let (silence, now) = (&ctx.shared.silence, Instant::now());
+        let deadline = broker.map_or(now + DESCRIBE_TIMEOUT, |id| silence.on_call(id, now));
+        let reply = timeout_at(deadline, ask(ctx, broker, &share)).await;
+        let shards = reply.unwrap_or_else(|_| Ok(vec![Err(LEADER_NOT_AVAILABLE); share.len()]))?;
+        // After a failed connection another broker answers instead, and describes none of these partitions.
+        if let Some(id) = broker.filter(|_| shards.iter().any(Result::is_ok)) {
+            silence.on_answer(id);
+        }
+        Ok(shards)
     });
     described.await.into_iter().map(Result::flatten).collect()
+}
+
+/// The leader epoch that the catalogue gives a partition, for a leader on another host that did not tell it. Clients
+/// may reach that leader although this listener cannot. `None` for a partition with one copy, whose leader raises the
+/// epoch by itself.
+pub(super) fn assigned_epoch(
+    ctx: &Ctx,
+    routes: &Routes<'_>,
+    topic: &Topic,
+    shard: u32,
+) -> Option<u64> {
+    let placement = routes.catalogue.cluster().placement(&topic.resource)?;
+    let assignment = placement.shards.get(shard as usize)?;
+    let leader = ctx.route(routes, topic, shard).ok()?;
+    let is_current = ctx.shared.names.state() == FollowerState::Following
+        && placement.incarnation == topic.stream.incarnation;
+    let is_replicated = topic.stream.durable && assignment.replicas.len() > 1;
+    let is_served_elsewhere = routes.is_live(leader) && routes.listener(leader) != *routes.own;
+    (is_current && is_replicated && is_served_elsewhere).then_some(assignment.generation.0.into())
 }
 
 /// Whether the leader of every partition agrees that the topic may gain partitions.
