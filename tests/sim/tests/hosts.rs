@@ -14,18 +14,20 @@ fn the_same_seed_gives_an_identical_run() {
 }
 
 #[test]
-fn a_leader_whose_appends_are_answered_too_late_is_replaced() {
-    assert_eq!(violations(325, &[]), [].into());
+fn a_leader_whose_appends_are_answered_too_late_and_that_stays_is_caught() {
+    // Counting the unreachable members prevents this too.
+    let twins = &[Twin::PatientProbes, Twin::OnlyComplaints];
+    is_caught(325, twins, Check::Writes);
 }
 
 #[test]
-fn a_leader_that_reaches_one_member_slowly_and_the_other_not_at_all_gives_way() {
-    assert_eq!(violations(5618, &[]), [].into());
+fn a_leader_that_reaches_one_member_slowly_and_the_other_not_at_all_and_stays_is_caught() {
+    is_caught(5618, &[Twin::OnlyComplaints], Check::Writes);
 }
 
 #[test]
-fn a_member_that_follows_a_deposed_leader_keeps_no_broker_live() {
-    assert_eq!(violations(2204, &[]), [].into());
+fn a_member_that_stays_ready_under_a_deposed_leader_is_caught() {
+    is_caught(2204, &[Twin::StaysReady], Check::Served);
 }
 
 #[test]

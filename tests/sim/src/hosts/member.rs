@@ -16,10 +16,12 @@ use felix_controlplane::{Config, Heartbeats, Instance, Supervisor, WriteFailed};
 use felix_journal::SimDisk;
 use felix_meta::{BrokerId, Catalogue, ClusterCommand, Command, Decision, Event, Revision};
 use parking_lot::Mutex;
+use serde_json::Value;
 use tokio::sync::Notify;
+use tokio::time::sleep;
 
-use super::Twin;
 use super::world::{Failed, World};
+use super::{Plan, Twin};
 use crate::ledger::without_field;
 use crate::random::Random;
 
@@ -35,6 +37,7 @@ pub(super) struct Member {
     /// Each of the two threads does one thing at a time.
     reader: Arc<tokio::sync::Mutex<()>>,
     writer: Arc<tokio::sync::Mutex<()>>,
+    plan: Plan,
 }
 
 impl Member {
@@ -80,6 +83,7 @@ impl Member {
             applied: Arc::new(Mutex::new((Revision(0), Arc::clone(&world.first)))),
             reader: Arc::default(),
             writer: Arc::default(),
+            plan: world.plan,
         })
     }
 
@@ -94,7 +98,11 @@ impl Member {
     }
 
     pub(super) fn is_ready(&self) -> bool {
-        self.core.why_not().is_none()
+        let knows_leader = self
+            .core
+            .leader()
+            .is_some_and(|it| it != self.core.member());
+        self.core.why_not().is_none() || (self.plan.is(Twin::StaysReady) && knows_leader)
     }
 
     fn newest(&self) -> (Revision, Arc<Catalogue>) {
@@ -183,8 +191,20 @@ impl Wire {
     async fn send(&self, to: u32, message: Bytes, limit: Duration) -> Option<Bytes> {
         let world = self.0.upgrade()?;
         let core = &world.member(to)?.core;
+        let is_probe = message.ends_with(br#""ask":"hello"}"#);
         let answering = Box::pin(core.answer(Some(self.1.into()), message));
-        let mut answer = world.net.call((self.1, to), limit, answering).await?;
+        let link = (self.1, to);
+        let mut answer =
+            if world.plan.is(Twin::PatientProbes) && is_probe && world.net.is_only_slow(link) {
+                // The answer is late, but just in time.
+                sleep(2 * Timing::default().heartbeat).await;
+                answering.await
+            } else {
+                world.net.call(link, limit, answering).await?
+            };
+        if world.plan.is(Twin::OnlyComplaints) && is_probe {
+            answer = without_silent_vote(&answer, link).unwrap_or(answer);
+        }
         for (twin, field) in [
             (Twin::NoViews, "view"),
             (Twin::NoLateness, "poor"),
@@ -196,6 +216,25 @@ impl Wire {
         }
         Some(answer)
     }
+}
+
+/// Makes a member that does not complain of the caller find itself poor. The caller then never counts it as better off.
+fn without_silent_vote(answer: &[u8], (from, to): (u32, u32)) -> Option<Bytes> {
+    let mut head: Value = serde_json::from_slice(answer.get(4..)?).ok()?;
+    let view = head.pointer_mut("/here/view")?.as_object_mut()?;
+    let poor = view
+        .entry("poor")
+        .or_insert_with(|| Value::Array(Vec::new()))
+        .as_array_mut()?;
+    if !poor.contains(&from.into()) {
+        poor.push(to.into());
+    }
+    let head = head.to_string();
+    Some(
+        [&(head.len() as u32).to_be_bytes(), head.as_bytes()]
+            .concat()
+            .into(),
+    )
 }
 
 impl Transport for Wire {

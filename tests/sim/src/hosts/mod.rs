@@ -43,6 +43,12 @@ pub enum Twin {
     NoViews,
     /// Members do not tell each other whose answers are late.
     NoLateness,
+    /// A leader counts only the members that complain of it, and not those that it cannot reach.
+    OnlyComplaints,
+    /// A probe succeeds even if its answer takes longer than that of an append may.
+    PatientProbes,
+    /// A member stays ready while it knows a leader's name, even if that leader never calls.
+    StaysReady,
     /// Members do not tell each other which brokers they hear.
     NoWitnesses,
     /// A member starts an election without asking whether it could win.

@@ -41,6 +41,13 @@ impl Net {
             .is_ok()
     }
 
+    /// Whether calls are delayed, and no packet is lost.
+    pub(super) fn is_only_slow(&self, (from, to): (u32, u32)) -> bool {
+        let faults = [self.fault(from, to), self.fault(to, from)];
+        let mut faults = faults.iter().flatten().peekable();
+        faults.peek().is_some() && faults.all(|it| matches!(it, Fault::Delayed { .. }))
+    }
+
     async fn round_trip<T>(
         &self,
         (from, to): (u32, u32),
