@@ -3,12 +3,15 @@
 import contextlib
 import json
 import subprocess
+import threading
+from http.server import BaseHTTPRequestHandler, HTTPServer
 
 from confluent_kafka.admin import AdminClient
 
 from cluster.disks import move_to_small_disk
 from cluster.liveness import await_down
 from rig.cluster import USUAL
+from rig.ports import free_ports
 from rig.waiting import nothing, until
 
 MIB_OF_RECORDS = ["x" * 1023] * 1024
@@ -157,6 +160,23 @@ def test_doctor_says_when_it_names_only_some_of_the_streams(cluster):
     cluster.kill("dev-3")
     await_down(cluster, "dev-3")
     until(lambda: " more: the copy on dev-3" in problems(cluster), "the count of the other streams")
+
+
+def test_doctor_names_each_instance_of_the_control_plane_that_takes_no_writes(shared):
+    class NotReady(BaseHTTPRequestHandler):
+        def do_GET(self):
+            self.send_response(503)
+            self.end_headers()
+            self.wfile.write(b'{"code": "not_ready", "message": "the database does not answer"}')
+
+    with HTTPServer(("127.0.0.1", 0), NotReady) as server:
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        cut_off, stopped = (f"http://127.0.0.1:{port}" for port in (server.server_port, *free_ports(1)))
+        urls = ",".join([cut_off, stopped, shared.controlplane_url])
+        findings = json.loads(shared.attempt("doctor", "--json", "--controlplane-url", urls).stdout)["items"]
+        server.shutdown()
+    found = {it["check"]: it["status"] for it in findings if it["check"].startswith(("instance", "control plane"))}
+    assert found == {"control plane": "ok", f"instance {cut_off}": "problem", f"instance {stopped}": "warning"}
 
 
 def problems(cluster, check="shards"):

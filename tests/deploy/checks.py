@@ -5,7 +5,7 @@ import json
 import shlex
 import threading
 
-from rig.waiting import until
+from rig.waiting import Pending, until
 
 SYSTEM = "felixctl --tenant felix-system"
 JOIN = {"token": f"felix1.0.fsk_default.{'0' * 32}.{'A' * 43}", "name": "x", "address": "x", "public_key": []}
@@ -40,6 +40,18 @@ def statuses(host, url, tokens, body):
 
 def status(host, url, token, body):
     return statuses(host, url, {"": token}, body)[""]
+
+
+def await_problem(client, host, reason, **fields):
+    """Waits until `doctor` finds this problem on the host, and none on any other."""
+
+    def is_named():
+        found = [it for it in client.findings() if it["check"].startswith("broker ") and it["status"] == "problem"]
+        has_cause = any((fields | {"reason": reason}).items() <= (it["problem"] or {}).items() for it in found)
+        causes = [(it["check"], (it["problem"] or {}).get("reason")) for it in found]
+        return (has_cause and {it["check"] for it in found} == {f"broker {host.name}"}) or Pending(causes)
+
+    until(is_named, f"doctor to find {reason} on {host.name}")
 
 
 def has_key(member, host):

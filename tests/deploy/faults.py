@@ -27,14 +27,25 @@ class Fault:
     prepare: Callable = lambda host: None
 
 
-def closed(direction, ports, tcp="", **options):
+def closed(direction, ports, tcp="", action="DROP", **options):
     chain = {"incoming": "INPUT -i eth0", "outgoing": "OUTPUT -o eth0"}[direction]
     rules = [f"{chain} -p {protocol} --dport {port}" for port in ports for protocol in (f"tcp {tcp}", "udp")]
-    return Fault(lambda host: host.firewall(*rules), f"{direction}_blocked", {"ports": ports}, **options)
+    return Fault(lambda host: host.firewall(*rules, action=action), f"{direction}_blocked", {"ports": ports}, **options)
 
 
 def cut_off(host):
     return host.firewall("INPUT -i eth0", "OUTPUT -o eth0")
+
+
+@contextlib.contextmanager
+def other_address(host):
+    def change(old, new):
+        host.run(f"ip address delete {old}/24 dev eth0")
+        host.run(f"ip address add {new}/24 dev eth0")
+
+    change(host.address, "10.0.0.200")
+    yield
+    change("10.0.0.200", host.address)
 
 
 @contextlib.contextmanager
@@ -75,6 +86,26 @@ def hang_disk(host):
         yield
     finally:
         shell(f"fsfreeze --unfreeze {host.dir}")
+
+
+@contextlib.contextmanager
+def break_disk(host):
+    """The file system refuses writes, as after an error. Mounting it again needs its files to be closed."""
+    assert host.dir.is_mount()
+    shell(f"mount -o remount,abort {host.dir}")
+    yield
+    until(lambda: subprocess.run(["umount", host.dir]).returncode == 0, "the disk to be unused")
+    shell(f"mount -o loop {host.log.with_suffix('.image')} {host.dir}")
+
+
+@contextlib.contextmanager
+def fill_disk(host):
+    assert host.dir.is_mount()
+    filler = host.dir / "filler"
+    subprocess.run(["fallocate", "--length", "5G", filler], capture_output=True)
+    subprocess.run(["dd", "if=/dev/zero", f"of={filler}", "bs=1k", "oflag=append", "conv=notrunc"], capture_output=True)
+    yield
+    filler.unlink()
 
 
 @contextlib.contextmanager

@@ -7,8 +7,8 @@ import ssl
 import pytest
 
 from deploy.alerts import firing_on
-from deploy.checks import kcat, uses_pre_vote
-from deploy.faults import FAULTS, cut_off
+from deploy.checks import await_problem, kcat, uses_pre_vote
+from deploy.faults import FAULTS, PORTS, break_disk, closed, cut_off, give_disk, other_address
 from deploy.writers import SHARDS, Writers
 from rig.cluster import USUAL
 from rig.faketime import Clock
@@ -44,18 +44,6 @@ def write_with_new_clients(host):
     return written
 
 
-def await_problem(client, host, reason, **fields):
-    """Waits until `doctor` finds this problem on the host, and none on any other."""
-
-    def is_named():
-        found = [it for it in client.findings() if it["check"].startswith("broker ") and it["status"] == "problem"]
-        has_cause = any((fields | {"reason": reason}).items() <= (it["problem"] or {}).items() for it in found)
-        causes = [(it["check"], (it["problem"] or {}).get("reason")) for it in found]
-        return (has_cause and {it["check"] for it in found} == {f"broker {host.name}"}) or Pending(causes)
-
-    until(is_named, f"doctor to find {reason} on {host.name}")
-
-
 def survive(network, count, role, fault):
     """Applies a fault to the host with this role in the control plane. Returns it, and each writer's longest delay."""
     network.failure_timeout = USUAL
@@ -74,11 +62,7 @@ def survive(network, count, role, fault):
         other = next(host for host in hosts if host is not bad)
         with fault.apply(bad):
             writers.await_progress()
-            if role == "broker" and fault.reason == "outgoing_blocked" and 8443 in fault.fields["ports"]:
-                # It cannot have the token of `doctor` checked, and so tells it nothing.
-                await_problem(other, bad, "no_heartbeats")
-            else:
-                await_problem(other, bad, fault.reason, **fault.fields)
+            await_problem(other, bad, fault.reason, **fault.fields)
             if fault.moves_leaders:
                 until(
                     lambda: nothing([it for it in other.items("felixctl shard ls") if it["leader"] == bad.name]),
@@ -135,6 +119,52 @@ def test_a_host_that_is_cut_off_is_not_ready_and_doctor_tells_it_from_a_stopped_
     await_problem(other, bad, "stopped")
 
 
+def test_a_kafka_listener_that_reaches_no_other_broker_still_names_every_leader(network):
+    one, two, _ = network.cluster(*NAMES[:3])
+    one.run(f"felixctl stream create orders --shards {SHARDS}")
+    one.await_health()
+
+    def leaders(listener):
+        listing = json.loads(" ".join(kcat(listener, "-L -J -t orders -m 60", client=one)))
+        return [it["leader"] for it in listing["topics"][0]["partitions"]]
+
+    expected = until(lambda: -1 not in (found := leaders(one)) and found, "every partition to have a leader")
+    with FAULTS["outgoing-5000"].apply(two):
+        assert leaders(two) == expected and len(set(expected)) == 3
+
+
+def test_doctor_names_a_disk_that_refuses_writes_and_the_host_waits_for_its_repair(network):
+    give_disk(network.add("three"))
+    one, _, three = network.cluster(*NAMES[:3])
+    one.run(f"felixctl stream create orders --shards {SHARDS}")
+    one.await_health()
+    written = publish(one, "orders", "before")
+    with break_disk(three):
+        written |= publish(one, "orders", "during")
+        one.run("felixctl stream create other")
+        for reason in ("disk_failed", "member_stopped"):
+            await_problem(one, three, reason)
+        assert "members" in [it["check"] for it in one.findings()]
+        three.kill()
+        three.start()
+        await_problem(one, three, "starting")
+        await_problem(one, three, "disk_failed")
+    one.await_health()
+    assert set(three.run("felixctl read orders").split()) == written
+
+
+def test_doctor_names_a_changed_address_and_every_port_that_a_firewall_rejects(network):
+    hosts = network.cluster(*NAMES[:3])
+    hosts[0].await_health()
+    bad = with_role("follower", hosts)
+    other = next(host for host in hosts if host is not bad)
+    with other_address(bad):
+        await_problem(other, bad, "address_changed", address=f"{bad.address}:5000")
+    other.await_health()
+    with closed("outgoing", PORTS, action="REJECT").apply(bad):
+        await_problem(other, bad, "outgoing_blocked", ports=PORTS)
+
+
 def test_doctor_does_not_offer_to_give_up_the_only_copy_on_a_host_that_is_cut_off(network):
     hosts = network.cluster(*NAMES[:3])
     hosts[0].run("felixctl stream create single --replication 1")
@@ -145,6 +175,10 @@ def test_doctor_does_not_offer_to_give_up_the_only_copy_on_a_host_that_is_cut_of
         await_problem(other, bad, "unreachable")
         found = until(lambda: [it for it in other.findings() if "single" in it["detail"]], "the shard's problem")
         assert [(it["status"], "--accept-loss" in it["advice"]) for it in found] == [("problem", False)]
+
+
+def test_doctor_without_a_context_blames_no_server(network):
+    assert [it["check"] for it in network.add("laptop").findings()] == ["context"]
 
 
 def test_a_host_measures_its_memory_files_flushes_and_certificate(network):

@@ -53,6 +53,15 @@ def invite_again(member, host):
     return until(lambda: member.attempt(f"felixctl cluster invite --replace {host.name}").stdout.strip(), "a token")
 
 
+def return_empty(member, removed):
+    """The refusal must not spend the invitation."""
+    join = invite_again(member, removed)
+    removed.refused(f"{join} --keep-data", 7, "(removed)")
+    shutil.rmtree(removed.dir)
+    removed.start().run(join)
+    assert json.loads(member.run(f"felixctl broker info {removed.name} --json"))["state"] == "live"
+
+
 def test_a_host_needs_no_answer_that_it_has_lost(network):
     one, two = member_and_broker(network)
     refresh = f"https://{one.address}:8443/v1/tenants/felix-system/token/refresh"
@@ -89,11 +98,11 @@ def test_only_one_holder_of_the_key_signs_in_and_only_until_the_host_is_removed(
     one, two = member_and_broker(network)
     copy = network.add("three")
     shutil.copytree(two.dir, copy.dir, ignore=shutil.ignore_patterns("broker", "*.next", "*.tmp"))
-    copy.start()
+    copy.refused("felix-host run", 7, "(key_in_use)")
     found = until(lambda: one.problems("key_copied"), "doctor to report the copy")
     assert found == {"broker two": {"reason": "key_copied", "from": copy.address}}
     assert not (copy.dir / "broker").exists()
-    copy.kill()
+    assert status(one, url(one, "sign-in"), "", proof(one, "two", two)) == 409
 
     one.run("felixctl broker drain two --wait")
     two.stop()
@@ -108,6 +117,26 @@ def test_only_one_holder_of_the_key_signs_in_and_only_until_the_host_is_removed(
     one.run("felixctl broker remove two --yes")
     until(lambda: status(one, url(one, "status"), token, None) == 401, "the token to be revoked")
     assert status(one, url(one, "sign-in"), "", unused) == 403
+    two.start()
+    until(lambda: "(removed)" in two.log.read_text(), "the host to log its removal")
+    two.stop()
+    return_empty(one, two)
+
+
+def test_a_copy_of_a_member_never_starts_and_a_removed_member_returns_only_empty(network):
+    one, _, three = network.cluster(*NAMES[:3])
+    one.await_health()
+    copy = network.add("four")
+    shutil.copytree(three.dir, copy.dir, ignore=shutil.ignore_patterns("broker", "controlplane", "*.next", "*.tmp"))
+    copy.refused("felix-host run", 7, "(key_in_use)")
+    assert one.problems("key_copied") == {"broker three": {"reason": "key_copied", "from": copy.address}}
+    assert not (copy.dir / "controlplane").exists()
+
+    one.run("felixctl broker remove three --yes")
+    three.stop()
+    three.refused("felix-host run", 7, "(removed)")
+    return_empty(one, three)
+    one.await_health()
 
 
 def test_a_host_without_its_key_returns_with_its_records_at_a_new_address(network):

@@ -25,6 +25,8 @@ HOST_ROUTES = [
     ("/v1/challenge", "two", None),
     ("/v1/sign-in", {"name": "two", "member": "10.0.0.1", "process": "", "signature": []}, set()),
     ("/v1/key-holder", {"process": "", "from": "10.0.0.2"}, set()),
+    ("/v1/key-claim", {"process": "", "signature": []}, set()),
+    ("/v1/self-check", None, None),
     ("/v1/certificate", REPORT["public_key"], {"broker"}),
     ("/v1/report", REPORT, {"broker"}),
     ("/v1/status", None, VIEW),

@@ -112,10 +112,10 @@ class Host:
             self.kill()
 
     @contextlib.contextmanager
-    def firewall(self, *rules):
-        """Drops the packets that match these rules of iptables during the block."""
+    def firewall(self, *rules, action="DROP"):
+        """Drops or rejects the packets that match these rules of iptables during the block."""
         for rule in rules:
-            self.run(f"iptables -A {rule} -j DROP")
+            self.run(f"iptables -A {rule} -j {action}")
         yield
         self.run("iptables -F")
 

@@ -3,7 +3,7 @@
 //! [`crate::Api`] and `felixctl` both send these. Names are strings and some bodies are `impl Serialize`, so that
 //! `felixctl` can pass on the user's input for the server to validate. `Value` is used where `felix-meta` has no type.
 
-use felix_meta::health::{BrokerReport, LaggingCopies};
+use felix_meta::health::{BrokerReport, LaggingCopies, SelfCheck};
 use felix_meta::http::{
     AuditPage, CatalogueSnapshot, ClusterAddresses, DelegateAnswer, DelegateSpec, DevTokenSpec,
     ExchangeSpec, Heartbeat, HeartbeatAnswer, HistoryOverview, HistoryReport, HistoryStoreSpec,
@@ -95,6 +95,7 @@ table! {
     initialize(tenant): POST "/internal/bootstrap/tenants/{tenant}/initialize" with spec: InitializeSpec => InitializeAnswer;
     dev_token(tenant): POST "/internal/bootstrap/tenants/{tenant}/dev-token" with spec: DevTokenSpec => TokenAnswer;
     host_status(): GET "/v1/status" => Value;
+    host_self_check(): GET "/v1/self-check" => SelfCheck;
     host_invite(): POST "/v1/invitations" with spec: Value => Value;
     host_certificates(): GET "/v1/certificates" => Value;
     host_change_certificates(): POST "/v1/certificates" with change: Value => Value;

@@ -111,7 +111,9 @@ impl BrokerSpec {
     }
 }
 
-fn host_address(client_addr: &str, default_port: u16) -> Option<String> {
+/// The address of one of the [`TCP_PORTS`] on the host that has this address for clients.
+#[must_use]
+pub fn host_address(client_addr: &str, default_port: u16) -> Option<String> {
     let (name, port) = client_addr.rsplit_once(':')?;
     let offset = default_port.checked_sub(CLIENT_PORT)?;
     Some(format!(

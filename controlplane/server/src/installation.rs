@@ -21,6 +21,12 @@ impl Installation {
         &self.0.authority
     }
 
+    /// The fatal error that stopped this instance's Raft member, if any.
+    #[must_use]
+    pub fn member_failure(&self) -> Option<String> {
+        self.0.member.as_ref()?.upgrade()?.has_stopped()
+    }
+
     /// Creates the system tenant with its roles, unless it exists.
     pub async fn create(&self) -> Result<(), CallRefused> {
         let rules = |(role, actions): (&'static str, &'static [&'static str])| {

@@ -153,6 +153,8 @@ pub(crate) struct Cluster {
     pub(crate) ports: Mutex<Ports>,
     /// Whether the brokers run in `felix-host`, and so have all the ports of a host.
     pub(crate) is_on_hosts: AtomicBool,
+    /// Whether no interface of this machine has the broker's peer address.
+    pub(crate) lacks_address: AtomicBool,
     /// Whether this broker cannot learn the changes that the rest of its cluster makes.
     pub(crate) is_cut_off: AtomicBool,
     started_leading: Notify,
@@ -223,6 +225,7 @@ impl Cluster {
             reachability: Mutex::default(),
             ports: Mutex::default(),
             is_on_hosts: AtomicBool::default(),
+            lacks_address: AtomicBool::default(),
             is_cut_off: AtomicBool::default(),
             started_leading: Notify::new(),
         }

@@ -2,7 +2,7 @@
 //! state of the network however busy that broker is.
 
 use std::io::ErrorKind;
-use std::net::SocketAddr;
+use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -46,12 +46,30 @@ pub(super) async fn keep_probing(cluster: &Arc<Cluster>) {
                 }
             }
         }
+        if let Some(me) = catalogue.cluster().broker(cluster.me) {
+            probes.spawn(check_own_address(
+                Arc::clone(cluster),
+                me.spec.peer_addr.clone(),
+            ));
+        }
         sleep(INTERVAL).await;
         while probes.try_join_next().is_some() {}
         // A lookup cannot be cancelled and holds a thread, so start no more while a name server hangs.
         while probes.len() > 3 * PEERS_MAX * ports.len() {
             probes.join_next().await;
         }
+    }
+}
+
+async fn check_own_address(cluster: Arc<Cluster>, address: String) {
+    if let Ok(mut resolved) = lookup_host(address).await {
+        let is_foreign = |it: SocketAddr| {
+            UdpSocket::bind((it.ip(), 0)).is_err_and(|it| it.kind() == ErrorKind::AddrNotAvailable)
+        };
+        let lacks_address = resolved.all(is_foreign);
+        cluster
+            .lacks_address
+            .store(lacks_address, Ordering::Relaxed);
     }
 }
 
@@ -69,28 +87,27 @@ fn peers_of(me: BrokerId, cluster: &felix_meta::Cluster) -> Vec<&BrokerRecord> {
 async fn probe(address: &str, default_port: u16) -> Option<Outcome> {
     let resolved = lookup_host(address).await.ok()?;
     let mut attempts: JoinSet<_> = resolved.map(|it| connect(it, default_port)).collect();
+    let mut best = Outcome::Failed;
     while let Some(outcome) = attempts.join_next().await {
-        if !matches!(outcome, Ok(Outcome::Failed)) {
-            return outcome.ok();
+        match outcome.ok()? {
+            Outcome::Failed => {}
+            Outcome::Refused => best = Outcome::Refused,
+            accepted @ (Outcome::Quick | Outcome::Late) => return Some(accepted),
         }
     }
-    Some(Outcome::Failed)
+    Some(best)
 }
 
 async fn connect(address: SocketAddr, default_port: u16) -> Outcome {
     let began = Instant::now();
-    let is_answered = match timeout(TIMEOUT, TcpStream::connect(address)).await {
-        Ok(Ok(_)) => true,
-        // Only members of the control plane listen on these ports.
-        Ok(Err(error)) => {
-            error.kind() == ErrorKind::ConnectionRefused
-                && matches!(default_port, CONTROL_PLANE_PORT | RAFT_PORT)
+    // Only members of the control plane listen on these ports.
+    let is_optional = matches!(default_port, CONTROL_PLANE_PORT | RAFT_PORT);
+    match timeout(TIMEOUT, TcpStream::connect(address)).await {
+        Ok(Ok(_)) if began.elapsed() > LATE_AFTER => Outcome::Late,
+        Ok(Ok(_)) => Outcome::Quick,
+        Ok(Err(error)) if is_optional && error.kind() == ErrorKind::ConnectionRefused => {
+            Outcome::Refused
         }
-        Err(_) => false,
-    };
-    match is_answered {
-        false => Outcome::Failed,
-        true if began.elapsed() > LATE_AFTER => Outcome::Late,
-        true => Outcome::Quick,
+        Ok(Err(_)) | Err(_) => Outcome::Failed,
     }
 }

@@ -1,6 +1,7 @@
 //! Sends the state of this broker's shards to the control plane.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use felix_controlplane_client::Membership;
@@ -72,6 +73,7 @@ fn machine_report(cluster: &Cluster, shared: &Shared) -> BrokerReport {
         is_full: shared.is_disk_full(),
         blocked: cluster.reachability.lock().blocked_peers(),
         links: cluster.ports.lock().reports(),
+        lacks_address: cluster.lacks_address.load(Ordering::Relaxed),
         disk: shared.disk_speed(),
         clock: crate::clock::problem(),
         is_partial: true,

@@ -2,6 +2,7 @@
 
 mod history;
 mod hosts;
+mod instances;
 mod retention;
 mod shards;
 
@@ -109,6 +110,16 @@ pub(super) async fn run(app: &App, wait: bool) -> Result<(), Failure> {
 
 async fn check_all(app: &App, settings: &Settings) -> Vec<Finding> {
     let mut findings = Findings::default();
+    if settings.controlplane_urls().is_err() && settings.brokers().is_err() {
+        let advice = "run `doctor` on a member of the control plane, set FELIX_CREDENTIALS, or select a context";
+        findings.add(
+            Status::Problem,
+            "context",
+            "no cluster is configured here",
+            advice,
+        );
+        return findings.0;
+    }
     let mut api = check_control_plane(app, settings, &mut findings).await;
     if let Some(found) = &api {
         let checked = check_cluster(app, settings, found, &mut findings).await;
@@ -162,7 +173,7 @@ async fn check_control_plane(
     settings: &Settings,
     findings: &mut Findings,
 ) -> Option<Api> {
-    let advice = "check that most members are running (`systemctl status felix`, or `kubectl get pods` on Kubernetes); if the host in this context is down, use another member";
+    let advice = "check that most members are running (`systemctl status felix`, or `kubectl get pods` on Kubernetes); if the host in this context is down or faulty, run `doctor` on another member";
     let api = findings.expect("control plane", app.controlplane(settings).await, advice)?;
     let ready = api.call(routes::ready()).await;
     let is_reached = ready.as_ref().is_err_and(is_not_ready);
@@ -210,6 +221,10 @@ pub(super) fn has_left(broker: &Value) -> bool {
     text(broker, "/node/status/lifecycle") == "left"
 }
 
+fn is_live(broker: &Value) -> bool {
+    broker.pointer("/placement/routable") == Some(&Value::Bool(true))
+}
+
 fn url_of_host(broker: &Value) -> Option<String> {
     let kafka = broker
         .pointer("/node/spec/kafka_addr")
@@ -228,10 +243,15 @@ async fn check_cluster(
     if brokers.is_empty() {
         findings.add(Status::Ok, "cluster", "this is a single node", "");
         shards::check_single_node(app, settings, findings).await;
-        return Ok(());
+        return instances::check(settings, findings).await;
     }
     retention::check_brokers(&brokers, findings);
     let has_hosts = has_hosts(settings)?;
+    let problems_of = |broker: &Value| hosts::read(broker.pointer("/node/status/problems"));
+    let healthy = brokers
+        .iter()
+        .find(|it| is_live(it) && problems_of(it).is_empty());
+    let healthy = healthy.map(|it| text(it, "/node/spec/client_addr"));
     let mut hosts = BTreeMap::new();
     for broker in &brokers {
         let (name, endpoint) = (
@@ -243,16 +263,11 @@ async fn check_cluster(
             shards::check_broker(&check, broker, findings);
             continue;
         }
-        let is_live = broker.pointer("/placement/routable") == Some(&Value::Bool(true));
-        let mut problems = hosts::read(broker.pointer("/node/status/problems"));
+        let is_live = is_live(broker);
+        let mut problems = problems_of(broker);
         let url = url_of_host(broker).filter(|_| has_hosts);
         if !is_live && let Some(url) = &url {
-            hosts::probe(
-                endpoint,
-                &host_api(app, settings, url).await?,
-                &mut problems,
-            )
-            .await;
+            hosts::probe(endpoint, url, healthy, &mut problems).await;
         }
         hosts::report(name, problems, findings);
         let has_fault = hosts::still_runs(name, findings);
@@ -327,6 +342,8 @@ async fn check_cluster(
             }
         }
         check_members(&members, &hosts, findings);
+    } else {
+        instances::check(settings, findings).await?;
     }
     let assignments = super::shard::settled(routes::assignments());
     shards::check_shards(&api.all(assignments).await?, brokers.len(), findings);
@@ -345,6 +362,8 @@ fn check_host(check: &str, status: &Value, asked_ms: i64, findings: &mut Finding
             detail,
             "synchronise the clocks of both machines with NTP",
         );
+        // The host counts its certificate's days by that clock.
+        return;
     }
     let days = number("certificate_days_left");
     if days < CERTIFICATE_DAYS_MIN {
@@ -386,7 +405,8 @@ fn check_installation(hosts: &BTreeMap<&str, Value>, findings: &mut Findings) {
 fn absent_members(members: &[Value], hosts: &BTreeMap<&str, Value>) -> Vec<String> {
     let is_absent = |member: &&Value| {
         let is_its_host = |host: &Value| host.get("member") == member.get("member");
-        text(member, "/role") != "voter" || !hosts.values().any(is_its_host)
+        let runs = |host: &Value| is_its_host(host) && !hosts::has_stopped_member(host);
+        text(member, "/role") != "voter" || !hosts.values().any(runs)
     };
     let describe = |member: &Value| {
         let id = member.get("member").unwrap_or_default();
@@ -399,7 +419,7 @@ fn check_members(members: &[Value], hosts: &BTreeMap<&str, Value>, findings: &mu
     let absent = absent_members(members, hosts);
     let voters = members.len() - absent.len();
     let repair = format!(
-        "bring back the host of {}; replace it only if it is lost",
+        "bring back the host of {}; replace it only if it is lost, or if its broker was removed",
         absent.join(", and of ")
     );
     let (status, advice) = match members.len() {

@@ -220,6 +220,14 @@ impl Cluster {
         self.brokers().find(|broker| broker.spec.node_id == *name)
     }
 
+    /// Whether the broker of this name was removed, and no other has taken the name since.
+    #[must_use]
+    pub fn was_removed(&self, name: &NodeId) -> bool {
+        let mut named = self.brokers.values().filter(|it| it.spec.node_id == *name);
+        named.any(|it| it.mode == BrokerMode::Removed)
+            && self.holders().all(|it| it.spec.node_id != *name)
+    }
+
     /// Whether a broker is registered and live.
     #[must_use]
     pub fn is_live(&self, id: BrokerId) -> bool {

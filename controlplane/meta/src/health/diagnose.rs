@@ -47,12 +47,13 @@ impl LinkReport {
     }
 }
 
-/// The ports that a broker finds closed on several peers, and open on none.
+/// The ports that a broker finds closed on several peers, and accepted by none.
 #[must_use]
 pub fn closed_everywhere(links: &[LinkReport]) -> BTreeSet<u16> {
     let is_closed = |port: &u16| {
         let closed = links.iter().filter(|it| it.closed.contains(port));
-        closed.count() >= WITNESSES_MIN && !links.iter().any(|it| it.open.contains(port))
+        let accepts = |it: &LinkReport| it.open.contains(port) && !it.unused.contains(port);
+        closed.count() >= WITNESSES_MIN && !links.iter().any(accepts)
     };
     TCP_PORTS.into_iter().filter(is_closed).collect()
 }
@@ -90,7 +91,10 @@ impl ClusterHealth {
         let mut problems = Vec::new();
         // On a slow link, ports can seem closed.
         if faults.slow_link_witnesses.is_empty() {
-            if !faults.incoming.is_empty() {
+            if faults.incoming.contains(&PEER_PORT) && self.has_lost_address(broker.id) {
+                let address = broker.spec.client_addr.clone();
+                problems.push(HostProblem::AddressChanged { address });
+            } else if !faults.incoming.is_empty() {
                 problems.push(HostProblem::IncomingBlocked {
                     witnesses: names(&faults.incoming_witnesses),
                     ports: broker.spec.ports(&faults.incoming),
@@ -152,6 +156,13 @@ impl ClusterHealth {
             faults.disk = own.disk.stall().or_else(|| self.slow_disk(own.disk));
         }
         faults
+    }
+
+    /// A broker behind NAT lacks its address too, but is reached there.
+    fn has_lost_address(&self, broker: BrokerId) -> bool {
+        let mut links = self.reports.values().flat_map(|it| &it.links);
+        self.report(broker).is_some_and(|it| it.lacks_address)
+            && !links.any(|it| it.broker == broker && it.open.contains(&CLIENT_PORT))
     }
 
     /// The brokers whose reports show a fault, or none if they are too few.

@@ -8,9 +8,9 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "reason", rename_all = "snake_case")]
 pub enum HostProblem {
-    /// The broker runs, but other brokers cannot connect to some of its ports.
+    /// Other machines cannot connect to some of the broker's ports.
     IncomingBlocked {
-        /// The names of the brokers that saw this.
+        /// The names of the machines that saw this.
         witnesses: Vec<String>,
         /// The TCP ports that are known not to answer.
         ports: BTreeSet<u16>,
@@ -19,6 +19,11 @@ pub enum HostProblem {
     OutgoingBlocked {
         /// The TCP ports.
         ports: BTreeSet<u16>,
+    },
+    /// The broker runs on a machine that lacks its address, and other brokers cannot reach it there.
+    AddressChanged {
+        /// Its address for clients.
+        address: String,
     },
     /// Packets to or from the machine are lost or much delayed.
     SlowLink {
@@ -35,6 +40,16 @@ pub enum HostProblem {
         /// For how long.
         seconds: u64,
     },
+    /// The disk refuses writes, as when its file system has turned read-only.
+    DiskFailed {
+        /// The operating system's message.
+        error: String,
+    },
+    /// The host's member of the control plane has stopped for good, although its process runs.
+    MemberStopped {
+        /// The error that stopped it.
+        error: String,
+    },
     /// The broker is marked down, and its machine refuses connections.
     Stopped {
         /// Its address for clients.
@@ -47,6 +62,8 @@ pub enum HostProblem {
     },
     /// The broker is marked down, although its process accepts connections.
     NoHeartbeats,
+    /// The host runs, but has not started its broker yet.
+    Starting,
     /// The machine's clock disagrees with a majority of the brokers.
     ClockOff {
         /// Negative if the clock is behind.
@@ -64,7 +81,7 @@ pub enum HostProblem {
         /// How long until the broker trusts its own clock.
         seconds_left: u64,
     },
-    /// Another machine tried to sign in with this host's key.
+    /// Another machine tried to use this host's key in the last ten minutes.
     KeyCopied {
         /// That machine's IP address.
         from: String,
@@ -74,17 +91,30 @@ pub enum HostProblem {
     Unknown,
 }
 
+/// The problems that can keep a host from checking a token, so it tells them to any caller.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SelfCheck {
+    /// The time by the machine's clock, in Unix milliseconds.
+    pub now_ms: u64,
+    /// Causes come before symptoms.
+    pub problems: Vec<HostProblem>,
+}
+
 /// The action that ends a [`HostProblem`]. Only tools for operators turn it into a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Remedy {
     /// Let connections to the host's ports through.
     OpenPorts,
+    /// Give the machine its address back, or tell the cluster the new one.
+    SetAddress,
     /// Find out where packets are lost or delayed.
     CheckNetwork,
     /// Repair, relieve or replace the disk.
     CheckDisk,
     /// Start the broker, or replace it if its disk is lost.
     StartHost,
+    /// End the cause, and restart the host.
+    RestartHost,
     /// Restore the machine's power or network, or replace it if it is lost.
     ReconnectHost,
     /// Look for the cause on the host.
@@ -117,7 +147,7 @@ impl HostProblem {
                 "incoming_blocked",
                 Remedy::OpenPorts,
                 format!(
-                    "it runs, but incoming connections from {} fail on these TCP ports: {}",
+                    "incoming connections from {} fail on these TCP ports: {}",
                     witnesses.join(", "),
                     list(ports)
                 ),
@@ -126,6 +156,11 @@ impl HostProblem {
                 "outgoing_blocked",
                 Remedy::OpenPorts,
                 format!("its outgoing connections to the other brokers fail on these TCP ports: {}", list(ports)),
+            ),
+            Self::AddressChanged { address } => (
+                "address_changed",
+                Remedy::SetAddress,
+                format!("it runs, but its machine does not have the address {address}, and no other broker reaches it there"),
             ),
             Self::SlowLink { witnesses } => (
                 "slow_link",
@@ -142,6 +177,16 @@ impl HostProblem {
                 Remedy::CheckDisk,
                 format!("its disk has finished no write for {seconds} s"),
             ),
+            Self::DiskFailed { error } => (
+                "disk_failed",
+                Remedy::CheckDisk,
+                format!("its disk refuses writes: {error}"),
+            ),
+            Self::MemberStopped { error } => (
+                "member_stopped",
+                Remedy::RestartHost,
+                format!("its member of the control plane has stopped: {error}"),
+            ),
             Self::Stopped { address } => (
                 "stopped",
                 Remedy::StartHost,
@@ -157,10 +202,15 @@ impl HostProblem {
                 Remedy::InspectHost,
                 "it is down, although its process accepts connections; it is starting, stalled or cannot reach the control plane".into(),
             ),
+            Self::Starting => (
+                "starting",
+                Remedy::InspectHost,
+                "it runs, but has not finished starting".into(),
+            ),
             Self::ClockOff { seconds_ahead } => (
                 "clock_off",
                 Remedy::SetClock,
-                format!("its clock is {}, so it uses the other brokers' time", skew(*seconds_ahead)),
+                format!("its clock is {}, compared with the other brokers' clocks", skew(*seconds_ahead)),
             ),
             Self::ClockJumped { seconds_ahead, seconds_left } => (
                 "clock_jumped",
@@ -178,7 +228,7 @@ impl HostProblem {
             Self::KeyCopied { from } => (
                 "key_copied",
                 Remedy::ReplaceKey,
-                format!("another process, at {from}, has its key and was refused"),
+                format!("another process, at {from}, tried to use its key in the last ten minutes, and was refused"),
             ),
             Self::Unknown => (
                 "unknown",
@@ -200,9 +250,12 @@ impl HostProblem {
             self,
             Self::IncomingBlocked { .. }
                 | Self::OutgoingBlocked { .. }
+                | Self::AddressChanged { .. }
                 | Self::SlowLink { .. }
                 | Self::DiskStalled { .. }
+                | Self::DiskFailed { .. }
                 | Self::NoHeartbeats
+                | Self::Starting
         )
     }
 }

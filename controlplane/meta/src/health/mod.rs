@@ -17,7 +17,7 @@ use std::sync::Arc;
 use felix_model::ShardIndex;
 
 pub use self::diagnose::closed_everywhere;
-pub use self::host::{Description, HostProblem, Remedy};
+pub use self::host::{Description, HostProblem, Remedy, SelfCheck};
 pub use self::problem::Problem;
 pub use self::report::{
     BrokerReport, CopyReport, CopyState, DiskSpeed, Fault, LaggingCopies, LaggingShard, LinkReport,

@@ -27,6 +27,8 @@ pub enum Outcome {
     Quick,
     /// A packet was lost or waited in a long queue.
     Late,
+    /// The machine refused a port on which only some hosts listen. That is a failure if the port has accepted before.
+    Refused,
     /// The port did not answer.
     Failed,
 }
@@ -40,6 +42,8 @@ struct Link {
     is_live: bool,
     /// The failures since each port last answered.
     failures: BTreeMap<u16, u32>,
+    /// The ports that have accepted a connection since the broker was last down.
+    accepted: BTreeSet<u16>,
     late_rounds: BTreeSet<u64>,
 }
 
@@ -53,6 +57,7 @@ impl Ports {
             // The ports of a stopped broker are closed too, and must not look so once it has started.
             if !std::mem::replace(&mut link.is_live, *is_live) {
                 link.failures.clear();
+                link.accepted.clear();
             }
         }
     }
@@ -64,8 +69,12 @@ impl Ports {
         };
         let failures = link.failures.entry(port).or_default();
         *failures = match outcome {
-            Outcome::Failed => failures.saturating_add(1),
-            Outcome::Quick | Outcome::Late => 0,
+            Outcome::Refused if !link.accepted.contains(&port) => 0,
+            Outcome::Refused | Outcome::Failed => failures.saturating_add(1),
+            Outcome::Quick | Outcome::Late => {
+                link.accepted.insert(port);
+                0
+            }
         };
         if outcome == Outcome::Late {
             link.late_rounds.insert(round);
@@ -80,9 +89,11 @@ impl Ports {
                 let found = link.failures.iter().filter(|(_, count)| wanted(**count));
                 found.map(|(port, _)| *port).collect()
             };
+            let open: BTreeSet<u16> = ports(|failures| failures == 0);
             LinkReport {
                 broker: *broker,
-                open: ports(|failures| failures == 0),
+                unused: &open - &link.accepted,
+                open,
                 closed: ports(|failures| failures >= FAILURES_MIN),
                 is_slow: link.late_rounds.len() >= LATE_ROUNDS_MIN,
             }
@@ -93,7 +104,7 @@ impl Ports {
 
 #[cfg(test)]
 mod tests {
-    use super::Outcome::{Failed, Late, Quick};
+    use super::Outcome::{Failed, Late, Quick, Refused};
     use super::*;
 
     #[test]
@@ -102,6 +113,13 @@ mod tests {
         assert_eq!(after(false, &[Failed; 9]).closed, [].into());
         let unsure = after(true, &[Failed, Quick, Failed, Failed]);
         assert_eq!((unsure.open.len(), unsure.closed.len()), (0, 0));
+    }
+
+    #[test]
+    fn a_port_that_refuses_is_closed_only_if_it_has_accepted_before() {
+        assert_eq!(after(true, &[Refused; 3]).unused, [5000].into());
+        let rejected = after(true, &[Quick, Refused, Refused, Refused]);
+        assert_eq!(rejected.closed, [5000].into());
     }
 
     #[test]

@@ -34,10 +34,13 @@ pub struct BrokerReport {
     /// The brokers that connect to it, but do not accept its connections.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub blocked: Vec<BrokerId>,
-    /// The results of connecting to a few other brokers. Each has `broker`, `open`, `closed` and `is_slow`.
+    /// The results of connecting to a few other brokers. Each has `broker`, `open`, `closed` and `is_slow`, and may have `unused`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schema(value_type = Vec<Object>)]
     pub links: Vec<LinkReport>,
+    /// Whether no interface of its machine has its peer address, as after a change of address or behind NAT.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub lacks_address: bool,
     /// Its disk's `flush_micros` and `stalled_seconds`.
     #[serde(default)]
     #[schema(value_type = Object)]
@@ -80,10 +83,9 @@ impl BrokerReport {
         self.unreachable.len() <= BROKERS_MAX
             && self.blocked.len() <= BROKERS_MAX
             && self.links.len() <= BROKERS_MAX
-            && self
-                .links
-                .iter()
-                .all(|it| it.open.len() + it.closed.len() <= TCP_PORTS.len())
+            && self.links.iter().all(|it| {
+                it.open.len() + it.closed.len() <= TCP_PORTS.len() && it.unused.is_subset(&it.open)
+            })
             && self.version.as_ref().is_none_or(|it| it.len() <= 64)
             && self.set_aside.len() <= SHARDS_REPORTED_MAX
             && self.losses.len() <= SHARDS_REPORTED_MAX
@@ -99,6 +101,9 @@ pub struct LinkReport {
     pub broker: BrokerId,
     /// The ports that answered the last attempt.
     pub open: BTreeSet<u16>,
+    /// The open ports that have only ever refused. A firewall at either end may do that too.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub unused: BTreeSet<u16>,
     /// The ports that have not answered for seconds, although the broker is live.
     pub closed: BTreeSet<u16>,
     /// Whether many answers were late.

@@ -25,6 +25,22 @@ fn a_closed_port_is_blamed_on_the_one_broker_that_differs() {
 }
 
 #[test]
+fn a_broker_that_lacks_its_address_has_changed_it_only_if_it_is_not_reached_there() {
+    let closed = |ports: &[u16]| {
+        blamed(|from, report| {
+            report.lacks_address = from == 2;
+            for link in &mut report.links {
+                let is_closed = |port: &u16| link.broker.0 == 2 && ports.contains(port);
+                (link.closed, link.open) = [5000, 5001].into_iter().partition(is_closed);
+            }
+        })
+    };
+    assert_eq!(closed(&[5000, 5001]), [(2, "address_changed")]);
+    assert_eq!(closed(&[5001]), [(2, "incoming_blocked")]);
+    assert_eq!(closed(&[]), []);
+}
+
+#[test]
 fn a_broker_with_a_slow_link_cannot_blame_the_others() {
     let slow = |is_slow: fn(u32, u32) -> bool| {
         blamed(|from, report| {
@@ -96,6 +112,7 @@ fn blamed(change: impl Fn(u32, &mut BrokerReport)) -> Vec<(u32, &'static str)> {
         let links = (1..=3).filter(|to| *to != id).map(|to| LinkReport {
             broker: BrokerId(to),
             open: [5001].into(),
+            unused: [].into(),
             closed: [].into(),
             is_slow: false,
         });

@@ -15,6 +15,7 @@ use axum::routing::{get, post};
 use axum::{Json, Router};
 use felix_broker::{OwnProblems, Running, ShardCopier};
 use felix_controlplane::{Authorized, HostOperation, HostRequest};
+use felix_meta::health::{HostProblem, SelfCheck};
 use felix_meta::installation;
 use felix_model::NodeId;
 use serde::Deserialize;
@@ -22,16 +23,18 @@ use serde_json::{Value, json};
 
 use crate::archive;
 use crate::certificates::{self, PublicKey};
-use crate::challenge::{KeyHolder, Proof};
+use crate::challenge::Proof;
 use crate::client::{call, send};
+use crate::disk::DiskTest;
 use crate::failure::Failure;
 use crate::home::{self, Home, Settings};
+use crate::key_guard::{KeyGuard, KeyHolder};
 use crate::member::Member;
 use crate::registrar::{Application, Grant, Purpose};
 use crate::rotation::{Change, Renewal, Report};
 use crate::sign_in::SignIn;
 
-const BODY_BYTES_MAX: usize = 16 * 1024;
+pub(crate) const BODY_BYTES_MAX: usize = 16 * 1024;
 /// How long a request other than a download may take.
 const REQUEST_TIME: Duration = Duration::from_secs(60);
 
@@ -42,7 +45,9 @@ pub(crate) struct Host {
     pub(crate) http: reqwest::Client,
     pub(crate) copier: ShardCopier,
     pub(crate) standing: Standing,
+    pub(crate) guard: Arc<KeyGuard>,
     problems: OwnProblems,
+    disk: DiskTest,
 }
 
 /// How a host reaches the control plane.
@@ -59,17 +64,36 @@ impl Host {
         settings: Settings,
         http: reqwest::Client,
         standing: Standing,
+        guard: Arc<KeyGuard>,
         broker: &Running,
     ) -> Result<Self, Failure> {
         archive::clear_staging(&home)?;
         Ok(Self {
+            disk: DiskTest::new(&home),
             home,
             settings,
             http,
             copier: broker.copier(),
             problems: broker.own_problems(),
             standing,
+            guard,
         })
+    }
+
+    /// The problems that the control plane may not know of.
+    async fn problems(&self) -> Vec<HostProblem> {
+        let mut problems = self.problems.list();
+        // The broker notices a stall by itself, but only while it writes.
+        if problems.is_empty() {
+            problems.extend(self.disk.problem().await);
+        }
+        let failure = self
+            .member()
+            .ok()
+            .and_then(|it| it.installation.member_failure());
+        problems.extend(failure.map(|error| HostProblem::MemberStopped { error }));
+        problems.extend(self.guard.problem().await);
+        problems
     }
 
     pub(crate) fn member(&self) -> Result<&Member, Failure> {
@@ -82,6 +106,9 @@ impl Host {
 }
 
 pub(crate) fn router(host: Arc<Host>) -> Router {
+    let problems = host.problems.clone();
+    let self_check = self_check_router(move || problems.list());
+    let key_claims = host.guard.router();
     Router::new()
         .route("/v1/ca", get(authorities))
         .route("/v1/join", post(join))
@@ -98,8 +125,27 @@ pub(crate) fn router(host: Arc<Host>) -> Router {
         .route("/v1/backup/step", post(archive::step))
         .route("/v1/backup/shard", post(archive::shard))
         .route("/v1/backup/ledger", post(archive::ledger))
-        .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
         .with_state(host)
+        .merge(self_check)
+        .merge(key_claims)
+        .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
+}
+
+/// Serves a [`SelfCheck`], which needs no token.
+pub(crate) fn self_check_router(
+    problems: impl Fn() -> Vec<HostProblem> + Clone + Send + Sync + 'static,
+) -> Router {
+    let answer = move || {
+        std::future::ready(Json(SelfCheck {
+            now_ms: clock_ms(),
+            problems: problems(),
+        }))
+    };
+    Router::new().route("/v1/self-check", get(answer))
+}
+
+fn clock_ms() -> u64 {
+    felix_process::clock::system_time().as_millis() as u64
 }
 
 /// A caller with `node.view` on the cluster. It has no `Debug`, because it holds a token.
@@ -199,16 +245,12 @@ async fn status(State(host): State<Arc<Host>>, _: Caller) -> Result<Json<Value>,
             .is_some_and(|all| all.rotation.is_some())
     };
     let is_separate = |member: &Member| member.is_separate(&member.authority().catalogue());
-    let mut problems = host.problems.list();
-    if let Standing::Broker(sign_in) = &host.standing {
-        problems.extend(sign_in.problem().await);
-    }
     Ok(Json(json!({
-        "problems": problems,
+        "problems": host.problems().await,
         "name": host.settings.name,
         "member": host.settings.member,
         "version": env!("CARGO_PKG_VERSION"),
-        "now_ms": felix_process::clock::system_time().as_millis() as u64,
+        "now_ms": clock_ms(),
         "certificate_days_left": certificates::days_left(&host.home)?,
         "disk_free_bytes": disk.f_bavail.saturating_mul(disk.f_frsize),
         "disk_bytes": disk.f_blocks.saturating_mul(disk.f_frsize),
@@ -292,15 +334,11 @@ async fn key_holder(
     caller: Caller,
     Json(holder): Json<KeyHolder>,
 ) -> Result<(), Failure> {
-    match &host.standing {
-        Standing::Broker(sign_in) if caller.broker(&host)? == host.settings.name => {
-            sign_in.check_holder(holder).await
-        }
-        Standing::Broker(_) | Standing::Member(_) => Err(Failure::refused(
-            "forbidden",
-            "this needs the token of this host",
-        )),
+    if caller.broker(&host)? != host.settings.name {
+        let message = "this needs the token of this host";
+        return Err(Failure::refused("forbidden", message));
     }
+    host.guard.check_holder(holder).await
 }
 
 /// Serves the route through which hosts of older releases renew their certificates.

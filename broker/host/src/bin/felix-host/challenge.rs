@@ -5,7 +5,6 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::time::Duration;
 
 use felix_meta::installation::NODE_PREFIX;
 use felix_meta::{Catalogue, CertificateCommand};
@@ -17,14 +16,9 @@ use crate::address::{Address, port};
 use crate::certificates::PublicKey;
 use crate::client::send;
 use crate::failure::Failure;
+use crate::key_guard::{ANSWER_TIME, KEY_IN_USE, KeyHolder};
 use crate::member::Member;
 use crate::rotation::address_of;
-
-/// The code that refuses a second holder of a running host's key.
-pub(crate) const KEY_IN_USE: &str = "key_in_use";
-
-/// A host that does not answer within this time counts as stopped.
-const CALL_BACK_TIME: Duration = Duration::from_secs(2);
 
 /// The open challenge of each host. Only a valid proof ends one, so a stranger can neither spoil it nor fill the table.
 pub(crate) type Challenges = Mutex<BTreeMap<NodeId, String>>;
@@ -60,21 +54,17 @@ impl Proof {
     }
 }
 
-/// A process that has proved a host's key. The member shows it to that host, which objects if it is another.
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct KeyHolder {
-    pub(crate) process: String,
-    /// `None` if the process asks by itself.
-    pub(crate) from: Option<IpAddr>,
-}
-
 impl Member {
     pub(crate) async fn challenge(&self, name: NodeId) -> Result<String, Failure> {
-        if self.authority().catalogue().host_key(&name).is_none() {
-            return Err(Failure::conflict(
-                "no_host_key",
-                format!("the cluster has no key for host {name}"),
-            ));
+        let catalogue = self.authority().catalogue();
+        if catalogue.host_key(&name).is_none() {
+            return Err(match catalogue.cluster().was_removed(&name) {
+                true => Failure::removed(&name),
+                false => Failure::conflict(
+                    "no_host_key",
+                    format!("the cluster has no key for host {name}"),
+                ),
+            });
         }
         let fresh = felix_auth::random_id().map_err(Failure::failed)?;
         Ok(self
@@ -105,10 +95,10 @@ impl Member {
         let url = address_of(&catalogue, name.as_str())?.url(port::HOST, "/v1/key-holder");
         let holder = KeyHolder {
             process: proof.process,
-            from: Some(from),
+            from,
         };
         let request = self.http.post(url).bearer_auth(&token).json(&holder);
-        match send(request.timeout(CALL_BACK_TIME)).await {
+        match send(request.timeout(ANSWER_TIME)).await {
             Err(failure) if failure.code == KEY_IN_USE => {
                 tracing::warn!(%name, %from, "refused a second holder of a running host's key");
                 Err(failure)

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use felix_process::tls::{ReloadingRoots, client_config};
-use reqwest::{Certificate, Client, ClientBuilder, RequestBuilder, Response};
+use reqwest::{Certificate, Client, ClientBuilder, RequestBuilder, Response, StatusCode};
 use serde::de::DeserializeOwned;
 
 use crate::address::{Address, port};
@@ -45,6 +45,10 @@ pub(crate) async fn fetch_authority(
             causes.last().unwrap_or(first)
         ))
     })?;
+    if response.status() == StatusCode::SERVICE_UNAVAILABLE {
+        let message = format!("{member} is starting; try again, with the same token");
+        return Err(Failure::unavailable(message));
+    }
     if response
         .content_length()
         .is_some_and(|bytes| bytes <= CA_BYTES_MAX)

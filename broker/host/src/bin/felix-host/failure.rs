@@ -5,7 +5,11 @@ use std::process::ExitCode;
 use axum::Json;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
+use felix_model::NodeId;
 use serde::{Deserialize, Serialize};
+
+/// The code that refuses a removed host. The control plane refuses its broker with the same one.
+pub(crate) const REMOVED: &str = "removed";
 
 #[derive(Debug, Serialize, Deserialize, thiserror::Error)]
 #[error("{message} ({code})")]
@@ -41,6 +45,13 @@ impl Failure {
         Self::invalid(format!(
             "the cluster has no host named {name}; `felixctl broker ls` lists them"
         ))
+    }
+
+    pub(crate) fn removed(name: &NodeId) -> Self {
+        let message = format!(
+            "host {name} was removed, so its records cannot return; to bring it back, stop it, empty its directory, run `felixctl cluster invite --replace {name}` on a member, and join without --keep-data"
+        );
+        Self::conflict(REMOVED, message)
     }
 
     pub(crate) fn unavailable(message: impl Into<String>) -> Self {

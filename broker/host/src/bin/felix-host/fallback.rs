@@ -26,23 +26,20 @@ pub(crate) async fn keep_choosing(member: Arc<Member>) {
             .await
             .is_none()
         {
-            other = first_ready(&member, other_hosts(&member)).await;
+            other = first_ready(&member, other_urls(&member)).await;
             if let Some(url) = &other {
                 tracing::warn!(url, "this host's member takes no writes; using another");
             }
         }
         addresses.switch_to(other.as_ref().unwrap_or(&own));
-        addresses.set_members(other.iter().flat_map(|_| other_hosts(&member)).collect());
+        addresses.set_members(other.iter().flat_map(|_| other_urls(&member)).collect());
         sleep(INTERVAL).await;
     }
 }
 
-fn other_hosts(member: &Member) -> Vec<String> {
-    let catalogue = member.authority().catalogue();
-    let specs = catalogue.cluster().brokers().map(|broker| &broker.spec);
-    let others = specs.filter(|spec| spec.node_id != member.settings.name);
-    let addresses = others.filter_map(|spec| spec.address(port::CONTROL_PLANE));
-    addresses.map(|it| format!("https://{it}")).collect()
+fn other_urls(member: &Member) -> Vec<String> {
+    let hosts = member.other_hosts().into_iter();
+    hosts.map(|it| it.url(port::CONTROL_PLANE, "")).collect()
 }
 
 async fn first_ready(member: &Member, urls: Vec<String>) -> Option<String> {

@@ -60,11 +60,14 @@ pub(crate) struct Home(PathBuf);
 
 impl Home {
     pub(crate) fn open(directory: &Path) -> Result<Self, Failure> {
-        let created = fs::DirBuilder::new()
-            .recursive(true)
-            .mode(0o700)
-            .create(directory);
-        created.map_err(|error| in_file(directory, error))?;
+        // On a hung disk, creating a directory blocks even if it exists.
+        if !directory.is_dir() {
+            let created = fs::DirBuilder::new()
+                .recursive(true)
+                .mode(0o700)
+                .create(directory);
+            created.map_err(|error| in_file(directory, error))?;
+        }
         if rustix::process::geteuid().is_root() && directory.metadata()?.uid() != 0 {
             return Err(in_file(
                 directory,

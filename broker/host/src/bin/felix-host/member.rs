@@ -12,6 +12,7 @@ use felix_meta::{Catalogue, installation, service_principal};
 use felix_model::{NodeId, TenantId};
 
 use crate::accounts::{Accounts, member_account};
+use crate::address::Address;
 use crate::certificates::Terms;
 use crate::challenge::Challenges;
 use crate::client;
@@ -55,6 +56,16 @@ impl Member {
     pub(crate) async fn catalogue(&self) -> Result<Arc<Catalogue>, Failure> {
         let confirmed = self.authority().confirmed().await;
         confirmed.map_err(|error| Failure::unavailable(error.to_string()))
+    }
+
+    /// The addresses of the other hosts, as far as this member knows them.
+    pub(crate) fn other_hosts(&self) -> Vec<Address> {
+        let catalogue = self.authority().catalogue();
+        let specs = catalogue.cluster().brokers().map(|broker| &broker.spec);
+        let others = specs.filter(|spec| spec.node_id != self.settings.name);
+        others
+            .filter_map(|it| it.client_addr.parse().ok())
+            .collect()
     }
 
     /// The hosts' accounts. They are in the installation's tenant if it exists, otherwise in the applications'

@@ -205,6 +205,9 @@ impl Member {
         let invitation = self.invitation(&catalogue, &application.token.parse()?);
         let invitation = invitation.ok_or_else(bad_token)?;
         let (purpose, address) = (Purpose::of(invitation), &application.address);
+        if application.keeps_data && catalogue.cluster().was_removed(&application.name) {
+            return Err(Failure::removed(&application.name));
+        }
         if application.keeps_data && purpose != Purpose::Replace(application.name.clone()) {
             let message = format!(
                 "--keep-data needs a token from `felixctl cluster invite --replace {}`",
@@ -295,7 +298,7 @@ impl Member {
     }
 
     fn check_lost(&self, catalogue: &Catalogue, name: &NodeId) -> Result<(), Failure> {
-        if !self.is_known(catalogue, name) {
+        if !self.is_known(catalogue, name) && !catalogue.cluster().was_removed(name) {
             return Err(Failure::unknown_host(name.as_str()));
         }
         let broker = catalogue.cluster().broker_named(name.as_str());

@@ -7,9 +7,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use felix_broker::StartRefused;
 use felix_controlplane::{ControlPlane, RaftState, StorageBackend};
-use felix_controlplane_client::{Exchanger, Held, wait_for_control_plane};
-use felix_host::Broker;
+use felix_controlplane_client::{CallFailed, Exchanger, Held, wait_for_control_plane};
+use felix_host::{Broker, BrokerFailed};
 use felix_meta::http::{ExchangeSpec, Page};
 use felix_process::stop_signal;
 use serde_json::{Value, json};
@@ -19,13 +20,14 @@ use tokio::time::{sleep, timeout};
 
 use crate::address::{Address, port};
 use crate::api::{self, Host, Standing};
-use crate::challenge::KEY_IN_USE;
 use crate::client::{self, call, send};
-use crate::failure::Failure;
+use crate::failure::{Failure, REMOVED};
 use crate::home::{self, Home, Settings};
+use crate::key_guard::KEY_IN_USE;
 use crate::member::Member;
 use crate::pod::Pod;
 use crate::sign_in::SignIn;
+use crate::starting::Starting;
 use crate::{fallback, forward, listener, upkeep};
 
 const POLL: Duration = Duration::from_millis(200);
@@ -70,7 +72,7 @@ pub(crate) async fn broker_only(files: &ConfigFiles) -> Result<(), Failure> {
         _ => felix_broker::Config::node_token(),
     };
     let running = tokio::select! {
-        started = start_broker(broker, kafka, token.map(|token| Held::new(token.trim()))) => started?,
+        started = start_broker(broker, kafka, token.map(|token| Held::new(token.trim()))) => started.map_err(Failure::failed)?,
         () = &mut stop => return Ok(()),
     };
     stop.await;
@@ -84,7 +86,10 @@ pub(crate) async fn host(
 ) -> Result<(), Failure> {
     let mut stop = std::pin::pin!(stop_signal());
     crate::start_logging();
-    let _running = lock(&home, home::RUNNING_LOCK).await?;
+    let _running = tokio::select! {
+        locked = Box::pin(lock_running(&home)) => locked?,
+        () = &mut stop => return Ok(()),
+    };
     let mut servers = Servers {
         pod,
         ..Servers::default()
@@ -96,12 +101,9 @@ pub(crate) async fn host(
     // This drops the host, whose handle would keep the control plane from shutting down.
     let served = async {
         let (host, token) = started?;
-        match &host.standing {
-            Standing::Member(_) => stop.await,
-            Standing::Broker(sign_in) => tokio::select! {
-                () = stop => {}
-                failure = sign_in.superseded() => return Err(failure),
-            },
+        tokio::select! {
+            () = stop => {}
+            failure = host.guard.superseded(&host.http) => return Err(failure),
         }
         if let Some(pod) = &servers.pod {
             pod.wait_to_stop(&host, &token).await;
@@ -150,22 +152,13 @@ impl Servers {
         }
         let http = client::trusting_file(&home.path(home::CA))?;
         connect_configs(home, &settings, &mut broker, &mut kafka);
-        let standing = match settings.member {
-            Some(number) => {
-                let config = member_config(home, &settings, number, files, broker.metrics_listen)?;
-                let start = Box::pin(self.start_member(home, &settings, config));
-                Standing::Member(
-                    upkeep::with_own_certificate(home, &settings, start)
-                        .await?
-                        .into(),
-                )
-            }
-            None => {
-                let member = self.start_forwarder(home, &settings, &http).await?;
-                let sign_in = SignIn::new(home, &settings, &http, member)?;
-                Box::pin(retry("a token", || sign_in.start())).await;
-                Standing::Broker(sign_in.into())
-            }
+        let starting = Starting::begin(home).await?;
+        let guard = Arc::clone(&starting.guard);
+        // A copy of a member must not take part in Raft.
+        guard.check_address(&http).await?;
+        let standing = tokio::select! {
+            standing = Box::pin(self.reach_control_plane(home, &settings, files, &broker, &http, &starting)) => standing?,
+            failure = guard.superseded(&http) => return Err(failure),
         };
         let file = files.gateway_config.as_deref();
         self.gateway = crate::gateway::start(file, &settings.tenant, &broker).await?;
@@ -176,12 +169,15 @@ impl Servers {
         let started = loop {
             let attempt = start_broker(broker.clone(), kafka.clone(), Some(token.clone())).await;
             match (attempt, &standing) {
+                (Err(failed), _) if is_removed(&failed) => {
+                    return Err(Failure::removed(&settings.name));
+                }
                 (Err(_), Standing::Member(member))
                     if replace_ended_session(member, &token).await =>
                 {
                     sleep(POLL).await;
                 }
-                (attempt, _) => break attempt?,
+                (attempt, _) => break attempt.map_err(Failure::failed)?,
             }
         };
         let running = &self.broker.insert(started).broker;
@@ -194,8 +190,16 @@ impl Servers {
                 .tasks
                 .spawn(Arc::clone(sign_in).keep_fresh(running.renewal_counter())),
         };
+        starting.end().await;
         let socket = listener::bind(settings.address.listen(port::HOST)).await?;
-        let host = Arc::new(Host::new(home.clone(), settings, http, standing, running)?);
+        let host = Arc::new(Host::new(
+            home.clone(),
+            settings,
+            http,
+            standing,
+            guard,
+            running,
+        )?);
         self.tasks.spawn(listener::serve(
             socket,
             home,
@@ -219,14 +223,39 @@ impl Servers {
         Ok((host, token))
     }
 
+    /// Starts the host's member or forwarder, and waits until the broker has a token.
+    async fn reach_control_plane(
+        &mut self,
+        home: &Home,
+        settings: &Settings,
+        files: &ConfigFiles,
+        broker: &felix_broker::Config,
+        http: &reqwest::Client,
+        starting: &Starting,
+    ) -> Result<Standing, Failure> {
+        if let Some(number) = settings.member {
+            let config = member_config(home, settings, number, files, broker.metrics_listen)?;
+            let start = Box::pin(self.start_member(home, settings, config, starting));
+            let member = upkeep::with_own_certificate(home, settings, start).await?;
+            return Ok(Standing::Member(member.into()));
+        }
+        starting.add_peers(home.read_json(home::PEERS)?);
+        let member = self.start_forwarder(home, settings, http).await?;
+        let sign_in = SignIn::new(home, settings, http, member, &starting.guard.process)?;
+        Box::pin(retry("a token", || sign_in.start())).await;
+        Ok(Standing::Broker(sign_in.into()))
+    }
+
     async fn start_member(
         &mut self,
         home: &Home,
         settings: &Settings,
         config: felix_controlplane::Config,
+        starting: &Starting,
     ) -> Result<Member, Failure> {
         let control_plane = ControlPlane::start(config).await.map_err(Failure::failed)?;
         let member = Member::new(home, settings, self.control_plane.insert(control_plane))?;
+        starting.add_peers(member.other_hosts());
         if let Some(sponsor) = &settings.sponsor {
             let vote = || get_vote(home, settings, sponsor, &member.http);
             retry("the control plane to make this member a voter", vote).await;
@@ -255,12 +284,20 @@ impl Servers {
             Some(_) => settings.address.listen(port::CONTROL_PLANE),
             None => SocketAddr::from(([127, 0, 0, 1], settings.address.port(port::CONTROL_PLANE))),
         };
-        let (socket, (choose, chosen)) = (listener::bind(local).await?, watch::channel(None));
+        let (socket, (choice, chosen)) = (listener::bind(local).await?, watch::channel(None));
         self.tasks
-            .spawn(forward::choose(choose, home.clone(), http.clone()));
+            .spawn(forward::choose(choice, home.clone(), http.clone()));
         self.tasks.spawn(forward::serve(socket, chosen.clone()));
-        // If no member answers in time, the retries below log the failure.
-        let _ = timeout(CHOICE_TIME, chosen.clone().wait_for(Option::is_some)).await;
+        let choose = || async {
+            let is_chosen = timeout(CHOICE_TIME, chosen.clone().wait_for(Option::is_some))
+                .await
+                .is_ok();
+            let message = "no member of the control plane answers and is ready";
+            is_chosen
+                .then_some(())
+                .ok_or_else(|| Failure::unavailable(message))
+        };
+        retry("the control plane", choose).await;
         let ready = settings.address.control_plane("/v1/system/ready");
         retry("the control plane", || send(http.get(&ready))).await;
         Ok(chosen)
@@ -295,7 +332,7 @@ async fn start_broker(
     broker: felix_broker::Config,
     kafka: felix_kafka::Config,
     token: Option<Held>,
-) -> Result<Broker, Failure> {
+) -> Result<Broker, BrokerFailed> {
     let of_broker = || felix_broker::Embedding {
         token: token.clone(),
         ..Default::default()
@@ -305,9 +342,11 @@ async fn start_broker(
         ..Default::default()
     };
     let start = || Broker::start((broker.clone(), of_broker()), (kafka.clone(), of_kafka()));
-    Box::pin(wait_for_control_plane(start))
-        .await
-        .map_err(Failure::failed)
+    Box::pin(wait_for_control_plane(start)).await
+}
+
+fn is_removed(failed: &BrokerFailed) -> bool {
+    matches!(failed, BrokerFailed::Broker(StartRefused::Register(CallFailed::Refused { code, .. })) if code == REMOVED)
 }
 
 fn member_config(
@@ -432,6 +471,17 @@ async fn retry<T, F: Future<Output = Result<T, Failure>>>(
         sleep(pause).await;
         pause = (pause * 2).min(Duration::from_secs(5));
     }
+}
+
+/// The lock is the first write. While a bad disk holds it up, a host that is set up answers on its port.
+async fn lock_running(home: &Home) -> Result<File, Failure> {
+    let Ok(starting) = Starting::begin(home).await else {
+        return lock(home, home::RUNNING_LOCK).await;
+    };
+    starting.await_disk().await;
+    let locked = lock(home, home::RUNNING_LOCK).await;
+    starting.end().await;
+    locked
 }
 
 /// Takes a lock, with a few retries, because `init` and `join` take it briefly to see whether the host is running.

@@ -1,29 +1,24 @@
 //! Keeps a host that is not a member signed in. The host proves its key. Until the cluster has that key, it uses the
 //! refresh token that it got when it joined.
 
-use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use felix_controlplane_client::{
     Credential, CredentialEvent, CredentialFiles, Held, Renewal, Trust,
 };
-use felix_meta::health::HostProblem;
 use rcgen::{KeyPair, SigningKey as _};
-use tokio::sync::{Mutex, watch};
+use tokio::sync::watch;
 
 use crate::address::{Address, port};
-use crate::challenge::{KEY_IN_USE, KeyHolder, Proof};
+use crate::challenge::Proof;
 use crate::client::{call, send};
-use crate::failure::Failure;
+use crate::failure::{Failure, REMOVED};
 use crate::home::{self, Home, Settings};
+use crate::key_guard::KEY_IN_USE;
 
 /// The timeout of a call, after which the next member is tried.
 const CALL_TIME: Duration = Duration::from_secs(5);
-/// How often a host checks that no other process answers at its address.
-const ADDRESS_CHECK_INTERVAL: Duration = Duration::from_secs(2);
-/// How long a second holder of the key is reported after its last attempt.
-const COPY_REPORT_TIME: Duration = Duration::from_secs(10 * 60);
 
 #[derive(Debug)]
 pub(crate) struct SignIn {
@@ -34,9 +29,8 @@ pub(crate) struct SignIn {
     settings: Settings,
     http: reqwest::Client,
     refresh: Credential,
-    /// Tells this process from another that has a copy of its directory.
+    /// The id that the host's `KeyGuard` gave this process.
     process: String,
-    last_copy: Mutex<Option<(IpAddr, Instant)>>,
 }
 
 impl SignIn {
@@ -45,6 +39,7 @@ impl SignIn {
         settings: &Settings,
         http: &reqwest::Client,
         member: watch::Receiver<Option<Address>>,
+        process: &str,
     ) -> Result<Self, Failure> {
         let token = Held::new(&home.read(home::NODE_TOKEN)?);
         let trust = Trust::roots_file(&home.path(home::CA)).map_err(Failure::failed)?;
@@ -61,8 +56,7 @@ impl SignIn {
             home: home.clone(),
             settings: settings.clone(),
             http: http.clone(),
-            process: felix_auth::random_id().map_err(Failure::failed)?,
-            last_copy: Mutex::default(),
+            process: process.to_owned(),
         })
     }
 
@@ -98,51 +92,8 @@ impl SignIn {
         self.token.keep_fresh(renew).await;
     }
 
-    /// Returns if another holder of the key answers at this host's address. This process is then a copy, which signed in
-    /// while the host was stopped.
-    pub(crate) async fn superseded(&self) -> Failure {
-        let url = self.settings.address.url(port::HOST, "/v1/key-holder");
-        let holder = KeyHolder {
-            process: self.process.clone(),
-            from: None,
-        };
-        loop {
-            tokio::time::sleep(ADDRESS_CHECK_INTERVAL).await;
-            let request = self.http.post(&url).bearer_auth(self.token.token());
-            if let Err(failure) = send(request.json(&holder).timeout(CALL_TIME)).await
-                && failure.code == KEY_IN_USE
-            {
-                // The member refuses this, and has the copy reported with its address.
-                let _ = self.prove_key().await;
-                return failure;
-            }
-        }
-    }
-
-    /// Refuses and remembers a holder of this host's key that is not this process.
-    pub(crate) async fn check_holder(&self, holder: KeyHolder) -> Result<(), Failure> {
-        if holder.process == self.process {
-            return Ok(());
-        }
-        if let Some(from) = holder.from {
-            *self.last_copy.lock().await = Some((from, Instant::now()));
-        }
-        let Settings { name, address, .. } = &self.settings;
-        let message = format!(
-            "host {name} is running at {address} with the same key; empty this copy of its directory, and join as a new host"
-        );
-        Err(Failure::conflict(KEY_IN_USE, message))
-    }
-
-    pub(crate) async fn problem(&self) -> Option<HostProblem> {
-        let last_copy = self.last_copy.lock().await;
-        let (from, at) = last_copy.as_ref()?;
-        let from = from.to_string();
-        (at.elapsed() < COPY_REPORT_TIME).then_some(HostProblem::KeyCopied { from })
-    }
-
     async fn refresh_instead(&self, mut failure: Failure) -> Result<(), Failure> {
-        if failure.code == KEY_IN_USE {
+        if failure.code == KEY_IN_USE || failure.code == REMOVED {
             return Err(failure);
         }
         if self.refresh.renew_now(|_| {}).await {

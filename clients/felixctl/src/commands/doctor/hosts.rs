@@ -1,11 +1,12 @@
 //! Reports the problems of brokers' machines, and turns their remedies into advice.
 
+use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::time::Duration;
 
-use felix_controlplane_client::routes;
+use felix_controlplane_client::{routes, self_check};
 use felix_meta::health::{HostProblem, Remedy};
-use felix_meta::installation::{CLIENT_PORT, TCP_PORTS};
+use felix_meta::installation::{HOST_PORT, TCP_PORTS, host_address};
 use serde::Deserialize as _;
 use serde_json::Value;
 use tokio::net::TcpStream;
@@ -17,7 +18,7 @@ use crate::api::Api;
 
 const CONNECT_TIME: Duration = Duration::from_secs(1);
 /// Long enough for TCP to repeat a lost packet.
-const ANSWER_TIME: Duration = Duration::from_secs(2);
+pub(super) const ANSWER_TIME: Duration = Duration::from_secs(2);
 
 /// Reads a list of problems. Older releases send none.
 pub(super) fn read(list: Option<&Value>) -> Vec<HostProblem> {
@@ -27,37 +28,65 @@ pub(super) fn read(list: Option<&Value>) -> Vec<HostProblem> {
         .collect()
 }
 
-/// Connects to a host that is down, to add what the cluster cannot see.
-pub(super) async fn probe(address: &str, host: &Api, problems: &mut Vec<HostProblem>) {
+/// Connects to a host that is down, to add what the cluster cannot see. `healthy` is the address of a live host.
+pub(super) async fn probe(
+    address: &str,
+    url: &str,
+    healthy: Option<&str>,
+    problems: &mut Vec<HostProblem>,
+) {
     for problem in problems.iter_mut() {
         if let HostProblem::IncomingBlocked { ports, .. } = problem {
-            ports.extend(silent_ports(address).await.unwrap_or_default());
+            ports.extend(blocked_ports(address, healthy).await);
         }
     }
     if problems.iter().any(HostProblem::explains_down) {
         return;
     }
+    let connecting = timeout(ANSWER_TIME, TcpStream::connect(address));
+    let (connected, own) = tokio::join!(connecting, self_check(url));
+    let is_running = own.is_some();
     let address = address.to_owned();
-    match timeout(ANSWER_TIME, TcpStream::connect(&address)).await {
-        Ok(Ok(_)) => {
-            if let Some(status) = status_if_quick(host).await {
-                problems.extend(read(status.get("problems")));
-            }
-            if !problems.iter().any(HostProblem::explains_down) {
-                problems.push(HostProblem::NoHeartbeats);
-            }
+    match connected.map(|it| it.map_err(|error| error.kind())) {
+        Ok(Ok(_)) => {}
+        Ok(Err(ErrorKind::ConnectionRefused)) if !is_running => {
+            // A host that a firewall keeps from starting looks stopped, if the firewall also hides its own port.
+            let ports = blocked_ports(&address, healthy).await;
+            let is_hidden = port_of(&address, HOST_PORT).is_some_and(|it| ports.contains(&it));
+            return problems.push(match is_hidden {
+                true => blocked_from_here(ports),
+                false => HostProblem::Stopped { address },
+            });
         }
-        Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => {
-            problems.push(HostProblem::Stopped { address })
+        Ok(Err(_)) | Err(_) if is_running => {
+            let ports = blocked_ports(&address, healthy).await;
+            problems.extend((!ports.is_empty()).then(|| blocked_from_here(ports)));
         }
-        Ok(Err(_)) | Err(_) => problems.push(HostProblem::Unreachable { address }),
+        Ok(Err(_)) | Err(_) => return problems.push(HostProblem::Unreachable { address }),
     }
+    problems.extend(own.into_iter().flat_map(|it| it.problems));
+    if !problems.iter().any(HostProblem::explains_down) {
+        problems.push(HostProblem::NoHeartbeats);
+    }
+}
+
+fn blocked_from_here(ports: BTreeSet<u16>) -> HostProblem {
+    let witnesses = vec!["this machine".to_owned()];
+    HostProblem::IncomingBlocked { witnesses, ports }
 }
 
 /// Asks a host with a fault, which must not keep `doctor` waiting.
 pub(super) async fn status_if_quick(host: &Api) -> Option<Value> {
     let answer = timeout(ANSWER_TIME, host.call(routes::host_status())).await;
     answer.ok()?.ok()
+}
+
+/// Whether a host's status says that its member of the control plane has stopped.
+pub(super) fn has_stopped_member(status: &Value) -> bool {
+    let problems = read(status.get("problems"));
+    problems
+        .iter()
+        .any(|it| matches!(it, HostProblem::MemberStopped { .. }))
 }
 
 /// Whether a broker was found to run, although it may be marked down.
@@ -78,17 +107,32 @@ fn has_problem(name: &str, findings: &Findings, wanted: fn(&HostProblem) -> bool
     found.filter_map(|it| it.problem.as_ref()).any(wanted)
 }
 
-/// The ports of a host that neither accept nor refuse a connection.
-async fn silent_ports(client_address: &str) -> Option<Vec<u16>> {
-    let (name, client_port) = client_address.rsplit_once(':')?;
-    let client_port: u16 = client_port.parse().ok()?;
+/// The silent ports of a host. Those that are silent on the `healthy` host too are closed to this machine on purpose.
+async fn blocked_ports(address: &str, healthy: Option<&str>) -> BTreeSet<u16> {
+    let usual = silent_ports(healthy.unwrap_or_default());
+    let (silent, usual) = tokio::join!(silent_ports(address), usual);
+    let blocked = silent.difference(&usual);
+    blocked.filter_map(|it| port_of(address, *it)).collect()
+}
+
+/// The default numbers of a host's ports that neither accept nor refuse a connection.
+async fn silent_ports(client_address: &str) -> BTreeSet<u16> {
     let mut probes = JoinSet::new();
     for default in TCP_PORTS {
-        let port = client_port.checked_add(default - CLIENT_PORT)?;
-        let connecting = timeout(CONNECT_TIME, TcpStream::connect(format!("{name}:{port}")));
-        probes.spawn(async move { connecting.await.is_err().then_some(port) });
+        if let Some(address) = host_address(client_address, default) {
+            let connecting = timeout(CONNECT_TIME, TcpStream::connect(address));
+            probes.spawn(async move { connecting.await.is_err().then_some(default) });
+        }
     }
-    Some(probes.join_all().await.into_iter().flatten().collect())
+    probes.join_all().await.into_iter().flatten().collect()
+}
+
+fn port_of(client_address: &str, default: u16) -> Option<u16> {
+    host_address(client_address, default)?
+        .rsplit(':')
+        .next()?
+        .parse()
+        .ok()
 }
 
 pub(super) fn report(name: &str, problems: Vec<HostProblem>, findings: &mut Findings) {
@@ -116,12 +160,16 @@ fn status(problem: &HostProblem) -> Status {
         HostProblem::ClockUnconfirmed { .. } => Status::Warning,
         HostProblem::IncomingBlocked { .. }
         | HostProblem::OutgoingBlocked { .. }
+        | HostProblem::AddressChanged { .. }
         | HostProblem::SlowLink { .. }
         | HostProblem::SlowDisk { .. }
         | HostProblem::DiskStalled { .. }
+        | HostProblem::DiskFailed { .. }
+        | HostProblem::MemberStopped { .. }
         | HostProblem::Stopped { .. }
         | HostProblem::Unreachable { .. }
         | HostProblem::NoHeartbeats
+        | HostProblem::Starting
         | HostProblem::KeyCopied { .. }
         | HostProblem::Unknown => Status::Problem,
     }
@@ -131,13 +179,19 @@ fn advice(remedy: Remedy, name: &str) -> String {
     let replace =
         format!("if it is permanently lost, run `felixctl cluster invite --replace {name}`");
     match remedy {
-        Remedy::StartHost => format!("start it; {replace}"),
-        Remedy::ReconnectHost => format!("check its power and its network; {replace}"),
+        Remedy::StartHost => format!("start it, or open its firewall if it runs already; {replace}"),
+        Remedy::RestartHost => "remove the cause, and restart the host".into(),
+        Remedy::ReconnectHost => {
+            format!("check its power, its network, its firewall and its address; {replace}")
+        }
+        Remedy::SetAddress => format!(
+            "give the machine that address back, or repair the forwarding to it; to keep a new address, stop the host, run `felixctl cluster invite --replace {name}`, and join with --keep-data and --address"
+        ),
         Remedy::CheckNetwork => {
             "look for dropped packets with `ip -s link`, and for other traffic on its link".into()
         }
         Remedy::CheckDisk => {
-            "look for disk errors with `dmesg`, and for other programs that use the disk".into()
+            "look for disk errors with `dmesg`, for lack of space, and for other programs that use the disk".into()
         }
         Remedy::OpenPorts => {
             "open these ports in its firewall; it then returns by itself, with its data".into()
@@ -150,7 +204,7 @@ fn advice(remedy: Remedy, name: &str) -> String {
             "start the brokers that are down, and synchronise all clocks with NTP".into()
         }
         Remedy::ReplaceKey => format!(
-            "stop that process; to give {name} a new key, stop it, run `felixctl cluster invite --replace {name}`, and join with --keep-data"
+            "if that process still runs, stop it; to give {name} a new key, stop it, run `felixctl cluster invite --replace {name}`, and join with --keep-data"
         ),
     }
 }

@@ -61,15 +61,18 @@ pub(super) fn check_shards(shards: &[Value], brokers: usize, findings: &mut Find
         let (state, stuck) = (field("/state"), field("/stuck/reason"));
         let (reason, advice) = (field("/problem/reason"), field("/problem/advice"));
         let copies = health.get("copies").and_then(Value::as_array);
+        let copies = copies.into_iter().flatten();
+        let has_faulty_host = copies
+            .clone()
+            .any(|it| still_runs(text(it, "/broker"), findings));
         let mut down = copies
-            .into_iter()
-            .flatten()
             .filter(|it| text(it, "/state") == "down")
             .map(|it| text(it, "/broker"));
         let advice = match field("/problem/code") {
             "no_majority" | "copy_down" if down.clone().any(|it| still_runs(it, findings)) => {
                 REPAIR_FIRST
             }
+            "copy_unreachable" | "copy_silent" if has_faulty_host => REPAIR_FIRST,
             "no_majority" if down.any(|it| is_unreachable(it, findings)) => RECONNECT_FIRST,
             _ => advice,
         };
