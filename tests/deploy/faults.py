@@ -103,7 +103,16 @@ def fill_disk(host):
     assert host.dir.is_mount()
     filler = host.dir / "filler"
     subprocess.run(["fallocate", "--length", "5G", filler], capture_output=True)
-    subprocess.run(["dd", "if=/dev/zero", f"of={filler}", "bs=1k", "oflag=append", "conv=notrunc"], capture_output=True)
+
+    def is_full():
+        """Blocks that were freed lately become usable only after a sync."""
+        shell(f"sync --file-system {host.dir}")
+        size = filler.stat().st_size
+        append = ["dd", "if=/dev/zero", f"of={filler}", "bs=1k", "oflag=append", "conv=notrunc"]
+        subprocess.run(append, capture_output=True)
+        return filler.stat().st_size == size
+
+    until(is_full, "the disk to be full")
     yield
     filler.unlink()
 

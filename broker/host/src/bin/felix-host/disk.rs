@@ -71,5 +71,7 @@ fn write(home: &Home, content: &[u8]) -> io::Result<()> {
     home.path(home::SETTINGS).metadata()?;
     let mut file = File::create(home.path(home::RUNNING_LOCK))?;
     file.write_all(content)?;
-    file.sync_all()
+    file.sync_all()?;
+    // Otherwise the next test would find room in this one's block.
+    file.set_len(0)
 }
