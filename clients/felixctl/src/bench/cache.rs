@@ -35,7 +35,7 @@ const FIELDS: &[Field] = &[
     shown::MACHINE,
 ];
 
-/// The number of concurrent puts that fill the cache.
+/// The number of concurrent calls that fill the cache.
 const FILLING: u64 = 256;
 
 pub(super) async fn run(
@@ -115,14 +115,30 @@ pub(super) fn key(number: u64) -> String {
 
 /// Puts every key once.
 pub(super) async fn fill(cache: &Cache, keys: u64, value: &Bytes) -> Result<(), Failure> {
+    let (cache, value) = (cache.clone(), value.clone());
+    for_each_key(keys, move |key| {
+        let (cache, value) = (cache.clone(), value.clone());
+        async move { Ok(cache.put(&key, value).await.map(drop)?) }
+    })
+    .await
+}
+
+/// Makes a call for every key, with many in flight.
+pub(super) async fn for_each_key<F>(
+    keys: u64,
+    call: impl Fn(String) -> F + Clone + Send + 'static,
+) -> Result<(), Failure>
+where
+    F: Future<Output = Result<(), Failure>> + Send,
+{
     let mut filling = tokio::task::JoinSet::new();
     for first in 0..FILLING.min(keys) {
-        let (cache, value) = (cache.clone(), value.clone());
+        let call = call.clone();
         filling.spawn(async move {
             for number in (first..keys).step_by(FILLING as usize) {
-                cache.put(&key(number), value.clone()).await?;
+                call(key(number)).await?;
             }
-            Ok::<_, felix_client::CacheFailed>(())
+            Ok::<_, Failure>(())
         });
     }
     while let Some(filled) = filling.join_next().await {

@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use serde_json::json;
 
-use super::cache::key;
+use super::cache::{for_each_key, key};
 use super::closed::{self, Loops, Random};
 use super::stream::Stream;
 use super::{Clients, Machine, shown};
@@ -56,6 +56,14 @@ async fn measure(
 ) -> Result<Report, Failure> {
     let clients = Clients::connect(app, settings, args.connections).await?;
     let counters = clients.spread(args.clients * args.in_flight, |client| client.counter(name))?;
+    // Create every counter first, so that the measured adds find theirs.
+    if let Some(counter) = counters.first().cloned() {
+        for_each_key(args.keys, move |key| {
+            let counter = counter.clone();
+            async move { Ok(counter.add(&key, 1).await.map(drop)?) }
+        })
+        .await?;
+    }
     let workers = counters.into_iter().enumerate().map(|(number, counter)| {
         let keys = args.keys;
         move |loops: Arc<Loops>| async move {
