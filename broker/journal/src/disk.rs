@@ -97,6 +97,14 @@ pub trait DiskFile: Send + Sync + Debug {
     /// Reads at a position, up to the length of `into`. A short read means that the end of the file was reached.
     fn read_at(&self, into: &mut [u8], position: u64) -> io::Result<usize>;
 
+    /// Reads this many bytes into a new buffer, or fewer if the file ends. A real file does not zero the buffer first.
+    fn read_new(&self, bytes: usize, position: u64) -> io::Result<Vec<u8>> {
+        let mut buffer = vec![0; bytes];
+        let read = read_full(self, &mut buffer, position)?;
+        buffer.truncate(read);
+        Ok(buffer)
+    }
+
     /// Writes all buffers back to back, starting at a position.
     ///
     /// # Errors
@@ -210,7 +218,11 @@ impl<T> Doing<T> for io::Result<T> {
 }
 
 /// Reads until `into` is full or the file ends, and returns the number of bytes read.
-pub(crate) fn read_full(file: &dyn DiskFile, into: &mut [u8], position: u64) -> io::Result<usize> {
+pub(crate) fn read_full(
+    file: &(impl DiskFile + ?Sized),
+    into: &mut [u8],
+    position: u64,
+) -> io::Result<usize> {
     let mut filled = 0;
     while filled < into.len() {
         let Some(rest) = into.get_mut(filled..) else {

@@ -99,6 +99,8 @@ pub struct JournalOptions {
     pub writer_threads: usize,
     /// Background threads that sync logs, finish old segments and prepare new ones; see [`limits::CHORE_THREADS`].
     pub chore_threads: usize,
+    /// How many logs may be compacted at once.
+    pub compactions: usize,
     /// The maximum number of files of finished segments and idle logs to keep open; see [`limits::OPEN_FILES`].
     pub open_files: usize,
     /// The number of logs that may keep their files open between writes, up to three files each. Any further log syncs
@@ -117,6 +119,18 @@ impl JournalOptions {
             ..Self::default()
         }
     }
+
+    /// Raises the numbers of threads and compactions for a machine with this many cores. Writer threads also apply
+    /// commits and encode answers, so each core gets one.
+    #[must_use]
+    pub fn with_cores(self, cores: usize) -> Self {
+        Self {
+            writer_threads: self.writer_threads.max(cores),
+            chore_threads: self.chore_threads.max(cores / 2),
+            compactions: self.compactions.max(cores / 4).min(limits::COMPACTIONS_MAX),
+            ..self
+        }
+    }
 }
 
 impl Default for JournalOptions {
@@ -124,6 +138,7 @@ impl Default for JournalOptions {
         Self {
             writer_threads: limits::WRITER_THREADS,
             chore_threads: limits::CHORE_THREADS,
+            compactions: 1,
             open_files: limits::OPEN_FILES,
             awake_logs: usize::MAX,
         }
@@ -180,6 +195,12 @@ impl Journal {
             pool: Arc::clone(&self.pool),
         });
         Ok((LogHandle { owner, reader }, recovered))
+    }
+
+    /// How many logs may be compacted at once.
+    #[must_use]
+    pub fn compactions(&self) -> usize {
+        self.pool.compactions()
     }
 
     /// The disk space at the last measurement.
@@ -290,8 +311,8 @@ impl LogHandle {
         keep: &mut dyn Keep,
         pause: &mut dyn FnMut(u64) -> ControlFlow<()>,
     ) -> Result<Compacted, CompactFailed> {
-        // Wait for any other log's compaction before taking the lock that keeps this log open. Otherwise closing this
-        // log would have to wait for that compaction too.
+        // Wait for the turn before taking the lock that keeps this log open. Otherwise closing this
+        // log would have to wait for other logs' compactions too.
         let _turn = self.owner.pool.compaction_turn();
         self.owner.queued_log.compact(options, keep, pause)
     }

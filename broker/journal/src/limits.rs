@@ -30,10 +30,10 @@ pub const VERIFY_BYTES: u64 = 8 * 1024 * 1024;
 /// holds two more files.
 pub const OPEN_FILES: usize = 256;
 
-/// The number of writer threads. At most this many logs can be waiting on a slow disk at once.
+/// The number of writer threads on a small machine. At most this many logs can be waiting on a slow disk at once.
 pub const WRITER_THREADS: usize = 4;
 
-/// The number of background threads, which sync logs, finish old segments and prepare new ones.
+/// The number of background threads on a small machine. They sync logs, finish old segments and prepare new ones.
 pub const CHORE_THREADS: usize = 2;
 
 /// The most bytes in one write. Larger writes are no faster and would delay other logs.
@@ -60,6 +60,9 @@ pub const RESERVE_AHEAD_BYTES: u64 = 256 * 1024 * 1024;
 
 /// Bytes that a compaction reads per second. It is a tenth of a typical disk's speed, so that other I/O is not delayed.
 pub const COMPACT_BYTES_PER_SECOND: u64 = 64 * 1024 * 1024;
+
+/// The most logs that a large machine compacts at once. Together they still leave most of a fast disk to other work.
+pub const COMPACTIONS_MAX: usize = 4;
 
 /// A log is compacted only if at least this many of its bytes are uncompacted.
 pub const COMPACT_FROM_BYTES: u64 = 1024 * 1024;

@@ -105,6 +105,10 @@ const ATTEMPTS: usize = 8;
 /// The smallest read. A smaller one would be no faster.
 const READ_BYTES_MIN: usize = 4 * 1024;
 
+/// A page up to this size is read together with the batches before it, in one system call. For a larger page, it is
+/// cheaper to find its first batch by the headers.
+const ONE_READ_BYTES_MAX: usize = 64 * 1024;
+
 /// Largest read at once, unless a single batch is larger.
 const READ_BYTES_MAX: usize = 16 * 1024 * 1024;
 
@@ -120,7 +124,7 @@ impl LogReader {
     /// Reads whole batches, starting with the one that holds `from` and ending at or below `until` (exclusive). Returns
     /// at most `max_bytes`, but at least one batch if there is one. In a compacted part, batches may be missing.
     ///
-    /// A page stops at the end of its segment, so it may be short although more follows. Continue at [`Page::next`]. In
+    /// A page stops at the end of its segment or at an index entry, so it may be short although more follows. Continue at [`Page::next`]. In
     /// a replica, a read that finds damage waits until it is repaired from another replica.
     pub fn read(&self, from: Offset, max_bytes: usize, until: Offset) -> Result<Page, ReadRefused> {
         self.mending(|| self.read_page(from, max_bytes, until))
@@ -258,8 +262,13 @@ impl LogReader {
             .map_err(|damage| Refused::Because(damage.into()))?;
         let mut cursor = Cursor::find(&self.shared, segment, file.as_ref(), from.0)?;
         let want = max_bytes.clamp(READ_BYTES_MIN, READ_BYTES_MAX);
-        cursor.fill(want + limits::INDEX_SPACING_BYTES as usize)?;
-        cursor.skip_to(from.0, want)?;
+        if want <= ONE_READ_BYTES_MAX {
+            cursor.fill(want + limits::INDEX_SPACING_BYTES as usize)?;
+            cursor.skip_to(from.0, want)?;
+        } else {
+            cursor.skip_to(from.0, READ_BYTES_MIN)?;
+            cursor.fill_whole_batches(want)?;
+        }
         let mut found = PagePart {
             batches: Vec::new(),
             next: from,

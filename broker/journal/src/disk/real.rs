@@ -4,8 +4,8 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, IoSlice};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use felix_model::TimeMs;
 use rustix::fs::FallocateFlags;
@@ -34,13 +34,13 @@ impl RealDisk {
 
 impl Disk for RealDisk {
     fn open(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
-        Ok(Arc::new(RealFile(
+        Ok(Arc::new(RealFile::new(
             OpenOptions::new().read(true).write(true).open(path)?,
         )))
     }
 
     fn open_read_only(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
-        Ok(Arc::new(RealFile(
+        Ok(Arc::new(RealFile::new(
             OpenOptions::new().read(true).open(path)?,
         )))
     }
@@ -51,7 +51,7 @@ impl Disk for RealDisk {
             .write(true)
             .create_new(true)
             .open(path)?;
-        Ok(Arc::new(RealFile(file)))
+        Ok(Arc::new(RealFile::new(file)))
     }
 
     #[expect(
@@ -125,7 +125,7 @@ impl Disk for RealDisk {
             .truncate(false)
             .open(path)?;
         file.try_lock()?;
-        Ok(Arc::new(RealFile(file)))
+        Ok(Arc::new(RealFile::new(file)))
     }
 
     fn modified(&self, path: &Path) -> Option<TimeMs> {
@@ -139,9 +139,14 @@ impl Disk for RealDisk {
     }
 
     fn boot(&self) -> Option<Boot> {
-        let text = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
-        let digits: String = text.chars().filter(char::is_ascii_hexdigit).collect();
-        Some(u128::from_str_radix(&digits, 16).ok()?.to_be_bytes())
+        static BOOT: OnceLock<Boot> = OnceLock::new();
+        // A failure is not remembered, because it may pass, as when the process has too many open files.
+        if BOOT.get().is_none() {
+            let text = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
+            let digits: String = text.chars().filter(char::is_ascii_hexdigit).collect();
+            let _ = BOOT.set(u128::from_str_radix(&digits, 16).ok()?.to_be_bytes());
+        }
+        BOOT.get().copied()
     }
 }
 
@@ -157,44 +162,69 @@ fn sync_if_supported(dir: &File) -> io::Result<()> {
 
 /// An open file of the operating system.
 #[derive(Debug)]
-struct RealFile(File);
+struct RealFile {
+    file: File,
+    /// Looked up on first use. It never changes while the file is open.
+    inode: OnceLock<u64>,
+}
+
+impl RealFile {
+    fn new(file: File) -> Self {
+        let inode = OnceLock::new();
+        Self { file, inode }
+    }
+}
 
 impl Drop for RealFile {
     fn drop(&mut self) {
         // Unlock explicitly. Closing the file is not enough, because a child process that was just forked may still
         // hold a copy of the descriptor.
-        let _ = self.0.unlock();
+        let _ = self.file.unlock();
     }
 }
 
 impl DiskFile for RealFile {
     fn read_at(&self, into: &mut [u8], position: u64) -> io::Result<usize> {
-        self.0.read_at(into, position)
+        self.file.read_at(into, position)
+    }
+
+    fn read_new(&self, bytes: usize, position: u64) -> io::Result<Vec<u8>> {
+        let mut buffer = Vec::with_capacity(bytes);
+        while buffer.len() < bytes {
+            let at = position + buffer.len() as u64;
+            match rustix::io::pread(&self.file, rustix::buffer::spare_capacity(&mut buffer), at) {
+                Ok(0) => break,
+                Ok(_) | Err(rustix::io::Errno::INTR) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+        buffer.truncate(bytes);
+        Ok(buffer)
     }
 
     fn write_at(&self, buffers: &[IoSlice<'_>], position: u64) -> io::Result<()> {
         let mut position = position;
         for group in buffers.chunks(IO_VECTORS_MAX) {
-            position += write_group(&self.0, group, position)?;
+            position += write_group(&self.file, group, position)?;
         }
         Ok(())
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        self.0.sync_data()
+        self.file.sync_data()
     }
 
     fn set_len(&self, bytes: u64) -> io::Result<()> {
-        self.0.set_len(bytes)
+        self.file.set_len(bytes)
     }
 
     fn byte_len(&self) -> io::Result<u64> {
-        Ok(self.0.metadata()?.len())
+        Ok(self.file.metadata()?.len())
     }
 
     fn reserve(&self, bytes: u64) -> io::Result<()> {
         Ok(rustix::fs::fallocate(
-            &self.0,
+            &self.file,
             FallocateFlags::KEEP_SIZE,
             0,
             bytes,
@@ -202,10 +232,18 @@ impl DiskFile for RealFile {
     }
 
     fn was_changed(&self, bytes: u64, path: Option<&Path>) -> bool {
-        let Ok(open) = rustix::fs::fstat(&self.0) else {
+        let named = path.map(rustix::fs::stat);
+        // If the path still names this file, one system call has told everything.
+        if let Some(Ok(named)) = &named
+            && self.inode.get() == Some(&named.st_ino)
+        {
+            return named.st_size.cast_unsigned() < bytes;
+        }
+        let Ok(open) = rustix::fs::fstat(&self.file) else {
             return false;
         };
-        let is_gone = match path.map(rustix::fs::stat) {
+        self.inode.get_or_init(|| open.st_ino);
+        let is_gone = match named {
             None => open.st_nlink == 0,
             Some(Ok(named)) => named.st_ino != open.st_ino,
             Some(Err(error)) => error == rustix::io::Errno::NOENT,
@@ -266,7 +304,7 @@ mod tests {
         file.try_lock().unwrap();
         let _inherited = file.try_clone().unwrap();
         assert!(path.as_file().try_lock().is_err());
-        drop(RealFile(file));
+        drop(RealFile::new(file));
         assert!(path.as_file().try_lock().is_ok());
     }
 }

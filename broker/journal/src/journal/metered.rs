@@ -153,6 +153,10 @@ impl DiskFile for MeteredFile {
         self.inner.read_at(into, position)
     }
 
+    fn read_new(&self, bytes: usize, position: u64) -> io::Result<Vec<u8>> {
+        self.inner.read_new(bytes, position)
+    }
+
     fn write_at(&self, buffers: &[IoSlice<'_>], position: u64) -> io::Result<()> {
         self.write_if_room(buffers, position).inspect_err(|error| {
             // The temporary file will never be finished. Empty it now, or it would occupy the disk's last free space

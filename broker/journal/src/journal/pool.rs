@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::{Condvar, Mutex};
 
 use super::JournalOptions;
 use super::metered::MeteredDisk;
@@ -27,8 +27,9 @@ pub(super) struct Pool {
     chores: Agenda<Chore>,
     /// When the pool started. Urgent background jobs use it as their due time, so that they sort before all others.
     started: Instant,
-    /// Held during a compaction, so that only one runs at a time.
-    compacting: Mutex<()>,
+    compactions_max: usize,
+    compactions_running: Mutex<usize>,
+    compaction_ended: Condvar,
     open_dirs: Arc<OpenDirs>,
     /// How many more logs may keep their files open between writes.
     awake_left: AtomicUsize,
@@ -69,7 +70,9 @@ impl Pool {
             writes: Queue::new(),
             chores: Agenda::new(),
             started: Instant::now(),
-            compacting: Mutex::default(),
+            compactions_max: options.compactions.max(1),
+            compactions_running: Mutex::default(),
+            compaction_ended: Condvar::new(),
             open_dirs: Arc::default(),
         });
         pool.plan(Instant::now() + LOOK_AGAIN, Chore::Look);
@@ -111,9 +114,16 @@ impl Pool {
         self.chores.push(self.started, chore);
     }
 
-    /// Waits until no other log is being compacted.
-    pub(super) fn compaction_turn(&self) -> MutexGuard<'_, ()> {
-        self.compacting.lock()
+    pub(super) fn compactions(&self) -> usize {
+        self.compactions_max
+    }
+
+    /// Waits until another log may be compacted.
+    pub(super) fn compaction_turn(&self) -> CompactionTurn<'_> {
+        let mut running = self.compactions_running.lock();
+        (self.compaction_ended).wait_while(&mut running, |it| *it >= self.compactions_max);
+        *running += 1;
+        CompactionTurn(self)
     }
 
     /// Closes a log whose handles are gone. If the journal's threads have stopped, it closes the log on this thread.
@@ -167,6 +177,16 @@ impl Pool {
                 }
             }
         }
+    }
+}
+
+/// Counts a compaction as running until it is dropped.
+pub(super) struct CompactionTurn<'a>(&'a Pool);
+
+impl Drop for CompactionTurn<'_> {
+    fn drop(&mut self) {
+        *self.0.compactions_running.lock() -= 1;
+        self.0.compaction_ended.notify_one();
     }
 }
 

@@ -178,8 +178,7 @@ impl QueuedLog {
             writer.append_failed(&failed);
         }
         if self.sync == SyncMode::OnCommit && end > before {
-            let result = writer.log.sync_records();
-            writer.report_flush(&result);
+            writer.commit();
         }
         self.plan_chores(writer, pool);
     }
@@ -463,6 +462,18 @@ impl Writer {
         if !std::mem::replace(&mut self.poison_told, true) {
             self.completions
                 .failed(self.log.durable_end(), WriteFailure::Poisoned);
+        }
+    }
+
+    /// Syncs the batches written so far, and reports the result at the earliest moment.
+    fn commit(&mut self) {
+        let mut has_failed = false;
+        self.log.sync_and_report(|result| match result {
+            Ok(end) => self.completions.flushed(end),
+            Err(_) => has_failed = true,
+        });
+        if has_failed {
+            self.poisoned();
         }
     }
 

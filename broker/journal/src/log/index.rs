@@ -109,6 +109,16 @@ impl Index {
         self.points.get(after.checked_sub(1)?).copied()
     }
 
+    /// The position of the last indexed batch that starts at or before `position`, or 0.
+    pub(crate) fn last_start_within(&self, position: u64) -> u64 {
+        let start = |point: &Point| u64::from(point.position);
+        let after = self
+            .points
+            .partition_point(|point| start(point) <= position);
+        let last = after.checked_sub(1).and_then(|last| self.points.get(last));
+        last.map_or(0, start)
+    }
+
     /// The newest time index entry before `timestamp`. All records up to that entry are earlier than `timestamp`.
     pub(crate) fn earlier(&self, timestamp: i64) -> Option<Moment> {
         let after = self

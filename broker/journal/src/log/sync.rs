@@ -75,6 +75,24 @@ impl Log {
         Ok(self.durable_end())
     }
 
+    /// Like [`Self::sync_records`], but passes the result to `report` before it writes the durable mark. The mark is
+    /// only a hint, so no answer has to wait for it.
+    pub(crate) fn sync_and_report(&mut self, report: impl FnOnce(Result<Offset, SyncFailed>)) {
+        let mut job = match self.begin_sync() {
+            Ok(Some(job)) => job,
+            Ok(None) => return report(Ok(self.durable_end())),
+            Err(failed) => return report(Err(failed)),
+        };
+        job.mark_file = None;
+        let synced = job.run();
+        let result = self.finish_sync(&job, synced);
+        let is_durable = result.is_ok();
+        report(result);
+        if is_durable {
+            self.raise_mark(&job.mark);
+        }
+    }
+
     /// Returns a job that syncs the pending writes, or `None` if everything is durable.
     ///
     /// # Errors

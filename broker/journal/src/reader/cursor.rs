@@ -5,7 +5,7 @@ use felix_model::limits::BATCH_BYTES_MAX;
 use felix_model::{BatchHeader, HEADER_BYTES, Offset, verify_checksum};
 
 use super::{READ_BYTES_MIN, ReadRefused, Refused};
-use crate::disk::{DiskFile, Doing, read_full};
+use crate::disk::{DiskFile, Doing};
 use crate::limits;
 use crate::log::{DamageKind, Segment, Shared};
 use crate::replica::Generations;
@@ -103,13 +103,27 @@ impl<'a> Cursor<'a> {
     /// Buffers up to `bytes` from the current position.
     pub(super) fn fill(&mut self, bytes: usize) -> Result<(), Refused> {
         let left = usize::try_from(self.end.saturating_sub(self.position)).unwrap_or(usize::MAX);
-        let mut buffer = vec![0; bytes.min(left)];
-        let read = read_full(self.file, &mut buffer, self.position)
+        let buffer = (self.file.read_new(bytes.min(left), self.position))
             .doing("read", &self.segment.path(self.shared))
             .map_err(|error| Refused::Because(ReadRefused::Io(error)))?;
-        buffer.truncate(read);
         self.buffer = Bytes::from(buffer);
         Ok(())
+    }
+
+    /// Buffers up to `bytes` from the current position, or the next batch if that is larger. It stops at a batch that
+    /// the index names, so as not to read the start of a batch that does not fit.
+    pub(super) fn fill_whole_batches(&mut self, bytes: usize) -> Result<(), Refused> {
+        let limit = self.position + bytes as u64;
+        if limit >= self.end {
+            return self.fill(bytes);
+        }
+        let last =
+            (self.segment).with_index(self.shared, |index| index.last_start_within(limit))?;
+        let first_batch = self.whole().unwrap_or(0).min(BATCH_BYTES_MAX);
+        match last.saturating_sub(self.position) {
+            0 => self.fill(first_batch.max(limits::INDEX_SPACING_BYTES as usize)),
+            whole => self.fill(whole as usize),
+        }
     }
 
     /// Buffers the whole next batch.
