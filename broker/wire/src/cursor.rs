@@ -112,9 +112,17 @@ pub(crate) fn skip_text(rest: &mut &[u8], field: &'static str) -> Result<usize, 
     let Some((text, behind)) = behind.split_at_checked(length) else {
         return Err(short(length - behind.len()));
     };
-    str(text, field)?;
+    check_text(text, field)?;
     *rest = behind;
     Ok(length)
+}
+
+/// Checks that bytes are UTF-8. Most names and keys are ASCII, which is quicker to recognise.
+pub(crate) fn check_text(bytes: &[u8], field: &'static str) -> Result<(), Malformed> {
+    if bytes.is_ascii() {
+        return Ok(());
+    }
+    str(bytes, field).map(drop)
 }
 
 pub(crate) fn str<'a>(bytes: &'a [u8], field: &'static str) -> Result<&'a str, Malformed> {

@@ -5,7 +5,7 @@
 //! extension   46 58 58 31 | kind u16 | flags u16 | correlation u64 | length u32 | body
 //! ```
 
-use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
+use bytes::{Buf, BufMut as _, Bytes, BytesMut};
 
 use crate::extension::{self, ExtensionFrame};
 use crate::flags::{Flags, FlagsRefused, Layout};
@@ -134,7 +134,23 @@ pub struct Accepts {
 /// # Errors
 /// If the bytes are not an acceptable frame. The rest of the stream cannot be read.
 pub fn split(buffer: &mut BytesMut, accepts: Accepts) -> Result<Option<Incoming>, FrameRefused> {
-    let Some(magic) = buffer.first_chunk::<4>() else {
+    split_from(buffer, accepts)
+}
+
+/// Like [`split`], for bytes that are shared. The frame shares them too.
+///
+/// # Errors
+/// As for [`split`].
+pub fn split_shared(
+    buffer: &mut Bytes,
+    accepts: Accepts,
+) -> Result<Option<Incoming>, FrameRefused> {
+    split_from(buffer, accepts)
+}
+
+/// The buffer must be in one piece.
+fn split_from(buffer: &mut impl Buf, accepts: Accepts) -> Result<Option<Incoming>, FrameRefused> {
+    let Some(magic) = buffer.chunk().first_chunk::<4>() else {
         return Ok(None);
     };
     // protocol: extension.1
@@ -145,7 +161,7 @@ pub fn split(buffer: &mut BytesMut, accepts: Accepts) -> Result<Option<Incoming>
     if *magic != MAGIC {
         return Err(FrameRefused::Magic { found: *magic });
     }
-    let Some(header) = buffer.first_chunk() else {
+    let Some(header) = buffer.chunk().first_chunk() else {
         return Ok(None);
     };
     let Header { flags, length } = Header::decode(header)?;
@@ -154,8 +170,9 @@ pub fn split(buffer: &mut BytesMut, accepts: Accepts) -> Result<Option<Incoming>
 }
 
 /// Removes a header and its payload from the front of a buffer, and returns the payload.
+#[inline]
 pub(crate) fn take(
-    buffer: &mut BytesMut,
+    buffer: &mut impl Buf,
     header_bytes: usize,
     length: u32,
     limit: usize,
@@ -165,11 +182,11 @@ pub(crate) fn take(
     if wanted > limit {
         return Err(FrameRefused::TooLong { length, limit });
     }
-    if buffer.len() < header_bytes + wanted {
+    if buffer.remaining() < header_bytes + wanted {
         return Ok(None);
     }
     buffer.advance(header_bytes);
-    Ok(Some(buffer.split_to(wanted).freeze()))
+    Ok(Some(buffer.copy_to_bytes(wanted)))
 }
 
 /// Why a frame was refused. The rest of the stream cannot be read.

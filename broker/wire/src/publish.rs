@@ -315,8 +315,8 @@ pub(crate) fn put_short(
         field,
         length: bytes.len(),
     })?;
-    into.put_u16(length);
-    into.put_slice(bytes);
+    into.extend_from_slice(&length.to_be_bytes());
+    into.extend_from_slice(bytes);
     Ok(())
 }
 

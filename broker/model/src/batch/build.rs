@@ -73,6 +73,11 @@ impl BatchBuilder {
         self.bytes.len()
     }
 
+    /// Makes room for this many more bytes of records.
+    pub fn reserve(&mut self, bytes: usize) {
+        self.bytes.reserve(bytes);
+    }
+
     /// Adds a record. A value of `None` is a tombstone. A refused record leaves the batch unchanged.
     ///
     /// # Errors
@@ -122,7 +127,7 @@ impl BatchBuilder {
         }
         let out = &mut self.bytes;
         put_varint(out, body as i64);
-        out.put_u8(0);
+        out.extend_from_slice(&[0]);
         put_varint(out, delta);
         put_varint(out, offset_delta);
         put_nullable(out, key);
@@ -255,12 +260,13 @@ pub(crate) fn nullable_len(field: Option<&[u8]>) -> usize {
 }
 
 /// Appends a length-prefixed byte string. A length of -1 means null.
+#[inline(always)]
 pub(crate) fn put_nullable(out: &mut BytesMut, field: Option<&[u8]>) {
     match field {
         None => put_varint(out, -1),
         Some(bytes) => {
             put_varint(out, length(bytes));
-            out.put_slice(bytes);
+            out.extend_from_slice(bytes);
         }
     }
 }

@@ -75,7 +75,7 @@ fn publisher_of<'a>(record: &RecordRef<'a>) -> Option<&'a [u8]> {
 }
 
 /// Re-encodes a record with `header` before its own headers.
-fn with_header(bytes: &[u8], record: &RecordRef<'_>, header: &[u8]) -> Option<Vec<u8>> {
+fn with_header(bytes: &[u8], record: &RecordRef<'_>, header: &[u8]) -> Option<BytesMut> {
     let mut fields = Cursor::new(bytes);
     fields.varint().ok()?;
     let body = fields.rest();
@@ -88,7 +88,7 @@ fn with_header(bytes: &[u8], record: &RecordRef<'_>, header: &[u8]) -> Option<Ve
         return None;
     }
     let body = front.len() + varint_len(count + 1) + header.len() + headers.len();
-    let mut with_header = Vec::with_capacity(VARINT_BYTES_MAX + body);
+    let mut with_header = BytesMut::with_capacity(VARINT_BYTES_MAX + body);
     put_varint(&mut with_header, body as i64);
     with_header.extend_from_slice(front);
     put_varint(&mut with_header, count + 1);

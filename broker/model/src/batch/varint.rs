@@ -1,6 +1,6 @@
 //! Encodes Kafka's zigzag varints, and reads fields with bounds checks.
 
-use bytes::BufMut;
+use bytes::BytesMut;
 
 use super::BadRecord;
 
@@ -8,19 +8,23 @@ use super::BadRecord;
 pub(crate) const VARINT_BYTES_MAX: usize = 10;
 
 /// The encoded size of `value`, which is the same for 32-bit and 64-bit numbers.
+#[inline]
 pub(crate) fn varint_len(value: i64) -> usize {
-    let bits = 64 - (zigzag(value) | 1).leading_zeros() as usize;
-    bits.div_ceil(7)
+    match zigzag(value) {
+        ..0x80 => 1,
+        large => (64 - large.leading_zeros() as usize).div_ceil(7),
+    }
 }
 
 /// Appends `value`.
-pub(crate) fn put_varint(out: &mut impl BufMut, value: i64) {
+#[inline]
+pub(crate) fn put_varint(out: &mut BytesMut, value: i64) {
     let mut rest = zigzag(value);
     while rest >= 0x80 {
-        out.put_u8((rest as u8) | 0x80);
+        out.extend_from_slice(&[(rest as u8) | 0x80]);
         rest >>= 7;
     }
-    out.put_u8(rest as u8);
+    out.extend_from_slice(&[rest as u8]);
 }
 
 /// Converts a slice's length to the signed type that the record format uses. It always fits, because nothing in a batch
@@ -121,9 +125,9 @@ mod tests {
     use super::*;
 
     fn encoded(value: i64) -> Vec<u8> {
-        let mut out = Vec::new();
+        let mut out = BytesMut::new();
         put_varint(&mut out, value);
-        out
+        out.to_vec()
     }
 
     #[test]

@@ -195,6 +195,11 @@ impl KeyedBuilder {
         self.batch.bytes()
     }
 
+    /// Makes room for this many more bytes of records.
+    pub fn reserve(&mut self, bytes: usize) {
+        self.batch.reserve(bytes);
+    }
+
     /// Adds a cache put.
     ///
     /// # Errors

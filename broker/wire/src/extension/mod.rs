@@ -17,7 +17,7 @@ mod records;
 pub mod requests;
 pub mod transactions;
 
-use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
+use bytes::{Buf, BufMut as _, Bytes, BytesMut};
 
 pub use self::reauth::{Expiring, Renew, Renewed};
 pub use self::records::{Deliver, PublishRecords, Published, RecordsHead};
@@ -243,15 +243,14 @@ impl ExtensionFrame {
     /// The frame as bytes.
     pub fn encode(&self) -> Bytes {
         let mut frame = BytesMut::with_capacity(HEADER_BYTES + self.body.len());
-        put_header(
-            &mut frame,
-            self.kind,
-            self.flags,
-            self.correlation,
-            self.body.len(),
-        );
-        frame.put_slice(&self.body);
+        self.relay_into(self.correlation, &mut frame);
         frame.freeze()
+    }
+
+    /// Appends the frame to a buffer, unchanged except for its correlation id.
+    pub fn relay_into(&self, correlation: u64, into: &mut BytesMut) {
+        put_header(into, self.kind, self.flags, correlation, self.body.len());
+        into.extend_from_slice(&self.body);
     }
 
     /// Reads the frame as a request, as a broker does.
@@ -483,10 +482,10 @@ impl From<Failure> for Refused {
 
 /// Removes one extension frame from the front of a buffer that starts with [`MAGIC`].
 pub(crate) fn split(
-    buffer: &mut BytesMut,
+    buffer: &mut impl Buf,
     body_bytes_max: usize,
 ) -> Result<Option<ExtensionFrame>, FrameRefused> {
-    let Some(header) = buffer.first_chunk::<HEADER_BYTES>() else {
+    let Some(header) = buffer.chunk().first_chunk::<HEADER_BYTES>() else {
         return Ok(None);
     };
     let mut header = header.get(MAGIC.len()..).unwrap_or_default();
@@ -504,11 +503,18 @@ pub(crate) fn split(
 }
 
 fn put_header(into: &mut BytesMut, kind: u16, flags: u16, correlation: u64, length: usize) {
-    into.put_slice(&MAGIC);
-    into.put_u16(kind);
-    into.put_u16(flags);
-    into.put_u64(correlation);
-    into.put_u32(length_field(length));
+    into.extend_from_slice(&header(kind, flags, correlation, length));
+}
+
+fn header(kind: u16, flags: u16, correlation: u64, length: usize) -> [u8; HEADER_BYTES] {
+    let mut header = [0; HEADER_BYTES];
+    let mut rest = header.as_mut_slice();
+    rest.put_slice(&MAGIC);
+    rest.put_u16(kind);
+    rest.put_u16(flags);
+    rest.put_u64(correlation);
+    rest.put_u32(length_field(length));
+    header
 }
 
 fn known_flags(flags: u16, known: u16) -> Result<(), Malformed> {

@@ -5,7 +5,7 @@ use std::marker::PhantomData;
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 
-use crate::cursor::{Cursor, Malformed, str};
+use crate::cursor::{Cursor, Malformed, check_text};
 use crate::limits::PAYLOAD_BYTES_MAX;
 use crate::publish::PublishTooLong;
 
@@ -32,10 +32,10 @@ pub(in crate::extension) trait Flagged: Sized {
 }
 
 macro_rules! number {
-    ($type:ty, $put:ident, $read:ident) => {
+    ($type:ty, $read:ident) => {
         impl Field for $type {
             fn put(&self, into: &mut BytesMut, _field: &'static str) -> Result<(), PublishTooLong> {
-                into.$put(*self);
+                into.extend_from_slice(&self.to_be_bytes());
                 Ok(())
             }
 
@@ -46,10 +46,10 @@ macro_rules! number {
     };
 }
 
-number!(u16, put_u16, u16);
-number!(u32, put_u32, u32);
-number!(u64, put_u64, u64);
-number!(i64, put_i64, i64);
+number!(u16, u16);
+number!(u32, u32);
+number!(u64, u64);
+number!(i64, i64);
 
 impl Field for i16 {
     fn put(&self, into: &mut BytesMut, _field: &'static str) -> Result<(), PublishTooLong> {
@@ -65,8 +65,8 @@ impl Field for i16 {
 /// Encoded as a four-byte length and the bytes.
 impl Field for Bytes {
     fn put(&self, into: &mut BytesMut, field: &'static str) -> Result<(), PublishTooLong> {
-        into.put_u32(length(self.len(), field)?);
-        into.put_slice(self);
+        length(self.len(), field)?.put(into, field)?;
+        into.extend_from_slice(self);
         Ok(())
     }
 
@@ -180,6 +180,12 @@ impl From<String> for Text {
     }
 }
 
+impl From<Text> for Bytes {
+    fn from(text: Text) -> Self {
+        text.0
+    }
+}
+
 impl fmt::Debug for Text {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Debug::fmt(self.as_str(), f)
@@ -197,9 +203,10 @@ impl Field for Text {
         crate::publish::put_short(into, &self.0, field)
     }
 
+    #[inline]
     fn read(cursor: &mut Cursor, field: &'static str) -> Result<Self, Malformed> {
         let bytes = cursor.short(field)?;
-        str(&bytes, field)?;
+        check_text(&bytes, field)?;
         Ok(Self(bytes))
     }
 }

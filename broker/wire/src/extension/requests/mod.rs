@@ -23,7 +23,7 @@ mod schedule;
 mod state;
 mod worker;
 
-use bytes::{BufMut as _, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 
 pub use self::cache::{
     CacheDelete, CacheDeleted, CacheGet, CacheGetMany, CacheGot, CacheGotMany, CacheList,
@@ -72,7 +72,7 @@ use super::transactions::{
     TransactionGot, TransactionInit, TransactionKnown, TransactionList, TransactionListed,
     TransactionOffsets,
 };
-use super::{Extension, HEADER_BYTES, known_flags, put_header};
+use super::{Extension, ExtensionFrame, HEADER_BYTES, header, known_flags};
 use crate::cursor::{Cursor, Malformed};
 use crate::limits::PAYLOAD_BYTES_MAX;
 use crate::publish::{Names, PublishTooLong};
@@ -87,6 +87,12 @@ pub(in crate::extension) trait Body: Sized {
     fn put(&self, into: &mut BytesMut) -> Result<u16, PublishTooLong>;
     fn read(flags: u16, cursor: &mut Cursor) -> Result<Self, Malformed>;
 }
+
+/// The fields of one kind of call or reply.
+#[expect(private_bounds, reason = "only this module may define calls")]
+pub trait Fields: Body {}
+
+impl<T: Body> Fields for T {}
 
 /// A call, with the type of its reply.
 pub trait Asks: Into<Ask> + Send + 'static {
@@ -110,6 +116,15 @@ macro_rules! calls {
         impl CallKind {
             /// Every kind of call, in the order of their numbers.
             pub const ALL: &[Self] = &[$( Self::$name, )*];
+
+            /// Looks up a kind of call by its number. Returns `None` if this library does not know the number.
+            #[inline]
+            pub fn from_number(number: u16) -> Option<Self> {
+                match number {
+                    $( $number => Some(Self::$name), )*
+                    _ => None,
+                }
+            }
         }
 
         /// The body of a call.
@@ -407,12 +422,6 @@ impl CallKind {
         self.number() | REPLY
     }
 
-    /// Looks up a kind of call by its number. Returns `None` if this library does not know the number.
-    pub fn from_number(number: u16) -> Option<Self> {
-        let at = Self::ALL.binary_search_by_key(&number, |kind| kind.number());
-        at.ok().and_then(|at| Self::ALL.get(at).copied())
-    }
-
     /// Looks up a kind of call by the number of its reply.
     pub fn from_reply_number(number: u16) -> Option<Self> {
         (number & REPLY != 0)
@@ -437,7 +446,7 @@ impl Call {
     /// If a field overflows its length prefix, or the frame would exceed the size limit. The buffer is then unchanged.
     pub fn encode_into(&self, correlation: u64, into: &mut BytesMut) -> Result<(), PublishTooLong> {
         frame_into(self.ask.kind().number(), correlation, into, |into| {
-            into.put_slice(self.names.raw());
+            into.extend_from_slice(self.names.raw());
             self.ask.put(into)
         })
     }
@@ -448,6 +457,30 @@ impl Call {
         let ask = Ask::read(kind, flags, &mut cursor)?;
         end(&cursor)?;
         Ok(Self { names, ask })
+    }
+}
+
+impl ExtensionFrame {
+    /// Reads the names with which a call begins.
+    ///
+    /// # Errors
+    /// If the names are malformed.
+    pub fn names(&self) -> Result<Names, Malformed> {
+        Names::decode(&mut Cursor(self.body.clone()))
+    }
+
+    /// Reads the fields of a call that begins with `names`. Calls to one cache so have their names validated only
+    /// once. `F` must be the type of the frame's kind.
+    ///
+    /// # Errors
+    /// If the fields are malformed.
+    #[inline]
+    pub fn fields<F: Fields>(&self, names: &Names) -> Result<F, Malformed> {
+        let start = names.raw().len().min(self.body.len());
+        let mut cursor = Cursor(self.body.slice(start..));
+        let fields = body(self.flags, &mut cursor)?;
+        end(&cursor)?;
+        Ok(fields)
     }
 }
 
@@ -473,7 +506,7 @@ fn frame_into(
     body: impl FnOnce(&mut BytesMut) -> Result<u16, PublishTooLong>,
 ) -> Result<(), PublishTooLong> {
     let start = into.len();
-    put_header(into, kind, 0, correlation, 0);
+    into.extend_from_slice(&[0; HEADER_BYTES]);
     let written = body(into).and_then(|flags| {
         let length = into.len() - start - HEADER_BYTES;
         if length > PAYLOAD_BYTES_MAX {
@@ -483,10 +516,8 @@ fn frame_into(
         Ok((flags, length))
     });
     let (flags, length) = written.inspect_err(|_| into.truncate(start))?;
-    let mut header = BytesMut::with_capacity(HEADER_BYTES);
-    put_header(&mut header, kind, flags, correlation, length);
     if let Some(place) = into.get_mut(start..start + HEADER_BYTES) {
-        place.copy_from_slice(&header);
+        place.copy_from_slice(&header(kind, flags, correlation, length));
     }
     Ok(())
 }
