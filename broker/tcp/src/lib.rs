@@ -12,6 +12,7 @@ mod read_ahead;
 mod relay;
 mod server;
 mod socket;
+mod spare;
 mod stream;
 
 pub use self::client::Client;

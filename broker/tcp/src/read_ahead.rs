@@ -4,12 +4,12 @@ use std::io::{self, IoSlice};
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll, ready};
 
-use bytes::BytesMut;
+use bytes::{Buf as _, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf};
 
-const READ_BYTES: usize = 64 * 1024;
+use crate::spare;
 
-/// Wraps the socket below TLS. Unlike a `BufReader`, it frees its buffer whenever that is empty.
+/// Wraps the socket below TLS. Unlike a `BufReader`, it gives up its buffer whenever that is empty.
 #[derive(Debug)]
 pub struct ReadAhead<T> {
     inner: T,
@@ -41,16 +41,23 @@ impl<T: AsyncRead + Unpin> AsyncRead for ReadAhead<T> {
             this.is_busy = buffer.remaining() == 0;
             return Poll::Ready(Ok(()));
         }
-        let mut unread = std::mem::take(&mut this.unread);
-        if unread.is_empty() {
-            unread.reserve(READ_BYTES);
-            let read = ready!(pin!(this.inner.read_buf(&mut unread)).poll(cx))?;
-            this.is_busy = read >= buffer.remaining();
+        let poll = this.poll_fill(cx, buffer.remaining());
+        let count = this.unread.len().min(buffer.remaining());
+        buffer.put_slice(this.unread.get(..count).unwrap_or_default());
+        this.unread.advance(count);
+        if this.unread.is_empty() {
+            spare::give_back(std::mem::take(&mut this.unread));
         }
-        let taken = unread.split_to(unread.len().min(buffer.remaining()));
-        buffer.put_slice(&taken);
-        if !unread.is_empty() {
-            this.unread = unread;
+        poll
+    }
+}
+
+impl<T: AsyncRead + Unpin> ReadAhead<T> {
+    fn poll_fill(&mut self, cx: &mut Context<'_>, wanted: usize) -> Poll<io::Result<()>> {
+        if self.unread.is_empty() {
+            self.unread = spare::take();
+            let read = ready!(pin!(self.inner.read_buf(&mut self.unread)).poll(cx))?;
+            self.is_busy = read >= wanted;
         }
         Poll::Ready(Ok(()))
     }

@@ -11,10 +11,7 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Instant;
 
-/// The most bytes that `rustls` encrypts for one system call.
-const WRITE_BYTES_MAX: usize = 64 * 1024;
-/// A write buffer larger than this is freed once it is empty, so that an idle connection uses little memory.
-const KEPT_BYTES_MAX: usize = 8 * 1024;
+use crate::spare;
 
 /// The traffic of a socket so far.
 #[derive(Debug)]
@@ -53,7 +50,8 @@ pub(crate) struct Socket<T> {
 #[derive(Debug)]
 struct Writer<T> {
     inner: T,
-    unsent: BytesMut,
+    /// `None` after a flush, so that an idle connection uses little memory.
+    unsent: Option<BytesMut>,
     was_full: bool,
 }
 
@@ -80,7 +78,7 @@ impl<T: AsyncWrite + Unpin> Socket<T> {
         });
         let writer = Arc::new(Mutex::new(Writer {
             inner,
-            unsent: BytesMut::new(),
+            unsent: None,
             was_full: false,
         }));
         Self { writer, activity }
@@ -103,14 +101,16 @@ impl<T: AsyncWrite + Unpin> Socket<T> {
 
 impl<T: AsyncWrite + Unpin> Writer<T> {
     fn poll_send(&mut self, cx: &mut Context<'_>, activity: &Activity) -> Poll<io::Result<()>> {
-        while !self.unsent.is_empty() {
-            let poll = Pin::new(&mut self.inner).poll_write(cx, &self.unsent);
+        while let Some(unsent) = self.unsent.as_mut().filter(|it| !it.is_empty()) {
+            let poll = Pin::new(&mut self.inner).poll_write(cx, unsent);
+            if let Poll::Ready(Ok(written)) = poll {
+                unsent.advance(written);
+            }
             self.note_room(&poll, activity);
             let mut totals = activity.totals.lock();
             (totals.writes, totals.is_unanswered) = (totals.writes + 1, true);
-            match ready!(poll)? {
-                0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
-                written => self.unsent.advance(written),
+            if ready!(poll)? == 0 {
+                return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
             }
         }
         Poll::Ready(Ok(()))
@@ -118,8 +118,8 @@ impl<T: AsyncWrite + Unpin> Writer<T> {
 
     fn poll_flush(&mut self, cx: &mut Context<'_>, activity: &Activity) -> Poll<io::Result<()>> {
         ready!(self.poll_send(cx, activity))?;
-        if self.unsent.try_reclaim(KEPT_BYTES_MAX + 1) {
-            self.unsent = BytesMut::new();
+        if let Some(buffer) = self.unsent.take() {
+            spare::give_back(buffer);
         }
         let poll = Pin::new(&mut self.inner).poll_flush(cx);
         self.note_room(&poll, activity);
@@ -163,15 +163,12 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for Socket<T> {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         let mut writer = self.writer.lock();
-        if writer.unsent.len() >= WRITE_BYTES_MAX {
+        if writer.unsent.as_ref().map_or(0, BytesMut::len) >= spare::BYTES {
             ready!(writer.poll_send(cx, &self.activity))?;
         }
-        let room = WRITE_BYTES_MAX - writer.unsent.len();
-        if writer.unsent.len() + bytes.len() > KEPT_BYTES_MAX {
-            writer.unsent.reserve(room);
-        }
-        let taken = bytes.get(..room).unwrap_or(bytes);
-        writer.unsent.extend_from_slice(taken);
+        let unsent = writer.unsent.get_or_insert_with(spare::take);
+        let taken = bytes.get(..spare::BYTES - unsent.len()).unwrap_or(bytes);
+        unsent.extend_from_slice(taken);
         Poll::Ready(Ok(taken.len()))
     }
 
