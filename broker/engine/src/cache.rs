@@ -17,6 +17,7 @@ mod counters;
 mod decide;
 mod fold;
 mod overlay;
+mod run;
 mod transactions;
 mod upkeep;
 mod waiting;
@@ -29,7 +30,7 @@ use felix_model::{Offset, TimeMs};
 
 use crate::effect::Effect;
 use crate::input::{Input, Ticket};
-use crate::keyed::{Entry, Index, Intents, Key, Once, OnceBounds, Sums, Values};
+use crate::keyed::{Entry, Hashed, Index, Intents, Key, Once, OnceBounds, Sums, Values};
 use crate::options::Storage;
 use crate::refused::AppendRefused;
 use crate::shard::Shard;
@@ -38,6 +39,7 @@ use crate::transactions::{Gate, Rejection};
 use counters::Count;
 use decide::Building;
 use overlay::Overlay;
+use run::Expected;
 use waiting::Waiting;
 
 pub use fold::Fold;
@@ -369,6 +371,7 @@ pub struct CacheShard {
     /// Batches that `shard` has not answered yet, oldest first.
     flights: VecDeque<Flight>,
     building: Option<Building>,
+    expected: Expected,
     next_ticket: u64,
     live_bytes: u64,
     log_effects: Vec<Effect>,
@@ -390,23 +393,23 @@ struct Flight {
 #[derive(Debug)]
 enum Staged {
     Put {
-        key: Key,
+        key: Hashed<Key>,
         value: Bytes,
         expires: Option<TimeMs>,
     },
     Delete {
-        key: Key,
+        key: Hashed<Key>,
     },
     Add {
-        key: Key,
+        key: Hashed<Key>,
         count: Count,
     },
     Checkpoint {
-        key: Key,
+        key: Hashed<Key>,
         count: Count,
     },
     DeleteCounter {
-        key: Key,
+        key: Hashed<Key>,
     },
     Transaction {
         record: Box<TransactionRecord>,
@@ -445,6 +448,7 @@ impl CacheShard {
             waiting: Waiting::default(),
             flights: VecDeque::new(),
             building: None,
+            expected: Expected::default(),
             next_ticket: 0,
             log_effects: Vec::new(),
             stats: CacheStats::default(),
@@ -454,23 +458,17 @@ impl CacheShard {
     /// Handles one input and appends the resulting effects. `now` must not decrease.
     pub fn handle(&mut self, now: TimeMs, input: CacheInput, effects: &mut Vec<CacheEffect>) {
         match input {
-            CacheInput::Ops(ops) if !self.intents.is_empty() => {
-                self.hold_locked(now, ops, effects);
-                self.submit(now, effects);
-            }
             CacheInput::Ops(ops) => {
-                if ops.len() > 1 {
-                    self.prefetch(&ops);
-                }
-                for (ticket, op) in ops {
-                    self.op(now, ticket, op, effects);
-                }
-                self.submit(now, effects);
+                return self.run(now, ops.iter().map(|(ticket, op)| (*ticket, op)), effects);
             }
             CacheInput::Log(input) => self.advance(now, input, effects),
             CacheInput::Expire => self.expire(now, effects),
             CacheInput::Control(call) => self.control(now, &call, effects),
         }
+        self.end_turn(now, effects);
+    }
+
+    fn end_turn(&mut self, now: TimeMs, effects: &mut Vec<CacheEffect>) {
         if !self.waiting.is_empty() {
             self.resume_waiting(now, effects);
         }
@@ -549,24 +547,6 @@ impl CacheShard {
         if self.is_durable() {
             self.values.set_budget(bytes);
         }
-    }
-
-    /// Loads the entries that `ops` need into the processor's cache. In a large cache an operation mostly waits for
-    /// memory, and prefetching lets those waits overlap.
-    fn prefetch(&self, ops: &[(CacheTicket, CacheOp)]) {
-        let (mut read, mut written, mut counters) = (Vec::new(), Vec::new(), Vec::new());
-        for (_, op) in ops {
-            if let CacheOp::Get { key } = op {
-                read.push(&**key);
-            } else if let CacheOp::Put { key, .. } = op {
-                written.push(&**key);
-            } else if let CacheOp::Add { key, .. } | CacheOp::Sum { key } = op {
-                counters.push(&**key);
-            }
-        }
-        self.values.prefetch(self.index.prefetch(read.into_iter()));
-        drop(self.index.prefetch(written.into_iter()));
-        self.sums.prefetch(counters.into_iter());
     }
 
     fn is_durable(&self) -> bool {

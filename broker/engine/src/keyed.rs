@@ -17,6 +17,7 @@ use std::sync::Arc;
 pub use index::{Entry, Index};
 pub use intents::{Change, Intents};
 pub(crate) use intents::{Intent, Lock};
+pub(crate) use map::Hashed;
 pub use once::{Once, OnceBounds, OnceVerdict, Remembered};
 pub use sums::{Sum, Sums};
 pub use values::Values;

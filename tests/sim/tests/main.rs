@@ -1,6 +1,7 @@
 //! The crate's integration tests, linked as one program.
 
 mod cluster;
+mod confirmation;
 mod copies;
 #[cfg(test)]
 mod hosts;

@@ -5,7 +5,7 @@ use felix_model::Offset;
 use super::{CacheEffect, CacheShard, Flight, Staged, live_bytes};
 use crate::effect::Appended;
 use crate::input::Ticket;
-use crate::keyed::{Entry, Key};
+use crate::keyed::{Entry, Sum};
 use crate::refused::AppendRefused;
 
 impl CacheShard {
@@ -53,35 +53,44 @@ impl CacheShard {
                     expires,
                     length: u32::try_from(value.len()).unwrap_or(u32::MAX),
                 };
-                self.live_bytes += live_bytes(&key, entry.length);
-                if let Some(before) = self.index.put(Key::clone(&key), entry) {
-                    self.live_bytes -= live_bytes(&key, before.length);
+                self.live_bytes += live_bytes(&key.key, entry.length);
+                if let Some(before) = self.index.set(&key, entry) {
+                    self.live_bytes -= live_bytes(&key.key, before.length);
+                    let is_used = !self.is_durable();
+                    if (self.values).overwrite(before.offset, offset, &value, is_used) {
+                        return;
+                    }
                     self.values.remove(before.offset);
                 }
                 match self.is_durable() {
-                    true => self.values.insert(offset, key, value),
-                    false => self.values.hold(offset, key, value),
+                    true => self.values.insert(offset, key.key, value),
+                    false => self.values.hold(offset, key.key, value),
                 }
             }
             Staged::Delete { key } => {
-                if let Some((key, before)) = self.index.remove(&key) {
+                if let Some((key, before)) = self.index.remove(&key.key) {
                     self.live_bytes -= live_bytes(&key, before.length);
                     self.values.remove(before.offset);
                 }
             }
             Staged::Add { key, count } => {
-                let (bytes, before) = (live_bytes(&key, 0), self.sums.len());
-                self.sums.add(key, count.sum, count.expires, offset);
+                let bytes = live_bytes(&key.key, 0);
+                let before = self.sums.len();
+                self.sums.set(key, count.at(offset));
                 if self.sums.len() > before {
                     self.live_bytes += bytes;
                 }
             }
             Staged::Checkpoint { key, count } => {
-                self.sums.checkpoint(key, count.sum, count.expires, offset);
+                let sum = Sum {
+                    checkpoint: Some(offset),
+                    ..count.at(offset)
+                };
+                self.sums.set(key, sum);
             }
             Staged::DeleteCounter { key } => {
-                if self.sums.remove(&key) {
-                    self.live_bytes -= live_bytes(&key, 0);
+                if self.sums.remove(&key.key) {
+                    self.live_bytes -= live_bytes(&key.key, 0);
                 }
             }
             Staged::Transaction { record, at } => {

@@ -4,7 +4,6 @@
 //! window. Expiry is logged as a deletion. Replay therefore needs no clock, and every replica agrees on which window an
 //! add belongs to.
 
-use bytes::Bytes;
 use felix_model::native::payload_digest;
 use felix_model::{Offset, TimeMs};
 
@@ -12,7 +11,7 @@ use super::{
     CacheAnswer, CacheEffect, CacheRefused, CacheShard, CacheTicket, EXPIRED_PER_PASS_MAX,
     LIST_MAX, Staged,
 };
-use crate::keyed::{Key, OnceVerdict};
+use crate::keyed::{Hashed, Key, OnceVerdict, Sum};
 use crate::refused::AppendRefused;
 
 /// A counter's sum and expiry.
@@ -23,14 +22,25 @@ pub(super) struct Count {
 }
 
 impl Count {
+    /// The counter's state once its record at `offset` is committed.
+    pub(super) fn at(self, offset: Offset) -> Sum {
+        Sum {
+            sum: self.sum,
+            offset,
+            checkpoint: None,
+            expires: self.expires,
+        }
+    }
+
     fn is_live(self, now: TimeMs) -> bool {
         self.expires.is_none_or(|expires| expires > now)
     }
 }
 
 /// The idempotency key and digest of an add.
-pub(super) struct Identified {
-    pub(super) id: Bytes,
+#[derive(Clone, Copy)]
+pub(super) struct Identified<'a> {
+    pub(super) id: &'a [u8],
     pub(super) digest: u64,
 }
 
@@ -38,12 +48,27 @@ pub(super) struct Identified {
 #[derive(Clone, Copy)]
 pub(super) struct Adding<'a> {
     pub(super) delta: i64,
-    pub(super) once: Option<&'a Identified>,
+    ttl_ms: Option<u64>,
+    pub(super) once: Option<Identified<'a>>,
+}
+
+impl<'a> Adding<'a> {
+    pub(super) fn new(key: &[u8], delta: i64, ttl_ms: Option<u64>, id: Option<&'a [u8]>) -> Self {
+        let once = id.map(|id| Identified {
+            id,
+            digest: add_digest(key, delta),
+        });
+        Self {
+            delta,
+            ttl_ms,
+            once,
+        }
+    }
 }
 
 impl CacheShard {
-    pub(super) fn sum(&self, now: TimeMs, key: &[u8]) -> CacheAnswer {
-        let live = self.sums.get(key).filter(|held| held.is_live(now));
+    pub(super) fn sum(&self, now: TimeMs, key: Hashed<&[u8]>) -> CacheAnswer {
+        let live = self.sums.find(key).filter(|held| held.is_live(now));
         plain_sum(live.map(|held| held.sum))
     }
 
@@ -51,15 +76,11 @@ impl CacheShard {
         &mut self,
         now: TimeMs,
         ticket: CacheTicket,
-        key: &[u8],
-        (delta, ttl_ms): (i64, Option<u64>),
-        id: Option<Bytes>,
+        key: Hashed<&[u8]>,
+        adding: Adding<'_>,
         effects: &mut Vec<CacheEffect>,
     ) {
-        let identified = id.map(|id| Identified {
-            digest: add_digest(key, delta),
-            id,
-        });
+        let Adding { delta, ttl_ms, .. } = adding;
         let (held, seen) = self.count_at_tail(key);
         let before = held.filter(|it| it.is_live(now)).unwrap_or_default();
         let answer = |sum: i64, expires: Option<TimeMs>, repeated: bool| CacheAnswer::Sum {
@@ -67,8 +88,8 @@ impl CacheShard {
             repeated,
             expires_in_ms: ttl_ms.and(expires).map(|at| at.since(now)),
         };
-        if let Some(identified) = &identified {
-            match self.once.judge(now, &identified.id, identified.digest) {
+        if let Some(identified) = adding.once {
+            match self.once.judge(now, identified.id, identified.digest) {
                 OnceVerdict::New => {}
                 OnceVerdict::Again(known) => {
                     let again = answer(known.result, before.expires, true);
@@ -95,8 +116,7 @@ impl CacheShard {
             let refused = Err(CacheRefused::Overflow { sum, delta });
             return self.answer(ticket, refused, seen, effects);
         }
-        let once = identified.as_ref();
-        let after = self.stage_add(now, (Key::from(key), held), Adding { delta, once }, ttl_ms);
+        let after = self.stage_add(now, key, held, adding);
         self.answer_with_batch(ticket, answer(after.sum, after.expires, false));
     }
 
@@ -104,25 +124,27 @@ impl CacheShard {
     pub(super) fn stage_reserved_add(
         &mut self,
         now: TimeMs,
-        key: Key,
+        key: &[u8],
         delta: i64,
         ttl_ms: Option<u64>,
     ) {
-        let held = self.count_at_tail(&key).0;
-        self.stage_add(now, (key, held), Adding { delta, once: None }, ttl_ms);
+        let adding = Adding::new(key, delta, ttl_ms, None);
+        let key = self.sums.hashed(key);
+        self.stage_add(now, key, self.count_at_tail(key).0, adding);
     }
 
     /// Stages an add to a counter whose newest state is `held`, and returns the counter's new state.
     fn stage_add(
         &mut self,
         now: TimeMs,
-        (key, held): (Key, Option<Count>),
+        key: Hashed<&[u8]>,
+        held: Option<Count>,
         adding: Adding<'_>,
-        ttl_ms: Option<u64>,
     ) -> Count {
+        let key = self.sums.share(key);
         let before = match held {
             Some(held) if !held.is_live(now) => {
-                let key = Key::clone(&key);
+                let key = key.clone();
                 self.stage_record(now, Staged::DeleteCounter { key });
                 Count::default()
             }
@@ -133,7 +155,7 @@ impl CacheShard {
         let count = Count {
             // Saturates only if the counter expired after a transaction's `Begin`. A commit cannot be refused.
             sum: before.sum.saturating_add(adding.delta),
-            expires: before.expires.or_else(|| ttl_ms.map(end)),
+            expires: before.expires.or_else(|| adding.ttl_ms.map(end)),
         };
         let delta = count.sum - before.sum;
         self.stage(
@@ -165,7 +187,7 @@ impl CacheShard {
         &mut self,
         now: TimeMs,
         ticket: CacheTicket,
-        key: &[u8],
+        key: Hashed<&[u8]>,
         effects: &mut Vec<CacheEffect>,
     ) {
         let (held, seen) = self.count_at_tail(key);
@@ -173,7 +195,7 @@ impl CacheShard {
         if held.is_none() {
             return self.answer(ticket, Ok(answer), seen, effects);
         }
-        let key = Key::from(key);
+        let key = self.sums.share(key);
         self.stage_record(now, Staged::DeleteCounter { key });
         self.answer_with_batch(ticket, answer);
     }
@@ -183,8 +205,9 @@ impl CacheShard {
         let due = self
             .sums
             .due(now)
-            .filter(|key| self.overlay.count(key).is_none());
-        let due: Vec<Key> = due.take(EXPIRED_PER_PASS_MAX).map(Key::clone).collect();
+            .map(|key| self.sums.hashed(Key::clone(key)))
+            .filter(|key| self.overlay.count(key.borrowed()).is_none());
+        let due: Vec<_> = due.take(EXPIRED_PER_PASS_MAX).collect();
         for key in due {
             self.stage_own(now, Staged::DeleteCounter { key }, effects);
         }
@@ -193,21 +216,21 @@ impl CacheShard {
     /// Whether a counter has this key, taking uncommitted writes into account. It may have expired.
     #[must_use]
     pub fn has_counter_at_tail(&self, key: &[u8]) -> bool {
-        self.count_at_tail(key).0.is_some()
+        self.count_at_tail(self.sums.hashed(key)).0.is_some()
     }
 
     /// A counter's sum including uncommitted writes. It is 0 if the counter has expired or does not exist.
     pub(super) fn sum_at_tail(&self, now: TimeMs, key: &[u8]) -> i64 {
-        let live = self.count_at_tail(key).0.filter(|it| it.is_live(now));
-        live.map_or(0, |it| it.sum)
+        let (held, _) = self.count_at_tail(self.sums.hashed(key));
+        held.filter(|it| it.is_live(now)).map_or(0, |it| it.sum)
     }
 
     /// A counter's state including uncommitted writes, and the offset of the newest such write. It may have expired.
-    pub(super) fn count_at_tail(&self, key: &[u8]) -> (Option<Count>, Option<Offset>) {
-        if let Some((count, offset)) = self.overlay.count(key) {
-            return (count, Some(offset));
+    pub(super) fn count_at_tail(&self, key: Hashed<&[u8]>) -> (Option<Count>, Option<Offset>) {
+        if let Some(pending) = self.overlay.count(key) {
+            return (pending.change, Some(pending.offset));
         }
-        let count = self.sums.get(key).map(|held| Count {
+        let count = self.sums.find(key).map(|held| Count {
             sum: held.sum,
             expires: held.expires,
         });

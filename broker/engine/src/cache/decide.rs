@@ -6,13 +6,14 @@ use felix_model::forms::{IDEMPOTENCY_KEY_BYTES_MAX, KeyedBuilder};
 use felix_model::{Offset, TimeMs};
 
 use super::counters::Adding;
+use super::run::Prepared;
 use super::{
     CacheAnswer, CacheEffect, CacheOp, CacheRefused, CacheShard, CacheTicket, Condition, Flight,
     Found, KEY_BYTES_MAX, LIST_EXPIRED_MAX, LIST_MAX, Staged, Tell,
 };
 use crate::batch::Draft;
 use crate::input::{AckWhen, Append, Input, Ticket};
-use crate::keyed::{Key, Remembered, Values};
+use crate::keyed::{Hashed, Key, Remembered, Values};
 use crate::refused::AppendRefused;
 
 /// At this size, the batch under construction is submitted and a new one starts. The size is far below the log's limit,
@@ -23,7 +24,7 @@ const BATCH_BYTES: usize = 4 * 1024 * 1024;
 #[derive(Debug)]
 pub(super) struct Building {
     builder: KeyedBuilder,
-    flight: Flight,
+    pub(super) flight: Flight,
 }
 
 /// A key's live entry, taking uncommitted writes into account.
@@ -36,68 +37,72 @@ struct AtTail {
 type Decided = Result<CacheAnswer, CacheRefused>;
 
 impl CacheShard {
-    pub(super) fn op(
-        &mut self,
-        now: TimeMs,
-        ticket: CacheTicket,
-        op: CacheOp,
-        effects: &mut Vec<CacheEffect>,
-    ) {
+    pub(super) fn op(&mut self, now: TimeMs, op: Prepared<'_>, effects: &mut Vec<CacheEffect>) {
         self.submit_full(now, effects);
-        let decided = match op {
-            CacheOp::Get { key } => Some(Ok(CacheAnswer::Value(self.get(now, &key)))),
+        let Prepared {
+            ticket, op, key, ..
+        } = op;
+        if let Err(refused) = self.check(op) {
+            return self.answer(ticket, Err(refused), None, effects);
+        }
+        let read = match op {
+            CacheOp::Get { .. } => CacheAnswer::Value(self.get(now, key)),
             CacheOp::List {
                 prefix,
                 after,
                 limit,
                 value_bytes,
-            } => {
-                let after = after.as_deref();
-                Some(Ok(self.list(now, &prefix, after, (limit, value_bytes))))
-            }
-            CacheOp::Sum { key } => Some(Ok(self.sum(now, &key))),
+            } => self.list(now, prefix, after.as_deref(), *limit, *value_bytes),
+            CacheOp::Sum { .. } => self.sum(now, key),
             CacheOp::ListCounters {
                 prefix,
                 after,
                 limit,
-            } => Some(Ok(self.list_counters(
-                now,
-                &prefix,
-                after.as_deref(),
-                limit,
-            ))),
-            CacheOp::DeleteCounter { key } => check_key(&key)
-                .map(|()| self.delete_counter(now, ticket, &key, effects))
-                .map_or_else(|refused| Some(Err(refused)), |()| None),
+            } => self.list_counters(now, prefix, after.as_deref(), *limit),
             CacheOp::Put {
-                key,
                 value,
                 ttl_ms,
                 condition,
-            } => self
-                .check_put(&key, &value)
-                .map(|()| self.put(now, ticket, (key, value), ttl_ms, condition, effects))
-                .map_or_else(|refused| Some(Err(refused)), |()| None),
-            CacheOp::Delete { key, version, tell } => check_key(&key)
-                .map(|()| self.delete(now, ticket, &key, version, tell, effects))
-                .map_or_else(|refused| Some(Err(refused)), |()| None),
+                ..
+            } => {
+                if condition.is_none_or(|it| self.meets(now, ticket, key, it, effects)) {
+                    let version = self.stage_put(now, key, value.clone(), *ttl_ms);
+                    self.answer_with_batch(ticket, CacheAnswer::Put { version });
+                }
+                return;
+            }
+            CacheOp::Delete { version, tell, .. } => {
+                return self.delete(now, ticket, key, *version, *tell, effects);
+            }
             CacheOp::Add {
-                key,
-                delta,
-                id,
-                ttl_ms,
-            } => check_key(&key)
-                .and_then(|()| check_id(id.as_ref()))
-                .map(|()| self.add(now, ticket, &key, (delta, ttl_ms), id, effects))
-                .map_or_else(|refused| Some(Err(refused)), |()| None),
+                delta, id, ttl_ms, ..
+            } => {
+                let adding = Adding::new(key.key, *delta, *ttl_ms, id.as_deref());
+                return self.add(now, ticket, key, adding, effects);
+            }
+            CacheOp::DeleteCounter { .. } => {
+                return self.delete_counter(now, ticket, key, effects);
+            }
         };
-        if let Some(outcome) = decided {
-            effects.push(CacheEffect::Answer { ticket, outcome });
+        let outcome = Ok(read);
+        effects.push(CacheEffect::Answer { ticket, outcome });
+    }
+
+    /// Refuses a write that the shard would not take, whatever its key holds.
+    fn check(&self, op: &CacheOp) -> Result<(), CacheRefused> {
+        match op {
+            CacheOp::Put { key, value, .. } => self.check_put(key, value),
+            CacheOp::Delete { key, .. } | CacheOp::DeleteCounter { key } => check_key(key),
+            CacheOp::Add { key, id, .. } => check_key(key).and_then(|()| check_id(id.as_ref())),
+            CacheOp::Get { .. }
+            | CacheOp::List { .. }
+            | CacheOp::Sum { .. }
+            | CacheOp::ListCounters { .. } => Ok(()),
         }
     }
 
-    fn get(&mut self, now: TimeMs, key: &[u8]) -> Option<Found> {
-        let entry = self.index.get(key).filter(|entry| entry.is_live(now));
+    fn get(&mut self, now: TimeMs, key: Hashed<&[u8]>) -> Option<Found> {
+        let entry = self.index.find(key).filter(|entry| entry.is_live(now));
         let Some(entry) = entry else {
             self.stats.misses += 1;
             return None;
@@ -118,7 +123,8 @@ impl CacheShard {
         now: TimeMs,
         prefix: &[u8],
         after: Option<&[u8]>,
-        (limit, value_bytes): (u32, u64),
+        limit: u32,
+        value_bytes: u64,
     ) -> CacheAnswer {
         let limit = limit.min(LIST_MAX) as usize;
         let Self { index, values, .. } = self;
@@ -159,29 +165,26 @@ impl CacheShard {
         }
     }
 
-    fn put(
+    /// Whether a put's condition holds. If not, this answers the put.
+    fn meets(
         &mut self,
         now: TimeMs,
         ticket: CacheTicket,
-        (key, value): (Bytes, Bytes),
-        ttl_ms: Option<u64>,
-        condition: Option<Condition>,
+        key: Hashed<&[u8]>,
+        condition: Condition,
         effects: &mut Vec<CacheEffect>,
-    ) {
-        if let Some(condition) = condition {
-            let tail = self.at_tail(now, &key);
-            let current = tail.found.map(|found| found.version);
-            let holds = match condition {
-                Condition::Absent => current.is_none(),
-                Condition::Version(version) => current == Some(version),
-            };
-            if !holds {
-                let unmet = Ok(CacheAnswer::Unmet { current });
-                return self.answer(ticket, unmet, tail.seen, effects);
-            }
+    ) -> bool {
+        let tail = self.at_tail(now, key);
+        let current = tail.found.map(|found| found.version);
+        let holds = match condition {
+            Condition::Absent => current.is_none(),
+            Condition::Version(version) => current == Some(version),
+        };
+        if !holds {
+            let unmet = Ok(CacheAnswer::Unmet { current });
+            self.answer(ticket, unmet, tail.seen, effects);
         }
-        let version = self.stage_put(now, &key, value, ttl_ms);
-        self.answer_with_batch(ticket, CacheAnswer::Put { version });
+        holds
     }
 
     /// Adds a put to this turn's batch and returns its version.
@@ -189,16 +192,16 @@ impl CacheShard {
     pub(super) fn stage_put(
         &mut self,
         now: TimeMs,
-        key: &[u8],
+        key: Hashed<&[u8]>,
         value: Bytes,
         ttl_ms: Option<u64>,
     ) -> Offset {
         let key = self.entry_key(key);
         // Delete an expired entry before overwriting it, so that watchers see it expire even if the expiry pass has not
         // reached it yet.
-        if self.holds_expired(now, &key) {
+        if self.holds_expired(now, key.borrowed()) {
             self.stats.expired += 1;
-            let key = Key::clone(&key);
+            let key = key.clone();
             self.stage(now, Staged::Delete { key }, None);
         }
         // An expiry time beyond `i64::MAX` means that the entry never expires.
@@ -216,7 +219,7 @@ impl CacheShard {
         &mut self,
         now: TimeMs,
         ticket: CacheTicket,
-        key: &[u8],
+        key: Hashed<&[u8]>,
         version: Option<Offset>,
         tell: Tell,
         effects: &mut Vec<CacheEffect>,
@@ -256,29 +259,30 @@ impl CacheShard {
     }
 
     /// Whether the key's newest record is a value that has expired.
-    fn holds_expired(&self, now: TimeMs, key: &[u8]) -> bool {
-        match self.overlay.entry(key) {
-            Some(pending) => pending.is_expired(now),
-            None => {
-                self.index.next_due().is_some_and(|due| due <= now)
-                    && self.index.get(key).is_some_and(|entry| !entry.is_live(now))
-            }
+    fn holds_expired(&mut self, now: TimeMs, key: Hashed<&[u8]>) -> bool {
+        let is_committed_expired = self.index.next_due().is_some_and(|due| due <= now)
+            && (self.index.find(key)).is_some_and(|entry| !entry.is_live(now));
+        if !is_committed_expired && !self.overlay.may_be_expired(now, key) {
+            return false;
         }
+        let pending = self.pending_entry(key);
+        pending.map_or(is_committed_expired, |pending| pending.is_expired(now))
     }
 
     /// The version of a key's live entry, taking uncommitted writes into account.
     pub(super) fn version_at_tail(&mut self, now: TimeMs, key: &[u8]) -> Option<Offset> {
-        self.at_tail(now, key).found.map(|found| found.version)
+        let tail = self.at_tail(now, self.index.hashed(key));
+        tail.found.map(|found| found.version)
     }
 
-    fn at_tail(&mut self, now: TimeMs, key: &[u8]) -> AtTail {
-        if let Some(pending) = self.overlay.entry(key) {
+    fn at_tail(&mut self, now: TimeMs, key: Hashed<&[u8]>) -> AtTail {
+        if let Some(pending) = self.pending_entry(key) {
             return AtTail {
                 found: pending.found(now),
                 seen: Some(pending.offset),
             };
         }
-        let entry = self.index.get(key).filter(|entry| entry.is_live(now));
+        let entry = self.index.find(key).filter(|entry| entry.is_live(now));
         let found = entry.map(|entry| Found {
             version: entry.offset,
             expires: entry.expires,
@@ -290,11 +294,8 @@ impl CacheShard {
 
     /// Returns the shard's stored copy of `key`, or makes a new copy. Storing a slice of the request instead would keep
     /// the request's whole frame in memory.
-    pub(super) fn entry_key(&self, key: &[u8]) -> Key {
-        self.index
-            .key(key)
-            .or_else(|| self.overlay.entry_key(key))
-            .unwrap_or_else(|| Key::from(key))
+    fn entry_key(&self, key: Hashed<&[u8]>) -> Hashed<Key> {
+        self.index.share(key).unwrap_or_else(|| key.owned())
     }
 
     /// Submits the batch if it is full. Call this before evaluating an operation, not after. The log may refuse the
@@ -310,15 +311,18 @@ impl CacheShard {
     /// Adds a record to this turn's batch and returns its offset.
     pub(super) fn stage(&mut self, now: TimeMs, record: Staged, add: Option<Adding<'_>>) -> Offset {
         let end = self.shard.end();
-        let building = self.building.get_or_insert_with(|| Building {
-            builder: KeyedBuilder::new(now),
-            flight: Flight {
+        let building = self.building.get_or_insert_with(|| {
+            let expected = std::mem::take(&mut self.expected);
+            let mut builder = KeyedBuilder::new(now);
+            builder.reserve(expected.bytes.min(BATCH_BYTES));
+            let flight = Flight {
                 ticket: Ticket(self.next_ticket),
                 base: end,
-                records: Vec::new(),
-                answers: Vec::new(),
+                records: Vec::with_capacity(expected.records),
+                answers: Vec::with_capacity(expected.records),
                 failed: false,
-            },
+            };
+            Building { builder, flight }
         });
         let Building { builder, flight } = building;
         let offset = flight.base.plus(flight.records.len() as u64);
@@ -328,17 +332,17 @@ impl CacheShard {
                 key,
                 value,
                 expires,
-            } => builder.put(key, value, *expires),
-            Staged::Delete { key } => builder.delete(key),
+            } => builder.put(&key.key, value, *expires),
+            Staged::Delete { key } => builder.delete(&key.key),
             Staged::Add { key, count } => {
                 let delta = add.map_or(0, |add| add.delta);
-                let once = once.map(|once| (once.id.as_ref(), count.sum));
-                builder.add_until(key, delta, once, count.expires)
+                let once = once.map(|once| (once.id, count.sum));
+                builder.add_until(&key.key, delta, once, count.expires)
             }
             Staged::Checkpoint { key, count } => {
-                builder.checkpoint_until(key, count.sum, count.expires)
+                builder.checkpoint_until(&key.key, count.sum, count.expires)
             }
-            Staged::DeleteCounter { key } => builder.delete_counter(key),
+            Staged::DeleteCounter { key } => builder.delete_counter(&key.key),
             Staged::Transaction { record, .. } => builder.transaction(record),
         };
         debug_assert!(
@@ -352,7 +356,7 @@ impl CacheShard {
                 at: now,
                 result: count.sum,
             };
-            self.once.remember(&once.id, what);
+            self.once.remember(once.id, what);
         }
         self.overlay.stage(offset, &record);
         flight.records.push(record);

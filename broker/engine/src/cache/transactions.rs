@@ -205,12 +205,13 @@ impl CacheShard {
         for (key, change) in intent.map(|it| it.writes.clone()).unwrap_or_default() {
             match change {
                 Change::Put { value, ttl_ms } => {
-                    self.stage_put(now, &key, value, ttl_ms);
+                    self.stage_put(now, self.index.hashed(&key), value, ttl_ms);
                 }
                 Change::Delete if self.version_at_tail(now, &key).is_some() => {
+                    let key = self.index.hashed(key);
                     self.stage_record(now, Staged::Delete { key });
                 }
-                Change::Add { delta, ttl_ms } => self.stage_reserved_add(now, key, delta, ttl_ms),
+                Change::Add { delta, ttl_ms } => self.stage_reserved_add(now, &key, delta, ttl_ms),
                 Change::Delete | Change::Check => {}
             }
         }

@@ -55,13 +55,14 @@ impl Compaction {
 impl CacheShard {
     /// Deletes expired entries, so that watchers see them expire, and expired counters.
     pub(super) fn expire(&mut self, now: TimeMs, effects: &mut Vec<CacheEffect>) {
-        let due: Vec<Key> = self
+        self.catch_up_overlay();
+        let due: Vec<_> = self
             .index
             .due(now)
-            .filter(|key| self.overlay.entry(key).is_none())
             .filter(|key| self.intents.holder(key, Lock::Exclusive).is_none())
+            .map(|key| self.index.hashed(Key::clone(key)))
+            .filter(|key| self.overlay.entry(key.borrowed()).is_none())
             .take(EXPIRED_PER_PASS_MAX)
-            .map(Key::clone)
             .collect();
         self.stats.expired += due.len() as u64;
         for key in due {
@@ -82,6 +83,7 @@ impl CacheShard {
                     break;
                 };
                 self.stats.evicted += 1;
+                let key = self.index.hashed(key);
                 self.stage_own(now, Staged::Delete { key }, effects);
             }
             if self.building.is_none() {
@@ -113,8 +115,9 @@ impl CacheShard {
         let last = seen.last().map(|(key, _)| Key::clone(key));
         for (key, _) in seen.into_iter().filter(|(_, sum)| needs(sum)) {
             self.submit_full(now, effects);
+            let key = self.sums.hashed(key);
             // The checkpoint follows the adds in flight, so its sum must include them.
-            if let (Some(count), _) = self.count_at_tail(&key) {
+            if let (Some(count), _) = self.count_at_tail(key.borrowed()) {
                 self.stage_own(now, Staged::Checkpoint { key, count }, effects);
             }
         }

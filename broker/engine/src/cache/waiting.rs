@@ -8,6 +8,7 @@ use std::collections::VecDeque;
 
 use felix_model::{Offset, TimeMs};
 
+use super::run::Prepared;
 use super::{CacheEffect, CacheOp, CacheRefused, CacheShard, CacheTicket};
 use crate::keyed::Lock;
 use crate::refused::AppendRefused;
@@ -70,21 +71,22 @@ impl CacheShard {
     pub(super) fn hold_locked(
         &mut self,
         now: TimeMs,
-        ops: Vec<(CacheTicket, CacheOp)>,
+        ops: Vec<Prepared<'_>>,
         effects: &mut Vec<CacheEffect>,
     ) {
         let arrived = self.shard.end();
-        for (ticket, op) in ops {
+        for prepared in ops {
+            let Prepared { ticket, op, .. } = prepared;
             self.submit_full(now, effects);
-            match self.holder(now, &op, arrived) {
-                None => self.op(now, ticket, op, effects),
+            match self.holder(now, op, arrived) {
+                None => self.op(now, prepared, effects),
                 Some(_) if self.waiting.ops.len() >= WAITING_MAX => {
                     let outcome = Err(CacheRefused::Locked);
                     effects.push(CacheEffect::Answer { ticket, outcome });
                 }
                 Some(holder) => self.waiting.ops.push_back(WaitingOp {
                     ticket,
-                    op,
+                    op: op.clone(),
                     arrived,
                     holder,
                     deadline: now.plus(LOCK_WAIT_MS),
@@ -105,7 +107,7 @@ impl CacheShard {
                 };
                 match holder {
                     Some(holder) => self.waiting.ops.push_back(WaitingOp { holder, ..waiting }),
-                    None => self.op(now, waiting.ticket, waiting.op, effects),
+                    None => self.op(now, self.prepare(waiting.ticket, &waiting.op), effects),
                 }
             }
             self.submit(now, effects);

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use felix_model::{Offset, TimeMs};
 
 use super::Key;
-use super::map::KeyMap;
+use super::map::{Hashed, KeyMap};
 
 /// The location of a key's newest value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -110,51 +110,59 @@ impl Index {
     /// The entry of a key, whether it expired or not.
     #[must_use]
     pub fn get(&self, key: &[u8]) -> Option<Entry> {
+        self.find(self.hashed(key))
+    }
+
+    pub(crate) fn hashed<K: AsRef<[u8]>>(&self, key: K) -> Hashed<K> {
+        self.entries.hashed(key)
+    }
+
+    pub(crate) fn find(&self, key: Hashed<&[u8]>) -> Option<Entry> {
         self.entries.get(key).map(|(_, packed)| packed.entry())
     }
 
-    /// Speeds up the next lookups of these keys. Returns the likely offsets of their values.
-    pub(crate) fn prefetch<'a>(
-        &self,
-        keys: impl Iterator<Item = &'a [u8]>,
-    ) -> impl Iterator<Item = Offset> {
-        let entries = self.entries.prefetch(keys).into_iter();
-        entries.map(|packed| packed.entry().offset)
+    pub(crate) fn probe(&self, key: &mut Hashed<&[u8]>) {
+        self.entries.probe(key);
+    }
+
+    /// Speeds up the next lookup of a key that was probed. Returns the likely offset of its value.
+    pub(crate) fn prefetch(&self, key: Hashed<&[u8]>) -> Option<Offset> {
+        Some(self.entries.prefetch(key)?.entry().offset)
     }
 
     /// Returns the stored key, so that the caller can share it instead of copying it.
     #[must_use]
     pub fn key(&self, key: &[u8]) -> Option<Key> {
-        let (held, _) = self.entries.get(key)?;
-        Some(Key::clone(held))
+        Some(self.share(self.hashed(key))?.key)
+    }
+
+    pub(crate) fn share(&self, key: Hashed<&[u8]>) -> Option<Hashed<Key>> {
+        self.entries.share(key)
     }
 
     /// Sets a key and returns its previous entry.
     pub fn put(&mut self, key: Key, entry: Entry) -> Option<Entry> {
+        self.set(&self.hashed(key), entry)
+    }
+
+    pub(crate) fn set(&mut self, key: &Hashed<Key>, entry: Entry) -> Option<Entry> {
         let packed = Packed::new(&entry);
         // Packing caps the expiry, and later lookups in `due` use the capped value.
         let expires = packed.entry().expires;
-        // Reuse the stored key, so that its bytes are in memory only once.
-        let held = self.entries.get_mut(&key);
+        let held = self.entries.get_mut(key.borrowed());
         let before = held.map(|held| std::mem::replace(held, packed).entry());
-        let was_due = before.and_then(|before| before.expires);
-        if was_due == expires && before.is_some() {
-            return before;
-        }
-        let held = match was_due {
-            Some(at) => {
-                let mark = (at, key);
-                let held = self.due.take(&mark);
-                held.map_or(mark.1, |(_, held)| held)
-            }
-            None if before.is_some() && expires.is_some() => self.key(&key).unwrap_or(key),
-            None => key,
-        };
-        if let Some(at) = expires {
-            self.due.insert((at, Key::clone(&held)));
-        }
         if before.is_none() {
-            self.entries.insert_new(held, packed);
+            self.entries.insert_new(key.clone(), packed);
+        }
+        let was_due = before.and_then(|before| before.expires);
+        // Use the stored key, so that its bytes are in memory only once.
+        if was_due != expires
+            && let Some(stored) = self.share(key.borrowed())
+        {
+            if let Some(at) = was_due {
+                self.due.remove(&(at, Key::clone(&stored.key)));
+            }
+            self.due.extend(expires.map(|at| (at, stored.key)));
         }
         before
     }

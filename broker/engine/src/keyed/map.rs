@@ -3,7 +3,7 @@
 //! Entries are stored once, in numbered slots without gaps. A hash table and a sorted list hold only the numbers, so
 //! both together take less memory than one tree of keys.
 
-use std::hash::{BuildHasher as _, RandomState};
+use std::hash::{BuildHasher as _, Hasher as _, RandomState};
 use std::hint::black_box;
 
 use hashbrown::HashTable;
@@ -27,6 +27,41 @@ pub(super) struct KeyMap<V> {
     pages: Vec<Vec<u32>>,
     /// A randomly seeded hasher, so that clients cannot choose keys that collide. No result depends on the seed.
     hasher: RandomState,
+}
+
+/// A key with its hash, so that all lookups of one operation hash it once. It is valid only for the map that made it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Hashed<K> {
+    pub(crate) key: K,
+    hash: u32,
+    /// The slot in which the key was last seen. Slots move when keys are removed, so every use checks it.
+    slot: u32,
+}
+
+const NO_SLOT: u32 = u32::MAX;
+
+impl<K: AsRef<[u8]>> Hashed<K> {
+    /// The hash, for a table.
+    pub(crate) fn hash(&self) -> u64 {
+        spread(self.hash)
+    }
+
+    pub(crate) fn borrowed(&self) -> Hashed<&[u8]> {
+        self.with(self.key.as_ref())
+    }
+
+    /// A copy of the key.
+    pub(crate) fn owned(&self) -> Hashed<Key> {
+        self.with(Key::from(self.key.as_ref()))
+    }
+
+    fn with<T>(&self, key: T) -> Hashed<T> {
+        Hashed {
+            key,
+            hash: self.hash,
+            slot: self.slot,
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -65,41 +100,56 @@ impl<V> KeyMap<V> {
         self.by_hash.len()
     }
 
-    pub(super) fn get(&self, key: &[u8]) -> Option<&(Key, V)> {
+    pub(super) fn hashed<K: AsRef<[u8]>>(&self, key: K) -> Hashed<K> {
+        Hashed {
+            hash: self.hash(key.as_ref()),
+            key,
+            slot: NO_SLOT,
+        }
+    }
+
+    pub(super) fn get(&self, key: Hashed<&[u8]>) -> Option<&(Key, V)> {
         self.slots.get(self.find(key)?)
     }
 
-    pub(super) fn get_mut(&mut self, key: &[u8]) -> Option<&mut V> {
+    pub(super) fn get_mut(&mut self, key: Hashed<&[u8]>) -> Option<&mut V> {
         let (_, value) = self.slots.get_mut(self.find(key)?)?;
         Some(value)
     }
 
-    /// Loads the entries of several keys into the processor's cache, and returns their values. One
-    /// lookup can take three cache misses in a row. Each step here is a short loop over all keys,
-    /// so that the misses of different keys overlap.
-    ///
-    /// Keys are compared by hash alone, so the result is only a hint.
-    pub(super) fn prefetch<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) -> Vec<&V> {
-        let hashes: Vec<u32> = keys.map(|key| self.hash(key)).collect();
-        let find = |&hash: &u32| self.by_hash.find(spread(hash), |it| it.1 == hash);
-        let slots: Vec<_> = hashes.iter().filter_map(find).collect();
-        let entries = slots.iter().filter_map(|(slot, _)| self.slots.get(*slot));
-        let values = entries.map(|(key, value)| {
-            black_box(key.first().copied());
-            value
-        });
-        values.collect()
+    /// The stored copy of a key, if there is one.
+    pub(super) fn share(&self, key: Hashed<&[u8]>) -> Option<Hashed<Key>> {
+        let slot = self.find(key)?;
+        let (stored, _) = self.slots.get(slot)?;
+        Some(Hashed {
+            slot,
+            ..key.with(Key::clone(stored))
+        })
+    }
+
+    /// Notes the key's likely slot, by its hash alone.
+    pub(super) fn probe(&self, key: &mut Hashed<&[u8]>) {
+        let found = self.by_hash.find(key.hash(), |it| it.1 == key.hash);
+        key.slot = found.map_or(NO_SLOT, |&(slot, _)| slot);
+    }
+
+    /// Loads the slot that [`Self::probe`] noted into the processor's cache, and returns its value. The slot may
+    /// belong to another key.
+    pub(super) fn prefetch(&self, key: Hashed<&[u8]>) -> Option<&V> {
+        let (stored, value) = self.slots.get(key.slot)?;
+        black_box(stored.first().copied());
+        Some(value)
     }
 
     /// Adds a key that is not in the map.
-    pub(super) fn insert_new(&mut self, key: Key, value: V) {
+    pub(super) fn insert_new(&mut self, key: Hashed<Key>, value: V) {
         debug_assert!(
-            self.find(&key).is_none(),
+            self.find(key.borrowed()).is_none(),
             "the key must not be in the map yet"
         );
-        let (page, position) = self.locate(|other| other < &*key);
-        let slot = self.add_hash(self.hash(&key));
-        self.slots.push((key, value));
+        let (page, position) = self.locate(|other| other < &*key.key);
+        let slot = self.add_hash(key.hash);
+        self.slots.push((key.key, value));
         let Some(slots) = self.pages.get_mut(page) else {
             return self.pages.push(vec![slot]);
         };
@@ -151,13 +201,21 @@ impl<V> KeyMap<V> {
     }
 
     fn hash(&self, key: &[u8]) -> u32 {
-        self.hasher.hash_one(key) as u32
+        let mut hasher = self.hasher.build_hasher();
+        hasher.write(key);
+        hasher.finish() as u32
     }
 
-    fn find(&self, key: &[u8]) -> Option<u32> {
-        let hash = self.hash(key);
-        let is_key = |&(slot, other): &(u32, u32)| other == hash && self.slots.key(slot) == key;
-        let &(slot, _) = self.by_hash.find(spread(hash), is_key)?;
+    #[inline]
+    fn find(&self, wanted: Hashed<&[u8]>) -> Option<u32> {
+        // A key that came from `share` is recognised by its address.
+        let is_wanted = |key: &[u8]| std::ptr::eq(key, wanted.key) || key == wanted.key;
+        let has_key = |slot| (self.slots.get(slot)).is_some_and(|(key, _)| is_wanted(key));
+        if has_key(wanted.slot) {
+            return Some(wanted.slot);
+        }
+        let is_key = |&(slot, hash): &(u32, u32)| hash == wanted.hash && has_key(slot);
+        let &(slot, _) = self.by_hash.find(wanted.hash(), is_key)?;
         Some(slot)
     }
 
@@ -255,7 +313,8 @@ mod tests {
             assert!(walked.eq(expected), "{prefix:?} after {after:?}");
         }
         for (key, value) in model {
-            assert_eq!(map.get(key), Some(&(Key::clone(key), *value)));
+            let found = map.get(map.hashed(key));
+            assert_eq!(found, Some(&(Key::clone(key), *value)));
         }
     }
 
@@ -276,9 +335,9 @@ mod tests {
                 if (random >> 20) % 8 >= inserts {
                     assert_eq!(map.remove(&key), model.remove_entry(&key));
                 } else if model.insert(Key::clone(&key), step).is_some() {
-                    *map.get_mut(&key).unwrap() = step;
+                    *map.get_mut(map.hashed(&key)).unwrap() = step;
                 } else {
-                    map.insert_new(key, step);
+                    map.insert_new(map.hashed(key), step);
                 }
             }
         }
@@ -286,9 +345,19 @@ mod tests {
     }
 
     #[test]
+    fn a_key_is_found_after_its_slot_went_to_another() {
+        let mut map = KeyMap::from_sorted([(key(1), 1), (key(2), 2), (key(3), 3)].into_iter());
+        let [first, last] = [key(1), key(3)].map(|key| map.share(map.hashed(&key)).unwrap());
+        map.remove(&first.key);
+        map.insert_new(map.hashed(key(4)), 4);
+        assert_eq!(map.get(first.borrowed()), None);
+        assert_eq!(map.get(last.borrowed()), Some(&(key(3), 3)));
+    }
+
+    #[test]
     fn removing_every_key_frees_the_memory() {
         let mut map = KeyMap::default();
-        (0..10_000).for_each(|it| map.insert_new(key(it), it));
+        (0..10_000).for_each(|it| map.insert_new(map.hashed(key(it)), it));
         for number in 0..10_000 {
             assert_eq!(map.remove(&key(number)), Some((key(number), number)));
         }

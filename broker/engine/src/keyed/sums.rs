@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use felix_model::{Offset, TimeMs};
 
 use super::Key;
-use super::map::KeyMap;
+use super::map::{Hashed, KeyMap};
 
 /// The state of one counter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -105,18 +105,35 @@ impl Sums {
     /// A counter's state, whether it expired or not, or `None` if it does not exist.
     #[must_use]
     pub fn get(&self, key: &[u8]) -> Option<Sum> {
+        self.find(self.hashed(key))
+    }
+
+    pub(crate) fn hashed<K: AsRef<[u8]>>(&self, key: K) -> Hashed<K> {
+        self.sums.hashed(key)
+    }
+
+    pub(crate) fn find(&self, key: Hashed<&[u8]>) -> Option<Sum> {
         self.sums.get(key).map(|(_, sum)| sum.unpack())
     }
 
-    /// Speeds up the next lookups of these keys.
-    pub(crate) fn prefetch<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) {
-        self.sums.prefetch(keys);
+    pub(crate) fn probe(&self, key: &mut Hashed<&[u8]>) {
+        self.sums.probe(key);
+    }
+
+    /// Speeds up the next lookup of a key that was probed.
+    pub(crate) fn prefetch(&self, key: Hashed<&[u8]>) {
+        self.sums.prefetch(key);
+    }
+
+    /// The stored copy of a key, or else a new copy.
+    pub(crate) fn share(&self, key: Hashed<&[u8]>) -> Hashed<Key> {
+        self.sums.share(key).unwrap_or_else(|| key.owned())
     }
 
     /// Sets a counter to its sum and expiry after an add at `offset`.
     pub fn add(&mut self, key: Key, sum: i64, expires: Option<TimeMs>, offset: Offset) {
         self.set(
-            key,
+            self.hashed(key),
             Sum {
                 sum,
                 offset,
@@ -129,7 +146,7 @@ impl Sums {
     /// Records a checkpoint at `offset`.
     pub fn checkpoint(&mut self, key: Key, sum: i64, expires: Option<TimeMs>, offset: Offset) {
         self.set(
-            key,
+            self.hashed(key),
             Sum {
                 sum,
                 offset,
@@ -139,8 +156,9 @@ impl Sums {
         );
     }
 
-    fn set(&mut self, key: Key, new: Sum) {
-        let was_due = match self.sums.get_mut(&key) {
+    /// Sets a counter. It keeps its checkpoint, unless `new` has one.
+    pub(crate) fn set(&mut self, key: Hashed<Key>, new: Sum) {
+        let was_due = match self.sums.get_mut(key.borrowed()) {
             Some(held) => {
                 let old = held.unpack();
                 let checkpoint = new.checkpoint.or(old.checkpoint);
@@ -148,7 +166,7 @@ impl Sums {
                 old.expires
             }
             None => {
-                self.sums.insert_new(Key::clone(&key), Packed::new(new));
+                self.sums.insert_new(key.clone(), Packed::new(new));
                 None
             }
         };
@@ -156,9 +174,9 @@ impl Sums {
             return;
         }
         if let Some(at) = was_due {
-            self.due.remove(&(at, Key::clone(&key)));
+            self.due.remove(&(at, Key::clone(&key.key)));
         }
-        self.due.extend(new.expires.map(|at| (at, key)));
+        self.due.extend(new.expires.map(|at| (at, key.key)));
     }
 
     /// Removes a counter. Returns whether it existed.

@@ -3,7 +3,7 @@
 use std::hint::black_box;
 use std::sync::Arc;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use felix_model::Offset;
 use hashbrown::HashTable;
 
@@ -15,6 +15,9 @@ const VALUE_OVERHEAD_BYTES: u64 = 128;
 const CACHE_LINE_BYTES: usize = 64;
 /// How many cache lines of a value to prefetch. The processor fetches the rest of a longer value by itself.
 const PREFETCHED_LINES: usize = 5;
+
+/// A run's reads copy values up to this size into one buffer. That is cheaper than an allocation to share each.
+const COPIED_BYTES_MAX: usize = 1024;
 
 /// Maps record offsets to values, within a budget of bytes.
 ///
@@ -31,6 +34,8 @@ pub struct Values {
     /// processor's cache.
     by_offset: HashTable<u32>,
     hand: usize,
+    /// Room for the small values that the current run reads.
+    copies: BytesMut,
 }
 
 #[derive(Debug)]
@@ -54,6 +59,7 @@ impl Values {
             free: Vec::new(),
             by_offset: HashTable::new(),
             hand: 0,
+            copies: BytesMut::new(),
         }
     }
 
@@ -92,19 +98,27 @@ impl Values {
         let slot = self.find(offset)?;
         let held = self.slots.get_mut(slot)?.as_mut()?;
         held.asked_for = true;
-        Some(Bytes::from_owner(Arc::clone(&held.value)))
+        if held.value.len() > COPIED_BYTES_MAX.min(self.copies.capacity()) {
+            return Some(Bytes::from_owner(Arc::clone(&held.value)));
+        }
+        self.copies.extend_from_slice(&held.value);
+        Some(self.copies.split().freeze())
     }
 
-    /// Prefetches the first bytes of several values into the processor's cache. The loops are
-    /// short, so that the cache misses overlap.
-    pub(crate) fn prefetch(&self, offsets: impl Iterator<Item = Offset>) {
-        let candidates = offsets.filter_map(|offset| self.by_offset.iter_hash(hash(offset)).next());
-        let slots: Vec<u32> = candidates.copied().collect();
-        let held = slots
-            .iter()
-            .filter_map(|&slot| self.slots.get(slot as usize)?.as_ref());
-        let values: Vec<&[u8]> = held.map(|held| &*held.value).collect();
+    /// Prepares for a run that reads these values, and prefetches their first bytes into the processor's cache. The
+    /// loops are short, so that the cache misses overlap.
+    pub(crate) fn begin_reads(&mut self, offsets: &[Offset]) {
+        let mut slots: Vec<u32> = Vec::with_capacity(offsets.len());
+        let candidates = |offset: &Offset| self.by_offset.iter_hash(hash(*offset)).next();
+        slots.extend(offsets.iter().filter_map(candidates));
+        let mut values = Vec::with_capacity(slots.len());
+        let held = |slot: u32| Some(&*self.slots.get(slot as usize)?.as_ref()?.value);
+        values.extend(slots.into_iter().filter_map(held));
+        let mut small_bytes = 0;
         for value in values {
+            if value.len() <= COPIED_BYTES_MAX {
+                small_bytes += value.len();
+            }
             for byte in value
                 .iter()
                 .step_by(CACHE_LINE_BYTES)
@@ -113,6 +127,12 @@ impl Values {
                 black_box(*byte);
             }
         }
+        self.copies = BytesMut::with_capacity(small_bytes);
+    }
+
+    /// Lets go of the run's buffer, so that it is freed with the last answer.
+    pub(crate) fn end_reads(&mut self) {
+        self.copies = BytesMut::new();
     }
 
     /// Whether the value set by the record at `offset` is in memory.
@@ -135,6 +155,34 @@ impl Values {
     #[expect(clippy::needless_pass_by_value, reason = "a released signature")]
     pub fn hold(&mut self, offset: Offset, key: Key, value: Bytes) {
         self.place(offset, key, &value, true);
+    }
+
+    /// Writes a key's new value over its old one, which the record at `before` set. Returns `false`, and changes
+    /// nothing, unless the old value is in memory, has the same length, and is not shared with a reader.
+    pub(crate) fn overwrite(
+        &mut self,
+        before: Offset,
+        offset: Offset,
+        value: &[u8],
+        asked_for: bool,
+    ) -> bool {
+        let has_offset = |&slot: &u32| offset_in(&self.slots, slot) == Some(before);
+        let Ok(entry) = self.by_offset.find_entry(hash(before), has_offset) else {
+            return false;
+        };
+        let Some(Some(held)) = self.slots.get_mut(*entry.get() as usize) else {
+            return false;
+        };
+        let Some(bytes) = Arc::get_mut(&mut held.value).filter(|it| it.len() == value.len()) else {
+            return false;
+        };
+        bytes.copy_from_slice(value);
+        held.offset = offset;
+        held.asked_for = asked_for;
+        let (slot, _) = entry.remove();
+        let rehash = |&slot: &u32| offset_in(&self.slots, slot).map_or(0, hash);
+        self.by_offset.insert_unique(hash(offset), slot, rehash);
+        true
     }
 
     fn place(&mut self, offset: Offset, key: Key, value: &[u8], asked_for: bool) {
@@ -273,6 +321,25 @@ mod tests {
             Bytes::from_static(b"12"),
         );
         assert!(!values.holds(Offset(1)));
+    }
+
+    #[test]
+    fn a_value_that_a_reader_still_holds_is_not_overwritten() {
+        let mut values = Values::new(100 * COST);
+        insert(&mut values, 1);
+        let shared = values.get(Offset(1)).unwrap();
+        assert!(!values.overwrite(Offset(1), Offset(2), b"w", false));
+        assert_eq!(shared, "v");
+        drop(shared);
+
+        values.begin_reads(&[Offset(1)]);
+        let copied = values.get(Offset(1)).unwrap();
+        values.end_reads();
+        assert!(!values.overwrite(Offset(1), Offset(2), b"longer", false));
+        assert!(values.overwrite(Offset(1), Offset(2), b"w", false));
+        assert_eq!(copied, "v");
+        assert_eq!(values.get(Offset(1)), None);
+        assert_eq!(values.get(Offset(2)).unwrap(), "w");
     }
 
     #[test]

@@ -5,12 +5,11 @@ use std::collections::BTreeMap;
 use felix_model::{Offset, TimeMs};
 
 use super::assignment::{Assignment, Cause, Event, MemberId};
+use super::confirm::Rounds;
 use super::io::Effect;
 use super::local::Local;
 use super::member::{Replica, Role};
-use super::message::{Body, Downstream};
 use super::send::Sender;
-use super::timer::Backoff;
 
 /// New replicas start to count towards the majority once they are less than this many milliseconds behind. That limits
 /// how long writers must wait for them.
@@ -26,11 +25,7 @@ pub(super) struct Leading {
     change: Change,
     /// Until this time, a change of the replica set waits even for members that do not answer.
     answers_by: TimeMs,
-    /// The number of the latest leadership confirmation that was requested from the followers.
-    round: u64,
-    /// The retry timer and deadline of that request, until a majority answers it.
-    open_round: Option<(Backoff, TimeMs)>,
-    wants_round: bool,
+    rounds: Rounds,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,8 +62,7 @@ impl Replica {
         let Role::Leading(leading) = &mut self.role else {
             return None;
         };
-        leading.wants_round = leading.is_serving;
-        leading.is_serving.then_some(leading.round + 1)
+        leading.is_serving.then(|| leading.rounds.request())
     }
 
     pub(super) fn leading(&self) -> Option<&Leading> {
@@ -103,10 +97,7 @@ impl Replica {
             } else {
                 Cause::NoMajority
             });
-        } else if leading
-            .open_round
-            .is_some_and(|(_, deadline)| is_late(deadline))
-        {
+        } else if leading.rounds.is_late(local.now) {
             self.step_down(Cause::NoMajority);
         }
     }
@@ -120,16 +111,12 @@ impl Leading {
             commit_by: None,
             change: Change::CatchingUp(local.end, local.now),
             answers_by: local.deadline(),
-            round: 0,
-            open_round: None,
-            wants_round: false,
+            rounds: Rounds::default(),
         }
     }
 
     pub(super) fn next_timeout(&self) -> Option<TimeMs> {
-        let round = self
-            .open_round
-            .map(|(retry, deadline)| retry.due.min(deadline));
+        let round = self.rounds.next_timeout();
         round.into_iter().chain(self.commit_by).min()
     }
 
@@ -195,27 +182,14 @@ impl Leading {
         }
     }
 
-    /// Asks the followers to confirm this leader, with one request in flight at a time. Reads that arrive meanwhile
-    /// share the next request.
     fn confirm(&mut self, local: &mut Local, votes: Votes<'_>) {
+        // Count again after a round begins, because a leader without followers is its own majority.
         loop {
-            if self.open_round.is_none() && std::mem::take(&mut self.wants_round) {
-                self.round += 1;
-                self.open_round = Some((Backoff::default(), local.deadline()));
-            }
-            if self.open_round.is_none()
-                || self.agreed(votes, self.round, |sender| sender.confirmed) < self.round
-            {
-                break;
-            }
-            self.open_round = None;
-            local.effects.push(Effect::Confirmed(self.round));
-        }
-        if let Some((retry, _)) = &mut self.open_round
-            && retry.fire(local.now)
-        {
-            for member in votes.senders.keys() {
-                local.send(*member, Body::Down(Downstream::Confirm(self.round)));
+            let agreed = self.agreed(votes, self.rounds.latest(), |sender| sender.confirmed);
+            let answers = votes.senders.iter().map(|(id, it)| (*id, it.confirmed));
+            self.rounds.agree(local, agreed, answers);
+            if !self.rounds.ask(local, votes.senders.keys().copied()) {
+                return;
             }
         }
     }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use felix_model::{Generation, Offset, TimeMs};
 
 use super::assignment::{Assignment, Cause, Event, MemberId};
+use super::confirm::Followed;
 use super::history::Tip;
 use super::io::{DiskOp, Effect, Fault, Forgotten, Input, Limits, Promise};
 use super::lead::Leading;
@@ -191,6 +192,15 @@ impl Replica {
         let local = &self.local;
         (self.is_serving() && local.committed == local.end)
             .then_some((local.promise.generation, local.end))
+    }
+
+    /// The leader whose rounds of confirmation this replica answers.
+    #[must_use]
+    pub fn followed(&self) -> Option<Followed> {
+        self.is_following().then_some(Followed {
+            generation: self.local.promise.generation,
+            leader: self.receiver.as_ref()?.from,
+        })
     }
 
     /// Whether a copy of the log is being sent to this member. If so, the driver must keep the copy's files open.

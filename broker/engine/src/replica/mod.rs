@@ -8,6 +8,7 @@
 //! the leader's side. `send.rs` and `receive.rs` move a log between two members, in either direction.
 
 mod assignment;
+mod confirm;
 mod health;
 mod history;
 mod io;
@@ -24,6 +25,7 @@ mod takeover;
 mod timer;
 
 pub use assignment::{Assignment, Cause, Event, Loss, MemberId, Phase, Status};
+pub use confirm::Followed;
 pub use health::{Follower, FollowerState, Health};
 pub use history::{History, Tip};
 pub use io::{

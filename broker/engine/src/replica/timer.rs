@@ -16,6 +16,11 @@ pub(super) struct Backoff {
 }
 
 impl Backoff {
+    /// A timer that first fires at `due`.
+    pub(super) fn starting_at(due: TimeMs) -> Self {
+        Self { due, wait_ms: 0 }
+    }
+
     pub(super) fn fire(&mut self, now: TimeMs) -> bool {
         let is_due = self.due <= now;
         if is_due {

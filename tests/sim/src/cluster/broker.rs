@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use felix_engine::replica::{
-    Assignment, DiskOp, Effect, Event, Fault, Forgotten, Input, Limits, Loaded, MemberId, Read,
-    Replica,
+    Assignment, Body, DiskOp, Effect, Event, Fault, Followed, Forgotten, Input, Limits, Loaded,
+    MemberId, Message, Read, Replica, Upstream,
 };
 use felix_model::{BatchBuilder, BatchHeader, BatchOptions, Generation, Offset, TimeMs};
 
@@ -30,6 +30,8 @@ pub(super) struct Broker {
     /// The broker is killed after this many more effects.
     pub(super) effects_left: Option<u64>,
     pub(super) replica: Option<Replica>,
+    /// The copy with which the broker answers its leader's rounds, without asking the replica.
+    followed: Option<Followed>,
     /// The disk has refused a write, and takes none until the log is opened again.
     is_refusing: bool,
     wakes_at: Option<TimeMs>,
@@ -53,6 +55,7 @@ impl Broker {
             paused_until: TimeMs::ZERO,
             effects_left: None,
             replica: None,
+            followed: None,
             is_refusing: false,
             wakes_at: None,
             closed: Generation::ZERO,
@@ -73,11 +76,13 @@ impl Broker {
     pub(super) fn kill(&mut self) {
         self.disk.cut(self.disk.written);
         (self.is_up, self.replica, self.effects_left) = (false, None, None);
+        self.followed = None;
         self.is_refusing = false;
     }
 
     pub(super) fn step(&mut self, world: &mut World, step: Step) {
         let input = match step {
+            Step::Input(Input::Message(from, message)) => self.receive(world, from, message),
             Step::Input(input) => Some(input),
             Step::Learn => self.learn(world),
             Step::Written => Some(self.written(world)),
@@ -105,12 +110,28 @@ impl Broker {
         self.poll(world);
     }
 
+    fn receive(&mut self, world: &mut World, from: MemberId, message: Message) -> Option<Input> {
+        if let Some(answer) = self.followed.and_then(|it| it.confirm(from, &message)) {
+            world.send(self.id, from, answer);
+            return None;
+        }
+        if let Body::Up(Upstream::Confirmed(round)) = message.body
+            && world.is(Twin::TrustsOneFollower)
+            && self.is_serving()
+            && message.generation == self.disk.promise.generation
+        {
+            self.answer_reads(world, round);
+        }
+        Some(Input::Message(from, message))
+    }
+
     fn learn(&mut self, world: &mut World) -> Option<Input> {
         let mut assignment: Assignment = world.assignment.clone();
         if world.is(Twin::ForgetsLoss) {
             assignment.loss = None;
         }
         if !assignment.members().contains(&self.id) {
+            self.followed = None;
             if self.replica.take().is_some() {
                 self.disk.cut(0);
                 self.disk.fault = Some(Fault::Missing);
@@ -181,6 +202,7 @@ impl Broker {
         let Some(round) = self.replica.as_mut().and_then(Replica::confirm) else {
             return;
         };
+        let round = round - u64::from(world.is(Twin::JoinsOpenRound));
         self.reads
             .push((round, self.committed < world.checker.committed.len()));
         if world.is(Twin::ReadsAlone) {
@@ -194,6 +216,9 @@ impl Broker {
     fn poll(&mut self, world: &mut World) {
         while let Some(replica) = &mut self.replica {
             let effects = replica.poll(world.now, world.now);
+            if self.followed.is_none() || !world.is(Twin::ConfirmsOldLeader) {
+                self.followed = replica.followed();
+            }
             let (_, committed) = replica.held_and_committed();
             if let Some(due) = replica.next_timeout()
                 && self.wakes_at.is_none_or(|planned| due < planned)

@@ -61,6 +61,12 @@ pub enum Twin {
     ForgetsPromise,
     /// Answers reads without confirming that it still leads.
     ReadsAlone,
+    /// A read shares a round of confirmation that began before it.
+    JoinsOpenRound,
+    /// Takes the answer of any one follower for a majority.
+    TrustsOneFollower,
+    /// A follower goes on confirming its previous leader after it has promised a newer one.
+    ConfirmsOldLeader,
     /// The control plane changes the set without waiting for the leader.
     SeatsEarly,
     /// The control plane ignores requests for a generation.

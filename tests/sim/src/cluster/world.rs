@@ -159,6 +159,17 @@ impl Cluster {
         self.announce();
     }
 
+    /// Like [`Cluster::assign`], but some brokers are not told.
+    pub fn assign_unknown_to(
+        &mut self,
+        brokers: &[MemberId],
+        change: impl FnOnce(&mut Assignment),
+    ) {
+        self.assign(change);
+        let steps = &mut self.world.steps;
+        steps.retain(|_, (id, step)| !matches!(step, Step::Learn) || !brokers.contains(id));
+    }
+
     /// Like [`Cluster::assign`], but as a planned handover: the current leader first finishes its writes.
     pub fn plan(&mut self, change: impl FnOnce(&mut Assignment)) {
         self.world.planned = Generation(self.world.assignment.generation.0 + 1);
