@@ -56,10 +56,10 @@ pub struct FreeSpace {
 pub struct Malformed;
 
 /// Appends one frame.
-pub fn encode(log: &LogId, message: &Message, out: &mut Vec<u8>) {
+pub fn encode(log: &str, message: &Message, out: &mut Vec<u8>) {
     let start = out.len();
     out.put_u32(0);
-    log.put(out);
+    put_bytes(log.as_bytes(), out);
     message.put(out);
     let length = out.len() - start - 4;
     if let Some(mut field) = out.get_mut(start..) {

@@ -5,14 +5,16 @@ use std::sync::{Arc, Weak};
 use std::time::SystemTime;
 
 use bytes::Bytes;
-use felix_engine::replica::{Assignment, Event, Extent, Health, Input, Shortfall, Status};
+use felix_engine::replica::{
+    Assignment, Event, Extent, Followed, Health, Input, Shortfall, Status,
+};
 use felix_journal::{Completions, LogReader};
 use felix_model::{Generation, Offset, TimeMs};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
-use crate::leader::Leader;
+use crate::leader::{Leader, OnConfirmed};
 use crate::limits::{DISK_JOBS, IDLE_SWEEPS, SWEEP};
 use crate::options::{LogId, Options, Storage};
 use crate::peers::Peers;
@@ -31,7 +33,7 @@ pub(crate) enum Command {
     Lead(Arc<dyn Completions>, oneshot::Sender<Leader>),
     /// `Write`, `Confirm` and `Release` carry the serial number of the [`Leader`] handle that sent them.
     Write(u64, Bytes),
-    Confirm(u64, oneshot::Sender<()>),
+    Confirm(u64, OnConfirmed),
     Release(u64),
     Status(oneshot::Sender<Status>),
     Reader(oneshot::Sender<(LogReader, Offset)>),
@@ -82,7 +84,7 @@ pub(crate) struct Context {
     pub(crate) events: mpsc::UnboundedSender<(LogId, Event)>,
     pub(crate) runtime: Handle,
     pub(crate) disk_jobs: Semaphore,
-    /// A single permit, so that only one follower replica on this broker compacts at a time.
+    /// Limits how many follower replicas on this broker compact at a time.
     pub(crate) compaction: Semaphore,
     /// A single permit, so that only one log at a time is checked in full before its replica set shrinks.
     pub(crate) scrub: Semaphore,
@@ -98,6 +100,8 @@ pub(crate) struct Running {
     /// The replica's health. It is kept outside the task, so that reading metrics neither wakes the task nor waits for
     /// its disk operations.
     pub(crate) health: Arc<Mutex<Health>>,
+    /// A copy of [`felix_engine::replica::Replica::followed`], with which a peer's connection answers its leader.
+    pub(crate) followed: Arc<Mutex<Option<Followed>>>,
     pub(crate) repairs: Arc<Repairs>,
 }
 
@@ -120,13 +124,13 @@ impl Context {
         events: mpsc::UnboundedSender<(LogId, Event)>,
     ) -> Arc<Self> {
         let context = Arc::new(Self {
+            compaction: Semaphore::new(options.journal.compactions()),
             options,
             promises,
             peers,
             events,
             runtime: Handle::current(),
             disk_jobs: Semaphore::new(DISK_JOBS),
-            compaction: Semaphore::new(1),
             scrub: Semaphore::new(1),
             open_logs: Mutex::default(),
             shortfalls: Mutex::default(),

@@ -15,6 +15,9 @@ use crate::context::{Command, Mailbox};
 #[error("this broker does not lead the log; look up its leader and try again")]
 pub struct NotLeading;
 
+/// See [`Leader::on_confirmed`].
+pub type OnConfirmed = Box<dyn FnOnce() + Send>;
+
 /// The right to write to a log under one generation. Dropping the handle releases that right.
 #[derive(Debug)]
 pub struct Leader {
@@ -50,8 +53,14 @@ impl Leader {
     /// deadline, the leader steps down.
     pub async fn confirm(&self) -> Result<(), NotLeading> {
         let (reply, answer) = oneshot::channel();
-        self.mailbox.post(Command::Confirm(self.serial, reply));
+        self.on_confirmed(Box::new(|| _ = reply.send(())));
         answer.await.map_err(|_| NotLeading)
+    }
+
+    /// Like [`Self::confirm`], but the log's task calls `then` itself, which must not block. If the confirmation
+    /// fails, `then` is dropped, possibly before this returns.
+    pub fn on_confirmed(&self, then: OnConfirmed) {
+        self.mailbox.post(Command::Confirm(self.serial, then));
     }
 
     /// Whether this leader stepped down because no majority answered in time. The flag is set before the waiting writes

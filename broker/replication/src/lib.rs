@@ -37,7 +37,7 @@ pub use felix_engine::replica::{
     Assignment, Cause, Event, Follower, FollowerState, Health, Loss, MemberId, Phase, Shortfall,
     Status,
 };
-pub use leader::{Leader, NotLeading};
+pub use leader::{Leader, NotLeading, OnConfirmed};
 pub use limits::{COMMIT_DEADLINE, COMPARE_EVERY, PROTOCOL};
 pub use options::{LogId, Options, Peer, Sets, Snapshots, Storage};
 pub use peers::{Traffic, Tunnel};

@@ -75,3 +75,6 @@ pub(crate) const COMPARE_PAGES_PER_ROUND: u32 = 3_000;
 pub(crate) const COMPARE_PAGES_PER_LOG: usize = 128;
 /// After this many [`COMPARE_EVERY`] intervals (one day), a log is compared again from its oldest record.
 pub(crate) const COMPARE_AGAIN_ROUNDS: u32 = 288;
+
+/// The most connections on which a broker sends to one peer, besides the first.
+pub(crate) const FURTHER_LANES_MAX: usize = 7;

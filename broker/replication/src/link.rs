@@ -1,5 +1,6 @@
 //! Holds the state of the connections with one peer.
 
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Instant;
@@ -10,7 +11,7 @@ use tokio::sync::{Notify, Semaphore};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::codec::{DiskState, FreeSpace};
-use crate::limits::READS_PER_PEER;
+use crate::limits::{FURTHER_LANES_MAX, READS_PER_PEER};
 use crate::options::Peer;
 
 /// The state of the inbound and outbound connections with one peer.
@@ -18,8 +19,9 @@ use crate::options::Peer;
 pub(crate) struct Link {
     pub(crate) id: MemberId,
     pub(crate) peer: Peer,
-    /// Frames to send. None while there is no connection.
-    pub(crate) queue: Mutex<Option<Vec<u8>>>,
+    /// Carries the announcements, and the logs that have no other lane.
+    pub(crate) first: Lane,
+    pub(crate) further: [Lane; FURTHER_LANES_MAX],
     pub(crate) heard: Mutex<Instant>,
     /// The catalogue revision that the peer last announced, and when it arrived.
     pub(crate) announced: Mutex<Option<(u64, Instant)>>,
@@ -29,8 +31,6 @@ pub(crate) struct Link {
     pub(crate) free_space: Mutex<Option<FreeSpace>>,
     /// Whether the peer has probed this broker since the flag was last taken.
     pub(crate) has_probed: AtomicBool,
-    pub(crate) filled: Notify,
-    pub(crate) drained: Notify,
     /// Notified when the peer connects to this broker. The peer is then known to be up, so this broker dials it at
     /// once.
     pub(crate) seen: Notify,
@@ -45,14 +45,13 @@ impl Link {
         Self {
             id,
             peer,
-            queue: Mutex::default(),
+            first: Lane::default(),
+            further: Default::default(),
             heard: Mutex::new(Instant::now()),
             announced: Mutex::default(),
             disk: Mutex::default(),
             free_space: Mutex::default(),
             has_probed: AtomicBool::default(),
-            filled: Notify::new(),
-            drained: Notify::new(),
             seen: Notify::new(),
             inbound: Mutex::default(),
             reads: Arc::new(Semaphore::new(READS_PER_PEER)),
@@ -60,9 +59,63 @@ impl Link {
         }
     }
 
+    /// The lane for a log's messages, out of `lanes` in all. While that has no connection, it is the first.
+    pub(crate) fn lane_of(&self, log: &str, lanes: usize) -> &Lane {
+        if lanes < 2 {
+            return &self.first;
+        }
+        let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one(log);
+        let further = (hash as usize % lanes).checked_sub(1);
+        let further = further.and_then(|index| self.further.get(index));
+        further
+            .filter(|lane| lane.is_connected())
+            .unwrap_or(&self.first)
+    }
+}
+
+/// One connection on which this broker sends to a peer. Several let several cores encrypt and decode.
+#[derive(Debug, Default)]
+pub(crate) struct Lane {
+    /// Frames to send. None while there is no connection.
+    pub(crate) queue: Mutex<Option<Vec<u8>>>,
+    pub(crate) filled: Notify,
+    pub(crate) drained: Notify,
+}
+
+impl Lane {
+    pub(crate) fn is_connected(&self) -> bool {
+        self.queue.lock().is_some()
+    }
+
     pub(crate) fn set_queue(&self, queue: Option<Vec<u8>>) -> Option<Vec<u8>> {
         let old = std::mem::replace(&mut *self.queue.lock(), queue);
         self.drained.notify_waiters();
         old
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn logs_spread_over_the_connected_lanes() {
+        let peer = Peer {
+            address: String::new(),
+            fingerprint: String::new(),
+        };
+        let link = Link::new(MemberId(1), peer, CancellationToken::new());
+        let logs_on = |lane: &Lane| {
+            let logs = (0..400).map(|shard| format!("stream/t/n/orders/1/{shard}/data"));
+            logs.filter(|log| std::ptr::eq(link.lane_of(log, 4), lane))
+                .count()
+        };
+        assert_eq!(logs_on(&link.first), 400);
+        for lane in &link.further {
+            lane.set_queue(Some(Vec::new()));
+        }
+        for lane in [&link.first].into_iter().chain(&link.further[..3]) {
+            assert!((70..130).contains(&logs_on(lane)), "{}", logs_on(lane));
+        }
     }
 }

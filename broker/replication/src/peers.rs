@@ -4,8 +4,9 @@
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::net::SocketAddr;
+use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Instant;
 use std::{fmt, io};
 
@@ -23,11 +24,11 @@ use crate::checksums;
 use crate::codec::{self, DiskState, FreeSpace, PING_FRAME};
 use crate::context::Mailbox;
 use crate::limits::{
-    HANDSHAKES_MAX, PING, PROTOCOL_WITH_DISKS, PROTOCOL_WITH_REVISIONS, PROTOCOL_WITH_SPACE,
-    QUEUE_BYTES_BUSY, QUEUE_BYTES_MAX, RETRY, SILENCE, SUSPECT,
+    FURTHER_LANES_MAX, HANDSHAKES_MAX, PING, PROTOCOL_WITH_DISKS, PROTOCOL_WITH_REVISIONS,
+    PROTOCOL_WITH_SPACE, QUEUE_BYTES_BUSY, QUEUE_BYTES_MAX, RETRY, SILENCE, SUSPECT,
 };
-use crate::link::Link;
-use crate::options::{LogId, Peer};
+use crate::link::{Lane, Link};
+use crate::options::Peer;
 use crate::probe;
 use crate::promises::Promises;
 use crate::repairs::Repairs;
@@ -41,7 +42,8 @@ pub type Tunnel = tokio_rustls::TlsStream<TcpStream>;
 /// Receives messages and requests from peers. Its methods must not block. A peer can reach only the logs whose
 /// assignment lists that peer.
 pub(crate) trait Inbox: fmt::Debug + Send + Sync {
-    fn received(&self, from: MemberId, log: &str, message: Message);
+    /// Returns the answer, if the message needs only that.
+    fn received(&self, from: MemberId, log: &str, message: Message) -> Option<Message>;
     fn mailbox(&self, from: MemberId, log: &str) -> Option<Mailbox>;
     fn repairs(&self, from: MemberId, log: &str) -> Option<Arc<Repairs>>;
     fn connected(&self, peer: MemberId);
@@ -58,12 +60,30 @@ pub struct Traffic {
     pub received: u64,
 }
 
+/// What a connection for replication carries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Carries {
+    /// Messages, and the announcements of this version of the protocol.
+    All { version: u8 },
+    /// Messages. The disk's state comes too, but only to reveal a restored disk before any message is handled. It may
+    /// be older than what the first lane has announced.
+    Messages,
+}
+
+impl Carries {
+    fn announces(self, since: u8) -> bool {
+        matches!(self, Self::All { version } if version >= since)
+    }
+}
+
 /// The connections of one broker.
 #[derive(Debug)]
 pub(crate) struct Peers {
     identity: Identity,
     /// The newest protocol version that this broker offers.
     protocol: u8,
+    /// The number of connections on which to send to each peer. It changes under the lock of `links`.
+    lanes: AtomicUsize,
     revision: AtomicU64,
     is_full: AtomicBool,
     /// Whether any peer has reported a full disk. Every write checks this, so it is an atomic and needs no lock.
@@ -99,6 +119,7 @@ impl Peers {
             accepted: accepted.into(),
             identity,
             protocol,
+            lanes: AtomicUsize::new(1),
             revision: AtomicU64::default(),
             is_full: AtomicBool::default(),
             is_any_full: AtomicBool::default(),
@@ -121,34 +142,53 @@ impl Peers {
         let mut links = self.links.lock();
         for (_, link) in links.extract_if(.., |id, link| peers.get(id) != Some(&link.peer)) {
             link.stop.cancel();
-            link.set_queue(None);
+            for lane in link.further.iter().chain([&link.first]) {
+                lane.set_queue(None);
+            }
         }
         for (id, peer) in peers {
             links.entry(id).or_insert_with(|| {
                 let link = Arc::new(Link::new(id, peer, self.stop.child_token()));
                 self.spawn(&link.stop, Arc::clone(self).dial(Arc::clone(&link)));
+                self.dial_lanes(&link, 1..self.lanes());
                 link
             });
         }
     }
 
+    /// Raises the number of connections on which to send to each peer.
+    pub(crate) fn use_lanes(self: &Arc<Self>, lanes: usize) {
+        let links = self.links.lock();
+        let lanes = lanes.min(1 + FURTHER_LANES_MAX);
+        let before = self.lanes.fetch_max(lanes, Ordering::Relaxed);
+        for link in links.values() {
+            self.dial_lanes(link, before..lanes);
+        }
+    }
+
+    fn lanes(&self) -> usize {
+        self.lanes.load(Ordering::Relaxed)
+    }
+
     /// Queues a message, or drops it if the peer is not connected or far behind.
-    pub(crate) fn send(&self, to: MemberId, log: &LogId, message: &Message) {
-        if let Some(link) = self.link(to)
-            && let Some(queue) = link.queue.lock().as_mut()
+    pub(crate) fn send(&self, to: MemberId, log: &str, message: &Message) {
+        let Some(link) = self.link(to) else { return };
+        let lane = link.lane_of(log, self.lanes());
+        if let Some(queue) = lane.queue.lock().as_mut()
             && queue.len() < QUEUE_BYTES_MAX
         {
             codec::encode(log, message, queue);
-            link.filled.notify_one();
+            lane.filled.notify_one();
         }
     }
 
     /// Waits until the connection to a peer has room for catch-up traffic.
-    pub(crate) async fn read_turn(&self, to: MemberId) -> Option<OwnedSemaphorePermit> {
+    pub(crate) async fn read_turn(&self, to: MemberId, log: &str) -> Option<OwnedSemaphorePermit> {
         let link = self.link(to)?;
         let turn = Arc::clone(&link.reads).acquire_owned().await.ok();
-        let drained = link.drained.notified();
-        if link
+        let lane = link.lane_of(log, self.lanes());
+        let drained = lane.drained.notified();
+        if lane
             .queue
             .lock()
             .as_ref()
@@ -160,9 +200,8 @@ impl Peers {
     }
 
     pub(crate) fn is_connected(&self, id: MemberId) -> bool {
-        self.link(id).is_some_and(|link| {
-            link.queue.lock().is_some() && link.heard.lock().elapsed() < SUSPECT
-        })
+        self.link(id)
+            .is_some_and(|link| link.first.is_connected() && link.heard.lock().elapsed() < SUSPECT)
     }
 
     pub(crate) fn announce(&self, revision: u64) {
@@ -191,7 +230,7 @@ impl Peers {
         self.links
             .lock()
             .values()
-            .for_each(|link| link.filled.notify_one());
+            .for_each(|link| link.first.filled.notify_one());
     }
 
     pub(crate) fn is_full(&self, id: MemberId) -> bool {
@@ -235,7 +274,7 @@ impl Peers {
         if state.checked == self.promises.progress_with(link.id).1 {
             self.promises.note_peer(link.id, state.progress);
         }
-        link.filled.notify_one();
+        link.first.filled.notify_one();
     }
 
     pub(crate) fn announced(&self, id: MemberId) -> Option<(u64, Instant)> {
@@ -298,11 +337,34 @@ impl Peers {
         let mut last_failure = None;
         loop {
             let Err(error) = self.transmit(&link).await;
-            let was_connected = link.set_queue(None).is_some();
+            let was_connected = link.first.set_queue(None).is_some();
             if last_failure.replace(error.kind()) != Some(error.kind()) || was_connected {
                 tracing::info!(broker = link.id.0, address = link.peer.address, %error, "no replication connection to a peer; retrying");
             }
             let _ = timeout(RETRY, link.seen.notified()).await;
+        }
+    }
+
+    /// Keeps further lanes connected. They are numbered from 1. Failures are not logged, because the first lane takes
+    /// over, and reports its own.
+    fn dial_lanes(self: &Arc<Self>, link: &Arc<Link>, numbers: Range<usize>) {
+        for number in numbers {
+            let peers = Arc::clone(self);
+            let of = Arc::clone(link);
+            self.spawn(&link.stop, async move {
+                while let Some(lane) = of.further.get(number - 1) {
+                    if of.first.is_connected()
+                        && let Ok(stream) = peers.connect(&of.peer, vec![tls::LANE.to_vec()]).await
+                    {
+                        let _ = peers.send_on(&of, lane, Carries::Messages, stream).await;
+                    }
+                    if lane.set_queue(None).is_some() {
+                        // Messages may have been lost with the connection.
+                        peers.inbox.connected(of.id);
+                    }
+                    sleep(RETRY).await;
+                }
+            });
         }
     }
 
@@ -319,15 +381,25 @@ impl Peers {
             .await?;
         let version =
             tls::replication_version(stream.get_ref().1).ok_or(io::ErrorKind::Unsupported)?;
+        (self.send_on(link, &link.first, Carries::All { version }, stream)).await
+    }
+
+    async fn send_on(
+        &self,
+        link: &Link,
+        lane: &Lane,
+        carries: Carries,
+        stream: Tunnel,
+    ) -> io::Result<Infallible> {
         let (mut input, output) = tokio::io::split(stream);
         // Wait for the peer's first ping. A completed handshake does not yet show that the peer has accepted this
         // broker's certificate.
         timeout(SILENCE, input.read_u32()).await??;
-        link.set_queue(Some(Vec::new()));
+        lane.set_queue(Some(Vec::new()));
         self.inbox.connected(link.id);
         tokio::select! {
-            ended = self.write_queue(link, version, output) => ended,
-            ended = self.read_frames(link, input) => ended,
+            ended = self.write_queue(link, lane, carries, output) => ended,
+            ended = self.read_frames(link, carries, input) => ended,
         }
     }
 
@@ -335,7 +407,8 @@ impl Peers {
     async fn write_queue(
         &self,
         link: &Link,
-        version: u8,
+        lane: &Lane,
+        carries: Carries,
         mut output: impl AsyncWrite + Unpin,
     ) -> io::Result<Infallible> {
         let mut frames = PING_FRAME.to_vec();
@@ -343,27 +416,27 @@ impl Peers {
         loop {
             // The first write carries the disk state but no messages. A peer whose disk was restored therefore learns
             // of it before it can answer a `Fence` from a new leader.
-            if version >= PROTOCOL_WITH_DISKS
+            if (carries == Carries::Messages || carries.announces(PROTOCOL_WITH_DISKS))
                 && let Some(state) = self.disk_state(link)
                 && sent_state.replace(state) != Some(state)
             {
                 codec::encode_disk_state(state, &mut frames);
             }
-            if version >= PROTOCOL_WITH_SPACE
+            if carries.announces(PROTOCOL_WITH_SPACE)
                 && let Some(space) = *self.free_space.lock()
                 && sent_space.replace(space) != Some(space)
             {
                 codec::encode_free_space(space, &mut frames);
             }
-            if version >= PROTOCOL_WITH_REVISIONS {
+            if carries.announces(PROTOCOL_WITH_REVISIONS) {
                 codec::encode_revision(self.revision.load(Ordering::SeqCst), &mut frames);
             }
             output.write_all(&frames).await?;
             output.flush().await?;
             self.sent.fetch_add(frames.len() as u64, Ordering::Relaxed);
             frames.clear();
-            frames = match timeout(PING, link.filled.notified()).await {
-                Ok(()) => link.set_queue(Some(frames)).unwrap_or_default(),
+            frames = match timeout(PING, lane.filled.notified()).await {
+                Ok(()) => lane.set_queue(Some(frames)).unwrap_or_default(),
                 Err(_) => PING_FRAME.to_vec(),
             };
         }
@@ -425,11 +498,18 @@ impl Peers {
             let answering = Box::pin(salvage::answer(stream.into(), link.id, self.inbox.as_ref()));
             return stop.run_until_cancelled(answering).await.unwrap_or(Ok(()));
         }
-        *link.inbound.lock() = Some(stop.clone().drop_guard());
-        link.seen.notify_one();
+        let carries = match tls::replication_version(stream.get_ref().1) {
+            _ if stream.get_ref().1.alpn_protocol() == Some(tls::LANE) => Carries::Messages,
+            version => {
+                *link.inbound.lock() = Some(stop.clone().drop_guard());
+                link.seen.notify_one();
+                let version = version.unwrap_or_default();
+                Carries::All { version }
+            }
+        };
         let (input, output) = tokio::io::split(stream);
         tokio::select! {
-            ended = self.read_inbound(&link, input) => ended.map(drop),
+            ended = self.read_inbound(&link, carries, input) => ended.map(drop),
             ended = write_pings(output) => ended.map(drop),
             () = stop.cancelled() => Ok(()),
         }
@@ -438,20 +518,24 @@ impl Peers {
     async fn read_inbound(
         &self,
         link: &Link,
+        carries: Carries,
         mut input: impl AsyncRead + Unpin,
     ) -> io::Result<Infallible> {
         // Wait for the peer's first ping before reporting the connection. Until then the peer has no send queue, so it
         // would drop its replies to our messages.
         timeout(SILENCE, input.read_u32()).await??;
         // The peer reports its free space anew on each connection, unless it now speaks an older version.
-        *link.free_space.lock() = None;
+        if carries != Carries::Messages {
+            *link.free_space.lock() = None;
+        }
         self.inbox.connected(link.id);
-        self.read_frames(link, input).await
+        self.read_frames(link, carries, input).await
     }
 
     async fn read_frames(
         &self,
         link: &Link,
+        carries: Carries,
         mut input: impl AsyncRead + Unpin,
     ) -> io::Result<Infallible> {
         /// The size of a TLS record.
@@ -470,7 +554,10 @@ impl Peers {
                     *link.announced.lock() = Some((revision, Instant::now()));
                 }
                 if let Some(state) = codec::decode_disk_state(&mut buffer) {
-                    self.on_disk_state(link, state);
+                    match carries {
+                        Carries::All { .. } => self.on_disk_state(link, state),
+                        Carries::Messages => self.check_progress(state.remembered),
+                    }
                     continue;
                 }
                 if let Some(space) = codec::decode_free_space(&mut buffer) {
@@ -481,7 +568,9 @@ impl Peers {
                 else {
                     break;
                 };
-                self.inbox.received(link.id, &log, message);
+                if let Some(answer) = self.inbox.received(link.id, &log, message) {
+                    self.send(link.id, &log, &answer);
+                }
             }
         }
     }

@@ -39,7 +39,7 @@ impl Reads {
             return;
         };
         tokio::spawn(async move {
-            let _turn = context.peers.read_turn(to).await;
+            let _turn = context.peers.read_turn(to, &id).await;
             let loaded = blocking(move || match read {
                 Read::Batches(range) => read_batches(&log, range),
                 Read::Chunk(index) => read_chunk(&log, &pinned, ticket, index),

@@ -166,6 +166,12 @@ impl Replicas {
         std::mem::take(&mut self.context.shortfalls.lock())
     }
 
+    /// Spreads the logs over this many connections to each peer, from now on. Call it only once every broker of the
+    /// cluster accepts them.
+    pub fn use_lanes(&self, lanes: usize) {
+        self.context.peers.use_lanes(lanes);
+    }
+
     /// Tells all peers whether this broker's disk is too full to accept new records.
     pub fn announce_full(&self, is_full: bool) {
         self.context.peers.announce_full(is_full);
@@ -517,9 +523,15 @@ impl Logs {
 }
 
 impl Inbox for Logs {
-    fn received(&self, from: MemberId, log: &str, message: Message) {
-        let command = Command::Input(Input::Message(from, message));
-        self.for_holder(from, log, |running| running.mailbox.post(command));
+    fn received(&self, from: MemberId, log: &str, message: Message) -> Option<Message> {
+        self.for_holder(from, log, |running| {
+            let followed = *running.followed.lock();
+            let answer = followed.and_then(|followed| followed.confirm(from, &message));
+            if answer.is_none() {
+                (running.mailbox).post(Command::Input(Input::Message(from, message)));
+            }
+            answer
+        })?
     }
 
     fn mailbox(&self, from: MemberId, log: &str) -> Option<Mailbox> {

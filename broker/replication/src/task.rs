@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use felix_engine::replica::{
-    Assignment, Cause, DiskOp, Effect, Event, Fault, Health, Input, Limits, MemberId, Promise,
-    Replica,
+    Assignment, Cause, DiskOp, Effect, Event, Fault, Followed, Health, Input, Limits, MemberId,
+    Promise, Replica,
 };
 use felix_journal::{Completions, WriteFailure};
 use felix_model::{Offset, TimeMs};
@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::cleanup::Cleanup;
 use crate::context::{Assign, Command, Context, Mailbox, Running, extent};
-use crate::leader::Leader;
+use crate::leader::{Leader, OnConfirmed};
 use crate::limits::{APPEND_BYTES, COMMANDS_PER_TURN, RETRY, WINDOW_BYTES};
 use crate::options::{LogId, Storage};
 use crate::promises::Change;
@@ -46,6 +46,8 @@ struct Task {
     /// The last failure that was logged, so that a repeated failure is logged only once.
     last_failure: String,
     health: Arc<Mutex<Health>>,
+    /// See [`Running::followed`].
+    followed: Arc<Mutex<Option<Followed>>>,
     /// The end of the log's stored records and its committed mark, as last passed to `Promises::note_marks`.
     noted: (Offset, Offset),
 }
@@ -55,7 +57,7 @@ struct Writer {
     completions: Arc<dyn Completions>,
     committed: Offset,
     /// The waiting reads, each with the confirmation round that it needs.
-    reads: VecDeque<(u64, oneshot::Sender<()>)>,
+    reads: VecDeque<(u64, OnConfirmed)>,
     /// See [`Leader::timed_out`].
     timed_out: Arc<AtomicBool>,
 }
@@ -80,6 +82,7 @@ pub(crate) fn spawn(
     let committed = context.promises.committed(id);
     replica.handle(TimeMs::ZERO, Input::WasCommitted(committed));
     let health = Arc::default();
+    let followed = Arc::default();
     let task = Box::new(Task {
         me,
         replica,
@@ -102,12 +105,14 @@ pub(crate) fn spawn(
         serial: 0,
         last_failure: String::new(),
         health: Arc::clone(&health),
+        followed: Arc::clone(&followed),
         noted: (Offset::ZERO, committed),
     });
     context.runtime.spawn(task.run());
     Running {
         mailbox,
         health,
+        followed,
         repairs,
     }
 }
@@ -120,6 +125,7 @@ impl Task {
         while self.carry_out().await.is_continue() && next.is_continue() {
             next = self.take_commands().await;
         }
+        *self.followed.lock() = None;
         self.fail_writer();
         self.cleanup.cancel().await;
         if self.store.log.is_none() {
@@ -235,6 +241,8 @@ impl Task {
             let effects = self
                 .replica
                 .poll(self.now(), (self.store.context.options.clock)());
+            // Before any effect, because one may be a promise to a newer leader.
+            *self.followed.lock() = self.replica.followed();
             // Set `timed_out` before carrying out the effects. The `Deposed` effect fails the waiting writes, and the
             // event that reports the timeout comes only after it.
             if let Some(writer) = &self.writer
@@ -455,8 +463,8 @@ impl Writer {
     }
 
     fn confirm(&mut self, round: u64) {
-        while let Some((_, reply)) = self.reads.pop_front_if(|(awaited, _)| *awaited <= round) {
-            let _ = reply.send(());
+        while let Some((_, then)) = self.reads.pop_front_if(|(awaited, _)| *awaited <= round) {
+            then();
         }
     }
 }

@@ -32,8 +32,10 @@ pub(crate) const TUNNEL: &[u8] = b"felix-tunnel/1";
 pub(crate) const CHECKSUMS: &[u8] = b"felix-checksums/1";
 pub(crate) const SALVAGE: &[u8] = b"felix-salvage/1";
 pub(crate) const PROBE: &[u8] = b"felix-probe/1";
+/// A further connection for the messages of replication.
+pub(crate) const LANE: &[u8] = b"felix-lane/1";
 /// The ALPN names of the other protocols on the peer port, besides replication.
-pub const SERVICES: [&[u8]; 4] = [TUNNEL, CHECKSUMS, SALVAGE, PROBE];
+pub const SERVICES: [&[u8]; 5] = [TUNNEL, CHECKSUMS, SALVAGE, PROBE, LANE];
 
 /// The ALPN names of all replication protocol versions up to `newest`, with the preferred version first.
 pub(crate) fn replication_names(newest: u8) -> Vec<Vec<u8>> {

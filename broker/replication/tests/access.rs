@@ -140,7 +140,8 @@ async fn each_service_answers_only_the_brokers_that_need_it() {
         let (request, data, allowed) = match name {
             "felix-checksums/1" => ([&log_id[..], &generation, &offset].concat(), 2, HOLDERS),
             "felix-salvage/1" => ([&log_id[..], &offset, &history].concat(), 3, HOLDERS),
-            "felix-probe/1" => (Vec::new(), 0, BROKERS),
+            // A lane answers with pings. Its messages are checked like those of the first connection.
+            "felix-probe/1" | "felix-lane/1" => (Vec::new(), 0, BROKERS),
             // The broker behind a tunnel also checks the token of the client whose requests it carries.
             "felix-tunnel/1" => (vec![7], 7, BROKERS),
             _ => panic!("{name} has no row"),

@@ -1,10 +1,14 @@
 //! Brokers talk only to the peers whose fingerprints they were given.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use felix_journal::SyncMode;
 use felix_replication::{PROTOCOL, Peer};
+use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinHandle;
 
 use crate::cluster::{Broker, Cluster, id, patiently, records, until};
 
@@ -68,4 +72,74 @@ async fn brokers_of_different_releases_replicate_with_the_newest_version_that_bo
     };
     assert_eq!((heard(1), heard(2)), (None, Some(7)));
     assert!(cluster.replicas(2).traffic().received > 0);
+}
+
+#[tokio::test]
+async fn a_log_travels_on_a_further_lane_and_goes_on_when_that_is_cut() {
+    let mut cluster = Cluster::start(SyncMode::None).await;
+    cluster.kill(2).await;
+    let mut writer = cluster.elect(0).await;
+    let (peer, connections) = behind_a_proxy(cluster.brokers[&1].peer()).await;
+    cluster.replicas(0).set_peers([(id(1), peer)].into());
+    until(async || cluster.replicas(0).is_connected(id(1))).await;
+    cluster.replicas(0).use_lanes(8);
+    let sent = |index: usize| connections.lock()[index].1.load(Ordering::Relaxed);
+    until(async || connections.lock().len() == 8).await;
+    let busiest = patiently(async {
+        loop {
+            let before: Vec<_> = (0..8).map(sent).collect();
+            writer.commit(200).await;
+            let busiest = (0..8).max_by_key(|it| sent(*it) - before[*it]).unwrap();
+            // The first lane serves the log until the handshake of its own lane is over.
+            if busiest > 0 && sent(busiest) - before[busiest] > 200 * 50 {
+                break busiest;
+            }
+        }
+    })
+    .await;
+    connections.lock()[busiest].0.abort();
+    writer.commit(5).await;
+    assert_eq!(
+        records(&cluster.caught_up(1, &writer).await),
+        writer.records()
+    );
+}
+
+/// Each connection's task, and the bytes that it has carried to the peer.
+type Connections = Arc<Mutex<Vec<(JoinHandle<()>, Arc<AtomicUsize>)>>>;
+
+async fn behind_a_proxy(peer: Peer) -> (Peer, Connections) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let proxied = Peer {
+        address: listener.local_addr().unwrap().to_string(),
+        ..peer.clone()
+    };
+    let connections = Connections::default();
+    let accepted = Arc::clone(&connections);
+    tokio::spawn(async move {
+        while let Ok((near, _)) = listener.accept().await {
+            let far = TcpStream::connect(&peer.address).await.unwrap();
+            let bytes = Arc::<AtomicUsize>::default();
+            let task = tokio::spawn(carry(near, far, Arc::clone(&bytes)));
+            accepted.lock().push((task, bytes));
+        }
+    });
+    (proxied, connections)
+}
+
+async fn carry(mut near: TcpStream, mut far: TcpStream, bytes: Arc<AtomicUsize>) {
+    let (mut from_near, mut to_near) = near.split();
+    let (mut from_far, mut to_far) = far.split();
+    let counting = async {
+        let mut buffer = vec![0; 4096];
+        while let Ok(read @ 1..) = from_near.read(&mut buffer).await {
+            bytes.fetch_add(read, Ordering::Relaxed);
+            to_far.write_all(&buffer[..read]).await.ok()?;
+        }
+        Some(())
+    };
+    tokio::select! {
+        _ = counting => {}
+        _ = tokio::io::copy(&mut from_far, &mut to_near) => {}
+    }
 }
