@@ -19,7 +19,7 @@ use crate::calls::{MessageCall, Routes};
 use crate::config::{BadConfig, Config};
 use crate::error::{CallFailed, ConnectFailed, PublishFailed};
 use crate::limits::{CLOSE_TIMEOUT, GOODBYE_TIMEOUT};
-use crate::line::Line;
+use crate::line::NearLine;
 use crate::token::TokenSource;
 use crate::transactions::{Ids, Widths};
 use crate::transport::Dialer;
@@ -39,8 +39,8 @@ pub struct Client {
 pub(crate) struct Inner {
     pub(crate) brokers: Arc<Brokers>,
     /// The call channel to the broker in this process, opened by the first call.
-    pub(crate) near: tokio::sync::Mutex<Option<Line>>,
-    pub(crate) routes: Routes,
+    pub(crate) near: tokio::sync::Mutex<Option<Arc<NearLine>>>,
+    pub(crate) routes: Arc<Routes>,
     /// The leader that each shard's transaction calls were last redirected to, keyed by stream or cache name and shard.
     /// Transaction coordinators use an empty name.
     pub(crate) redirects: Mutex<HashMap<(Names, u32), Address>>,
@@ -166,7 +166,7 @@ impl fmt::Debug for Client {
 impl Inner {
     fn new(brokers: Arc<Brokers>) -> Self {
         Self {
-            routes: Routes::new(Arc::clone(&brokers)),
+            routes: Arc::new(Routes::new(Arc::clone(&brokers))),
             brokers,
             near: tokio::sync::Mutex::default(),
             redirects: Mutex::default(),

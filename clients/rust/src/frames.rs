@@ -76,6 +76,11 @@ impl Frames {
         }
     }
 
+    /// The next frame, if it has already arrived.
+    pub(crate) fn buffered(&mut self) -> Result<Option<Incoming>, FrameRefused> {
+        self.assembler.next()
+    }
+
     /// Whether the buffer already holds bytes of the next frame.
     pub(crate) fn is_buffered(&self) -> bool {
         self.assembler.chunks.iter().any(|chunk| !chunk.is_empty())
@@ -202,6 +207,17 @@ impl PartialHeader {
         chunks: &mut VecDeque<Bytes>,
         extensions: bool,
     ) -> Result<Option<Head>, FrameRefused> {
+        // Most headers lie within one chunk.
+        if self.have == 0
+            && extensions
+            && let Some(chunk) = chunks.front_mut()
+            && let Some(bytes) = chunk.first_chunk::<{ extension::HEADER_BYTES }>()
+            && bytes.starts_with(&extension::MAGIC)
+        {
+            let head = ExtensionHead::decode(bytes);
+            chunk.advance(extension::HEADER_BYTES);
+            return Ok(Some(Head::Extension(head)));
+        }
         loop {
             if let Some(head) = self.parse(extensions)? {
                 self.have = 0;

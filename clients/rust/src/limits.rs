@@ -98,7 +98,10 @@ pub(crate) const CALLS_UNANSWERED: usize = 2_048;
 pub(crate) const ANSWERS_PER_TURN_MIN: usize = 16;
 
 /// The most bytes of unanswered calls per connection.
-pub(crate) const CALL_BYTES: u32 = 16 * 1024 * 1024;
+pub(crate) const CALL_BYTES: usize = 16 * 1024 * 1024;
+
+/// A call stream frees its buffer after a larger write, so that one large value does not cost memory for good.
+pub(crate) const OUTBOX_KEPT_BYTES: usize = 128 * 1024;
 
 /// The most changes that one watch buffers. At the limit, the broker pauses delivery.
 pub(crate) const CHANGES_WAITING: usize = 1_024;

@@ -1,427 +1,303 @@
 //! Carries calls of the `requests` and `raw` extensions. Many may be unanswered, and answers come in any order.
 
-use std::collections::HashMap;
-use std::hash::{BuildHasherDefault, Hasher};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+mod near;
+mod slots;
 
-use bytes::{Bytes, BytesMut};
-use felix_wire::extension::requests::{Ask, Call, Reply};
-use felix_wire::extension::{Answer, Extensions, Refused};
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::sync::{Arc, OnceLock};
+use std::task::{Context, Poll, Waker, ready};
+
+use felix_wire::extension::requests::Call;
+use felix_wire::extension::{self, ExtensionFrame, Extensions, Kind};
 use felix_wire::frame::Incoming;
 use felix_wire::message::Message;
-use felix_wire::publish::PublishTooLong;
-use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
+use parking_lot::Mutex;
+use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
+pub(crate) use self::near::{NearLine, NearSent};
+use self::slots::Slots;
+pub(crate) use self::slots::{Answer, NoReply};
 use crate::frames::Frames;
-use crate::in_process::NearCall;
-use crate::limits::{ANSWERS_PER_TURN_MIN, CALL_BYTES, CALLS_UNANSWERED};
+use crate::limits::{ANSWERS_PER_TURN_MIN, OUTBOX_KEPT_BYTES};
 use crate::publish::Outbox;
 use crate::session::{Opened, RequestFailed, is_token_expired};
 use crate::token::TokenUsed;
 use crate::transport::SendStream;
 
-/// A channel for calls to one broker. Clones share it.
-#[derive(Clone, Debug)]
-pub(crate) enum Line {
-    /// A stream on a connection. It ends with the connection.
-    Stream(Arc<Shared>),
-    /// A channel to a broker in this process.
-    Near(Arc<InProcessLine>),
-}
+const UNEXPECTED: &str = "unexpected frame on a call stream";
 
-/// The call channel to a broker in this process.
-#[derive(Debug)]
-pub(crate) struct InProcessLine {
-    calls: mpsc::Sender<NearCall>,
-    /// Set when the token has expired or the client was closed.
-    over: AtomicBool,
-    key: TokenUsed,
-}
-
-#[derive(Debug)]
-pub(crate) struct Shared {
-    state: Mutex<State>,
-    /// Notified when there is something to write, or the stream is lost.
-    wake: Notify,
-    /// Notified when `next_deadline` becomes earlier, or the stream is lost.
-    wake_timer: Notify,
-    /// These semaphores limit the number of unanswered calls (`window`) and their total bytes (`room`).
-    window: Arc<Semaphore>,
-    room: Arc<Semaphore>,
-}
-
+/// The call stream of a connection. It takes calls already while it opens.
 #[derive(Debug, Default)]
-struct State {
-    outbox: Outbox,
-    pending: HashMap<u64, Pending, BuildHasherDefault<CorrelationHasher>>,
-    /// No pending call has a deadline earlier than this. One timer serves all calls, because a timer per call would
-    /// cost more than the call itself.
-    next_deadline: Option<Instant>,
-    correlation: u64,
-    lost: Option<String>,
+pub(crate) struct Line {
+    slots: Mutex<Slots>,
+    /// The extensions that the broker granted when the stream opened.
+    granted: OnceLock<Extensions>,
+    /// Notified when there is something to write, or the stream is lost.
+    wake_writer: Notify,
+    /// Notified when the next deadline becomes earlier, or the stream is lost.
+    wake_timer: Notify,
 }
 
-/// A cheap hasher for correlation ids. The client chooses the ids itself, so the hash need not resist attacks.
-#[derive(Default)]
-struct CorrelationHasher(u64);
-
-impl Hasher for CorrelationHasher {
-    fn write(&mut self, bytes: &[u8]) {
-        bytes.iter().for_each(|&byte| self.write_u64(byte.into()));
-    }
-
-    fn write_u64(&mut self, number: u64) {
-        self.0 = (self.0 ^ number).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-    }
-
-    fn finish(&self) -> u64 {
-        self.0
-    }
-}
-
-/// An unanswered call. Its permits are freed when the answer arrives, even if the caller has not read it.
-#[derive(Debug)]
-struct Pending {
-    answer: oneshot::Sender<Result<Reply, Refused>>,
-    deadline: Instant,
-    _window: OwnedSemaphorePermit,
-    _room: OwnedSemaphorePermit,
-}
-
-/// A call in flight. Dropping it discards the answer.
+/// A call that has its place on a [`Line`]. It resolves to the answer. Dropping it cancels the call if it is still
+/// queued, and otherwise discards the answer.
 #[derive(Debug)]
 pub(crate) struct Sent {
-    over: Over,
-    answered: oneshot::Receiver<Result<Reply, Refused>>,
-}
-
-#[derive(Debug)]
-enum Over {
-    Stream {
-        shared: Arc<Shared>,
-        correlation: u64,
-    },
-    Near(Arc<InProcessLine>, Instant),
+    line: Arc<Line>,
+    /// The call's slot, until the answer is taken.
+    index: Option<usize>,
 }
 
 impl Sent {
-    /// Waits for the answer. Returns `None` at the call's deadline.
-    pub(crate) async fn answer(&mut self) -> Result<Option<Result<Reply, Refused>>, RequestFailed> {
-        let why = match &self.over {
-            Over::Stream { shared, .. } => match (&mut self.answered).await {
-                Ok(answer) => return Ok(Some(answer)),
-                Err(_) => shared.lock().lost.clone(),
-            },
-            Over::Near(line, deadline) => {
-                match Box::pin(timeout_at(*deadline, &mut self.answered)).await {
-                    Ok(Ok(answer)) => {
-                        line.check_expiry(&answer);
-                        return Ok(Some(answer));
-                    }
-                    Ok(Err(_)) => Some("the broker closed the call channel".to_owned()),
-                    Err(_) => None,
-                }
-            }
+    /// Waits until the stream is open and has had room for the call.
+    pub(crate) async fn accepted(&self) -> Result<(), RequestFailed> {
+        let Some(index) = self.index else {
+            return Ok(());
         };
-        why.map_or(Ok(None), |why| Err(RequestFailed::Lost { sent: true, why }))
+        poll_fn(|cx| self.line.slots.lock().poll_sent(index, cx)).await
+    }
+}
+
+impl Future for Sent {
+    type Output = Answer;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Answer> {
+        let Some(index) = self.index else {
+            return Poll::Pending;
+        };
+        let poll = self.line.slots.lock().poll_answer(index, cx);
+        let arrived = ready!(poll);
+        self.index = None;
+        Poll::Ready(self.line.decode(arrived?))
     }
 }
 
 impl Drop for Sent {
     fn drop(&mut self) {
-        if let Over::Stream {
-            shared,
-            correlation,
-        } = &self.over
-            && !self.answered.is_terminated()
-        {
-            shared.lock().pending.remove(correlation);
-        }
-    }
-}
-
-impl InProcessLine {
-    async fn send(self: &Arc<Self>, call: &Call, deadline: Instant) -> Result<Sent, RequestFailed> {
-        let (answer, answered) = oneshot::channel();
-        let sent = self.calls.send((call.clone(), answer)).await;
-        sent.map_err(|closed| RequestFailed::Lost {
-            sent: false,
-            why: closed.to_string(),
-        })?;
-        Ok(Sent {
-            over: Over::Near(Arc::clone(self), deadline),
-            answered,
-        })
-    }
-
-    fn check_expiry(&self, answer: &Result<Reply, Refused>) {
-        if let Err(refused) = answer
-            && is_token_expired(&refused.failure)
-            && !self.key.source.is_fixed()
-        {
-            self.key.source.invalidate(&self.key.token);
-            self.over.store(true, Ordering::Relaxed);
+        if let Some(index) = self.index {
+            (self.line).update(&mut Vec::new(), |slots, _| slots.cancel(index));
         }
     }
 }
 
 impl Line {
-    /// Starts the read, write and timeout tasks for a newly opened call stream.
-    pub(crate) fn start(opened: Opened, key: TokenUsed) -> Self {
-        let shared = Arc::new(Shared {
-            state: Mutex::default(),
-            wake: Notify::new(),
-            wake_timer: Notify::new(),
-            window: Arc::new(Semaphore::new(CALLS_UNANSWERED)),
-            room: Arc::new(Semaphore::new(CALL_BYTES as usize)),
-        });
-        tokio::spawn(write(Arc::clone(&shared), opened.send));
-        tokio::spawn(time_out(Arc::clone(&shared)));
-        let granted = opened.granted.extensions;
-        tokio::spawn(read(Arc::clone(&shared), opened.frames, granted, key));
-        Self::Stream(shared)
+    /// Creates a line with its first call. A task runs `opening`, and then reads the answers.
+    pub(crate) fn open(
+        call: &Call,
+        deadline: Instant,
+        opening: impl Future<Output = Result<(Opened, TokenUsed), RequestFailed>> + Send + 'static,
+    ) -> (Arc<Self>, Sent) {
+        let line = Arc::new(Self::default());
+        let sent = line.add(&mut line.slots.lock(), call, deadline);
+        tokio::spawn(Arc::clone(&line).time_out());
+        tokio::spawn(Arc::clone(&line).run(opening));
+        (line, sent)
     }
 
-    /// Wraps a channel to a broker in this process.
-    pub(crate) fn near(calls: mpsc::Sender<NearCall>, key: TokenUsed) -> Self {
-        Self::Near(Arc::new(InProcessLine {
-            calls,
-            over: AtomicBool::new(false),
-            key,
-        }))
+    /// Puts a call behind the earlier ones, without waiting. Returns `None` if the stream is lost.
+    pub(crate) fn send(self: &Arc<Self>, call: &Call, deadline: Instant) -> Option<Sent> {
+        let mut slots = self.slots.lock();
+        (!slots.is_lost()).then(|| self.add(&mut slots, call, deadline))
     }
 
-    pub(crate) fn is_lost(&self) -> bool {
-        match self {
-            Self::Stream(shared) => shared.lock().lost.is_some(),
-            Self::Near(line) => line.calls.is_closed() || line.over.load(Ordering::Relaxed),
+    fn add(self: &Arc<Self>, slots: &mut Slots, call: &Call, deadline: Instant) -> Sent {
+        let was_empty = slots.outbox.is_empty();
+        let index = slots.add(call, deadline);
+        if was_empty && !slots.outbox.is_empty() {
+            self.wake_writer.notify_one();
         }
+        if slots.next_deadline.is_none_or(|next| deadline < next) {
+            slots.next_deadline = Some(deadline);
+            self.wake_timer.notify_one();
+        }
+        Sent {
+            line: Arc::clone(self),
+            index: Some(index),
+        }
+    }
+
+    /// A reply that cannot be decoded ends the stream.
+    #[inline]
+    fn decode(&self, reply: ExtensionFrame) -> Answer {
+        let why = match reply.answer(self.granted.get().copied().unwrap_or_default()) {
+            Ok(extension::Answer::Reply(reply)) => return Ok(reply),
+            Ok(_) => UNEXPECTED.to_owned(),
+            Err(refused) => refused.to_string(),
+        };
+        self.lose(&why);
+        Err(Box::new(NoReply::Lost(why)))
     }
 
     /// Ends the stream without waiting for answers.
     pub(crate) fn end(&self) {
-        match self {
-            Self::Stream(shared) => shared.lose("the client was closed".to_owned()),
-            // The pending in-process calls need no cleanup here: they are dropped together with the client that made
-            // them.
-            Self::Near(line) => line.over.store(true, Ordering::Relaxed),
-        }
+        self.lose("the client was closed");
     }
 
-    /// Sends a call after the earlier ones, as soon as there is capacity. `deadline` limits the wait for its answer.
-    pub(crate) async fn send(&self, call: &Call, deadline: Instant) -> Result<Sent, RequestFailed> {
-        match self {
-            Self::Stream(shared) => Shared::send(shared, call, deadline).await,
-            Self::Near(line) => Box::pin(line.send(call, deadline)).await,
-        }
-    }
-}
-
-impl Shared {
-    async fn send(
-        shared: &Arc<Self>,
-        call: &Call,
-        deadline: Instant,
-    ) -> Result<Sent, RequestFailed> {
-        let unsent = |why: String| RequestFailed::Lost { sent: false, why };
-        let (mut frame, behind) = encode(call).map_err(|error| RequestFailed::Protocol {
-            what: error.to_string(),
-        })?;
-        let bytes = u32::try_from(frame.len() + behind.len()).unwrap_or(CALL_BYTES);
-        let window = Arc::clone(&shared.window).acquire_owned().await;
-        let window = window.map_err(|closed| unsent(closed.to_string()))?;
-        let room = Arc::clone(&shared.room);
-        let room = room.acquire_many_owned(bytes.min(CALL_BYTES)).await;
-        let room = room.map_err(|closed| unsent(closed.to_string()))?;
-        let (answer, answered) = oneshot::channel();
-        let correlation = {
-            let mut state = shared.lock();
-            if let Some(why) = &state.lost {
-                return Err(unsent(why.clone()));
-            }
-            let correlation = state.correlation;
-            state.correlation = correlation.wrapping_add(1);
-            if let Some(place) = frame.get_mut(8..16) {
-                place.copy_from_slice(&correlation.to_be_bytes());
-            }
-            if state.outbox.is_empty() {
-                shared.wake.notify_one();
-            }
-            if state.next_deadline.is_none_or(|next| deadline < next) {
-                state.next_deadline = Some(deadline);
-                shared.wake_timer.notify_one();
-            }
-            state.outbox.put_owned(frame);
-            state.outbox.put_shared(&behind);
-            let pending = Pending {
-                answer,
-                deadline,
-                _window: window,
-                _room: room,
-            };
-            state.pending.insert(correlation, pending);
-            correlation
-        };
-        Ok(Sent {
-            over: Over::Stream {
-                shared: Arc::clone(shared),
-                correlation,
-            },
-            answered,
-        })
-    }
-}
-
-/// Encodes a call in two parts: the start of the frame, and a raw batch that follows without being copied.
-fn encode(call: &Call) -> Result<(BytesMut, Bytes), PublishTooLong> {
-    if let Ask::RawAppend(append) = &call.ask {
-        let head = append.head(&call.names, 0)?;
-        return Ok((head, append.batch.clone()));
-    }
-    // This capacity is enough for most calls.
-    let mut frame = BytesMut::with_capacity(512);
-    call.encode_into(0, &mut frame)?;
-    Ok((frame, Bytes::new()))
-}
-
-impl Shared {
-    fn lose(&self, why: String) {
-        let mut state = self.lock();
+    fn lose(&self, why: &str) {
         tracing::debug!(%why, "call stream ended");
-        state.lost.get_or_insert(why);
-        // Dropping the senders tells the waiting callers that the stream is lost.
-        state.pending.clear();
-        drop(state);
-        self.wake.notify_one();
-        self.wake_timer.notify_one();
+        self.update(&mut Vec::new(), |slots, woken| slots.lose(why, woken));
     }
 
-    /// Handles a call that was refused because the token expired. Fails every call sent after it with the same refusal,
-    /// and marks the stream as lost, so that new calls open another stream.
-    fn handle_expiry(&self, correlation: u64, refused: &Refused) {
-        let behind: Vec<_> = {
-            let mut state = self.lock();
-            state.lost.get_or_insert_with(|| refused.to_string());
-            let behind = state.pending.extract_if(|&sent, _| sent > correlation);
-            behind.map(|(_, waiting)| waiting).collect()
-        };
-        for waiting in behind {
-            let _ = waiting.answer.send(Err(refused.clone()));
+    /// Changes the slots, sends the queued calls that then have room, and wakes the tasks that are concerned.
+    fn update<T>(
+        &self,
+        woken: &mut Vec<Waker>,
+        change: impl FnOnce(&mut Slots, &mut Vec<Waker>) -> T,
+    ) -> T {
+        let mut slots = self.slots.lock();
+        let was_empty = slots.outbox.is_empty();
+        let was_lost = slots.is_lost();
+        let result = change(&mut slots, woken);
+        slots.send_queued(woken);
+        let is_filled = was_empty && !slots.outbox.is_empty();
+        let is_newly_lost = slots.is_lost() && !was_lost;
+        drop(slots);
+        woken.drain(..).for_each(Waker::wake);
+        if is_filled || is_newly_lost {
+            self.wake_writer.notify_one();
         }
-        self.wake.notify_one();
+        if is_newly_lost {
+            self.wake_timer.notify_one();
+        }
+        result
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock()
+    async fn run(
+        self: Arc<Self>,
+        opening: impl Future<Output = Result<(Opened, TokenUsed), RequestFailed>>,
+    ) {
+        let mut woken = Vec::new();
+        let (opened, key) = match Box::pin(opening).await {
+            Ok(opened) => opened,
+            Err(failed) => {
+                return self.update(&mut woken, |slots, woken| {
+                    slots.fail_to_open(&failed, woken)
+                });
+            }
+        };
+        tokio::spawn(Arc::clone(&self).write(opened.send));
+        let granted = *self.granted.get_or_init(|| opened.granted.extensions);
+        self.update(&mut woken, |slots, _| slots.open());
+        let why = self.read(opened.frames, granted, &key);
+        self.lose(&why.await);
     }
-}
 
-async fn write(shared: Arc<Shared>, mut send: SendStream) {
-    let mut outbox = Outbox::default();
-    loop {
-        shared.wake.notified().await;
-        {
-            let mut state = shared.lock();
-            if state.lost.is_some() {
+    async fn write(self: Arc<Self>, mut send: SendStream) {
+        let mut outbox = Outbox::default();
+        loop {
+            self.wake_writer.notified().await;
+            {
+                let mut slots = self.slots.lock();
+                if slots.is_lost() {
+                    return;
+                }
+                std::mem::swap(&mut outbox, &mut slots.outbox);
+            }
+            let bytes = outbox.bytes();
+            if let Err(error) = send.write_all(outbox.chunks()).await {
+                // If the broker only stopped reading, it will send its reason, so let the read task report the failure.
+                if !error.is_stopped {
+                    self.lose(&error.to_string());
+                }
                 return;
             }
-            std::mem::swap(&mut outbox, &mut state.outbox);
-        }
-        if let Err(error) = send.write_all(outbox.chunks()).await {
-            // If the broker only stopped reading, it will send its reason, so let the read task report the failure.
-            if !error.is_stopped {
-                shared.lose(error.to_string());
+            outbox.took(usize::MAX, usize::MAX);
+            if bytes > OUTBOX_KEPT_BYTES {
+                outbox = Outbox::default();
             }
-            return;
-        }
-        outbox.took(usize::MAX, usize::MAX);
-    }
-}
-
-/// Drops each call that passes its deadline. Runs until the stream is lost and no call is pending.
-async fn time_out(shared: Arc<Shared>) {
-    loop {
-        let next = {
-            let (mut state, now) = (shared.lock(), Instant::now());
-            if state.next_deadline.is_some_and(|next| next <= now) {
-                state.pending.retain(|_, call| call.deadline > now);
-                state.next_deadline = state.pending.values().map(|call| call.deadline).min();
-            }
-            if state.lost.is_some() && state.pending.is_empty() {
-                return;
-            }
-            state.next_deadline
-        };
-        match next {
-            Some(next) => drop(timeout_at(next, shared.wake_timer.notified()).await),
-            None => shared.wake_timer.notified().await,
         }
     }
-}
 
-async fn read(shared: Arc<Shared>, mut frames: Frames, granted: Extensions, key: TokenUsed) {
-    let mut answered = 0;
-    loop {
-        let (correlation, outcome) = match frames.frame().await {
-            Ok(Some(frame)) => match answer_in(frame, granted) {
-                Ok(answer) => answer,
-                Err(why) => return shared.lose(why),
-            },
-            Ok(None) => return shared.lose("the broker ended the stream".to_owned()),
-            Err(error) => return shared.lose(error.to_string()),
-        };
-        if let Err(refused) = &outcome
-            && is_token_expired(&refused.failure)
-            && !key.source.is_fixed()
-        {
-            key.source.invalidate(&key.token);
-            shared.handle_expiry(correlation, refused);
+    /// Fails each call that passes its deadline. Runs until the stream is lost and no call is unanswered.
+    async fn time_out(self: Arc<Self>) {
+        let mut woken = Vec::new();
+        loop {
+            let (next, is_over) = self.update(&mut woken, |slots, woken| {
+                slots.time_out(Instant::now(), woken);
+                (
+                    slots.next_deadline,
+                    slots.is_lost() && slots.unanswered() == 0,
+                )
+            });
+            match next {
+                _ if is_over => return,
+                Some(next) => drop(timeout_at(next, self.wake_timer.notified()).await),
+                None => self.wake_timer.notified().await,
+            }
         }
-        // An answer with no pending entry belongs to an abandoned call.
-        let (waiting, unanswered) = {
-            let mut state = shared.lock();
-            (state.pending.remove(&correlation), state.pending.len())
-        };
-        if let Some(waiting) = waiting {
-            let _ = waiting.answer.send(outcome);
-        }
-        // Yield once half of the outstanding calls have been answered. Callers often send their next call as soon as
-        // they get an answer, so the broker can work on those calls while the client handles the other half. Otherwise
-        // the client and the broker would alternately sit idle.
-        answered += 1;
-        if !frames.is_buffered() {
-            answered = 0;
-        } else if answered >= ANSWERS_PER_TURN_MIN.max(unanswered) {
-            answered = 0;
-            tokio::task::yield_now().await;
+    }
+
+    /// Hands out answers until the stream ends, and returns why it did.
+    async fn read(&self, mut frames: Frames, granted: Extensions, key: &TokenUsed) -> String {
+        let mut woken = Vec::new();
+        let mut answered = 0;
+        loop {
+            let first = match frames.frame().await {
+                Ok(Some(frame)) => frame,
+                Ok(None) => return "the broker ended the stream".to_owned(),
+                Err(error) => return error.to_string(),
+            };
+            let taken = self.update(&mut woken, |slots, woken| {
+                take_answer(slots, first, granted, key, woken)?;
+                answered += 1;
+                while answered % ANSWERS_PER_TURN_MIN != 0
+                    && let Some(frame) = frames.buffered().map_err(|it| it.to_string())?
+                {
+                    take_answer(slots, frame, granted, key, woken)?;
+                    answered += 1;
+                }
+                Ok(slots.unanswered())
+            });
+            let unanswered = match taken {
+                Ok(unanswered) => unanswered,
+                Err(why) => return why,
+            };
+            // Yield once half of the outstanding calls have been answered. Callers often send their next call as soon
+            // as they get an answer, so the broker can work on those calls while the client handles the other half.
+            // Otherwise the client and the broker would alternately sit idle.
+            if !frames.is_buffered() {
+                answered = 0;
+            } else if answered >= ANSWERS_PER_TURN_MIN.max(unanswered) {
+                answered = 0;
+                tokio::task::yield_now().await;
+            }
         }
     }
 }
 
-/// Decodes a frame into a correlation id and its answer. An error ends the stream.
-fn answer_in(
+/// Puts a frame in its call's slot. An error ends the stream.
+fn take_answer(
+    slots: &mut Slots,
     frame: Incoming,
     granted: Extensions,
-) -> Result<(u64, Result<Reply, Refused>), String> {
+    key: &TokenUsed,
+    woken: &mut Vec<Waker>,
+) -> Result<(), String> {
     let frame = match frame {
         Incoming::Extension(frame) => frame,
         Incoming::Published(frame) => {
             return Err(match Message::decode(&frame.payload) {
                 Ok(Message::Error(failure)) => failure.to_string(),
-                _ => "unexpected frame on a call stream".to_owned(),
+                _ => UNEXPECTED.to_owned(),
             });
         }
     };
     let correlation = frame.correlation;
-    match frame.answer(granted) {
-        Ok(Answer::Reply(reply)) => Ok((correlation, Ok(reply))),
-        Ok(Answer::Refused(refused)) => Ok((correlation, Err(refused))),
-        Ok(
-            Answer::Published(_) | Answer::Deliver(_) | Answer::Expiring(_) | Answer::Renewed(_),
-        ) => Err("unexpected extension frame on a call stream".to_owned()),
-        Err(refused) => Err(refused.to_string()),
+    if let Some(Kind::Reply(_)) = Kind::from_number(frame.kind) {
+        slots.answer(correlation, Ok(frame), woken);
+        return Ok(());
     }
+    match frame.answer(granted) {
+        Ok(extension::Answer::Refused(refused)) => {
+            if is_token_expired(&refused.failure) && !key.source.is_fixed() {
+                key.source.invalidate(&key.token);
+                slots.expire(correlation, &refused, woken);
+            }
+            slots.answer(correlation, Err(Box::new(NoReply::Refused(refused))), woken);
+        }
+        Ok(_) => return Err(UNEXPECTED.to_owned()),
+        Err(refused) => return Err(refused.to_string()),
+    }
+    Ok(())
 }

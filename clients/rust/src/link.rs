@@ -4,17 +4,20 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use felix_wire::extension::requests::Call;
 use felix_wire::message::Auth;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
+use tokio::time::{Instant, timeout};
 
 use crate::address::Address;
+use crate::config::Config;
 use crate::flight::Flight;
-use crate::line::Line;
+use crate::line::{Line, Sent};
 use crate::publish::Pipe;
 use crate::router::Router;
-use crate::session::{Granted, Opened, RequestFailed, Wants, open};
+use crate::session::{CALLS, Granted, Opened, RequestFailed, Wants, open, with_token};
 use crate::token::TokenUsed;
 use crate::transport::Connection;
 
@@ -26,7 +29,7 @@ pub(crate) struct Link {
     pub(crate) granted: Granted,
     pub(crate) router: Arc<Router>,
     /// The call stream, opened by the first call.
-    pub(crate) line: tokio::sync::Mutex<Option<Line>>,
+    line: Mutex<Option<Arc<Line>>>,
     carrier: Option<Carrier>,
     pipe: Arc<PipeSlot>,
     limits: PipeLimits,
@@ -103,7 +106,7 @@ impl Link {
             broker,
             granted,
             router,
-            line: tokio::sync::Mutex::new(None),
+            line: Mutex::new(None),
             carrier,
             pipe,
             limits,
@@ -114,6 +117,40 @@ impl Link {
     /// Whether new requests may use this connection.
     pub(crate) fn is_alive(&self) -> bool {
         !self.connection.is_closed() && !self.pipe.is_retired.load(Ordering::Acquire)
+    }
+
+    /// Puts a call behind the earlier ones, without waiting. Opens the call stream if there is none, or it has ended.
+    pub(crate) fn call(&self, config: &Config, call: &Call, deadline: Instant) -> Sent {
+        let mut line = self.line.lock();
+        if let Some(sent) = line.as_ref().and_then(|line| line.send(call, deadline)) {
+            return sent;
+        }
+        let (opened, sent) = Line::open(call, deadline, self.open_calls(config));
+        *line = Some(opened);
+        sent
+    }
+
+    fn open_calls(
+        &self,
+        config: &Config,
+    ) -> impl Future<Output = Result<(Opened, TokenUsed), RequestFailed>> + use<> {
+        let connection = self.connection.clone();
+        let tenant = config.tenant.clone();
+        let source = config.token.clone();
+        let limit = config.request_timeout;
+        async move {
+            let opening = with_token(&source, |key| {
+                let opening = open(&connection, CALLS.auth(tenant.as_str(), &key.token));
+                async { Ok((opening.await?, key)) }
+            });
+            let opened = timeout(limit, opening).await;
+            opened.unwrap_or_else(|_| {
+                Err(RequestFailed::Lost {
+                    sent: false,
+                    why: "the broker did not accept the call in time".to_owned(),
+                })
+            })
+        }
     }
 
     /// Returns the publish stream. If it has ended, opens a new one with this token.
@@ -142,7 +179,7 @@ impl Link {
         let connection = self.connection.clone();
         let (slot, limits) = (Arc::clone(&self.pipe), self.limits);
         Flight::launch(async move {
-            let pipe = match tokio::time::timeout(limits.timeout, open(&connection, auth)).await {
+            let pipe = match timeout(limits.timeout, open(&connection, auth)).await {
                 Ok(opened) => opened.map(|opened| limits.start(opened, key)),
                 Err(_) => Err(RequestFailed::Lost {
                     sent: false,
@@ -172,9 +209,8 @@ impl Link {
         if let Some(pipe) = self.open_pipe() {
             pipe.end();
         }
-        if let Ok(line) = self.line.try_lock()
-            && let Some(line) = &*line
-        {
+        let line = self.line.lock().clone();
+        if let Some(line) = line {
             line.end();
         }
     }

@@ -3,17 +3,15 @@
 //! The futures of rarely taken branches are boxed. Otherwise each call's future would be many times larger, which is
 //! costly because that future is moved several times.
 
-use std::future::poll_fn;
 use std::marker::PhantomData;
-use std::pin::pin;
 use std::sync::Arc;
-use std::task::Poll;
 
+use bytes::Bytes;
 use felix_wire::error::Code;
+use felix_wire::extension::Extension;
 use felix_wire::extension::requests::{Ask, Asks, Call, List, Reply, Settled};
-use felix_wire::extension::{self as wire, Extension};
 use felix_wire::publish::Names;
-use tokio::time::error::Elapsed;
+use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
 use super::published;
@@ -21,12 +19,12 @@ use super::retry::{self, Attempt, How, Repeat, Request, timed_out};
 use super::routes::Lease;
 use crate::address::Address;
 use crate::client::Inner;
+use crate::config::Config;
 use crate::error::{CallFailed, Refused};
 use crate::in_process::Near;
-use crate::line::{Line, Sent};
+use crate::line::{Answer, NearLine, NearSent, NoReply, Sent};
 use crate::link::Link;
-use crate::session::{CALLS, RequestFailed, is_token_expired, open, with_token};
-use crate::token::TokenUsed;
+use crate::session::{RequestFailed, is_token_expired, with_token};
 
 impl Inner {
     /// Sends a call and returns its reply. If the call's condition fails, the error carries the current version or
@@ -48,8 +46,22 @@ impl Inner {
         ask: A,
         how: How,
     ) -> Result<A::Reply, CallFailed> {
+        let config = &self.brokers.config;
         let mut request = BinaryCall::new(self, names, ask.into());
-        reply_to::<A>(retry::send(&self.brokers.config, &mut request, at, how).await?)
+        let started = Instant::now();
+        let deadline = started + how.patience + config.request_timeout;
+        // Most calls leave at once and succeed. They skip the larger futures and results of retries.
+        let Some(mut placed) = request.place_now(at.as_ref(), how, deadline) else {
+            return reply_to::<A>(Box::pin(retry::send(config, &mut request, at, how)).await?);
+        };
+        let retrying = match (&mut placed.sent).await {
+            Ok(reply) => return reply_to::<A>(reply),
+            Err(no_reply) => {
+                let first = placed.conclude(Err(no_reply), config, how);
+                Box::pin(retry::repeat(config, &mut request, first, how, started))
+            }
+        };
+        reply_to::<A>(retrying.await?)
     }
 
     /// Like [`Self::ask_at`], for a call that only the leader of `shard` answers. After a redirect, the leader's
@@ -79,14 +91,19 @@ impl Inner {
     ) -> Result<Dispatched<A>, CallFailed> {
         let request = BinaryCall::new(self, names, ask.into());
         let deadline = Instant::now() + how.patience + self.brokers.config.request_timeout;
-        let via = request.reach(at, how.slot, deadline).await?;
-        let extension = request.call.ask.kind().extension();
-        if !via.carries(extension) {
-            let feature = extension.name();
-            return Err(CallFailed::Unsupported { feature });
-        }
+        let sent = if let Some(near) = request.near(at.as_ref()) {
+            Over::Near(request.send_near(near, deadline).await?)
+        } else {
+            let link = self.brokers.reach(at, how.slot, deadline).await?;
+            let Some(sent) = send_on(&link, &self.brokers.config, &request.call, deadline) else {
+                let feature = request.call.ask.kind().extension().name();
+                return Err(CallFailed::Unsupported { feature });
+            };
+            sent.accepted().await.map_err(unsent)?;
+            Over::Stream(sent)
+        };
         Ok(Dispatched {
-            sent: request.send(&via, deadline).await?,
+            sent,
             ask: PhantomData,
         })
     }
@@ -95,6 +112,30 @@ impl Inner {
 struct BinaryCall<'a> {
     inner: &'a Inner,
     call: Call,
+}
+
+/// A call that has its place on a connection's call stream.
+struct Placed {
+    sent: Sent,
+    lease: Option<Lease>,
+    /// Keeps the connection open.
+    _link: Arc<Link>,
+}
+
+impl Placed {
+    /// Turns the call's answer into the outcome of an attempt, and frees the route.
+    fn conclude(
+        self,
+        answer: Answer,
+        config: &Config,
+        how: How,
+    ) -> Result<Attempt<Reply>, CallFailed> {
+        let outcome = outcome_of(answer, how.repeat, !config.token.is_fixed());
+        if let (Some(lease), Err(failed)) = (self.lease, &outcome) {
+            lease.report(failed.code(), failed.retry());
+        }
+        outcome
+    }
 }
 
 impl Request for BinaryCall<'_> {
@@ -106,39 +147,21 @@ impl Request for BinaryCall<'_> {
         how: How,
         deadline: Instant,
     ) -> Result<Attempt<Reply>, CallFailed> {
-        let Inner {
-            brokers, routes, ..
-        } = self.inner;
-        let lease =
-            match cache_key(&self.call.ask).filter(|_| at.is_none() && brokers.is_direct()) {
-                Some(key) => {
-                    let lease = routes.to_cache(&self.call.names, how.slot, key);
-                    let lease = within(deadline, Box::pin(lease)).await;
-                    Some(lease.map_err(|_| {
-                        not_sent("timed out waiting for earlier calls to the shard")
-                    })?)
-                }
-                None => None,
-            };
-        let via = match lease.as_ref().and_then(Lease::leader) {
-            Some(leader) => Via::Link(Arc::clone(leader)),
-            None => self.reach(at, how.slot, deadline).await?,
+        let brokers = &self.inner.brokers;
+        if let Some(near) = self.near(at.as_ref()) {
+            let answer = self.send_near(near, deadline).await?.answer().await;
+            return outcome_of(answer, how.repeat, !brokers.config.token.is_fixed());
+        }
+        let placed = match self.place_now(at.as_ref(), how, deadline) {
+            Some(placed) => Some(placed),
+            None => Box::pin(self.place(at, how, deadline)).await?,
         };
-        if !via.carries(self.call.ask.kind().extension()) {
+        let Some(mut placed) = placed else {
             let reply = published::ask(brokers, &self.call, how).await;
             return reply.map(Attempt::Answered);
-        }
-        let outcome = match self.send(&via, deadline).await {
-            Ok(sent) => {
-                let is_renewed = !brokers.config.token.is_fixed();
-                receive(sent, how.repeat, is_renewed).await
-            }
-            Err(failed) => Err(failed),
         };
-        if let (Some(lease), Err(failed)) = (lease, &outcome) {
-            lease.report(failed.code(), failed.retry());
-        }
-        outcome
+        let answer = (&mut placed.sent).await;
+        placed.conclude(answer, &brokers.config, how)
     }
 
     fn is_read(&self) -> bool {
@@ -242,63 +265,132 @@ impl<'a> BinaryCall<'a> {
         Self { inner, call }
     }
 
-    async fn reach(
-        &self,
-        at: Option<Address>,
-        slot: usize,
-        deadline: Instant,
-    ) -> Result<Via, CallFailed> {
-        let brokers = &self.inner.brokers;
-        match (&at, &brokers.config.near) {
-            (None, Some(near)) => Ok(Via::Near(Arc::clone(near))),
-            _ => brokers.reach(at, slot, deadline).await.map(Via::Link),
-        }
+    /// The broker in this process, if the call goes there.
+    fn near(&self, at: Option<&Address>) -> Option<&'a dyn Near> {
+        let near = self.inner.brokers.config.near.as_deref();
+        near.filter(|_| at.is_none())
     }
 
-    /// Queues the call once the call stream is open and has capacity for it.
-    async fn send(&self, via: &Via, deadline: Instant) -> Result<Sent, CallFailed> {
-        let older = (!via.carries(Extension::Incarnations)).then(|| self.for_older_broker());
-        let call = older.as_deref().unwrap_or(&self.call);
-        let sent = async { self.line(via).await?.send(call, deadline).await };
-        match within(deadline, pin!(sent)).await {
-            Ok(Ok(sent)) => Ok(sent),
-            Ok(Err(RequestFailed::Lost { why, .. })) => Err(not_sent(why)),
-            Ok(Err(RequestFailed::NoToken(failed))) => Err(not_sent(failed.to_string())),
-            Ok(Err(failed)) => Err(failed.into_failure(false)),
+    async fn send_near(&self, near: &dyn Near, deadline: Instant) -> Result<NearSent, CallFailed> {
+        let sending = async { self.near_line(near).await?.send(&self.call, deadline).await };
+        match Box::pin(timeout_at(deadline, sending)).await {
+            Ok(sent) => sent.map_err(unsent),
             Err(_) => Err(not_sent("the broker did not accept the call in time")),
         }
     }
 
-    /// Returns a copy of the call without its `incarnation` field. An older broker would refuse a call with that field
-    /// as malformed.
-    #[cold]
-    fn for_older_broker(&self) -> Box<Call> {
-        let mut call = Box::new(self.call.clone());
-        call.ask.take_incarnation();
-        call
-    }
-
-    /// Returns the connection's call stream, opening it if needed.
-    async fn line(&self, via: &Via) -> Result<Line, RequestFailed> {
-        let mut place = match via {
-            Via::Near(_) => self.inner.near.lock().await,
-            Via::Link(link) => link.line.lock().await,
-        };
-        if let Some(line) = place.as_ref().filter(|line| !line.is_lost()) {
-            return Ok(line.clone());
+    /// Returns the channel to the broker in this process, opening it if needed.
+    async fn near_line(&self, near: &dyn Near) -> Result<Arc<NearLine>, RequestFailed> {
+        let mut line = self.inner.near.lock().await;
+        if let Some(line) = line.as_ref().filter(|line| !line.is_lost()) {
+            return Ok(Arc::clone(line));
         }
         let config = &self.inner.brokers.config;
-        let opened = with_token(&config.token, |key| via.open(config.tenant.as_str(), key));
-        Ok(place.insert(Box::pin(opened).await?).clone())
+        let opening = with_token(&config.token, |key| async {
+            match near.open(config.tenant.as_str(), &key.token).await {
+                Ok(calls) => Ok(NearLine::new(calls, key)),
+                Err(failure) => Err(RequestFailed::AuthRefused(failure)),
+            }
+        });
+        Ok(Arc::clone(line.insert(opening.await?)))
+    }
+
+    /// The cache key that selects the broker, if the call goes straight to its shard's leader.
+    fn routed_key(&self, at: Option<&Address>) -> Option<&Bytes> {
+        cache_key(&self.call.ask).filter(|_| at.is_none() && self.inner.brokers.is_direct())
+    }
+
+    /// Puts the call on its connection, if that needs no waiting.
+    fn place_now(&self, at: Option<&Address>, how: How, deadline: Instant) -> Option<Placed> {
+        let Inner {
+            brokers, routes, ..
+        } = self.inner;
+        if self.near(at).is_some() {
+            return None;
+        }
+        let lease = match self.routed_key(at) {
+            Some(key) => Some(routes.to_cache_now(&self.call.names, how.slot, key)?),
+            None => None,
+        };
+        let link = match lease.as_ref().and_then(Lease::leader) {
+            Some(leader) => Arc::clone(leader),
+            None => brokers.open_link(at, how.slot)?,
+        };
+        place_on(link, lease, &brokers.config, &self.call, deadline)
+    }
+
+    /// Waits for the call's route and connection, and puts it there. Returns `None` if the broker lacks the call's
+    /// extension.
+    async fn place(
+        &self,
+        at: Option<Address>,
+        how: How,
+        deadline: Instant,
+    ) -> Result<Option<Placed>, CallFailed> {
+        let brokers = Arc::clone(&self.inner.brokers);
+        let Some(key) = self.routed_key(at.as_ref()).cloned() else {
+            let link = brokers.reach(at, how.slot, deadline).await?;
+            return Ok(place_on(link, None, &brokers.config, &self.call, deadline));
+        };
+        let routes = Arc::clone(&self.inner.routes);
+        let call = self.call.clone();
+        let placing = async move {
+            let lease = timeout_at(deadline, routes.to_cache(&call.names, how.slot, &key)).await;
+            let lease =
+                lease.map_err(|_| not_sent("timed out waiting for earlier calls to the shard"))?;
+            let link = match lease.leader() {
+                Some(leader) => Arc::clone(leader),
+                None => brokers.reach(None, how.slot, deadline).await?,
+            };
+            Ok(place_on(
+                link,
+                Some(lease),
+                &brokers.config,
+                &call,
+                deadline,
+            ))
+        };
+        let (mut sender, placed) = oneshot::channel();
+        let held = async move {
+            tokio::select! {
+                biased;
+                () = sender.closed() => {}
+                placed = placing => drop(sender.send(placed)),
+            }
+        };
+        self.inner.routes.hold(&self.call.names, how.slot, held);
+        let placed = placed.await;
+        placed.unwrap_or_else(|_| Err(not_sent("the runtime is shutting down")))
     }
 }
 
-/// Like [`timeout_at`], but makes no timer for a future that is ready at once.
-async fn within<F: Future + Unpin>(deadline: Instant, mut future: F) -> Result<F::Output, Elapsed> {
-    match poll_fn(|cx| Poll::Ready(pin!(&mut future).poll(cx))).await {
-        Poll::Ready(output) => Ok(output),
-        Poll::Pending => Box::pin(timeout_at(deadline, future)).await,
+fn place_on(
+    link: Arc<Link>,
+    lease: Option<Lease>,
+    config: &Config,
+    call: &Call,
+    deadline: Instant,
+) -> Option<Placed> {
+    Some(Placed {
+        sent: send_on(&link, config, call, deadline)?,
+        lease,
+        _link: link,
+    })
+}
+
+/// Puts a call behind the earlier ones of a connection. Returns `None` if the broker lacks the call's extension.
+fn send_on(link: &Link, config: &Config, call: &Call, deadline: Instant) -> Option<Sent> {
+    let granted = link.granted.extensions;
+    if !granted.contains(call.ask.kind().extension()) {
+        return None;
     }
+    if granted.contains(Extension::Incarnations) {
+        return Some(link.call(config, call, deadline));
+    }
+    // An older broker would refuse the `incarnation` field as malformed.
+    let mut older = call.clone();
+    older.ask.take_incarnation();
+    Some(link.call(config, &older, deadline))
 }
 
 /// Returns the cache key, if the call concerns a single shard of a cache.
@@ -306,7 +398,7 @@ async fn within<F: Future + Unpin>(deadline: Instant, mut future: F) -> Result<F
     clippy::wildcard_enum_match_arm,
     reason = "other calls are redirected, or concern several shards"
 )]
-fn cache_key(ask: &Ask) -> Option<&str> {
+fn cache_key(ask: &Ask) -> Option<&Bytes> {
     let key = match ask {
         Ask::CacheGet(ask) => &ask.key,
         Ask::TransactionGet(ask) => &ask.key,
@@ -317,50 +409,31 @@ fn cache_key(ask: &Ask) -> Option<&str> {
         Ask::CounterDelete(ask) => &ask.key,
         _ => return None,
     };
-    Some(key.as_str())
-}
-
-/// The destination of a call: a broker in this process, or a connection.
-enum Via {
-    Near(Arc<dyn Near>),
-    Link(Arc<Link>),
-}
-
-impl Via {
-    fn carries(&self, extension: Extension) -> bool {
-        match self {
-            // A broker in this process is the same build, so it has every extension.
-            Self::Near(_) => true,
-            Self::Link(link) => link.granted.extensions.contains(extension),
-        }
-    }
-
-    async fn open(&self, tenant: &str, key: TokenUsed) -> Result<Line, RequestFailed> {
-        match self {
-            Self::Near(near) => match near.open(tenant, &key.token).await {
-                Ok(calls) => Ok(Line::near(calls, key)),
-                Err(failure) => Err(RequestFailed::AuthRefused(failure)),
-            },
-            Self::Link(link) => {
-                let opened = open(&link.connection, CALLS.auth(tenant, &key.token)).await?;
-                Ok(Line::start(opened, key))
-            }
-        }
-    }
+    Some(key.bytes())
 }
 
 /// A call in flight. The broker may carry it out even if this is dropped.
 #[derive(Debug)]
 pub(crate) struct Dispatched<A> {
-    sent: Sent,
+    sent: Over,
     ask: PhantomData<fn() -> A>,
+}
+
+#[derive(Debug)]
+enum Over {
+    Stream(Sent),
+    Near(NearSent),
 }
 
 impl<A: Asks> Dispatched<A> {
     /// Waits for the answer. If the broker redirects the call, nothing was applied, and the error includes the leader's
     /// address if known.
     pub(crate) async fn answer(self) -> Result<A::Reply, (CallFailed, Option<Address>)> {
-        match receive(self.sent, Repeat::Never, false).await {
+        let answer = match self.sent {
+            Over::Stream(sent) => sent.await,
+            Over::Near(sent) => sent.answer().await,
+        };
+        match outcome_of(answer, Repeat::Never, false) {
             Ok(Attempt::Answered(reply)) => reply_to::<A>(reply).map_err(|failed| (failed, None)),
             Ok(Attempt::Redirected(leader, refused)) => Err((refused.into(), leader)),
             Err(failed) => Err((failed, None)),
@@ -368,19 +441,20 @@ impl<A: Asks> Dispatched<A> {
     }
 }
 
-/// Waits for the answer to a call. `is_renewed` means that the token source can supply a new token. In that case, a
-/// refusal for an expired token is returned as `NotSent`, so that the call can be retried.
-async fn receive(
-    mut sent: Sent,
+/// `is_renewed` means that the token source can supply a new token. In that case, a refusal for an expired token is
+/// returned as `NotSent`, so that the call can be retried.
+fn outcome_of(
+    answer: Answer,
     repeat: Repeat,
     is_renewed: bool,
 ) -> Result<Attempt<Reply>, CallFailed> {
-    let answered = sent.answer().await;
-    let answered = answered.and_then(|answer| answer.ok_or_else(timed_out));
-    let refused: wire::Refused = match answered {
-        Ok(Ok(reply)) => return Ok(Attempt::Answered(reply)),
-        Ok(Err(refused)) => refused,
-        Err(failed) => return Err(failed.into_failure(repeat != Repeat::Always)),
+    let changes = repeat != Repeat::Always;
+    let refused = match answer.map_err(|no_reply| *no_reply) {
+        Ok(reply) => return Ok(Attempt::Answered(reply)),
+        Err(NoReply::Refused(refused)) => refused,
+        Err(NoReply::Unsent(failed)) => return Err(unsent(failed)),
+        Err(NoReply::Lost(why)) => return Err(CallFailed::Unanswered { why, changes }),
+        Err(NoReply::TimedOut) => return Err(timed_out().into_failure(changes)),
     };
     if is_renewed && is_token_expired(&refused.failure) {
         return Err(not_sent(refused.to_string()));
@@ -397,6 +471,17 @@ fn reply_to<A: Asks>(reply: Reply) -> Result<A::Reply, CallFailed> {
     A::reply(reply).ok_or_else(|| CallFailed::Protocol {
         what: "the reply's type does not match the call".to_owned(),
     })
+}
+
+/// The error for a call that never left this client.
+fn unsent(failed: RequestFailed) -> CallFailed {
+    match failed {
+        RequestFailed::Lost { why, .. } => not_sent(why),
+        RequestFailed::NoToken(failed) => not_sent(failed.to_string()),
+        RequestFailed::AuthRefused(_)
+        | RequestFailed::SameToken(_)
+        | RequestFailed::Protocol { .. } => failed.into_failure(false),
+    }
 }
 
 fn not_sent(why: impl Into<String>) -> CallFailed {

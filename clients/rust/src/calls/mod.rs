@@ -1,6 +1,7 @@
 //! Sends requests to brokers. `routes` picks the broker, `binary` or `message` sends one attempt, and `retry` follows
 //! redirects and retries. `published` translates binary calls for brokers that only accept JSON messages.
 
+mod backlog;
 mod binary;
 mod message;
 mod metadata;

@@ -96,7 +96,7 @@ pub(crate) async fn send<R: Request>(
 }
 
 /// Continues [`send`] after the `first` attempt.
-async fn repeat<R: Request>(
+pub(super) async fn repeat<R: Request>(
     config: &Config,
     request: &mut R,
     first: Result<Attempt<R::Answer>, CallFailed>,

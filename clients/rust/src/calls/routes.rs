@@ -18,6 +18,7 @@ use tokio::sync::{OwnedRwLockReadGuard, RwLock};
 use tokio::task::{JoinHandle, unconstrained};
 use tokio::time::{Instant, timeout};
 
+use super::backlog::Backlog;
 use super::metadata::{Width, ask_owners, ask_width};
 use crate::address::Address;
 use crate::brokers::Brokers;
@@ -63,6 +64,8 @@ struct Route {
     /// Set once an unacknowledged publish (`Ack::None`) uses this route. After that, a shard's path changes only when
     /// its connection is lost.
     is_pinned: AtomicBool,
+    /// The cache calls that wait for this route.
+    backlog: Arc<Backlog>,
 }
 
 #[derive(Debug)]
@@ -103,10 +106,43 @@ impl Routes {
         }
     }
 
-    /// The path for a call about one key of a cache.
-    pub(super) async fn to_cache(&self, names: &Names, slot: usize, key: &str) -> Lease {
-        let shard = ShardChoice::Key(Some(key.as_bytes()));
-        unconstrained(self.lease(ObjectKind::Cache, names, slot, shard)).await
+    /// The path for a call about one key of a cache, if it is known and no earlier call waits for the route.
+    pub(super) fn to_cache_now(&self, names: &Names, slot: usize, key: &[u8]) -> Option<Lease> {
+        let route = self.route(ObjectKind::Cache, names, slot);
+        if !route.backlog.is_empty() || route.is_stale.load(Relaxed) {
+            return None;
+        }
+        let leaders = route.table.try_lock().ok()?.current()?;
+        let paths = Arc::clone(&route.paths).try_read_owned().ok()?;
+        let (leader, lock) = paths.select(&leaders, ShardChoice::Key(Some(key)));
+        let path = Arc::clone(lock).try_read_owned().ok()?;
+        let is_good = paths.width == leaders.width && self.may_keep(&route, &path, leader, slot);
+        is_good.then_some(Lease {
+            route,
+            path,
+            _paths: paths,
+        })
+    }
+
+    /// Like [`Self::to_cache_now`], but waits. Call it only within [`Self::hold`].
+    pub(super) async fn to_cache(&self, names: &Names, slot: usize, key: &[u8]) -> Lease {
+        let shard = ShardChoice::Key(Some(key));
+        self.lease(ObjectKind::Cache, names, slot, shard).await
+    }
+
+    /// Runs a future that gets a cache call its path and sends it. No later call overtakes it.
+    pub(super) fn hold(
+        &self,
+        names: &Names,
+        slot: usize,
+        sending: impl Future<Output = ()> + Send + 'static,
+    ) {
+        let route = self.route(ObjectKind::Cache, names, slot);
+        Arc::clone(&route.backlog).push(Box::pin(async move {
+            sending.await;
+            // The route must not be forgotten before this.
+            drop(route);
+        }));
     }
 
     /// The publish stream for one shard of a stream.
@@ -146,16 +182,7 @@ impl Routes {
         let route = self.route(kind, names, slot);
         let leaders = self.leaders(&route, kind, names).await;
         let paths = route.paths_of(leaders.width).await;
-        let Width {
-            shards, routing, ..
-        } = paths.width;
-        let shard = match shard {
-            ShardChoice::Index(index) => index,
-            ShardChoice::Key(key) => routing.shard(key, shards).0,
-        };
-        let leader = leaders.by_shard.get(shard as usize);
-        let leader = leader.and_then(Option::as_ref);
-        let lock = paths.by_shard.get(shard as usize).unwrap_or(&paths.beyond);
+        let (leader, lock) = paths.select(&leaders, shard);
         let mut path = Arc::clone(lock).read_owned().await;
         if !self.may_keep(&route, &path, leader, slot) {
             drop(path);
@@ -292,6 +319,7 @@ impl Route {
             paths: Arc::new(RwLock::new(Paths::new(width))),
             is_stale: AtomicBool::new(true),
             is_pinned: AtomicBool::new(false),
+            backlog: Arc::default(),
         })
     }
 
@@ -316,6 +344,15 @@ impl Route {
 }
 
 impl Table {
+    /// The leaders, unless a lookup is due or has a result.
+    fn current(&self) -> Option<Arc<Leaders>> {
+        let is_current = match &self.lookup {
+            Some(lookup) => !lookup.is_finished(),
+            None => self.refresh_at > Instant::now(),
+        };
+        is_current.then(|| Arc::clone(&self.leaders))
+    }
+
     /// Waits for the running leader lookup and applies its result. A failed lookup changes nothing. Cancel-safe.
     async fn finish_lookup(&mut self) {
         if let Some(lookup) = &mut self.lookup
@@ -328,6 +365,20 @@ impl Table {
 }
 
 impl Paths {
+    /// A shard's leader and its path.
+    fn select<'a>(
+        &self,
+        leaders: &'a Leaders,
+        shard: ShardChoice<'_>,
+    ) -> (Option<&'a Address>, &Arc<RwLock<Path>>) {
+        let shard = match shard {
+            ShardChoice::Index(index) => index,
+            ShardChoice::Key(key) => self.width.routing.shard(key, self.width.shards).0,
+        } as usize;
+        let leader = leaders.by_shard.get(shard).and_then(Option::as_ref);
+        (leader, self.by_shard.get(shard).unwrap_or(&self.beyond))
+    }
+
     fn new(width: Width) -> Self {
         let by_shard = (0..width.shards).map(|_| Arc::default());
         Self {

@@ -11,16 +11,17 @@ pub(crate) struct Outbox {
     chunks: Vec<Bytes>,
     /// The buffer for headers and short payloads. Its bytes are written after `chunks`.
     scratch: BytesMut,
-    bytes: usize,
+    /// The bytes in `chunks`.
+    sealed_bytes: usize,
 }
 
 impl Outbox {
     pub(crate) fn bytes(&self) -> usize {
-        self.bytes
+        self.sealed_bytes + self.scratch.len()
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.bytes == 0
+        self.bytes() == 0
     }
 
     /// Appends a copy of `bytes`.
@@ -29,7 +30,21 @@ impl Outbox {
             self.scratch.reserve(bytes.len().max(SCRATCH_BYTES));
         }
         self.scratch.put_slice(bytes);
-        self.bytes += bytes.len();
+    }
+
+    /// The buffer to which a frame can be appended in place.
+    pub(crate) fn scratch(&mut self) -> &mut BytesMut {
+        if self.scratch.is_empty() && self.scratch.capacity() < COPY_BYTES_MAX {
+            self.scratch.reserve(SCRATCH_BYTES);
+        }
+        &mut self.scratch
+    }
+
+    /// Removes what was appended to [`Self::scratch`] since it had this length.
+    pub(crate) fn take_back(&mut self, length: usize) -> BytesMut {
+        let taken = BytesMut::from(self.scratch.get(length..).unwrap_or_default());
+        self.scratch.truncate(length);
+        taken
     }
 
     /// Appends shared bytes, copying them only if they are short.
@@ -39,7 +54,7 @@ impl Outbox {
             return;
         }
         self.seal();
-        self.bytes += bytes.len();
+        self.sealed_bytes += bytes.len();
         self.chunks.push(bytes.clone());
     }
 
@@ -62,11 +77,12 @@ impl Outbox {
     /// partly written chunk.
     pub(crate) fn took(&mut self, chunks: usize, bytes: usize) {
         self.chunks.drain(..chunks.min(self.chunks.len()));
-        self.bytes = self.bytes.saturating_sub(bytes);
+        self.sealed_bytes = self.sealed_bytes.saturating_sub(bytes);
     }
 
     fn seal(&mut self) {
         if !self.scratch.is_empty() {
+            self.sealed_bytes += self.scratch.len();
             self.chunks.push(self.scratch.split().freeze());
         }
     }
