@@ -11,6 +11,7 @@
 
 mod clock;
 mod config;
+mod cores;
 mod errors;
 mod limits;
 mod logs;

@@ -124,15 +124,13 @@ impl<M: StateMachine> Io<M> {
     }
 
     /// Calls `then` once a majority has confirmed that this broker still leads. This makes the preceding reads
-    /// linearizable.
+    /// linearizable. `then` runs without the lock, and must not block.
     pub(super) fn confirm(
         &self,
         then: impl FnOnce(Arc<Driver<M>>, Result<(), Failure>) + Send + 'static,
     ) {
         if let Some((driver, log)) = self.driver.upgrade().zip(self.log.as_ref()) {
-            let confirmed = log.confirm();
-            self.runtime
-                .spawn(async move { then(driver, confirmed.await) });
+            log.on_confirmed(&self.runtime, |confirmed| then(driver, confirmed));
         }
     }
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use felix_engine::AppendRefused;
 use felix_replication::Leader;
 use felix_wire::error::{Code, Failure, Retry};
+use tokio::runtime::Handle;
 
 use super::cluster::NotServed;
 use super::open_failed::OpenFailed;
@@ -24,13 +25,32 @@ impl Leadership {
         let Some(leader) = &self.0 else {
             return Ok(());
         };
-        leader.confirm().await.map_err(|_| {
-            if leader.timed_out() {
-                quorum_timeout()
-            } else {
-                OpenFailed::from(NotServed::TakingOver).failure()
-            }
-        })
+        leader.confirm().await.map_err(|_| self.unconfirmed())
+    }
+
+    /// Like [`Self::confirm`], with a callback that must not block. It never runs before this returns on the caller's
+    /// thread, so the caller may hold a lock that it needs.
+    pub(super) fn on_confirmed(
+        self,
+        runtime: &Handle,
+        then: impl FnOnce(Result<(), Failure>) + Send + 'static,
+    ) {
+        let Some(leader) = self.0.clone() else {
+            return drop(runtime.spawn(async { then(Ok(())) }));
+        };
+        let mut awaited = Awaited {
+            then: Some(then),
+            leadership: self,
+            runtime: runtime.clone(),
+        };
+        leader.on_confirmed(Box::new(move || awaited.confirm()));
+    }
+
+    fn unconfirmed(&self) -> Failure {
+        match &self.0 {
+            Some(leader) if leader.timed_out() => quorum_timeout(),
+            Some(_) | None => OpenFailed::from(NotServed::TakingOver).failure(),
+        }
     }
 
     /// Replaces a storage failure with the real cause if leadership was lost. The engine's state machines know nothing
@@ -50,6 +70,30 @@ impl Leadership {
         match not_appended(refused) {
             NotPublished::Failed(failure) => self.explain(failure).into(),
             refused @ NotPublished::Refused(..) => refused,
+        }
+    }
+}
+
+/// A callback that waits for a confirmation. If this is dropped instead, a task gives the callback the failure.
+struct Awaited<F: FnOnce(Result<(), Failure>) + Send + 'static> {
+    then: Option<F>,
+    leadership: Leadership,
+    runtime: Handle,
+}
+
+impl<F: FnOnce(Result<(), Failure>) + Send + 'static> Awaited<F> {
+    fn confirm(&mut self) {
+        if let Some(then) = self.then.take() {
+            then(Ok(()));
+        }
+    }
+}
+
+impl<F: FnOnce(Result<(), Failure>) + Send + 'static> Drop for Awaited<F> {
+    fn drop(&mut self) {
+        if let Some(then) = self.then.take() {
+            let failure = self.leadership.unconfirmed();
+            self.runtime.spawn(async { then(Err(failure)) });
         }
     }
 }

@@ -348,6 +348,19 @@ impl Log {
         self.progress.confirmations.track_future(confirmed)
     }
 
+    /// Like [`Self::confirm`], with a callback; see [`Leadership::on_confirmed`].
+    pub(super) fn on_confirmed(
+        &self,
+        runtime: &tokio::runtime::Handle,
+        then: impl FnOnce(Result<(), Failure>) + Send + 'static,
+    ) {
+        let pending = self.progress.confirmations.token();
+        self.leadership().on_confirmed(runtime, |confirmed| {
+            then(confirmed);
+            drop(pending);
+        });
+    }
+
     /// Flushes and closes the log. `false` when the flush failed.
     pub(crate) async fn close(self) -> bool {
         if let (Some(leader), Some(quorum)) = (&self.leader, &self.progress.quorum) {

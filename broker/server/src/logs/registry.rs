@@ -111,6 +111,16 @@ impl<S: Spec> Registry<S> {
         self.open_shards_of(|_| true)
     }
 
+    /// Calls `compact` for each shard, on as many threads as the journal lets compact at once. Blocking.
+    pub(super) fn compact_each(&self, shards: &[Served<S>], compact: impl Fn(&Served<S>) + Sync) {
+        let threads = self.store.as_ref().map_or(1, |it| it.journal.compactions());
+        crate::cores::spread(shards, threads, |served| {
+            if !self.is_stopping() {
+                compact(served);
+            }
+        });
+    }
+
     /// Lists the open shards whose settings match. Frequent tasks use it to avoid visiting thousands of idle shards.
     pub(super) fn open_shards_of(&self, wanted: fn(&S) -> bool) -> Vec<Served<S>> {
         let mut open = Vec::new();

@@ -37,7 +37,7 @@ pub(crate) struct Allowed {
     /// The streams that the principal may publish to, keyed by the raw names from binary frames.
     published: HashMap<Bytes, Arc<StreamHandle>>,
     fetched: HashMap<Bytes, Arc<StreamHandle>>,
-    /// The cache that was used last. Permissions are still checked for each key.
+    /// The cache that was used last. Permissions are still checked for each run.
     cache: Option<(Names, Arc<CacheHandle>)>,
     pub(crate) kafka_groups: HashSet<(Action, String)>,
 }
@@ -233,6 +233,6 @@ impl Client {
 }
 
 /// A malformed name is reported as `not_found`, because nothing can have that name.
-fn bad_name(error: &dyn std::fmt::Display) -> Failure {
+pub(crate) fn bad_name(error: &dyn std::fmt::Display) -> Failure {
     Failure::new(Code::NotFound, error.to_string()).with_reason("bad_name")
 }

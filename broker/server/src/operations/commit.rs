@@ -20,14 +20,12 @@ use super::client::Client;
 use super::fair_queue::Grant;
 use super::permissions::check_native;
 use super::publish::{Ack, reserve};
-use super::shared::Shared;
 use super::submit::{Request, Target, submit};
 use crate::errors::{NotPublished, closed, not_appended};
-use crate::logs::handle::Admission;
 use crate::logs::leadership::Leadership;
 use crate::logs::stream::marker::Marker;
 use crate::logs::stream::shard::{StreamActor, read_commit};
-use crate::logs::stream::{Kind, StreamHandle, StreamSpec, Streams, state_snapshot};
+use crate::logs::stream::{Kind, StreamHandle, StreamSpec, state_snapshot};
 
 /// A commit, or a read of entity state.
 #[derive(Debug)]
@@ -123,8 +121,8 @@ pub(crate) async fn call(client: &Arc<Client>, id: &StreamId, op: Op) -> Result<
             outcome?.map(Answer::Committed)
         }
         Op::Get { entity, key, shard } => {
-            let admission = open_to_read(client, id, (&entity, &key), shard).await?;
-            get(admission.actor, entity, key).await
+            let actor = open_to_read(client, id, (&entity, &key), shard).await?;
+            get(actor, entity, key).await
         }
         Op::List {
             entity,
@@ -133,9 +131,9 @@ pub(crate) async fn call(client: &Arc<Client>, id: &StreamId, op: Op) -> Result<
             limit,
             shard,
         } => {
-            let admission = open_to_read(client, id, (&entity, &prefix), shard).await?;
+            let actor = open_to_read(client, id, (&entity, &prefix), shard).await?;
             let limit = if limit == 0 { LIST_MAX } else { limit };
-            list(admission.actor, entity, prefix, after, limit).await
+            list(actor, entity, prefix, after, limit).await
         }
     }
 }
@@ -153,15 +151,21 @@ fn check(entity: &[u8], key: &[u8]) -> Result<(), Failure> {
 }
 
 async fn open_to_read(
-    client: &Client,
+    client: &Arc<Client>,
     id: &StreamId,
     (entity, key): (&[u8], &[u8]),
     shard: Option<u32>,
-) -> Result<Admission<StreamActor>, Failure> {
+) -> Result<Arc<StreamActor>, Failure> {
     check_native(&client.principal, Action::StreamSubscribe, id)?;
     check(entity, key)?;
     let (handle, shard) = find_shard(client, id, entity, shard).await?;
-    Ok(client.shared.shards.admit(&handle, shard).await?)
+    let handle = &handle;
+    super::submit::open(Target {
+        client,
+        handle,
+        shard,
+    })
+    .await
 }
 
 async fn find_shard(
@@ -220,10 +224,6 @@ struct Commit<D> {
 
 impl<D: FnOnce(Result<Committed, Refused>) + Send + 'static> Request for Commit<D> {
     type Spec = StreamSpec;
-
-    fn registry(shared: &Shared) -> &Arc<Streams> {
-        &shared.shards
-    }
 
     fn bytes(&self) -> usize {
         bytes(&self.op) as usize

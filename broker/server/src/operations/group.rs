@@ -21,7 +21,7 @@ use crate::logs::handle::Admission;
 use crate::logs::leadership::Leadership;
 use crate::logs::open_failed::OpenFailed;
 use crate::logs::stream::shard::StreamActor;
-use crate::logs::stream::{Kind, StreamHandle, StreamSpec, Streams};
+use crate::logs::stream::{Kind, StreamHandle, StreamSpec};
 
 /// A callback for a group's answer. It also gets the shard's `Leadership`, to explain why a write failed. It must not
 /// block.
@@ -94,10 +94,6 @@ struct Call<D>(Admitted, D);
 
 impl<D: Done> Request for Call<D> {
     type Spec = StreamSpec;
-
-    fn registry(shared: &Shared) -> &Arc<Streams> {
-        &shared.shards
-    }
 
     fn bytes(&self) -> usize {
         if let GroupRequest::Settle(settle) = &self.0.ask {

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use felix_auth::Principal;
 use felix_engine::coordinator::{
     GroupId, GroupView, NativeAssignment, NativeCall, NativeRequest, Origin, Topic, TopicName,
 };
@@ -11,11 +10,12 @@ use felix_engine::membership::{MemberId, MembershipRefused};
 use felix_model::StreamId;
 use felix_wire::error::{Code, Failure, Retry};
 
+use super::client::Client;
+use super::coordinators;
 use super::group::check_durable;
 use super::permissions::check_group;
-use super::shared::Shared;
 use crate::clock::steady;
-use crate::logs::coordinator::CoordinatorShard;
+use crate::logs::coordinator::{CoordinatorShard, shard_of};
 
 /// A native group that this broker coordinates, and in which the caller may consume records.
 pub(crate) struct Members {
@@ -27,11 +27,11 @@ pub(crate) struct Members {
 impl Members {
     /// Fails with `not_leader` when another broker coordinates the group.
     pub(crate) async fn open(
-        shared: &Arc<Shared>,
-        principal: &Principal,
+        client: &Arc<Client>,
         stream: &StreamId,
         group: &str,
     ) -> Result<Self, Failure> {
+        let principal = &client.principal;
         check_group(
             principal,
             stream,
@@ -39,7 +39,7 @@ impl Members {
                 group: name("group", group)?,
             },
         )?;
-        let spec = shared.stream(stream, principal).await?.spec();
+        let spec = client.shared.stream(stream, principal).await?.spec();
         check_durable(&spec)?;
         let name = TopicName {
             namespace: stream.namespace.as_str().to_owned(),
@@ -48,7 +48,7 @@ impl Members {
         let number = spec.incarnation.number(&name.namespace, &name.stream);
         let id = GroupId::native(stream.tenant.as_str(), number, group);
         Ok(Self {
-            coordinator: shared.coordinators.of_group(&shared.shards, &id).await?,
+            coordinator: coordinators::of_shard(client, shard_of(&id)).await?,
             id,
             stream: (
                 name,

@@ -1,23 +1,30 @@
 //! Admits requests and routes them to shards, the same way for every protocol.
 
+pub(crate) mod batches;
 pub(crate) mod cache;
 pub(crate) mod catalogue;
 pub(crate) mod client;
 pub(crate) mod commit;
-pub(crate) mod counters;
+pub(crate) mod coordinators;
 pub(crate) mod fair_queue;
 pub(crate) mod forward;
 pub(crate) mod group;
 pub(crate) mod group_limits;
 pub(crate) mod history;
+pub(crate) mod inspect;
 pub(crate) mod members;
 pub(crate) mod permissions;
 mod polls;
 pub(crate) mod publish;
 pub(crate) mod quotas;
+pub(crate) mod raw;
+pub(crate) mod read;
+pub(crate) mod reader;
 pub(crate) mod records;
 pub(crate) mod shared;
 pub(crate) mod submit;
+pub(crate) mod subscribe;
 pub(crate) mod subscriptions;
 pub(crate) mod transactions;
 pub(crate) mod trim;
+pub(crate) mod watch;

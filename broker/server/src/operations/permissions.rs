@@ -128,16 +128,7 @@ pub(crate) fn check_cache(
     id: &CacheId,
     op: &CacheOp,
 ) -> Result<(), Failure> {
-    let (action, name) = match op {
-        CacheOp::Get { .. }
-        | CacheOp::List { .. }
-        | CacheOp::Sum { .. }
-        | CacheOp::ListCounters { .. } => (Action::CacheRead, "cache.read"),
-        CacheOp::Put { .. } | CacheOp::Delete { .. } | CacheOp::DeleteCounter { .. } => {
-            (Action::CacheWrite, "cache.write")
-        }
-        CacheOp::Add { .. } => (Action::CounterAdd, "counter.add"),
-    };
+    let action = cache_action(op);
     let allowed = match op {
         CacheOp::Get { key }
         | CacheOp::Put { key, .. }
@@ -152,7 +143,38 @@ pub(crate) fn check_cache(
     if allowed {
         Ok(())
     } else {
-        Err(cache_forbidden(name, id))
+        Err(cache_forbidden(&action.to_string(), id))
+    }
+}
+
+/// Returns a [`check_cache`] for many operations on one cache. It matches a grant on the whole cache only once.
+pub(crate) fn cache_checker(
+    principal: &Principal,
+    id: &CacheId,
+) -> impl FnMut(&CacheOp) -> Result<(), Failure> {
+    let actions = [Action::CacheRead, Action::CacheWrite, Action::CounterAdd];
+    let mut on_whole_cache = actions.map(|action| (action, None));
+    move |op| {
+        let action = cache_action(op);
+        if let Some((_, known)) = on_whole_cache.iter_mut().find(|it| it.0 == action)
+            && *known.get_or_insert_with(|| may_all(principal, action, id))
+        {
+            return Ok(());
+        }
+        check_cache(principal, id, op)
+    }
+}
+
+fn cache_action(op: &CacheOp) -> Action {
+    match op {
+        CacheOp::Get { .. }
+        | CacheOp::List { .. }
+        | CacheOp::Sum { .. }
+        | CacheOp::ListCounters { .. } => Action::CacheRead,
+        CacheOp::Put { .. } | CacheOp::Delete { .. } | CacheOp::DeleteCounter { .. } => {
+            Action::CacheWrite
+        }
+        CacheOp::Add { .. } => Action::CounterAdd,
     }
 }
 

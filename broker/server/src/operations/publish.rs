@@ -22,7 +22,7 @@ use crate::errors::{NotPublished, check_generation, closed};
 use crate::logs::leadership::Leadership;
 use crate::logs::stream::marker::Marker;
 use crate::logs::stream::shard::{Reply, StreamActor};
-use crate::logs::stream::{Kind, StreamHandle, StreamSpec, Streams};
+use crate::logs::stream::{Kind, StreamHandle, StreamSpec};
 use crate::metrics::Metrics;
 
 /// How a publish ended.
@@ -250,10 +250,6 @@ impl Body {
 
 impl<R: FnOnce(Outcome) + Send + 'static> Request for Append<R> {
     type Spec = StreamSpec;
-
-    fn registry(shared: &Shared) -> &Arc<Streams> {
-        &shared.shards
-    }
 
     fn bytes(&self) -> usize {
         let key = match &self.body {

@@ -14,23 +14,44 @@ use felix_model::ShardIndex;
 use felix_wire::ack::Owner;
 use felix_wire::error::{Code, Failure};
 use parking_lot::Mutex;
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::{Notify, Semaphore, oneshot};
 
 use super::client::Client;
 use super::forward::{Leader, Tunnel, Tunnels, unreachable};
 use super::shared::Shared;
 use crate::limits::{HELD_BYTES_MAX, HELD_REQUEST_BYTES};
+use crate::logs::cache::CacheSpec;
 use crate::logs::cluster::{NotServed, RECHECK};
 use crate::logs::handle::{Admission, Handle};
 use crate::logs::open_failed::OpenFailed;
 use crate::logs::registry::Registry;
 use crate::logs::spec::{Actor, Spec};
+use crate::logs::stream::StreamSpec;
+
+/// Streams or caches.
+pub(crate) trait Registered: Spec {
+    fn registry(shared: &Shared) -> &Arc<Registry<Self>>;
+}
+
+impl Registered for StreamSpec {
+    fn registry(shared: &Shared) -> &Arc<Registry<Self>> {
+        &shared.shards
+    }
+}
+
+impl Registered for CacheSpec {
+    fn registry(shared: &Shared) -> &Arc<Registry<Self>> {
+        &shared.caches
+    }
+}
 
 /// An operation and its reply. Exactly one of `serve`, `forward` and `refuse` consumes it.
 pub(crate) trait Request: Send + Sized + 'static {
-    type Spec: Spec;
+    type Spec: Registered;
 
-    fn registry(shared: &Shared) -> &Arc<Registry<Self::Spec>>;
+    /// Whether a broker that shuts down first waits for the request, if that still waits for its shard.
+    const DELAYS_SHUTDOWN: bool = true;
+
     /// The memory that the request takes while it waits for its shard.
     fn bytes(&self) -> usize;
     /// Whether the request may be forwarded. If not, it fails with `not_leader` when another broker leads the shard.
@@ -45,7 +66,7 @@ pub(crate) trait Request: Send + Sized + 'static {
     fn admit(
         to: Target<'_, Self::Spec>,
     ) -> impl Future<Output = Result<Admission<Actor<Self::Spec>>, OpenFailed>> + Send {
-        Self::registry(&to.client.shared).admit(to.handle, to.shard)
+        Self::Spec::registry(&to.client.shared).admit(to.handle, to.shard)
     }
     /// Passes the request to the local shard. Returns without waiting for the answer.
     fn serve(
@@ -138,6 +159,60 @@ pub(crate) async fn submit<R: Request>(to: Target<'_, R::Spec>, request: R) {
     }
 }
 
+/// Submits a request for the shard itself, and waits for it. It serves the requests that read a shard's state or
+/// follow its log, so they come after the client's earlier requests. They are never forwarded.
+pub(crate) async fn open<S: Registered>(to: Target<'_, S>) -> Result<Arc<Actor<S>>, Failure> {
+    if let Some(actor) = open_now(to) {
+        return Ok(actor);
+    }
+    let (sender, actor) = oneshot::channel();
+    Box::pin(submit(to, Open(sender))).await;
+    actor.await.map_err(|_| interrupted())?
+}
+
+/// Like [`open`], but returns `None` instead of waiting.
+pub(crate) fn open_now<S: Registered>(to: Target<'_, S>) -> Option<Arc<Actor<S>>> {
+    let admission = S::registry(&to.client.shared).try_admit(to.handle, to.shard)?;
+    let decision = (to.client.router).update(to.key(), |route| route.offer(Location::Here));
+    (decision == Decision::Serve).then_some(admission.actor)
+}
+
+/// Fails if this broker does not serve a shard. A shard that it cannot open passes, and fails the next request.
+pub(crate) async fn check_led<S: Registered>(to: Target<'_, S>) -> Result<(), Failure> {
+    match S::registry(&to.client.shared)
+        .open(to.handle, to.shard)
+        .await
+    {
+        Err(error @ OpenFailed::NotServed(_)) => Err(error.into()),
+        Ok(_) | Err(_) => Ok(()),
+    }
+}
+
+/// The error for a request that was dropped while it waited for its shard.
+pub(super) fn interrupted() -> Failure {
+    OpenFailed::Interrupted.failure()
+}
+
+struct Open<S: Spec>(oneshot::Sender<Result<Arc<Actor<S>>, Failure>>);
+
+impl<S: Registered> Request for Open<S> {
+    type Spec = S;
+
+    const DELAYS_SHUTDOWN: bool = false;
+
+    fn bytes(&self) -> usize {
+        0
+    }
+
+    async fn serve(self, _: Target<'_, S>, actor: &Arc<Actor<S>>) {
+        drop(self.0.send(Ok(Arc::clone(actor))));
+    }
+
+    fn refuse(self, _: Target<'_, S>, failure: Failure) {
+        drop(self.0.send(Err(failure)));
+    }
+}
+
 /// Serves, forwards or refuses the request. If the request has to wait for its shard, returns it to the caller.
 async fn carry_out<R: Request>(
     to: Target<'_, R::Spec>,
@@ -177,6 +252,7 @@ async fn hold<R: Request>(to: Target<'_, R::Spec>, mut request: R) {
         .shared
         .shards
         .cluster()
+        .filter(|_| R::DELAYS_SHUTDOWN)
         .map(|it| it.forwarded.token());
     let held = Box::pin(async move {
         let (_counted, router) = ((room, unanswered), &client.router);
@@ -210,7 +286,7 @@ async fn hold<R: Request>(to: Target<'_, R::Spec>, mut request: R) {
 
 /// How to reach a shard, if that is possible without waiting.
 fn find_way<R: Request>(to: Target<'_, R::Spec>, may_forward: bool) -> Way<R::Spec> {
-    let registry = R::registry(&to.client.shared);
+    let registry = R::Spec::registry(&to.client.shared);
     if let Some(admission) = registry.try_admit(to.handle, to.shard) {
         return match R::is_ready(&admission.actor) {
             true => Way::Here(admission),

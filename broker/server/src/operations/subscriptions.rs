@@ -14,8 +14,9 @@ use felix_wire::message::{
 };
 use parking_lot::{Mutex, MutexGuard};
 
+use super::reader::Reader;
 use super::shared::Shared;
-use crate::logs::stream::shard::StreamActor;
+use crate::logs::stream::shard::{Stream, StreamActor};
 use crate::logs::stream::{Kind, StreamSpec};
 
 /// Every open subscription of a broker.
@@ -69,8 +70,7 @@ impl Listing {
         (connection, peer): (u64, SocketAddr),
         principal: &Principal,
         (spec, shard): (&StreamSpec, u32),
-        actor: &Arc<StreamActor>,
-        (reader, start): (ReaderId, Offset),
+        reader: &Reader<Stream>,
     ) -> Self {
         let subscriptions = &shared.subscriptions;
         let id = subscriptions.next_id();
@@ -101,9 +101,9 @@ impl Listing {
                 } => "drop_old",
             },
             since: Instant::now(),
-            actor: Arc::downgrade(actor),
-            reader,
-            position: AtomicU64::new(start.0),
+            actor: Arc::downgrade(&reader.actor),
+            reader: reader.id,
+            position: AtomicU64::new(reader.position.0),
             dropped: AtomicU64::new(0),
         });
         subscriptions.lock().insert(key.clone(), Arc::clone(&row));

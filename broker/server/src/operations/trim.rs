@@ -3,15 +3,17 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use felix_auth::{Action, Principal};
+use felix_auth::Action;
 use felix_engine::{AppendRefused, Appended};
 use felix_meta::Cleanup;
 use felix_model::{Offset, ShardIndex, StreamId};
 use felix_wire::error::{Code, Failure, Retry};
 use tokio::sync::oneshot;
 
+use super::client::Client;
 use super::permissions::{forbidden, may};
 use super::shared::Shared;
+use super::submit::{Target, open};
 use crate::errors::{NotPublished, not_appended};
 use crate::logs::cluster::Role;
 use crate::logs::log::Marks;
@@ -31,11 +33,13 @@ pub(crate) struct Trim {
 
 impl Trim {
     pub(crate) async fn admit(
-        shared: &Shared,
-        principal: &Principal,
+        client: &Arc<Client>,
         id: &StreamId,
         shard: u32,
     ) -> Result<Self, Failure> {
+        let Client {
+            shared, principal, ..
+        } = &**client;
         if !may(principal, Action::StreamTrim, id) && !may(principal, Action::StreamManage, id) {
             return Err(forbidden("stream.trim", id));
         }
@@ -53,7 +57,12 @@ impl Trim {
                 "cannot trim: the stream is compacted; delete its keys with tombstones",
             ));
         }
-        let actor = shared.shards.open(&handle, shard).await?;
+        let actor = open(Target {
+            client,
+            handle: &handle,
+            shard,
+        })
+        .await?;
         if actor.has_commits() && !shared.shards.records_retention() {
             let message = "cannot trim a stream with commits yet; upgrade every broker, then run `felixctl cluster finalize`";
             return Err(Failure::new(Code::StreamHasCommits, message));

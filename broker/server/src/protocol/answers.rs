@@ -14,6 +14,9 @@ use tokio::sync::Notify;
 
 use crate::limits::CALLS_UNANSWERED_MAX;
 
+/// The most bytes that are reserved for replies before they are written.
+const REPLIES_RESERVED_MAX: usize = 64 * 1024;
+
 /// The answers of one stream.
 #[derive(Debug)]
 pub(crate) struct Answers {
@@ -27,6 +30,8 @@ struct State {
     ready: Vec<Bytes>,
     /// Encoded replies to calls, concatenated.
     replies: BytesMut,
+    /// The size of the replies that were last taken. The next ones are likely to need as much.
+    last_replies_bytes: usize,
     /// The number of calls whose replies are not yet sent. When it reaches its limit, the broker
     /// stops reading the client's requests.
     calls: usize,
@@ -59,6 +64,7 @@ impl Answers {
             window: Window::new(peer),
             ready: Vec::new(),
             replies: BytesMut::new(),
+            last_replies_bytes: 0,
             calls: 0,
             replied: 0,
             unsent: 0,
@@ -96,17 +102,29 @@ impl Answers {
         self.lock().ending.clone()
     }
 
-    /// Adds a newly received call to the count of unanswered calls.
-    pub(crate) fn call_begins(&self) {
-        self.lock().calls += 1;
+    /// Adds newly received calls to the count of unanswered calls.
+    pub(crate) fn calls_begin(&self, count: usize) {
+        self.lock().calls += count;
     }
 
-    /// Writes the reply to a call.
-    pub(crate) fn call_ends(&self, reply: impl FnOnce(&mut BytesMut)) {
+    /// Writes the replies to some calls, under one lock.
+    pub(crate) fn calls_end<T>(
+        &self,
+        replies: impl IntoIterator<Item = T>,
+        mut encode: impl FnMut(T, &mut BytesMut),
+    ) {
         let mut state = self.lock();
-        reply(&mut state.replies);
-        state.replied += 1;
-        let wake = state.replied == 1;
+        let before = state.replied;
+        for reply in replies {
+            if state.replies.is_empty() {
+                // Leave room for a few more replies than last time, because growing copies them all.
+                let bytes = state.last_replies_bytes * 5 / 4;
+                state.replies.reserve(bytes);
+            }
+            encode(reply, &mut state.replies);
+            state.replied += 1;
+        }
+        let wake = before == 0 && state.replied > 0;
         drop(state);
         if wake {
             self.ready.notify_one();
@@ -139,8 +157,16 @@ impl Answers {
 
     /// Whether the stream must send an answer before it reads more requests.
     pub(crate) fn is_full(&self) -> bool {
+        self.room() == 0
+    }
+
+    /// How many more calls the stream may read.
+    pub(crate) fn room(&self) -> usize {
         let state = self.lock();
-        state.window.is_full() || state.calls >= CALLS_UNANSWERED_MAX
+        match state.window.is_full() {
+            true => 0,
+            false => CALLS_UNANSWERED_MAX.saturating_sub(state.calls),
+        }
     }
 
     /// Whether every publish and call is answered, and every answer was taken for sending.
@@ -158,7 +184,8 @@ impl Answers {
         state.unsent = 0;
         out.append(&mut state.ready);
         if !state.replies.is_empty() {
-            out.push(state.replies.split().freeze());
+            state.last_replies_bytes = state.replies.len().min(REPLIES_RESERVED_MAX);
+            out.push(std::mem::take(&mut state.replies).freeze());
         }
         state.calls = state
             .calls
@@ -267,11 +294,10 @@ mod tests {
     #[test]
     fn replies_are_joined_into_one_chunk_in_completion_order() {
         let answers = ordered();
-        answers.call_begins();
-        answers.call_begins();
+        answers.calls_begin(2);
         assert!(!answers.is_idle());
-        answers.call_ends(|replies| replies.extend_from_slice(b"second"));
-        answers.call_ends(|replies| replies.extend_from_slice(b"first"));
+        answers.calls_end([b"second"], |reply, into| into.extend_from_slice(reply));
+        answers.calls_end([b"first"], |reply, into| into.extend_from_slice(reply));
         assert_eq!(taken(&answers), ["secondfirst"]);
         assert!(answers.is_idle());
     }
@@ -279,10 +305,8 @@ mod tests {
     #[test]
     fn a_stream_stays_full_until_its_replies_are_taken() {
         let answers = ordered();
-        for _ in 0..CALLS_UNANSWERED_MAX {
-            answers.call_begins();
-        }
-        answers.call_ends(|replies| replies.extend_from_slice(b"x"));
+        answers.calls_begin(CALLS_UNANSWERED_MAX);
+        answers.calls_end([b"x"], |reply, into| into.extend_from_slice(reply));
         assert!(answers.is_full());
         assert_eq!(taken(&answers), ["x"]);
         assert!(!answers.is_full());

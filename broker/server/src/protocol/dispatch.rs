@@ -2,19 +2,77 @@
 
 use std::ops::ControlFlow;
 
-use felix_wire::extension::Request;
+use felix_wire::extension::{Extension, Request};
 use felix_wire::frame::Incoming;
 use felix_wire::session::{Heard, Session};
 
-use super::extensions::calls::{Caller, Family, Gathered};
+use super::extensions::calls::Caller;
+use super::extensions::families::Family;
 use super::extensions::{
     caches, commits, groups, kafka_groups, members, raw, reauth, transactions,
 };
 use super::stream::StreamState;
 use super::{publish, published};
 
-/// Handles one frame. On `Break`, the caller sends the pending answers and ends the stream.
-pub(crate) async fn handle_frame(
+/// Why [`handle_frames`] stopped.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Stopped {
+    /// No further frame is buffered.
+    Drained,
+    /// The stream must send answers before it reads more requests.
+    Full,
+    /// The caller must send the pending answers and end the stream.
+    Ends,
+}
+
+/// Handles the frames that `next` has buffered. Call [`end_turn`] afterwards.
+pub(crate) async fn handle_frames<E>(
+    state: &mut StreamState,
+    session: &Session,
+    mut next: impl FnMut() -> Result<Option<Incoming>, E>,
+) -> Result<Stopped, E> {
+    loop {
+        let frame = match gather_key_calls(state, &mut next)? {
+            ControlFlow::Break(stopped) => return Ok(stopped),
+            ControlFlow::Continue(frame) => frame,
+        };
+        if handle_frame(state, session, frame).await.is_break() {
+            return Ok(Stopped::Ends);
+        }
+    }
+}
+
+/// Adds the calls on single keys to their runs, and continues with the first frame that is something else.
+fn gather_key_calls<E>(
+    state: &mut StreamState,
+    next: &mut impl FnMut() -> Result<Option<Incoming>, E>,
+) -> Result<ControlFlow<Stopped, Incoming>, E> {
+    let takes_calls = state.peer.extensions.contains(Extension::Requests) && state.is_logged_in();
+    let room = state.answers.room();
+    let mut gathered = 0;
+    let result = loop {
+        if gathered == room {
+            break Ok(ControlFlow::Break(Stopped::Full));
+        }
+        match next() {
+            Ok(Some(Incoming::Extension(frame))) if takes_calls => {
+                match state.calls.push_frame(frame, &state.answers) {
+                    Ok(()) => gathered += 1,
+                    Err(frame) => break Ok(ControlFlow::Continue(Incoming::Extension(frame))),
+                }
+            }
+            Ok(Some(frame)) => break Ok(ControlFlow::Continue(frame)),
+            Ok(None) => break Ok(ControlFlow::Break(Stopped::Drained)),
+            Err(error) => break Err(error),
+        }
+    };
+    if gathered > 0 {
+        state.answers.calls_begin(gathered);
+    }
+    result
+}
+
+async fn handle_frame(
     state: &mut StreamState,
     session: &Session,
     frame: Incoming,
@@ -56,11 +114,11 @@ pub(crate) async fn handle_frame(
     ControlFlow::Continue(())
 }
 
-/// Submits the requests that [`handle_frame`] has gathered. Call it when no further frame is buffered.
+/// Submits the requests that [`handle_frames`] has gathered. Call it when no further frame is buffered.
 pub(crate) async fn end_turn(state: &mut StreamState) {
     submit_publishes(state).await;
     if !state.calls.is_empty() {
-        let calls = std::mem::take(&mut state.calls);
+        let calls = state.calls.take();
         Box::pin(submit_calls(state, calls)).await;
     }
 }
@@ -72,16 +130,18 @@ async fn submit_publishes(state: &mut StreamState) {
 }
 
 /// Submits the calls that were read together, without waiting for their answers.
-pub(crate) async fn submit_calls(state: &StreamState, calls: Gathered) {
-    for (family, turn) in calls.0 {
+pub(crate) async fn submit_calls(state: &StreamState, calls: Vec<Family>) {
+    let client = &state.client;
+    for family in calls {
         match family {
-            Family::Caches => caches::turn(&state.client, turn).await,
-            Family::Groups => Box::pin(groups::calls(state, turn)).await,
-            Family::Commits => Box::pin(commits::turn(&state.client, turn)).await,
-            Family::Members => members::turn(state, turn),
-            Family::Transactions => Box::pin(transactions::turn(&state.client, turn)).await,
-            Family::Raw => raw::turn(state, turn).await,
-            Family::KafkaGroups => Box::pin(kafka_groups::calls(&state.client, turn)).await,
+            Family::Keys(names, run) => run.submit(client, &names).await,
+            Family::Caches(turn) => Box::pin(caches::turn(client, turn)).await,
+            Family::Groups(turn) => Box::pin(groups::calls(state, turn)).await,
+            Family::Commits(turn) => Box::pin(commits::turn(client, turn)).await,
+            Family::Members(turn) => members::turn(state, turn),
+            Family::Transactions(turn) => Box::pin(transactions::turn(client, turn)).await,
+            Family::Raw(turn) => Box::pin(raw::turn(state, turn)).await,
+            Family::KafkaGroups(turn) => Box::pin(kafka_groups::calls(client, turn)).await,
         }
     }
 }

@@ -3,13 +3,9 @@
 
 use bytes::Bytes;
 use felix_engine::Batch;
-use felix_model::batch::BuildRefused;
 use felix_model::forms::shown;
 use felix_model::native::{Run, Times};
-use felix_model::{
-    BatchHeader, BatchRefused, InternalHeaders, Offset, Payloads, PayloadsRefused, StreamId, patch,
-    payloads_from_records, records_from_payloads,
-};
+use felix_model::{BatchHeader, Offset, Payloads, StreamId, payloads_from_records};
 use felix_wire::event::{EventHead, Stamps, stamped};
 use felix_wire::extension::Deliver;
 use felix_wire::flags::Flags;
@@ -19,6 +15,7 @@ use felix_wire::negotiate::{EventForm, Peer};
 
 use crate::limits::SMALL_FRAME_BYTES;
 use crate::logs::mailbox::Delivery;
+use crate::operations::batches::{NotDeliverable, log, micros};
 
 /// The encoding of a subscription's events.
 #[derive(Clone, Debug)]
@@ -35,17 +32,6 @@ pub(crate) enum Form {
     Json { id: StreamId, offsets: bool },
     /// Whole record batches (the `records` extension).
     Records { subscription_id: u64 },
-}
-
-/// Why a batch could not be turned into events.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum NotDeliverable {
-    #[error(transparent)]
-    Batch(#[from] BatchRefused),
-    #[error(transparent)]
-    Payloads(#[from] PayloadsRefused),
-    #[error(transparent)]
-    Build(#[from] BuildRefused),
 }
 
 /// The totals of one encoded delivery.
@@ -349,33 +335,9 @@ fn records(
     Ok(())
 }
 
-/// Returns the batch in its log format. For an in-memory stream, this is built on first use.
-pub(crate) fn log(batch: &Batch) -> Result<Bytes, NotDeliverable> {
-    if let Some(log) = batch.log() {
-        return Ok(log.clone());
-    }
-    let none = Payloads::build([])?;
-    let payloads = batch.native().unwrap_or(&none);
-    let time = i64::try_from(batch.timestamp_ms.0).unwrap_or(i64::MAX);
-    let mut made = records_from_payloads(
-        payloads,
-        batch.key.as_deref(),
-        time,
-        &InternalHeaders::default(),
-    )?;
-    patch(&mut made, batch.base, batch.generation);
-    Ok(batch.log_or(|| made.freeze()).clone())
-}
-
-/// Converts a batch's timestamp in milliseconds to the microseconds that the protocol uses.
-pub(crate) fn micros(timestamp_ms: i64) -> u64 {
-    u64::try_from(timestamp_ms)
-        .unwrap_or(0)
-        .saturating_mul(1000)
-}
-
 #[cfg(test)]
 mod tests {
+    use felix_model::{InternalHeaders, patch, records_from_payloads};
     use std::sync::Arc;
 
     use bytes::BytesMut;

@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 use super::acks::Responder;
 use super::answers::Answers;
 use super::connection::{Conn, Transport};
-use super::extensions::calls::Gathered;
+use super::extensions::families::Gathered;
 use super::login::{Login, LoginEnded, LoginState};
 use super::tunnels::ClientTunnels;
 use crate::operations::client::Client;
@@ -91,6 +91,10 @@ impl StreamState {
 
     pub(crate) fn seen(&self) -> u64 {
         self.seen
+    }
+
+    pub(super) fn is_logged_in(&self) -> bool {
+        self.over.is_none()
     }
 
     /// Returns the error for a new request if the login has ended, and notes that a request was refused.

@@ -78,7 +78,7 @@ pub struct Embedding {
 pub struct Running {
     service: Arc<Service>,
     shared: Arc<Shared>,
-    endpoint: Endpoint,
+    endpoints: Vec<Endpoint>,
     address: SocketAddr,
     metrics_address: SocketAddr,
     stop: CancellationToken,
@@ -142,14 +142,8 @@ async fn launch(config: Config, embedding: Embedding) -> Result<Running, StartRe
         }
         None => (None, None),
     };
-    let (endpoint, tcp) =
+    let listen::Listening { address, quic, tcp } =
         listen::open(config.listen, &configs).map_err(|source| StartRefused::Listen {
-            address: config.listen,
-            source,
-        })?;
-    let address = endpoint
-        .local_addr()
-        .map_err(|source| StartRefused::Listen {
             address: config.listen,
             source,
         })?;
@@ -199,7 +193,7 @@ async fn launch(config: Config, embedding: Embedding) -> Result<Running, StartRe
     let running = Running {
         stop_heartbeats: CancellationToken::new(),
         service: Service::new(Arc::clone(&shared), dialer),
-        endpoint,
+        endpoints: quic,
         address,
         metrics_address,
         stop: CancellationToken::new(),
@@ -266,7 +260,8 @@ fn open_store(
 ) -> Result<(DataDir, Arc<Store>), StartRefused> {
     let disk: Arc<dyn felix_journal::Disk> = Arc::new(RealDisk);
     let data_dir = DataDir::open(disk.as_ref(), directory, cluster, node)?;
-    let journal = Journal::start(disk, directory, JournalOptions::for_file_limit(files))?;
+    let options = JournalOptions::for_file_limit(files).with_cores(crate::cores::count());
+    let journal = Journal::start(disk, directory, options)?;
     journal.room().keep_ballast();
     let disk = journal.disk();
     Ok((
@@ -365,12 +360,16 @@ impl Running {
         if let Some(cluster) = cluster {
             cluster.replicas.stop().await;
         }
-        self.endpoint.close(VarInt::from_u32(0), b"shutting down");
+        for endpoint in &self.endpoints {
+            endpoint.close(VarInt::from_u32(0), b"shutting down");
+        }
         self.shared.connections.close_all(b"shutting down");
         self.connections.close();
         // Wait only briefly, so that a stuck connection cannot keep the process from exiting.
         let _ = tokio::time::timeout(Duration::from_secs(2), self.connections.wait()).await;
-        self.endpoint.wait_idle().await;
+        for endpoint in &self.endpoints {
+            endpoint.wait_idle().await;
+        }
         self.stop.cancel();
         self.tasks.close();
         self.tasks.wait().await;
@@ -391,10 +390,9 @@ impl Running {
     ) {
         let (service, tasks) = (Arc::clone(&self.service), self.connections.clone());
         let admission = listen::Admission::new(configs, service, tasks);
-        self.tasks.spawn(listen::accept(
-            self.endpoint.clone(),
-            Arc::clone(&admission),
-        ));
+        for endpoint in &self.endpoints {
+            (self.tasks).spawn(listen::accept(endpoint.clone(), Arc::clone(&admission)));
+        }
         match tcp.map_or_else(|| tcp::open(self.address), Ok) {
             Ok(listener) => {
                 // Use at most a quarter of the file descriptors for sockets, because the logs may need the rest.

@@ -77,6 +77,17 @@ impl Running {
                 file_times::save(store, &mut saved_floor.lock());
             }
         });
+        self.every(CACHES_INTERVAL, |shared| {
+            if let Some(cluster) = shared.shards.cluster()
+                && !shared
+                    .names
+                    .catalogue()
+                    .cluster()
+                    .awaits_finalize(HOST_KEYS)
+            {
+                cluster.replicas.use_lanes(crate::cores::sockets().into());
+            }
+        });
         self.every(RETENTION_INTERVAL, Shared::watch_single_copies);
         self.every(REPAIR_INTERVAL, Shared::save_single_copies);
         self.every(STANDBY_INTERVAL, update_standbys);

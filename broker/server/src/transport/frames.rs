@@ -3,10 +3,13 @@
 use std::future::poll_fn;
 
 use bytes::{Bytes, BytesMut};
-use felix_wire::frame::{Accepts, FrameRefused, Incoming, split};
+use felix_wire::frame::{Accepts, FrameRefused, Incoming, split, split_shared};
 
 /// The most chunks to take from the transport in one read. A busy stream has many datagrams waiting.
 const CHUNKS_PER_READ: usize = 16;
+
+/// A smaller chunk is always copied. Otherwise a few bytes could keep a whole buffer of the transport in memory.
+const SHARED_BYTES_MIN: usize = 4096;
 
 /// The receiving half of a client's stream.
 #[derive(Debug)]
@@ -30,6 +33,8 @@ impl RecvStream {
 #[derive(Debug)]
 pub(crate) struct Frames {
     recv: RecvStream,
+    /// The rest of a chunk that arrived alone. Only one of this and `buffer` holds bytes.
+    shared: Bytes,
     buffer: BytesMut,
     accepts: Accepts,
     ended: bool,
@@ -53,6 +58,7 @@ impl Frames {
     pub(crate) fn new(recv: RecvStream, accepts: Accepts) -> Self {
         Self {
             recv,
+            shared: Bytes::new(),
             buffer: BytesMut::new(),
             accepts,
             ended: false,
@@ -66,7 +72,10 @@ impl Frames {
 
     /// Returns the next frame if it is already buffered.
     pub(crate) fn buffered(&mut self) -> Result<Option<Incoming>, FramesEnded> {
-        Ok(split(&mut self.buffer, self.accepts)?)
+        Ok(match self.shared.is_empty() {
+            true => split(&mut self.buffer, self.accepts)?,
+            false => split_shared(&mut self.shared, self.accepts)?,
+        })
     }
 
     /// Waits for more bytes. Returns `false` once the client has finished its side. Cancel-safe: it never awaits after
@@ -79,8 +88,17 @@ impl Frames {
             // Free the buffer, so that an idle stream holds no memory.
             self.buffer = BytesMut::new();
         }
+        (self.buffer).extend_from_slice(&std::mem::take(&mut self.shared));
         let mut chunks = [const { Bytes::new() }; CHUNKS_PER_READ];
         match self.recv.read(&mut chunks).await? {
+            Some(1) if self.buffer.is_empty() => {
+                let [chunk, ..] = chunks;
+                self.shared = match chunk.len() < SHARED_BYTES_MIN {
+                    true => Bytes::copy_from_slice(&chunk),
+                    false => chunk,
+                };
+                Ok(true)
+            }
             Some(count) => {
                 for chunk in chunks.iter().take(count) {
                     self.buffer.extend_from_slice(chunk);

@@ -15,7 +15,8 @@ use crate::limits::CALLS_UNANSWERED_MAX;
 use crate::protocol::authenticate;
 use crate::protocol::connection::{Conn, Transport};
 use crate::protocol::dispatch::submit_calls;
-use crate::protocol::extensions::calls::{Caller, Gathered, Outcome};
+use crate::protocol::extensions::calls::{Caller, Outcome};
+use crate::protocol::extensions::families::Family;
 use crate::protocol::login::LoginEnded;
 use crate::protocol::service::Service;
 use crate::protocol::stream::StreamState;
@@ -122,15 +123,14 @@ async fn run(mut state: StreamState, mut calls: mpsc::Receiver<InProcessCall>) {
 
 impl StreamState {
     /// Groups the calls for submission, or fails them if the login has ended.
-    fn gather(&mut self, received: impl Iterator<Item = InProcessCall>) -> Gathered {
-        let mut gathered = Gathered::default();
+    fn gather(&mut self, received: impl Iterator<Item = InProcessCall>) -> Vec<Family> {
         for (call, answer) in received {
             let caller = Caller::in_process(&self.answers, answer);
             match self.refusal() {
                 Some(failure) => caller.fail(failure),
-                None => gathered.push(call, caller),
+                None => self.calls.push(call, caller),
             }
         }
-        gathered
+        self.calls.take()
     }
 }

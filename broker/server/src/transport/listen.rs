@@ -7,18 +7,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use felix_process::{Slot, Slots};
 use quinn::{Endpoint, Incoming};
-use socket2::{Domain, Protocol, Socket, Type};
 use tokio::net::TcpListener;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::task::TaskTracker;
 
 use super::tls::ServerConfigs;
-use super::{connection, tcp, tls};
+use super::{connection, endpoints, tcp};
 use crate::limits::AUTHENTICATION_TIMEOUT;
 use crate::protocol::service::Service;
-
-/// The socket buffer size to request in each direction. The kernel may grant less.
-const SOCKET_BUFFER_BYTES: usize = 8 * 1024 * 1024;
 
 /// The most concurrent handshakes with peers whose address may be forged. Further peers must first answer a Retry (RFC
 /// 9000, section 8.1), which costs them a round trip and costs the broker no state.
@@ -34,6 +30,8 @@ pub(crate) struct Admission {
     pub(super) service: Arc<Service>,
     pub(super) tasks: TaskTracker,
     slots: Arc<Slots<IpAddr>>,
+    /// Limits the QUIC handshakes with peers whose address may be forged.
+    unvalidated: Arc<Semaphore>,
     next_id: AtomicU64,
 }
 
@@ -43,7 +41,10 @@ impl Admission {
         service: Arc<Service>,
         tasks: TaskTracker,
     ) -> Arc<Self> {
+        let config = &service.shared.config;
+        let limit = config.connections.min(config.connections_per_ip);
         Arc::new(Self {
+            unvalidated: Arc::new(Semaphore::new(UNVALIDATED_HANDSHAKES_MAX.min(limit / 4))),
             configs,
             service,
             tasks,
@@ -69,54 +70,42 @@ impl Admission {
     }
 }
 
-/// Opens the QUIC endpoint. For port 0, it picks a port that is also free for TCP, and returns the TCP listener too.
+/// Opens the QUIC endpoints. For port 0, it picks a port that is also free for TCP, and returns the TCP listener too.
 ///
 /// # Errors
 /// Fails if the address is in use or does not belong to this host.
-pub(crate) fn open(
-    listen: SocketAddr,
-    configs: &ServerConfigs,
-) -> io::Result<(Endpoint, Option<TcpListener>)> {
-    for _ in (0..FREE_PORT_TRIES).filter(|_| listen.port() == 0) {
-        let endpoint = open_quic(listen, configs)?;
-        if let Ok(listener) = tcp::open(endpoint.local_addr()?) {
-            return Ok((endpoint, Some(listener)));
+pub(crate) fn open(listen: SocketAddr, configs: &ServerConfigs) -> io::Result<Listening> {
+    let mut tries_left = if listen.port() == 0 {
+        FREE_PORT_TRIES
+    } else {
+        0
+    };
+    loop {
+        let quic = endpoints::open(listen, configs, crate::cores::sockets())?;
+        let address = quic.first().map_or(Ok(listen), Endpoint::local_addr)?;
+        if tries_left == 0 {
+            let tcp = None;
+            return Ok(Listening { address, quic, tcp });
         }
+        if let tcp @ Some(_) = tcp::open(address).ok() {
+            return Ok(Listening { address, quic, tcp });
+        }
+        tries_left -= 1;
     }
-    Ok((open_quic(listen, configs)?, None))
 }
 
-fn open_quic(listen: SocketAddr, configs: &ServerConfigs) -> io::Result<Endpoint> {
-    let socket = Socket::new(
-        Domain::for_address(listen),
-        Type::DGRAM,
-        Some(Protocol::UDP),
-    )?;
-    if listen.is_ipv6() {
-        socket.set_only_v6(false)?;
-    }
-    // A smaller buffer than asked for costs throughput, not correctness.
-    let _ = socket.set_send_buffer_size(SOCKET_BUFFER_BYTES);
-    let _ = socket.set_recv_buffer_size(SOCKET_BUFFER_BYTES);
-    socket.bind(&listen.into())?;
-    Endpoint::new(
-        tls::endpoint_config(),
-        Some(configs.default_config()),
-        socket.into(),
-        Arc::new(super::inline::Runtime),
-    )
+/// The sockets on the port for clients.
+#[derive(Debug)]
+pub(crate) struct Listening {
+    pub(crate) address: SocketAddr,
+    pub(crate) quic: Vec<Endpoint>,
+    pub(crate) tcp: Option<TcpListener>,
 }
 
 /// Accepts QUIC connections until the endpoint is closed.
 pub(crate) async fn accept(endpoint: Endpoint, admission: Arc<Admission>) {
-    let shared = &admission.service.shared;
-    let limit = shared
-        .config
-        .connections
-        .min(shared.config.connections_per_ip);
-    let unvalidated = Arc::new(Semaphore::new(UNVALIDATED_HANDSHAKES_MAX.min(limit / 4)));
     while let Some(incoming) = endpoint.accept().await {
-        let permit = Arc::clone(&unvalidated).try_acquire_owned().ok();
+        let permit = Arc::clone(&admission.unvalidated).try_acquire_owned().ok();
         if permit.is_none() && !incoming.remote_address_validated() {
             // Ignore the result. `retry` fails only for a peer that has already answered a Retry,
             // and such a peer never gets here.

@@ -3,6 +3,7 @@
 mod alpn;
 mod broker_calls;
 mod connection;
+mod endpoints;
 mod framed_stream;
 mod frames;
 pub(crate) mod in_process;

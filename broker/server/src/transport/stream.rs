@@ -10,7 +10,7 @@ use super::frames::{Frames, FramesEnded, RecvStream};
 use crate::limits::ENDING_WAIT;
 use crate::protocol::authenticate;
 use crate::protocol::connection::Conn;
-use crate::protocol::dispatch::{end_turn, handle_frame};
+use crate::protocol::dispatch::{Stopped, end_turn, handle_frames};
 use crate::protocol::link::SendStream;
 use crate::protocol::login::LoginEnded;
 use crate::protocol::stream::StreamState;
@@ -116,22 +116,18 @@ async fn run(state: &mut StreamState, session: &Session, wire: &mut FramedStream
                 return Exit::Revoked;
             }
         }
-        while !ending && !state.answers.is_full() {
-            match wire.frames.buffered() {
-                Ok(Some(frame)) => ending = handle_frame(state, session, frame).await.is_break(),
-                Ok(None) => {
-                    // End the stream only once the buffer is empty, so that requests queued behind a refused request
-                    // are refused too.
-                    ending = state.has_refused();
-                    break;
+        if !ending {
+            ending = match handle_frames(state, session, || wire.frames.buffered()).await {
+                // End the stream only once the buffer is empty, so that requests queued behind a refused request are
+                // refused too.
+                Ok(Stopped::Drained) => state.has_refused(),
+                Ok(Stopped::Full) => false,
+                Err(FramesEnded::Refused(why)) => {
+                    state.send_refusal(session.unreadable(why));
+                    true
                 }
-                Err(error) => {
-                    if let FramesEnded::Refused(why) = error {
-                        state.send_refusal(session.unreadable(why));
-                    }
-                    ending = true;
-                }
-            }
+                Ok(Stopped::Ends) | Err(_) => true,
+            };
         }
         end_turn(state).await;
         let taken = state.answers.take(&mut out);

@@ -28,7 +28,7 @@ use crate::logs::cluster::Cluster;
 use crate::operations::forward::{Forwarded, OnAnswer, Opening, Tunnel, unreachable};
 use crate::protocol::authenticate::authenticate;
 use crate::protocol::connection::{Conn, Transport};
-use crate::protocol::dispatch::{end_turn, handle_frame};
+use crate::protocol::dispatch::{Stopped, end_turn, handle_frames};
 use crate::protocol::event_stream::gather_small;
 use crate::protocol::service::Service;
 use crate::protocol::stream::StreamState;
@@ -259,11 +259,8 @@ async fn serve(service: Arc<Service>, mut socket: Socket, remote: SocketAddr) ->
         if state.login.serial() != state.seen() {
             state.check_login();
         }
-        while !state.answers.is_full()
-            && let Some(frame) = split(&mut buffer, ACCEPTS).ok()?
-        {
-            finished |= handle_frame(&mut state, &session, frame).await.is_break();
-        }
+        let handling = handle_frames(&mut state, &session, || split(&mut buffer, ACCEPTS));
+        finished |= handling.await.ok()? == Stopped::Ends;
         end_turn(&mut state).await;
         state.answers.take(&mut answers).ok()?;
         if !answers.is_empty() {

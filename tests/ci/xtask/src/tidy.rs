@@ -14,6 +14,7 @@ pub(crate) fn complaints(tree: &Tree, workspace: &Workspace) -> Vec<Complaint> {
         crates::dependencies(tree, workspace),
         crates::unused_versions(tree, workspace),
         layers::imports_point_down(tree),
+        layers::protocol_names_no_actor(tree),
         sources::heads(tree, workspace),
         sources::dead_files(tree, workspace),
         sources::tests_assert(tree),

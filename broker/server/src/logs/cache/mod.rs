@@ -2,6 +2,7 @@
 
 mod compact;
 mod open;
+pub(crate) mod run;
 pub(crate) mod shard;
 mod snapshot;
 mod upkeep;

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use felix_engine::cache::{
-    CacheAnswer, CacheControl, CacheEffect, CacheInput, CacheOp, CacheRefused, CacheShard,
-    CacheStats, CacheTicket, Compaction, EXPIRED_PER_PASS_MAX, TransactionWrite,
+    CacheControl, CacheEffect, CacheInput, CacheOp, CacheShard, CacheStats, CacheTicket,
+    Compaction, EXPIRED_PER_PASS_MAX, TransactionWrite,
 };
 use felix_engine::keyed::{Entry, Key, Remembered, Sum};
 use felix_engine::transactions::Begun;
@@ -13,11 +13,11 @@ use felix_engine::{Input, Shard};
 use felix_model::forms::Keyed;
 use felix_model::transaction::{Control, Step};
 use felix_model::{Offset, TimeMs};
-use felix_wire::error::{Failure, Retry};
 use parking_lot::Mutex;
 use slab::Slab;
 
-use super::values::{Done, finish};
+use super::run::{Answered, CacheRun, Done, Single, needs_confirmation};
+use super::values::finish;
 use crate::clock::expiry_now;
 use crate::logs::driver::{self, Driver, Io, StateMachine};
 use crate::logs::log::Log;
@@ -44,65 +44,19 @@ pub(crate) enum Fate {
     LastDeletion,
 }
 
-/// One operation and the callback for its outcome.
-pub(crate) struct Request {
-    pub(crate) op: CacheOp,
-    pub(crate) done: Done,
-}
-
-/// An operation that the engine has answered.
-pub(crate) struct Answered {
-    pub(crate) done: Done,
-    /// The key of a get or a delete.
-    pub(crate) key: Option<Bytes>,
-    pub(crate) outcome: Result<CacheAnswer, CacheRefused>,
-    effect: Effect,
-}
-
-/// The kind of change that an operation makes, if any.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Effect {
-    Reads,
-    /// A put. Its answer always shows whether a record was written. The answer to a delete may not.
-    Puts,
-    Deletes,
-    Adds,
-}
-
-impl Answered {
-    /// Whether a majority must confirm this broker's leadership before the answer is sent. A committed write proves
-    /// leadership, but any other answer could come from a leader that was replaced.
-    fn needs_confirmation(&self) -> bool {
-        match &self.outcome {
-            Ok(
-                CacheAnswer::Put { .. }
-                | CacheAnswer::Deleted(Some(_))
-                | CacheAnswer::Transaction(None),
-            )
-            | Err(_) => false,
-            Ok(_) => self.effect != Effect::Adds,
-        }
-    }
-
-    fn refuse(self, failure: Failure) {
-        let is_unchanged = matches!(self.outcome, Ok(CacheAnswer::Unmet { .. }));
-        (self.done)(Err(if self.effect == Effect::Deletes && !is_unchanged {
-            failure.with_retry(Retry::OutcomeUnknown)
-        } else {
-            failure
-        }));
-    }
+/// A run whose operations are not all answered.
+struct Pending {
+    run: Arc<dyn CacheRun>,
+    unanswered: usize,
 }
 
 pub(crate) struct Cache {
     core: CacheShard,
     effects: Vec<CacheEffect>,
     readers: Readers,
-    /// The operations collected for the next batch.
-    ops: Vec<(CacheTicket, CacheOp)>,
-    /// Operations that await an answer. A get or delete keeps its key, because its value may have to be read from the
-    /// log.
-    waiting: Slab<(Done, Option<Bytes>, Effect)>,
+    runs: Slab<Pending>,
+    /// The runs collected for the next batch, as keys of `runs`.
+    gathered: Vec<usize>,
     unconfirmed: Vec<Answered>,
     /// The earliest time of the next pass that deletes expired keys.
     next_pass: TimeMs,
@@ -111,12 +65,16 @@ pub(crate) struct Cache {
 }
 
 impl StateMachine for Cache {
-    type Request = Vec<Request>;
+    type Request = Arc<dyn CacheRun>;
     type Answer = Answered;
 
-    fn handle(&mut self, input: driver::Input<Vec<Request>>, io: &mut Io<Self>) {
+    fn handle(&mut self, input: driver::Input<Self::Request>, io: &mut Io<Self>) {
         match input {
-            driver::Input::Request(requests) => requests.into_iter().for_each(|it| self.add(it)),
+            driver::Input::Request(run) => {
+                let unanswered = run.ops().len();
+                self.gathered
+                    .push(self.runs.insert(Pending { run, unanswered }));
+            }
             driver::Input::Write(report) => self.handle_log(report.into(), io),
             driver::Input::Timeout => {
                 self.decide_ops(io);
@@ -140,9 +98,7 @@ impl StateMachine for Cache {
             let answers = std::mem::take(&mut self.unconfirmed);
             io.confirm(|driver, confirmed| match confirmed {
                 Ok(()) => finish(&driver, answers),
-                Err(failure) => answers
-                    .into_iter()
-                    .for_each(|it| it.refuse(failure.clone())),
+                Err(failure) => answers.into_iter().for_each(|it| it.refuse(&failure)),
             });
         }
     }
@@ -184,39 +140,27 @@ impl Cache {
             core,
             effects: Vec::new(),
             readers: Readers::default(),
-            ops: Vec::new(),
-            waiting: Slab::new(),
+            runs: Slab::new(),
+            gathered: Vec::new(),
             unconfirmed: Vec::new(),
             next_pass: TimeMs::ZERO,
             index_lock: Arc::default(),
         }
     }
 
-    fn add(&mut self, Request { op, done }: Request) {
-        let (key, effect) = match &op {
-            CacheOp::Get { key } => (Some(key.clone()), Effect::Reads),
-            CacheOp::Delete { key, .. } => (Some(key.clone()), Effect::Deletes),
-            CacheOp::DeleteCounter { .. } => (None, Effect::Deletes),
-            CacheOp::Put { .. } => (None, Effect::Puts),
-            CacheOp::Add { .. } => (None, Effect::Adds),
-            CacheOp::List { .. } | CacheOp::Sum { .. } | CacheOp::ListCounters { .. } => {
-                (None, Effect::Reads)
-            }
-        };
-        let ticket = CacheTicket(self.waiting.insert((done, key, effect)) as u64);
-        self.ops.push((ticket, op));
-    }
-
     fn decide_ops(&mut self, io: &mut Io<Self>) {
-        if self.ops.is_empty() {
+        if self.gathered.is_empty() {
             return;
         }
-        let ops = std::mem::take(&mut self.ops);
-        let sizes = ops.iter().filter_map(|(_, op)| added_bytes(op));
+        let ops = gathered_ops(&self.runs, &self.gathered);
+        let sizes = ops.filter_map(|(_, op)| added_bytes(op));
         if let (Some(log), Some(bytes)) = (&io.log, sizes.reduce(u64::saturating_add)) {
             self.check_space(log, bytes);
         }
-        self.decide(CacheInput::Ops(ops), io);
+        let ops = gathered_ops(&self.runs, &self.gathered);
+        self.core.run(expiry_now(), ops, &mut self.effects);
+        self.gathered.clear();
+        self.perform_effects(io);
     }
 
     /// Tells the core whether the disk has room for `bytes`, on top of the writes in flight and the
@@ -233,7 +177,9 @@ impl Cache {
 
     fn perform_effects(&mut self, io: &mut Io<Self>) {
         let is_replicated = io.log.as_ref().is_some_and(Log::is_replicated);
-        for effect in self.effects.drain(..) {
+        let mut answered = Vec::new();
+        let mut effects = self.effects.drain(..);
+        while let Some(effect) = effects.next() {
             let (ticket, outcome) = match effect {
                 CacheEffect::Answer { ticket, outcome } => (ticket, outcome),
                 CacheEffect::Log(effect) => {
@@ -243,28 +189,62 @@ impl Cache {
                     continue;
                 }
             };
-            let Some((done, key, effect)) = self.waiting.try_remove(ticket.0 as usize) else {
+            let (key, index) = split_ticket(ticket);
+            let Some(pending) = self.runs.get_mut(key) else {
                 continue;
             };
-            let answered = Answered {
-                done,
-                key,
-                outcome,
-                effect,
-            };
-            if is_replicated && answered.needs_confirmation() {
-                self.unconfirmed.push(answered);
-            } else {
-                io.answer(answered);
+            let list =
+                match is_replicated && needs_confirmation(pending.run.ops().get(index), &outcome) {
+                    true => &mut self.unconfirmed,
+                    false => &mut answered,
+                };
+            match list.last_mut() {
+                Some(last) if Arc::ptr_eq(&last.run, &pending.run) => {
+                    last.outcomes.push((index, outcome));
+                }
+                Some(_) | None => {
+                    let mut outcomes =
+                        Vec::with_capacity(pending.unanswered.min(effects.len() + 1));
+                    outcomes.push((index, outcome));
+                    let run = Arc::clone(&pending.run);
+                    list.push(Answered { run, outcomes });
+                }
+            }
+            pending.unanswered -= 1;
+            if pending.unanswered == 0 {
+                self.runs.remove(key);
             }
         }
+        answered.into_iter().for_each(|it| io.answer(it));
     }
 }
 
+/// The operations of the gathered runs, in order.
+fn gathered_ops<'a>(
+    runs: &'a Slab<Pending>,
+    gathered: &'a [usize],
+) -> impl Iterator<Item = (CacheTicket, &'a CacheOp)> {
+    gathered.iter().flat_map(|&key| {
+        let ops = runs.get(key).map_or(&[][..], |it| it.run.ops());
+        let numbered = ops.iter().enumerate();
+        numbered.map(move |(index, op)| (ticket(key, index), op))
+    })
+}
+
+/// An operation's ticket holds the key of its run and its index there.
+fn ticket(key: usize, index: usize) -> CacheTicket {
+    CacheTicket((key as u64) << 32 | index as u64)
+}
+
+fn split_ticket(CacheTicket(ticket): CacheTicket) -> (usize, usize) {
+    ((ticket >> 32) as usize, ticket as u32 as usize)
+}
+
 impl CacheActor {
-    /// Runs operations. Each one is answered once the data that it read or wrote is committed.
-    pub(crate) fn ask(self: &Arc<Self>, requests: Vec<Request>) {
-        self.request(requests);
+    /// Takes a run, which must not be empty. Each operation is answered once the data that it read or wrote is
+    /// committed.
+    pub(crate) fn ask(self: &Arc<Self>, run: Arc<dyn CacheRun>) {
+        self.request(run);
     }
 
     /// Applies a transaction's marker, or its `Begin` together with the transaction's writes.
@@ -281,11 +261,12 @@ impl CacheActor {
                 let bytes: u64 = writes.iter().map(TransactionWrite::bytes).sum();
                 cache.check_space(log, 2 * bytes);
             }
-            // Treat the call as a read. A rejection writes nothing, so it needs a leadership
-            // confirmation before it is sent.
-            let ticket = CacheTicket(cache.waiting.insert((done, None, Effect::Reads)) as u64);
+            let key = cache.runs.insert(Pending {
+                run: Single::new(None, done),
+                unanswered: 1,
+            });
             let call = CacheControl {
-                ticket,
+                ticket: ticket(key, 0),
                 control,
                 writes,
             };

@@ -42,12 +42,9 @@ impl Caches {
     /// Compacts every cache log with enough obsolete data. Runs every other second. It may block for a long time, so no
     /// other work may wait for it.
     pub(crate) fn compact_all(&self) {
-        for (handle, shard, actor) in &self.open_shards() {
-            if self.is_stopping() {
-                return;
-            }
+        self.compact_each(&self.open_shards(), |(handle, shard, actor)| {
             self.compact_if_worth(handle, *shard, actor);
-        }
+        });
     }
 
     /// The bytes of keys and values, and the number of counters, in the open caches of each namespace.

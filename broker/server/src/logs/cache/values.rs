@@ -3,33 +3,31 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use felix_engine::cache::{CacheAnswer, Found};
+use felix_engine::cache::{CacheAnswer, CacheOp, Found};
 use felix_journal::{LogReader, ReadRefused};
 use felix_model::{Offset, Record};
 use felix_wire::error::{Code, Failure, Retry};
 
-use super::shard::{Answered, CacheActor};
+use super::run::{Answered, Outcome};
+use super::shard::CacheActor;
 use crate::clock::expiry_now;
 use crate::errors::cache_refused;
 
-/// The outcome of one operation, with any values that had to be read from the log.
-pub(crate) type Outcome = Result<CacheAnswer, Failure>;
-
-/// A callback for the outcome of an operation. It may run on any thread and must not block.
-pub(crate) type Done = Box<dyn FnOnce(Outcome) + Send>;
-
-/// Delivers answers to their callbacks. An answer whose values are not in memory waits until they are read from the
-/// log.
+/// Delivers answers to their runs. An answer whose values are not in memory waits until they are read from the log.
 pub(crate) fn finish(actor: &Arc<CacheActor>, answered: Vec<Answered>) {
     let mut to_read = Vec::new();
-    for Answered {
-        done, key, outcome, ..
-    } in answered
-    {
-        match outcome {
-            Ok(answer) if wants_values(&answer) => to_read.push((done, key, answer)),
-            Ok(answer) => done(Ok(answer)),
-            Err(why) => done(Err(actor.leadership().explain(cache_refused(&why)))),
+    for Answered { run, outcomes } in answered {
+        let mut refused = Vec::new();
+        run.answer(&mut outcomes.into_iter().filter_map(|(index, outcome)| {
+            match outcome {
+                Ok(answer) if !wants_values(&answer) => return Some((index, answer)),
+                Ok(answer) => to_read.push((Arc::clone(&run), index, answer)),
+                Err(why) => refused.push((index, why)),
+            }
+            None
+        }));
+        for (index, why) in refused {
+            run.refuse(index, actor.leadership().explain(cache_refused(&why)));
         }
     }
     if to_read.is_empty() {
@@ -38,8 +36,15 @@ pub(crate) fn finish(actor: &Arc<CacheActor>, answered: Vec<Answered>) {
     let reading = Arc::clone(actor);
     actor.runtime.spawn_blocking(move || {
         let log = reading.log().map(|log| log.reader());
-        for (done, key, answer) in to_read {
-            done(fill_values(&reading, log.as_ref(), key.as_deref(), answer));
+        for (run, index, answer) in to_read {
+            let key = match run.ops().get(index) {
+                Some(CacheOp::Get { key } | CacheOp::Delete { key, .. }) => &**key,
+                Some(_) | None => &[],
+            };
+            match fill_values(&reading, log.as_ref(), key, answer) {
+                Ok(answer) => run.answer(&mut std::iter::once((index, answer))),
+                Err(failure) => run.refuse(index, failure),
+            }
         }
     });
 }
@@ -64,16 +69,15 @@ fn wants_values(answer: &CacheAnswer) -> bool {
 fn fill_values(
     actor: &CacheActor,
     log: Option<&LogReader>,
-    key: Option<&[u8]>,
+    key: &[u8],
     answer: CacheAnswer,
 ) -> Outcome {
     match answer {
         CacheAnswer::Value(Some(found)) => {
-            let key = key.unwrap_or_default();
             Ok(CacheAnswer::Value(read_current(actor, log, key, found)?))
         }
         CacheAnswer::Deleted(Some(found)) => {
-            let value = read_value(log, key.unwrap_or_default(), found.version)?;
+            let value = read_value(log, key, found.version)?;
             Ok(CacheAnswer::Deleted(Some(Found { value, ..found })))
         }
         CacheAnswer::Page {

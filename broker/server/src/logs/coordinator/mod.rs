@@ -61,25 +61,6 @@ pub(crate) fn shard_of(group_id: &GroupId) -> ShardIndex {
 }
 
 impl Coordinators {
-    /// The coordinator of a group.
-    pub(crate) async fn of_group(
-        &self,
-        streams: &Arc<Streams>,
-        group_id: &GroupId,
-    ) -> Result<Arc<CoordinatorShard>, Failure> {
-        self.of_shard(streams, shard_of(group_id)).await
-    }
-
-    /// The coordinator of a shard. Opens the shard if needed.
-    pub(crate) async fn of_shard(
-        &self,
-        streams: &Arc<Streams>,
-        shard: ShardIndex,
-    ) -> Result<Arc<CoordinatorShard>, Failure> {
-        let admission = streams.admit(self.handle(streams), shard).await?;
-        self.of_open_shard(streams, shard, &admission.actor).await
-    }
-
     /// The coordinator of an open shard.
     pub(crate) async fn of_open_shard(
         &self,

@@ -59,18 +59,14 @@ impl Streams {
                 }
             )
         });
-        for (handle, shard, actor) in compacted {
+        self.compact_each(&compacted, |(handle, shard, actor)| {
             let (spec, shard) = (handle.spec(), shard.0);
-            let Some(log) = actor.log() else { continue };
+            let Some(log) = actor.log() else { return };
             let name = (spec.id.clone(), shard);
-            if self.is_stopping()
-                || log.is_held()
-                || !is_worth(&actor, &log)
-                || self.failed_lately(&name)
-            {
-                continue;
+            if log.is_held() || !is_worth(actor, &log) || self.failed_lately(&name) {
+                return;
             }
-            match self.compact_stream((&spec, &actor), &log) {
+            match self.compact_stream((&spec, actor), &log) {
                 Ok(done) => tracing::info!(
                     stream = %spec.id, shard, bytes_before = done.bytes_before, bytes_after = done.bytes_after,
                     records = done.records_dropped, cleaned_to = done.cleaned_to.0, "compacted"
@@ -85,7 +81,7 @@ impl Streams {
                         .insert(name, Instant::now());
                 }
             }
-        }
+        });
     }
 
     /// Whether the last attempt failed too recently to retry.

@@ -4,7 +4,6 @@
 //! client protocol with the client's token, and the leader checks the permissions again. A request that reaches a
 //! broker just after its shard has moved is passed on in the same way.
 
-pub(super) mod cache;
 pub(super) mod publish;
 
 use std::pin::Pin;
@@ -98,17 +97,8 @@ impl Leader {
                 ));
             }
         };
-        let on_answer = |frame: Result<Incoming, Failure>| {
-            done(
-                match frame.map_err(Refused::from).and_then(extension_answer) {
-                    Ok(Answer::Reply(reply)) => Ok(reply),
-                    Ok(_) => Err(unreadable().into()),
-                    Err(refused) => Err(refused),
-                },
-            );
-        };
         let encode = Box::new(move |id, into: &mut BytesMut| call.encode_into(id, into));
-        self.send(encode, on_answer).await;
+        self.send(encode, |answer| done(reply(answer))).await;
     }
 }
 
@@ -121,6 +111,15 @@ pub(crate) fn extensions() -> Extensions {
     ]
     .into_iter()
     .collect()
+}
+
+/// Decodes a leader's answer to a call.
+pub(super) fn reply(answer: Result<Incoming, Failure>) -> Result<Reply, Refused> {
+    match answer.map_err(Refused::from).and_then(extension_answer) {
+        Ok(Answer::Reply(reply)) => Ok(reply),
+        Ok(_) => Err(unreadable().into()),
+        Err(refused) => Err(refused),
+    }
 }
 
 /// Decodes a leader's answer to an extension frame.

@@ -14,11 +14,10 @@ use felix_wire::message::PublishWidth;
 use super::{Append, Body, Options, Outcome, admit, failed, stream};
 use crate::limits::{JOINED_BYTES_MAX, JOINED_SHARDS_MAX, SMALL_FRAME_BYTES};
 use crate::logs::stream::shard::StreamActor;
-use crate::logs::stream::{Kind, StreamHandle, StreamSpec, Streams};
+use crate::logs::stream::{Kind, StreamHandle, StreamSpec};
 use crate::operations::client::{Client, StreamName};
 use crate::operations::forward::Leader;
 use crate::operations::records::{Content, Publish, Size};
-use crate::operations::shared::Shared;
 use crate::operations::submit::{Request, Target, submit};
 
 /// Answers one publish.
@@ -140,10 +139,6 @@ fn alone<R: Respond>(
 
 impl<R: Respond> Request for Joined<R> {
     type Spec = StreamSpec;
-
-    fn registry(shared: &Shared) -> &Arc<Streams> {
-        &shared.shards
-    }
 
     fn bytes(&self) -> usize {
         self.bytes + size_of_val(self.parts.as_slice())

@@ -1,12 +1,15 @@
 //! Admits the calls of transactions, and connects coordinators with their participants.
 
 pub(crate) mod caches;
+pub(crate) mod calls;
 pub(crate) mod claims;
 pub(crate) mod costs;
 pub(super) mod courier;
 pub(crate) mod hanging;
+pub(crate) mod listings;
 pub(crate) mod participant;
 pub(crate) mod pinning;
+pub(crate) mod producers;
 
 use std::sync::Arc;
 

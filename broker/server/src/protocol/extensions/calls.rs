@@ -1,19 +1,19 @@
-//! Batches the calls of the `requests` extension: calls that were read together are grouped by
-//! stream or cache. They are answered in any order.
-//!
-//! A call needs no task of its own. Its [`Caller`] travels with it, and the thread that completes the call answers it.
+//! Answers calls, in any order. A call needs no task of its own. Its [`Caller`] travels with it, and the thread that
+//! completes the call answers it.
 
 use std::sync::Arc;
 
-use bytes::Bytes;
+use bytes::BytesMut;
+use felix_engine::cache::{CacheAnswer, CacheOp};
 use felix_wire::error::{Code, Failure};
-use felix_wire::extension::Refused;
-use felix_wire::extension::raw::FetchHead;
-use felix_wire::extension::requests::{Ask, Call, List, Reply};
-use felix_wire::extension::transactions::{Aborted, KafkaFetched};
-use felix_wire::publish::Names;
+use felix_wire::extension::requests::Reply;
+use felix_wire::extension::transactions::KafkaFetched;
+use felix_wire::extension::{ExtensionFrame, Refused};
+use felix_wire::publish::PublishTooLong;
 use tokio::sync::oneshot;
 
+use crate::operations::cache::{Origin, reply};
+use crate::operations::raw::fetch::Fetched;
 use crate::protocol::answers::Answers;
 
 /// Answers one call. Dropping it unanswered tells the client that the outcome is unknown.
@@ -37,7 +37,7 @@ pub(crate) type Outcome = Result<Reply, Refused>;
 
 impl Caller {
     pub(crate) fn new(answers: &Arc<Answers>, correlation: u64) -> Self {
-        answers.call_begins();
+        answers.calls_begin(1);
         Self {
             answers: Arc::clone(answers),
             to: To::Stream(correlation),
@@ -47,7 +47,7 @@ impl Caller {
 
     /// Creates the caller for an in-process call.
     pub(crate) fn in_process(answers: &Arc<Answers>, answer: oneshot::Sender<Outcome>) -> Self {
-        answers.call_begins();
+        answers.calls_begin(1);
         Self {
             answers: Arc::clone(answers),
             to: To::InProcess(Some(answer)),
@@ -65,13 +65,21 @@ impl Caller {
         self.answer(Err(failure.into()));
     }
 
-    /// Answers a fetch without copying the batches. Only a `KafkaFetch` has a list of aborted transactions.
-    pub(crate) fn answer_fetch(
-        mut self,
-        head: FetchHead,
-        aborted: Option<List<Aborted>>,
-        batches: Vec<Bytes>,
-    ) {
+    /// Like [`Self::answer`], for a failure without a number.
+    pub(crate) fn reply(self, reply: Result<Reply, Failure>) {
+        self.answer(reply.map_err(Into::into));
+    }
+
+    /// Answers a fetch without copying the batches.
+    pub(crate) fn answer_fetch(mut self, fetched: Result<Fetched, Failure>) {
+        let Fetched {
+            head,
+            aborted,
+            batches,
+        } = match fetched {
+            Ok(fetched) => fetched,
+            Err(failure) => return self.fail(failure),
+        };
         let To::Stream(correlation) = self.to else {
             return self.answer(Ok(match aborted {
                 None => head.with(batches),
@@ -112,17 +120,8 @@ impl Caller {
                 return self.answers.call_ends_in_process();
             }
         };
-        self.answers.call_ends(|replies| {
-            let refused = match outcome {
-                Ok(reply) => match reply.encode_into(correlation, replies) {
-                    Ok(()) => return,
-                    // Pages stay well below the frame limit, so encoding fails only when a single value is too large
-                    // for a frame.
-                    Err(error) => Failure::new(Code::LimitExceeded, error.to_string()).into(),
-                },
-                Err(refused) => refused,
-            };
-            replies.extend_from_slice(&refused.encode(correlation));
+        (self.answers).calls_end([outcome], |outcome, into| {
+            encode(&outcome, correlation, into)
         });
     }
 }
@@ -130,169 +129,79 @@ impl Caller {
 impl Drop for Caller {
     fn drop(&mut self) {
         if !self.answered {
-            let unknown = || {
-                Failure::new(
-                    Code::Unacknowledged,
-                    "the broker stopped waiting; the outcome is unknown",
-                )
-            };
-            let failure = self.answers.ending().unwrap_or_else(unknown);
-            self.send(Err(failure.into()));
+            self.send(Err(unknown_outcome(&self.answers)));
         }
     }
 }
 
-/// The calls on one stream or cache, in the order they arrived.
-#[derive(Debug)]
-pub(crate) struct Turn {
-    /// Tenant, namespace, and the stream or cache.
-    pub(crate) names: Names,
-    /// Each request, with the caller that answers it.
-    pub(crate) requests: Vec<(Ask, Caller)>,
-}
+/// Calls on single keys keep their frames. They are forwarded as they came, and the leader's replies are passed on.
+impl Origin for Arc<Answers> {
+    type Caller = ExtensionFrame;
 
-/// Which part of the broker carries a call out.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Family {
-    Caches,
-    Commits,
-    Groups,
-    Members,
-    Raw,
-    KafkaGroups,
-    Transactions,
-}
+    fn frame(call: &ExtensionFrame, id: u64, into: &mut BytesMut) -> Result<(), PublishTooLong> {
+        call.relay_into(id, into);
+        Ok(())
+    }
 
-impl Family {
-    fn of(ask: &Ask) -> Self {
-        match ask {
-            Ask::CacheGet(_)
-            | Ask::CacheGetMany(_)
-            | Ask::CachePut(_)
-            | Ask::CacheDelete(_)
-            | Ask::CacheList(_)
-            | Ask::CounterAdd(_)
-            | Ask::CounterDelete(_)
-            | Ask::CounterList(_)
-            | Ask::TransactionGet(_)
-            | Ask::CounterGet(_) => Self::Caches,
-            Ask::StateGet(_) | Ask::StateList(_) | Ask::Commit(_) => Self::Commits,
-            Ask::GroupPoll(_)
-            | Ask::GroupAck(_)
-            | Ask::GroupNack(_)
-            | Ask::GroupExtend(_)
-            | Ask::GroupSetAside(_)
-            | Ask::GroupDeadLetters(_)
-            | Ask::GroupRedrive(_)
-            | Ask::GroupDiscard(_)
-            | Ask::GroupSeek(_)
-            | Ask::GroupDescribe(_)
-            | Ask::GroupDelete(_)
-            | Ask::GroupList(_)
-            | Ask::GroupWait(_)
-            | Ask::GroupRelease(_)
-            | Ask::GroupFail(_)
-            | Ask::GroupPolicyGet(_)
-            | Ask::GroupPolicySet(_)
-            | Ask::GroupClaim(_)
-            | Ask::GroupSettingsGet(_)
-            | Ask::GroupSettingsSet(_)
-            | Ask::RecurringAdd(_)
-            | Ask::RecurringList(_)
-            | Ask::ScheduleAdd(_)
-            | Ask::ScheduleCancel(_)
-            | Ask::ScheduleList(_) => Self::Groups,
-            Ask::MemberJoin(_)
-            | Ask::MemberHeartbeat(_)
-            | Ask::MemberLeave(_)
-            | Ask::MemberList(_) => Self::Members,
-            Ask::RawAppend(_)
-            | Ask::RawFetch(_)
-            | Ask::RawOffsets(_)
-            | Ask::RawEpochEnd(_)
-            | Ask::RawDeleteRecords(_)
-            | Ask::RawProducerId(_)
-            | Ask::RawDescribe(_)
-            | Ask::HistoryDescribe(_)
-            | Ask::HistoryVerify(_)
-            | Ask::HistorySkip(_)
-            | Ask::HistoryResume(_)
-            | Ask::HistoryCheck(_)
-            | Ask::HistoryClaim(_)
-            | Ask::TransactionAppend(_)
-            | Ask::KafkaFetch(_)
-            | Ask::KafkaListOffsets(_) => Self::Raw,
-            Ask::TransactionInit(_)
-            | Ask::TransactionAdd(_)
-            | Ask::TransactionEnd(_)
-            | Ask::TransactionAbort(_)
-            | Ask::TransactionList(_)
-            | Ask::TransactionDescribe(_)
-            | Ask::ShardProducers(_)
-            | Ask::ShardAbort(_)
-            | Ask::ParticipantControl(_)
-            | Ask::GroupShare(_)
-            | Ask::TransactionExpire(_)
-            | Ask::TransactionKnown(_) => Self::Transactions,
-            Ask::KafkaJoin(_)
-            | Ask::KafkaSync(_)
-            | Ask::KafkaHeartbeat(_)
-            | Ask::KafkaLeave(_)
-            | Ask::KafkaCommit(_)
-            | Ask::TransactionOffsets(_)
-            | Ask::KafkaOffsets(_)
-            | Ask::KafkaForget(_)
-            | Ask::KafkaDescribe(_)
-            | Ask::KafkaList(_)
-            | Ask::KafkaDelete(_)
-            | Ask::ConsumerHeartbeat(_)
-            | Ask::PatternHeartbeat(_)
-            | Ask::ConsumerDescribe(_) => Self::KafkaGroups,
-        }
+    fn answer<'a>(&self, answers: impl Iterator<Item = (Self::Caller, &'a CacheOp, CacheAnswer)>) {
+        self.calls_end(answers, |(call, op, answer), into| {
+            encode(&reply(op, answer), call.correlation, into);
+        });
+    }
+
+    fn reply(&self, call: ExtensionFrame, outcome: Outcome) {
+        self.calls_end([outcome], |outcome, into| {
+            encode(&outcome, call.correlation, into);
+        });
+    }
+
+    fn relay(&self, call: ExtensionFrame, reply: ExtensionFrame) {
+        self.calls_end([reply], |reply, into| {
+            reply.relay_into(call.correlation, into)
+        });
+    }
+
+    fn abandon(&self, call: ExtensionFrame) {
+        self.reply(call, Err(unknown_outcome(self)));
     }
 }
 
-/// The calls that were read from a client stream and are not submitted yet.
-#[derive(Debug, Default)]
-pub(crate) struct Gathered(pub(crate) Vec<(Family, Turn)>);
+#[inline]
+fn encode(outcome: &Outcome, correlation: u64, into: &mut BytesMut) {
+    let refused = match outcome {
+        Ok(reply) => match reply.encode_into(correlation, into) {
+            Ok(()) => return,
+            // Pages stay well below the frame limit, so encoding fails only when a single value is too large for a
+            // frame.
+            Err(error) => &Failure::new(Code::LimitExceeded, error.to_string()).into(),
+        },
+        Err(refused) => refused,
+    };
+    into.extend_from_slice(&refused.encode(correlation));
+}
 
-impl Gathered {
-    /// Queues a call behind the earlier calls that have the same `Family` and the same stream or cache.
-    pub(crate) fn push(&mut self, call: Call, caller: Caller) {
-        let Call { names, ask } = call;
-        let family = Family::of(&ask);
-        // Search from the end, because a call most often uses the same stream or cache as the previous call. The list
-        // is short in any case.
-        let same = self
-            .0
-            .iter_mut()
-            .rev()
-            .find(|(other, turn)| *other == family && turn.names.raw() == names.raw());
-        match same {
-            Some((_, turn)) => turn.requests.push((ask, caller)),
-            None => {
-                let requests = vec![(ask, caller)];
-                self.0.push((family, Turn { names, requests }));
-            }
-        }
-    }
-
-    pub(crate) fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
+/// The answer to a call that was dropped.
+fn unknown_outcome(answers: &Answers) -> Refused {
+    let message = "the broker stopped waiting; the outcome is unknown";
+    let unknown = || Failure::new(Code::Unacknowledged, message);
+    answers.ending().unwrap_or_else(unknown).into()
 }
 
 #[cfg(test)]
 mod tests {
-    use bytes::BytesMut;
     use felix_wire::error::Retry;
-    use felix_wire::extension::requests::{CacheGet, CounterGet, CounterValue, GroupDescribe};
+    use felix_wire::extension::requests::{
+        Ask, CacheGet, Call, CounterGet, CounterValue, GroupDescribe,
+    };
     use felix_wire::extension::{Answer, Extension, Extensions};
     use felix_wire::flags::Flags;
     use felix_wire::frame::{Accepts, Incoming, split};
     use felix_wire::negotiate::{Features, Peer};
 
+    use felix_wire::publish::Names;
+
     use super::*;
+    use crate::protocol::extensions::families::Gathered;
 
     fn answers() -> Arc<Answers> {
         Answers::new(&Peer {
@@ -307,29 +216,33 @@ mod tests {
     fn taken(answers: &Answers) -> Vec<(u64, Answer)> {
         let mut out = Vec::new();
         answers.take(&mut out).unwrap();
-        let mut buffer = BytesMut::new();
-        for piece in out {
-            buffer.extend_from_slice(&piece);
-        }
+        let granted: Extensions = Extension::ALL.into_iter().collect();
+        let frames = frames(out.concat().as_slice().into()).into_iter();
+        frames
+            .map(|it| (it.correlation, it.answer(granted).unwrap()))
+            .collect()
+    }
+
+    fn frames(mut buffer: BytesMut) -> Vec<ExtensionFrame> {
         let accepts = Accepts {
             payload_bytes_max: usize::MAX,
             extensions: true,
         };
-        let granted: Extensions = Extension::ALL.into_iter().collect();
         let mut read = Vec::new();
-        while let Some(frame) = split(&mut buffer, accepts).unwrap() {
-            let Incoming::Extension(frame) = frame else {
-                panic!("{frame:?}")
-            };
-            read.push((frame.correlation, frame.answer(granted).unwrap()));
+        while let Some(Incoming::Extension(frame)) = split(&mut buffer, accepts).unwrap() {
+            read.push(frame);
         }
         read
     }
 
-    fn call(object: &str, ask: impl Into<Ask>) -> Call {
+    fn frame(correlation: u64, object: &str, ask: impl Into<Ask>) -> ExtensionFrame {
         let names = Names::new("t", "n", object).unwrap();
         let ask = ask.into();
+        let mut bytes = BytesMut::new();
         Call { names, ask }
+            .encode_into(correlation, &mut bytes)
+            .unwrap();
+        frames(bytes).remove(0)
     }
 
     fn key(key: &str) -> CacheGet {
@@ -344,35 +257,48 @@ mod tests {
             shard: 0,
             group: "g".into(),
         };
-        let calls = [
-            call("a", key("1")),
-            call("b", key("2")),
-            call("a", describe),
-            call("a", key("3")),
-            call("a", CounterGet { key: "4".into() }),
-        ];
-        for (correlation, call) in calls.into_iter().enumerate() {
-            gathered.push(call, Caller::new(&answers, correlation as u64));
+        let mut malformed = frame(5, "a", key("5"));
+        malformed.flags = 0x8000;
+        let others = [frame(2, "a", describe), malformed];
+        for frame in [frame(0, "a", key("1")), frame(1, "ab", key("2"))] {
+            gathered.push_frame(frame, &answers).unwrap();
         }
-        let turns: Vec<_> = gathered
-            .0
-            .iter()
-            .map(|(family, turn)| {
-                let requests = turn.requests.iter().map(|(_, caller)| match caller.to {
-                    To::Stream(correlation) => correlation,
-                    To::InProcess(_) => u64::MAX,
-                });
-                (*family, turn.names.stream(), requests.collect::<Vec<_>>())
-            })
-            .collect();
-        assert_eq!(
-            turns,
-            [
-                (Family::Caches, "a", vec![0, 3, 4]),
-                (Family::Caches, "b", vec![1]),
-                (Family::Groups, "a", vec![2]),
-            ]
-        );
+        for frame in others {
+            assert_eq!(gathered.push_frame(frame.clone(), &answers), Err(frame));
+        }
+        for frame in [
+            frame(3, "a", key("3")),
+            frame(4, "a", CounterGet { key: "4".into() }),
+        ] {
+            gathered.push_frame(frame, &answers).unwrap();
+        }
+        // Dropping the runs answers their calls, one run after the other.
+        drop(gathered);
+        let taken = taken(&answers);
+        assert!(taken.iter().all(|(_, answer)| is_unknown(answer)));
+        let order: Vec<_> = taken.iter().map(|it| it.0).collect();
+        assert_eq!(order, [0, 3, 4, 1]);
+    }
+
+    #[test]
+    fn a_forwarded_call_and_its_reply_change_only_their_correlation() {
+        let answers = answers();
+        // Neither body could be decoded, so they pass only if nothing tries.
+        let opaque = |correlation| ExtensionFrame {
+            body: "opaque".into(),
+            ..frame(correlation, "a", key("k"))
+        };
+        let mut sent = BytesMut::new();
+        <Arc<Answers>>::frame(&opaque(7), 99, &mut sent).unwrap();
+        assert_eq!(sent, opaque(99).encode());
+        answers.relay(frame(7, "a", key("k")), opaque(99));
+        let mut out = Vec::new();
+        answers.take(&mut out).unwrap();
+        assert_eq!(out, [opaque(7).encode()]);
+    }
+
+    fn is_unknown(answer: &Answer) -> bool {
+        matches!(answer, Answer::Refused(it) if it.failure.retry() == Retry::OutcomeUnknown)
     }
 
     #[test]
@@ -396,10 +322,7 @@ mod tests {
     fn a_call_that_is_dropped_has_an_unknown_outcome() {
         let answers = answers();
         drop(Caller::new(&answers, 9));
-        assert!(
-            matches!(&taken(&answers)[..], [(9, Answer::Refused(refused))]
-            if refused.failure.retry() == Retry::OutcomeUnknown)
-        );
+        assert!(matches!(&taken(&answers)[..], [(9, answer)] if is_unknown(answer)));
         assert!(answers.is_idle());
     }
 }

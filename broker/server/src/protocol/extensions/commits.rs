@@ -8,15 +8,16 @@ use felix_model::{Offset, StreamId, forms};
 use felix_wire::error::{Code, Failure, Retry};
 use felix_wire::extension::Refused as WireRefused;
 use felix_wire::extension::requests::{
-    Ask, Commit, Committed, List, Reply, StateEntry, StateGot, StateListed, Text, Versioned,
+    Commit, Committed, List, Reply, StateEntry, StateGot, StateListed, Text, Versioned,
 };
 
-use super::calls::{Caller, Turn};
+use super::calls::Caller;
+use super::families::{CommitCall, Turn};
 use crate::operations::client::Client;
 use crate::operations::commit::{self, Answer, Op, Refused, Value, call};
 
 /// Runs the calls on one stream that were read together. When it returns, the commits have been submitted in order.
-pub(crate) async fn turn(client: &Arc<Client>, turn: Turn) {
+pub(crate) async fn turn(client: &Arc<Client>, turn: Turn<CommitCall>) {
     let Turn { names, requests } = turn;
     let id = client.stream_id(names.tenant(), names.namespace(), names.stream());
     for (ask, caller) in requests {
@@ -27,14 +28,10 @@ pub(crate) async fn turn(client: &Arc<Client>, turn: Turn) {
     }
 }
 
-#[expect(
-    clippy::wildcard_enum_match_arm,
-    reason = "dispatch sends only this family's calls here"
-)]
-async fn one(client: &Arc<Client>, id: &StreamId, ask: Ask, caller: Caller) {
+async fn one(client: &Arc<Client>, id: &StreamId, ask: CommitCall, caller: Caller) {
     match ask {
-        Ask::Commit(ask) => commit(client, id, ask, caller).await,
-        Ask::StateGet(ask) => {
+        CommitCall::Commit(ask) => commit(client, id, ask, caller).await,
+        CommitCall::StateGet(ask) => {
             let op = Op::Get {
                 entity: ask.entity,
                 key: ask.key.bytes().clone(),
@@ -42,7 +39,7 @@ async fn one(client: &Arc<Client>, id: &StreamId, ask: Ask, caller: Caller) {
             };
             read(client, id, op, caller);
         }
-        Ask::StateList(ask) => {
+        CommitCall::StateList(ask) => {
             let op = Op::List {
                 entity: ask.entity,
                 prefix: ask.prefix.bytes().clone(),
@@ -52,10 +49,6 @@ async fn one(client: &Arc<Client>, id: &StreamId, ask: Ask, caller: Caller) {
             };
             read(client, id, op, caller);
         }
-        _ => caller.fail(Failure::new(
-            Code::Internal,
-            "the call is not about commits",
-        )),
     }
 }
 

@@ -10,14 +10,15 @@ use felix_engine::groups::{
 use felix_model::{BatchBuilder, BatchOptions, Offset, ShardIndex, TimeMs};
 use felix_wire::error::{Code, Failure, Retry};
 use felix_wire::extension::requests::{
-    Ask as Wire, Claim, Header, List, RecurringAdd, Reply, ScheduleAdd, ScheduleCancelled, Text,
+    Claim, Header, List, RecurringAdd, Reply, ScheduleAdd, ScheduleCancelled, Text,
 };
 use felix_wire::extension::{Extension, Refused};
 use felix_wire::limits::PAYLOAD_BYTES_MAX;
 use felix_wire::message::Start;
 use tokio::sync::oneshot;
 
-use super::calls::{Caller, Turn};
+use super::calls::Caller;
+use super::families::{ClaimCall, GroupCall, ManageCall, ScheduleCall, SettleCall, Turn};
 use super::group_replies::{Form, Moves, Settles, all_stale, reply};
 use crate::clock::now;
 use crate::logs::leadership::Leadership;
@@ -43,7 +44,7 @@ struct Question {
 }
 
 /// Carries out calls on the groups and schedules of one stream.
-pub(crate) async fn calls(state: &StreamState, turn: Turn) {
+pub(crate) async fn calls(state: &StreamState, turn: Turn<GroupCall>) {
     let Turn { names, requests } = turn;
     let handle = match state
         .client
@@ -66,8 +67,8 @@ pub(crate) async fn calls(state: &StreamState, turn: Turn) {
     }
 }
 
-async fn one(state: &StreamState, handle: &Arc<StreamHandle>, mut ask: Wire, caller: Caller) {
-    if let Wire::ScheduleCancel(cancel) = &ask
+async fn one(state: &StreamState, handle: &Arc<StreamHandle>, ask: GroupCall, caller: Caller) {
+    if let GroupCall::Schedule(ScheduleCall::ScheduleCancel(cancel)) = &ask
         && cancel.shard.is_none()
     {
         return match cancel_anywhere(&state.client, handle, &cancel.id).await {
@@ -77,8 +78,17 @@ async fn one(state: &StreamState, handle: &Arc<StreamHandle>, mut ask: Wire, cal
     }
     let (admitted, is_stale) = {
         let spec = handle.spec();
-        let claimed_from = ask.take_incarnation();
-        let admitted = read(state, &spec, ask).and_then(|Question { shard, ask, form }| {
+        let mut claimed_from = None;
+        let question = match ask {
+            GroupCall::Claim(ask) => read_claim(state, &spec, ask),
+            GroupCall::Settle(ask) => {
+                claimed_from = incarnation(&ask);
+                read_settlement(state, ask)
+            }
+            GroupCall::Manage(ask) => read_management(&spec, ask),
+            GroupCall::Schedule(ask) => read_schedule(&spec, ask),
+        };
+        let admitted = question.and_then(|Question { shard, ask, form }| {
             Ok((group::admit(&state.client, handle, shard, ask)?, form))
         });
         (
@@ -144,16 +154,12 @@ async fn answer_cancel(answers: Vec<oneshot::Receiver<Result<Reply, Failure>>>, 
     caller.answer(Ok(Reply::ScheduleCancel(ScheduleCancelled { existed })));
 }
 
-/// Decodes a call that asks for records. Other calls go to the next decoder.
-#[expect(
-    clippy::wildcard_enum_match_arm,
-    reason = "the next function decodes the other calls"
-)]
-fn read(state: &StreamState, spec: &StreamSpec, ask: Wire) -> Result<Question, Failure> {
+/// Decodes a call that asks for records.
+fn read_claim(state: &StreamState, spec: &StreamSpec, ask: ClaimCall) -> Result<Question, Failure> {
     let is_granted = state.peer.extensions.contains(Extension::Incarnations);
     let incarnation = is_granted.then_some(spec.incarnation.0);
     match ask {
-        Wire::GroupPoll(poll) => {
+        ClaimCall::GroupPoll(poll) => {
             let ask = GroupRequest::Poll(Poll {
                 group: name(&poll.group)?,
                 holder: holder_of(state, poll.consumer.as_ref())?,
@@ -166,7 +172,7 @@ fn read(state: &StreamState, spec: &StreamSpec, ask: Wire) -> Result<Question, F
             });
             Ok(question(poll.shard, ask, Form::Polled(incarnation)))
         }
-        Wire::GroupClaim(claim) => {
+        ClaimCall::GroupClaim(claim) => {
             let poll = Poll {
                 group: name(&claim.group)?,
                 holder: holder_of(state, Some(&claim.consumer))?,
@@ -184,7 +190,7 @@ fn read(state: &StreamState, spec: &StreamSpec, ask: Wire) -> Result<Question, F
                 Form::Claimed(incarnation),
             ))
         }
-        Wire::GroupWait(wait) => {
+        ClaimCall::GroupWait(wait) => {
             let ask = GroupRequest::Wait(Poll {
                 group: name(&wait.group)?,
                 holder: holder_of(state, None)?,
@@ -197,18 +203,25 @@ fn read(state: &StreamState, spec: &StreamSpec, ask: Wire) -> Result<Question, F
             });
             Ok(question(wait.shard, ask, Form::Waited))
         }
-        other => read_settlement(state, spec, other),
     }
 }
 
-/// Decodes a call that settles claims. Other calls go to the next decoder.
-#[expect(
-    clippy::wildcard_enum_match_arm,
-    reason = "the next function decodes the other calls"
-)]
-fn read_settlement(state: &StreamState, spec: &StreamSpec, ask: Wire) -> Result<Question, Failure> {
+/// The incarnation of the stream from which the claims came, if the call names it.
+fn incarnation(ask: &SettleCall) -> Option<u64> {
     match ask {
-        Wire::GroupRelease(release) => {
+        SettleCall::GroupAck(ask) => ask.incarnation,
+        SettleCall::GroupNack(ask) => ask.incarnation,
+        SettleCall::GroupExtend(ask) => ask.incarnation,
+        SettleCall::GroupSetAside(ask) => ask.incarnation,
+        SettleCall::GroupRelease(ask) => ask.incarnation,
+        SettleCall::GroupFail(ask) => ask.incarnation,
+    }
+}
+
+/// Decodes a call that settles claims.
+fn read_settlement(state: &StreamState, ask: SettleCall) -> Result<Question, Failure> {
+    match ask {
+        SettleCall::GroupRelease(release) => {
             let consumer = release.consumer.as_ref();
             let settled = Settling::new(state, &release.group, &release.claims, consumer)?;
             let (ask, items) = settled.ask(Verb::Release);
@@ -218,7 +231,7 @@ fn read_settlement(state: &StreamState, spec: &StreamSpec, ask: Wire) -> Result<
                 Form::Settled(Settles::Release, items),
             ))
         }
-        Wire::GroupFail(fail) => {
+        SettleCall::GroupFail(fail) => {
             let (reason, delay_ms) = (fail.reason.as_str(), fail.delay_ms);
             let reason = (!reason.is_empty()).then(|| reason.into());
             let (offset, attempts) = (Offset(fail.claim.offset), fail.claim.attempts);
@@ -230,12 +243,12 @@ fn read_settlement(state: &StreamState, spec: &StreamSpec, ask: Wire) -> Result<
             });
             Ok(question(fail.shard, ask, Form::Failed))
         }
-        Wire::GroupAck(ack) => {
+        SettleCall::GroupAck(ack) => {
             let settled = Settling::new(state, &ack.group, &ack.claims, ack.consumer.as_ref())?;
             let (ask, items) = settled.ask(Verb::Ack);
             Ok(question(ack.shard, ask, Form::Settled(Settles::Ack, items)))
         }
-        Wire::GroupNack(nack) => {
+        SettleCall::GroupNack(nack) => {
             let settled = Settling::new(state, &nack.group, &nack.claims, nack.consumer.as_ref())?;
             let delay_ms = nack.delay_ms;
             let (ask, items) = settled.ask(Verb::Nack { delay_ms });
@@ -245,7 +258,7 @@ fn read_settlement(state: &StreamState, spec: &StreamSpec, ask: Wire) -> Result<
                 Form::Settled(Settles::Nack, items),
             ))
         }
-        Wire::GroupExtend(extend) => {
+        SettleCall::GroupExtend(extend) => {
             let consumer = extend.consumer.as_ref();
             let settled = Settling::new(state, &extend.group, &extend.claims, consumer)?;
             let ms = extend.extend_ms;
@@ -256,7 +269,7 @@ fn read_settlement(state: &StreamState, spec: &StreamSpec, ask: Wire) -> Result<
                 Form::Settled(Settles::Extend, items),
             ))
         }
-        Wire::GroupSetAside(aside) => {
+        SettleCall::GroupSetAside(aside) => {
             let consumer = aside.consumer.as_ref();
             let settled = Settling::new(state, &aside.group, &aside.claims, consumer)?;
             let reason = aside.reason.as_str();
@@ -268,18 +281,13 @@ fn read_settlement(state: &StreamState, spec: &StreamSpec, ask: Wire) -> Result<
                 Form::Settled(Settles::SetAside, items),
             ))
         }
-        other => read_management(spec, other),
     }
 }
 
-/// Decodes a call that inspects or changes a group. Other calls go to the next decoder.
-#[expect(
-    clippy::wildcard_enum_match_arm,
-    reason = "the next function decodes the other calls"
-)]
-fn read_management(spec: &StreamSpec, ask: Wire) -> Result<Question, Failure> {
+/// Decodes a call that inspects or changes a group.
+fn read_management(spec: &StreamSpec, ask: ManageCall) -> Result<Question, Failure> {
     match ask {
-        Wire::GroupSettingsGet(get) => {
+        ManageCall::GroupSettingsGet(get) => {
             let (group, shards, reply) = (name(&get.group)?, spec.shards, Reply::GroupSettingsGet);
             Ok(question(
                 get.shard,
@@ -287,7 +295,7 @@ fn read_management(spec: &StreamSpec, ask: Wire) -> Result<Question, Failure> {
                 Form::Settings { shards, reply },
             ))
         }
-        Wire::GroupSettingsSet(set) => {
+        ManageCall::GroupSettingsSet(set) => {
             let (group, shards, reply) = (name(&set.group)?, spec.shards, Reply::GroupSettingsSet);
             let settings = ShardSettings {
                 group: set.settings,
@@ -300,7 +308,7 @@ fn read_management(spec: &StreamSpec, ask: Wire) -> Result<Question, Failure> {
                 Form::Settings { shards, reply },
             ))
         }
-        Wire::GroupPolicyGet(get) => {
+        ManageCall::GroupPolicyGet(get) => {
             let group = name(&get.group)?;
             Ok(question(
                 get.shard,
@@ -308,7 +316,7 @@ fn read_management(spec: &StreamSpec, ask: Wire) -> Result<Question, Failure> {
                 Form::Policy,
             ))
         }
-        Wire::GroupPolicySet(set) => {
+        ManageCall::GroupPolicySet(set) => {
             let (group, policy) = (name(&set.group)?, set.policy);
             Ok(question(
                 set.shard,
@@ -316,7 +324,7 @@ fn read_management(spec: &StreamSpec, ask: Wire) -> Result<Question, Failure> {
                 Form::PolicySet,
             ))
         }
-        Wire::GroupDeadLetters(list) => {
+        ManageCall::GroupDeadLetters(list) => {
             let ask = GroupRequest::Letters {
                 group: name(&list.group)?,
                 after: list.after.map(Offset),
@@ -325,7 +333,7 @@ fn read_management(spec: &StreamSpec, ask: Wire) -> Result<Question, Failure> {
             };
             Ok(question(list.shard, ask, Form::Letters))
         }
-        Wire::GroupRedrive(redrive) => {
+        ManageCall::GroupRedrive(redrive) => {
             let (group, which) = (name(&redrive.group)?, which(redrive.offsets.as_ref()));
             Ok(question(
                 redrive.shard,
@@ -333,7 +341,7 @@ fn read_management(spec: &StreamSpec, ask: Wire) -> Result<Question, Failure> {
                 Form::Moved(Moves::Redrive),
             ))
         }
-        Wire::GroupDiscard(discard) => {
+        ManageCall::GroupDiscard(discard) => {
             let (group, which) = (name(&discard.group)?, which(discard.offsets.as_ref()));
             Ok(question(
                 discard.shard,
@@ -341,7 +349,7 @@ fn read_management(spec: &StreamSpec, ask: Wire) -> Result<Question, Failure> {
                 Form::Moved(Moves::Discard),
             ))
         }
-        Wire::GroupSeek(seek) => {
+        ManageCall::GroupSeek(seek) => {
             let (group, if_new) = (name(&seek.group)?, seek.if_new);
             let to = match seek.start {
                 Start::Earliest => SeekTo::Earliest,
@@ -354,7 +362,7 @@ fn read_management(spec: &StreamSpec, ask: Wire) -> Result<Question, Failure> {
                 Form::Sought,
             ))
         }
-        Wire::GroupDescribe(describe) => {
+        ManageCall::GroupDescribe(describe) => {
             let group = name(&describe.group)?;
             Ok(question(
                 describe.shard,
@@ -362,7 +370,7 @@ fn read_management(spec: &StreamSpec, ask: Wire) -> Result<Question, Failure> {
                 Form::Described,
             ))
         }
-        Wire::GroupDelete(delete) => {
+        ManageCall::GroupDelete(delete) => {
             let group = name(&delete.group)?;
             Ok(question(
                 delete.shard,
@@ -370,7 +378,7 @@ fn read_management(spec: &StreamSpec, ask: Wire) -> Result<Question, Failure> {
                 Form::Deleted,
             ))
         }
-        Wire::GroupList(list) => {
+        ManageCall::GroupList(list) => {
             let after = list.after.as_ref().map(name).transpose()?;
             let limit = page(list.limit);
             Ok(question(
@@ -379,25 +387,20 @@ fn read_management(spec: &StreamSpec, ask: Wire) -> Result<Question, Failure> {
                 Form::Listed,
             ))
         }
-        other => read_schedule(spec, other),
     }
 }
 
 /// Decodes a call about schedules.
-#[expect(
-    clippy::wildcard_enum_match_arm,
-    reason = "dispatch sends only group and schedule calls here"
-)]
-fn read_schedule(spec: &StreamSpec, ask: Wire) -> Result<Question, Failure> {
+fn read_schedule(spec: &StreamSpec, ask: ScheduleCall) -> Result<Question, Failure> {
     match ask {
-        Wire::RecurringAdd(add) => recurring(spec, add),
-        Wire::RecurringList(list) => Ok(question(
+        ScheduleCall::RecurringAdd(add) => recurring(spec, add),
+        ScheduleCall::RecurringList(list) => Ok(question(
             list.shard,
             GroupRequest::Recurrences,
             Form::Recurrences,
         )),
-        Wire::ScheduleAdd(add) => schedule(spec, &add),
-        Wire::ScheduleCancel(cancel) => {
+        ScheduleCall::ScheduleAdd(add) => schedule(spec, &add),
+        ScheduleCall::ScheduleCancel(cancel) => {
             let id = schedule_id(&cancel.id)?;
             let shard = cancel.shard.unwrap_or(0);
             Ok(question(
@@ -406,7 +409,7 @@ fn read_schedule(spec: &StreamSpec, ask: Wire) -> Result<Question, Failure> {
                 Form::Cancelled,
             ))
         }
-        Wire::ScheduleList(list) => {
+        ScheduleCall::ScheduleList(list) => {
             let (shard, after) = match &list.cursor {
                 Some(cursor) => decode_cursor(cursor)?,
                 None => (list.shard.unwrap_or(0), None),
@@ -419,7 +422,6 @@ fn read_schedule(spec: &StreamSpec, ask: Wire) -> Result<Question, Failure> {
             };
             Ok(question(shard, ask, Form::Schedules { shard, next }))
         }
-        _ => Err(Failure::new(Code::Internal, "not a call on a group")),
     }
 }
 

@@ -2,29 +2,25 @@
 
 use std::sync::Arc;
 
-use felix_auth::Principal;
 use felix_engine::coordinator::{NativeAssignment, NativeRequest, Origin};
 use felix_model::StreamId;
-use felix_wire::error::{Code, Failure};
+use felix_wire::error::Failure;
 use felix_wire::extension::requests::{
-    Ask, List, MemberAssigned, MemberLeft, MemberListed, MemberListing, Reply,
+    List, MemberAssigned, MemberLeft, MemberListed, MemberListing, Reply,
 };
 
-use super::calls::Turn;
+use super::families::{MemberCall, Turn};
+use crate::operations::client::Client;
 use crate::operations::members::Members;
-use crate::operations::shared::Shared;
 use crate::protocol::stream::StreamState;
 
 /// Runs the calls on a separate task, so that a coordinator's failover does not delay polls or acks.
-pub(crate) fn turn(state: &StreamState, turn: Turn) {
+pub(crate) fn turn(state: &StreamState, turn: Turn<MemberCall>) {
     let Turn { names, requests } = turn;
     let id = state
         .client
         .stream_id(names.tenant(), names.namespace(), names.stream());
-    let (shared, principal) = (
-        Arc::clone(&state.conn.shared),
-        Arc::clone(&state.client.principal),
-    );
+    let client = Arc::clone(&state.client);
     let origin = Origin {
         connection: state.conn.id,
         login: state.login.id,
@@ -32,28 +28,23 @@ pub(crate) fn turn(state: &StreamState, turn: Turn) {
     tokio::spawn(async move {
         for (ask, caller) in requests {
             let outcome = match &id {
-                Ok(id) => one(&shared, &principal, id, origin, ask).await,
+                Ok(id) => one(&client, id, origin, ask).await,
                 Err(failure) => Err(failure.clone()),
             };
-            caller.answer(outcome.map_err(Into::into));
+            caller.reply(outcome);
         }
     });
 }
 
-#[expect(
-    clippy::wildcard_enum_match_arm,
-    reason = "dispatch sends only this family's calls here"
-)]
 async fn one(
-    shared: &Arc<Shared>,
-    principal: &Principal,
+    client: &Arc<Client>,
     id: &StreamId,
     origin: Origin,
-    ask: Ask,
+    ask: MemberCall,
 ) -> Result<Reply, Failure> {
-    let open = |group| Members::open(shared, principal, id, group);
+    let open = |group| Members::open(client, id, group);
     Ok(match &ask {
-        Ask::MemberJoin(ask) => {
+        MemberCall::MemberJoin(ask) => {
             let group = open(ask.group.as_str()).await?;
             let join = NativeRequest::Join {
                 session_ms: ask.session_ms.into(),
@@ -61,7 +52,7 @@ async fn one(
             let answer = group.call(ask.member.as_str(), origin, join, ask.held.iter().collect());
             Reply::MemberJoin(assigned(&group, answer.await?))
         }
-        Ask::MemberHeartbeat(ask) => {
+        MemberCall::MemberHeartbeat(ask) => {
             let group = open(ask.group.as_str()).await?;
             let beat = NativeRequest::Heartbeat {
                 generation: ask.generation,
@@ -69,7 +60,7 @@ async fn one(
             let answer = group.call(ask.member.as_str(), origin, beat, ask.held.iter().collect());
             Reply::MemberHeartbeat(assigned(&group, answer.await?))
         }
-        Ask::MemberLeave(ask) => {
+        MemberCall::MemberLeave(ask) => {
             let group = open(ask.group.as_str()).await?;
             let existed = match group
                 .call(
@@ -86,7 +77,7 @@ async fn one(
             };
             Reply::MemberLeave(MemberLeft { existed })
         }
-        Ask::MemberList(ask) => {
+        MemberCall::MemberList(ask) => {
             let members = open(ask.group.as_str()).await?.list().into_iter();
             let members = members.map(|(member, shards, silent_ms)| MemberListing {
                 member: member.as_str().into(),
@@ -97,7 +88,6 @@ async fn one(
                 members: List::build(members).unwrap_or_default(),
             })
         }
-        _ => return Err(Failure::new(Code::Internal, "not a call about members")),
     })
 }
 

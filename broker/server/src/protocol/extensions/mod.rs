@@ -3,6 +3,7 @@
 pub(super) mod caches;
 pub(crate) mod calls;
 pub(super) mod commits;
+pub(crate) mod families;
 mod group_replies;
 pub(super) mod groups;
 pub(crate) mod kafka_groups;

@@ -1,75 +1,59 @@
-//! Serves the published protocol's JSON requests for caches and counters, one at a time.
+//! Serves the published protocol's JSON requests for caches and counters, one at a time. Each becomes the call of the
+//! `requests` extension that does the same.
 
-use bytes::Bytes;
-use felix_engine::cache::{CacheAnswer, CacheOp, Condition, Found, Tell};
-use felix_model::Offset;
-use felix_wire::error::{Code, Failure};
+use felix_wire::error::Failure;
+use felix_wire::extension::requests::{self as call, Condition};
+use felix_wire::extension::{Refused, VERSION_MISMATCH};
 use felix_wire::message::{
     CacheCondition, CacheConditionResult, CacheDelete, CacheDeleteIf, CacheGet, CacheOk, CachePut,
     CachePutIf, CacheValue, CounterAdd, CounterGet, CounterValue, Message,
 };
 use felix_wire::negotiate::Features;
+use felix_wire::publish::Names;
 
-use crate::operations::cache;
-use crate::operations::permissions::check_cache;
+use crate::operations::cache::{self, KeyCall};
+use crate::operations::client::bad_name;
 use crate::protocol::stream::StreamState;
 
 type Answered = Result<Message, Failure>;
 
-/// A cache's tenant, namespace and name, as given in a request.
-type Names<'a> = (&'a str, &'a str, &'a str);
-
-/// Runs one operation and waits for its outcome, so that the stream's answers keep the order of its requests.
-async fn one(
+/// Makes one call and waits for its reply, so that the stream's answers keep the order of its requests.
+async fn one<A: KeyCall>(
     state: &StreamState,
-    (tenant, namespace, cache): Names<'_>,
-    op: CacheOp,
-) -> Result<CacheAnswer, Failure> {
-    let client = &state.client;
-    let id = client.cache_id(tenant, namespace, cache)?;
-    check_cache(&client.principal, &id, &op)?;
-    let handle = client.cache(&id).await?;
-    cache::charge(client, &id, &op)?;
-    cache::one(client, &handle, op).await
-}
-
-/// The error for an answer that does not match the operation.
-fn mismatched_answer() -> Failure {
-    Failure::new(
-        Code::Internal,
-        "the cache's answer does not match the request",
-    )
-}
-
-fn bytes(text: String) -> Bytes {
-    Bytes::from(text.into_bytes())
+    [tenant, namespace, cache]: [&str; 3],
+    ask: A,
+) -> Result<A::Reply, Refused> {
+    state.client.check_tenant(tenant)?;
+    let names = Names::new(tenant, namespace, cache).map_err(|error| bad_name(&error))?;
+    cache::one(&state.client, &names, ask).await
 }
 
 pub(super) async fn put(state: &StreamState, ask: CachePut) -> Answered {
-    let op = CacheOp::Put {
-        key: bytes(ask.key),
+    let put = call::CachePut {
+        key: ask.key.into(),
         value: ask.value,
         ttl_ms: ask.ttl_ms,
         condition: None,
     };
-    one(state, (&ask.tenant_id, &ask.namespace, &ask.cache), op).await?;
+    let stored = one(state, [&ask.tenant_id, &ask.namespace, &ask.cache], put).await;
+    stored.map_err(|it| it.failure)?;
     let request_id = ask.request_id.unwrap_or_default();
     Ok(CacheOk { request_id }.into())
 }
 
 pub(super) async fn get(state: &StreamState, ask: CacheGet) -> Answered {
-    let op = CacheOp::Get {
-        key: Bytes::copy_from_slice(ask.key.as_bytes()),
+    let get = call::CacheGet {
+        key: ask.key.as_str().into(),
     };
-    let names = (&*ask.tenant_id, &*ask.namespace, &*ask.cache);
-    let CacheAnswer::Value(found) = one(state, names, op).await? else {
-        return Err(mismatched_answer());
-    };
+    let got = one(state, [&ask.tenant_id, &ask.namespace, &ask.cache], get).await;
+    let entry = got.map_err(|it| it.failure)?.entry;
     let tells_version = state.peer.features.contains(Features::CACHE_CONDITIONAL);
-    let version = found.as_ref().filter(|_| tells_version);
     Ok(CacheValue {
-        version: version.map(|found| found.version.0),
-        value: value(found),
+        version: entry
+            .as_ref()
+            .filter(|_| tells_version)
+            .map(|it| it.version),
+        value: entry.map(|it| it.value),
         tenant_id: ask.tenant_id,
         namespace: ask.namespace,
         cache: ask.cache,
@@ -80,18 +64,16 @@ pub(super) async fn get(state: &StreamState, ask: CacheGet) -> Answered {
 }
 
 pub(super) async fn delete(state: &StreamState, ask: CacheDelete) -> Answered {
-    let op = CacheOp::Delete {
-        key: Bytes::copy_from_slice(ask.key.as_bytes()),
+    let delete = call::CacheDelete {
+        key: ask.key.as_str().into(),
         version: None,
-        tell: Tell::Removed,
+        want_value: true,
     };
-    let names = (&*ask.tenant_id, &*ask.namespace, &*ask.cache);
-    let CacheAnswer::Deleted(found) = one(state, names, op).await? else {
-        return Err(mismatched_answer());
-    };
+    let deleted = one(state, [&ask.tenant_id, &ask.namespace, &ask.cache], delete).await;
+    let removed = deleted.map_err(|it| it.failure)?.removed;
     Ok(CacheValue {
         version: None,
-        value: value(found),
+        value: removed.map(|it| it.value),
         tenant_id: ask.tenant_id,
         namespace: ask.namespace,
         cache: ask.cache,
@@ -101,82 +83,66 @@ pub(super) async fn delete(state: &StreamState, ask: CacheDelete) -> Answered {
     .into())
 }
 
-fn value(found: Option<Found>) -> Option<Bytes> {
-    found.and_then(|found| found.value)
-}
-
 pub(super) async fn put_if(state: &StreamState, ask: CachePutIf) -> Answered {
-    let condition = match ask.condition {
-        CacheCondition::Absent => Condition::Absent,
-        CacheCondition::Version(version) => Condition::Version(Offset(version)),
-    };
-    let op = CacheOp::Put {
-        key: bytes(ask.key),
+    let put = call::CachePut {
+        key: ask.key.into(),
         value: ask.value,
         ttl_ms: ask.ttl_ms,
-        condition: Some(condition),
+        condition: Some(match ask.condition {
+            CacheCondition::Absent => Condition::Absent,
+            CacheCondition::Version(version) => Condition::Version(version),
+        }),
     };
-    let names = (&*ask.tenant_id, &*ask.namespace, &*ask.cache);
-    conditional(&one(state, names, op).await?, ask.request_id)
+    let stored = one(state, [&ask.tenant_id, &ask.namespace, &ask.cache], put).await;
+    conditional(stored.map(|it| Some(it.version)), ask.request_id)
 }
 
 pub(super) async fn delete_if(state: &StreamState, ask: CacheDeleteIf) -> Answered {
-    let op = CacheOp::Delete {
-        key: bytes(ask.key),
-        version: Some(Offset(ask.version)),
-        tell: Tell::Done,
+    let delete = call::CacheDelete {
+        key: ask.key.into(),
+        version: Some(ask.version),
+        want_value: false,
     };
-    let names = (&*ask.tenant_id, &*ask.namespace, &*ask.cache);
-    conditional(&one(state, names, op).await?, ask.request_id)
+    let deleted = one(state, [&ask.tenant_id, &ask.namespace, &ask.cache], delete).await;
+    conditional(deleted.map(|_| None), ask.request_id)
 }
 
-fn conditional(answer: &CacheAnswer, request_id: u64) -> Answered {
-    let (applied, version) = match answer {
-        CacheAnswer::Put { version } => (true, Some(*version)),
-        CacheAnswer::Deleted(_) => (true, None),
-        CacheAnswer::Unmet { current } => (false, *current),
-        CacheAnswer::Value(_)
-        | CacheAnswer::Page { .. }
-        | CacheAnswer::Transaction(_)
-        | CacheAnswer::Counters { .. }
-        | CacheAnswer::Sum { .. } => {
-            return Err(mismatched_answer());
-        }
+/// `written` holds the key's new version, if it has one.
+fn conditional(written: Result<Option<u64>, Refused>, request_id: u64) -> Answered {
+    let applied = written.is_ok();
+    let version = match written {
+        Ok(version) => version,
+        Err(refused) if refused.failure.reason() == Some(VERSION_MISMATCH) => refused.number,
+        Err(refused) => return Err(refused.failure),
     };
     Ok(CacheConditionResult {
         applied,
-        version: version.map(|version| version.0),
+        version,
         request_id,
     }
     .into())
 }
 
 pub(super) async fn counter_add(state: &StreamState, ask: CounterAdd) -> Answered {
-    let op = CacheOp::Add {
-        key: bytes(ask.key),
+    let add = call::CounterAdd {
+        key: ask.key.into(),
         delta: ask.delta,
-        id: None,
+        once: None,
         ttl_ms: None,
     };
-    let names = (&*ask.tenant_id, &*ask.namespace, &*ask.cache);
-    sum(&one(state, names, op).await?, ask.request_id)
+    let added = one(state, [&ask.tenant_id, &ask.namespace, &ask.cache], add).await;
+    sum(added, ask.request_id)
 }
 
 pub(super) async fn counter_get(state: &StreamState, ask: CounterGet) -> Answered {
-    let op = CacheOp::Sum {
-        key: bytes(ask.key),
+    let get = call::CounterGet {
+        key: ask.key.into(),
     };
-    let names = (&*ask.tenant_id, &*ask.namespace, &*ask.cache);
-    sum(&one(state, names, op).await?, ask.request_id)
+    let got = one(state, [&ask.tenant_id, &ask.namespace, &ask.cache], get).await;
+    sum(got, ask.request_id)
 }
 
-fn sum(answer: &CacheAnswer, request_id: u64) -> Answered {
-    let CacheAnswer::Sum { sum, .. } = answer else {
-        return Err(mismatched_answer());
-    };
-    Ok(CounterValue {
-        value: *sum,
-        request_id,
-    }
-    .into())
+fn sum(reply: Result<call::CounterValue, Refused>, request_id: u64) -> Answered {
+    let value = reply.map_err(|it| it.failure)?.value;
+    Ok(CounterValue { value, request_id }.into())
 }

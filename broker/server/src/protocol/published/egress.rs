@@ -6,112 +6,23 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use felix_engine::{CloseReason, ReaderEnd, ReaderId, Start, SubscribeRefused};
+use felix_engine::{CloseReason, ReaderEnd};
 use felix_model::Offset;
 use felix_wire::error::{Code, Failure};
-use felix_wire::message::{CursorReason, EventStreamHello, Message, SubscribeCursorError};
+use felix_wire::message::{EventStreamHello, Message};
 use felix_wire::negotiate::{Ending, Peer};
 
 use crate::errors::unreadable_at;
-use crate::limits::PULL_BYTES;
 use crate::logs::cluster::ShardKey;
-use crate::logs::driver::Driver;
-use crate::logs::mailbox::{Delivery, Mailbox, ReaderEvent};
+use crate::logs::mailbox::{Delivery, ReaderEvent};
 use crate::logs::readers::Readable;
+use crate::operations::reader::Reader;
 use crate::protocol::connection::{Conn, OpenSubscription};
 use crate::protocol::event_stream::{Barred, ReadAccess, moved, write_ending, write_until_revoked};
 use crate::protocol::link::{ClientGone, SendStream};
 
 /// How long to wait for the client to allow another stream. The published Felix clients allow a thousand in advance.
 const EVENT_STREAM_WAIT: Duration = Duration::from_secs(5);
-
-/// Why a subscription or a watch did not start.
-pub(super) enum NotStarted {
-    Failed(Failure),
-    Cursor(SubscribeCursorError),
-}
-
-impl From<Failure> for NotStarted {
-    fn from(failure: Failure) -> Self {
-        Self::Failed(failure)
-    }
-}
-
-impl NotStarted {
-    /// Converts a shard's refusal. `closed` builds the error for a shard that has closed.
-    pub(super) fn of(
-        why: SubscribeRefused,
-        start: Start,
-        closed: fn(CloseReason) -> Failure,
-    ) -> Self {
-        let requested = match start {
-            Start::Offset(offset) => offset.0,
-            Start::Latest | Start::Earliest => 0,
-        };
-        let cursor = |reason, available: Offset| {
-            Self::Cursor(SubscribeCursorError {
-                reason,
-                requested,
-                available: available.0,
-                trim_headers: None,
-            })
-        };
-        match why {
-            SubscribeRefused::TooOld { oldest } => cursor(CursorReason::TooOld, oldest),
-            SubscribeRefused::InFuture { next } => cursor(CursorReason::InFuture, next),
-            SubscribeRefused::TooManyReaders { .. } => {
-                Failure::new(Code::LimitExceeded, why.to_string())
-                    .with_reason("subscriptions")
-                    .into()
-            }
-            SubscribeRefused::Duplicate => Failure::new(Code::Internal, why.to_string()).into(),
-            SubscribeRefused::Closed { reason } => closed(reason).into(),
-        }
-    }
-}
-
-/// A reader of a shard. Dropping it unsubscribes.
-pub(super) struct Reader<M: Readable> {
-    pub(super) actor: Arc<Driver<M>>,
-    pub(super) id: ReaderId,
-    mailbox: Arc<Mailbox>,
-    /// All offsets below this one were delivered.
-    pub(super) position: Offset,
-    /// The end of the committed log when the reader was attached.
-    pub(super) live: Offset,
-}
-
-impl<M: Readable> Reader<M> {
-    pub(super) async fn attach(
-        actor: &Arc<Driver<M>>,
-        start: Start,
-    ) -> Result<Self, SubscribeRefused> {
-        let (id, mailbox) = actor.subscribe(start);
-        let mut reader = Self {
-            actor: Arc::clone(actor),
-            id,
-            mailbox,
-            position: Offset::ZERO,
-            live: Offset::ZERO,
-        };
-        (reader.position, reader.live) = match reader.mailbox.take().await {
-            ReaderEvent::Subscribed { start, live } => (start, live),
-            ReaderEvent::Refused(why) => return Err(why),
-            // A shard answers the subscribe request before it sends either of these events.
-            ReaderEvent::Deliver(_) | ReaderEvent::Ended(_) => {
-                let reason = CloseReason::Reopening;
-                return Err(SubscribeRefused::Closed { reason });
-            }
-        };
-        Ok(reader)
-    }
-}
-
-impl<M: Readable> Drop for Reader<M> {
-    fn drop(&mut self) {
-        self.actor.unsubscribe(self.id, &self.mailbox);
-    }
-}
 
 /// Opens the event stream. Call this after the last step that can fail, or the client may see a stream without its
 /// first frame.
@@ -177,14 +88,14 @@ impl<M: Readable> Egress<M> {
         let login_changed = login.changed();
         tokio::pin!(login_changed);
         loop {
-            self.reader.actor.pull(self.reader.id, PULL_BYTES);
+            self.reader.pull();
             let event = loop {
                 if let Err(barred) = self.access.check() {
                     return self.barred(barred);
                 }
                 tokio::select! {
                     biased;
-                    event = self.reader.mailbox.take() => break event,
+                    event = self.reader.next() => break event,
                     () = &mut login_changed => login_changed.set(login.changed()),
                     () = &mut stopped => return Stop::Silent,
                 }

@@ -14,8 +14,8 @@ use felix_wire::message::{
 use felix_wire::negotiate::{Features, Peer};
 
 use crate::logs::leadership::Leadership;
+use crate::operations::batches::micros;
 use crate::operations::group::{self, holder};
-use crate::protocol::events::micros;
 use crate::protocol::group_errors::{refused, unsettled};
 use crate::protocol::stream::StreamState;
 

@@ -4,8 +4,6 @@ mod caches;
 mod commits;
 mod egress;
 mod groups;
-mod inspect;
-mod reads;
 mod subscribe;
 mod trim;
 mod watch;
@@ -19,7 +17,7 @@ use felix_wire::error::{Code, Failure};
 use felix_wire::extension::Extension;
 use felix_wire::message::{
     BrokerAddress, CacheShardsView, Message, ObjectKind, ProducerInitOk, PublishBatch,
-    PublishIdempotent, PublishIf, PublishOne, ShardOwner, ShardOwners, ShardOwnersView,
+    PublishIdempotent, PublishIf, PublishOne, ShardOwner, ShardOwners, ShardOwnersView, StreamRead,
     StreamShardsView, TopologyView,
 };
 use felix_wire::publish::Producer;
@@ -27,9 +25,10 @@ use felix_wire::publish::Producer;
 use super::publish::{Reply, json_reply, publish};
 use super::stream::StreamState;
 use crate::logs::cluster::{Cluster, ShardKey};
-use crate::logs::open_failed::OpenFailed;
 use crate::operations::client::StreamName;
 use crate::operations::records::{Content, Publish, producer_id};
+use crate::operations::submit::{Target, check_led};
+use crate::operations::{inspect, read};
 
 /// Carries out a request.
 #[expect(
@@ -103,10 +102,10 @@ pub(crate) async fn answer(state: &mut StreamState, message: Message) {
             subscribe::subscribe(state, ask).await;
             Ok(None)
         }
-        Message::OffsetForTime(ask) => reads::offset_for_time(state, ask).await.map(Some),
-        Message::StreamRead(ask) => reads::stream_read(state, ask).await.map(Some),
-        Message::ShardInspect(ask) => inspect::shard(state, ask).await.map(Some),
-        Message::SubscriptionsList(ask) => inspect::subscriptions(state, &ask).map(Some),
+        Message::OffsetForTime(ask) => read::offset_for_time(&state.client, ask).await.map(Some),
+        Message::StreamRead(ask) => stream_read(state, ask).await.map(Some),
+        Message::ShardInspect(ask) => inspect::shard(&state.client, ask).await.map(Some),
+        Message::SubscriptionsList(ask) => inspect::subscriptions(&state.client, &ask).map(Some),
         Message::Commit(ask) => commits::commit(state, ask).await.map(Some),
         Message::StateGet(ask) => commits::state_get(state, ask).await.map(Some),
         Message::CachePut(ask) => caches::put(state, ask).await.map(Some),
@@ -211,15 +210,28 @@ async fn publish_if(state: &mut StreamState, batch: PublishIf) -> Answered {
         || spec.routing.shard(request.key.as_deref(), spec.shards),
         ShardIndex,
     );
-    if let Ok(handle) = handle
+    if let Ok(handle) = &handle
         && shard.0 < spec.shards
-        && let Err(error @ OpenFailed::NotServed(_)) =
-            state.conn.shared.shards.open(&handle, shard).await
     {
-        return Err(error.into());
+        let client = &state.client;
+        check_led(Target {
+            client,
+            handle,
+            shard,
+        })
+        .await?;
     }
     publish(state, name(), request, reply).await;
     Ok(None)
+}
+
+async fn stream_read(state: &StreamState, ask: StreamRead) -> Result<Message, Failure> {
+    let id = (state.client).stream_id(&ask.tenant_id, &ask.namespace, &ask.stream)?;
+    let mut answer = read::read_page(&state.client, &id, &ask).await?;
+    if let Message::SubscribeCursorError(error) = &mut answer {
+        trim::explain(state, &id, ask.shard, error).await;
+    }
+    Ok(answer)
 }
 
 fn json(payloads: felix_model::Payloads, key: Option<bytes::Bytes>, shard: Option<u32>) -> Publish {

@@ -3,23 +3,21 @@
 use std::sync::Arc;
 
 use felix_auth::Action;
-use felix_engine::Start;
-use felix_model::{Offset, ShardIndex, StreamId};
-use felix_wire::error::Failure;
+use felix_model::ShardIndex;
 use felix_wire::extension::Extension;
 use felix_wire::flags::Flags;
-use felix_wire::message;
 use felix_wire::message::{
-    LogReset, Message, ResetCause, StreamDeleted, Subscribe, Subscribed, SubscriptionLagged,
+    LogReset, Message, StreamDeleted, Subscribe, Subscribed, SubscriptionLagged,
 };
 use felix_wire::negotiate::Ending;
 
-use super::egress::{Egress, NotStarted, Reader, Stop, open_event_stream};
-use crate::errors::closed;
+use super::egress::{Egress, Stop, open_event_stream};
 use crate::logs::spec::Spec;
-use crate::logs::stream::shard::{Stream, StreamActor};
-use crate::logs::stream::{Kind, StreamSpec};
+use crate::logs::stream::Kind;
+use crate::logs::stream::shard::Stream;
 use crate::operations::permissions::check_stream;
+use crate::operations::reader::NotStarted;
+use crate::operations::subscribe::ReadShard;
 use crate::operations::subscriptions::Listing;
 use crate::protocol::event_stream::ReadAccess;
 use crate::protocol::events::{Form, frames};
@@ -45,18 +43,6 @@ pub(crate) async fn subscribe(state: &StreamState, ask: Subscribe) {
     }
 }
 
-/// Opens the shard that a read request names.
-pub(crate) async fn open_shard(
-    state: &StreamState,
-    id: &StreamId,
-    shard: u32,
-) -> Result<(Arc<StreamSpec>, Arc<StreamActor>), Failure> {
-    let shared = &state.conn.shared;
-    let handle = shared.stream(id, &state.client.principal).await?;
-    let actor = shared.shards.open(&handle, handle.index(shard)?).await?;
-    Ok((handle.spec(), actor))
-}
-
 async fn begin(
     state: &StreamState,
     ask: &Subscribe,
@@ -65,34 +51,14 @@ async fn begin(
     let id = state
         .client
         .stream_id(&ask.tenant_id, &ask.namespace, &ask.stream)?;
-    check_stream(&state.client.principal, Action::StreamSubscribe, &id)?;
     let shard = ask.shard.unwrap_or(0);
-    let (spec, actor) = open_shard(state, &id, shard).await?;
+    let opened = ReadShard::open(&state.client, &id, shard).await?;
+    let spec = &opened.spec;
     let open =
         conn.open_subscription(&state.client.used, state.client.user(id.namespace.as_str()))?;
-    let mut start = match ask.start.unwrap_or(message::Start::Latest) {
-        message::Start::Latest => Start::Latest,
-        message::Start::Earliest => Start::Earliest,
-        message::Start::Offset(offset) => Start::Offset(Offset(offset)),
-    };
     let positions = state.peer.extensions.contains(Extension::Positions);
-    let log = positions.then(|| actor.log_id(spec.incarnation));
-    let mut reset = None;
-    if let (Some(log), Some(known), Start::Offset(offset)) = (log, ask.log, start) {
-        reset = actor.check_position(log, (known, offset)).await?;
-        start = match reset {
-            // Ask for the earliest record instead of an offset, because retention may move the start before the reader
-            // attaches.
-            Some(LogReset {
-                cause: ResetCause::Recreated,
-                ..
-            }) => Start::Earliest,
-            Some(reset) => Start::Offset(Offset(reset.offset)),
-            None => start,
-        };
-    }
-    let reader = Reader::attach(&actor, start).await;
-    let reader = reader.map_err(|why| NotStarted::of(why, start, closed))?;
+    let log = positions.then(|| opened.log_id());
+    let (reader, reset) = opened.attach(ask, log).await?;
     let (start, live) = (reader.position, reader.live);
     let send = open_event_stream(conn).await?;
     let durable = matches!(spec.kind, Kind::Durable { .. });
@@ -101,9 +67,8 @@ async fn begin(
         &conn.shared,
         (conn.id, conn.remote),
         &state.client.principal,
-        (&spec, shard),
-        &reader.actor,
-        (reader.id, start),
+        (spec, shard),
+        &reader,
     );
     let subscription_id = listing.id();
     let answer = Subscribed {

@@ -15,7 +15,7 @@ pub(super) async fn trim_before(state: &StreamState, ask: TrimBefore) -> Result<
     let id = state
         .client
         .stream_id(&ask.tenant_id, &ask.namespace, &ask.stream)?;
-    let trim = Trim::admit(&state.conn.shared, &state.client.principal, &id, ask.shard).await?;
+    let trim = Trim::admit(&state.client, &id, ask.shard).await?;
     let (before, expected, request_id) = (
         Offset(ask.before),
         Offset(ask.expected_offset),

@@ -6,29 +6,7 @@ use felix_model::forms::Keyed;
 use felix_model::{BatchRefused, Offset, Records, TimeMs};
 use felix_wire::message::{CacheEvent, Message};
 
-/// Which keys are watched.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Filter {
-    Key(Bytes),
-    Prefix(Bytes),
-}
-
-impl Filter {
-    pub(super) fn holds(&self, key: &[u8]) -> bool {
-        match self {
-            Self::Key(watched) => watched == key,
-            Self::Prefix(prefix) => key.starts_with(prefix),
-        }
-    }
-
-    /// The prefix that all watched keys share.
-    pub(super) fn prefix(&self) -> &[u8] {
-        match self {
-            Self::Key(key) => key,
-            Self::Prefix(prefix) => prefix,
-        }
-    }
-}
+use crate::operations::watch::Filter;
 
 /// Appends the events of a batch, starting at `from`. Watches do not see counters.
 ///

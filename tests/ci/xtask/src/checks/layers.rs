@@ -42,6 +42,23 @@ pub(crate) fn imports_point_down(tree: &Tree) -> Vec<Complaint> {
     found
 }
 
+/// Refuses a shard's actor in `protocol`, which must leave opening a shard and taking a turn to `operations`.
+pub(crate) fn protocol_names_no_actor(tree: &Tree) -> Vec<Complaint> {
+    let mut found = Vec::new();
+    for (path, text) in tree.ending(".rs") {
+        if !path.starts_with(&format!("{BROKER}protocol/")) {
+            continue;
+        }
+        for (at, name) in tokens(&Source::scan(text).code) {
+            if name.ends_with("Actor") || name == "Driver" {
+                let what = format!("`protocol` names `{name}`; move this code to `operations`");
+                found.push(Complaint::new(path, line_of(text, at), what));
+            }
+        }
+    }
+    found
+}
+
 fn rank(module: &str) -> usize {
     let position = LAYERS.iter().position(|layer| *layer == module);
     position.unwrap_or(LAYERS.len())
@@ -108,6 +125,18 @@ fn tokens(code: &str) -> Vec<(usize, &str)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_actor_is_refused_only_in_the_code_of_protocol() {
+        for (file, code, refused) in [
+            ("protocol/a.rs", "fn f(shard: &Driver<CacheActor>) {}", 2),
+            ("protocol/a.rs", "// The StreamActor answers.", 0),
+            ("operations/a.rs", "use crate::logs::StreamActor;", 0),
+        ] {
+            let tree = Tree::of(&[(&format!("{BROKER}{file}"), code)]);
+            assert_eq!(protocol_names_no_actor(&tree).len(), refused, "{code}");
+        }
+    }
 
     #[test]
     fn only_imports_of_higher_layers_are_refused() {

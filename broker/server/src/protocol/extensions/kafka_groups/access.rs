@@ -8,9 +8,10 @@ use felix_wire::error::{Code, Failure};
 use felix_wire::extension::raw::RawError;
 use felix_wire::extension::requests::Text;
 
-use crate::logs::coordinator::CoordinatorShard;
+use crate::logs::coordinator::{CoordinatorShard, shard_of};
 use crate::operations::client::Client;
-use crate::protocol::extensions::raw::shards::failure;
+use crate::operations::coordinators;
+use crate::operations::raw::shards::failure;
 
 /// The longest name of a group, a member or an instance, as in Kafka's logs.
 pub(super) const NAME_BYTES_MAX: usize = 255;
@@ -58,12 +59,12 @@ pub(crate) fn allow(client: &Client, group: &Text, action: Action) -> Result<Gro
 
 /// Like [`allow`], but also waits for the group's coordinator.
 pub(super) async fn coordinator(
-    client: &Client,
+    client: &Arc<Client>,
     group: &Text,
     action: Action,
 ) -> Result<Group, Failure> {
-    let (shared, id) = (&client.shared, allow(client, group, action)?);
-    let coordinator = shared.coordinators.of_group(&shared.shards, &id).await;
+    let id = allow(client, group, action)?;
+    let coordinator = coordinators::of_shard(client, shard_of(&id)).await;
     Ok((id, coordinator.map_err(no_coordinator)?))
 }
 

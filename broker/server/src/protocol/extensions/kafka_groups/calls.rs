@@ -10,135 +10,94 @@ use felix_engine::membership::{
 };
 use felix_wire::error::{Code, Failure};
 use felix_wire::extension::raw::{ConsumerHeartbeat, KafkaJoin, KafkaSync, RawError};
-use felix_wire::extension::requests::{Ask, List, Reply as WireReply, Text};
+use felix_wire::extension::requests::{List, Reply as WireReply, Text};
 
 use super::access::{Group, NAME_BYTES_MAX, allow, no_coordinator};
 use super::answers::{Parked, held, not_held, refuse_join};
 use super::pattern::{READS_MAX, resolve};
 use super::topics::Topics;
 use super::{describe, offsets};
-use crate::logs::coordinator::{OPTIONS, shard_of};
-use crate::logs::stream::shard::StreamActor;
-use crate::logs::stream::{StreamSpec, Streams};
+use crate::logs::coordinator::{CoordinatorShard, OPTIONS, shard_of};
 use crate::operations::client::Client;
-use crate::operations::shared::Shared;
-use crate::operations::submit::{Request, Target, submit};
-use crate::protocol::extensions::calls::{Caller, Turn};
+use crate::operations::coordinators::{self, Coordinated};
+use crate::protocol::extensions::calls::Caller;
+use crate::protocol::extensions::families::{KafkaGroupCall, ManyGroupsCall, OneGroupCall, Turn};
 
 /// The most assignment protocols that one join may offer. Clients offer only a handful, and the coordinator compares
 /// them in quadratic time.
 const PROTOCOLS_MAX: usize = 100;
 
 /// Submits the calls that were read together. Calls for one group keep their order.
-pub(crate) async fn calls(client: &Arc<Client>, turn: Turn) {
-    for (ask, caller) in turn.requests {
+pub(crate) async fn calls(client: &Arc<Client>, turn: Turn<KafkaGroupCall>) {
+    for (call, caller) in turn.requests {
         if let Err(failure) = client.check_tenant(turn.names.tenant()) {
             caller.fail(failure);
             continue;
         }
-        match group_of(&ask).map(|(group, action)| allow(client, group, action)) {
-            Some(Ok(id)) => {
-                let handle = client.shared.coordinators.handle(&client.shared.shards);
-                let shard = shard_of(&id);
-                submit(
-                    Target {
-                        client,
-                        handle,
-                        shard,
-                    },
-                    Call { id, ask, caller },
-                )
-                .await;
+        match call {
+            KafkaGroupCall::One(ask) => {
+                let (group, action) = group_of(&ask);
+                match allow(client, group, action) {
+                    Ok(id) => {
+                        coordinators::submit(client, shard_of(&id), Call { id, ask, caller }).await
+                    }
+                    Err(failure) => caller.fail(failure),
+                }
             }
-            Some(Err(failure)) => caller.fail(failure),
-            None => drop(tokio::spawn(across_groups(Arc::clone(client), ask, caller))),
+            KafkaGroupCall::Many(ask) => {
+                drop(tokio::spawn(across_groups(Arc::clone(client), ask, caller)))
+            }
         }
     }
 }
 
-/// Returns the group that a call names and the permission that the call needs, if it names exactly one group.
-#[expect(
-    clippy::wildcard_enum_match_arm,
-    reason = "other calls name no single group"
-)]
-fn group_of(ask: &Ask) -> Option<(&Text, Action)> {
+/// Returns the group that a call names, and the permission that the call needs.
+fn group_of(ask: &OneGroupCall) -> (&Text, Action) {
     let group = match ask {
-        Ask::KafkaForget(ask) => return Some((&ask.group, Action::GroupManage)),
-        Ask::KafkaOffsets(ask) => return Some((&ask.group, Action::KafkaDescribe)),
-        Ask::PatternHeartbeat(ask) => &ask.heartbeat.group,
-        Ask::KafkaJoin(ask) => &ask.group,
-        Ask::KafkaSync(ask) => &ask.group,
-        Ask::KafkaHeartbeat(ask) => &ask.group,
-        Ask::KafkaLeave(ask) => &ask.group,
-        Ask::KafkaCommit(ask) => &ask.group,
-        Ask::TransactionOffsets(ask) => &ask.group,
-        Ask::ConsumerHeartbeat(ask) => &ask.group,
-        _ => return None,
+        OneGroupCall::KafkaForget(ask) => return (&ask.group, Action::GroupManage),
+        OneGroupCall::KafkaOffsets(ask) => return (&ask.group, Action::KafkaDescribe),
+        OneGroupCall::PatternHeartbeat(ask) => &ask.heartbeat.group,
+        OneGroupCall::KafkaJoin(ask) => &ask.group,
+        OneGroupCall::KafkaSync(ask) => &ask.group,
+        OneGroupCall::KafkaHeartbeat(ask) => &ask.group,
+        OneGroupCall::KafkaLeave(ask) => &ask.group,
+        OneGroupCall::KafkaCommit(ask) => &ask.group,
+        OneGroupCall::TransactionOffsets(ask) => &ask.group,
+        OneGroupCall::ConsumerHeartbeat(ask) => &ask.group,
     };
-    Some((group, Action::GroupConsume))
+    (group, Action::GroupConsume)
 }
 
-#[expect(
-    clippy::wildcard_enum_match_arm,
-    reason = "dispatch sends only this family's calls here"
-)]
-async fn across_groups(client: Arc<Client>, ask: Ask, caller: Caller) {
+async fn across_groups(client: Arc<Client>, ask: ManyGroupsCall, caller: Caller) {
     match ask {
-        Ask::KafkaDelete(ask) => {
-            // The deletion must not overtake an earlier leave or offset commit that still waits for its shard.
-            client.router.settle().await;
+        ManyGroupsCall::KafkaDelete(ask) => {
             offsets::delete(&client, &ask.groups, caller).await;
         }
-        Ask::KafkaDescribe(ask) => describe::describe(&client, &ask.groups, caller).await,
-        Ask::KafkaList(ask) => describe::list_groups(&client, &ask, caller).await,
-        Ask::ConsumerDescribe(ask) => {
+        ManyGroupsCall::KafkaDescribe(ask) => {
+            describe::describe(&client, &ask.groups, caller).await
+        }
+        ManyGroupsCall::KafkaList(ask) => describe::list_groups(&client, &ask, caller).await,
+        ManyGroupsCall::ConsumerDescribe(ask) => {
             describe::describe_consumers(&client, &ask.groups, caller).await
         }
-        _ => caller.fail(Failure::new(
-            Code::Internal,
-            "the call is not a Kafka group call",
-        )),
     }
 }
 
 /// A call for one group.
 struct Call {
     id: GroupId,
-    ask: Ask,
+    ask: OneGroupCall,
     caller: Caller,
 }
 
-impl Request for Call {
-    type Spec = StreamSpec;
-
-    fn registry(shared: &Shared) -> &Arc<Streams> {
-        &shared.shards
-    }
-
-    /// Estimates the memory that the call holds. The call keeps its whole frame in memory, but the
-    /// frame's size is not known here.
-    fn bytes(&self) -> usize {
-        64 * 1024
-    }
-
-    #[expect(
-        clippy::wildcard_enum_match_arm,
-        reason = "`group_of` lets no other call through"
-    )]
-    async fn serve(self, to: Target<'_, StreamSpec>, actor: &Arc<StreamActor>) {
-        let (client, shared, caller) = (to.client, &to.client.shared, self.caller);
-        let group = match shared
-            .coordinators
-            .of_open_shard(&shared.shards, to.shard, actor)
-            .await
-        {
-            Ok(coordinator) => (self.id, coordinator),
-            Err(failure) => return caller.fail(no_coordinator(failure)),
-        };
+impl Coordinated for Call {
+    async fn serve(self, client: &Client, coordinator: Arc<CoordinatorShard>) {
+        let caller = self.caller;
+        let group = (self.id, coordinator);
         match self.ask {
-            Ask::KafkaJoin(ask) => join(client, &group, &ask, caller),
-            Ask::KafkaSync(ask) => sync(client, &group, &ask, caller),
-            Ask::KafkaHeartbeat(ask) => {
+            OneGroupCall::KafkaJoin(ask) => join(client, &group, &ask, caller),
+            OneGroupCall::KafkaSync(ask) => sync(client, &group, &ask, caller),
+            OneGroupCall::KafkaHeartbeat(ask) => {
                 let who = who(&ask.member, ask.instance.as_ref());
                 let generation = generation(ask.generation);
                 let input = |ticket| ClassicInput::Beat {
@@ -148,23 +107,24 @@ impl Request for Call {
                 };
                 classic(client, &group, Parked::Beat, caller, input);
             }
-            Ask::KafkaLeave(ask) => {
+            OneGroupCall::KafkaLeave(ask) => {
                 let members = ask.members.iter();
                 let members = members.map(|it| who(&it.member, it.instance.as_ref()));
                 let members = members.collect();
                 let input = |ticket| ClassicInput::Leave { ticket, members };
                 classic(client, &group, Parked::Leave, caller, input);
             }
-            Ask::KafkaCommit(ask) => offsets::commit(client, group, &ask, caller).await,
-            Ask::TransactionOffsets(ask) => {
+            OneGroupCall::KafkaCommit(ask) => offsets::commit(client, group, &ask, caller).await,
+            OneGroupCall::TransactionOffsets(ask) => {
                 offsets::commit_in_transaction(client, group, ask, caller).await;
             }
-            Ask::KafkaOffsets(ask) => offsets::fetch(client, group, &ask, caller).await,
-            Ask::KafkaForget(ask) => offsets::forget(client, group, &ask, caller).await,
-            Ask::ConsumerHeartbeat(ask) => heartbeat(client, group, &ask, None, caller),
-            Ask::PatternHeartbeat(ask) => {
+            OneGroupCall::KafkaOffsets(ask) => offsets::fetch(client, group, &ask, caller).await,
+            OneGroupCall::KafkaForget(ask) => offsets::forget(client, group, &ask, caller).await,
+            OneGroupCall::ConsumerHeartbeat(ask) => heartbeat(client, group, &ask, None, caller),
+            OneGroupCall::PatternHeartbeat(ask) => {
                 // Older brokers cannot read the record of a member with a pattern.
-                if shared
+                if client
+                    .shared
                     .names
                     .catalogue()
                     .cluster()
@@ -181,11 +141,10 @@ impl Request for Call {
                     caller,
                 );
             }
-            _ => caller.fail(Failure::new(Code::Internal, "the call names no group")),
         }
     }
 
-    fn refuse(self, _: Target<'_, StreamSpec>, failure: Failure) {
+    fn refuse(self, failure: Failure) {
         self.caller.fail(no_coordinator(failure));
     }
 }

@@ -19,6 +19,7 @@ use felix_wire::extension::requests::{List, Reply as WireReply, Text};
 use super::access::{PositionUse, coordinator, may, may_in};
 use super::answers::{instance, list, text, topics};
 use crate::operations::client::Client;
+use crate::operations::coordinators;
 use crate::protocol::extensions::calls::Caller;
 
 fn state_name(state: GroupState) -> &'static str {
@@ -37,7 +38,7 @@ fn state_name(state: GroupState) -> &'static str {
 }
 
 /// Describes classic groups. A repeated name gets an error, so that a client cannot inflate the reply by repeating it.
-pub(super) async fn describe(client: &Client, groups: &List<Text>, caller: Caller) {
+pub(super) async fn describe(client: &Arc<Client>, groups: &List<Text>, caller: Caller) {
     let mut described = Vec::with_capacity(groups.len());
     let mut asked = HashSet::new();
     for group in groups.iter() {
@@ -97,7 +98,7 @@ fn classic(group_id: &GroupId, view: Option<&(&str, GroupView<'_>)>) -> KafkaGro
     }
 }
 
-pub(super) async fn describe_consumers(client: &Client, groups: &List<Text>, caller: Caller) {
+pub(super) async fn describe_consumers(client: &Arc<Client>, groups: &List<Text>, caller: Caller) {
     let mut described = Vec::with_capacity(groups.len());
     let mut asked = HashSet::new();
     for group in groups.iter() {
@@ -188,8 +189,7 @@ fn subscription(
     })))
 }
 
-pub(super) async fn list_groups(client: &Client, ask: &KafkaList, caller: Caller) {
-    let shared = Arc::clone(&client.shared);
+pub(super) async fn list_groups(client: &Arc<Client>, ask: &KafkaList, caller: Caller) {
     let tenant = client.principal.tenant.as_str().to_owned();
     let asked = |wanted: &List<Text>, is: &str| {
         let mut names = wanted.iter();
@@ -197,11 +197,7 @@ pub(super) async fn list_groups(client: &Client, ask: &KafkaList, caller: Caller
     };
     let mut found: BTreeMap<String, KafkaListing> = BTreeMap::new();
     for shard in 0..KAFKA_GROUP_SHARDS {
-        let group_shard = match shared
-            .coordinators
-            .of_shard(&shared.shards, ShardIndex(shard))
-            .await
-        {
+        let group_shard = match coordinators::of_shard(client, ShardIndex(shard)).await {
             Ok(group_shard) => group_shard,
             // Skip the shards that other brokers lead. The client asks those brokers too.
             Err(failure) if failure.code() == Some(felix_wire::Code::NotLeader) => continue,

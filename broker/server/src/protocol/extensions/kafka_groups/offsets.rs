@@ -425,7 +425,7 @@ fn topics_in(metadata: &[u8]) -> Vec<String> {
     names
 }
 
-pub(super) async fn delete(client: &Client, groups: &List<Text>, caller: Caller) {
+pub(super) async fn delete(client: &Arc<Client>, groups: &List<Text>, caller: Caller) {
     let mut errors = Vec::with_capacity(groups.len());
     for group in groups.iter() {
         let found = coordinator(client, &group, Action::GroupManage).await;

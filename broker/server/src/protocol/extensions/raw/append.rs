@@ -19,12 +19,12 @@ use felix_wire::extension::transactions::TransactionAppend;
 use felix_wire::publish::Names;
 use tokio::runtime::Handle;
 
-use super::shards::{failure, no_such_shard};
 use crate::clock::now;
 use crate::errors::append_failure;
 use crate::logs::stream::{Kind, StreamSpec};
 use crate::operations::client::{Client, StreamName};
 use crate::operations::publish::{self, Ack, KafkaBatch, Outcome};
+use crate::operations::raw::shards::{failure, no_such_shard};
 use crate::operations::records::{Size, record_sizes};
 use crate::operations::submit::Target;
 use crate::operations::transactions;

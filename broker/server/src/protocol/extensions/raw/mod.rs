@@ -4,74 +4,125 @@
 //! on its own task, and log reads run on a blocking thread.
 
 mod append;
-mod describe;
-mod fetch;
-mod history;
-mod lookup;
-pub(super) mod shards;
-mod trim;
-mod view;
-mod watch;
 
-use felix_wire::error::{Code, Failure};
+use std::sync::Arc;
+
+use felix_wire::error::Failure;
 use felix_wire::extension::raw::{RawFetch, RawProducerGiven, RawProducerId};
-use felix_wire::extension::requests::{Ask, Reply};
+use felix_wire::extension::requests::Reply;
+use felix_wire::publish::Names;
 
-use self::view::View;
-use super::calls::Turn;
+use super::calls::Caller;
+use super::families::{LogCall, LookupCall, RawCall, Turn};
+use crate::operations::client::Client;
+use crate::operations::raw::view::View;
+use crate::operations::raw::{describe, fetch, history, lookup, trim};
 use crate::protocol::stream::StreamState;
 
 /// Carries out, in order, the calls on one stream that were read together.
-#[expect(
-    clippy::wildcard_enum_match_arm,
-    reason = "dispatch sends only this family's calls here"
-)]
-pub(crate) async fn turn(state: &StreamState, Turn { names, requests }: Turn) {
-    for (ask, caller) in requests {
-        match ask {
-            Ask::RawAppend(ask) => append::append(&state.client, &names, (ask, None), caller).await,
-            Ask::TransactionAppend(ask) => {
-                Box::pin(append::in_transaction(&state.client, &names, ask, caller)).await;
+pub(crate) async fn turn(state: &StreamState, Turn { names, requests }: Turn<RawCall>) {
+    let client = &state.client;
+    for (call, caller) in requests {
+        match call {
+            RawCall::Log(call) => log_call(state, &names, call, caller).await,
+            RawCall::Lookup(call) => {
+                // A deletion up to the end of the log must finish first. Otherwise it could also delete records that
+                // later calls append.
+                let is_awaited =
+                    matches!(&call, LookupCall::RawDeleteRecords(it) if it.before.is_none());
+                let client = Arc::clone(client);
+                let names = names.clone();
+                let answering = Box::pin(async move {
+                    caller.reply(look_up(&client, &names, call).await);
+                });
+                match is_awaited {
+                    true => answering.await,
+                    false => drop(state.conn.tasks.spawn(answering)),
+                }
             }
-            Ask::RawFetch(ask) => fetch::fetch(state, &names, (ask, View::Filtered), caller).await,
-            Ask::KafkaFetch(ask) => {
-                let view = View::of_kafka(ask.committed);
-                let ask = RawFetch {
-                    max_bytes: ask.max_bytes,
-                    min_bytes: ask.min_bytes,
-                    max_wait_ms: ask.max_wait_ms,
-                    committed: ask.committed,
-                    streams: ask.streams,
-                };
-                fetch::fetch(state, &names, (ask, view), caller).await;
-            }
-            Ask::RawProducerId(ask) => {
-                let given = state.client.check_tenant(names.tenant());
-                let given = given.and_then(|()| producer_id(&ask));
-                shards::answer(caller, given.map(Reply::RawProducerId));
-            }
-            Ask::RawDescribe(ask) => describe::describe(state, &names, &ask, caller).await,
-            Ask::RawOffsets(ask) => {
-                lookup::offsets(state, &names, (ask.asks, View::Filtered), caller).await
-            }
-            Ask::KafkaListOffsets(ask) => {
-                let view = View::of_kafka(ask.committed);
-                lookup::offsets(state, &names, (ask.asks, view), caller).await;
-            }
-            Ask::RawEpochEnd(ask) => lookup::epoch_end(state, &names, &ask, caller).await,
-            Ask::RawDeleteRecords(ask) => trim::delete_records(state, &names, ask, caller).await,
-            Ask::HistoryDescribe(_)
-            | Ask::HistoryVerify(_)
-            | Ask::HistorySkip(_)
-            | Ask::HistoryResume(_)
-            | Ask::HistoryCheck(_)
-            | Ask::HistoryClaim(_) => history::call(state, &names, ask, caller),
-            _ => caller.fail(Failure::new(
-                Code::Internal,
-                "the call does not belong to the `raw` extension",
-            )),
         }
     }
+}
+
+async fn log_call(state: &StreamState, names: &Names, call: LogCall, caller: Caller) {
+    let client = &state.client;
+    match call {
+        LogCall::RawAppend(ask) => append::append(client, names, (ask, None), caller).await,
+        LogCall::TransactionAppend(ask) => {
+            Box::pin(append::in_transaction(client, names, ask, caller)).await;
+        }
+        LogCall::RawFetch(ask) => fetch(state, names, &ask, View::Filtered, caller).await,
+        LogCall::KafkaFetch(ask) => {
+            let view = View::of_kafka(ask.committed);
+            let ask = RawFetch {
+                max_bytes: ask.max_bytes,
+                min_bytes: ask.min_bytes,
+                max_wait_ms: ask.max_wait_ms,
+                committed: ask.committed,
+                streams: ask.streams,
+            };
+            fetch(state, names, &ask, view, caller).await;
+        }
+        LogCall::RawProducerId(ask) => {
+            let given = client.check_tenant(names.tenant());
+            let given = given.and_then(|()| producer_id(&ask));
+            caller.reply(given.map(Reply::RawProducerId));
+        }
+    }
+}
+
+async fn fetch(state: &StreamState, names: &Names, ask: &RawFetch, view: View, caller: Caller) {
+    if let Err(failure) = state.client.check_tenant(names.tenant()) {
+        return caller.fail(failure);
+    }
+    let fetch = match fetch::prepare(&state.client, ask, view).await {
+        Ok(fetch) => fetch,
+        Err(failure) => return caller.fail(failure),
+    };
+    if let Some(fetched) = fetch.at_once() {
+        return caller.answer_fetch(fetched);
+    }
+    let gone = state.gone.clone();
+    state.conn.tasks.spawn(async move {
+        let waiting = fetch.wait(|| caller.unsent());
+        if let Some(fetched) = gone.run_until_cancelled(waiting).await {
+            caller.answer_fetch(fetched);
+        }
+    });
+}
+
+async fn look_up(client: &Arc<Client>, names: &Names, call: LookupCall) -> Result<Reply, Failure> {
+    client.check_tenant(names.tenant())?;
+    Ok(match call {
+        LookupCall::RawDescribe(ask) => Reply::RawDescribe(describe::describe(client, &ask).await?),
+        LookupCall::RawOffsets(ask) => {
+            Reply::RawOffsets(lookup::offsets(client, names, &ask.asks, View::Filtered).await?)
+        }
+        LookupCall::KafkaListOffsets(ask) => {
+            let view = View::of_kafka(ask.committed);
+            Reply::KafkaListOffsets(lookup::offsets(client, names, &ask.asks, view).await?)
+        }
+        LookupCall::RawEpochEnd(ask) => {
+            Reply::RawEpochEnd(lookup::epoch_end(client, names, &ask).await?)
+        }
+        LookupCall::RawDeleteRecords(ask) => {
+            Reply::RawDeleteRecords(trim::delete_records(client, names, &ask).await?)
+        }
+        LookupCall::HistoryDescribe(ask) => {
+            Reply::HistoryDescribe(history::describe_shard(client, names, &ask).await?)
+        }
+        LookupCall::HistoryVerify(ask) => {
+            Reply::HistoryVerify(history::verify(client, names, &ask).await?)
+        }
+        LookupCall::HistorySkip(ask) => {
+            Reply::HistorySkip(history::skip(client, names, &ask).await?)
+        }
+        LookupCall::HistoryResume(ask) => {
+            Reply::HistoryResume(history::resume(client, names, &ask).await?)
+        }
+        LookupCall::HistoryCheck(ask) => Reply::HistoryCheck(history::check(client, &ask).await?),
+        LookupCall::HistoryClaim(ask) => Reply::HistoryClaim(history::claim(client, &ask).await?),
+    })
 }
 
 /// Returns a new producer id of 63 random bits, or the next epoch of an existing id. Ids are not secret; see

@@ -7,7 +7,6 @@ use felix_auth::Action;
 use felix_engine::transactions::{
     Answer, Call, Participant, ParticipantKind, Refused, TransactionalId,
 };
-use felix_model::routing::transaction_shard;
 use felix_model::transaction::{Outcome, PARTICIPANTS_MAX, ProducerEpoch, Stamp, WRITES_BYTES_MAX};
 use felix_model::{Incarnation, ProducerId, ShardIndex};
 use felix_wire::error::{Code, Failure};
@@ -20,38 +19,13 @@ use felix_wire::extension::transactions::{
 
 use crate::logs::coordinator::shard_of;
 use crate::logs::spec::Spec;
-use crate::logs::stream::shard::StreamActor;
-use crate::logs::stream::{StreamSpec, Streams};
-use crate::logs::transactions::{Writes, not_coordinator};
+use crate::logs::transactions::not_coordinator;
 use crate::operations::client::{Client, StreamName};
 use crate::operations::records::producer_id;
-use crate::operations::shared::Shared;
-use crate::operations::submit::{Request, Target, submit};
-use crate::operations::transactions::costs::charge;
-use crate::operations::transactions::{allow, caches, claims, coordinator, error_of, failure};
+use crate::operations::transactions::calls::{Admitted, Decided};
+use crate::operations::transactions::{allow, caches, claims, error_of, failure};
 use crate::protocol::extensions::calls::Caller;
 use crate::protocol::extensions::kafka_groups;
-
-/// A call that passed its checks.
-struct Admitted {
-    id: TransactionalId,
-    call: Call,
-    writes: BTreeMap<Participant, Writes>,
-}
-
-impl Admitted {
-    fn new(id: TransactionalId, call: Call) -> Self {
-        let writes = BTreeMap::new();
-        Self { id, call, writes }
-    }
-}
-
-/// An admitted call on its way to the coordinator.
-struct Submitted {
-    admitted: Admitted,
-    caller: Caller,
-    reply: fn(TransactionAnswer) -> Reply,
-}
 
 pub(super) async fn init(client: &Arc<Client>, ask: &TransactionInit, caller: Caller) {
     let admitted = allow(client, ask.id.as_str()).and_then(|id| {
@@ -207,78 +181,21 @@ async fn send(
         Ok(admitted) => admitted,
         Err(failure) => return caller.fail(failure),
     };
-    let to = Target {
-        client,
-        handle: client.shared.transactions.handle(&client.shared.shards),
-        shard: transaction_shard(&admitted.id.tenant, &admitted.id.id),
+    let done = move |decided: Result<Decided, Failure>| {
+        caller.reply(decided.and_then(
+            |Decided {
+                 answer,
+                 throttle_ms,
+             }| {
+                let throttle_ms = Some(throttle_ms).filter(|it| *it > 0);
+                Ok(reply(TransactionAnswer {
+                    throttle_ms,
+                    ..encode(answer)?
+                }))
+            },
+        ));
     };
-    submit(
-        to,
-        Submitted {
-            admitted,
-            caller,
-            reply,
-        },
-    )
-    .await;
-}
-
-impl Request for Submitted {
-    type Spec = StreamSpec;
-
-    fn registry(shared: &Shared) -> &Arc<Streams> {
-        &shared.shards
-    }
-
-    /// Estimates the memory that the call holds. Its writes keep their whole frame in memory, but the frame's size is
-    /// not known here.
-    fn bytes(&self) -> usize {
-        match self.admitted.writes.is_empty() {
-            true => 64 * 1024,
-            false => WRITES_BYTES_MAX,
-        }
-    }
-
-    async fn serve(self, to: Target<'_, StreamSpec>, actor: &Arc<StreamActor>) {
-        let (
-            Admitted {
-                id,
-                mut call,
-                writes,
-            },
-            caller,
-        ) = (self.admitted, self.caller);
-        let coordinator = match coordinator(&to.client.shared, (to.shard, actor)).await {
-            Ok(coordinator) => coordinator,
-            Err(failure) => return caller.fail(failure),
-        };
-        let charged = match charge(to.client, (&coordinator, actor), (&id, &call), &writes) {
-            Ok(charged) => charged,
-            Err(failure) => return caller.fail(failure),
-        };
-        if let (
-            Some(_),
-            Call::End {
-                outcome, prepared, ..
-            },
-        ) = (&charged.rejection, &mut call)
-        {
-            (*outcome, *prepared) = (Outcome::Abort, BTreeSet::new());
-        }
-        let reply = self.reply;
-        coordinator.call((id, call), writes, move |mut answer| {
-            if let Some(rejection) = charged.rejection.filter(|_| answer.result.is_ok()) {
-                answer.result = Err(Refused::Rejected(rejection));
-            }
-            let throttle_ms = Some(charged.throttle_ms).filter(|it| *it > 0);
-            let answer = encode(answer).map(|it| TransactionAnswer { throttle_ms, ..it });
-            caller.answer(answer.map(reply).map_err(Into::into));
-        });
-    }
-
-    fn refuse(self, _: Target<'_, StreamSpec>, failure: Failure) {
-        self.caller.fail(failure);
-    }
+    admitted.submit(client, done).await;
 }
 
 fn encode(answer: Answer) -> Result<TransactionAnswer, Failure> {

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use felix_auth::Action;
 use felix_journal::TimeScope;
 use felix_model::native::Times;
 use felix_model::{Offset, StreamId, payloads_from_records};
@@ -12,25 +11,22 @@ use felix_wire::message::{
     SubscribeCursorError,
 };
 
-use super::subscribe::open_shard;
+use super::batches::{NotDeliverable, micros};
+use super::subscribe::ReadShard;
 use crate::limits::{READ_BYTES_MAX, READ_RECORDS_MAX};
 use crate::logs::readers::PageAsk;
 use crate::logs::stream::aborts::{AbortLookup, OutcomeUnknown};
 use crate::logs::stream::read::ReadFailed;
 use crate::logs::stream::shard::StreamActor;
-use crate::operations::permissions::check_stream;
-use crate::protocol::events::{NotDeliverable, micros};
-use crate::protocol::stream::StreamState;
+use crate::operations::client::Client;
 
 /// Answers `offset_for_time`.
 pub(crate) async fn offset_for_time(
-    state: &StreamState,
+    client: &Arc<Client>,
     ask: OffsetForTime,
 ) -> Result<Message, Failure> {
-    let id = state
-        .client
-        .stream_id(&ask.tenant_id, &ask.namespace, &ask.stream)?;
-    let actor = durable_shard(state, &id, ask.shard).await?;
+    let id = client.stream_id(&ask.tenant_id, &ask.namespace, &ask.stream)?;
+    let actor = durable_shard(client, &id, ask.shard).await?;
     // Records have millisecond timestamps, so round the time up.
     let time_ms = i64::try_from(ask.at_micros.div_ceil(1000)).unwrap_or(i64::MAX);
     let finding = actor.find_time(TimeScope::Records, time_ms, actor.marks().stable);
@@ -45,23 +41,12 @@ pub(crate) async fn offset_for_time(
 }
 
 /// Answers `stream_read`.
-pub(crate) async fn stream_read(state: &StreamState, ask: StreamRead) -> Result<Message, Failure> {
-    let id = state
-        .client
-        .stream_id(&ask.tenant_id, &ask.namespace, &ask.stream)?;
-    let mut answer = read_page(state, &id, &ask).await?;
-    if let Message::SubscribeCursorError(error) = &mut answer {
-        super::trim::explain(state, &id, ask.shard, error).await;
-    }
-    Ok(answer)
-}
-
-async fn read_page(
-    state: &StreamState,
+pub(crate) async fn read_page(
+    client: &Arc<Client>,
     id: &StreamId,
     ask: &StreamRead,
 ) -> Result<Message, Failure> {
-    let actor = durable_shard(state, id, ask.shard).await?;
+    let actor = durable_shard(client, id, ask.shard).await?;
     let marks = actor.marks();
     let cursor = |reason, available: Offset| {
         Message::from(SubscribeCursorError {
@@ -192,12 +177,11 @@ impl Page {
 }
 
 async fn durable_shard(
-    state: &StreamState,
+    client: &Arc<Client>,
     id: &StreamId,
     shard: u32,
 ) -> Result<Arc<StreamActor>, Failure> {
-    check_stream(&state.client.principal, Action::StreamSubscribe, id)?;
-    let (_, actor) = open_shard(state, id, shard).await?;
+    let actor = ReadShard::open(client, id, shard).await?.actor;
     actor.log().ok_or_else(|| {
         Failure::new(
             Code::InvalidRequest,

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use felix_auth::Action;
-use felix_model::ShardIndex;
 use felix_wire::error::{Code, Failure};
 use felix_wire::extension::requests::{List, Reply};
 use felix_wire::extension::transactions::{
@@ -11,20 +10,17 @@ use felix_wire::extension::transactions::{
 };
 use felix_wire::publish::Names;
 
-use crate::logs::stream::StreamHandle;
-use crate::logs::stream::shard::StreamActor;
+use super::hanging::{abort_marker, hangs, is_overdue};
+use super::{failure, participant};
 use crate::operations::client::Client;
-use crate::operations::permissions::{check_stream, may};
-use crate::operations::transactions::hanging::{abort_marker, hangs, is_overdue};
-use crate::operations::transactions::{failure, participant};
-use crate::protocol::extensions::raw::shards::Shard;
+use crate::operations::raw::shards::open_for;
 
-pub(super) async fn producers(
-    client: &Client,
+pub(crate) async fn producers(
+    client: &Arc<Client>,
     names: &Names,
     ask: &ShardProducers,
 ) -> Result<Reply, Failure> {
-    let (_, actor) = open(client, names, ask.shard, Action::StreamSubscribe).await?;
+    let (_, _, actor) = open_for(client, names, ask.shard, Action::StreamSubscribe).await?;
     let (marks, mut producers) = (actor.marks(), Vec::new());
     for (id, view) in actor.producers() {
         let epoch = view.open.map(|open| open.control.producer.epoch);
@@ -56,12 +52,12 @@ pub(super) async fn producers(
     }))
 }
 
-pub(super) async fn abort(
-    client: &Client,
+pub(crate) async fn abort(
+    client: &Arc<Client>,
     names: &Names,
     ask: &ShardAbort,
 ) -> Result<Reply, Failure> {
-    let (handle, actor) = open(client, names, ask.shard, Action::StreamManage).await?;
+    let (handle, shard, actor) = open_for(client, names, ask.shard, Action::StreamManage).await?;
     let mut open = actor.open_transactions().into_iter();
     let Some(begun) = open.find(|it| it.control.producer.id.0 == ask.producer) else {
         let message = format!(
@@ -78,28 +74,9 @@ pub(super) async fn abort(
             message,
         ));
     }
-    let shard = (&handle, ShardIndex(ask.shard));
-    let answer = participant::append(&client.shared, shard, abort_marker(&begun)).await?;
+    let answer =
+        participant::append(&client.shared, (&handle, shard), abort_marker(&begun)).await?;
     let principal = &client.principal.subject;
     tracing::warn!(stream = %handle.spec().id, shard = ask.shard, producer = ask.producer, %principal, "an operator aborted a hanging transaction");
     Ok(Reply::ShardAbort(answer))
-}
-
-/// Opens a shard, if the client may either do `action` on the shard's stream or manage that stream.
-async fn open(
-    client: &Client,
-    names: &Names,
-    shard: u32,
-    action: Action,
-) -> Result<(Arc<StreamHandle>, Arc<StreamActor>), Failure> {
-    let id = client.stream_id(names.tenant(), names.namespace(), names.stream())?;
-    if !may(&client.principal, Action::StreamManage, &id) {
-        check_stream(&client.principal, action, &id)?;
-    }
-    let shard = Shard {
-        handle: client.shared.stream(&id, &client.principal).await?,
-        index: ShardIndex(shard),
-    };
-    let actor = shard.actor(&client.shared).await?;
-    Ok((shard.handle, actor))
 }

@@ -14,16 +14,14 @@ use felix_wire::message::{
 
 use crate::logs::cluster::{Cluster, ShardKey};
 use crate::logs::handle::Handle;
-use crate::logs::registry::Registry;
-use crate::logs::spec::Spec;
-use crate::protocol::stream::StreamState;
+use crate::operations::client::Client;
+use crate::operations::submit::{Registered, Target, open};
 
 /// The default and the maximum number of rows in a page.
 const PAGE: (u32, u32) = (100, 1000);
 
-fn check(state: &StreamState) -> Result<(), Failure> {
-    if state
-        .client
+fn check(client: &Client) -> Result<(), Failure> {
+    if client
         .principal
         .allows(Action::NodeView, &Resource::Cluster)
     {
@@ -37,9 +35,9 @@ fn check(state: &StreamState) -> Result<(), Failure> {
 }
 
 /// Answers `shard_inspect`.
-pub(crate) async fn shard(state: &StreamState, ask: ShardInspect) -> Result<Message, Failure> {
-    check(state)?;
-    let shared = &state.conn.shared;
+pub(crate) async fn shard(client: &Arc<Client>, ask: ShardInspect) -> Result<Message, Failure> {
+    check(client)?;
+    let shared = &client.shared;
     let mut view = ShardView {
         node_id: shared.config.node_id.clone(),
         role: "none".into(),
@@ -66,16 +64,16 @@ pub(crate) async fn shard(state: &StreamState, ask: ShardInspect) -> Result<Mess
     match ask.kind {
         ObjectKind::Stream => {
             if let Ok(id) = StreamId::new(tenant, namespace, name)
-                && let Ok(handle) = shared.stream(&id, &state.client.principal).await
+                && let Ok(handle) = shared.stream(&id, &client.principal).await
             {
-                describe(&shared.shards, &handle, shard, &mut view).await;
+                describe(client, &handle, shard, &mut view).await;
             }
         }
         ObjectKind::Cache => {
             if let Ok(id) = CacheId::new(tenant, namespace, name)
-                && let Ok(handle) = shared.cache(&id, &state.client.principal).await
+                && let Ok(handle) = shared.cache(&id, &client.principal).await
             {
-                describe(&shared.caches, &handle, shard, &mut view).await;
+                describe(client, &handle, shard, &mut view).await;
             }
         }
     }
@@ -86,12 +84,13 @@ pub(crate) async fn shard(state: &StreamState, ask: ShardInspect) -> Result<Mess
     .into())
 }
 
-async fn describe<S: Spec>(
-    registry: &Arc<Registry<S>>,
+async fn describe<S: Registered>(
+    client: &Arc<Client>,
     handle: &Arc<Handle<S>>,
     shard: ShardIndex,
     view: &mut ShardView,
 ) {
+    let registry = S::registry(&client.shared);
     let spec = handle.spec();
     view.shards = spec.shards();
     if shard.0 >= view.shards {
@@ -105,7 +104,13 @@ async fn describe<S: Spec>(
         view.detail = Some(why.to_string());
         return;
     }
-    match registry.open(handle, shard).await {
+    match open(Target {
+        client,
+        handle,
+        shard,
+    })
+    .await
+    {
         Ok(actor) => {
             let marks = actor.marks();
             view.role = "leader".into();
@@ -118,7 +123,7 @@ async fn describe<S: Spec>(
         Err(error) => {
             view.phase = "failed".into();
             view.reason = Some("failed".into());
-            view.detail = Some(error.to_string());
+            view.detail = Some(error.message);
         }
     }
 }
@@ -187,14 +192,11 @@ async fn describe_replica(cluster: &Cluster, key: &ShardKey, view: &mut ShardVie
 }
 
 /// Answers `subscriptions_list`.
-pub(crate) fn subscriptions(
-    state: &StreamState,
-    ask: &SubscriptionsList,
-) -> Result<Message, Failure> {
-    check(state)?;
+pub(crate) fn subscriptions(client: &Client, ask: &SubscriptionsList) -> Result<Message, Failure> {
+    check(client)?;
     let limit = ask.limit.unwrap_or(PAGE.0).clamp(1, PAGE.1) as usize;
-    Ok(state.conn.shared.subscriptions.page(
-        &state.conn.shared.config.node_id,
+    Ok(client.shared.subscriptions.page(
+        &client.shared.config.node_id,
         &ask.filter,
         ask.cursor.as_deref(),
         limit,

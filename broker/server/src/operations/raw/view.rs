@@ -12,7 +12,7 @@ use crate::logs::stream::aborts::{AbortLookup, OutcomeUnknown};
 
 /// How a reader sees the records of transactions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum View {
+pub(crate) enum View {
     /// Committed records only. The broker hides the aborted ones.
     Filtered,
     /// Kafka's `read_committed`: the broker lists the aborted transactions, and the client drops their records.
@@ -22,7 +22,7 @@ pub(super) enum View {
 }
 
 impl View {
-    pub(super) fn of_kafka(committed: bool) -> Self {
+    pub(crate) fn of_kafka(committed: bool) -> Self {
         match committed {
             true => Self::ReadCommitted,
             false => Self::ReadUncommitted,

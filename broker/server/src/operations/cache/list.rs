@@ -1,85 +1,136 @@
-//! Routes cache and counter operations to their shards, and merges lists that span shards.
+//! Lists a cache's entries or counters. Each shard is asked for a page, and the pages are merged.
 
+use std::ops::Range;
 use std::pin::Pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use felix_engine::cache::{CacheAnswer, CacheOp, Found, LIST_MAX};
 use felix_engine::keyed::Key;
-use felix_model::{CacheId, Routing, ShardIndex};
-use felix_wire::error::{Code, Failure, Retry};
+use felix_model::{Offset, ShardIndex, TimeMs};
+use felix_wire::error::Failure;
+use felix_wire::extension::Refused;
+use felix_wire::extension::requests::{
+    Ask, CacheList, CacheListed, CounterList, CounterListed, CounterListing, List, Listed, Reply,
+    Text,
+};
+use felix_wire::publish::Names;
 use parking_lot::Mutex;
-use tokio::sync::oneshot;
 
-use super::client::Client;
-use super::counters;
-use super::forward::{self, Leader};
-use super::quotas::Cost;
-use super::shared::Shared;
-use super::submit::{self, Target, submit};
-use crate::logs::cache::shard::{CacheActor, Request};
-use crate::logs::cache::values::{Done, Outcome};
-use crate::logs::cache::{CacheHandle, CacheSpec, Caches};
+use super::calls::entry;
+use super::{PAGE_BYTES, bytes_of, find, mismatched_answer, too_long};
+use crate::logs::cache::run::{Done, Outcome, Single};
+use crate::logs::cache::shard::CacheActor;
+use crate::logs::cache::{CacheHandle, CacheSpec};
+use crate::operations::client::Client;
+use crate::operations::forward::{Leader, unreadable};
+use crate::operations::submit::{Request, Target, submit};
 
-/// A request made of the operations that arrived together for one shard.
-impl submit::Request for Vec<Request> {
+/// Submits a list of entries, without waiting for the page.
+pub(crate) async fn list_entries(
+    client: &Arc<Client>,
+    names: &Names,
+    ask: CacheList,
+    done: impl FnOnce(Result<Reply, Refused>) + Send + 'static,
+) {
+    let op = CacheOp::List {
+        prefix: ask.prefix.into(),
+        after: ask.after.map(Into::into),
+        limit: page_limit(ask.limit),
+        value_bytes: if ask.want_values { PAGE_BYTES } else { 0 },
+    };
+    admit(client, names, ask.shard, op, Box::new(|it| done(reply(it)))).await;
+}
+
+/// Submits a list of counters, without waiting for the page.
+pub(crate) async fn list_counters(
+    client: &Arc<Client>,
+    names: &Names,
+    ask: CounterList,
+    done: impl FnOnce(Result<Reply, Refused>) + Send + 'static,
+) {
+    let op = CacheOp::ListCounters {
+        prefix: ask.prefix.into(),
+        after: ask.after.map(Into::into),
+        limit: page_limit(ask.limit),
+    };
+    admit(client, names, ask.shard, op, Box::new(|it| done(reply(it)))).await;
+}
+
+/// Converts the client's limit into a page size. A limit of 0 asks for a full page.
+fn page_limit(asked: u32) -> u32 {
+    if asked == 0 { LIST_MAX } else { asked }
+}
+
+/// Lists one shard, or all shards for `None`.
+async fn admit(client: &Arc<Client>, names: &Names, shard: Option<u32>, op: CacheOp, done: Done) {
+    let found = find(client, names, [&op]).await.and_then(|handle| {
+        let shards = match shard {
+            Some(shard) => handle.index(shard)?.0..shard + 1,
+            None => 0..handle.spec().shards,
+        };
+        Ok((handle, shards))
+    });
+    match found {
+        Ok((handle, shards)) => list(client, &handle, shards, op, done).await,
+        Err(failure) => done(Err(failure)),
+    }
+}
+
+fn reply(page: Outcome) -> Result<Reply, Refused> {
+    let page = page?;
+    if let CacheAnswer::Page { rows, more, .. } = page {
+        let listed = rows.into_iter().map(|(key, found)| Listed {
+            key: text(&key),
+            entry: entry(found),
+        });
+        let entries = List::build(listed).map_err(too_long)?;
+        return Ok(Reply::CacheList(CacheListed { entries, more }));
+    }
+    let CacheAnswer::Counters { rows, more } = page else {
+        return Err(mismatched_answer().into());
+    };
+    let listed = rows.into_iter().map(|(key, value)| CounterListing {
+        key: text(&key),
+        value,
+    });
+    let counters = List::build(listed).map_err(too_long)?;
+    Ok(Reply::CounterList(CounterListed { counters, more }))
+}
+
+/// Every protocol delivers keys as text.
+fn text(key: &[u8]) -> Text {
+    String::from_utf8_lossy(key).as_ref().into()
+}
+
+/// Asks one shard for its part of a list.
+struct ShardPage {
+    op: CacheOp,
+    done: Done,
+}
+
+impl Request for ShardPage {
     type Spec = CacheSpec;
 
-    fn registry(shared: &Shared) -> &Arc<Caches> {
-        &shared.caches
-    }
-
     fn bytes(&self) -> usize {
-        self.iter().map(bytes_of).sum::<usize>() + size_of_val(self.as_slice())
+        bytes_of(&self.op)
     }
 
     fn may_forward(&self) -> bool {
         true
     }
 
-    async fn serve(self, to: Target<'_, CacheSpec>, actor: &Arc<CacheActor>) {
-        if to.client.used.limits_counters() {
-            return actor.ask(counters::admit(to.client, to.handle, actor, self));
-        }
-        actor.ask(self);
+    async fn serve(self, _: Target<'_, CacheSpec>, actor: &Arc<CacheActor>) {
+        actor.ask(Single::new(Some(self.op), self.done));
     }
 
     async fn forward(self, to: Target<'_, CacheSpec>, leader: Leader) {
-        let spec = to.handle.spec();
-        let names = [
-            spec.id.tenant.as_str(),
-            spec.id.namespace.as_str(),
-            spec.id.cache.as_str(),
-        ];
-        for Request { op, done } in self {
-            let ask = forward::cache::encode(op, to.shard);
-            leader
-                .call(names, ask, |reply| done(forward::cache::decode(reply)))
-                .await;
-        }
-    }
-
-    fn refuse(self, _: Target<'_, CacheSpec>, failure: Failure) {
-        for request in self {
-            (request.done)(Err(failure.clone()));
-        }
-    }
-}
-
-/// A single operation that is never forwarded to another broker.
-impl submit::Request for Request {
-    type Spec = CacheSpec;
-
-    fn registry(shared: &Shared) -> &Arc<Caches> {
-        &shared.caches
-    }
-
-    fn bytes(&self) -> usize {
-        bytes_of(self) + size_of::<Self>()
-    }
-
-    async fn serve(self, _: Target<'_, CacheSpec>, actor: &Arc<CacheActor>) {
-        actor.ask(vec![self]);
+        let Some(ask) = page_call(&self.op, to.shard) else {
+            return (self.done)(Err(mismatched_answer()));
+        };
+        let id = &to.handle.spec().id;
+        let names = [id.tenant.as_str(), id.namespace.as_str(), id.cache.as_str()];
+        (leader.call(names, ask, |reply| (self.done)(page_of(reply)))).await;
     }
 
     fn refuse(self, _: Target<'_, CacheSpec>, failure: Failure) {
@@ -87,22 +138,74 @@ impl submit::Request for Request {
     }
 }
 
-fn bytes_of(request: &Request) -> usize {
-    match &request.op {
-        CacheOp::Put { key, value, .. } => key.len() + value.len(),
-        CacheOp::Add { key, id, .. } => key.len() + id.as_ref().map_or(0, Bytes::len),
-        CacheOp::Get { key }
-        | CacheOp::Delete { key, .. }
-        | CacheOp::Sum { key }
-        | CacheOp::DeleteCounter { key } => key.len(),
-        CacheOp::List { prefix, after, .. } | CacheOp::ListCounters { prefix, after, .. } => {
-            prefix.len() + after.as_ref().map_or(0, Bytes::len)
+/// The call that asks another broker for one shard's page.
+fn page_call(op: &CacheOp, shard: ShardIndex) -> Option<Ask> {
+    if let CacheOp::List {
+        prefix,
+        after,
+        limit,
+        value_bytes,
+    } = op
+    {
+        return Some(Ask::CacheList(CacheList {
+            prefix: text(prefix),
+            limit: *limit,
+            after: after.as_deref().map(text),
+            want_values: *value_bytes > 0,
+            shard: Some(shard.0),
+        }));
+    }
+    let CacheOp::ListCounters {
+        prefix,
+        after,
+        limit,
+    } = op
+    else {
+        return None;
+    };
+    Some(Ask::CounterList(CounterList {
+        prefix: text(prefix),
+        limit: *limit,
+        after: after.as_deref().map(text),
+        shard: Some(shard.0),
+    }))
+}
+
+/// Reads another broker's page, so that it can be merged.
+fn page_of(reply: Result<Reply, Refused>) -> Outcome {
+    let key = |key: Text| Key::from(&**key.bytes());
+    match reply {
+        Ok(Reply::CounterList(CounterListed { counters, more })) => {
+            let rows = counters.iter().map(|row| (key(row.key), row.value));
+            let rows = rows.collect();
+            Ok(CacheAnswer::Counters { rows, more })
         }
+        Ok(Reply::CacheList(CacheListed { entries, more })) => {
+            let row = |Listed { key: name, entry }| {
+                let found = Found {
+                    version: Offset(entry.version),
+                    expires: (entry.expires_at_ms != 0).then_some(TimeMs(entry.expires_at_ms)),
+                    length: u32::try_from(entry.value.len()).unwrap_or(u32::MAX),
+                    value: Some(entry.value),
+                };
+                (key(name), found)
+            };
+            let rows: Vec<_> = entries.iter().map(row).collect();
+            let upto = rows.last().filter(|_| more).map(|(key, _)| Key::clone(key));
+            Ok(CacheAnswer::Page {
+                rows,
+                more,
+                upto,
+                with_values: true,
+            })
+        }
+        Ok(_) => Err(unreadable()),
+        Err(refused) => Err(refused.failure),
     }
 }
 
 /// Collects the pages of one list request from its shards.
-pub(crate) struct Gather(Mutex<Parts>);
+struct Gather(Mutex<Parts>);
 
 struct Parts {
     pages: Vec<Outcome>,
@@ -110,12 +213,6 @@ struct Parts {
     limit: usize,
     value_bytes: u64,
     done: Option<Done>,
-}
-
-impl std::fmt::Debug for Gather {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Gather").finish_non_exhaustive()
-    }
 }
 
 impl Gather {
@@ -202,95 +299,29 @@ impl Parts {
     }
 }
 
-/// Runs one operation and waits for its outcome. It checks no permission; see
-/// [`crate::operations::permissions::check_cache`].
-pub(crate) async fn one(client: &Arc<Client>, handle: &Arc<CacheHandle>, op: CacheOp) -> Outcome {
-    let (sender, receiver) = oneshot::channel();
-    let shard = shard_of(&op, handle.spec().shards);
-    let done: Done = Box::new(|outcome| drop(sender.send(outcome)));
-    ask(client, handle, vec![(shard, Request { op, done })]).await;
-    receiver.await.unwrap_or_else(|_| {
-        Err(Failure::new(Code::Internal, "the shard did not answer")
-            .with_retry(Retry::OutcomeUnknown))
-    })
-}
-
-/// Submits operations to their shards, and opens the shards if needed. The operations for one shard form one batch, in
-/// order. There is no order between shards. Returns once they are submitted, without waiting for answers.
-pub(crate) async fn ask(
-    client: &Arc<Client>,
-    handle: &Arc<CacheHandle>,
-    asked: Vec<(ShardIndex, Request)>,
-) {
-    let mut by_shard: Vec<(ShardIndex, Vec<Request>)> = Vec::new();
-    for (shard, asked) in asked {
-        match by_shard.iter_mut().find(|(held, _)| *held == shard) {
-            Some((_, others)) => others.push(asked),
-            None => by_shard.push((shard, vec![asked])),
-        }
-    }
-    for (shard, asked) in by_shard {
-        submit(
-            Target {
-                client,
-                handle,
-                shard,
-            },
-            asked,
-        )
-        .await;
-    }
-}
-
-/// Like [`ask`], but fails with `not_leader` if another broker leads the shard. Forwarding would be unsafe, because
-/// that broker may know a different incarnation of the cache than `handle`.
-pub(crate) async fn ask_here(client: &Arc<Client>, handle: &Arc<CacheHandle>, request: Request) {
-    let shard = shard_of(&request.op, handle.spec().shards);
-    let to = Target {
-        client,
-        handle,
-        shard,
-    };
-    submit(to, request).await;
-}
-
-/// The shards that a list covers.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Of {
-    /// One shard.
-    One(ShardIndex),
-    /// All shards, merged.
-    All,
-}
-
-/// Lists a cache's entries and passes the page to `done`. Clients resume after a page's last row,
-/// so only the final page may be empty. If an earlier page is empty, this function requests the
-/// next one instead.
-pub(crate) async fn list(
-    client: &Arc<Client>,
-    handle: &Arc<CacheHandle>,
-    (of, op): (Of, CacheOp),
-    done: Done,
-) {
-    let (again, on) = (Arc::clone(client), Arc::clone(handle));
-    let asked = op.clone();
-    let done: Done = Box::new(move |outcome| match next_page_request(&outcome, asked) {
-        Some(op) => {
-            let runtime = again.shared.caches.runtime.clone();
-            drop(runtime.spawn(async move { boxed_list(&again, &on, (of, op), done).await }));
-        }
-        None => done(outcome),
-    });
-    list_once(client, handle, (of, op), done).await;
-}
-
-fn boxed_list<'a>(
+/// Lists some shards and passes the merged page to `done`. Clients resume after a page's last row, so only the final
+/// page may be empty. If an earlier page is empty, this function requests the next one instead.
+fn list<'a>(
     client: &'a Arc<Client>,
     handle: &'a Arc<CacheHandle>,
-    asked: (Of, CacheOp),
+    shards: Range<u32>,
+    op: CacheOp,
     done: Done,
 ) -> Pin<Box<dyn Future<Output = ()> + Send + 'a>> {
-    Box::pin(list(client, handle, asked, done))
+    let done: Done = Box::new({
+        let client = Arc::clone(client);
+        let handle = Arc::clone(handle);
+        let shards = shards.clone();
+        let op = op.clone();
+        move |outcome| match next_page_request(&outcome, op) {
+            Some(op) => {
+                let runtime = client.shared.caches.runtime.clone();
+                runtime.spawn(async move { list(&client, &handle, shards, op, done).await });
+            }
+            None => done(outcome),
+        }
+    });
+    Box::pin(list_once(client, handle, shards, op, done))
 }
 
 /// Returns the request for the next page, if this page is empty and not the last.
@@ -330,13 +361,10 @@ fn next_page_request(outcome: &Outcome, op: CacheOp) -> Option<CacheOp> {
 async fn list_once(
     client: &Arc<Client>,
     handle: &Arc<CacheHandle>,
-    (of, op): (Of, CacheOp),
+    shards: Range<u32>,
+    op: CacheOp,
     done: Done,
 ) {
-    let shards = match of {
-        Of::One(shard) => shard.0..shard.0.saturating_add(1),
-        Of::All => 0..handle.spec().shards,
-    };
     let (limit, value_bytes) = match &op {
         CacheOp::List {
             limit, value_bytes, ..
@@ -356,71 +384,26 @@ async fn list_once(
         value_bytes,
         done: Some(done),
     })));
-    let asked = shards.map(|shard| {
+    for shard in shards.map(ShardIndex) {
         let gather = Arc::clone(&gather);
-        let done: Done = Box::new(move |outcome| gather.add(outcome));
-        let op = op.clone();
-        (ShardIndex(shard), Request { op, done })
-    });
-    ask(client, handle, asked.collect()).await;
-}
-
-/// The shard of an operation's key. For a list it is shard 0.
-pub(crate) fn shard_of(op: &CacheOp, shards: u32) -> ShardIndex {
-    match op {
-        CacheOp::Get { key }
-        | CacheOp::Put { key, .. }
-        | CacheOp::Delete { key, .. }
-        | CacheOp::Add { key, .. }
-        | CacheOp::DeleteCounter { key }
-        | CacheOp::Sum { key } => shard_of_key(key, shards),
-        CacheOp::List { .. } | CacheOp::ListCounters { .. } => ShardIndex(0),
+        let page = ShardPage {
+            op: op.clone(),
+            done: Box::new(move |outcome| gather.add(outcome)),
+        };
+        let to = Target {
+            client,
+            handle,
+            shard,
+        };
+        submit(to, page).await;
     }
-}
-
-/// The shard of a key.
-pub(crate) fn shard_of_key(key: &[u8], shards: u32) -> ShardIndex {
-    Routing::Modulo.shard(Some(key), shards)
-}
-
-/// Charges an operation to the client's quotas. Reads are free, and deletes do not count against `cache_bytes`.
-///
-/// # Errors
-/// `tenant_quota` or `quota_exceeded`, with a retry delay.
-pub(crate) fn charge(client: &Client, id: &CacheId, op: &CacheOp) -> Result<(), Failure> {
-    let Some(cost) = cost(op) else {
-        return Ok(());
-    };
-    let by = client.user(id.namespace.as_str());
-    let charged = client.used.write_to_cache(by, cost.bytes, cost.cache_bytes);
-    charged.map_err(|exceeded| client.shared.exceeded(exceeded))
-}
-
-/// The quota cost of an operation. `None` for a read.
-#[inline]
-pub(crate) fn cost(op: &CacheOp) -> Option<Cost> {
-    let (bytes, adds) = match op {
-        CacheOp::Get { .. }
-        | CacheOp::List { .. }
-        | CacheOp::Sum { .. }
-        | CacheOp::ListCounters { .. } => return None,
-        CacheOp::Put { key, value, .. } => {
-            let bytes = key.len() + value.len();
-            (bytes, bytes)
-        }
-        CacheOp::Add { key, .. } => (key.len() + size_of::<i64>(), key.len()),
-        CacheOp::Delete { key, .. } | CacheOp::DeleteCounter { key } => (key.len(), 0),
-    };
-    Some(Cost {
-        bytes: bytes as u64,
-        records: 1,
-        cache_bytes: adds as u64,
-    })
 }
 
 #[cfg(test)]
 mod tests {
-    use felix_model::{Offset, Record};
+    use felix_model::Record;
+    use felix_wire::error::Code;
+    use tokio::sync::oneshot;
 
     use super::*;
     use crate::logs::cache::values::value_of;

@@ -5,86 +5,72 @@ use std::sync::Arc;
 use felix_auth::Action;
 use felix_meta::Cleanup;
 use felix_model::{ShardIndex, StreamId};
+use felix_wire::error::Failure;
 use felix_wire::extension::raw::{
     DescribedShard, DescribedStream, RawDescribe, RawDescribed, RawError,
 };
-use felix_wire::extension::requests::{List, Reply};
-use felix_wire::publish::Names;
+use felix_wire::extension::requests::List;
 
-use super::lookup::{actor, list};
-use super::shards::{Shard, answer};
+use super::lookup::actor;
+use super::shards::{Shard, list};
 use crate::logs::cluster::NotServed;
 use crate::logs::open_failed::OpenFailed;
 use crate::logs::spec::Spec;
 use crate::logs::stream::{Kind, StreamSpec};
+use crate::operations::client::Client;
 use crate::operations::permissions::may;
 use crate::operations::shared::Shared;
-use crate::protocol::extensions::calls::Caller;
-use crate::protocol::stream::StreamState;
 
 /// The most streams in one reply. A frame has room for many more.
 const DESCRIBED_MAX: usize = 20_000;
 
-pub(super) async fn describe(
-    state: &StreamState,
-    names: &Names,
+pub(crate) async fn describe(
+    client: &Arc<Client>,
     ask: &RawDescribe,
-    caller: Caller,
-) {
-    if let Err(failure) = state.client.check_tenant(names.tenant()) {
-        return caller.fail(failure);
-    }
+) -> Result<RawDescribed, Failure> {
     let specs = match &ask.streams {
         Some(named) => {
             let mut specs = Vec::new();
             for name in named.iter().take(DESCRIBED_MAX) {
                 let (namespace, stream) = (name.namespace.as_str(), name.stream.as_str());
-                let found = find(state, namespace, stream).await;
+                let found = find(client, namespace, stream).await;
                 specs.push(((name.namespace.clone(), name.stream.clone()), found));
             }
             specs
         }
-        None => visible(state),
+        None => visible(client),
     };
-    let (shared, principal) = (
-        Arc::clone(&state.conn.shared),
-        Arc::clone(&state.client.principal),
-    );
-    let want_shards = ask.want_shards;
-    state.conn.tasks.spawn(async move {
-        let mut streams = Vec::with_capacity(specs.len());
-        for ((namespace, stream), spec) in specs {
-            let mut described = match &spec {
-                Ok(spec) => of_spec(&principal, spec),
-                Err(error) => nothing(*error),
-            };
-            if let Ok(spec) = spec
-                && want_shards
-            {
-                let handle = shared.shards.handle(spec.clone());
-                described.shards = shards_of(&shared, spec).await;
-                if handle.has_commits() {
-                    described.flags |= DescribedStream::HAS_COMMITS;
-                    if !shared.shards.has_exempt_shard(&handle) {
-                        described.flags |= DescribedStream::RETENTION_COVERS_COMMITS;
-                    }
-                } else {
-                    described.flags |= DescribedStream::CAN_GROW;
+    let Client {
+        shared, principal, ..
+    } = &**client;
+    let mut streams = Vec::with_capacity(specs.len());
+    for ((namespace, stream), spec) in specs {
+        let mut described = match &spec {
+            Ok(spec) => of_spec(principal, spec),
+            Err(error) => nothing(*error),
+        };
+        if let Ok(spec) = spec
+            && ask.want_shards
+        {
+            let handle = shared.shards.handle(spec.clone());
+            described.shards = shards_of(client, spec).await;
+            if handle.has_commits() {
+                described.flags |= DescribedStream::HAS_COMMITS;
+                if !shared.shards.has_exempt_shard(&handle) {
+                    described.flags |= DescribedStream::RETENTION_COVERS_COMMITS;
                 }
+            } else {
+                described.flags |= DescribedStream::CAN_GROW;
             }
-            streams.push(DescribedStream {
-                namespace,
-                stream,
-                ..described
-            });
         }
-        answer(
-            caller,
-            list(streams, |streams| {
-                Reply::RawDescribe(RawDescribed { streams })
-            }),
-        );
-    });
+        streams.push(DescribedStream {
+            namespace,
+            stream,
+            ..described
+        });
+    }
+    let streams = list(streams)?;
+    Ok(RawDescribed { streams })
 }
 
 type Name = (
@@ -93,21 +79,21 @@ type Name = (
 );
 
 /// Finds a stream by name. A caller with no permission on the stream does not learn whether it exists.
-async fn find(state: &StreamState, namespace: &str, stream: &str) -> Result<StreamSpec, RawError> {
-    let tenant = state.client.principal.tenant.as_str();
+async fn find(client: &Client, namespace: &str, stream: &str) -> Result<StreamSpec, RawError> {
+    let tenant = client.principal.tenant.as_str();
     let id = StreamId::new(tenant, namespace, stream);
     let id = id.map_err(|_| RawError::UnknownTopicOrPartition)?;
-    if !is_visible(&state.client.principal, &id) {
+    if !is_visible(&client.principal, &id) {
         return Err(RawError::TopicAuthorizationFailed);
     }
-    let found = state.conn.shared.find(&id).await;
+    let found = client.shared.find(&id).await;
     let handle = found.ok_or(RawError::UnknownTopicOrPartition)?;
     Ok(StreamSpec::clone(&handle.spec()))
 }
 
-fn visible(state: &StreamState) -> Vec<(Name, Result<StreamSpec, RawError>)> {
-    let catalogue = state.conn.shared.names.catalogue();
-    let Some(entry) = catalogue.tenant(state.client.principal.tenant.as_str()) else {
+fn visible(client: &Client) -> Vec<(Name, Result<StreamSpec, RawError>)> {
+    let catalogue = client.shared.names.catalogue();
+    let Some(entry) = catalogue.tenant(client.principal.tenant.as_str()) else {
         return Vec::new();
     };
     let streams = entry
@@ -115,10 +101,8 @@ fn visible(state: &StreamState) -> Vec<(Name, Result<StreamSpec, RawError>)> {
         .values()
         .flat_map(|namespace| namespace.streams.values());
     streams
-        .map(|record| {
-            crate::operations::catalogue::spec(record, &catalogue, &state.conn.shared.config)
-        })
-        .filter(|spec| is_visible(&state.client.principal, &spec.id))
+        .map(|record| crate::operations::catalogue::spec(record, &catalogue, &client.shared.config))
+        .filter(|spec| is_visible(&client.principal, &spec.id))
         .take(DESCRIBED_MAX)
         .map(|spec| {
             let name = (
@@ -218,7 +202,8 @@ async fn is_unused(shared: &Shared, shard: &Shard) -> bool {
     matches!(listing, Ok(Err(error)) if error.kind() == std::io::ErrorKind::NotFound)
 }
 
-async fn shards_of(shared: &Shared, spec: StreamSpec) -> List<DescribedShard> {
+async fn shards_of(client: &Arc<Client>, spec: StreamSpec) -> List<DescribedShard> {
+    let shared = &client.shared;
     let handle = shared.shards.handle(spec);
     let mut shards = Vec::new();
     for index in 0..handle.spec().shards {
@@ -237,7 +222,7 @@ async fn shards_of(shared: &Shared, spec: StreamSpec) -> List<DescribedShard> {
             Err(why @ (NotServed::Elsewhere(..) | NotServed::LeaderDown(_))) => {
                 Err(RawError::of(&OpenFailed::from(why).failure().into()))
             }
-            Ok(_) | Err(_) => actor(shared, &shard).await,
+            Ok(_) | Err(_) => actor(client, &shard).await,
         };
         shards.push(match found {
             Ok(actor) => {

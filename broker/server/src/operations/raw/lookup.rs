@@ -10,18 +10,16 @@ use felix_wire::extension::raw::{
     EpochAsk, EpochEnd, OffsetAsk, OffsetFound, RawEpochEnd, RawEpochEnded, RawError,
     RawOffsetsFound,
 };
-use felix_wire::extension::requests::{List, Reply};
+use felix_wire::extension::requests::List;
 use felix_wire::publish::Names;
 
-use super::shards::{Shard, answer, signed};
+use super::shards::{Shard, list, signed};
 use super::view::View;
 use crate::errors::check_generation;
 use crate::logs::stream::StreamHandle;
 use crate::logs::stream::read::ReadFailed;
 use crate::logs::stream::shard::StreamActor;
-use crate::operations::shared::Shared;
-use crate::protocol::extensions::calls::Caller;
-use crate::protocol::stream::StreamState;
+use crate::operations::client::Client;
 
 /// The special values that the Kafka protocol accepts instead of a timestamp.
 mod place {
@@ -32,68 +30,41 @@ mod place {
     pub(super) const LATEST_UPLOADED: i64 = -5;
 }
 
-pub(super) async fn offsets(
-    state: &StreamState,
+pub(crate) async fn offsets(
+    client: &Arc<Client>,
     names: &Names,
-    (asks, view): (List<OffsetAsk>, View),
-    caller: Caller,
-) {
-    let handle = match state.client.stream_to_describe(names).await {
-        Ok(handle) => handle,
-        Err(failure) => return caller.fail(failure),
-    };
-    let shared = Arc::clone(&state.conn.shared);
-    state.conn.tasks.spawn(async move {
-        let mut found = Vec::new();
-        for ask in asks.iter() {
-            let looked = offset(&shared, &shard(&handle, ask.shard), &ask, view).await;
-            found.push(looked.unwrap_or_else(|error| OffsetFound {
-                error: error.number(),
-                ..NO_OFFSET
-            }));
-        }
-        let reply = list(found, |found| match view {
-            View::Filtered => Reply::RawOffsets(RawOffsetsFound { found }),
-            View::ReadCommitted | View::ReadUncommitted => {
-                Reply::KafkaListOffsets(RawOffsetsFound { found })
-            }
-        });
-        answer(caller, reply);
-    });
+    asks: &List<OffsetAsk>,
+    view: View,
+) -> Result<RawOffsetsFound, Failure> {
+    let handle = client.stream_to_describe(names).await?;
+    let mut found = Vec::new();
+    for ask in asks.iter() {
+        let looked = offset(client, &shard(&handle, ask.shard), &ask, view).await;
+        found.push(looked.unwrap_or_else(|error| OffsetFound {
+            error: error.number(),
+            ..NO_OFFSET
+        }));
+    }
+    Ok(RawOffsetsFound {
+        found: list(found)?,
+    })
 }
 
-pub(super) async fn epoch_end(
-    state: &StreamState,
+pub(crate) async fn epoch_end(
+    client: &Arc<Client>,
     names: &Names,
     ask: &RawEpochEnd,
-    caller: Caller,
-) {
-    let handle = match state.client.stream_to_describe(names).await {
-        Ok(handle) => handle,
-        Err(failure) => return caller.fail(failure),
-    };
-    let (shared, asks) = (Arc::clone(&state.conn.shared), ask.asks.clone());
-    state.conn.tasks.spawn(async move {
-        let mut ends = Vec::new();
-        for ask in asks.iter() {
-            let looked = end(&shared, &shard(&handle, ask.shard), &ask).await;
-            ends.push(looked.unwrap_or_else(|error| EpochEnd {
-                error: error.number(),
-                ..NO_END
-            }));
-        }
-        let reply = list(ends, |ends| Reply::RawEpochEnd(RawEpochEnded { ends }));
-        answer(caller, reply);
-    });
-}
-
-pub(super) fn list<T: felix_wire::extension::requests::Item>(
-    items: Vec<T>,
-    reply: impl FnOnce(List<T>) -> Reply,
-) -> Result<Reply, Failure> {
-    let list = List::build(items);
-    list.map(reply)
-        .map_err(|error| Failure::new(felix_wire::Code::LimitExceeded, error.to_string()))
+) -> Result<RawEpochEnded, Failure> {
+    let handle = client.stream_to_describe(names).await?;
+    let mut ends = Vec::new();
+    for ask in ask.asks.iter() {
+        let looked = end(client, &shard(&handle, ask.shard), &ask).await;
+        ends.push(looked.unwrap_or_else(|error| EpochEnd {
+            error: error.number(),
+            ..NO_END
+        }));
+    }
+    Ok(RawEpochEnded { ends: list(ends)? })
 }
 
 fn shard(handle: &Arc<StreamHandle>, index: u32) -> Shard {
@@ -109,18 +80,21 @@ fn unreadable(failed: &ReadFailed) -> RawError {
     RawError::StorageError
 }
 
-pub(super) async fn actor(shared: &Shared, shard: &Shard) -> Result<Arc<StreamActor>, RawError> {
-    let actor = shard.actor(shared).await;
+pub(super) async fn actor(
+    client: &Arc<Client>,
+    shard: &Shard,
+) -> Result<Arc<StreamActor>, RawError> {
+    let actor = shard.open(client).await;
     actor.map_err(|failure| RawError::of(&Refused::from(failure)))
 }
 
 async fn offset(
-    shared: &Shared,
+    client: &Arc<Client>,
     shard: &Shard,
     ask: &OffsetAsk,
     view: View,
 ) -> Result<OffsetFound, RawError> {
-    let actor = actor(shared, shard).await?;
+    let actor = actor(client, shard).await?;
     check_generation(ask.generation, actor.generation())?;
     let marks = actor.marks();
     let at = |offset: Offset| OffsetFound {
@@ -187,8 +161,8 @@ const NO_END: EpochEnd = EpochEnd {
     end: -1,
 };
 
-async fn end(shared: &Shared, shard: &Shard, ask: &EpochAsk) -> Result<EpochEnd, RawError> {
-    let actor = actor(shared, shard).await?;
+async fn end(client: &Arc<Client>, shard: &Shard, ask: &EpochAsk) -> Result<EpochEnd, RawError> {
+    let actor = actor(client, shard).await?;
     check_generation(ask.generation, actor.generation())?;
     let (marks, current) = (actor.marks(), u64::from(actor.generation().0));
     let of = ask.of;

@@ -3,24 +3,23 @@
 use std::sync::Arc;
 
 use felix_auth::{Action, Resource};
-use felix_model::{Offset, ShardIndex};
+use felix_model::Offset;
 use felix_wire::error::{Code, Failure};
 use felix_wire::extension::raw::{
-    HistoryCheck, HistoryChecked, HistoryClaim, HistoryClaimed, HistoryDescribed, HistorySkipped,
-    HistoryVerified, HistoryVerify, ShardHistory, SkippedOffsets,
+    HistoryCheck, HistoryChecked, HistoryClaim, HistoryClaimed, HistoryDescribe, HistoryDescribed,
+    HistoryResume, HistorySkip, HistorySkipped, HistoryVerified, HistoryVerify, ShardHistory,
+    SkippedOffsets,
 };
-use felix_wire::extension::requests::{Ask, Item, List, Reply, Text};
+use felix_wire::extension::requests::Text;
 use felix_wire::publish::Names;
 
-use super::shards::{Shard, answer};
+use super::shards::{list, open_for};
 use crate::logs::registry::Served;
 use crate::logs::stream::StreamSpec;
 use crate::operations::client::Client;
 use crate::operations::history;
-use crate::operations::permissions::{check_stream, may};
+use crate::operations::permissions::may;
 use crate::operations::shared::Shared;
-use crate::protocol::extensions::calls::Caller;
-use crate::protocol::stream::StreamState;
 
 /// The most items in each list of a reply.
 const LISTED_MAX: usize = 100;
@@ -29,71 +28,33 @@ const LISTED_MAX: usize = 100;
 const ERROR_HIDDEN: &str =
     "the error is hidden; seeing it needs stream.manage, or node.view on the cluster";
 
-/// Answers a call on a task of its own, because the store may be slow.
-pub(super) fn call(state: &StreamState, names: &Names, ask: Ask, caller: Caller) {
-    let (client, names) = (Arc::clone(&state.client), names.clone());
-    state.conn.tasks.spawn(async move {
-        answer(caller, Box::pin(reply(&client, &names, ask)).await);
-    });
-}
-
-#[expect(
-    clippy::wildcard_enum_match_arm,
-    reason = "only the calls about history come here"
-)]
-async fn reply(client: &Client, names: &Names, ask: Ask) -> Result<Reply, Failure> {
-    client.check_tenant(names.tenant())?;
-    let shared = &client.shared;
-    let described = |served| HistoryDescribed {
-        shard: describe(&served),
-    };
-    let managed = |shard| open(client, names, shard, Action::StreamManage);
-    match ask {
-        Ask::HistoryDescribe(ask) => {
-            let served = open(client, names, ask.shard, Action::StreamSubscribe).await?;
-            let is_trusted = may(&client.principal, Action::StreamManage, &served.0.spec().id)
-                || check_cluster(client, Action::NodeView).is_ok();
-            let mut shard = describe(&served);
-            if !is_trusted && shard.error.is_some() {
-                shard.error = Some(ERROR_HIDDEN.into());
-            }
-            Ok(Reply::HistoryDescribe(HistoryDescribed { shard }))
-        }
-        Ask::HistoryVerify(ask) => verify(client, &managed(ask.shard).await?, &ask).await,
-        Ask::HistorySkip(ask) => skip(client, &managed(ask.shard).await?).await,
-        Ask::HistoryResume(ask) => {
-            let served = managed(ask.shard).await?;
-            shared.shards.resume_history(&served).await?;
-            let (stream, principal) = (served.0.spec().id.to_string(), &client.principal.subject);
-            tracing::warn!(%stream, shard = ask.shard, %principal, "an operator resumed deletion from the history store");
-            Ok(Reply::HistoryResume(described(served)))
-        }
-        Ask::HistoryCheck(ask) => check(client, &ask).await.map(Reply::HistoryCheck),
-        Ask::HistoryClaim(ask) => claim(client, &ask).await.map(Reply::HistoryClaim),
-        _ => Err(Failure::new(
-            Code::Internal,
-            "the call is not about history",
-        )),
-    }
-}
-
-/// Opens a shard, if the client may do `action` on its stream or manage that stream.
-async fn open(
-    client: &Client,
+pub(crate) async fn describe_shard(
+    client: &Arc<Client>,
     names: &Names,
-    shard: u32,
-    action: Action,
-) -> Result<Served<StreamSpec>, Failure> {
-    let id = client.stream_id(names.tenant(), names.namespace(), names.stream())?;
-    if !may(&client.principal, Action::StreamManage, &id) {
-        check_stream(&client.principal, action, &id)?;
+    ask: &HistoryDescribe,
+) -> Result<HistoryDescribed, Failure> {
+    let served = open_for(client, names, ask.shard, Action::StreamSubscribe).await?;
+    let is_trusted = may(&client.principal, Action::StreamManage, &served.0.spec().id)
+        || check_cluster(client, Action::NodeView).is_ok();
+    let mut shard = describe(&served);
+    if !is_trusted && shard.error.is_some() {
+        shard.error = Some(ERROR_HIDDEN.into());
     }
-    let shard = Shard {
-        handle: client.shared.stream(&id, &client.principal).await?,
-        index: ShardIndex(shard),
-    };
-    let actor = shard.actor(&client.shared).await?;
-    Ok((shard.handle, shard.index, actor))
+    Ok(HistoryDescribed { shard })
+}
+
+pub(crate) async fn resume(
+    client: &Arc<Client>,
+    names: &Names,
+    ask: &HistoryResume,
+) -> Result<HistoryDescribed, Failure> {
+    let served = open_for(client, names, ask.shard, Action::StreamManage).await?;
+    client.shared.shards.resume_history(&served).await?;
+    let stream = served.0.spec().id.to_string();
+    let principal = &client.principal.subject;
+    tracing::warn!(%stream, shard = ask.shard, %principal, "an operator resumed deletion from the history store");
+    let shard = describe(&served);
+    Ok(HistoryDescribed { shard })
 }
 
 fn check_cluster(client: &Client, action: Action) -> Result<(), Failure> {
@@ -123,11 +84,12 @@ fn describe((handle, shard, actor): &Served<StreamSpec>) -> ShardHistory {
     }
 }
 
-async fn verify(
-    client: &Client,
-    (_, _, actor): &Served<StreamSpec>,
+pub(crate) async fn verify(
+    client: &Arc<Client>,
+    names: &Names,
     ask: &HistoryVerify,
-) -> Result<Reply, Failure> {
+) -> Result<HistoryVerified, Failure> {
+    let (_, _, actor) = open_for(client, names, ask.shard, Action::StreamManage).await?;
     let is_forgotten = |key: &String| {
         let catalogue = client.shared.names.catalogue();
         catalogue
@@ -135,14 +97,19 @@ async fn verify(
             .is_some_and(|it| !it.keys.contains(key))
     };
     let (pieces, faults, next) = actor.verify_history(Offset(ask.from), is_forgotten).await?;
-    Ok(Reply::HistoryVerify(HistoryVerified {
+    Ok(HistoryVerified {
         pieces,
         faults: list(faults.into_iter().map(Text::from))?,
         next: next.map(|next| next.0),
-    }))
+    })
 }
 
-async fn skip(client: &Client, served: &Served<StreamSpec>) -> Result<Reply, Failure> {
+pub(crate) async fn skip(
+    client: &Arc<Client>,
+    names: &Names,
+    ask: &HistorySkip,
+) -> Result<HistorySkipped, Failure> {
+    let served = &open_for(client, names, ask.shard, Action::StreamManage).await?;
     let offsets = client.shared.shards.skip_history(served).await?;
     let (stream, principal) = (served.0.spec().id.to_string(), &client.principal.subject);
     tracing::warn!(%stream, shard = %served.1, ?offsets, %principal, "an operator skipped damaged history");
@@ -150,10 +117,10 @@ async fn skip(client: &Client, served: &Served<StreamSpec>) -> Result<Reply, Fai
         start: it.start.0,
         end: it.end.0,
     }))?;
-    Ok(Reply::HistorySkip(HistorySkipped { skipped }))
+    Ok(HistorySkipped { skipped })
 }
 
-async fn check(client: &Client, ask: &HistoryCheck) -> Result<HistoryChecked, Failure> {
+pub(crate) async fn check(client: &Client, ask: &HistoryCheck) -> Result<HistoryChecked, Failure> {
     check_cluster(client, Action::NodeView)?;
     let shared = Arc::clone(&client.shared);
     let Some(local) = shared.shards.store.clone() else {
@@ -206,7 +173,7 @@ fn led_shards(shared: &Shared) -> Vec<ShardHistory> {
     shards
 }
 
-async fn claim(client: &Client, ask: &HistoryClaim) -> Result<HistoryClaimed, Failure> {
+pub(crate) async fn claim(client: &Client, ask: &HistoryClaim) -> Result<HistoryClaimed, Failure> {
     check_cluster(client, Action::NodeManage)?;
     let (names, url) = (&client.shared.names, ask.url.as_str());
     let owner = if ask.adopt {
@@ -217,8 +184,4 @@ async fn claim(client: &Client, ask: &HistoryClaim) -> Result<HistoryClaimed, Fa
     };
     let owner = owner.into();
     Ok(HistoryClaimed { owner })
-}
-
-fn list<T: Item>(items: impl IntoIterator<Item = T>) -> Result<List<T>, Failure> {
-    List::build(items).map_err(|error| Failure::new(Code::LimitExceeded, error.to_string()))
 }

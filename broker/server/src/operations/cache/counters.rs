@@ -8,10 +8,10 @@ use felix_engine::cache::CacheOp;
 use felix_meta::TRANSACTIONS;
 use felix_wire::error::{Code, Failure, Retry};
 
-use super::client::Client;
-use super::shared::Shared;
-use crate::logs::cache::CacheHandle;
-use crate::logs::cache::shard::{CacheActor, Request};
+use crate::logs::cache::CacheSpec;
+use crate::logs::cache::shard::CacheActor;
+use crate::operations::shared::Shared;
+use crate::operations::submit::Target;
 
 /// Refuses a TTL of 0, and any TTL while the cluster may have brokers that cannot read it.
 pub(crate) fn check_ttl(shared: &Shared, ttl_ms: Option<u64>) -> Result<(), Failure> {
@@ -34,32 +34,30 @@ pub(crate) fn check_ttl(shared: &Shared, ttl_ms: Option<u64>) -> Result<(), Fail
     }
 }
 
-/// Refuses the adds that would create a counter beyond a quota, and returns the other requests.
-#[inline(never)]
-pub(super) fn admit(
-    client: &Client,
-    handle: &CacheHandle,
+/// Returns a check that refuses the adds that would create a counter beyond a quota.
+pub(super) fn quota_checker(
+    to: Target<'_, CacheSpec>,
     actor: &CacheActor,
-    requests: Vec<Request>,
-) -> Vec<Request> {
-    let spec = handle.spec();
-    let mut created = HashSet::<Vec<u8>>::new();
-    let mut admitted = Vec::with_capacity(requests.len());
-    for request in requests {
-        if let CacheOp::Add { key, .. } = &request.op
-            && !created.contains::<[u8]>(key)
+) -> impl FnMut(&CacheOp) -> Result<(), Failure> {
+    let spec = to.handle.spec();
+    let mut created = HashSet::new();
+    move |op| {
+        if let CacheOp::Add { key, .. } = op
+            && !created.contains(key)
             && !actor.has_counter(key)
         {
-            if let Err(exceeded) = client.used.create_counters(spec.id.namespace.as_str(), 1) {
+            if let Err(exceeded) = to
+                .client
+                .used
+                .create_counters(spec.id.namespace.as_str(), 1)
+            {
                 // Waiting rarely frees a counter, and a retrying client would stall each request of a rate limiter.
-                let mut failure = client.shared.exceeded(exceeded).with_retry(Retry::Fatal);
+                let mut failure = to.client.shared.exceeded(exceeded).with_retry(Retry::Fatal);
                 failure.message += " on each broker; delete counters, or raise the quota";
-                (request.done)(Err(failure));
-                continue;
+                return Err(failure);
             }
-            created.insert(key.to_vec());
+            created.insert(key.clone());
         }
-        admitted.push(request);
+        Ok(())
     }
-    admitted
 }

@@ -17,12 +17,11 @@ use felix_wire::extension::raw::{
 };
 use felix_wire::extension::requests::List;
 use felix_wire::extension::transactions::Aborted;
-use felix_wire::publish::Names;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
 use super::lookup::end_of;
-use super::shards::Shard;
+use super::shards::{Shard, list};
 use super::view::View;
 use super::watch::Watch;
 use crate::errors::check_generation;
@@ -32,10 +31,8 @@ use crate::logs::readers::PageAsk;
 use crate::logs::stream::aborts::AbortLookup;
 use crate::logs::stream::read::ReadFailed;
 use crate::logs::stream::shard::StreamActor;
-use crate::operations::shared::Shared;
-use crate::protocol::events::log;
-use crate::protocol::extensions::calls::Caller;
-use crate::protocol::stream::StreamState;
+use crate::operations::batches::log;
+use crate::operations::client::Client;
 
 /// The room in a frame for a reply's batches and the results of its shards.
 const REPLY_BYTES_MAX: usize = felix_wire::limits::PAYLOAD_BYTES_MAX - 64 * 1024;
@@ -67,9 +64,10 @@ struct Target {
 }
 
 /// A fetch whose names were looked up.
-#[derive(Debug)]
-struct Fetch {
-    shared: Arc<Shared>,
+pub(crate) struct Fetch {
+    client: Arc<Client>,
+    /// When it is answered even with too few bytes.
+    deadline: Instant,
     targets: Vec<Target>,
     max_bytes: usize,
     min_bytes: usize,
@@ -95,47 +93,23 @@ struct ShardBatches {
     aborted: Vec<(ProducerId, Offset)>,
 }
 
-pub(super) async fn fetch(
-    state: &StreamState,
-    names: &Names,
-    (ask, view): (RawFetch, View),
-    caller: Caller,
-) {
-    let deadline =
-        Instant::now() + Duration::from_millis(ask.max_wait_ms.into()).min(FETCH_WAIT_MAX);
-    let fetch = match prepare(state, names, &ask, view).await {
-        Ok(fetch) => fetch,
-        Err(failure) => return caller.fail(failure),
-    };
-    // Most fetches of a busy stream are answered at once, and need no task.
-    let found = match fetch.in_memory() {
-        Some(found) if found.has_error || found.bytes >= fetch.min_bytes => {
-            return answer(caller, found, fetch.view);
-        }
-        found => found,
-    };
-    let waits = deadline > Instant::now();
-    if let Some(found) = found.filter(|_| !waits) {
-        return answer(caller, found, fetch.view);
-    }
-    let gone = state.gone.clone();
-    state.conn.tasks.spawn(async move {
-        tokio::select! {
-            biased;
-            () = gone.cancelled() => {}
-            () = wait_and_answer(fetch, caller, deadline) => {}
-        }
-    });
+/// The answer to a fetch.
+#[derive(Debug)]
+pub(crate) struct Fetched {
+    pub(crate) head: FetchHead,
+    /// The aborted transactions, for a Kafka client.
+    pub(crate) aborted: Option<List<Aborted>>,
+    pub(crate) batches: Vec<Bytes>,
 }
 
 /// Looks up the streams. An error for one stream goes into its shards' results and does not fail the fetch.
-async fn prepare(
-    state: &StreamState,
-    names: &Names,
+pub(crate) async fn prepare(
+    client: &Arc<Client>,
     ask: &RawFetch,
     view: View,
 ) -> Result<Fetch, Failure> {
-    state.client.check_tenant(names.tenant())?;
+    let deadline =
+        Instant::now() + Duration::from_millis(ask.max_wait_ms.into()).min(FETCH_WAIT_MAX);
     let shards: usize = ask.streams.iter().map(|stream| stream.shards.len()).sum();
     if shards > FETCH_SHARDS_MAX {
         let message = format!(
@@ -145,8 +119,7 @@ async fn prepare(
     }
     let mut targets = Vec::with_capacity(shards);
     for stream in ask.streams.iter() {
-        let routed = state
-            .client
+        let routed = client
             .stream_to_fetch(stream.namespace.as_str(), stream.stream.as_str())
             .await;
         let handle = routed.map_err(|failure| RawError::of(&Refused::from(failure)));
@@ -162,7 +135,8 @@ async fn prepare(
         }
     }
     Ok(Fetch {
-        shared: Arc::clone(&state.conn.shared),
+        client: Arc::clone(client),
+        deadline,
         targets,
         max_bytes: (ask.max_bytes as usize).min(FETCH_BYTES_MAX),
         min_bytes: ask.min_bytes as usize,
@@ -170,45 +144,55 @@ async fn prepare(
     })
 }
 
-/// Answers a fetch that has to wait for the log, for a shard to be opened, or for a commit.
-async fn wait_and_answer(fetch: Fetch, caller: Caller, deadline: Instant) {
-    let (mut watch, mut reads) = (None, StoreReads::default());
-    loop {
-        let has_room = caller.unsent() < FETCHED_UNREAD_BYTES;
-        if has_room {
-            fetch.start_store_reads(&mut reads).await;
-        }
-        let is_reading = reads.is_pending();
-        let found = fetch.read_all(has_room, &reads).await;
-        // A shard may have opened just now, or its records may have just left the disk.
-        let is_empty = found.bytes == 0 && !found.has_error;
-        if has_room && is_empty && fetch.start_store_reads(&mut reads).await {
-            continue;
-        }
-        // A native client treats an empty answer as the end of the log, so its fetch waits for the store even past its
-        // own time limit. Kafka clients ask again.
-        if is_reading && fetch.view == View::Filtered && is_empty {
-            if watch.is_some() {
-                reads.waker.notified().await;
+impl Fetch {
+    /// The answer, if it needs no waiting. Most fetches of a busy stream are answered from memory.
+    pub(crate) fn at_once(&self) -> Option<Result<Fetched, Failure>> {
+        let found = self.in_memory()?;
+        let is_enough = found.has_error || found.bytes >= self.min_bytes;
+        (is_enough || self.deadline <= Instant::now()).then(|| found.finish(self.view))
+    }
+
+    /// Answers a fetch that has to wait for the log, for a shard to be opened, or for a commit. `unsent` gives the
+    /// bytes of earlier answers that the client has not read.
+    pub(crate) async fn wait(&self, unsent: impl Fn() -> usize) -> Result<Fetched, Failure> {
+        let (mut watch, mut reads) = (None, StoreReads::default());
+        loop {
+            let has_room = unsent() < FETCHED_UNREAD_BYTES;
+            if has_room {
+                self.start_store_reads(&mut reads).await;
             }
-            watch.get_or_insert_with(|| Watch::new(found.actors.iter(), Arc::clone(&reads.waker)));
-            continue;
-        }
-        let over = Instant::now() >= deadline;
-        if found.has_error || found.bytes >= fetch.min_bytes || over {
-            return answer(caller, found, fetch.view);
-        }
-        match &watch {
-            // Read again at once, to catch commits between the first read and the start of the watch.
-            None => watch = Some(Watch::new(found.actors.iter(), Arc::clone(&reads.waker))),
-            Some(watch) => {
-                watch.woken(deadline).await;
+            let is_reading = reads.is_pending();
+            let found = self.read_all(has_room, &reads).await;
+            // A shard may have opened just now, or its records may have just left the disk.
+            let is_empty = found.bytes == 0 && !found.has_error;
+            if has_room && is_empty && self.start_store_reads(&mut reads).await {
+                continue;
+            }
+            // A native client treats an empty answer as the end of the log, so its fetch waits for the store even past its
+            // own time limit. Kafka clients ask again.
+            if is_reading && self.view == View::Filtered && is_empty {
+                if watch.is_some() {
+                    reads.waker.notified().await;
+                }
+                watch.get_or_insert_with(|| {
+                    Watch::new(found.actors.iter(), Arc::clone(&reads.waker))
+                });
+                continue;
+            }
+            let over = Instant::now() >= self.deadline;
+            if found.has_error || found.bytes >= self.min_bytes || over {
+                return found.finish(self.view);
+            }
+            match &watch {
+                // Read again at once, to catch commits between the first read and the start of the watch.
+                None => watch = Some(Watch::new(found.actors.iter(), Arc::clone(&reads.waker))),
+                Some(watch) => {
+                    watch.woken(self.deadline).await;
+                }
             }
         }
     }
-}
 
-impl Fetch {
     /// Collects batches from memory. Returns `None` if a shard must be opened or its log must be read.
     fn in_memory(&self) -> Option<Collected> {
         let mut collected = Collected::default();
@@ -217,7 +201,7 @@ impl Fetch {
                 collected.refuse(shard.as_ref().err().copied());
                 continue;
             };
-            let actor = shard.handle.open_actor(shard.index)?;
+            let actor = shard.open_now(&self.client)?;
             if is_from_earlier_generation(ask, &actor) {
                 return None;
             }
@@ -236,7 +220,7 @@ impl Fetch {
             if reads.results.len() < STORE_READS_MAX
                 && !reads.results.contains_key(&index)
                 && let Ok(shard) = shard
-                && let Some(actor) = shard.handle.open_actor(shard.index)
+                && let Some(actor) = shard.open_now(&self.client)
                 && actor.is_in_store(Offset(ask.offset))
             {
                 let result = Arc::clone(reads.results.entry(index).or_default());
@@ -268,7 +252,7 @@ impl Fetch {
                     continue;
                 }
             };
-            let actor = match shard.actor(&self.shared).await {
+            let actor = match shard.open(&self.client).await {
                 Ok(actor) => actor,
                 Err(failure) => {
                     collected.refuse(Some(RawError::of(&failure.into())));
@@ -376,6 +360,18 @@ impl Budget {
 }
 
 impl Collected {
+    fn finish(self, view: View) -> Result<Fetched, Failure> {
+        let aborted = (view != View::Filtered).then(|| list(self.aborted));
+        Ok(Fetched {
+            head: FetchHead {
+                shards: list(self.shards)?,
+                bytes: self.bytes,
+            },
+            aborted: aborted.transpose()?,
+            batches: self.batches,
+        })
+    }
+
     fn refuse(&mut self, error: Option<RawError>) {
         self.has_error = true;
         self.shards.push(FetchedShard {
@@ -561,18 +557,5 @@ async fn read(
         Ok(found) => found,
         Err(ReadFailed::BelowStart { .. }) => Err(RawError::OffsetOutOfRange),
         Err(_) => Err(RawError::StorageError),
-    }
-}
-
-fn answer(caller: Caller, found: Collected, view: View) {
-    let aborted = (view != View::Filtered).then(|| List::build(found.aborted));
-    match (List::build(found.shards), aborted.transpose()) {
-        (Ok(shards), Ok(aborted)) => {
-            let bytes = found.bytes;
-            caller.answer_fetch(FetchHead { shards, bytes }, aborted, found.batches);
-        }
-        (Err(error), _) | (_, Err(error)) => {
-            caller.fail(Failure::new(Code::LimitExceeded, error.to_string()));
-        }
     }
 }

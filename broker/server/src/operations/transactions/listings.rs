@@ -1,5 +1,7 @@
 //! Lists and describes transactional ids.
 
+use std::sync::Arc;
+
 use felix_engine::transactions::{Coordinator, Record, TransactionalId};
 use felix_model::ShardIndex;
 use felix_model::routing::transaction_shard;
@@ -9,13 +11,14 @@ use felix_wire::extension::transactions::{
     ParticipantListing, TransactionDescribe, TransactionList, TransactionListed, TransactionListing,
 };
 
+use super::{allow, check_enabled, coordinator, may_use};
 use crate::operations::client::Client;
-use crate::operations::transactions::{allow, check_enabled, coordinator, may_use};
+use crate::operations::submit::{Target, open};
 
 /// The most ids and participants, counted together, in one page. This keeps a page far below the frame limit.
 const PAGE_ITEMS_MAX: usize = 2_000;
 
-pub(super) async fn list(client: &Client, ask: &TransactionList) -> Result<Reply, Failure> {
+pub(crate) async fn list(client: &Arc<Client>, ask: &TransactionList) -> Result<Reply, Failure> {
     check_enabled(&client.shared)?;
     let after = TransactionalId {
         tenant: client.principal.tenant.as_str().into(),
@@ -43,7 +46,10 @@ pub(super) async fn list(client: &Client, ask: &TransactionList) -> Result<Reply
         .map(Reply::TransactionList)
 }
 
-pub(super) async fn describe(client: &Client, ask: &TransactionDescribe) -> Result<Reply, Failure> {
+pub(crate) async fn describe(
+    client: &Arc<Client>,
+    ask: &TransactionDescribe,
+) -> Result<Reply, Failure> {
     let id = allow(client, ask.id.as_str())?;
     let page = |core: &Coordinator| {
         let found = core.record(&id).map(|record| listing(&id, record));
@@ -56,13 +62,19 @@ pub(super) async fn describe(client: &Client, ask: &TransactionDescribe) -> Resu
 }
 
 async fn read(
-    client: &Client,
+    client: &Arc<Client>,
     shard: ShardIndex,
     page: impl FnOnce(&Coordinator) -> (Vec<TransactionListing>, bool),
 ) -> Result<TransactionListed, Failure> {
     let shared = &client.shared;
     let handle = shared.transactions.handle(&shared.shards);
-    let actor = shared.shards.open(handle, handle.index(shard.0)?).await?;
+    let shard = handle.index(shard.0)?;
+    let actor = open(Target {
+        client,
+        handle,
+        shard,
+    })
+    .await?;
     let (page, more) = coordinator(shared, (shard, &actor))
         .await?
         .read(page)

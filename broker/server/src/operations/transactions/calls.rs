@@ -1,0 +1,104 @@
+//! Takes the calls that change a transaction to its coordinator, and charges them there.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use felix_engine::transactions::{Answer, Call, Participant, Refused, TransactionalId};
+use felix_model::routing::transaction_shard;
+use felix_model::transaction::{Outcome, WRITES_BYTES_MAX};
+use felix_wire::error::Failure;
+
+use super::coordinator;
+use super::costs::charge;
+use crate::logs::stream::StreamSpec;
+use crate::logs::stream::shard::StreamActor;
+use crate::logs::transactions::Writes;
+use crate::operations::client::Client;
+use crate::operations::submit::{Request, Target, submit};
+
+/// A call that passed its checks.
+pub(crate) struct Admitted {
+    pub(crate) id: TransactionalId,
+    pub(crate) call: Call,
+    pub(crate) writes: BTreeMap<Participant, Writes>,
+}
+
+/// The coordinator's answer.
+pub(crate) struct Decided {
+    pub(crate) answer: Answer,
+    /// How long the client must pause to keep to its quotas.
+    pub(crate) throttle_ms: u64,
+}
+
+impl Admitted {
+    pub(crate) fn new(id: TransactionalId, call: Call) -> Self {
+        let writes = BTreeMap::new();
+        Self { id, call, writes }
+    }
+
+    /// Submits the call, without waiting for its answer.
+    pub(crate) async fn submit(
+        self,
+        client: &Arc<Client>,
+        done: impl FnOnce(Result<Decided, Failure>) + Send + 'static,
+    ) {
+        let to = Target {
+            client,
+            handle: client.shared.transactions.handle(&client.shared.shards),
+            shard: transaction_shard(&self.id.tenant, &self.id.id),
+        };
+        submit(to, Submitted(self, done)).await;
+    }
+}
+
+struct Submitted<D>(Admitted, D);
+
+impl<D: FnOnce(Result<Decided, Failure>) + Send + 'static> Request for Submitted<D> {
+    type Spec = StreamSpec;
+
+    /// An estimate. The writes keep their whole frame in memory, but the frame's size is not known here.
+    fn bytes(&self) -> usize {
+        match self.0.writes.is_empty() {
+            true => 64 * 1024,
+            false => WRITES_BYTES_MAX,
+        }
+    }
+
+    async fn serve(self, to: Target<'_, StreamSpec>, actor: &Arc<StreamActor>) {
+        let Self(admitted, done) = self;
+        let Admitted {
+            id,
+            mut call,
+            writes,
+        } = admitted;
+        let coordinator = match coordinator(&to.client.shared, (to.shard, actor)).await {
+            Ok(coordinator) => coordinator,
+            Err(failure) => return done(Err(failure)),
+        };
+        let charged = match charge(to.client, (&coordinator, actor), (&id, &call), &writes) {
+            Ok(charged) => charged,
+            Err(failure) => return done(Err(failure)),
+        };
+        if charged.rejection.is_some()
+            && let Call::End {
+                outcome, prepared, ..
+            } = &mut call
+        {
+            *outcome = Outcome::Abort;
+            *prepared = BTreeSet::new();
+        }
+        coordinator.call((id, call), writes, move |mut answer| {
+            if let Some(rejection) = charged.rejection.filter(|_| answer.result.is_ok()) {
+                answer.result = Err(Refused::Rejected(rejection));
+            }
+            done(Ok(Decided {
+                answer,
+                throttle_ms: charged.throttle_ms,
+            }));
+        });
+    }
+
+    fn refuse(self, _: Target<'_, StreamSpec>, failure: Failure) {
+        (self.1)(Err(failure));
+    }
+}
