@@ -39,6 +39,7 @@ mod mutilated;
 mod native_transactions;
 mod open_files;
 mod operators;
+mod pipelining;
 mod positions;
 mod publishing;
 mod quotas;
