@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::task::{Context, Poll, Waker};
 
 use bytes::{Bytes, BytesMut};
+use felix_wire::error::{Code, Failure};
 use felix_wire::extension::requests::{Ask, Call, Reply};
 use felix_wire::extension::{ExtensionFrame, Refused};
 use felix_wire::publish::PublishTooLong;
@@ -101,9 +102,8 @@ impl Slots {
         let correlation =
             Correlation(u64::from(self.serial) << 32 | self.slots.vacant_key() as u64);
         let stage = self.encode(call, correlation).unwrap_or_else(|error| {
-            let what = error.to_string();
-            let failed = NoReply::Unsent(RequestFailed::Protocol { what });
-            Stage::Answered(Err(Box::new(failed)))
+            let too_long = Failure::new(Code::LimitExceeded, error.to_string());
+            Stage::Answered(Err(Box::new(NoReply::Refused(too_long.into()))))
         });
         self.slots.insert(Slot {
             correlation,
@@ -380,6 +380,20 @@ mod tests {
         }
     }
 
+    #[test]
+    fn a_call_that_fits_no_frame_is_refused_as_over_a_limit_and_sends_nothing() {
+        let mut slots = opened();
+        let index = slots.add(&put(&"k".repeat(70_000), 1), Instant::now());
+        let Poll::Ready(Err(why)) = answer(&mut slots, index) else {
+            panic!("the call has not failed");
+        };
+        let code = Some(Code::LimitExceeded);
+        assert!(matches!(*why, NoReply::Refused(it) if it.failure.code() == code));
+        add(&mut slots, 2);
+        let sizes: Vec<_> = written(&mut slots).iter().map(|it| it.1).collect();
+        assert_eq!(sizes, [2]);
+    }
+
     fn opened() -> Slots {
         let mut slots = Slots::default();
         slots.open();
@@ -387,17 +401,20 @@ mod tests {
     }
 
     fn add(slots: &mut Slots, value_bytes: usize) -> usize {
+        slots.add(&put("", value_bytes), Instant::now())
+    }
+
+    fn put(key: &str, value_bytes: usize) -> Call {
         let put = CachePut {
-            key: "".into(),
+            key: key.into(),
             value: vec![0; value_bytes].into(),
             ttl_ms: None,
             condition: None,
         };
-        let call = Call {
+        Call {
             names: Names::new("", "", "").unwrap(),
             ask: put.into(),
-        };
-        slots.add(&call, Instant::now())
+        }
     }
 
     fn stored(version: u64) -> Arrived {
