@@ -212,7 +212,11 @@ impl<S: Spec> Registry<S> {
         let Some(handle) = self.get(id).filter(|_| !self.is_stopping()) else {
             return;
         };
-        if let Err(error) = S::follow(self, &handle, shard, &|| self.followed(&handle, shard)) {
+        let result = S::follow(self, &handle, shard, &|| self.followed(&handle, shard));
+        // A log that was deleted meanwhile needs no leader.
+        if let Err(error) = result
+            && !handle.is_gone()
+        {
             tracing::warn!(name = S::label(id), shard = shard.0, %error, "a follower cannot read its log, so it will take longer to take over as leader");
         }
     }

@@ -28,7 +28,7 @@ const CHECKPOINT_BYTES: u64 = 128;
 const BYTES_PER_SECOND: u64 = 64 * 1024 * 1024;
 
 impl Caches {
-    /// Compacts a shard's log if much of it is obsolete. Blocking, so shards are compacted one at a time.
+    /// Compacts a shard's log if much of it is obsolete. Blocking.
     pub(super) fn compact_if_worth(
         &self,
         handle: &Arc<CacheHandle>,
