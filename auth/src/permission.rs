@@ -77,7 +77,8 @@ impl<'a> Grant<'a> {
     /// Reads `action:object`.
     pub(crate) fn parse(text: &'a str) -> Result<Self, BadPermission> {
         let (action, object) = cut(text, b':').ok_or(BadPermission::NoColon)?;
-        let (action, object) = (action.parse()?, Shape::parse(object)?);
+        let action = action.parse()?;
+        let object = Shape::parse(object)?;
         fits(action, object)?;
         Ok(Self { action, object })
     }

@@ -117,7 +117,8 @@ impl Verifier {
     /// The server's first message.
     #[must_use]
     pub fn server_first(&self, first: &ClientFirst<'_>, server_nonce: &str) -> String {
-        let (salt, iterations) = (STANDARD.encode(&self.salt), self.iterations);
+        let salt = STANDARD.encode(&self.salt);
+        let iterations = self.iterations;
         format!("r={}{server_nonce},s={salt},i={iterations}", first.nonce)
     }
 }

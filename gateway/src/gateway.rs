@@ -208,7 +208,8 @@ async fn serve(tcp: TcpListener, app: App, router: axum::Router) {
         per_loopback_address: per_address,
         headers: HEADERS_MAX,
     };
-    let (tls, stop) = (None, app.draining.clone());
+    let tls = None;
+    let stop = app.draining.clone();
     let count = move |event| match event {
         Event::Accepted => app.metrics.connections.increment(1),
         Event::Refused(_) => app.metrics.connections_refused.increment(1),

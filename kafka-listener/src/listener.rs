@@ -251,7 +251,8 @@ impl Running {
             self.connections.clone(),
         );
         self.tasks.spawn(until(stop.clone(), accepting));
-        let (shared, stopped) = (Arc::clone(&self.shared), stop.clone());
+        let shared = Arc::clone(&self.shared);
+        let stopped = stop.clone();
         self.tasks.spawn(ops::serve(operators, shared, stopped));
         self.tasks
             .spawn(until(stop.clone(), upkeep(Arc::clone(&self.shared))));
@@ -264,7 +265,8 @@ impl Running {
         let Some(credential) = credential else {
             return;
         };
-        let (shared, stop) = (Arc::clone(&self.shared), self.stop.clone());
+        let shared = Arc::clone(&self.shared);
+        let stop = self.stop.clone();
         self.tasks.spawn(async move {
             let keeping = credential.keep(|event| shared.metrics.credential(event));
             until(stop, keeping).await;
@@ -368,7 +370,8 @@ async fn accept(
         };
         // Disable Nagle's algorithm, so that a small response does not wait for the previous one's TCP ack.
         let _ = stream.set_nodelay(true);
-        let (shared, tls) = (Arc::clone(&shared), tls.clone());
+        let shared = Arc::clone(&shared);
+        let tls = tls.clone();
         connections.spawn(async move {
             if felix_process::http::is_port_check(&stream).await {
                 return;

@@ -115,7 +115,8 @@ impl Who {
         if let Some(stream) = self.streams.lock().get(&key) {
             return Ok(Arc::clone(stream));
         }
-        let (namespace, stream) = (&topic.stream.namespace, &topic.stream.stream);
+        let namespace = &topic.stream.namespace;
+        let stream = &topic.stream.stream;
         let raw = self.raw(upstream, key.1.as_deref()).await?;
         let stream = Arc::new(raw.stream(namespace.as_str(), stream.as_str())?);
         let mut streams = self.streams.lock();
@@ -204,10 +205,8 @@ impl Who {
 
     /// Whether over half of the token's lifetime is left.
     fn is_fresh(&self, now: TimeMs) -> bool {
-        let (from, to) = (
-            self.principal.issued_at_ms.0,
-            self.principal.expires_at_ms.0,
-        );
+        let from = self.principal.issued_at_ms.0;
+        let to = self.principal.expires_at_ms.0;
         now.0 < from + to.saturating_sub(from) / 2
     }
 

@@ -123,7 +123,8 @@ impl Provider {
         fields: &[(&str, &str)],
         basic_secret: Option<&Secret>,
     ) -> Result<T, ProviderFailed> {
-        let (mut request, mut fields) = (self.http.client.post(url), fields.to_vec());
+        let mut request = self.http.client.post(url);
+        let mut fields = fields.to_vec();
         let id = self.settings.client_id.as_str();
         if let Some(secret) = basic_secret {
             // RFC 6749 section 2.3.1: the client id and the secret are each form-encoded before they are joined.

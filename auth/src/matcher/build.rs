@@ -113,7 +113,9 @@ const fn kafka_group(shape: Shape<'_>) -> Option<Name<'_>> {
 
 /// Builds a set from sorted names: `Any` first, then prefixes, then exact names.
 fn set<'a>(names: impl Iterator<Item = Name<'a>>, texts: &mut TextsDraft) -> Names {
-    let (mut any, mut prefixes, mut exact) = (false, Vec::new(), Vec::new());
+    let mut any = false;
+    let mut prefixes = Vec::new();
+    let mut exact = Vec::new();
     for name in names {
         match name {
             Name::Any => any = true,

@@ -127,7 +127,8 @@ fn parse_cache(rest: &str) -> Result<Shape<'_>, BadObject> {
             cache,
         });
     };
-    let (namespace, cache) = (literal(namespace)?, literal(cache)?);
+    let namespace = literal(namespace)?;
+    let cache = literal(cache)?;
     match Name::parse(key, Prefixes::Allowed)? {
         // `cache/*` covers every key, so it is normalised to the whole cache.
         Name::Any => Ok(Shape::Cache {

@@ -100,7 +100,8 @@ fn reach_v6(address: Ipv6Addr) -> Reach {
 fn embedded(address: Ipv6Addr) -> Option<Ipv4Addr> {
     let segments = address.segments();
     let v4 = |high: u16, low: u16| {
-        let ([a, b], [c, d]) = (high.to_be_bytes(), low.to_be_bytes());
+        let [a, b] = high.to_be_bytes();
+        let [c, d] = low.to_be_bytes();
         Ipv4Addr::new(a, b, c, d)
     };
     match segments {

@@ -249,7 +249,8 @@ impl UpstreamJwk {
     fn key(&self) -> Option<DecodingKey> {
         match self.kty.as_str() {
             "RSA" => {
-                let (n, e) = (bytes(self.n.as_ref()?)?, bytes(self.e.as_ref()?)?);
+                let n = bytes(self.n.as_ref()?)?;
+                let e = bytes(self.e.as_ref()?)?;
                 let strong = RSA_BITS.contains(&bits(&n))
                     && n.last().is_some_and(|last| last & 1 == 1)
                     && (1..=RSA_EXPONENT_BYTES_MAX).contains(&e.len())
@@ -263,7 +264,8 @@ impl UpstreamJwk {
                 } else {
                     48
                 };
-                let (x, y) = (self.x.as_ref()?, self.y.as_ref()?);
+                let x = self.x.as_ref()?;
+                let y = self.y.as_ref()?;
                 let fits = bytes(x)?.len() == side && bytes(y)?.len() == side;
                 fits.then(|| DecodingKey::from_ec_components(x, y).ok())?
             }

@@ -19,10 +19,12 @@ const LIST_BYTES_MAX: u64 = 256 << 20;
 pub(crate) fn unpack(archive: impl Read, bytes: u64, into: &Path) -> io::Result<Vec<PathBuf>> {
     let budget = Cell::new(HEADER_BYTES_MAX);
     let mut archive = tar::Archive::new(Limited(archive, &budget));
-    let (mut lists, mut room) = (Vec::new(), bytes.saturating_mul(GROWTH_MAX));
+    let mut lists = Vec::new();
+    let mut room = bytes.saturating_mul(GROWTH_MAX);
     for (count, entry) in archive.entries()?.enumerate() {
         let mut entry = entry?;
-        let (kind, path) = (entry.header().entry_type(), entry.path()?.into_owned());
+        let kind = entry.header().entry_type();
+        let path = entry.path()?.into_owned();
         if count >= ENTRIES_MAX || path.components().count() > DEPTH_MAX || entry.size() > room {
             return Err(invalid("it unpacks to more than a backup can hold"));
         }

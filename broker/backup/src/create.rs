@@ -112,13 +112,15 @@ pub(crate) async fn run(
             copied => break copied?,
         }
     };
-    let (location, shards) = (backup.location().to_owned(), parts.len().saturating_sub(1));
+    let location = backup.location().to_owned();
+    let shards = parts.len().saturating_sub(1);
     Ok((location, shards, backup.finish(parts).await?))
 }
 
 impl Connection {
     fn authority(&self, of_brokers: bool) -> Result<Vec<u8>, Failure> {
-        let (control_plane, brokers) = (self.controlplane_ca_file.as_ref(), self.ca_file.as_ref());
+        let control_plane = self.controlplane_ca_file.as_ref();
+        let brokers = self.ca_file.as_ref();
         let file = match of_brokers {
             true => brokers.or(control_plane),
             false => control_plane.or(brokers),
@@ -232,7 +234,8 @@ impl<'a> Cluster<'a> {
         kind: &str,
         body: &Value,
     ) -> Result<reqwest::RequestBuilder, Failure> {
-        let (spec, address) = (&to.spec, to.spec.client_addr.as_str());
+        let spec = &to.spec;
+        let address = to.spec.client_addr.as_str();
         let host = host_url(address, spec.kafka_addr.as_deref());
         let (client, url) = match (
             host.filter(|_| self.has_hosts),

@@ -348,11 +348,13 @@ impl<'a> NewStore<'a> {
         &self,
         object: &'o HistoryObject,
     ) -> Result<Option<&'o HistoryObject>, Failure> {
-        let (name, parts) = (&object.name, &self.backup.parts);
+        let name = &object.name;
+        let parts = &self.backup.parts;
         let bytes = match self.history.objects.get(name) {
             Some(_) if self.present.contains(name) => return Ok(None),
             Some(Some(part)) if part.bytes <= OBJECT_BYTES_MAX => {
-                let (mut bytes, format) = (Vec::new(), self.backup.manifest.format);
+                let mut bytes = Vec::new();
+                let format = self.backup.manifest.format;
                 Box::pin(parts.read(part, format, &mut bytes)).await?;
                 Bytes::from(bytes)
             }

@@ -30,7 +30,9 @@ struct Head {
 pub(crate) fn describe(path: &Path) -> io::Result<Option<Result<Summary, String>>> {
     let file = File::open(path)?;
     let bytes = file.metadata()?.len();
-    let (mut input, mut magic, mut head) = (BufReader::new(file), Vec::new(), Vec::new());
+    let mut input = BufReader::new(file);
+    let mut magic = Vec::new();
+    let mut head = Vec::new();
     let length = LEDGER_MAGIC.len() as u64;
     input.by_ref().take(length).read_to_end(&mut magic)?;
     if magic != LEDGER_MAGIC.as_bytes() {
@@ -64,7 +66,8 @@ pub fn verify_ledger_file(path: &Path) -> Result<Summary, Failure> {
     let summary = summary.map_err(|why| Failure::Damaged(format!("{name}: {why}")))?;
     let covered = summary.bytes.saturating_sub(DIGEST_BYTES);
     let mut input = File::open(path)?.take(covered);
-    let (mut digest, mut chunk) = (Sha256::new(), Vec::new());
+    let mut digest = Sha256::new();
+    let mut chunk = Vec::new();
     while input.by_ref().take(1 << 20).read_to_end(&mut chunk)? > 0 {
         digest.update(&chunk);
         chunk.clear();

@@ -109,7 +109,8 @@ async fn list_exactly(location: &str) -> Result<Vec<Listed>, Failure> {
     }
     let mut found = Vec::new();
     for name in &store.folders("").await? {
-        let (child, location) = (store.child(name), below(location, name));
+        let child = store.child(name);
+        let location = below(location, name);
         if let Some(summary) = describe(&child).await? {
             found.push(Listed { location, summary });
             continue;

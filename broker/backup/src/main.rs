@@ -79,7 +79,8 @@ async fn main() -> ExitCode {
 }
 
 async fn execute(cli: Cli) -> Result<(), Failure> {
-    let (mut restored_in, mut warnings) = (None, Vec::new());
+    let mut restored_in = None;
+    let mut warnings = Vec::new();
     let (location, shards, summary, done) = match cli.command {
         Command::Create {
             to,

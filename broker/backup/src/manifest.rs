@@ -164,7 +164,8 @@ impl Manifest {
         }
         if let Some(history) = &self.history {
             let Source { url, owner } = &history.source;
-            let (bytes, left_out) = (history.bytes, history.pieces_left_out);
+            let bytes = history.bytes;
+            let left_out = history.pieces_left_out;
             digest.update(format!("{url} {owner} {bytes} {left_out}\n"));
         }
         hex(digest)

@@ -95,7 +95,9 @@ impl Parts {
         source: impl Stream<Item = Result<Bytes, Failure>>,
     ) -> Result<Part, Failure> {
         let mut source = pin!(source.fuse());
-        let (mut digest, mut bytes, mut index) = (Sha256::new(), 0, 0);
+        let mut digest = Sha256::new();
+        let mut bytes = 0;
+        let mut index = 0;
         let mut buffer = BytesMut::new();
         // Dropping the set cancels the uploads of a part that failed.
         let mut uploads = tokio::task::JoinSet::new();
@@ -122,8 +124,9 @@ impl Parts {
                     is_checked: false,
                 });
             }
-            let (name, length, store) =
-                (chunk_name(&object, index), chunk.len(), self.store.clone());
+            let name = chunk_name(&object, index);
+            let length = chunk.len();
+            let store = self.store.clone();
             digest.update(&chunk);
             bytes += length as u64;
             index += 1;
@@ -145,7 +148,8 @@ impl Parts {
         format: u64,
         to: &mut (dyn Write + Send),
     ) -> Result<(), Failure> {
-        let (mut digest, mut bytes) = (Sha256::new(), 0);
+        let mut digest = Sha256::new();
+        let mut bytes = 0;
         let mut take = |chunk: &[u8]| -> Result<(), Failure> {
             bytes += chunk.len() as u64;
             if bytes > part.bytes {

@@ -50,7 +50,8 @@ pub(crate) async fn delete_abandoned(parent: &str, kind: Kind) -> Result<(), Fai
     }
     let store = location::open(parent)?;
     for name in store.folders("").await? {
-        let (child, place) = (store.child(&name), location::below(parent, &name));
+        let child = store.child(&name);
+        let place = location::below(parent, &name);
         if location::is_dated(&name)
             && let Ok(lock) = File::open(&place)
             && lock.try_lock().is_ok()
@@ -78,7 +79,8 @@ pub(crate) async fn prune(
     }
     names.retain(|name| name.as_str() < newest.name);
     let kind = newest.summary.kind;
-    let (mut kept, mut has_full) = (1, newest.summary.pieces_left_out == 0);
+    let mut kept = 1;
+    let mut has_full = newest.summary.pieces_left_out == 0;
     for name in names.iter().rev() {
         let place = location::below(parent, name);
         let store = location::open(&place)?;

@@ -203,7 +203,8 @@ pub(crate) async fn unpack_part(
     let mut file = tempfile::tempfile_in(room)?;
     Box::pin(parts.read(part, format, &mut file)).await?;
     file.rewind()?;
-    let (directory, bytes) = (Scratch::new(room)?, part.bytes);
+    let directory = Scratch::new(room)?;
+    let bytes = part.bytes;
     let unpacking = tokio::task::spawn_blocking(move || -> io::Result<Unpacked> {
         let mut lists = Vec::new();
         for path in archive::unpack(BufReader::new(file), bytes, directory.path())? {
@@ -225,7 +226,8 @@ pub(crate) async fn check_logs(
     root: &Path,
     restore_to: Option<&Path>,
 ) -> Result<(), Failure> {
-    let (root, to) = (root.to_owned(), restore_to.map(Path::to_owned));
+    let root = root.to_owned();
+    let to = restore_to.map(Path::to_owned);
     let read = move || tree::read(&root, &[""], to.as_deref(), &|_| ());
     let found = tokio::task::spawn_blocking(read).await;
     match found.map_err(io::Error::from)? {

@@ -90,10 +90,8 @@ impl HistoryTarget {
         let Some(url) = &self.history_store else {
             return Ok(());
         };
-        let (store, root) = (
-            resolved(location::absolute(url)?),
-            resolved(std::path::absolute(directory)?),
-        );
+        let store = resolved(location::absolute(url)?);
+        let root = resolved(std::path::absolute(directory)?);
         let mut used = [BROKER, CONTROL_PLANE, RESTORED, SCRATCH, NODE_SCRATCH].into_iter();
         if root.starts_with(&store) || used.any(|name| store.starts_with(root.join(name))) {
             return Err(Failure::Invalid(format!(
@@ -138,7 +136,8 @@ impl Backup {
         let created = private.create(scratch.join(RESTORED));
         created.map_err(|error| cannot_write(directory, &error))?;
         let outcome = async {
-            let (restored, store) = (scratch.join(RESTORED), store.as_ref());
+            let restored = scratch.join(RESTORED);
+            let store = store.as_ref();
             let shares = self.unpack_share(&scratch, share, store).await?;
             // This can take long, so it comes before the claim, after which the restore cannot be repeated.
             let store_directory = store.and_then(|it| location::directory(&it.url));
@@ -174,7 +173,8 @@ impl Backup {
         share: ShareOf,
         store: Option<&NewStore<'_>>,
     ) -> Result<Option<Shares>, Failure> {
-        let (to, format) = (scratch.join(RESTORED), self.manifest.format);
+        let to = scratch.join(RESTORED);
+        let format = self.manifest.format;
         let (shared_out, holders) = share_out(&self.manifest.parts, share.count);
         let own = shared_out.iter().filter(|(_, it)| *it == share.number);
         let sizes = own.clone().map(|(part, _)| part.bytes);
@@ -292,7 +292,8 @@ type Holders = BTreeMap<ResourceId, Vec<u32>>;
 pub(crate) fn share_out(parts: &[Part], count: u32) -> (Vec<(&Part, u32)>, Holders) {
     let mut parts: Vec<&Part> = parts.iter().collect();
     parts.sort_by_key(|part| Reverse(part.bytes));
-    let (mut sizes, mut holders) = (vec![0_u64; count as usize], Holders::new());
+    let mut sizes = vec![0_u64; count as usize];
+    let mut holders = Holders::new();
     let mut shared_out = Vec::new();
     for part in parts {
         let shard = shard_of(part);

@@ -51,7 +51,8 @@ impl Writer {
                 "the commands are `felixctl backup ls` and `felixctl backup verify`; to write a backup into a directory named {to}, give ./{to}"
             )));
         }
-        let (to, keys) = (location::for_writing(to)?, options.encryption.keys()?);
+        let to = location::for_writing(to)?;
+        let keys = options.encryption.keys()?;
         let bar = progress_bar().with_message("preparing the location");
         bar.enable_steady_tick(TICK);
         let parents = location::missing_directories(&to);
@@ -161,7 +162,8 @@ impl Writer {
     /// The store fails, or a file cannot be read.
     pub async fn add_directory(&self, directory: &Path) -> Result<Part, Failure> {
         self.parts.begin("writing the backup".into());
-        let ((mut reader, writer), directory) = (io::pipe()?, PathBuf::from(directory));
+        let (mut reader, writer) = io::pipe()?;
+        let directory = PathBuf::from(directory);
         let packing = tokio::task::spawn_blocking(move || {
             let mut tar = tar::Builder::new(writer);
             tar.append_dir_all(".", directory)?;
@@ -217,7 +219,8 @@ impl Writer {
     ) -> Result<(), Failure> {
         source.check_outside(&self.location)?;
         self.parts.begin("checking the shards".into());
-        let (scratch, mut needed) = (self.scratch()?, Vec::new());
+        let scratch = self.scratch()?;
+        let mut needed = Vec::new();
         for part in archives {
             let lists = check_part(
                 &self.parts,
@@ -265,7 +268,8 @@ impl Writer {
         drop(scratch);
         self.check_claim().await?;
         let has_unchecked = checked.map_err(check_failed)? > 0;
-        let (store, keys) = (&self.parts.store, &self.parts.keys);
+        let store = &self.parts.store;
+        let keys = &self.parts.keys;
         store.put(MANIFEST, manifest.encode(keys)?.into()).await?;
         let written = crate::read::manifest(&self.parts).await;
         let summary = written.map_err(check_failed)?.summary(keys.current());

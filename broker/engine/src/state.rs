@@ -319,7 +319,8 @@ impl StateView {
     /// Catches up with the shard: applies what was committed, rolls back what failed, and pushes the answers that are
     /// ready. Call it after every input to the shard.
     pub fn follow(&mut self, shard: &Shard, answers: &mut Vec<StateAnswer>) {
-        let (committed, end) = (shard.committed(), shard.end());
+        let committed = shard.committed();
+        let end = shard.end();
         if self.flights.back().is_some_and(|last| last.offset >= end) {
             self.roll_back(end);
         }

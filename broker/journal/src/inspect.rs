@@ -31,7 +31,8 @@ pub fn read_batches(
         return Err(invalid(format!("{} has no segment files", dir.display())));
     }
     for segment in segments {
-        let (path, bytes) = (segment.path(dir), segment.bytes);
+        let path = segment.path(dir);
+        let bytes = segment.bytes;
         let file = disk.open_read_only(&path)?;
         let gaps = Sparse {
             bytes,
@@ -44,7 +45,8 @@ pub fn read_batches(
                 Ok(None) => break,
                 Err(Stop::Io(error)) => return Err(error),
                 Err(Stop::Bad(why)) => {
-                    let (path, position) = (path.display(), scan.position);
+                    let path = path.display();
+                    let position = scan.position;
                     return Err(invalid(format!(
                         "{path} is damaged at byte {position}: {why}"
                     )));
@@ -384,7 +386,8 @@ fn segment(
     held: &ListedSegment,
     newest: bool,
 ) -> Result<SegmentReport, DiskError> {
-    let (base, bytes) = (held.base, held.bytes);
+    let base = held.base;
+    let bytes = held.bytes;
     let path = held.path(dir);
     let file = disk.open_read_only(&path).doing("open", &path)?;
     let mut report = SegmentReport {

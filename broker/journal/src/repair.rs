@@ -107,7 +107,8 @@ fn good_until(
     limit: u64,
     generation: u32,
 ) -> Result<End, RepairRefused> {
-    let (base, path) = (held.base, held.path(dir));
+    let base = held.base;
+    let path = held.path(dir);
     let file = disk.open_read_only(&path).doing("open", &path)?;
     let mut scan = Scan::new(file.as_ref(), 0, base, limit).sparse(held.sparse);
     let mut end = End {

@@ -55,7 +55,8 @@ impl RetryPolicy {
     /// [`BadRetryPolicy`] names the first field that is out of range, and gives its value.
     pub fn check(&self) -> Result<(), BadRetryPolicy> {
         let check = |field, value, unit, range: RangeInclusive<u64>| {
-            let (min, max) = (*range.start(), *range.end());
+            let min = *range.start();
+            let max = *range.end();
             let bad = BadRetryPolicy {
                 field,
                 unit,

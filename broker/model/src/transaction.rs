@@ -159,7 +159,8 @@ impl Control {
             }),
             ..BatchOptions::default()
         });
-        let (key, value) = ([0, 0, 0, kind], [0, 0, a, b, c, d]);
+        let key = [0, 0, 0, kind];
+        let value = [0, 0, a, b, c, d];
         let headers = [(HEADER, Some(header.as_slice()))];
         batch.push(timestamp_ms, Some(&key), Some(&value), &headers)?;
         batch.finish_with(ATTR_CONTROL | ATTR_TRANSACTIONAL)

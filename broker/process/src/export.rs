@@ -49,7 +49,8 @@ impl Export {
     /// Registers the help text of one more metric.
     pub fn describe(&self, kind: &str, name: &'static str, help: &'static str) {
         let recorder = &self.recorder;
-        let (name, help) = (name.into(), SharedString::const_str(help));
+        let name = name.into();
+        let help = SharedString::const_str(help);
         match kind {
             "counter" => recorder.describe_counter(name, None, help),
             "gauge" => recorder.describe_gauge(name, None, help),

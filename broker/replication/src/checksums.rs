@@ -107,7 +107,8 @@ pub(crate) async fn answer(mut leader: Tunnel, id: MemberId, logs: &dyn Inbox) -
 }
 
 pub(crate) async fn send(peer: &mut Tunnel, message: &impl Field) -> io::Result<()> {
-    let (mut body, mut frame) = (Vec::new(), Vec::new());
+    let mut body = Vec::new();
+    let mut frame = Vec::new();
     message.put(&mut body);
     put_bytes(&body, &mut frame);
     peer.write_all(&frame).await?;

@@ -74,11 +74,13 @@ impl Cleanup {
         turns: fn(&Context) -> &Semaphore,
         work: impl Fn(&Jobs, &Store, &LogHandle) -> Outcome + Copy + Send + 'static,
     ) {
-        let (jobs, store) = (Arc::clone(&self.jobs), store.clone());
+        let jobs = Arc::clone(&self.jobs);
+        let store = store.clone();
         tokio::spawn(async move {
             while !jobs.is_cancelled.load(Ordering::SeqCst) {
                 let turn = turns(&store.context).acquire().await;
-                let (jobs, copy) = (Arc::clone(&jobs), store.clone());
+                let jobs = Arc::clone(&jobs);
+                let copy = store.clone();
                 let working = blocking(move || work(&jobs, &copy, copy.log.as_ref()?).err());
                 let Some(error) = working.await else { return };
                 drop(turn);

@@ -118,7 +118,8 @@ impl Round<'_> {
             }
             let end = watched.reader.end();
             if progress.done_at != Some(end) {
-                let (log, replica) = (LogId::clone(log), watched.mailbox.clone());
+                let log = LogId::clone(log);
+                let replica = watched.mailbox.clone();
                 due.push(Due { log, replica, end });
             }
         }

@@ -412,7 +412,8 @@ impl Peers {
         mut output: impl AsyncWrite + Unpin,
     ) -> io::Result<Infallible> {
         let mut frames = PING_FRAME.to_vec();
-        let (mut sent_state, mut sent_space) = (None, None);
+        let mut sent_state = None;
+        let mut sent_space = None;
         loop {
             // The first write carries the disk state but no messages. A peer whose disk was restored therefore learns
             // of it before it can answer a `Fence` from a new leader.

@@ -51,7 +51,8 @@ impl Stored {
         if contents.was_damaged {
             tracing::warn!(path = %path.display(), "the promises file was damaged; repairing it from the second copy of its entries");
         }
-        let (head, mut table) = (contents.head, Table::default());
+        let head = contents.head;
+        let mut table = Table::default();
         for mut body in contents.bodies {
             while !body.is_empty() {
                 table.apply(get(&mut body).ok_or_else(|| too_new(&path))?);

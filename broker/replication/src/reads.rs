@@ -66,7 +66,8 @@ fn read_batches(log: &LogReader, range: Range<Offset>) -> Result<Loaded, ReadRef
         Err(ReadRefused::BelowStart { .. }) => return Ok(Loaded::Gone),
         page => page?,
     };
-    let (mut batches, mut end) = (Vec::new(), range.start);
+    let mut batches = Vec::new();
+    let mut end = range.start;
     for batch in page.batches {
         let is_whole =
             |header: &BatchHeader| !page.is_sparse || header.records() == header.offsets();
@@ -98,7 +99,9 @@ fn read_chunk(
         .get_or_init(|| Prefix::of(log))
         .as_ref()
         .map_err(Clone::clone)?;
-    let (count, end, bytes) = (prefix.chunks(), prefix.end(), prefix.chunk(index)?);
+    let count = prefix.chunks();
+    let end = prefix.end();
+    let bytes = prefix.chunk(index)?;
     Ok(Loaded::Chunk(Chunk {
         copy,
         index,

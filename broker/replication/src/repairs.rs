@@ -65,7 +65,8 @@ impl Repairs {
                 Salvaged::Behind
             };
         }
-        let (disk, generations) = (context.options.disk.as_ref(), Generations(ours.0));
+        let disk = context.options.disk.as_ref();
+        let generations = Generations(ours.0);
         match replica::salvage(disk, &self.dir, &generations, from, APPEND_BYTES) {
             // The history changed during the read, so the log may have been truncated and rewritten.
             _ if self.history().0 != generations.0 => Salvaged::Unreadable,
@@ -119,7 +120,8 @@ impl Repairs {
             return Salvaged::Unreadable;
         };
         let request = (Arc::clone(&self.id), (from, self.history()));
-        let (peers, (reply, answer)) = (Arc::clone(&context.peers), mpsc::channel());
+        let peers = Arc::clone(&context.peers);
+        let (reply, answer) = mpsc::channel();
         context.runtime.spawn(async move {
             let connecting = Box::pin(peers.open(peer, tls::SALVAGE));
             let _ = reply.send(Box::pin(salvage::ask(connecting, &request)).await);
@@ -180,7 +182,8 @@ impl Mender {
             let Some(this) = mender.upgrade() else {
                 return;
             };
-            let (id, damage) = (&*this.repairs.id, log.damage());
+            let id = &*this.repairs.id;
+            let damage = log.damage();
             let damage = damage.map(|damage| damage.to_string());
             let earlier = this.repairs.waiting.lock().take();
             match (mended, &this.open) {
@@ -222,10 +225,12 @@ impl Source for Mender {
     /// counts towards no majority until the log is copied again. It therefore returns `Gone` in only two cases: no peer
     /// can ever supply the batch, or the leader no longer has the batch and can send a whole copy instead.
     fn fetch(&self, from: Offset, fits: &dyn Fn(&Bytes) -> bool) -> Result<Vec<Bytes>, NotMended> {
-        let (me, assignment) = (self.repairs.me, self.repairs.assignment.lock().clone());
+        let me = self.repairs.me;
+        let assignment = self.repairs.assignment.lock().clone();
         // If this broker is the only replica, never discard its open log, which can still serve its intact records.
         let mut may_come = self.open.is_some() && assignment.replicas == [me];
-        let (mut is_gone_from_leader, mut is_last_copy) = (false, self.repairs.is_committed(from));
+        let mut is_gone_from_leader = false;
+        let mut is_last_copy = self.repairs.is_committed(from);
         let mut has_peer_behind = false;
         for peer in assignment.members().into_iter().filter(|id| *id != me) {
             match self.repairs.ask(peer, from) {

@@ -61,11 +61,13 @@ impl Replicas {
             .await
             .map_err(cannot_listen)?;
         let address = listener.local_addr().map_err(cannot_listen)?;
-        let (disk, dir) = (Arc::clone(&options.disk), options.dir.clone());
+        let disk = Arc::clone(&options.disk);
+        let dir = options.dir.clone();
         let (promises, identity) = blocking(move || open_directory(disk, &dir)).await?;
         let fingerprint = identity.fingerprint.clone();
         let logs = Arc::new(Logs::default());
-        let (promises, inbox) = (Arc::new(promises), Arc::clone(&logs) as _);
+        let promises = Arc::new(promises);
+        let inbox = Arc::clone(&logs) as _;
         let peers = Peers::start(
             listener,
             identity,
@@ -155,7 +157,8 @@ impl Replicas {
     pub fn note_single_copies(&self) {
         // Use a dummy log id. Offsets are stored only for logs that have a promise, so this note only advances the
         // counter.
-        let (log, marks) = (LogId::from("single-copies"), (Offset::ZERO, Offset::ZERO));
+        let log = LogId::from("single-copies");
+        let marks = (Offset::ZERO, Offset::ZERO);
         self.context.promises.note_marks(&log, marks);
     }
 

@@ -16,7 +16,8 @@ use crate::store::Store;
 /// help with a repair.
 pub(crate) fn needs_check(store: &Store) -> bool {
     let assignment = store.repairs.assignment.lock().clone();
-    let (replicas, next) = (&assignment.replicas, &assignment.joining);
+    let replicas = &assignment.replicas;
+    let next = &assignment.joining;
     let mut leaving = replicas.iter().filter(|id| !next.contains(id));
     !next.is_empty()
         && next.iter().all(|id| replicas.contains(id))
@@ -34,7 +35,8 @@ pub(crate) fn check(store: &Store, generation: Generation) {
     tokio::spawn(async move {
         while is_current(&store, generation) {
             let turn = store.context.scrub.acquire().await;
-            let (copy, reader) = (store.clone(), reader.clone());
+            let copy = store.clone();
+            let reader = reader.clone();
             let checked = blocking(move || scrub(&reader, || is_current(&copy, generation))).await;
             drop(turn);
             match checked {

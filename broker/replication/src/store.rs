@@ -99,7 +99,8 @@ impl Store {
             DiskOp::Open | DiskOp::OpenIntact => None,
         };
         let Storage { dir, options, .. } = &self.storage;
-        let (disk, peers) = (&self.context.options.disk, Mender::new(&self.repairs, None));
+        let disk = &self.context.options.disk;
+        let peers = Mender::new(&self.repairs, None);
         let mended = replica::mend(disk.as_ref(), dir, *options, suspect, &peers);
         let mut waiting = self.repairs.waiting.lock();
         *waiting = None;
@@ -204,7 +205,8 @@ impl Store {
     /// without this replica.
     fn check_room(&mut self, chunk: &Chunk) -> Result<(), Failure> {
         let context = Arc::clone(&self.context);
-        let (options, parts) = (&context.options, chunk.count.saturating_sub(1));
+        let options = &context.options;
+        let parts = chunk.count.saturating_sub(1);
         let rest = Prefix::bytes_of(parts.saturating_sub(chunk.index));
         if !options.journal.is_full() || rest <= options.journal.room().free() / 2 {
             return Ok(());
@@ -224,7 +226,8 @@ impl Store {
     /// Saves the records from `end` on in the `set-aside` directory. If they cannot all be read, moves the whole log
     /// there, and the log is then copied again from a peer.
     fn set_aside(&self, end: Offset) -> Result<(), Failure> {
-        let (Options { disk, dir, .. }, log) = (&self.context.options, &self.storage.dir);
+        let Options { disk, dir, .. } = &self.context.options;
+        let log = &self.storage.dir;
         let generation = self.context.promises.get(&self.id).generation;
         let name = format!("{}.{generation}", self.id.replace(['/', ':'], "_"));
         let kept = dir.join(SET_ASIDE).join(name);
@@ -268,7 +271,8 @@ impl Store {
                 opened => break opened?,
             }
         };
-        let (reader, end) = (log.reader(), recovered.end);
+        let reader = log.reader();
+        let end = recovered.end;
         self.log = Some(log);
         let task = (self.mailbox.clone(), self.opening);
         let mender = Arc::new(Mender::new(&self.repairs, Some(task)));

@@ -150,7 +150,8 @@ impl Task {
     /// Waits for a command or the replica's timeout, then takes what is queued.
     async fn take_commands(&mut self) -> ControlFlow<()> {
         if !self.deferred.is_empty() {
-            let (now, deferred) = (self.now(), std::mem::take(&mut self.deferred));
+            let now = self.now();
+            let deferred = std::mem::take(&mut self.deferred);
             return deferred
                 .into_iter()
                 .try_for_each(|command| self.take(now, command));
@@ -310,7 +311,8 @@ impl Task {
     /// Retries until the promise is on disk. While the disk fails or hangs, the replica ignores its peers and declines to lead.
     async fn save(&mut self, promise: Promise) -> ControlFlow<()> {
         let mut declined = (promise.leader == Some(self.me)).then_some(promise.generation);
-        let (context, id) = (Arc::clone(&self.store.context), Arc::clone(&self.store.id));
+        let context = Arc::clone(&self.store.context);
+        let id = Arc::clone(&self.store.id);
         let begin = || {
             Box::pin(
                 context
@@ -318,7 +320,8 @@ impl Task {
                     .save(&id, Change::Promised(promise.clone())),
             )
         };
-        let (mut saving, mut patience) = (begin(), context.options.commit_deadline);
+        let mut saving = begin();
+        let mut patience = context.options.commit_deadline;
         loop {
             match timeout(patience, &mut saving).await {
                 Ok(Ok(())) => break,
@@ -425,7 +428,8 @@ impl Task {
                 reads: VecDeque::new(),
                 timed_out: Arc::clone(&timed_out),
             });
-            let (start, mailbox) = (log.reader().start(), self.store.mailbox.clone());
+            let start = log.reader().start();
+            let mailbox = self.store.mailbox.clone();
             let _ = reply.send(Leader {
                 generation,
                 start,

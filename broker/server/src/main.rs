@@ -129,7 +129,8 @@ fn print_records(directory: &Path) -> io::Result<()> {
 /// Formats a record with the same fields as `felixctl read --json`.
 fn record_json(record: &Record) -> Value {
     let headers = record.headers.iter().map(|(name, value)| {
-        let ((name, name_encoding), (value, encoding)) = (encode(Some(&name)), encode(value.as_deref()));
+        let (name, name_encoding) = encode(Some(&name));
+        let (value, encoding) = encode(value.as_deref());
         json!({ "name": name, "name_encoding": name_encoding, "value": value, "value_encoding": encoding })
     });
     let (key, key_encoding) = encode(record.key.as_deref());

@@ -56,8 +56,11 @@ impl Download {
         if self.remaining.as_ref().is_some_and(Range::is_empty) {
             return Ok(None);
         }
-        let (store, name, expected) = (&self.store, self.name.as_str(), self.object_bytes);
-        let (mut open, remaining) = (self.body.take(), self.remaining.clone());
+        let store = &self.store;
+        let name = self.name.as_str();
+        let expected = self.object_bytes;
+        let mut open = self.body.take();
+        let remaining = self.remaining.clone();
         let attempt = move || next_chunk(store, name, expected, remaining.clone(), open.take());
         let (mut chunk, body) = store.persist(store.read_limits(), attempt).await?;
         self.object_bytes = Some(body.object_bytes);

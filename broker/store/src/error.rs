@@ -41,7 +41,8 @@ pub enum ErrorKind {
 impl StoreError {
     /// Makes an error.
     pub fn new(kind: ErrorKind, message: impl Into<String>) -> Self {
-        let (message, key) = (message.into(), None);
+        let message = message.into();
+        let key = None;
         Self { kind, message, key }
     }
 
@@ -71,7 +72,8 @@ impl StoreError {
     }
 
     pub(crate) fn wrong_key(key: KeyId, message: String) -> Self {
-        let (kind, key) = (ErrorKind::WrongKey, Some(key));
+        let kind = ErrorKind::WrongKey;
+        let key = Some(key);
         Self { kind, message, key }
     }
 

@@ -142,7 +142,8 @@ impl PieceBuilder {
         if self.open.as_ref().is_some_and(is_full) {
             self.close_block()?;
         }
-        let (number, position) = (self.blocks.len() as u32, self.bytes.len() as u64);
+        let number = self.blocks.len() as u32;
+        let position = self.bytes.len() as u64;
         let open = self.open.get_or_insert(Block {
             number,
             offsets: start..start,
@@ -241,7 +242,8 @@ impl Footer {
             read.filter(|read| *read <= Offset::MAX)
         };
         let first = offset(&mut body)?;
-        let (mut end, mut position) = (first, 0);
+        let mut end = first;
+        let mut position = 0;
         let mut blocks = Vec::new();
         for number in 0..body.try_get_u32().ok()? {
             let block = Block {
@@ -284,7 +286,8 @@ impl Footer {
         if self.offsets.end == piece.offsets.end {
             return Ok(());
         }
-        let (found, listed) = (self.offsets.end, piece.offsets.end);
+        let found = self.offsets.end;
+        let listed = piece.offsets.end;
         let why = format!("it ends at offset {found}, but its manifest says {listed}");
         Err(StoreError::damaged(&self.name, why))
     }
@@ -309,7 +312,8 @@ impl Footer {
     /// Checks and decrypts a block. The result is a sequence of whole batches that fills the block's offsets.
     pub(crate) fn open_block(&self, block: &Block, stored: Vec<u8>) -> Result<Bytes> {
         let damaged = |why| {
-            let (number, first) = (block.number, block.offsets.start);
+            let number = block.number;
+            let first = block.offsets.start;
             StoreError::damaged(
                 &self.name,
                 format!("block {number}, from offset {first}, {why}"),
@@ -319,7 +323,8 @@ impl Footer {
             return Err(damaged("has a wrong checksum"));
         }
         let plain = (self.cipher).decrypt(&self.name, block.number.into(), stored)?;
-        let (mut end, mut bytes) = (block.offsets.start, 0);
+        let mut end = block.offsets.start;
+        let mut bytes = 0;
         for (header, batch) in batches(plain.clone()) {
             if header.base() < end {
                 break;

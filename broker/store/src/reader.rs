@@ -108,7 +108,8 @@ impl Reader {
         decode: fn(&[u8]) -> Option<T>,
     ) -> Result<Arc<T>> {
         let start = |reservation: Reservation| {
-            let (this, name) = (self.clone(), name.to_owned());
+            let this = self.clone();
+            let name = name.to_owned();
             tokio::spawn(async move {
                 let plain = this.0.store.get_sealed(&name, OBJECT_BYTES_MAX).await;
                 let bytes = plain.as_ref().map_or(0, |plain| plain.len() as u64);
@@ -154,7 +155,8 @@ impl Reader {
             batches: Vec::new(),
             next: from,
         };
-        let (mut bytes, mut has_finished_block) = (0, false);
+        let mut bytes = 0;
+        let mut has_finished_block = false;
         let mut key = whole(&piece.name);
         for block in blocks {
             key.block = Some(block.number);
@@ -280,7 +282,8 @@ impl Reader {
     }
 
     fn start_footer(&self, piece: &PieceRef, reservation: Reservation) {
-        let (this, piece) = (self.clone(), piece.clone());
+        let this = self.clone();
+        let piece = piece.clone();
         tokio::spawn(async move {
             let footer = download_footer(&this.0.store, &piece).await;
             let bytes = footer.as_ref().map_or(0, Footer::memory);
@@ -325,7 +328,8 @@ impl Reader {
         };
         let range = first.position.start..last.position.end;
         let mut download = self.0.store.download_range(&piece.name, piece.bytes, range);
-        let (this, footer) = (self.clone(), Arc::clone(footer));
+        let this = self.clone();
+        let footer = Arc::clone(footer);
         tokio::spawn(async move {
             let mut blocks = blocks.into_iter();
             while let Some((block, reservation)) = blocks.next() {
@@ -361,7 +365,8 @@ impl Reader {
                 ahead += piece.bytes;
                 continue;
             };
-            let (mut range, mut range_bytes) = (Vec::new(), 0);
+            let mut range = Vec::new();
+            let mut range_bytes = 0;
             for block in footer.blocks_from(from) {
                 key.block = Some(block.number);
                 let is_wanted = (ahead < window || !range.is_empty()) && !cache.contains(&key);
@@ -413,7 +418,8 @@ impl Store {
 }
 
 async fn download_footer(store: &Store, piece: &PieceRef) -> Result<Footer> {
-    let (name, size) = (&piece.name, piece.bytes);
+    let name = &piece.name;
+    let size = piece.bytes;
     let download_tail = |bytes: u64| async move {
         let bytes = bytes.min(size).min(FOOTER_BYTES_MAX);
         let mut download = store.download_range(name, size, size - bytes..size);

@@ -276,7 +276,8 @@ impl Store {
     /// Downloads a piece and checks all of it. Returns the id of its key, if it is encrypted.
     pub async fn verify_piece(&self, piece: &PieceRef) -> Result<Option<String>> {
         let object = self.get(&piece.name, OBJECT_BYTES_MAX).await?;
-        let (keys, piece) = (self.keys.clone(), piece.clone());
+        let keys = self.keys.clone();
+        let piece = piece.clone();
         let verify = move || {
             let footer = Footer::parse(&keys, &piece.name, &object, piece.bytes)?;
             footer.check(&piece)?;
@@ -301,7 +302,8 @@ impl Store {
         if self.owner().await?.is_none() {
             let found = self.all_pages("", Listing::AnyObject).await?.objects;
             if let Some(object) = found.iter().find(|object| object.name != OWNER) {
-                let (location, name) = (&self.location, &object.name);
+                let location = &self.location;
+                let name = &object.name;
                 let message =
                     format!("{location} is not empty (it has {name}); choose a new prefix");
                 return Err(StoreError::new(ErrorKind::NotEmpty, message));

@@ -72,7 +72,8 @@ impl Connection {
             _close_on_drop: Arc::new(state.closing.clone().drop_guard()),
             state: Arc::clone(&state),
         };
-        let (closing, closed) = (state.closing.clone(), state.closed.clone());
+        let closing = state.closing.clone();
+        let closed = state.closed.clone();
         spawn(Box::pin(async move {
             let _closed = closed.drop_guard();
             // Poll the driver first, so that it sends the data that was written before `close`.

@@ -81,10 +81,8 @@ impl Server {
                 };
                 if let Ok(send) = respond.send_response(Response::new(()), false) {
                     let (head, body) = request.into_parts();
-                    let (send, recv) = (
-                        SendStream::new(send),
-                        RecvStream::of_body(body, Some(permit)),
-                    );
+                    let send = SendStream::new(send);
+                    let recv = RecvStream::of_body(body, Some(permit));
                     drop(sender.send(match head.method {
                         Method::CONNECT => {
                             Accepted::Relay(head.uri.to_string(), Relay::new(send, recv))

@@ -69,7 +69,8 @@ impl SendStream {
                 Some(Err(_)) | None => return Poll::Ready(Err(why_closed(&mut inner))),
             }
         }
-        let (mut whole, mut bytes) = (0, 0);
+        let mut whole = 0;
+        let mut bytes = 0;
         for chunk in chunks {
             let part = chunk.split_to(chunk.len().min(room - bytes));
             bytes += part.len();
@@ -104,7 +105,8 @@ impl SendStream {
     /// Resolves when the peer abandons the stream or the connection is lost, or at once if the stream has ended. Poll
     /// it in the task that writes, because `h2` wakes only one task.
     pub fn stopped(&self) -> impl Future<Output = ()> + Send + use<> {
-        let (inner, has_ended) = (Arc::downgrade(&self.inner), self.has_ended);
+        let inner = Arc::downgrade(&self.inner);
+        let has_ended = self.has_ended;
         poll_fn(move |cx| match inner.upgrade().filter(|_| !has_ended) {
             Some(inner) => inner.lock().poll_reset(cx).map(drop),
             None => Poll::Ready(()),
@@ -183,7 +185,8 @@ fn poll_body(
     cx: &mut Context<'_>,
     chunks: &mut [Bytes],
 ) -> Poll<Result<Option<usize>, StreamLost>> {
-    let (mut count, mut bytes) = (0, 0);
+    let mut count = 0;
+    let mut bytes = 0;
     for chunk in chunks {
         match body.poll_data(cx) {
             Poll::Ready(Some(Ok(data))) => {

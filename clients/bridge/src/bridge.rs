@@ -163,7 +163,8 @@ impl Handles {
         reply: &mut Reply,
         opening: impl Future<Output = Outcome<(Object, Value)>> + Send + 'static,
     ) {
-        let (handles, opening) = (self.clone(), Box::pin(opening));
+        let handles = self.clone();
+        let opening = Box::pin(opening);
         let released = self.insert(handle, Object::Opening);
         reply.spawn(async move {
             let opened = released.run_until_cancelled(opening).await;

@@ -89,11 +89,13 @@ pub(crate) async fn call(client: Client, name: &str, mut args: Args) -> Outcome 
     Ok(match name {
         "shards" => client.stream_shards(&stream).await?.shards.into(),
         "offset_for_time" => {
-            let (shard, time) = (args.or_default("shard")?, args.required("time")?);
+            let shard = args.or_default("shard")?;
+            let time = args.required("time")?;
             client.offset_for_time(&stream, shard, time).await?.into()
         }
         "publish_if" => {
-            let (expected, records) = (args.required("offset")?, records(&mut args)?);
+            let expected = args.required("offset")?;
+            let records = records(&mut args)?;
             let published = match args.optional("shard")? {
                 Some(shard) => {
                     Box::pin(client.publish_if_on_shard(&stream, shard, expected, records)).await

@@ -63,7 +63,8 @@ async fn poll(group: &Group, mut args: Args) -> Outcome {
 
 /// Settles `claims`, which are pairs of offset and attempts.
 async fn settle(group: &Group, name: &str, mut args: Args) -> Outcome {
-    let (group, shard) = (group.pinned(origin(&mut args)?), args.required("shard")?);
+    let group = group.pinned(origin(&mut args)?);
+    let shard = args.required("shard")?;
     let claims = args.required::<Vec<(u64, u32)>>("claims")?.into_iter();
     let claims: Vec<_> = claims
         .map(|(offset, attempts)| Claim { offset, attempts })
@@ -91,7 +92,8 @@ async fn settle(group: &Group, name: &str, mut args: Args) -> Outcome {
     let Some(first) = unsettled.first() else {
         return Ok(Value::Null);
     };
-    let (offset, code) = (first.claim.offset, &first.code);
+    let offset = first.claim.offset;
+    let code = &first.code;
     let message =
         format!("offset {offset} of shard {shard} is not claimed by this delivery ({code})");
     Err(Failure::new("other", code, message))
@@ -118,7 +120,8 @@ async fn on_shards(group: &Group, name: &str, mut args: Args) -> Outcome {
     };
     let offsets: Option<Vec<u64>> = args.optional("offsets")?;
     let limit = args.optional("limit")?.unwrap_or(usize::MAX);
-    let (start, policy) = (args.or_default("start")?, retry_policy(&mut args)?);
+    let start = args.or_default("start")?;
+    let policy = retry_policy(&mut args)?;
     let mut results = Vec::new();
     for shard in shards {
         match name {

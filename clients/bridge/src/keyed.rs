@@ -27,7 +27,8 @@ pub(crate) async fn cache(client: Client, name: &str, mut args: Args) -> Outcome
         "put_if" => {
             let version = args.optional("version")?;
             let condition = version.map_or(Condition::Absent, Condition::Version);
-            let (value, ttl) = (args.bytes("value")?, args.optional("ttl")?);
+            let value = args.bytes("value")?;
+            let ttl = args.optional("ttl")?;
             cache.put_if(&key, value, condition, ttl).await?.into()
         }
         "delete" => cache.delete(&key).await?.map(|it| it.value).into(),
@@ -68,7 +69,8 @@ pub(crate) async fn counter(client: Client, name: &str, mut args: Args) -> Outco
             (delta, None) => counter.add(&key, delta).await?.into(),
         },
         "add_timed" => {
-            let (delta, ttl) = (args.required("delta")?, args.required("ttl")?);
+            let delta = args.required("delta")?;
+            let ttl = args.required("ttl")?;
             let added = match args.optional::<Bytes>("once")? {
                 Some(once) => counter.add_once_with_ttl(&key, delta, once, ttl).await?,
                 None => counter.add_with_ttl(&key, delta, ttl).await?,
@@ -83,7 +85,8 @@ pub(crate) async fn counter(client: Client, name: &str, mut args: Args) -> Outco
 }
 
 pub(crate) async fn entity(client: Client, name: &str, mut args: Args) -> Outcome {
-    let (stream, entity) = (args.text("stream")?, args.bytes("entity")?);
+    let stream = args.text("stream")?;
+    let entity = args.bytes("entity")?;
     match name {
         "commit" => {
             let mut commit = client.commit(&stream, entity, args.bytes("payload")?);
@@ -114,7 +117,8 @@ pub(crate) async fn schedule(client: Client, name: &str, mut args: Args) -> Outc
     let schedule = client.schedule(&args.text("stream")?)?;
     let added = match name {
         "add" => {
-            let (due, record) = (args.required("at")?, args.record()?);
+            let due = args.required("at")?;
+            let record = args.record()?;
             match args.optional::<String>("id")? {
                 Some(id) => schedule.add_named(&id, due, record).await?,
                 None => schedule.add(due, record).await?,
@@ -133,7 +137,8 @@ pub(crate) async fn schedule(client: Client, name: &str, mut args: Args) -> Outc
             return Ok(row![records, page.next]);
         }
         "add_recurring" => {
-            let (id, recurrence) = (args.text("id")?, recurrence(&mut args)?);
+            let id = args.text("id")?;
+            let recurrence = recurrence(&mut args)?;
             schedule
                 .add_recurring(&id, &recurrence, args.record()?)
                 .await?

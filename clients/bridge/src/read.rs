@@ -89,7 +89,8 @@ impl Reader {
 
     /// Waits for one signal, and adds those that have already arrived.
     pub(crate) async fn read(&mut self) -> Value {
-        let (mut signals, mut bytes) = (Vec::new(), 0);
+        let mut signals = Vec::new();
+        let mut bytes = 0;
         let mut next = self.signal(&mut bytes).await;
         loop {
             let Some(signal) = next else {

@@ -47,7 +47,8 @@ impl Transaction {
         let txn = self.attempt.lock().clone()?;
         match name {
             "get" => {
-                let (cache, key) = (args.text("cache")?, args.text("key")?);
+                let cache = args.text("cache")?;
+                let key = args.text("key")?;
                 reply.spawn(async move { Ok(txn.get(&cache, &key).await?.into()) });
             }
             "commit" => reply.spawn(async move {
@@ -69,7 +70,8 @@ impl Transaction {
 
     fn write(&self, txn: &felix_client::Transaction, name: &str, mut args: Args) -> Outcome<()> {
         if name == "publish" {
-            let (stream, shard) = (args.text("stream")?, args.optional("shard")?);
+            let stream = args.text("stream")?;
+            let shard = args.optional("shard")?;
             for record in records(&mut args)? {
                 match shard {
                     Some(shard) => txn.publish_to(&stream, shard, record)?,
@@ -79,12 +81,15 @@ impl Transaction {
             return Ok(());
         }
         if name == "ack" {
-            let (group, shard) = (group(&self.client, &mut args)?, args.required("shard")?);
+            let group = group(&self.client, &mut args)?;
+            let shard = args.required("shard")?;
             let (offset, attempts) = args.required("claim")?;
-            let (origin, claim) = (origin(&mut args)?, Claim { offset, attempts });
+            let origin = origin(&mut args)?;
+            let claim = Claim { offset, attempts };
             return Ok(txn.ack_claim(&group, origin, shard, claim)?);
         }
-        let (cache, key) = (args.text("cache")?, args.text("key")?);
+        let cache = args.text("cache")?;
+        let key = args.text("key")?;
         Ok(match name {
             "put" => match (args.bytes("value")?, args.optional("ttl")?) {
                 (value, Some(ttl)) => txn.put_with_ttl(&cache, &key, value, ttl),

@@ -53,7 +53,8 @@ impl Worker {
         };
         let (sender, messages) = mpsc::unbounded_channel();
         let stop = CancellationToken::new();
-        let (jobs, stopped) = (sender.clone(), stop.clone().cancelled_owned());
+        let jobs = sender.clone();
+        let stopped = stop.clone().cancelled_owned();
         let handler = move |record| {
             let (done, outcome) = oneshot::channel();
             let _ = jobs.send(Message::Job(record, done));
@@ -90,7 +91,8 @@ impl Worker {
             .await
             .recv_many(&mut messages, usize::MAX)
             .await;
-        let (mut running, mut jobs) = (self.running.lock(), Vec::new());
+        let mut running = self.running.lock();
+        let mut jobs = Vec::new();
         for message in messages {
             match message {
                 Message::Job(record, done) => {
@@ -107,7 +109,8 @@ impl Worker {
 
     /// Finishes job `id`, or fails it if there is a `reason`.
     pub(crate) fn done(&self, mut args: Args) -> Outcome {
-        let (id, reason) = (args.required("id")?, args.optional("reason")?);
+        let id = args.required("id")?;
+        let reason = args.optional("reason")?;
         if let Some(done) = self.running.lock().jobs.remove(&id) {
             let _ = done.send(reason.map_or(Ok(()), Err));
         }

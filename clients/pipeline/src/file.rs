@@ -166,7 +166,8 @@ fn read_lines(
 impl Feed for Lines {
     fn next(&mut self) -> BoxFuture<'_, Outcome<Vec<Record>>> {
         Box::pin(async move {
-            let (mut records, mut bytes) = (Vec::new(), 0);
+            let mut records = Vec::new();
+            let mut bytes = 0;
             let mut line = self.0.recv().await;
             while let Some(read) = line {
                 match read {

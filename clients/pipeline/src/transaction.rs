@@ -85,7 +85,8 @@ pub(crate) fn timeout(plan: &Plan) -> Duration {
 
 /// How many of the leading `writes` fit in one batch of at most `bytes_max` bytes. The result is at least one.
 pub(crate) fn fitting(writes: &[Write<'_>], bytes_max: usize) -> usize {
-    let (mut bytes, mut bytes_max) = (0, bytes_max);
+    let mut bytes = 0;
+    let mut bytes_max = bytes_max;
     let fitting = writes.iter().take_while(|write| {
         bytes += write.record.bytes();
         bytes_max = bytes_max.min(write.address.batch_bytes);

@@ -79,7 +79,9 @@ impl Transform {
             ]);
         };
         let items = items(split, evaluator, subject).map_err(Fault::in_transform)?;
-        let (mut parts, mut bytes, mut unanswered) = (Vec::new(), 0, None);
+        let mut parts = Vec::new();
+        let mut bytes = 0;
+        let mut unanswered = None;
         let mut add_part = |subject: &Subject<'_>| -> Result<(), Fault> {
             if is_for_items && !self.passes(evaluator, subject)? {
                 return Ok(());
@@ -232,7 +234,8 @@ impl Transform {
         }
         evaluator.meter.charge(0, value.len())?;
         for (path, field) in &self.set {
-            let (mut new, mut out) = (Vec::new(), Vec::with_capacity(value.len()));
+            let mut new = Vec::new();
+            let mut out = Vec::with_capacity(value.len());
             evaluator
                 .write(field, subject, &mut new)
                 .map_err(|failure| failure.during(&field.text))?;

@@ -184,7 +184,8 @@ impl Account {
     ) -> Result<Value, Failed> {
         let urls = self.urls_in_order();
         let client = self.client(&urls).map_err(Failed::Unreachable)?;
-        let (mut waiting, mut requests) = (urls.into_iter(), JoinSet::new());
+        let mut waiting = urls.into_iter();
+        let mut requests = JoinSet::new();
         let mut failures = Vec::new();
         let mut worst: fn(String) -> Failed = Failed::Unreachable;
         loop {

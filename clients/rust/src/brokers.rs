@@ -456,7 +456,8 @@ impl Brokers {
     /// Asks the broker for the list of live brokers, in the background. A failure is ignored.
     fn learn(self: &Arc<Self>, link: &Arc<Link>) {
         if link.granted.features.contains(Features::TOPOLOGY) {
-            let (this, link) = (Arc::clone(self), Arc::clone(link));
+            let this = Arc::clone(self);
+            let link = Arc::clone(link);
             tokio::spawn(async move {
                 if let Some(live) = this.topology(&link.connection).await {
                     this.lock().candidates.learn(live);

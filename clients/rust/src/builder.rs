@@ -196,7 +196,8 @@ impl Builder {
         chain: impl Into<Vec<u8>>,
         key: impl Into<Vec<u8>>,
     ) -> Self {
-        let (chain, key) = (chain.into(), key.into());
+        let chain = chain.into();
+        let key = key.into();
         self.identity = Presented::Pem { chain, key };
         self
     }
@@ -209,7 +210,8 @@ impl Builder {
         chain: impl Into<PathBuf>,
         key: impl Into<PathBuf>,
     ) -> Self {
-        let (chain, key) = (chain.into(), key.into());
+        let chain = chain.into();
+        let key = key.into();
         self.identity = Presented::Files { chain, key };
         self
     }
@@ -318,7 +320,8 @@ impl Builder {
         if let (Some(token), Some(handler)) = (&self.token, self.on_token_failure.take()) {
             token.on_failure(handler);
         }
-        let (trust, window) = (self.trust.clone(), self.subscription_window);
+        let trust = self.trust.clone();
+        let window = self.subscription_window;
         let transport = self.transport.map_or_else(Transport::from_env, Ok)?;
         let config = Config {
             account,

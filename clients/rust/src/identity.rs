@@ -83,7 +83,8 @@ impl ResolvesClientCert for ClientIdentity {
 
 fn certified(chain: &[u8], key: &[u8], source_name: &str) -> Result<Arc<CertifiedKey>, BadConfig> {
     let plain = |file| plain_pem(file).map_err(|why| unusable(source_name, &why));
-    let (chain, key) = (plain(chain)?, plain(key)?);
+    let chain = plain(chain)?;
+    let key = plain(key)?;
     let chain: Vec<_> = CertificateDer::pem_slice_iter(&chain)
         .collect::<Result<_, _>>()
         .map_err(|error| unusable(source_name, &error))?;

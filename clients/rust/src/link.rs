@@ -177,7 +177,8 @@ impl Link {
 
     fn open_another(&self, auth: Auth, key: TokenUsed) -> Flight<Result<Pipe, RequestFailed>> {
         let connection = self.connection.clone();
-        let (slot, limits) = (Arc::clone(&self.pipe), self.limits);
+        let slot = Arc::clone(&self.pipe);
+        let limits = self.limits;
         Flight::launch(async move {
             let pipe = match timeout(limits.timeout, open(&connection, auth)).await {
                 Ok(opened) => opened.map(|opened| limits.start(opened, key)),

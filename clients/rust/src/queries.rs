@@ -165,7 +165,8 @@ impl Client {
         cursor: Option<SubscriptionCursor>,
     ) -> Result<Subscriptions, CallFailed> {
         let request_id = next_request_id();
-        let (filter, cursor) = (Box::new(filter), cursor.map(Box::new));
+        let filter = Box::new(filter);
+        let cursor = cursor.map(Box::new);
         let ask = SubscriptionsList {
             filter,
             limit,

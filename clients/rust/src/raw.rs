@@ -273,7 +273,9 @@ impl Appending {
         };
         // The redirect means that nothing was written, so resend to the leader. Use a task, so that the resend finishes
         // and unblocks later appends even if the caller stops waiting.
-        let (stream, append, flight) = (self.stream, self.append, self.flight);
+        let stream = self.stream;
+        let append = self.append;
+        let flight = self.flight;
         let redirected = tokio::spawn(async move {
             let _until_answered = (gate, flight);
             let RawStream { raw, names, .. } = &stream;

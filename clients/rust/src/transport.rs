@@ -184,7 +184,8 @@ async fn race<T>(
     first: impl Future<Output = Result<T, DialFailed>>,
     second: impl Future<Output = Result<T, DialFailed>>,
 ) -> Result<T, DialFailed> {
-    let (mut first, mut second) = (pin!(first), pin!(second));
+    let mut first = pin!(first);
+    let mut second = pin!(second);
     let is_decided =
         |outcome: &Result<T, _>| outcome.as_ref().err().is_none_or(DialFailed::is_final);
     let (first, second) = match timeout(HEAD_START, &mut first).await {

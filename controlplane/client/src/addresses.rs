@@ -78,7 +78,8 @@ impl Addresses {
 
     async fn try_each(&self, client: &Client, request: &Request, build: &Build<'_>) -> Outcome {
         let may_repeat = request.method == Method::GET || request.is_exchange();
-        let (mut tried, mut last) = (Vec::new(), None);
+        let mut tried = Vec::new();
+        let mut last = None;
         loop {
             let url = match self.choose(client, &tried).await {
                 Ok(url) => url,
@@ -121,7 +122,9 @@ impl Addresses {
             return;
         }
         *last = Some(Instant::now());
-        let (this, client, token) = (Arc::clone(self), client.clone(), token.to_owned());
+        let this = Arc::clone(self);
+        let client = client.clone();
+        let token = token.to_owned();
         tokio::spawn(async move {
             let request = routes::addresses().request;
             let build = |url: &str| {
@@ -189,13 +192,15 @@ impl Addresses {
     /// Looks for another address that is ready, and switches to it. Calls stay where they are meanwhile, because during
     /// an election no other is better. A switch interrupts reads, so it is not repeated at once.
     pub(crate) fn leave(self: &Arc<Self>, client: &Client) {
-        let (others, mut last) = (self.others(), self.last_left.lock());
+        let others = self.others();
+        let mut last = self.last_left.lock();
         if others.is_empty() || last.is_some_and(|last| last.elapsed() < PROBE_TIMEOUT) {
             return;
         }
         *last = Some(Instant::now());
         let current = self.current.borrow().clone();
-        let (this, client) = (Arc::clone(self), client.clone());
+        let this = Arc::clone(self);
+        let client = client.clone();
         tokio::spawn(async move {
             if let Ok((url, true)) = first_ready(&client, others).await {
                 current.iter().for_each(|left| this.put_last(left));
@@ -240,8 +245,10 @@ impl Addresses {
 
 /// Probes the addresses with staggered starts. Returns one that is ready, or else one that answers, and whether it is ready.
 async fn first_ready(client: &Client, urls: Vec<String>) -> Result<(String, bool), HttpFailed> {
-    let (mut waiting, mut probes) = (urls.into_iter(), JoinSet::new());
-    let (mut unready, mut failures) = (None, Vec::new());
+    let mut waiting = urls.into_iter();
+    let mut probes = JoinSet::new();
+    let mut unready = None;
+    let mut failures = Vec::new();
     loop {
         if let Some(url) = waiting.next() {
             let probe = client.get(format!("{url}{}", routes::ready().request.target));

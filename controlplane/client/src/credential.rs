@@ -205,7 +205,8 @@ impl Credential {
         // Remember the file's initial token, so that a replacement can be recognised.
         let given = self.read_token().await;
         *self.given.lock() = given;
-        let (this, report) = (&self, &report);
+        let this = &self;
+        let report = &report;
         let renew = || async move {
             match this.renew_and_report(report).await {
                 Ok(()) => true,
@@ -284,7 +285,8 @@ impl Credential {
 
     /// The key stays in a file until the answer is saved, so that a restarted process can repeat the renewal.
     async fn retry_key(&self, refresh: &str) -> Option<String> {
-        let (file, new) = (self.retry_file(), self.renewal.retry_key(refresh)?);
+        let file = self.retry_file();
+        let new = self.renewal.retry_key(refresh)?;
         if let Ok(saved) = read(&file).await
             && saved.len() == new.len()
             && saved.bytes().all(|it| it.is_ascii_hexdigit())

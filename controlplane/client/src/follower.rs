@@ -325,7 +325,8 @@ fn snapshot(
 ) -> Result<Catalogue, CallFailed> {
     let snapshot = answer?;
     if snapshot.version > ENTRY_VERSION {
-        let (found, newest) = (snapshot.version, ENTRY_VERSION);
+        let found = snapshot.version;
+        let newest = ENTRY_VERSION;
         let detail = EntryRefused::TooNew { found, newest }.to_string();
         return Err(CallFailed::Malformed {
             url: api.url().to_owned(),

@@ -248,7 +248,8 @@ async fn send_heartbeats(
     broker: Handle,
 ) {
     let mut failing = false;
-    let (mut probe, mut probed_at) = (broker.spawn(async {}), Instant::now());
+    let mut probe = broker.spawn(async {});
+    let mut probed_at = Instant::now();
     loop {
         if probe.is_finished() || probed_at.elapsed() > STUCK_AFTER {
             if probe.await.is_err() {
@@ -281,7 +282,8 @@ async fn heartbeat(
     is_retry: bool,
 ) -> Result<(), CallFailed> {
     let spec = &registration.spec;
-    let (disk_id, seen) = (spec.disk_id.clone(), follower.map(Follower::furthest));
+    let disk_id = spec.disk_id.clone();
+    let seen = follower.map(Follower::furthest);
     let beat = Heartbeat {
         disk_id,
         seen,

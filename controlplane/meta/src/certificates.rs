@@ -136,7 +136,8 @@ impl Certificates {
                 (self.signer, self.rotation) = (signer.clone(), None);
             }
             CertificateCommand::Admit(name, address) => {
-                let (address, version) = (address.clone(), 0);
+                let address = address.clone();
+                let version = 0;
                 self.hosts
                     .insert(name.clone(), HostRecord { address, version });
                 self.keys.remove(name);
@@ -164,7 +165,8 @@ impl Certificates {
                 return refuse("a rotation is under way; finish or cancel it first");
             }
             CertificateCommand::Begin(next) => {
-                let (other, step) = (next.clone(), RotationStep::Distributing);
+                let other = next.clone();
+                let step = RotationStep::Distributing;
                 self.rotation = Some(Rotation { other, step });
             }
             CertificateCommand::Finish => match &mut self.rotation {

@@ -186,7 +186,8 @@ fn namespace_gone(tenant: &TenantId, namespace: &Namespace, space: &NamespaceEnt
 }
 
 fn stream_set(op: Op, stream: &Arc<StreamRecord>) -> Change {
-    let (tenant, namespace) = (stream.tenant_id.clone(), stream.namespace.clone());
+    let tenant = stream.tenant_id.clone();
+    let namespace = stream.namespace.clone();
     let now = Some(Arc::clone(stream));
     Change {
         op,
@@ -195,7 +196,8 @@ fn stream_set(op: Op, stream: &Arc<StreamRecord>) -> Change {
 }
 
 fn cache_set(op: Op, cache: &Arc<CacheRecord>) -> Change {
-    let (tenant, namespace) = (cache.tenant_id.clone(), cache.namespace.clone());
+    let tenant = cache.tenant_id.clone();
+    let namespace = cache.namespace.clone();
     let now = Some(Arc::clone(cache));
     Change {
         op,

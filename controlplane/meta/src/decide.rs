@@ -220,7 +220,8 @@ impl Catalogue {
             Command::CreateNamespace(tenant, spec) => self.create_namespace(tenant, spec),
             Command::DeleteNamespace(tenant_id, namespace) => {
                 self.find_namespace(tenant_id.as_ref(), namespace.as_ref())?;
-                let (tenant_id, namespace) = (tenant_id.clone(), namespace.clone());
+                let tenant_id = tenant_id.clone();
+                let namespace = namespace.clone();
                 Ok(Decision::Change(Event::NamespaceDeleted {
                     tenant_id,
                     namespace,
@@ -336,7 +337,8 @@ impl Catalogue {
     ) -> Result<Decision, Refused> {
         let items = (streams.len() + caches.len()) as u64;
         if items == 0 || items > BATCH_ITEMS_MAX as u64 {
-            let (from, to) = (1, BATCH_ITEMS_MAX as u64);
+            let from = 1;
+            let to = BATCH_ITEMS_MAX as u64;
             return Err(Invalid::OutOfRange {
                 field: "items",
                 found: items,
@@ -372,7 +374,8 @@ impl Catalogue {
             self.check_history(stream)?;
             self.check_spread(stream.spread_keyless)?;
         }
-        let (streams, caches) = (new_streams, new_caches);
+        let streams = new_streams;
+        let caches = new_caches;
         Ok(Decision::Change(Event::ResourcesCreated {
             streams,
             caches,
@@ -507,7 +510,8 @@ impl Catalogue {
             .into());
         }
         check_limit("verifying keys", entry.keys.len(), KEYS_PER_TENANT_MAX)?;
-        let (tenant_id, key) = (tenant.clone(), key.clone());
+        let tenant_id = tenant.clone();
+        let key = key.clone();
         Ok(Decision::Change(Event::KeyStaged { tenant_id, key }))
     }
 
@@ -517,7 +521,8 @@ impl Catalogue {
         if entry.current_key == kid {
             return Ok(Decision::Unchanged);
         }
-        let (tenant_id, kid) = (tenant.clone(), kid.to_owned());
+        let tenant_id = tenant.clone();
+        let kid = kid.to_owned();
         Ok(Decision::Change(Event::KeyActivated { tenant_id, kid }))
     }
 
@@ -541,7 +546,8 @@ impl Catalogue {
             return Ok(Decision::Unchanged);
         }
         check_limit("rules", entry.policies.len(), RULES_PER_TENANT_MAX)?;
-        let (tenant_id, policy) = (tenant.clone(), policy.clone());
+        let tenant_id = tenant.clone();
+        let policy = policy.clone();
         Ok(Decision::Change(Event::PolicyAdded { tenant_id, policy }))
     }
 
@@ -583,7 +589,8 @@ impl Catalogue {
             entry.groupings.len(),
             RULES_PER_TENANT_MAX,
         )?;
-        let (tenant_id, grouping) = (tenant.clone(), grouping.clone());
+        let tenant_id = tenant.clone();
+        let grouping = grouping.clone();
         Ok(Decision::Change(Event::GroupingAdded {
             tenant_id,
             grouping,
@@ -614,7 +621,8 @@ impl Catalogue {
             let kid = key.kid.clone();
             return Err(Conflict::KeyExists { kid }.into());
         }
-        let (tenant_id, key) = (tenant.clone(), key.clone());
+        let tenant_id = tenant.clone();
+        let key = key.clone();
         Ok(Decision::Change(Event::KeyReplaced { tenant_id, key }))
     }
 }

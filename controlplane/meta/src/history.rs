@@ -161,7 +161,8 @@ impl Catalogue {
                 store
             }
             HistoryCommand::Emptied(stream, incarnation) => {
-                let (stream, incarnation) = (stream.clone(), *incarnation);
+                let stream = stream.clone();
+                let incarnation = *incarnation;
                 if !self.remote.deleted.contains(&(stream.clone(), incarnation)) {
                     return Ok(Decision::Unchanged);
                 }

@@ -30,7 +30,8 @@ impl Catalogue {
     /// thousands of changes.
     #[must_use]
     pub fn changed_since(&self, before: &Self) -> Option<BTreeSet<&ResourceId>> {
-        let (now, before) = (&self.recent, &before.recent);
+        let now = &self.recent;
+        let before = &before.recent;
         if !Arc::ptr_eq(&now.origin, &before.origin) || before.count > now.count {
             return None;
         }

@@ -89,8 +89,10 @@ impl App {
             caches,
         } = &mut command
         {
-            let (tenant, namespace) = (tenant_id.as_str(), namespace.as_str());
-            let (catalogue, sync) = (self.authority.catalogue(), self.config.durable_fsync_mode);
+            let tenant = tenant_id.as_str();
+            let namespace = namespace.as_str();
+            let catalogue = self.authority.catalogue();
+            let sync = self.config.durable_fsync_mode;
             for spec in streams {
                 if catalogue
                     .stream(tenant, namespace, spec.stream.as_str())

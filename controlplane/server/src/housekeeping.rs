@@ -64,7 +64,8 @@ pub(crate) async fn expire_sessions(app: App) {
 async fn expire_once(app: &App) -> Result<(), Box<dyn Error + Send + Sync>> {
     // A session goes only once it has expired by both the brokers' time and this machine's.
     let own = TimeMs(felix_process::clock::system_time().as_millis() as u64);
-    let (now_ms, authority) = (now().min(own), &app.authority);
+    let now_ms = now().min(own);
+    let authority = &app.authority;
     authority.confirmed().await?;
     let refreshes = authority.refreshes(None).await?;
     let mut expiries = BTreeMap::from_iter(
@@ -76,7 +77,8 @@ async fn expire_once(app: &App) -> Result<(), Box<dyn Error + Send + Sync>> {
     let catalogue = authority.confirmed().await?;
     let mut commands = Vec::new();
     for (tenant, entry) in catalogue.tenants() {
-        let (mut expired, mut is_any_prolonged) = (Vec::new(), false);
+        let mut expired = Vec::new();
+        let mut is_any_prolonged = false;
         for session in entry.sessions.iter() {
             let is_prolonged = expiries.remove(&session.session_id) > Some(now_ms);
             if session.expires_at_ms <= now_ms {

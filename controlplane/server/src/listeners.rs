@@ -70,7 +70,8 @@ pub(crate) fn serve(
     router: Router,
     stop: CancellationToken,
 ) -> impl Future<Output = ()> + use<> {
-    let (stats, limits) = (Arc::clone(&app.stats), Limits::API);
+    let stats = Arc::clone(&app.stats);
+    let limits = Limits::API;
     Listener { tcp, tls, limits }.serve(router, stop, move |event| {
         if let Event::Refused(reason) | Event::Closed(reason) = event {
             stats.connection_refused(name, reason);

@@ -47,7 +47,8 @@ impl<I: Instance> Supervisor<'_, I> {
 
     async fn keep_placing(&self) {
         let mut timers = Timers::new(Duration::from_millis(self.config.shard_restore_after_ms));
-        let (mut checked, mut began) = (Checked::default(), Instant::now());
+        let mut checked = Checked::default();
+        let mut began = Instant::now();
         loop {
             drop(timeout(REPAIR_PAUSE, self.placement_changed.notified()).await);
             let elapsed = std::mem::replace(&mut began, Instant::now()).elapsed();
@@ -73,7 +74,8 @@ impl<I: Instance> Supervisor<'_, I> {
         loop {
             sleep(REPORT_ROUND).await;
             let health = self.heartbeats.reports.health(self.instance);
-            let (found, mut impaired) = (health.impaired(), self.heartbeats.impaired.lock());
+            let found = health.impaired();
+            let mut impaired = self.heartbeats.impaired.lock();
             if impaired.observe(found, REPORT_ROUND, patience) {
                 let name = |id: &BrokerId| health.catalogue().cluster().label(*id);
                 let brokers = Vec::from_iter(impaired.confirmed().keys().map(name));
@@ -167,7 +169,8 @@ impl Timers {
     fn advance(&mut self, cluster: &Cluster, elapsed: Duration) -> Vec<ClusterCommand> {
         // Cap the elapsed time. A long gap means that this process stalled, and brokers had no chance to reach it.
         let elapsed = elapsed.min(2 * REPAIR_PAUSE);
-        let (before, mut due) = (std::mem::take(&mut self.brokers), Vec::new());
+        let before = std::mem::take(&mut self.brokers);
+        let mut due = Vec::new();
         self.since_rebalance += elapsed;
         for broker in cluster.brokers() {
             let same = before

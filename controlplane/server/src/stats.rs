@@ -103,8 +103,10 @@ impl Stats {
 
     /// Renders all metrics in the Prometheus text format.
     pub(crate) fn to_prometheus(&self, ready: bool, revision: u64, ledger: &Ledger) -> String {
-        let (export, standing) = (&self.0, &ledger.standing);
-        let (ready, leads) = (u8::from(ready), u8::from(standing.leads));
+        let export = &self.0;
+        let standing = &ledger.standing;
+        let ready = u8::from(ready);
+        let leads = u8::from(standing.leads);
         export.gauge("felix_ready_state").set(ready);
         export
             .gauge("felix_controlplane_revision")

@@ -232,7 +232,8 @@ pub(crate) async fn copy_live(
 ) -> Result<Transferred, TransferFailed> {
     let revision = authority.confirmed().await?.revision();
     let refreshes = authority.refreshes(None).await?;
-    let (dir, cluster) = (to.to_owned(), cluster.clone());
+    let dir = to.to_owned();
+    let cluster = cluster.clone();
     let target = blocking(move || -> Result<DiskLedger, TransferFailed> {
         let target = storage::open_dir(&dir, &cluster)?;
         match target.revision() {
@@ -242,7 +243,9 @@ pub(crate) async fn copy_live(
     })
     .await?;
     let target = std::sync::Arc::new(target);
-    let (mut at, mut bytes, mut check) = (Revision(0), 0, record_checker());
+    let mut at = Revision(0);
+    let mut bytes = 0;
+    let mut check = record_checker();
     while at < revision {
         let mut page = authority.records_after(at, REPLAY_BYTES).await?;
         trim(&mut page, at, revision);
@@ -250,7 +253,8 @@ pub(crate) async fn copy_live(
             return Err(missing(at));
         }
         bytes += size(&page);
-        let (ledger, expected) = (std::sync::Arc::clone(&target), at);
+        let ledger = std::sync::Arc::clone(&target);
+        let expected = at;
         at = Revision(at.0 + page.len() as u64);
         // Check every record. A control plane that starts from the copy replays them all, including those that this
         // process never replayed because it started from a snapshot.
@@ -286,7 +290,8 @@ fn for_all(
     revision: Revision,
     mut each: impl FnMut(&Bytes) -> Result<(), TransferFailed>,
 ) -> Result<Transferred, TransferFailed> {
-    let (mut at, mut bytes) = (Revision(0), 0);
+    let mut at = Revision(0);
+    let mut bytes = 0;
     while at < revision {
         let mut page = ledger.read_after(at, REPLAY_BYTES)?;
         trim(&mut page, at, revision);
@@ -309,7 +314,8 @@ fn fill(
 ) -> Result<Transferred, TransferFailed> {
     let found = ledger.confirm()?;
     let mut digest = Sha256::new();
-    let (mut at, mut bytes) = (Revision(0), 0);
+    let mut at = Revision(0);
+    let mut bytes = 0;
     while at < revision {
         let mut page = next()?;
         trim(&mut page, at, revision);

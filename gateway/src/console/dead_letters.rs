@@ -108,7 +108,8 @@ pub(super) async fn redrive(
     chosen.check()?;
     let group = caller.client(&namespace).await?.group(&stream, &group)?;
     let moved = group.redrive(chosen.shard, Some(&chosen.offsets)).await?;
-    let (count, missing) = (moved.count, moved.missing);
+    let count = moved.count;
+    let missing = moved.missing;
     Ok(Json(Moved { count, missing }))
 }
 
@@ -121,7 +122,8 @@ pub(super) async fn discard(
     chosen.check()?;
     let group = caller.client(&namespace).await?.group(&stream, &group)?;
     let moved = group.discard(chosen.shard, Some(&chosen.offsets)).await?;
-    let (count, missing) = (moved.count, moved.missing);
+    let count = moved.count;
+    let missing = moved.missing;
     Ok(Json(Moved { count, missing }))
 }
 

@@ -124,7 +124,8 @@ async fn positions(
     served(committed.error)?;
     let mut positions = Vec::new();
     for stream in committed.streams.iter() {
-        let (space, name) = (stream.namespace.as_str(), stream.stream.as_str());
+        let space = stream.namespace.as_str();
+        let name = stream.stream.as_str();
         let key = (space.to_owned(), name.to_owned());
         if !ends.contains_key(&key) {
             // A group's offsets may remain after the stream is deleted. The lag is then unknown, because there is

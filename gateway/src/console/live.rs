@@ -157,13 +157,15 @@ impl<T: Serialize> View<T> {
             }
             Update::Log(shard, log) => self.event("log", &(shard, log.to_string())),
             Update::Reset(message) => {
-                let (code, message) = ("log_reset", message.as_str());
+                let code = "log_reset";
+                let message = message.as_str();
                 self.event("reset", &Notice { code, message })
             }
             Update::Lost(count) => self.event("dropped", &Count { count }),
             Update::End(refusal) => {
                 self.ended = true;
-                let (code, message) = (refusal.code(), refusal.message());
+                let code = refusal.code();
+                let message = refusal.message();
                 // After a temporary failure, just end the response. The page then reconnects.
                 if !refusal.is_never() {
                     return None;

@@ -57,7 +57,8 @@ pub(super) async fn create_stream(
     Path(namespace): Path<String>,
     Json(new): Json<New<StreamSettings>>,
 ) -> Answer {
-    let (api, tenant) = (caller.api().await?, caller.app.console.tenant());
+    let api = caller.api().await?;
+    let tenant = caller.app.console.tenant();
     let settings = &new.settings;
     let copies = copies(&api, settings.replication, &new).await?;
     let spec = StreamSpec {
@@ -83,8 +84,10 @@ pub(super) async fn change_stream(
     Path((namespace, stream)): Path<(String, String)>,
     Json(settings): Json<StreamSettings>,
 ) -> Answer {
-    let (api, tenant) = (caller.api().await?, caller.app.console.tenant());
-    let (namespace, stream) = (name(&namespace)?, name(&stream)?);
+    let api = caller.api().await?;
+    let tenant = caller.app.console.tenant();
+    let namespace = name(&namespace)?;
+    let stream = name(&stream)?;
     // The control plane replaces both retention limits (age and size) at once. Read the current limits first, so
     // that changing one preserves the other.
     let before = api.stream(tenant, &namespace, &stream).await?.retention;
@@ -107,7 +110,8 @@ pub(super) async fn delete_stream(
     caller: Caller,
     Path((namespace, stream)): Path<(String, String)>,
 ) -> Answer {
-    let (api, tenant) = (caller.api().await?, caller.app.console.tenant());
+    let api = caller.api().await?;
+    let tenant = caller.app.console.tenant();
     api.delete_stream(tenant, &name(&namespace)?, &name(&stream)?)
         .await?;
     Ok(Json(json!({})))
@@ -118,7 +122,8 @@ pub(super) async fn create_cache(
     Path(namespace): Path<String>,
     Json(new): Json<New<CacheSettings>>,
 ) -> Answer {
-    let (api, tenant) = (caller.api().await?, caller.app.console.tenant());
+    let api = caller.api().await?;
+    let tenant = caller.app.console.tenant();
     let copies = copies(&api, new.settings.replication, &new).await?;
     let spec = CacheSpec {
         shards: new.shards,
@@ -139,7 +144,8 @@ pub(super) async fn change_cache(
     Path((namespace, cache)): Path<(String, String)>,
     Json(settings): Json<CacheSettings>,
 ) -> Answer {
-    let (api, tenant) = (caller.api().await?, caller.app.console.tenant());
+    let api = caller.api().await?;
+    let tenant = caller.app.console.tenant();
     let patch = CachePatch {
         replication_factor: settings.replication,
         consistency: settings.consistency,
@@ -154,7 +160,8 @@ pub(super) async fn delete_cache(
     caller: Caller,
     Path((namespace, cache)): Path<(String, String)>,
 ) -> Answer {
-    let (api, tenant) = (caller.api().await?, caller.app.console.tenant());
+    let api = caller.api().await?;
+    let tenant = caller.app.console.tenant();
     api.delete_cache(tenant, &name(&namespace)?, &name(&cache)?)
         .await?;
     Ok(Json(json!({})))
@@ -188,7 +195,8 @@ fn name<N: FromStr<Err: Display>>(text: &str) -> Result<N, Refusal> {
 
 impl StreamSettings {
     fn retention(&self, before: Retention) -> Result<Retention, Refusal> {
-        let (age, bytes) = (&self.retention_age, &self.retention_size);
+        let age = &self.retention_age;
+        let bytes = &self.retention_size;
         Ok(Retention {
             max_age_seconds: bound(age.as_deref(), before.max_age_seconds, seconds)?,
             max_size_bytes: bound(bytes.as_deref(), before.max_size_bytes, size)?,

@@ -209,11 +209,13 @@ impl Log<'_> {
             }
         };
         if from < shard.start {
-            let (requested, oldest) = (from, shard.start);
+            let requested = from;
+            let oldest = shard.start;
             return Err(felix_client::ReadFailed::TooOld { requested, oldest }.into());
         }
         if from > shard.end {
-            let (requested, next) = (from, shard.end);
+            let requested = from;
+            let next = shard.end;
             return Err(felix_client::ReadFailed::InFuture { requested, next }.into());
         }
         Ok(from)

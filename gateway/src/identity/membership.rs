@@ -122,7 +122,8 @@ impl Membership {
         if first {
             let (key, chain, earlier) = {
                 let mut state = self.state();
-                let (chain, earlier) = (state.chain.take(), state.earlier.take());
+                let chain = state.chain.take();
+                let earlier = state.earlier.take();
                 (self.key(&state), chain, earlier)
             };
             self.shared.reuse.forget(&key);

@@ -93,7 +93,8 @@ impl Identity {
     /// # Errors
     /// [`BadEndpoint`] when the control plane's address cannot be used.
     pub(crate) fn new(settings: Settings, sessions: Arc<Sessions>) -> Result<Self, BadEndpoint> {
-        let (url, trust) = (&settings.controlplane_url, &settings.controlplane_trust);
+        let url = &settings.controlplane_url;
+        let trust = &settings.controlplane_trust;
         let exchanger = Exchanger::with_trust(url, settings.tenant, trust)?;
         let actor = settings
             .credential

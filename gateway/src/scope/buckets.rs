@@ -179,7 +179,8 @@ impl People {
 
     /// Counts one write against a user's rate limit, for a request that belongs to no session.
     pub(crate) fn charge_alone(&self, who: &Arc<str>, now: Duration) -> Result<(), Over> {
-        let (mut none, mut nor) = (Buckets::default(), Buckets::default());
+        let mut none = Buckets::default();
+        let mut nor = Buckets::default();
         self.charge(who, now, 0, [&mut none, &mut nor])
     }
 

@@ -74,7 +74,8 @@ impl Features {
     /// duplicates. If `binary` is requested, `binary_events` is left out. `idempotent_publish` is granted only if
     /// the page sent a `session` id (`is_named`).
     pub(crate) fn agree(asked: &[String], is_named: bool) -> (Self, Vec<&'static str>) {
-        let (mut features, mut names) = (Self::default(), Vec::new());
+        let mut features = Self::default();
+        let mut names = Vec::new();
         let wants_binary = asked.iter().any(|name| name == "binary");
         for name in asked {
             let known = NAMES.iter().find(|(known, _)| known == name);

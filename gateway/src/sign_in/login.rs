@@ -86,7 +86,8 @@ pub(super) fn refusal(failed: &ProviderFailed) -> Response {
     };
     let reason = failed.to_string();
     let fix = felix_auth::oidc::advice(&reason).map(|fix| format!("To fix it: {fix}.\n"));
-    let (reason, fix) = (reason.trim_end_matches('.'), fix.unwrap_or_default());
+    let reason = reason.trim_end_matches('.');
+    let fix = fix.unwrap_or_default();
     answer(
         status,
         &format!("Signing in did not work: {reason}.\n{fix}"),

@@ -59,7 +59,8 @@ async fn delete(app: &App, caller: Caller, body: &[u8]) -> Result<(), Fault> {
         Some(_) => return Err(Fault::bad_request("`namespace` must be a string")),
     };
     let namespace = namespace(app, asked)?;
-    let (value, key) = (plain(&app.scope.field)?, plain("key")?);
+    let value = plain(&app.scope.field)?;
+    let key = plain("key")?;
     let alias = plain("cache")?;
     let place = app.scope.cache(alias);
     let cache = place

@@ -206,7 +206,8 @@ impl Live {
     }
 
     fn refresh(&self, token: Hidden) {
-        let (app, granted) = (self.app.clone(), Arc::clone(&self.granted));
+        let app = self.app.clone();
+        let granted = Arc::clone(&self.granted);
         self.asked.push(Box::pin(async move {
             let renewed = granted
                 .renew_with(&app.auth.identity, Secret::new(token.0))

@@ -124,8 +124,10 @@ impl SessionLoop {
         let draining = self.live.app.draining.clone();
         loop {
             let wait = self.free_at.saturating_sub(self.live.app.uptime());
-            let (listens, sends) = (!self.live.session.is_full(), !self.outbox.is_empty());
-            let (live, ended) = (&mut self.live, &mut self.ended);
+            let listens = !self.live.session.is_full();
+            let sends = !self.outbox.is_empty();
+            let live = &mut self.live;
+            let ended = &mut self.ended;
             let wakeup = tokio::select! {
                 () = draining.cancelled() => Wakeup::Draining,
                 why = over(ended) => Wakeup::Ended(why),
@@ -245,7 +247,8 @@ impl SessionLoop {
     /// for a throttle. Returning early lets the main loop keep reading a slow browser's messages.
     async fn send_events(&mut self, socket: &mut WebSocket) -> Flow {
         let app = self.live.app.clone();
-        let (mut count, mut bytes) = (0u64, 0u64);
+        let mut count = 0u64;
+        let mut bytes = 0u64;
         while let Some(frame) = self.outbox.pop_front() {
             let size = length(&frame);
             count += 1;
@@ -310,7 +313,8 @@ impl SessionLoop {
                 () = &mut stopped => return Err(Goodbye::GoingAway),
                 _ = ticks.tick() => None,
             };
-            let (written, now) = (self.connection.written(), app.uptime());
+            let written = self.connection.written();
+            let now = app.uptime();
             match sent {
                 Some(sent) => {
                     if progress.has_moved(written, now) {

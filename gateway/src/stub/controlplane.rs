@@ -200,7 +200,8 @@ async fn answer(
                 );
             };
             let mut parts = next.split('|').skip(2);
-            let (who, perms) = (parts.next().unwrap(), parts.next().unwrap());
+            let who = parts.next().unwrap();
+            let perms = parts.next().unwrap();
             let perms: Vec<String> = perms.split(' ').map(str::to_owned).collect();
             let token = plane.mint(who, &perms, behaviour.life_s);
             (
@@ -242,7 +243,10 @@ fn spend(plane: &ControlPlane, spent: &str) -> Option<String> {
     let mut book = plane.book();
     let place = book.live.iter().position(|one| one == spent)?;
     let mut parts = spent.split('|');
-    let (id, number, who, perms) = (parts.next()?, parts.next()?, parts.next()?, parts.next()?);
+    let id = parts.next()?;
+    let number = parts.next()?;
+    let who = parts.next()?;
+    let perms = parts.next()?;
     let next = format!("{id}|{}|{who}|{perms}", number.parse::<u64>().ok()? + 1);
     book.live[place] = next.clone();
     Some(next)

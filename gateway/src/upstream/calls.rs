@@ -420,7 +420,8 @@ pub(crate) fn read_fault(failed: &ReadFailed, code: Code, past_end: bool) -> Fau
     }
     if let ReadFailed::Reset { cause, at, .. } = failed {
         let mut fault = fault(Code::LogReset, failed);
-        let (cause, at) = (cause.name(), *at);
+        let cause = cause.name();
+        let at = *at;
         fault.reset = Some(Box::new(Reset { cause, at }));
         return fault;
     }

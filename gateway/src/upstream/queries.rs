@@ -61,7 +61,8 @@ impl Calls {
                 shard,
                 id,
             } => {
-                let (client, name) = (self.client.clone(), self.stream_name(stream));
+                let client = self.client.clone();
+                let name = self.stream_name(stream);
                 Box::pin(async move {
                     let time = UNIX_EPOCH + Duration::from_micros(at_us);
                     let text = match client.offset_for_time(&name, shard, time).await {
@@ -91,7 +92,8 @@ impl Calls {
     }
 
     fn cache_get(&self, place: usize, key: String, id: u64) -> PendingQuery {
-        let (cache, versions) = (self.cache(place), self.versions);
+        let cache = self.cache(place);
+        let versions = self.versions;
         let failure = self.cache_fault(place, &"", Some(id));
         Box::pin(async move {
             let got = match cache {
@@ -158,8 +160,9 @@ impl Calls {
         limits: PageLimits,
         id: u64,
     ) -> PendingQuery {
-        let (client, name, past_end) =
-            (self.client.clone(), self.stream_name(place), self.past_end);
+        let client = self.client.clone();
+        let name = self.stream_name(place);
+        let past_end = self.past_end;
         Box::pin(async move {
             let text = match client.stream_read(&name, shard, from, limits).await {
                 Ok(page) => {

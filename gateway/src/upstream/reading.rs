@@ -139,7 +139,8 @@ impl Reading {
             }
             Err(failed) => return Some(self.failed(&failed)),
         };
-        let (start, live) = (source.position(), source.live_offset());
+        let start = source.position();
+        let live = source.live_offset();
         let log = log_of(&source);
         let log_before = std::mem::replace(&mut self.key.log, log);
         self.next = self.next.or(start);

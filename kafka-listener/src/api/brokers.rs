@@ -113,7 +113,8 @@ impl Ctx {
                 shares.entry(broker).or_default().push(item);
             }
         }
-        let (mut brokers, mut calls) = (Vec::new(), Vec::new());
+        let mut brokers = Vec::new();
+        let mut calls = Vec::new();
         for (broker, share) in shares {
             brokers.push(broker);
             calls.push(self.while_live(broker, call(broker, share)));

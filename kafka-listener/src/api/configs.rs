@@ -194,7 +194,8 @@ pub(super) async fn replace(
         let done = match settings::read(settings::defaults(), named) {
             Ok(changes) => {
                 let validate_only = request.validate_only;
-                let (kind, name) = (asked.resource_type, asked.resource_name.as_str());
+                let kind = asked.resource_type;
+                let name = asked.resource_name.as_str();
                 apply(&ctx, kind, name, &changes, validate_only).await
             }
             Err(refused) => Err(refused),
@@ -237,7 +238,8 @@ async fn change(
         };
         settings::set(&mut changes, config.name.as_str(), value)?;
     }
-    let (kind, name) = (asked.resource_type, asked.resource_name.as_str());
+    let kind = asked.resource_type;
+    let name = asked.resource_name.as_str();
     apply(ctx, kind, name, &changes, validate_only).await
 }
 

@@ -54,7 +54,8 @@ pub(super) async fn answer(
 }
 
 fn find(ctx: &Ctx, kind: i8, key: &str) -> Result<Node, (i16, &'static str)> {
-    let (routes, tenant) = (ctx.routes(), ctx.who.tenant());
+    let routes = ctx.routes();
+    let tenant = ctx.who.tenant();
     let broker = match kind {
         GROUP if key.is_empty() => return Err((INVALID_GROUP_ID, "the group id is empty")),
         GROUP => routes.coordinator(tenant, key),

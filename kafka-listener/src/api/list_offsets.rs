@@ -31,7 +31,8 @@ pub(super) async fn answer(
     ctx.topics_with(names).await;
     let committed = request.isolation_level == READ_COMMITTED;
     let work = request.topics.into_iter().map(|topic| {
-        let (ctx, version) = (Arc::clone(&ctx), head.version);
+        let ctx = Arc::clone(&ctx);
+        let version = head.version;
         async move { one(&ctx, version, committed, topic).await }
     });
     ListOffsetsResponse::default().with_topics(gather(work).await)

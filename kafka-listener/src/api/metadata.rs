@@ -261,7 +261,8 @@ fn partitions(
         let replicas = routes.replicas(topic, index);
         let replicas = || replicas.iter().copied();
         let live = || replicas().filter(|broker| routes.is_live(*broker));
-        let (all, online) = (routes.node_ids(replicas()), routes.node_ids(live()));
+        let all = routes.node_ids(replicas());
+        let online = routes.node_ids(live());
         let offline = all.iter().copied().filter(|id| !online.contains(id));
         let leader = routes.leader(topic, index);
         // The lag report may predate this leader, so never count the leader as lagging.

@@ -236,7 +236,8 @@ where
     W: Future<Output = A> + Send + 'static,
 {
     let request = decode::<Q>(&call)?;
-    let (ctx, head) = (Arc::clone(ctx), call.head);
+    let ctx = Arc::clone(ctx);
+    let head = call.head;
     let work = answer(Arc::clone(&ctx), head.clone(), request);
     Ok(Box::pin(async move {
         let body = work.await;

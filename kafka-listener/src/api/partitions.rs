@@ -61,7 +61,8 @@ async fn grow(
         ));
     }
     let invalid = |message: &str| Err(Refused::new(INVALID_PARTITIONS, message));
-    let (current, count) = (topic.stream.shards, u32::try_from(asked.count).unwrap_or(0));
+    let current = topic.stream.shards;
+    let count = u32::try_from(asked.count).unwrap_or(0);
     if count <= current || count > SHARDS_MAX {
         return invalid(&format!(
             "the topic has {current} partitions; ask for more than that, up to {SHARDS_MAX}"

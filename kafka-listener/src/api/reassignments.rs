@@ -28,7 +28,8 @@ pub(super) async fn answer(
         let indexes = asked.get(topic.name.as_str());
         request.topics.is_none() || indexes.is_some_and(|it| it.contains(&index.cast_signed()))
     };
-    let (topics, routes) = (ctx.topics(), ctx.routes());
+    let topics = ctx.topics();
+    let routes = ctx.routes();
     let visible = topics.iter().filter(|topic| ctx.who.may_see(&topic.stream));
     let listed = visible.filter_map(|topic| {
         let partitions: Vec<_> = (0..topic.stream.shards)

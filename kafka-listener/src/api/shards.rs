@@ -48,7 +48,8 @@ pub(super) async fn describe_partitions(
     partitions: Vec<(Route, Partition)>,
 ) -> Vec<Described> {
     let described = ctx.scatter(partitions, |broker, share| async move {
-        let (silence, now) = (&ctx.shared.silence, Instant::now());
+        let silence = &ctx.shared.silence;
+        let now = Instant::now();
         let deadline = broker.map_or(now + DESCRIBE_TIMEOUT, |id| silence.on_call(id, now));
         let reply = timeout_at(deadline, ask(ctx, broker, &share)).await;
         let shards = reply.unwrap_or_else(|_| Ok(vec![Err(LEADER_NOT_AVAILABLE); share.len()]))?;

@@ -100,7 +100,8 @@ impl<T> Pending<T> {
     fn poll_all(&mut self, context: &mut Context<'_>) {
         // Work that has not started needs no waker. It can become ready to start in only two ways. Either earlier work
         // finishes in this same loop, or a response leaves the front of the queue, after which this loop runs again.
-        let (mut is_first, mut heavy_before) = (true, false);
+        let mut is_first = true;
+        let mut heavy_before = false;
         for entry in &mut self.entries {
             let is_first = std::mem::replace(&mut is_first, false);
             let Entry::Undone { work, weight, runs } = entry else {

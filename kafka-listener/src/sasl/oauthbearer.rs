@@ -21,7 +21,8 @@ pub(super) fn read(bytes: &[u8]) -> Result<Credential, LoginRefused> {
     if !binding.starts_with("n,") {
         return Err(bad("channel binding is not supported"));
     }
-    let (mut token, mut tenant) = (None, None);
+    let mut token = None;
+    let mut tenant = None;
     for pair in pairs.split('\u{1}').filter(|pair| !pair.is_empty()) {
         let (key, value) = pair
             .split_once('=')

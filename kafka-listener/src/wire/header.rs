@@ -27,7 +27,9 @@ impl Header {
     /// [`Malformed`] if the frame is too short for a header.
     pub(crate) fn read(frame: Bytes) -> Result<(Self, Bytes), Malformed> {
         let mut reader = Reader::new(frame);
-        let (key, version, correlation) = (reader.i16()?, reader.i16()?, reader.i32()?);
+        let key = reader.i16()?;
+        let version = reader.i16()?;
+        let correlation = reader.i32()?;
         let mut header = Self {
             key,
             version,

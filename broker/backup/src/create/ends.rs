@@ -38,10 +38,8 @@ impl Cluster<'_> {
         let deadline = Instant::now() + RETRY_TIME;
         let mut has_warned = false;
         loop {
-            let (backup, catalogue) = (
-                BackupId(RandomState::new().hash_one(0)),
-                self.catalogue().await?,
-            );
+            let backup = BackupId(RandomState::new().hash_one(0));
+            let catalogue = self.catalogue().await?;
             let hosts = live(&catalogue);
             let copying = async {
                 let (catalogue, shards) = self.note_ends(&catalogue, backup).await?;
@@ -93,7 +91,9 @@ impl Cluster<'_> {
         catalogue: &Catalogue,
         backup: BackupId,
     ) -> Result<(Catalogue, Vec<(Shard, Option<ShardEnd>)>), Failure> {
-        let (all, mut hosts, mut ready) = (live(catalogue), Vec::new(), Vec::new());
+        let all = live(catalogue);
+        let mut hosts = Vec::new();
+        let mut ready = Vec::new();
         let mut silent = None;
         for (host, answer) in all.iter().zip(self.ask(&all, backup, Step::Hold).await) {
             match answer {

@@ -129,7 +129,9 @@ impl CacheShard {
         let limit = limit.min(LIST_MAX) as usize;
         let Self { index, values, .. } = self;
         let mut page = Vec::new();
-        let (mut bytes, mut expired, mut more) = (0, 0, false);
+        let mut bytes = 0;
+        let mut expired = 0;
+        let mut more = false;
         let mut upto = None;
         for (key, entry) in index.walk(prefix, after) {
             if expired == LIST_EXPIRED_MAX {
@@ -411,7 +413,8 @@ impl CacheShard {
         let Some(Building { builder, flight }) = self.building.take() else {
             return;
         };
-        let (ticket, base) = (flight.ticket, flight.base);
+        let ticket = flight.ticket;
+        let base = flight.base;
         self.next_ticket += 1;
         self.flights.push_back(flight);
         let batch = builder.finish().ok().map(Draft::from_log);

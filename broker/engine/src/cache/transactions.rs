@@ -43,7 +43,8 @@ impl TransactionWrite {
     /// The key is empty or too long, or a put exceeds `record_bytes_max`.
     pub fn check(&self, record_bytes_max: u32) -> Result<(), CacheRefused> {
         check_key(&self.key)?;
-        let (bytes, limit) = (self.bytes(), record_bytes_max.into());
+        let bytes = self.bytes();
+        let limit = record_bytes_max.into();
         if matches!(self.change, Change::Put { .. }) && bytes > limit {
             return Err(CacheRefused::TooLarge { bytes, limit });
         }
@@ -97,7 +98,8 @@ impl CacheShard {
         effects: &mut Vec<CacheEffect>,
     ) {
         debug_assert!(self.building.is_none(), "a control record starts a batch");
-        let (ticket, control) = (call.ticket, call.control);
+        let ticket = call.ticket;
+        let control = call.control;
         let outcome = match (self.admitted.judge(&control), control.step) {
             (Ruling::Refuse(refused), _) => Err(refused.into()),
             (Ruling::Acknowledge, _) => Ok(None),

@@ -198,7 +198,8 @@ impl Consumer {
             .get(&who.member)
             .ok_or(MembershipRefused::UnknownMember)?;
         if member.kept.classic.is_some() && epoch != i64::from(member.kept.epoch) {
-            let (current, named) = (member.kept.epoch, u32::try_from(epoch).unwrap_or(u32::MAX));
+            let current = member.kept.epoch;
+            let named = u32::try_from(epoch).unwrap_or(u32::MAX);
             return Err(MembershipRefused::IllegalGeneration { current, named }.into());
         }
         let known = [member.kept.epoch, member.kept.epoch_before].map(i64::from);
@@ -218,7 +219,8 @@ impl Consumer {
     ) -> Result<bool, HeartbeatRefused> {
         let rebalance_ms = beat.rebalance_ms.filter(|_| beat.is_complete_join());
         let rebalance_ms = rebalance_ms.ok_or(HeartbeatRefused::Incomplete)?;
-        let (who, (pattern, looked_up)) = (&beat.who, beat.pattern.unzip());
+        let who = &beat.who;
+        let (pattern, looked_up) = beat.pattern.unzip();
         let mut subscribed = MemberRecord::default();
         subscribed.subscribe(beat.reads, pattern, find);
         let MemberRecord { reads, pattern, .. } = subscribed;

@@ -111,7 +111,8 @@ impl Group {
     /// Splits `which` into ranges of offsets that have a dead letter, and the offsets that have none.
     fn choose(&mut self, core: &Core, which: &Which) -> (Vec<Run>, Vec<Offset>) {
         self.used = core.now();
-        let (mut runs, mut missing) = (Vec::new(), Vec::new());
+        let mut runs = Vec::new();
+        let mut missing = Vec::new();
         match which {
             Which::All => {
                 for &offset in self.fold.dead_letters.keys() {

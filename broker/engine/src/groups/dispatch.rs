@@ -59,7 +59,8 @@ impl Groups {
                     group.list_dead_letters(core, ticket, after, limit, payloads)
                 }
                 None => {
-                    let (letters, more) = (Vec::new(), false);
+                    let letters = Vec::new();
+                    let more = false;
                     self.core.answer(ticket, Answer::Letters { letters, more });
                 }
             },
@@ -120,8 +121,10 @@ impl Groups {
     }
 
     fn retain(&mut self, ticket: Ticket, change: Retained) {
-        let (core, before) = (&mut self.core, self.retained.start);
-        let (now, record) = (core.now(), change.encode(kind::RETAINED));
+        let core = &mut self.core;
+        let before = self.retained.start;
+        let now = core.now();
+        let record = change.encode(kind::RETAINED);
         core.group_log.push_shard(now, &record, &mut core.effects);
         self.retained.merge(change);
         let offset = self.retained.start;
@@ -138,7 +141,8 @@ impl Groups {
             Which::These(offsets) => offsets.clone(),
             Which::All => Vec::new(),
         };
-        let (count, left) = (0, 0);
+        let count = 0;
+        let left = 0;
         let answer = Answer::Moved {
             count,
             left,

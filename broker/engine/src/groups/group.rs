@@ -90,7 +90,8 @@ impl Group {
         core.open += self.fold.open.len();
         let settings = self.settings();
         let keeps_claims = settings.shared || settings.max_running.is_some();
-        let (mut owed, mut running) = (Vec::new(), Vec::new());
+        let mut owed = Vec::new();
+        let mut running = Vec::new();
         // Cap the delay. If it was stored while the clock ran ahead, it could exceed the longest delay allowed.
         let latest = core.now().plus(limits::DELAY_MS_MAX);
         for (&offset, open) in &mut self.fold.open {

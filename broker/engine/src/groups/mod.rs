@@ -324,7 +324,8 @@ impl Groups {
     fn advance_stopped(&mut self, input: &Input, refused: GroupRefused) {
         match input {
             Input::Ask { ticket, .. } | Input::Control { ticket, .. } => {
-                let (ticket, answer) = (*ticket, Answer::Refused(refused.untouched()));
+                let ticket = *ticket;
+                let answer = Answer::Refused(refused.untouched());
                 self.core.effects.push(Effect::Answer { ticket, answer });
             }
             Input::Close => self.core.effects.push(Effect::Closed),

@@ -16,7 +16,8 @@ pub(super) fn fill<Item>(
     set_record: fn(&mut Item, Record),
 ) -> (Vec<Item>, bool) {
     let mut found: BTreeMap<Want, Found> = found.into_iter().collect();
-    let (mut page, mut bytes) = (Vec::with_capacity(items.len()), 0);
+    let mut page = Vec::with_capacity(items.len());
+    let mut bytes = 0;
     for (mut item, want) in items {
         match found.remove(&want) {
             Some(Found::Record(record)) => {

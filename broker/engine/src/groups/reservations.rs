@@ -169,7 +169,8 @@ impl Groups {
                 group.reserve(core, control.producer.id, runs);
             }
         }
-        let (at, core) = (self.core.wall(), &mut self.core);
+        let at = self.core.wall();
+        let core = &mut self.core;
         let record = ControlRecord {
             control,
             at,
@@ -182,7 +183,8 @@ impl Groups {
     }
 
     fn end(&mut self, control: Control, outcome: Outcome) {
-        let (producer, at) = (control.producer.id, self.core.wall());
+        let producer = control.producer.id;
+        let at = self.core.wall();
         let record = ControlRecord {
             control,
             at,
@@ -212,7 +214,8 @@ impl Groups {
 
     /// Adds the open transactions, fences and reservations to a checkpoint. They must come after the groups' states.
     pub(super) fn encode_reservations(&self, states: &mut Vec<(Bytes, Writer)>) {
-        let (mut gate, mut out) = (Vec::new(), Writer::of(kind::GATE));
+        let mut gate = Vec::new();
+        let mut out = Writer::of(kind::GATE);
         self.reservations.gate.put(&mut gate);
         out.bytes(&gate);
         states.push((Bytes::new(), out));
@@ -281,7 +284,8 @@ impl Group {
     fn hand_back(&mut self, core: &mut Core, runs: &[Run]) {
         let mut expired = Vec::new();
         for offset in offsets(runs) {
-            let (claim, now) = (self.parked.remove(&offset), core.now());
+            let claim = self.parked.remove(&offset);
+            let now = core.now();
             self.leave(core, offset);
             match claim.filter(|claim| claim.deadline > now) {
                 Some(claim) => self.claim(core, claim.holder, claim.deadline.since(now), &[offset]),

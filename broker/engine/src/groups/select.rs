@@ -51,7 +51,8 @@ impl Group {
         most: usize,
         mut bytes: usize,
     ) -> Taken {
-        let (mode, room) = (waiting.mode, self.room(core));
+        let mode = waiting.mode;
+        let room = self.room(core);
         // Records that wait for an earlier record with the same key may use only half of the shard's limit of
         // unfinished records. The rest stays free for deliveries.
         let blocked_max = limits::BLOCKED_MAX
@@ -61,12 +62,15 @@ impl Group {
             next: self.fold.next,
             ..Taken::default()
         };
-        let (mut runs, mut keys, mut blocked) = (Vec::new(), Vec::new(), Vec::new());
+        let mut runs = Vec::new();
+        let mut keys = Vec::new();
+        let mut blocked = Vec::new();
         let mut claimed_keys = BTreeSet::new();
         while taken.deliveries.len() < most.min(room - blocked.len()) {
             let Some(feed) = &mut self.feed else { break };
             let Some(record) = feed.next() else { break };
-            let (offset, size) = (record.offset.0, carried_bytes(&record));
+            let offset = record.offset.0;
+            let size = carried_bytes(&record);
             let key = record
                 .key
                 .as_deref()

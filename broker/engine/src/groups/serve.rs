@@ -22,7 +22,8 @@ impl Group {
         if waiting.mode.keeps_order() {
             self.share_if_unused(core);
         }
-        let (ticket, holder) = (waiting.ticket, waiting.poll.holder.clone());
+        let ticket = waiting.ticket;
+        let holder = waiting.poll.holder.clone();
         core.polls.insert(ticket, self.id);
         if waiting.poll.max_records == 0 {
             return self.answer_empty(core, &waiting);
@@ -247,7 +248,10 @@ impl Group {
         found: Vec<(Want, Found)>,
     ) {
         let mut found: BTreeMap<Want, Found> = found.into_iter().collect();
-        let (mut old, mut bytes, mut back, mut gone) = (Vec::new(), 0, Vec::new(), Vec::new());
+        let mut old = Vec::new();
+        let mut bytes = 0;
+        let mut back = Vec::new();
+        let mut gone = Vec::new();
         let allowance = self.allowance(core);
         for &offset in offsets {
             let Some(open) = self.fold.open.get(&offset) else {

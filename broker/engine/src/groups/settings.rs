@@ -47,7 +47,8 @@ impl ShardSettings {
         let mut group = GroupSettings::default();
         group.shared = fields.number()? != 0;
         group.max_running = Some(fields.small()?).filter(|jobs| *jobs > 0);
-        let (jobs, per) = (fields.small()?, Duration::from_millis(fields.number()?));
+        let jobs = fields.small()?;
+        let per = Duration::from_millis(fields.number()?);
         group.rate = (jobs > 0).then_some(Rate { jobs, per });
         Some(Self {
             group,
@@ -162,10 +163,8 @@ impl Group {
     /// For each recent time bucket, when it stops counting against the rate limit and how many jobs started in it. A
     /// bucket more than one period in the future was written while the clock was wrong, and is ignored.
     fn recent_starts(&self, core: &Core) -> impl Iterator<Item = (TimeMs, u64)> {
-        let (now, per_ms) = (
-            core.now(),
-            self.settings().rate.map_or(0, |rate| rate.per_ms()),
-        );
+        let now = core.now();
+        let per_ms = self.settings().rate.map_or(0, |rate| rate.per_ms());
         let steps = self.fold.starts.range(..=now.plus(per_ms).0);
         steps
             .map(move |(at, count)| (TimeMs(*at).plus(per_ms), *count))

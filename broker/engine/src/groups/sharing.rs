@@ -177,7 +177,8 @@ impl Group {
     /// On shard 0, the permits that the bounds of the shards other than `except` leave over.
     fn left_over(&self, settings: ShardSettings, except: u32) -> Permits {
         let even = |shard| settings.limits().part(shard, settings.shards);
-        let (mut all, mut taken) = (even(0), Permits::default());
+        let mut all = even(0);
+        let mut taken = Permits::default();
         if except != 0 {
             all = all.plus(even(except));
         }
@@ -320,7 +321,8 @@ impl Group {
 
     /// On shard 0, answers a report.
     fn grant(&mut self, core: &mut Core, settings: ShardSettings, report: &ShareMessage) {
-        let (shard, want) = (report.from, (report.permits, core.now()));
+        let shard = report.from;
+        let want = (report.permits, core.now());
         let is_first = self.sharing.wants.insert(shard, want).is_none();
         let wants = self.divide(core, settings);
         let free = self.left_over(settings, shard);
@@ -358,6 +360,7 @@ impl Group {
 /// Queues a message. It is dropped if an earlier one to the same shard still waits, so that a stalled log fills no
 /// memory.
 pub(super) fn send(core: &mut Core, message: ShareMessage) {
-    let (key, needs) = ((message.group.clone(), message.to), core.group_log.end());
+    let key = (message.group.clone(), message.to);
+    let needs = core.group_log.end();
     core.outbox.entry(key).or_insert((needs, message));
 }

@@ -241,7 +241,8 @@ impl<V> KeyMap<V> {
     /// Updates the hash table and the sorted list for an entry that moves from slot `from` to slot `to`.
     fn renumber(&mut self, from: u32, to: u32) {
         let key = self.slots.key(from);
-        let (hash, (page, position)) = (self.hash(key), self.locate(|other| other < key));
+        let hash = self.hash(key);
+        let (page, position) = self.locate(|other| other < key);
         if let Some((slot, _)) = self.by_hash.find_mut(spread(hash), |it| it.0 == from) {
             *slot = to;
         }

@@ -204,7 +204,8 @@ pub fn read(source: &mut impl Read) -> Result<Loaded, SnapshotRefused> {
         covered: read_head(source)?,
         ..Loaded::default()
     };
-    let (mut last_kind, mut intents) = (KIND_INTENTS, Vec::new());
+    let mut last_kind = KIND_INTENTS;
+    let mut intents = Vec::new();
     for number in 0.. {
         let damaged = SnapshotRefused::Damaged { chunk: number };
         let (kind, payload) = read_chunk(source, number)?;
@@ -241,7 +242,9 @@ fn read_head(source: &mut impl Read) -> Result<Offset, SnapshotRefused> {
     let mut fields = head.as_slice();
     let counted = felix_model::batch::checksum(head.get(..HEAD_BYTES - 4).unwrap_or_default());
     let magic = fields.copy_to_bytes(MAGIC.len());
-    let (version, covered, crc) = (fields.get_u32(), fields.get_u64(), fields.get_u32());
+    let version = fields.get_u32();
+    let covered = fields.get_u64();
+    let crc = fields.get_u32();
     if magic.as_ref() != MAGIC || version != VERSION || crc != counted {
         return Err(SnapshotRefused::Foreign);
     }
@@ -252,7 +255,9 @@ fn read_chunk(source: &mut impl Read, number: u64) -> Result<(u8, Vec<u8>), Snap
     let mut head = [0; 9];
     source.read_exact(&mut head)?;
     let mut fields = head.as_slice();
-    let (kind, length, crc) = (fields.get_u8(), fields.get_u32() as usize, fields.get_u32());
+    let kind = fields.get_u8();
+    let length = fields.get_u32() as usize;
+    let crc = fields.get_u32();
     let damaged = SnapshotRefused::Damaged { chunk: number };
     if length > CHUNK_BYTES_MAX {
         return Err(damaged);
@@ -280,7 +285,8 @@ fn take_rows<T>(
 }
 
 fn entry(row: &mut &[u8]) -> Option<Entry> {
-    let (offset, expires) = (row.try_get_u64().ok()?, row.try_get_u64().ok()?);
+    let offset = row.try_get_u64().ok()?;
+    let expires = row.try_get_u64().ok()?;
     Some(Entry {
         offset: Offset(offset),
         expires: (expires != NONE).then_some(TimeMs(expires)),
@@ -289,7 +295,8 @@ fn entry(row: &mut &[u8]) -> Option<Entry> {
 }
 
 fn sum(row: &mut &[u8]) -> Option<Sum> {
-    let (sum, offset) = (row.try_get_i64().ok()?, row.try_get_u64().ok()?);
+    let sum = row.try_get_i64().ok()?;
+    let offset = row.try_get_u64().ok()?;
     let checkpoint = row.try_get_u64().ok()?;
     Some(Sum {
         sum,
@@ -300,7 +307,8 @@ fn sum(row: &mut &[u8]) -> Option<Sum> {
 }
 
 fn expiring_sum(row: &mut &[u8]) -> Option<Sum> {
-    let (sum, expires) = (sum(row)?, row.try_get_u64().ok()?);
+    let sum = sum(row)?;
+    let expires = row.try_get_u64().ok()?;
     let expires = (expires != NONE).then_some(TimeMs(expires));
     Some(Sum { expires, ..sum })
 }

@@ -69,7 +69,8 @@ impl ObjectName {
 impl fmt::Display for ObjectName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Round { generation, number } = self.round;
-        let (random, kind) = (u128::from_be_bytes(self.random), self.kind.extension());
+        let random = u128::from_be_bytes(self.random);
+        let kind = self.kind.extension();
         write!(f, "{generation}-{number}-{random:032x}.{kind}")
     }
 }

@@ -182,7 +182,8 @@ impl Upload {
     }
 
     fn dropped(&self, sections: &Sections) -> Vec<ObjectName> {
-        let (previous, next) = (&self.previous, &self.manifest);
+        let previous = &self.previous;
+        let next = &self.manifest;
         let last = previous.pieces.last();
         let is_replaced = |span: &Span| Some(span) == last && !next.pieces.contains(span);
         let pieces = previous.pieces_from(previous.start, sections).flatten();
@@ -205,7 +206,8 @@ impl Upload {
         dropped.extend(self.replace_in(&mut pieces));
         self.manifest.pieces = pieces;
 
-        let (mut spans, mut new) = (self.manifest.sections.clone(), Sections::new());
+        let mut spans = self.manifest.sections.clone();
+        let mut new = Sections::new();
         for span in &mut spans {
             let is_lost = |piece: &Span| self.replacements.contains_key(&piece.name);
             let section = sections.get(&span.name);

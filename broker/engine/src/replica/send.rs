@@ -200,7 +200,8 @@ impl Sender {
         if let (State::Answered, Some(Answer { run, .. })) = (self.state, self.answer) {
             self.state = State::Offered;
             self.expires = Some(local.now.plus(ANSWER_MS));
-            let (history, end) = (local.promise.history.clone(), local.end);
+            let history = local.promise.history.clone();
+            let end = local.end;
             self.send(local, Downstream::Offer(Offer { run, history, end }));
         }
     }

@@ -32,7 +32,9 @@ impl Tail {
             .batches
             .binary_search_by_key(&from, |(offsets, _)| offsets.start)
             .ok()?;
-        let (mut batches, mut bytes, mut end) = (Vec::new(), 0, from);
+        let mut batches = Vec::new();
+        let mut bytes = 0;
+        let mut end = from;
         for (offsets, batch) in self.batches.range(first..) {
             bytes += batch.len();
             if bytes > bytes_max && !batches.is_empty() {

@@ -145,7 +145,8 @@ impl Replica {
     /// How many more times the log must skip [`OFFSETS_SKIPPED`] offsets after an accepted loss. A crash may have
     /// interrupted the skipping.
     fn skips_owed(&self) -> Option<u64> {
-        let (loss, end) = (self.assignment.loss?, self.local.end);
+        let loss = self.assignment.loss?;
+        let end = self.local.end;
         let began = self.local.promise.history.start_of(loss.generation, end)?;
         // Skip more offsets than for all earlier losses together, because the surviving replica may have missed all of
         // those skips.
@@ -156,7 +157,8 @@ impl Replica {
 
     /// Checks whether the fetched log is missing committed records. Call it before the start record is appended.
     fn find_shortfall(&self) -> Option<Shortfall> {
-        let (local, replicas) = (&self.local, self.assignment.replicas.len());
+        let local = &self.local;
+        let replicas = self.assignment.replicas.len();
         let latest = local.promise.history.0.last().map(|(known, _)| *known);
         let is_accepted = self.assignment.loss.map(|loss| loss.generation) > latest;
         if is_accepted || self.answers(Forgotten::Nothing) >= replicas.div_ceil(2) {

@@ -253,7 +253,9 @@ impl Shard {
     /// Answers a pull from memory, starts a read of the journal, or parks the reader.
     fn serve(&mut self, slot: u32, memo: &mut Memo, effects: &mut Vec<Effect>) {
         self.settle(slot);
-        let (stable, durable, start) = (self.stable(), self.is_durable(), self.start);
+        let stable = self.stable();
+        let durable = self.is_durable();
+        let start = self.start;
         let Some(reader) = self.readers.get(slot) else {
             return;
         };

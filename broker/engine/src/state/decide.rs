@@ -134,7 +134,8 @@ impl CommitOp {
         for key in commit.changes.iter().map(Change::key).chain(conditions) {
             check_key(key)?;
         }
-        let (bytes, limit) = (size(commit), commit_bytes_max);
+        let bytes = size(commit);
+        let limit = commit_bytes_max;
         if bytes > limit {
             return Err(CommitRefused::TooLarge { bytes, limit });
         }
@@ -151,7 +152,8 @@ impl CommitOp {
 }
 
 pub(super) fn check_entity(entity: &[u8]) -> Result<(), CommitRefused> {
-    let (bytes, limit) = (entity.len(), ENTITY_BYTES_MAX);
+    let bytes = entity.len();
+    let limit = ENTITY_BYTES_MAX;
     if bytes > limit {
         return Err(CommitRefused::EntityLength { bytes, limit });
     }
@@ -159,7 +161,8 @@ pub(super) fn check_entity(entity: &[u8]) -> Result<(), CommitRefused> {
 }
 
 fn check_key(key: &[u8]) -> Result<(), CommitRefused> {
-    let (bytes, limit) = (key.len(), STATE_KEY_BYTES_MAX);
+    let bytes = key.len();
+    let limit = STATE_KEY_BYTES_MAX;
     if bytes > limit {
         return Err(CommitRefused::KeyLength { bytes, limit });
     }

@@ -258,7 +258,8 @@ impl AbortReplay {
         if !header.is_control() {
             return;
         }
-        let (block, offset) = (self.list.block, header.base());
+        let block = self.list.block;
+        let offset = header.base();
         let applies = |it: &Control| self.gate.apply(*it, offset, TimeMs::ZERO);
         let Some(control) = Control::parse(batch).filter(applies) else {
             return;

@@ -380,7 +380,8 @@ impl Entry {
                 return true;
             }
         };
-        let (ticket, must_confirm) = (active.ticket, !active.has_written);
+        let ticket = active.ticket;
+        let must_confirm = !active.has_written;
         self.active = None;
         self.answer(ticket, result, must_confirm, cx.effects);
         true
@@ -404,7 +405,8 @@ impl Entry {
         let (step, position) = match transaction.outcome {
             Some(outcome) => (Step::Marker(outcome), record.stamp),
             None => {
-                let (id, timeout_ms) = (cx.id.hashed(), record.timeout_ms);
+                let id = cx.id.hashed();
+                let timeout_ms = record.timeout_ms;
                 (Step::Begin { id, timeout_ms }, cx.committed)
             }
         };

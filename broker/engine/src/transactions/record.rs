@@ -279,8 +279,10 @@ impl Record {
 
     fn read(from: &mut &[u8]) -> Option<Self> {
         from.try_get_u8().ok().filter(|it| *it == VERSION)?;
-        let (current, timeout_ms) = (producer(from)?, from.try_get_u32().ok()?);
-        let (updated, stamp) = (TimeMs(from.try_get_u64().ok()?), Stamp::read(from)?);
+        let current = producer(from)?;
+        let timeout_ms = from.try_get_u32().ok()?;
+        let updated = TimeMs(from.try_get_u64().ok()?);
+        let stamp = Stamp::read(from)?;
         let flags = from.try_get_u8().ok();
         let flags = flags.filter(|it| it & !(HAS_PREVIOUS | HAS_REVISION) == 0)?;
         Some(Self {
@@ -331,8 +333,10 @@ impl Transaction {
     }
 
     fn read(from: &mut &[u8]) -> Option<Self> {
-        let (number, producer) = (Stamp::read(from)?, producer(from)?);
-        let (started, outcome) = (from.try_get_u64().ok()?, from.try_get_u8().ok()?);
+        let number = Stamp::read(from)?;
+        let producer = producer(from)?;
+        let started = from.try_get_u64().ok()?;
+        let outcome = from.try_get_u8().ok()?;
         let mut transaction = Self {
             number,
             producer,

@@ -117,7 +117,8 @@ impl TransactionTable {
         let has_records = batch.kind == BatchKind::Data;
         if let Some(control) = control(batch) {
             let applies = (self.committed).apply(control, batch.base, batch.timestamp_ms);
-            let (view, producer) = (&mut self.visibility, control.producer.id);
+            let view = &mut self.visibility;
+            let producer = control.producer.id;
             match control.step {
                 Step::Begin { .. } => view.begin(producer, batch.base),
                 Step::Marker(it) => view.marker(producer, applies.then_some(it), batch.base),

@@ -235,8 +235,10 @@ impl Visibility {
             ..Self::default()
         };
         for _ in 0..next()?.0 {
-            let (first, producer) = (next()?, ProducerId(next()?.0));
-            let (listed, fetched) = (next()?, next()?);
+            let first = next()?;
+            let producer = ProducerId(next()?.0);
+            let listed = next()?;
+            let fetched = next()?;
             let undecided = Undecided {
                 producer,
                 deliverable: next()?,

@@ -86,7 +86,8 @@ struct Walk<'a> {
 impl Walk<'_> {
     fn folder(&mut self, folder: &Path) -> Result<(), CopyRefused> {
         let source = self.root.join(folder);
-        let (mut folders, mut files) = (Vec::new(), Vec::new());
+        let mut folders = Vec::new();
+        let mut files = Vec::new();
         for entry in fs::read_dir(&source).doing("list", &source)? {
             let entry = entry.doing("list", &source)?;
             let metadata = entry.metadata().doing("read", &entry.path())?;
@@ -156,7 +157,9 @@ impl Walk<'_> {
 
 fn checksum(disk: &dyn Disk, path: &Path) -> Result<u32, DiskError> {
     let file = disk.open_read_only(path).doing("open", path)?;
-    let (mut buffer, mut position, mut crc) = (vec![0; CHUNK_BYTES], 0, 0);
+    let mut buffer = vec![0; CHUNK_BYTES];
+    let mut position = 0;
+    let mut crc = 0;
     loop {
         let read = file.read_at(&mut buffer, position).doing("read", path)?;
         if read == 0 {

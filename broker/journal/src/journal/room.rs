@@ -195,7 +195,8 @@ impl Room {
 
     /// Returns whether a batch may be written although space is short.
     fn draw_on_reserve(&self, dir: &Path, batch: &Bytes) -> bool {
-        let (bytes, header) = (batch.len() as u64, BatchHeader::parse(batch));
+        let bytes = batch.len() as u64;
+        let header = BatchHeader::parse(batch);
         // Control batches are always allowed, except for `Begin`, which is treated like a record. Otherwise a follower
         // with a full disk would accept any number of empty transactions.
         let is_begin =
@@ -236,8 +237,9 @@ impl Room {
     /// afterwards. They also fit if all records written since the disk became full take at most `1 / share` of the
     /// ballast (the preallocated emergency space), and a quarter of the ballast stays free.
     fn fits_records(&self, bytes: u64, share: u64) -> bool {
-        let (left, reserve, ballast) =
-            (self.left_after(bytes), self.reserve(), self.ballast_bytes());
+        let left = self.left_after(bytes);
+        let reserve = self.reserve();
+        let ballast = self.ballast_bytes();
         left >= reserve - reserve / share
             || (self.overdraft.load(Relaxed) + bytes <= ballast / share && left >= ballast / 4)
     }

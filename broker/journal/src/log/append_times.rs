@@ -48,7 +48,8 @@ impl LogReader {
     ) -> Result<Vec<(Offset, TimeMs)>, DiskError> {
         let shared = self.shared();
         let times = AppendTimes::open(shared.files.disk().as_ref(), &shared.dir)?;
-        let (mut samples, mut entry) = (Vec::new(), times.last()?);
+        let mut samples = Vec::new();
+        let mut entry = times.last()?;
         while entry.next > above.0 {
             samples.push((Offset(entry.next), entry.time));
             let step = now.since(entry.time) / RETAINED_SEGMENTS;
@@ -135,7 +136,9 @@ impl<'a> AppendTimes<'a> {
     /// Uses a binary search to count the entries at the start of the file for which `holds` is true. Returns that count
     /// and the last such entry.
     fn search(&self, holds: impl Fn(AppendTime) -> bool) -> Result<(u64, AppendTime), DiskError> {
-        let (mut low, mut high, mut last) = (0, self.entries, AppendTime::default());
+        let mut low = 0;
+        let mut high = self.entries;
+        let mut last = AppendTime::default();
         while low < high {
             let middle = low.midpoint(high);
             match self.first_intact(middle..high)? {
@@ -158,7 +161,8 @@ impl<'a> AppendTimes<'a> {
             read_full(file.as_ref(), &mut bytes, index * ENTRY_BYTES).doing("read", &self.path)?;
             let (mut body, mut sum) = bytes.split_at(bytes.len() - 4);
             if crc32c::crc32c(body) == sum.get_u32() {
-                let (next, time) = (body.get_u64(), TimeMs(body.get_u64()));
+                let next = body.get_u64();
+                let time = TimeMs(body.get_u64());
                 return Ok(Some((index, AppendTime { next, time })));
             }
         }

@@ -223,7 +223,9 @@ impl Planner<'_> {
         let Some(held) = self.logs.get(at).copied() else {
             return Err(self.io("read", self.dir, std::io::ErrorKind::NotFound));
         };
-        let (base, length, sparse) = (held.base, held.bytes, held.sparse);
+        let base = held.base;
+        let length = held.bytes;
+        let sparse = held.sparse;
         if let Some(sparse) = sparse.filter(|sparse| sparse.bytes > length) {
             let why = format!(
                 "compaction wrote {} bytes, but the file has only {length}",
@@ -347,7 +349,8 @@ impl Planner<'_> {
 
     /// Decides whether to cut the log at the first bad batch or to refuse it.
     fn cut(&self, at: usize, planned: &Planned, why: DamageKind) -> Result<Cut, OpenRefused> {
-        let (position, offset) = (planned.reach.bytes, planned.reach.next);
+        let position = planned.reach.bytes;
+        let offset = planned.reach.next;
         let length = self.logs.get(at).map_or(0, |held| held.bytes);
         let later = self.logs.get(at + 1..).unwrap_or_default();
         // Compaction syncs its output and everything before it, so a crash cannot have torn these bytes.

@@ -20,7 +20,8 @@ impl Log {
     /// quick one on the open file, and a slower one by path. The slower check runs only for the first write after a
     /// sync, or to confirm a change that the quick check found.
     pub(super) fn check_active_file(&self, file: &dyn DiskFile) -> Result<(), AppendFailed> {
-        let (shared, bytes) = (&self.shared, self.active.bytes());
+        let shared = &self.shared;
+        let bytes = self.active.bytes();
         let is_due = shared.durable() == shared.end() || file.was_changed(bytes, None);
         if is_due && file.was_changed(bytes, Some(&self.active.path(shared))) {
             tracing::error!(dir = %shared.dir.display(), "another program changed the files of an open log");
@@ -33,7 +34,8 @@ impl Log {
 
 impl Shared {
     pub(crate) fn changed_segment(&self) -> Option<PathBuf> {
-        let (disk, segments) = (self.files.disk().as_ref(), self.segments().clone());
+        let disk = self.files.disk().as_ref();
+        let segments = self.segments().clone();
         let missing = segments.iter().find(|segment| {
             // Retention and compaction take a segment out of the log before they remove its file.
             is_missing(disk, &segment.path(self))
@@ -44,7 +46,8 @@ impl Shared {
     }
 
     fn was_changed(&self, active: &Segment) -> bool {
-        let (bytes, path) = (active.bytes(), active.path(self));
+        let bytes = active.bytes();
+        let path = active.path(self);
         let open = active.live().file.clone();
         let file = open.or_else(|| self.files.disk().open_read_only(&path).ok());
         // Report the change only if this is still the newest segment. Otherwise compaction may have replaced the file,
@@ -55,8 +58,10 @@ impl Shared {
 
     pub(crate) fn mark_first(&self) -> Result<(), DiskError> {
         // These guards keep the log open, and keep retention from removing the first segment.
-        let (attached, _forgotten) = (self.source(), self.forgotten());
-        let (disk, path) = (self.files.disk().as_ref(), marker(&self.dir, self.start()));
+        let attached = self.source();
+        let _forgotten = self.forgotten();
+        let disk = self.files.disk().as_ref();
+        let path = marker(&self.dir, self.start());
         if attached.is_some() && is_missing(disk, &path) {
             for base in marked(disk, &self.dir)? {
                 durable::unlink(disk, &marker(&self.dir, base))?;

@@ -128,7 +128,8 @@ impl Log {
                 }
                 Ok(None) => break,
                 Err(Stop::Bad(kind)) => {
-                    let (position, offset) = (scan.position, scan.expected);
+                    let position = scan.position;
+                    let offset = scan.expected;
                     return Err(target.damage(&self.shared, position, offset, kind).into());
                 }
                 Err(Stop::Io(error)) => return Err(DiskError::new("read", &path, &error).into()),

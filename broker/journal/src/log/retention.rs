@@ -64,7 +64,8 @@ impl Sweep {
         let mut bytes: u64 = segments.iter().map(|segment| segment.bytes()).sum();
         let mut start = shared.start();
         for segment in &segments {
-            let (excess, length) = (self.excess(bytes), segment.bytes());
+            let excess = self.excess(bytes);
+            let length = segment.bytes();
             let is_unwanted = (excess > 0 && excess >= length) || segment.next() <= self.expired;
             if is_unwanted && segment.next() <= self.never_past {
                 (start, bytes) = (segment.next(), bytes.saturating_sub(length));

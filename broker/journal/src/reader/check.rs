@@ -88,7 +88,8 @@ impl LogReader {
         file: &dyn DiskFile,
         max_bytes: usize,
     ) -> Result<(), Damage> {
-        let (shared, bytes) = (&self.shared, segment.bytes());
+        let shared = &self.shared;
+        let bytes = segment.bytes();
         if segment.sparse.is_none() || bytes > VERIFY_BYTES || shared.source().is_none() {
             return Ok(());
         }
@@ -116,7 +117,8 @@ impl LogReader {
     }
 
     fn check_segment(&self, segment: &Segment) -> Result<Scrubbed, ReadRefused> {
-        let (shared, mut checked) = (&self.shared, Scrubbed::default());
+        let shared = &self.shared;
+        let mut checked = Scrubbed::default();
         let file = match segment.file(shared) {
             Ok(file) => file,
             Err(SearchFailed::Gone) => return Ok(checked),

@@ -229,7 +229,8 @@ impl<'a> Cursor<'a> {
             self.fill(READ_BYTES_MIN)?;
         }
         let header = self.next_header()?;
-        let (total, next) = (header.total_bytes(), header.next_offset());
+        let total = header.total_bytes();
+        let next = header.next_offset();
         if !needed && (next.0 > until || total > self.buffer.len()) {
             return Ok(None);
         }

@@ -14,7 +14,9 @@ impl LogReader {
         generation: Generation,
         range: Range<Offset>,
     ) -> Result<Offset, ReadRefused> {
-        let (mut low, mut high, mut end) = (range.start, range.end, range.end);
+        let mut low = range.start;
+        let mut high = range.end;
+        let mut end = range.end;
         while low < high {
             let middle = Offset(low.0.midpoint(high.0));
             // If compaction removed the batch at `middle`, this read returns the next remaining one.

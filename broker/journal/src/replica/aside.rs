@@ -29,7 +29,8 @@ pub fn set_aside(
     to: &Path,
 ) -> Result<bool, CutFailed> {
     let (log, _) = Log::open(Arc::clone(disk), dir, LogOptions::default())?;
-    let (disk, log) = (disk.as_ref(), log.reader());
+    let disk = disk.as_ref();
+    let log = log.reader();
     let from = from.max(log.start());
     let path = to.join(format!("{:020}.log", from.0));
     // Keep the copy from an earlier attempt. If that attempt crashed while truncating the log, a new copy would lack
@@ -62,7 +63,8 @@ fn has_data(log: &LogReader, from: Offset) -> bool {
 }
 
 fn copy(log: &LogReader, mut next: Offset, disk: &dyn Disk, to: &Path) -> Result<(), CutFailed> {
-    let (file, mut length) = (durable::create(disk, to)?, 0);
+    let file = durable::create(disk, to)?;
+    let mut length = 0;
     while next < log.end() {
         let page = match log.read(next, PAGE_BYTES, log.end()) {
             Ok(page) => page,

@@ -89,7 +89,8 @@ impl LogReader {
             Err(SearchFailed::Gone) => return Ok(()),
             Err(SearchFailed::Io(error)) => return Err(error.into()),
         };
-        let (disk, path) = (shared.files.disk().as_ref(), segment.path(shared));
+        let disk = shared.files.disk().as_ref();
+        let path = segment.path(shared);
         let target = Target {
             file: file.as_ref(),
             path: &path,
@@ -133,7 +134,8 @@ pub fn mend(
     suspect: Option<Offset>,
     source: &dyn Source,
 ) -> Result<(), NotMended> {
-    let (segments, mark) = (Listing::read(disk, dir)?.logs, read_mark(disk, dir)?);
+    let segments = Listing::read(disk, dir)?.logs;
+    let mark = read_mark(disk, dir)?;
     let segment = match plan(disk, dir, options.verify_bytes) {
         Err(OpenRefused::Damaged(damage)) => segments
             .iter()
@@ -166,7 +168,8 @@ pub fn mend(
         // Report success even if a defect remains. It may be a torn tail, which recovery cuts off.
         return Ok(file.sync_data().doing("sync", &path)?);
     }
-    let (scan, seal) = (mended?, target.seal);
+    let scan = mended?;
+    let seal = target.seal;
     let is_proved = segment.sparse.is_none() && source.generations().is_exact(segment.base);
     if is_proved && seal.is_some_and(|seal| seal.headers_crc != scan.headers_crc) {
         // Remove the seal (summary file), because it was computed from a damaged header that has now been repaired.
@@ -194,12 +197,14 @@ impl<'a> Target<'a> {
     fn mend(&self, source: &dyn Source, write: Write<'_>) -> Result<Scan<'a>, NotMended> {
         let generations = source.generations();
         let mut scan = Scan::new(self.file, 0, self.base, self.bytes).sparse(self.sparse);
-        let (mut page, mut written) = (Vec::new(), None);
+        let mut page = Vec::new();
+        let mut written = None;
         let seal = self.seal.filter(|_| self.sparse.is_some());
         let moved = seal.and_then(|seal| moved::find(self.file, &seal));
         loop {
-            let (position, expected, headers_crc) =
-                (scan.position, scan.expected, scan.headers_crc);
+            let position = scan.position;
+            let expected = scan.expected;
+            let headers_crc = scan.headers_crc;
             let sealed_base = moved.filter(|it| it.position == position).map(|it| it.base);
             let is_right = |header: &BatchHeader| {
                 generations.allow(header) && sealed_base.is_none_or(|base| base == header.base().0)

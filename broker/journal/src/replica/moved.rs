@@ -24,7 +24,9 @@ pub(super) struct Moved {
 /// Finds the batch whose offset has one flipped bit. `None` if the headers are intact or damaged in another way. Other
 /// damage can look like one flipped bit, so a peer must confirm the result.
 pub(super) fn find(file: &dyn DiskFile, seal: &Seal) -> Option<Moved> {
-    let (mut batches, mut position, mut crc) = (Vec::new(), 0, 0);
+    let mut batches = Vec::new();
+    let mut position = 0;
+    let mut crc = 0;
     while position < seal.bytes {
         let mut bytes = [0; HEADER_BYTES];
         read_full(file, &mut bytes, position).ok()?;

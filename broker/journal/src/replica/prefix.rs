@@ -59,7 +59,8 @@ impl Prefix {
             .iter()
             .rposition(|segment| segment.sparse.is_some());
         let mut end = segments.first().map_or(0, |segment| segment.base);
-        let (mut parts, mut table) = (Vec::new(), Vec::new());
+        let mut parts = Vec::new();
+        let mut table = Vec::new();
         for (index, segment) in segments
             .iter()
             .enumerate()
@@ -173,7 +174,9 @@ fn complete(disk: &dyn Disk, staged: &Path, mut table: &[u8]) -> Result<(), Disk
         ..Manifest::default()
     };
     while table.has_remaining() {
-        let (base, next, bytes) = (table.get_u64(), table.get_u64(), table.get_u64());
+        let base = table.get_u64();
+        let next = table.get_u64();
+        let bytes = table.get_u64();
         manifest.entries.push(Entry {
             base,
             sparse: Sparse { bytes, next },

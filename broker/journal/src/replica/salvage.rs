@@ -43,9 +43,11 @@ pub fn salvage(
         Scan::new(file.as_ref(), position, base, segment.bytes).sparse(segment.sparse)
     };
     let mut scan = scan_from(0, segment.base);
-    let (mut batches, mut bytes) = (Vec::new(), 0);
+    let mut batches = Vec::new();
+    let mut bytes = 0;
     while bytes < max_bytes {
-        let (position, expected) = (scan.position, scan.expected);
+        let position = scan.position;
+        let expected = scan.expected;
         match scan.next() {
             Ok(Some(found)) if found.next() <= from.0 => {}
             Ok(Some(found)) if generations.allow(&found.header) => {

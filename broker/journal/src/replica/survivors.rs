@@ -35,7 +35,8 @@ impl Survivors {
     /// include a key's value but not the tombstone that deleted it.
     pub fn list(log: &LogReader) -> Result<Bytes, ReadRefused> {
         let _unchanged = log.shared().manifest();
-        let (mut next, below) = (log.start(), log.cleaned_to());
+        let mut next = log.start();
+        let below = log.cleaned_to();
         // Check the offsets first. If a record were listed under a corrupt offset, the followers would drop it.
         log.check_compacted(next..below)?;
         let mut runs = Runs::default();

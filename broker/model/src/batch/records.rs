@@ -181,7 +181,8 @@ impl Iterator for Records {
         let (headers, internal) = if !self.header.is_internal() {
             (ours, Headers::default())
         } else if let Some((_, users)) = split_whole(record.headers) {
-            let (encoded, count) = (shared(users), record.header_count.saturating_sub(1));
+            let encoded = shared(users);
+            let count = record.header_count.saturating_sub(1);
             (Headers { encoded, count }, Headers::default())
         } else {
             (Headers::default(), ours)

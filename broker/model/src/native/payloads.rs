@@ -107,7 +107,8 @@ impl Payloads {
         I::IntoIter: Clone,
     {
         let payloads = payloads.into_iter();
-        let (mut count, mut total) = (0_u64, FIELD_BYTES);
+        let mut count = 0_u64;
+        let mut total = FIELD_BYTES;
         for payload in payloads.clone() {
             count += 1;
             total = total

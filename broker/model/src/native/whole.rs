@@ -34,7 +34,8 @@ pub fn sequence_records(records: Records, sent: NativeProducer) -> Result<BytesM
         let own: Vec<_> = record.headers.iter().collect();
         let mut headers = vec![(HEADER_WHOLE, sequence.take())];
         headers.extend(own.iter().map(|(name, value)| (&**name, value.as_deref())));
-        let (key, value) = (record.key.as_deref(), record.value.as_deref());
+        let key = record.key.as_deref();
+        let value = record.value.as_deref();
         batch.push(record.timestamp_ms, key, value, &headers)?;
     }
     batch.finish()

@@ -140,7 +140,8 @@ impl Listener {
         observe: Arc<dyn Fn(Event) + Send + Sync>,
     ) -> Serving {
         Box::pin(async move {
-            let (slots, connections) = (Arc::default(), TaskTracker::new());
+            let slots = Arc::default();
+            let connections = TaskTracker::new();
             while let Some((stream, peer)) = stop.run_until_cancelled(next(&self.tcp)).await {
                 let connection = match self.limits.admit(&slots, peer.ip()) {
                     Ok(slot) => Connection::new(peer, slot),
@@ -151,7 +152,9 @@ impl Listener {
                 };
                 observe(Event::Accepted);
                 let tls = self.tls.as_ref().map(Reloading::get);
-                let (router, stop, observe) = (router.clone(), stop.clone(), Arc::clone(&observe));
+                let router = router.clone();
+                let stop = stop.clone();
+                let observe = Arc::clone(&observe);
                 let limits = self.limits;
                 connections.spawn(async move {
                     let served = async {

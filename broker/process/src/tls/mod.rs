@@ -161,7 +161,8 @@ pub fn reloading_server_config(
     protocols: &'static [&'static [u8]],
 ) -> Result<Reloading<Arc<ServerConfig>>, TlsRefused> {
     let files = [cert, key].into_iter().chain(client_ca).map(PathBuf::from);
-    let (cert, key) = (cert.to_owned(), key.to_owned());
+    let cert = cert.to_owned();
+    let key = key.to_owned();
     let client_ca = client_ca.map(PathBuf::from);
     Reloading::new(files.collect(), move || {
         let clients = match &client_ca {

@@ -58,8 +58,10 @@ fn to_pem(bytes: &[u8]) -> io::Result<Vec<u8>> {
 /// should give `felix-client` the file names instead, so that the client picks up a renewed certificate.
 #[must_use]
 pub fn converted_identity(cert: &Path, key: &Path) -> Option<(Vec<u8>, Vec<u8>)> {
-    let (raw_cert, raw_key) = (read_bytes(cert).ok()?, read_bytes(key).ok()?);
-    let (cert, key) = (to_pem(&raw_cert).ok()?, to_pem(&raw_key).ok()?);
+    let raw_cert = read_bytes(cert).ok()?;
+    let raw_key = read_bytes(key).ok()?;
+    let cert = to_pem(&raw_cert).ok()?;
+    let key = to_pem(&raw_key).ok()?;
     let plain = parse_certificates(&raw_cert) == parse_certificates(&cert)
         && parse_key(&raw_key) == parse_key(&key);
     (!plain).then_some((cert, key))

@@ -20,7 +20,8 @@ impl ReloadingRoots {
     pub fn new(file: &Path) -> Result<Self, TlsRefused> {
         let file = file.to_owned();
         let verifier = Reloading::new(vec![file.clone()], move || {
-            let (roots, provider) = (read_roots(&file)?.into(), default_provider().into());
+            let roots = read_roots(&file)?.into();
+            let provider = default_provider().into();
             let builder = WebPkiServerVerifier::builder_with_provider(roots, provider);
             builder.build().map_err(TlsRefused::unusable)
         });

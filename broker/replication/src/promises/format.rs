@@ -73,7 +73,8 @@ pub(super) fn parse(file: &Bytes) -> Option<Contents> {
     let block_bytes = |body: &Bytes| EMPTY_BLOCK_BYTES + body.len();
     // Each write is flushed before the next, so only the end of the file can be torn.
     while let Some((start, body)) = (at..file.len()).find_map(|at| Some((at, body_at(file, at)?))) {
-        let (skipped, length) = (start - at, block_bytes(&body));
+        let skipped = start - at;
+        let length = block_bytes(&body);
         at = start + length;
         let is_second_copy =
             is_doubled && skipped == length && body_at(file, at).as_ref() != Some(&body);

@@ -43,7 +43,8 @@ pub(super) fn matches(file: &Path, stored: u128) -> bool {
 pub(crate) fn copied_at(dir: &Path) -> Option<SystemTime> {
     let entries = dir.read_dir().ok()?.flatten();
     let files = entries.filter_map(|entry| entry.metadata().ok().filter(Metadata::is_file));
-    let (mut created, mut modified) = (None, None);
+    let mut created = None;
+    let mut modified = None;
     for file in files {
         created = created.max(file.created().ok());
         modified = modified.max(file.modified().ok());

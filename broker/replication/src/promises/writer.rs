@@ -137,7 +137,8 @@ impl Writer {
             table.progress.accept_loss(lost);
         }
         let progress = table.progress.clone();
-        let (disk, temporary) = (self.disk.as_ref(), self.path.with_added_extension("tmp"));
+        let disk = self.disk.as_ref();
+        let temporary = self.path.with_added_extension("tmp");
         durable::unlink(disk, &temporary)?;
         let failed = |error| DiskError::new("write", &temporary, &error);
         let file = disk.create(&temporary).map_err(failed)?;

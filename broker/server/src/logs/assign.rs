@@ -41,7 +41,8 @@ impl<S: Spec> Registry<S> {
         let Some(cluster) = self.cluster().cloned() else {
             return;
         };
-        let (registry, handle) = (Arc::clone(self), Arc::clone(handle));
+        let registry = Arc::clone(self);
+        let handle = Arc::clone(handle);
         self.runtime.spawn(async move {
             // Call `seat` before taking the shard's lock. A task that opens or closes the shard may hold that lock
             // while its writes wait for a majority of the old replica set.
@@ -136,7 +137,8 @@ impl<S: Spec> Registry<S> {
         let Some(store) = self.store.clone() else {
             return;
         };
-        let (logs, key) = (store.forget_single_copy(key), key.clone());
+        let logs = store.forget_single_copy(key);
+        let key = key.clone();
         if logs.is_empty() {
             return;
         }
@@ -270,7 +272,8 @@ async fn seat(cluster: &Cluster, key: &ShardKey) {
 
 /// Stores a shard's replica sets if they changed. Writes nothing for a shard that has never been replicated.
 async fn remember(cluster: &Cluster, key: &ShardKey, assignment: &Assignment) {
-    let (log, sets) = (key.log("data"), sets_of(assignment));
+    let log = key.log("data");
+    let sets = sets_of(assignment);
     let is_new = match cluster.replicas.sets(&log) {
         Some(known) => !known.same_members(&sets),
         None => is_replicated(assignment),

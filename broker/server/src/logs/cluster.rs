@@ -72,7 +72,8 @@ impl ShardKey {
 
 impl fmt::Display for ShardKey {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let ([kind, tenant, namespace, name], shard) = (self.resource.parts(), self.shard.0);
+        let [kind, tenant, namespace, name] = self.resource.parts();
+        let shard = self.shard.0;
         write!(out, "shard {shard} of {kind} {tenant}/{namespace}/{name}")
     }
 }
@@ -363,7 +364,8 @@ impl Cluster {
 
     /// Whether a request may wait longer for the shard's leader.
     pub(crate) fn may_hold(&self, key: &ShardKey) -> bool {
-        let (now, mut state) = (steady(), self.state.lock());
+        let now = steady();
+        let mut state = self.state.lock();
         let outage = state.leaderless.entry(key.clone());
         let outage = outage.or_insert_with(|| Outage::new(now));
         outage.may_hold(now, self.hold.as_millis() as u64)
@@ -429,7 +431,8 @@ impl Cluster {
         logs: Vec<(LogId, Storage)>,
         assignment: &Assignment,
     ) {
-        let (leader, catalogue) = (assignment.leader, self.catalogue.current());
+        let leader = assignment.leader;
+        let catalogue = self.catalogue.current();
         let assignment = for_replicas(assignment);
         let State { shards, by_log, .. } = &mut *self.state.lock();
         let shard = shards.entry(key.clone()).or_default();
@@ -556,7 +559,8 @@ pub(super) fn is_replicated(assignment: &Assignment) -> bool {
 }
 
 fn for_replicas(assignment: &Assignment) -> felix_replication::Assignment {
-    let (sets, count) = (sets_of(assignment), assignment.losses);
+    let sets = sets_of(assignment);
+    let count = assignment.losses;
     felix_replication::Assignment {
         generation: sets.generation,
         leader: sets.leader,

@@ -100,7 +100,8 @@ impl<M: StateMachine> Io<M> {
     ) -> Link<T> {
         let driver = Weak::clone(&self.driver);
         Box::new(move |value| {
-            let (request, driver) = (request(value)?, driver.upgrade()?);
+            let request = request(value)?;
+            let driver = driver.upgrade()?;
             driver.inbox.lock().push(Input::Request(request));
             Some(driver)
         })

@@ -125,7 +125,8 @@ impl<S: Spec> Handle<S> {
         if self.slots.get(shard as usize).is_some() {
             return Ok(ShardIndex(shard));
         }
-        let (noun, shards) = (S::NOUN, self.spec().shards());
+        let noun = S::NOUN;
+        let shards = self.spec().shards();
         let message = format!("shard {shard} is out of range: the {noun} has {shards} shards");
         Err(Failure::new(Code::InvalidRequest, message))
     }

@@ -102,7 +102,8 @@ impl Cluster {
     ) -> Option<()> {
         let mut earlier: Option<Vec<Status>> = None;
         let (to, generation) = loop {
-            let (now, catalogue) = (self.statuses(key).await?, self.catalogue.current());
+            let now = self.statuses(key).await?;
+            let catalogue = self.catalogue.current();
             let Ok(Role::Leader(generation)) = self.role(key) else {
                 return None;
             };

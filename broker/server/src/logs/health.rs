@@ -19,7 +19,8 @@ const SHRINK_STEP_MIB: u32 = 16;
 impl<S: Spec> Registry<S> {
     /// Why a shard that is assigned to this broker is not fully served.
     pub(crate) fn outage(&self, id: &S::Id, key: &ShardKey) -> Option<Outage> {
-        let (cluster, store) = (self.cluster()?, self.store.as_deref()?);
+        let cluster = self.cluster()?;
+        let store = self.store.as_deref()?;
         let Some(handle) = self.get(id) else {
             return Some((Fault::TakingOver, String::new()));
         };

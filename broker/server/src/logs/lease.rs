@@ -57,7 +57,8 @@ impl Lease {
 impl Cluster {
     /// Checks that this broker may serve an in-memory shard now.
     pub(super) fn tenure(&self, key: &ShardKey) -> Result<Tenure, NotServed> {
-        let (revision, catalogue) = (self.lease.revision(), self.catalogue.current());
+        let revision = self.lease.revision();
+        let catalogue = self.catalogue.current();
         let assignment = key
             .assignment(&catalogue)
             .filter(|shard| shard.leader == self.me);
@@ -98,7 +99,8 @@ impl Cluster {
     /// Keeps renewing the lease. It asks the control plane only when some peer has not confirmed the lease.
     pub(crate) async fn keep_lease(&self) {
         loop {
-            let (now, revision) = (steady(), self.announce());
+            let now = steady();
+            let revision = self.announce();
             let peers = self.announcements(&self.catalogue.current());
             let vouched = lease::renewed_from(Announcement { revision, at: now }, &peers);
             vouched.into_iter().for_each(|at| self.lease.renew(at));
@@ -140,7 +142,8 @@ impl Cluster {
                 let (revision, heard) = self.replicas.announced(MemberId(broker.id.0))?;
                 // Read the clock before the announcement's age, so that a pause between the two reads can only shorten
                 // the lease.
-                let (now, age) = (steady(), heard.elapsed().as_millis() as u64);
+                let now = steady();
+                let age = heard.elapsed().as_millis() as u64;
                 let at = TimeMs(now.0.saturating_sub(age));
                 Some(Announcement { revision, at })
             })

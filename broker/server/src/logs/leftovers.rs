@@ -45,7 +45,8 @@ impl<S: Spec> Registry<S> {
     }
 
     fn remove_handle(self: &Arc<Self>, handle: &Arc<Handle<S>>, files: Files) {
-        let (spec, mut handles) = (handle.spec(), self.handles.lock());
+        let spec = handle.spec();
+        let mut handles = self.handles.lock();
         if handles
             .get(spec.id())
             .is_some_and(|current| Arc::ptr_eq(current, handle))
@@ -61,7 +62,8 @@ impl<S: Spec> Registry<S> {
         for (_, actor) in handle.open_actors() {
             drop(actor.close(CloseReason::Deleted));
         }
-        let (registry, handle) = (Arc::clone(self), Arc::clone(handle));
+        let registry = Arc::clone(self);
+        let handle = Arc::clone(handle);
         self.runtime.spawn(async move {
             let spec = handle.spec();
             for shard in handle.indexes() {
@@ -138,8 +140,9 @@ impl<S: Spec> Registry<S> {
                 }
                 continue;
             }
-            let (name, incarnation, shard) =
-                (S::label(&found.id), found.incarnation.0, found.shard.0);
+            let name = S::label(&found.id);
+            let incarnation = found.incarnation.0;
+            let shard = found.shard.0;
             let key = ShardKey {
                 resource: resource(found.id),
                 incarnation: found.incarnation,

@@ -67,7 +67,8 @@ impl<S: Spec> Registry<S> {
             };
         }
         for (handle, shard, actor) in self.open_shards() {
-            let (spec, marks) = (handle.spec(), actor.marks());
+            let spec = handle.spec();
+            let marks = actor.marks();
             let row = listed
                 .entry((S::label(spec.id()), spec.incarnation().0, shard.0))
                 .or_default();

@@ -197,7 +197,8 @@ impl Store {
         })?;
         self.corrupt().remove(&spec.directory);
         if recovered.truncated_bytes > 0 {
-            let (bytes, end) = (recovered.truncated_bytes, recovered.end.0);
+            let bytes = recovered.truncated_bytes;
+            let end = recovered.end.0;
             tracing::warn!(%directory, bytes, end, "truncated an incomplete write at the end of a log");
         }
         let log = (handle.reader(), spec.sync);

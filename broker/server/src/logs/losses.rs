@@ -37,7 +37,8 @@ impl Losses {
 
     /// Records that a log has lost a range of offsets.
     pub(super) fn note_offsets(&self, log: &str, lost: Range<Offset>) {
-        let (first, last) = (lost.start, lost.end.0.saturating_sub(1));
+        let first = lost.start;
+        let last = lost.end.0.saturating_sub(1);
         self.note(&match ShardKey::of_log(log) {
             Some((key, "groups")) => format!("{key} lost changes to its groups and schedules"),
             Some((key, _)) => format!("{key} lost the offsets {first} to {last}"),

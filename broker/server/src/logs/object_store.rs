@@ -75,7 +75,8 @@ impl ObjectStore {
     /// The seconds until the disk is full at its recent rate. `None` if its free space is not falling.
     pub(crate) fn seconds_left(&self) -> Option<u64> {
         let samples = self.free_bytes.lock();
-        let (&(then, before), &(now, free)) = (samples.front()?, samples.back()?);
+        let &(then, before) = samples.front()?;
+        let &(now, free) = samples.back()?;
         let elapsed = now.duration_since(then).as_secs();
         free.saturating_mul(elapsed)
             .checked_div(before.checked_sub(free)?)
@@ -103,13 +104,15 @@ impl std::fmt::Debug for ObjectStore {
 
 /// The prefix below which each shard of a stream has a prefix of its own. The end of a long name is replaced by a hash.
 pub(crate) fn stream_prefix(id: &StreamId, incarnation: Incarnation) -> String {
-    let (name, incarnation) = (id.stream.as_str(), incarnation.0);
+    let name = id.stream.as_str();
+    let incarnation = incarnation.0;
     if name.len() <= NAME_BYTES_MAX {
         return format!("{id}@{incarnation}");
     }
     let digest = Sha256::digest(name.as_bytes());
     let hash = digest.first_chunk().copied().map_or(0, u128::from_be_bytes);
-    let (tenant, namespace) = (&id.tenant, &id.namespace);
+    let tenant = &id.tenant;
+    let namespace = &id.namespace;
     format!("{tenant}/{namespace}/{name:.200}={hash:032x}@{incarnation}")
 }
 

@@ -120,7 +120,8 @@ pub(crate) fn cut_below(
     generation: Generation,
     offset: Offset,
 ) -> Result<Option<Offset>, ReadRefused> {
-    let (start, end) = (log.start(), offset.min(log.end()));
+    let start = log.start();
+    let end = offset.min(log.end());
     // Usually nothing was lost, and checking the last record proves it.
     let last = Offset(end.0.saturating_sub(1)).max(start);
     let is_intact = last >= log.cleaned_to() && log.generation_end(generation, last..end)? == end;

@@ -24,7 +24,8 @@ pub(crate) trait Readable: StateMachine {
     fn read_page(io: &Io<Self>, reader: ReaderId, ask: PageAsk) {
         if let Some(log) = io.log.clone() {
             io.spawn_blocking(move |driver| {
-                let (from, page) = (ask.from, log.page(ask.from, ask.max_bytes, ask.until));
+                let from = ask.from;
+                let page = log.page(ask.from, ask.max_bytes, ask.until);
                 driver.report(Input::PageRead { reader, from, page });
             });
         }

@@ -181,7 +181,8 @@ impl<S: Spec> Registry<S> {
         handle: &Arc<Handle<S>>,
         shard: ShardIndex,
     ) -> Result<Arc<Actor<S>>, OpenFailed> {
-        let (began, spec) = (Instant::now(), handle.spec());
+        let began = Instant::now();
+        let spec = handle.spec();
         loop {
             let cluster = self.cluster().filter(|_| !handle.is_gone());
             if let Some(cluster) = cluster {
@@ -223,7 +224,8 @@ impl<S: Spec> Registry<S> {
             return Ok(actor);
         }
         self.role(&handle.spec(), shard)?;
-        let (registry, of) = (Arc::clone(&self), Arc::clone(&handle));
+        let registry = Arc::clone(&self);
+        let of = Arc::clone(&handle);
         let recovery = tokio::task::spawn_blocking(move || S::recover(&registry, &of, shard));
         let recovered = recovery.await.map_err(|_| OpenFailed::Interrupted)?;
         let actor = recovered
@@ -257,7 +259,8 @@ impl<S: Spec> Registry<S> {
     ) -> Result<Opened, RecoveryError> {
         let spec = self.log_spec(&handle.spec(), shard)?;
         let role = self.role(&handle.spec(), shard)?;
-        let (registry, handle) = (Arc::downgrade(self), Arc::downgrade(handle));
+        let registry = Arc::downgrade(self);
+        let handle = Arc::downgrade(handle);
         self.store()?.open(&spec, role, move || {
             if let (Some(registry), Some(handle)) = (registry.upgrade(), handle.upgrade()) {
                 let name = S::label(handle.spec().id());
@@ -281,7 +284,8 @@ impl<S: Spec> Registry<S> {
         shard: ShardIndex,
         stale: impl FnOnce(&Arc<Actor<S>>) -> bool + Send + 'static,
     ) {
-        let (registry, handle) = (Arc::clone(self), Arc::clone(handle));
+        let registry = Arc::clone(self);
+        let handle = Arc::clone(handle);
         self.runtime.spawn(async move {
             let opening = handle.opening(shard).await;
             if !handle.open_actor(shard).as_ref().is_some_and(stale) {
@@ -350,7 +354,8 @@ impl<S: Spec> Registry<S> {
         drop(actor.lock());
         let Some(log) = actor.log() else { return true };
         if reason == CloseReason::Stopping {
-            let (registry, handle) = (Arc::clone(self), Arc::clone(handle));
+            let registry = Arc::clone(self);
+            let handle = Arc::clone(handle);
             // Ignore a failure. Without a snapshot, the next start replays the log.
             let _ =
                 tokio::task::spawn_blocking(move || S::snapshot(&registry, &handle, shard, &actor))

@@ -171,12 +171,14 @@ impl Cluster {
             copy.state = state.max(copy.state);
             copy.lag_records = lag_records.max(copy.lag_records);
         };
-        let (diverged, now) = (known.diverged.get(log), Instant::now());
+        let diverged = known.diverged.get(log);
+        let now = Instant::now();
         if diverged.is_some_and(Vec::is_empty) {
             note(self.me, CopyState::Diverged, 0);
         }
         for follower in &health.followers {
-            let (broker, key) = (BrokerId(follower.member.0), (log.clone(), follower.member));
+            let broker = BrokerId(follower.member.0);
+            let key = (log.clone(), follower.member);
             let old = known.targets.get(&key).copied();
             let target = Target::next(old, follower, health.committed.0, now);
             targets.extend(target.map(|target| (key, target)));

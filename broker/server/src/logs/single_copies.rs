@@ -134,7 +134,8 @@ impl SingleCopies {
 fn lines(logs: &BTreeMap<LogId, Known>) -> String {
     let mut lines = String::new();
     for (id, known) in logs {
-        let (end, generation) = (known.flushed().0, known.generation.0);
+        let end = known.flushed().0;
+        let generation = known.generation.0;
         if (end, generation) != (0, 0) {
             let _ = writeln!(lines, "{end} {generation} {id}");
         }

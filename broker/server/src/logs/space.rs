@@ -129,7 +129,8 @@ impl SpaceGate {
 impl Store {
     /// Whether this broker refuses new records of a shard that it leads.
     pub(crate) fn refuses_records(&self, shard: &Assignment) -> bool {
-        let (room, cluster) = (self.journal.room(), self.cluster.get());
+        let room = self.journal.room();
+        let cluster = self.cluster.get();
         !has_room(
             room,
             cluster.map(|cluster| cluster.majority_has_room(shard, room)),
@@ -216,7 +217,8 @@ impl Cluster {
     async fn announce_free_space(&self, room: &Room) {
         loop {
             if self.catalogue.current().history_store().is_some() {
-                let (bytes, is_low) = (room.free(), room.is_low());
+                let bytes = room.free();
+                let is_low = room.is_low();
                 self.replicas
                     .announce_free_space(FreeSpace { bytes, is_low });
             }

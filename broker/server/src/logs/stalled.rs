@@ -22,7 +22,8 @@ impl Cluster {
     pub(crate) async fn resign_stalled(&self, mut queue: mpsc::UnboundedReceiver<Stalled>) {
         // Each of a shard's logs reports the stall separately, so this set avoids resigning twice.
         let mut resigned = HashSet::new();
-        let (mut finished, mut since) = (0, Instant::now());
+        let mut finished = 0;
+        let mut since = Instant::now();
         while let Some((key, generation)) = queue.recv().await {
             let takeovers = self.takeovers.load(Ordering::Relaxed);
             if resigned.is_empty() || takeovers != finished {

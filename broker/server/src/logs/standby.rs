@@ -51,7 +51,8 @@ impl<T> Standby<T> {
         });
         // Skip this pass if a compaction is under way. The replay could otherwise apply a value but miss the record
         // that deletes it.
-        let (from, floor) = (built.end, log.tombstone_floor());
+        let from = built.end;
+        let floor = log.tombstone_floor();
         if floor > from.max(log.cleaned_to()) {
             return Ok(());
         }

@@ -314,9 +314,11 @@ fn encode(id: &TransactionalId, record: Option<&Record>) -> Result<BytesMut, Rec
 
 /// Reads the newest record of each transactional id, and the position of the log's end. Blocking.
 fn read(actor: &StreamActor) -> Result<(BTreeMap<TransactionalId, Record>, Stamp), RecoveryError> {
-    let (log, marks) = (actor.log().ok_or("the shard has no log")?, actor.marks());
+    let log = actor.log().ok_or("the shard has no log")?;
+    let marks = actor.marks();
     let newest = newest(&log.reader(), marks.start..marks.committed)?;
-    let (generation, end) = (actor.generation(), marks.committed);
+    let generation = actor.generation();
+    let end = marks.committed;
     Ok((newest, Stamp { generation, end }))
 }
 

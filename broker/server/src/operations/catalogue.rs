@@ -35,7 +35,8 @@ impl Names {
 
     /// Returns why a login is revoked, or `None` if it is still valid.
     pub(crate) fn revoked(&self, holder: &Holder) -> Option<Revoked> {
-        let (catalogue, tenant) = (self.catalogue(), &holder.principal.tenant);
+        let catalogue = self.catalogue();
+        let tenant = &holder.principal.tenant;
         let Some((entry, auth)) = catalogue
             .tenant(tenant.as_str())
             .zip(self.lookups.tenant_auth(tenant))
@@ -85,7 +86,8 @@ impl Names {
 
 /// Builds a stream's spec from its catalogue record.
 pub(crate) fn spec(record: &StreamRecord, catalogue: &Catalogue, config: &Config) -> StreamSpec {
-    let (tenant, namespace) = (record.tenant_id.as_str(), record.namespace.as_str());
+    let tenant = record.tenant_id.as_str();
+    let namespace = record.namespace.as_str();
     let quota = catalogue.effective(tenant, Some(namespace), None);
     let max_bytes = [
         record.retention.max_size_bytes,

@@ -270,7 +270,8 @@ async fn prepare(
     actor: &StreamActor,
     bytes: u64,
 ) -> Result<Grant, Failure> {
-    let (shared, spec) = (&to.client.shared, to.handle.spec());
+    let shared = &to.client.shared;
+    let spec = to.handle.spec();
     to.client.charge(spec.id.namespace.as_str(), bytes, 1)?;
     let grant = reserve(shared, &spec.id.tenant, (bytes, 1), Ack::Committed).await?;
     shared

@@ -224,7 +224,8 @@ pub(crate) fn lags(shared: &Shared) -> BTreeMap<(String, String), u64> {
 pub(crate) fn listing(shared: &Shared) -> Vec<ListedGroup> {
     let mut listed = Vec::new();
     for (handle, shard, actor) in shared.shards.open_shards() {
-        let (spec, shard) = (handle.spec(), shard.0);
+        let spec = handle.spec();
+        let shard = shard.0;
         let Some(groups) = actor.groups() else {
             continue;
         };

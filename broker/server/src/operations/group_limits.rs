@@ -29,7 +29,8 @@ pub(crate) async fn start(shared: &Arc<Shared>) {
     while !is_finalized(shared) {
         sleep(FINALIZE_POLL).await;
     }
-    let (weak, runtime) = (Arc::downgrade(shared), shared.shards.runtime.clone());
+    let weak = Arc::downgrade(shared);
+    let runtime = shared.shards.runtime.clone();
     shared.shards.common.share_post.open(move |spec, message| {
         let Some(shared) = weak.upgrade() else { return };
         runtime.spawn(async move {

@@ -84,7 +84,8 @@ pub(crate) async fn unknown_prefixes(
     let known: BTreeSet<String> = streams
         .map(|(id, incarnation)| stream_prefix(&id, incarnation) + "/")
         .collect();
-    let (mut unknown, mut parents) = (Vec::new(), vec![String::new()]);
+    let mut unknown = Vec::new();
+    let mut parents = vec![String::new()];
     while unknown.len() < limit
         && let Some(parent) = parents.pop()
     {

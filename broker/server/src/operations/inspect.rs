@@ -55,12 +55,10 @@ pub(crate) async fn shard(client: &Arc<Client>, ask: ShardInspect) -> Result<Mes
         lease: None,
         replicas: Vec::new(),
     };
-    let (tenant, namespace, name, shard) = (
-        &ask.tenant_id,
-        &ask.namespace,
-        &ask.name,
-        ShardIndex(ask.shard),
-    );
+    let tenant = &ask.tenant_id;
+    let namespace = &ask.namespace;
+    let name = &ask.name;
+    let shard = ShardIndex(ask.shard);
     match ask.kind {
         ObjectKind::Stream => {
             if let Ok(id) = StreamId::new(tenant, namespace, name)

@@ -66,7 +66,9 @@ pub(crate) fn check_group(
         namespace,
         stream,
     } = id;
-    let (tenant, namespace, stream) = (tenant.as_str(), namespace.as_str(), stream.as_str());
+    let tenant = tenant.as_str();
+    let namespace = namespace.as_str();
+    let stream = stream.as_str();
     let on_stream = Resource::Stream {
         tenant,
         namespace,

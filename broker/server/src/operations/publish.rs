@@ -200,12 +200,15 @@ impl Body {
         actor: &StreamActor,
         ack: Ack,
     ) -> Result<Prepared, Failure> {
-        let (shared, spec, bytes) = (&to.client.shared, to.handle.spec(), self.size().bytes);
+        let shared = &to.client.shared;
+        let spec = to.handle.spec();
+        let bytes = self.size().bytes;
         let requests = self.requests();
         let (draft, expected, producer, is_idempotent) = match self {
             Self::Joined(publishes, _) => (draft_joined(&publishes)?, None, None, false),
             Self::Native(publish, _) => {
-                let (key, content) = (publish.key.as_deref(), &publish.content);
+                let key = publish.key.as_deref();
+                let content = &publish.content;
                 let producer = publish
                     .producer
                     .map(|it| produced(shared, it, key, content));
@@ -264,8 +267,11 @@ impl<R: FnOnce(Outcome) + Send + 'static> Request for Append<R> {
     }
 
     async fn serve(self, to: Target<'_, StreamSpec>, actor: &Arc<StreamActor>) {
-        let (ack, started, reply) = (self.options.ack, self.started, self.reply);
-        let (size, leadership) = ((self.body.size(), self.body.requests()), actor.leadership());
+        let ack = self.options.ack;
+        let started = self.started;
+        let reply = self.reply;
+        let size = (self.body.size(), self.body.requests());
+        let leadership = actor.leadership();
         let is_early = ack == Ack::Queued
             && (matches!(self.body, Body::Kafka(_))
                 || actor.log().is_some_and(|log| !log.is_replicated()));
@@ -277,9 +283,11 @@ impl<R: FnOnce(Outcome) + Send + 'static> Request for Append<R> {
                 return reply(Outcome::Failed(failure));
             }
         };
-        let (metrics, is_durable) = (Arc::clone(&to.client.shared.metrics), batch.grant.is_some());
+        let metrics = Arc::clone(&to.client.shared.metrics);
+        let is_durable = batch.grant.is_some();
         let written = is_early.then(|| {
-            let (metrics, grant) = (Arc::clone(&metrics), batch.grant.take());
+            let metrics = Arc::clone(&metrics);
+            let grant = batch.grant.take();
             move |outcome: Result<Appended, AppendRefused>, _| {
                 count(&metrics, size, outcome.is_ok(), None);
                 drop(grant);
@@ -334,7 +342,8 @@ async fn send_to(
     publish: Publish,
     reply: impl FnOnce(Outcome) + Send + 'static,
 ) {
-    let (owner, spec) = (leader.owner.clone(), to.handle.spec());
+    let owner = leader.owner.clone();
+    let spec = to.handle.spec();
     let encode = move |id, into: &mut _| forward::publish::encode(publish, &spec.id, id, into);
     let on_answer = move |frame| reply(Outcome::Forwarded(forward::publish::decode(frame), owner));
     leader.send(Box::new(encode), on_answer).await;

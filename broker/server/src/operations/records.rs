@@ -180,7 +180,8 @@ pub(crate) fn draft(
         }
         (Content::Records(batch), _) => {
             if let Some(Producer { id, sequence }) = producer {
-                let (producer, records) = (ProducerId(id), Records::new(batch));
+                let producer = ProducerId(id);
+                let records = Records::new(batch);
                 let records = records.map_err(|error| invalid(&error))?;
                 let log = sequence_records(records, NativeProducer { producer, sequence });
                 let log = log.map_err(|error| invalid(&error))?;

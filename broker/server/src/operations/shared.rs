@@ -141,7 +141,8 @@ impl Shared {
     }
 
     fn missing(&self, id: &StreamId, principal: &Principal) -> Failure {
-        let (tenant, namespace) = (id.tenant.as_str(), id.namespace.as_str());
+        let tenant = id.tenant.as_str();
+        let namespace = id.namespace.as_str();
         let visible = |stream: &str| {
             let resource = Resource::Stream {
                 tenant,

@@ -241,12 +241,15 @@ async fn carry_out<R: Request>(
 }
 
 async fn hold<R: Request>(to: Target<'_, R::Spec>, mut request: R) {
-    let (router, key) = (Arc::clone(&to.client.router), to.key());
+    let router = Arc::clone(&to.client.router);
+    let key = to.key();
     let bytes = (request.bytes() + HELD_REQUEST_BYTES).min(HELD_BYTES_MAX);
     let room = Arc::clone(&router.room)
         .acquire_many_owned(bytes as u32)
         .await;
-    let (client, handle, shard) = (Arc::clone(to.client), Arc::clone(to.handle), to.shard);
+    let client = Arc::clone(to.client);
+    let handle = Arc::clone(to.handle);
+    let shard = to.shard;
     // Track the waiting request like a forwarded one, so that shutdown waits for it.
     let unanswered = client
         .shared
@@ -255,7 +258,8 @@ async fn hold<R: Request>(to: Target<'_, R::Spec>, mut request: R) {
         .filter(|_| R::DELAYS_SHUTDOWN)
         .map(|it| it.forwarded.token());
     let held = Box::pin(async move {
-        let (_counted, router) = ((room, unanswered), &client.router);
+        let _counted = (room, unanswered);
+        let router = &client.router;
         let to = Target {
             client: &client,
             handle: &handle,

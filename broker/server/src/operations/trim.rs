@@ -44,7 +44,8 @@ impl Trim {
             return Err(forbidden("stream.trim", id));
         }
         let handle = shared.stream(id, principal).await?;
-        let (spec, shard) = (handle.spec(), handle.index(shard)?);
+        let spec = handle.spec();
+        let shard = handle.index(shard)?;
         let Kind::Durable { cleanup, .. } = &spec.kind else {
             return Err(invalid(
                 "not_durable",

@@ -237,7 +237,8 @@ async fn current(
     filter: &Filter,
     until: Offset,
 ) -> Result<Vec<(Key, Entry)>, Failure> {
-    let (actor, filter) = (Arc::clone(actor), filter.clone());
+    let actor = Arc::clone(actor);
+    let filter = filter.clone();
     let listing = tokio::task::spawn_blocking(move || list(&actor, &filter, until));
     listing.await.unwrap_or_else(|_| {
         Err(Failure::new(

@@ -67,7 +67,8 @@ pub(super) async fn publish(
     request: Publish,
     form: Option<Reply>,
 ) {
-    let (peer, is_idempotent) = (state.peer, request.producer.is_some());
+    let peer = state.peer;
+    let is_idempotent = request.producer.is_some();
     let reply = Responder {
         slot: form.map(|form| (state.answers.reserve(), form)),
         peer,
@@ -92,7 +93,8 @@ pub(super) async fn publish(
             && (!is_idempotent || peer.extensions.contains(Extension::Requests)),
     };
     let stream = (name, state.width.as_ref());
-    let (client, publishes) = (&state.client, &mut state.publishes);
+    let client = &state.client;
+    let publishes = &mut state.publishes;
     publishes
         .publish(client, stream, (request, options), reply)
         .await;

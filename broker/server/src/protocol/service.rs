@@ -55,10 +55,8 @@ impl Service {
     /// Revokes the logins whose tokens a catalogue change has made invalid.
     pub(crate) fn enforce(&self, before: &Catalogue, after: &Catalogue) {
         for tenant in self.logins.tenants() {
-            let (was, is) = (
-                before.tenant(tenant.as_str()),
-                after.tenant(tenant.as_str()),
-            );
+            let was = before.tenant(tenant.as_str());
+            let is = after.tenant(tenant.as_str());
             let same = was
                 .zip(is)
                 .is_some_and(|(was, is)| Arc::ptr_eq(was, is) || keeps_tokens_valid(was, is));

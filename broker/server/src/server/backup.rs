@@ -234,7 +234,8 @@ struct Listed {
 
 impl Listed {
     fn exists(&self, shared: &Shared) -> bool {
-        let (catalogue, config) = (shared.names.catalogue(), &shared.config);
+        let catalogue = shared.names.catalogue();
+        let config = &shared.config;
         let current = match &self.resource {
             ResourceId::Stream(id) => {
                 stream_spec(&catalogue, id, config).map(|it| it.incarnation())

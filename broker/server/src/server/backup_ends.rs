@@ -70,7 +70,8 @@ pub(super) async fn take(
             ends.extend(shards.iter().filter_map(|it| note(backup, it)));
         }
         Step::NoteShards => {
-            let (streams, caches) = (shared.shards.open_shards(), shared.caches.open_shards());
+            let streams = shared.shards.open_shards();
+            let caches = shared.caches.open_shards();
             ends.extend(streams.iter().filter_map(|it| note(backup, it)));
             ends.extend(caches.iter().filter_map(|it| note(backup, it)));
             ends.retain(|end| !end.resource.is_internal());
@@ -134,7 +135,8 @@ async fn pause(shared: &Arc<Shared>, backup: BackupId) -> Result<(), CopyFailed>
 
 /// Records the end offsets of an open shard's logs, without waiting. `None` for an in-memory shard.
 fn note<S: Spec>(backup: BackupId, (handle, shard, actor): &Served<S>) -> Option<ShardEnd> {
-    let (spec, log) = (handle.spec(), actor.log()?);
+    let spec = handle.spec();
+    let log = actor.log()?;
     let end_of = |log: &Log, needed_from: Offset| LogEnd {
         needed_from: needed_from.max(log.reader().start()),
         cleaned_to: log.reader().cleaned_to(),
@@ -197,7 +199,8 @@ fn led(shared: &Shared) -> Vec<(ResourceId, ShardIndex)> {
     if shared.shards.cluster().is_none() {
         return [open(&shared.shards), open(&shared.caches)].concat();
     }
-    let (catalogue, config) = (shared.names.catalogue(), &shared.config);
+    let catalogue = shared.names.catalogue();
+    let config = &shared.config;
     let placed = catalogue.cluster().placements();
     let led = placed.flat_map(|(resource, _)| match resource {
         ResourceId::Stream(id) => of(&shared.shards, stream_spec(&catalogue, id, config)),

@@ -87,7 +87,8 @@ fn apply_settings(
     changed: Option<BTreeSet<&ResourceId>>,
     states: (&Catalogue, &Catalogue),
 ) {
-    let (streams, caches) = (&shared.shards, &shared.caches);
+    let streams = &shared.shards;
+    let caches = &shared.caches;
     let stream = |catalogue: &Catalogue, id: &StreamId| stream_spec(catalogue, id, &shared.config);
     let cache = |catalogue: &Catalogue, id: &CacheId| cache_spec(catalogue, id, &shared.config);
     let Some(changed) = changed else {
@@ -162,7 +163,8 @@ fn apply_assignments(shared: &Shared, before: &Catalogue, after: &Catalogue) {
         return;
     };
     cluster.set_peers(after);
-    let (old, new) = (before.cluster(), after.cluster());
+    let old = before.cluster();
+    let new = after.cluster();
     let changed = after.changed_since(before).unwrap_or_else(|| {
         let placements = new.changed_since(old).into_iter();
         placements.map(|(resource, _)| resource).collect()

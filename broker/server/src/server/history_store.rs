@@ -44,7 +44,8 @@ pub(super) async fn run(shared: &Shared, api: &Api, keys: &Keys) {
 
 async fn follow(shared: &Shared, remote: &ObjectStore, api: &Api, keys: &Keys) {
     let mut changes = shared.names.follower().watch();
-    let (mut opened, mut last_fault) = (None, None);
+    let mut opened = None;
+    let mut last_fault = None;
     loop {
         let named = changes.borrow_and_update().history_store().cloned();
         if let Some(named) = &named {
@@ -127,7 +128,8 @@ async fn remove_deleted(shared: &Shared, remote: &ObjectStore, api: &Api) {
             let prefix = stream_prefix(stream, *incarnation);
             let outcome = match remove(remote, &prefix).await {
                 Ok(0) if emptied_before.contains(&prefix) => {
-                    let (stream, incarnation) = (stream.clone(), *incarnation);
+                    let stream = stream.clone();
+                    let incarnation = *incarnation;
                     let done = HistoryReport::Emptied {
                         stream,
                         incarnation,
@@ -159,9 +161,11 @@ async fn remove(remote: &ObjectStore, prefix: &str) -> Result<usize, String> {
     let listed = remote.writer()?.store.list(prefix).await;
     let objects = listed.map_err(|error| error.to_string())?;
     for batch in objects.chunks(DELETES_IN_FLIGHT) {
-        let (open, mut deletes) = (remote.writer()?, JoinSet::new());
+        let open = remote.writer()?;
+        let mut deletes = JoinSet::new();
         for object in batch {
-            let (open, name) = (Arc::clone(&open), object.name.clone());
+            let open = Arc::clone(&open);
+            let name = object.name.clone();
             deletes.spawn(async move { open.store.delete(&name).await });
         }
         for deleted in deletes.join_all().await {

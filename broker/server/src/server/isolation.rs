@@ -26,8 +26,10 @@ pub(super) async fn shed_clients(shared: Arc<Shared>) {
     let Some(cluster) = shared.shards.cluster() else {
         return;
     };
-    let (mut since, mut received) = (Instant::now(), 0);
-    let (mut was_stuck, mut led_before_stall) = (false, 0);
+    let mut since = Instant::now();
+    let mut received = 0;
+    let mut was_stuck = false;
+    let mut led_before_stall = 0;
     loop {
         sleep(CHECK_INTERVAL).await;
         let is_left_behind = is_left_behind(cluster).await;

@@ -50,7 +50,8 @@ pub(super) async fn join(
     if let Some(store) = &shared.shards.store {
         file_times::load(store)?;
     }
-    let (config, follower) = (&shared.config, shared.names.follower());
+    let config = &shared.config;
+    let follower = shared.names.follower();
     let (Some(listen), Some(store)) = (config.peer_listen, &shared.shards.store) else {
         if follower.current().cluster().is_formed() {
             let why =
@@ -69,7 +70,8 @@ pub(super) async fn join(
     if let Some(credential) = credential.filter(|_| crate::clock::skew().is_some()) {
         Box::pin(credential.renew_now(|event| shared.metrics.credential(event))).await;
     }
-    let (disk, root) = (store.disk.as_ref(), &store.root);
+    let disk = store.disk.as_ref();
+    let root = &store.root;
     let id_file = root.join(DIRECTORY).join(ID_FILE);
     let id = remembered_id(disk, &id_file, replicas.fingerprint());
     let has_joined = id.is_some() && follower.current().cluster().is_formed();
@@ -160,7 +162,8 @@ fn restored_share(
 /// broker has checked it.
 fn disk_state(store: &Weak<Store>) -> Option<DiskState> {
     let store = store.upgrade()?;
-    let (space, cluster) = (store.journal.space(), store.cluster.get());
+    let space = store.journal.space();
+    let cluster = store.cluster.get();
     Some(DiskState {
         space: Some(DiskSpace {
             free_bytes: space.available,

@@ -22,7 +22,8 @@ const QUIET: Duration = Duration::from_millis(10);
 const LINGER_MAX: Duration = Duration::from_secs(8);
 
 pub(super) async fn until_clients_have_left(cluster: &Cluster, open: &OpenConnections) {
-    let (began, mut frames) = (Instant::now(), HashMap::new());
+    let began = Instant::now();
+    let mut frames = HashMap::new();
     while !open.list().is_empty() && began.elapsed() < LINGER_MAX {
         sleep(QUIET).await;
         if began.elapsed() < NOTICE || !cluster.forwarded.is_empty() {

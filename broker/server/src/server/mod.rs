@@ -388,7 +388,8 @@ impl Running {
         files: usize,
         backups: axum::Router,
     ) {
-        let (service, tasks) = (Arc::clone(&self.service), self.connections.clone());
+        let service = Arc::clone(&self.service);
+        let tasks = self.connections.clone();
         let admission = listen::Admission::new(configs, service, tasks);
         for endpoint in &self.endpoints {
             (self.tasks).spawn(listen::accept(endpoint.clone(), Arc::clone(&admission)));
@@ -413,7 +414,8 @@ impl Running {
     }
 
     fn spawn(&self, admin: TcpListener) {
-        let (shared, stop) = (Arc::clone(&self.shared), self.stop.clone());
+        let shared = Arc::clone(&self.shared);
+        let stop = self.stop.clone();
         self.tasks.spawn(admin::serve(admin, shared, stop));
         self.start_periodic_tasks();
         let shared = Arc::clone(&self.shared);

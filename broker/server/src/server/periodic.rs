@@ -147,7 +147,8 @@ impl Running {
 
     /// Runs a blocking chore over and over until the broker stops.
     fn every(&self, interval: Duration, chore: impl Fn(&Shared) + Clone + Send + 'static) {
-        let (shared, stop) = (Arc::clone(&self.shared), self.stop.clone());
+        let shared = Arc::clone(&self.shared);
+        let stop = self.stop.clone();
         self.tasks.spawn(async move {
             let mut ticks = tokio::time::interval(interval);
             ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -156,7 +157,8 @@ impl Running {
                     () = stop.cancelled() => return,
                     _ = ticks.tick() => {}
                 }
-                let (shared, chore) = (Arc::clone(&shared), chore.clone());
+                let shared = Arc::clone(&shared);
+                let chore = chore.clone();
                 // Ignore a panic. It has already been reported, and must not stop later runs.
                 let _ = tokio::task::spawn_blocking(move || chore(&shared)).await;
             }

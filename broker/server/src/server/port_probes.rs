@@ -37,7 +37,8 @@ pub(super) async fn keep_probing(cluster: &Arc<Cluster>) {
             for &port in ports {
                 let address = peer.spec.address(port);
                 if let Some(address) = address.filter(|it| !Addresses::is_loopback(it)) {
-                    let (cluster, id) = (Arc::clone(cluster), peer.id);
+                    let cluster = Arc::clone(cluster);
+                    let id = peer.id;
                     probes.spawn(async move {
                         if let Some(outcome) = probe(&address, port).await {
                             cluster.ports.lock().observe(round, id, port, outcome);

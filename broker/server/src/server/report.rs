@@ -28,12 +28,14 @@ pub(super) async fn send_reports(
     membership: &Membership,
     shared: &Arc<Shared>,
 ) {
-    let (mut changes, mut is_failing) = (cluster.catalogue.watch(), false);
+    let mut changes = cluster.catalogue.watch();
+    let mut is_failing = false;
     let mut unfinished = None;
     for sequence in crate::clock::now().0.. {
         changes.mark_unchanged();
         let began = Instant::now();
-        let (of, with) = (Arc::clone(cluster), Arc::clone(shared));
+        let of = Arc::clone(cluster);
+        let with = Arc::clone(shared);
         let build = || tokio::task::spawn_blocking(move || report(&of, &with));
         let mut building = unfinished.take().unwrap_or_else(build);
         let mut report = loop {

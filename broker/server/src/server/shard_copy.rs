@@ -105,7 +105,8 @@ pub(super) async fn copy_shard(
     let copying = match resource {
         ResourceId::Stream(id) => {
             let (served, groups) = open_stream(shared, id, shard).await?;
-            let (spec, log) = (served.0.spec(), served.2.log());
+            let spec = served.0.spec();
+            let log = served.2.log();
             let Some(log) = job.wanted(&*spec, log)? else {
                 return Ok(None);
             };
@@ -163,11 +164,10 @@ impl Job {
         log: &Log,
         groups: Option<&Log>,
     ) -> Result<Copied, CopyFailed> {
-        let (store, disk) = (&*self.store, self.store.disk.as_ref());
-        let (origin, target) = (
-            spec.directory(&store.root, self.shard),
-            spec.directory(&self.to, self.shard),
-        );
+        let store = &*self.store;
+        let disk = self.store.disk.as_ref();
+        let origin = spec.directory(&store.root, self.shard);
+        let target = spec.directory(&self.to, self.shard);
         // Copy the groups' positions before the records, so that no position points past the copied records.
         durable::create_dirs(disk, &target).map_err(failed)?;
         match &self.noted {
@@ -272,7 +272,8 @@ impl Job {
         (noted, until): (&ShardEnd, LogEnd),
         to: &Path,
     ) -> Result<backup::Copied, CopyFailed> {
-        let (reader, flushed) = (log.reader(), log.flush().map_err(failed)?);
+        let reader = log.reader();
+        let flushed = log.flush().map_err(failed)?;
         let copied = backup::copy(&reader, self.store.disk.as_ref(), to, until.end);
         // If another broker led the shard since its end was recorded, that broker may have
         // compacted the log despite the backup.
@@ -332,7 +333,8 @@ pub(super) async fn open_stream(
 ) -> Result<(Served<StreamSpec>, Option<Log>), CopyFailed> {
     let spec = stream_spec(&shared.names.catalogue(), id, &shared.config);
     let served = lead(&shared.shards, spec, shard).await?;
-    let (handle, store) = (&served.0, store(shared)?);
+    let handle = &served.0;
+    let store = store(shared)?;
     let Some(log) = served.2.log().filter(|_| !id.is_internal()) else {
         return Ok((served, None));
     };

@@ -31,7 +31,8 @@ pub(super) async fn serve(
     let reading = async move {
         let mut next = Some(Incoming::Extension(first));
         while let Some(Incoming::Extension(frame)) = next {
-            let (shared, sender) = (Arc::clone(shared), sender.clone());
+            let shared = Arc::clone(shared);
+            let sender = sender.clone();
             tokio::spawn(async move { sender.send(answer(&shared, frame).await) });
             next = timeout(2 * IDLE, read(&mut reader, &mut buffer))
                 .await

@@ -56,7 +56,8 @@ impl Admission {
     /// Admits a new connection, and returns its id and slot. If a limit is reached, counts the refusal and returns
     /// `None`.
     pub(super) fn admit(&self, remote: SocketAddr) -> Option<(u64, Slot<IpAddr>)> {
-        let (shared, config) = (&self.service.shared, &self.service.shared.config);
+        let shared = &self.service.shared;
+        let config = &self.service.shared.config;
         // An IPv4-mapped IPv6 address counts as its IPv4 address.
         let ip = remote.ip().to_canonical();
         let slot = self

@@ -112,7 +112,8 @@ async fn serve(
     relays: Arc<Semaphore>,
     backups: Router,
 ) {
-    let (service, shared) = (&admission.service, &admission.service.shared);
+    let service = &admission.service;
+    let shared = &admission.service.shared;
     if Box::pin(http::is_port_check(&socket)).await {
         return;
     }
@@ -121,7 +122,8 @@ async fn serve(
     let (link, certificate) = match shared.leaving.run_until_cancelled(handshake).await {
         Some(Ok(Ok(Peer::Client(link, certificate)))) => (link, certificate),
         Some(Ok(Ok(Peer::Backup(stream)))) => {
-            let (connection, leaving) = (http::Connection::from_peer(remote), &shared.leaving);
+            let connection = http::Connection::from_peer(remote);
+            let leaving = &shared.leaving;
             let limits = http::Limits::API;
             let serving =
                 http::serve_connection(stream, connection, limits, backups, leaving.clone());
@@ -141,7 +143,8 @@ async fn serve(
     let conn = Conn::new(id, remote, transport, certificate, Arc::clone(service));
     let accept_streams = async {
         while let Some(accepted) = link.server.accept().await {
-            let (tasks, conn) = (&conn.tasks, Arc::clone(&conn));
+            let tasks = &conn.tasks;
+            let conn = Arc::clone(&conn);
             match accepted {
                 Accepted::Stream(send, recv) => tasks.spawn(stream::serve(
                     conn,

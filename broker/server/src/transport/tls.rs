@@ -61,7 +61,8 @@ impl ServerConfigs {
         clients: Option<ClientRoots>,
         send_window: u64,
     ) -> Result<Self, TlsRefused> {
-        let (cert, key) = (cert.to_owned(), key.to_owned());
+        let cert = cert.to_owned();
+        let key = key.to_owned();
         let files = vec![cert.clone(), key.clone()];
         let build =
             move || Configs::new(&Identity::read(&cert, &key)?, clients.as_ref(), send_window);

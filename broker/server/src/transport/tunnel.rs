@@ -182,7 +182,9 @@ async fn send_all(
             queued.close();
             continue;
         };
-        let (mut next, mut frames, mut count) = (Some(first?), BytesMut::new(), 0);
+        let mut next = Some(first?);
+        let mut frames = BytesMut::new();
+        let mut count = 0;
         while let Some(Forwarded { encode, on_answer }) = next {
             id += 1;
             count += 1;
@@ -235,7 +237,8 @@ pub(crate) async fn accept(service: Arc<Service>) {
 }
 
 async fn serve(service: Arc<Service>, mut socket: Socket, remote: SocketAddr) -> Option<()> {
-    let (mut session, mut buffer) = (Session::new(Ways::Both), BytesMut::new());
+    let mut session = Session::new(Ways::Both);
+    let mut buffer = BytesMut::new();
     let first = timeout(AUTHENTICATION_TIMEOUT, read(&mut socket, &mut buffer))
         .await
         .ok()??;
@@ -254,7 +257,8 @@ async fn serve(service: Arc<Service>, mut socket: Socket, remote: SocketAddr) ->
     session.open(grant.peer);
     write(&mut socket, &grant.answer.encode()).await?;
     let mut state = StreamState::new(&conn, login, used, grant.peer);
-    let (mut answers, mut finished) = (Vec::new(), false);
+    let mut answers = Vec::new();
+    let mut finished = false;
     loop {
         if state.login.serial() != state.seen() {
             state.check_login();

@@ -195,7 +195,9 @@ fn wrap<S: ObjectStore + PaginatedListStore>(
 impl<S: ObjectStore + PaginatedListStore> Backend for Cloud<S> {
     async fn put(&self, key: &str, bytes: Bytes) -> Result<()> {
         let upload = |client: Arc<S>| {
-            let (bucket, key, bytes) = (Arc::clone(&self.bucket), key.to_owned(), bytes.clone());
+            let bucket = Arc::clone(&self.bucket);
+            let key = key.to_owned();
+            let bytes = bytes.clone();
             async move {
                 match client.as_ref().put(&path(&key)?, bytes.into()).await {
                     Ok(_) => Ok(()),
@@ -212,7 +214,8 @@ impl<S: ObjectStore + PaginatedListStore> Backend for Cloud<S> {
             ..GetOptions::default()
         };
         let found = self.objects.get_opts(&path(key)?, options).await;
-        let (bucket, key) = (Arc::clone(&self.bucket), key.to_owned());
+        let bucket = Arc::clone(&self.bucket);
+        let key = key.to_owned();
         let found = found.map_err(|error| classify(&bucket, &key, &error))?;
         let object_bytes = found.meta.size;
         let chunks = found.into_stream();

@@ -50,14 +50,16 @@ impl Directory {
         key: &str,
         work: impl FnOnce(&Path, &Path) -> io::Result<T> + Send + 'static,
     ) -> Result<T> {
-        let (this, path) = (self.clone(), self.root.join(key));
+        let this = self.clone();
+        let path = self.root.join(key);
         let task = move || work(&this.root, &path).map_err(|error| this.classify(&path, &error));
         let done = tokio::task::spawn_blocking(task).await;
         done.map_err(StoreError::unavailable)?
     }
 
     fn classify(&self, path: &Path, error: &io::Error) -> StoreError {
-        let (kind, text) = (error.kind(), format!("{}: {error}", path.display()));
+        let kind = error.kind();
+        let text = format!("{}: {error}", path.display());
         let lasting = [
             Io::PermissionDenied,
             Io::ReadOnlyFilesystem,
@@ -103,10 +105,13 @@ impl Backend for Directory {
         });
         let (object_bytes, file) = opened.await?.ok_or_else(|| StoreError::missing(key))?;
         let Range { start, end } = range.unwrap_or(0..object_bytes);
-        let (this, key) = (self.clone(), key.to_owned());
+        let this = self.clone();
+        let key = key.to_owned();
         let positions = (start..end).step_by(CHUNK_BYTES as usize);
         let chunks = stream::iter(positions).then(move |position| {
-            let (this, key, file) = (this.clone(), key.clone(), Arc::clone(&file));
+            let this = this.clone();
+            let key = key.clone();
+            let file = Arc::clone(&file);
             let read = move |_: &Path, _: &Path| -> io::Result<Bytes> {
                 let mut chunk = vec![0; CHUNK_BYTES.min(end - position) as usize];
                 file.read_exact_at(&mut chunk, position)?;

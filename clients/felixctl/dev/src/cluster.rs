@@ -108,7 +108,8 @@ impl Cluster {
     }
 
     fn share_tokens(&mut self, tokens: [Held; 3]) -> Result<(), Failure> {
-        let (file, client) = (self.directory.join(TOKENS), tokens[0].clone());
+        let file = self.directory.join(TOKENS);
+        let client = tokens[0].clone();
         let write = move || {
             write_json(
                 &file,

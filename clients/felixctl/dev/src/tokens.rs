@@ -40,11 +40,9 @@ fn renew(mint: &DevTokens, (client, controlplane, node): &(Held, Held, Held)) ->
 impl Kept {
     /// Starts renewing these tokens.
     pub(super) fn new(first: &seed::Tokens, mint: DevTokens) -> Self {
-        let (client, controlplane, node) = (
-            Held::new(&first.client),
-            Held::new(&first.controlplane),
-            Held::new(&first.node),
-        );
+        let client = Held::new(&first.client);
+        let controlplane = Held::new(&first.controlplane);
+        let node = Held::new(&first.node);
         let held = (client.clone(), controlplane.clone(), node.clone());
         let keeping = tokio::spawn(async move {
             // Watching the node token is enough. All three tokens expire together, and when a signing key is retired,

@@ -68,7 +68,8 @@ async fn measure(
     }
     let puts = args.operation == "put";
     let workers = caches.into_iter().enumerate().map(|(number, cache)| {
-        let (value, keys) = (value.clone(), args.keys);
+        let value = value.clone();
+        let keys = args.keys;
         move |loops: Arc<Loops>| async move {
             let mut drawn = Random::new(number);
             while loops.should_continue() {
@@ -115,9 +116,11 @@ pub(super) fn key(number: u64) -> String {
 
 /// Puts every key once.
 pub(super) async fn fill(cache: &Cache, keys: u64, value: &Bytes) -> Result<(), Failure> {
-    let (cache, value) = (cache.clone(), value.clone());
+    let cache = cache.clone();
+    let value = value.clone();
     for_each_key(keys, move |key| {
-        let (cache, value) = (cache.clone(), value.clone());
+        let cache = cache.clone();
+        let value = value.clone();
         async move { Ok(cache.put(&key, value).await.map(drop)?) }
     })
     .await

@@ -133,7 +133,8 @@ async fn measure(
     let bar = progress::clock("measuring", args.common.warmup + args.common.duration);
     source.run(args.common.warmup, &received).await?;
     let before = sum(&received);
-    let (began, number) = (Instant::now(), source.number);
+    let began = Instant::now();
+    let number = source.number;
     shared.measuring.store(true, Ordering::Relaxed);
     source.run(args.common.duration, &received).await?;
     let seconds = began.elapsed().as_secs_f64();

@@ -113,7 +113,8 @@ async fn measure(
     let bar = progress::clock("measuring", args.common.warmup + args.common.duration);
     pace.run(args.common.warmup).await?;
     shared.measuring.store(true, Ordering::Relaxed);
-    let (started, sent_before) = (Instant::now(), pace.sent);
+    let started = Instant::now();
+    let sent_before = pace.sent;
     pace.run(args.common.duration).await?;
     let seconds = started.elapsed().as_secs_f64();
     bar.finish_and_clear();

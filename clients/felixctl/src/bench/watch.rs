@@ -46,7 +46,8 @@ async fn measure(
     fill(&cache, args.keys, &value).await?;
     let began = Instant::now();
     let mut watched = cache.watch_prefix("").retained().await?;
-    let (mut values_ms, mut held) = (0.0, 0);
+    let mut values_ms = 0.0;
+    let mut held = 0;
     let first_change_ms = loop {
         let signal = watched.next_signal().await?;
         match signal {

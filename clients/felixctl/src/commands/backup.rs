@@ -217,7 +217,8 @@ impl Node {
         if let Ok(Ok(overview)) = Box::pin(asking).await
             && let Some(store) = overview.store
         {
-            let (url, owner) = (store.url, store.owner);
+            let url = store.url;
+            let owner = store.owner;
             let source = Source { url, owner };
             source.check_outside(to)?;
         }

@@ -125,7 +125,8 @@ pub(super) async fn run(app: &App, command: ClusterCommand) -> Result<(), Failur
 /// A client for the `felix-host` at `url`. Hosts accept the control plane's tokens.
 pub(super) async fn host_api(app: &App, settings: &Settings, url: &str) -> Result<Api, Failure> {
     let tokens = app.tokens(settings, Audience::ControlPlane)?;
-    let (token, tls) = (tokens.token().await?, settings.controlplane_tls()?);
+    let token = tokens.token().await?;
+    let tls = settings.controlplane_tls()?;
     let api = Api::new(url, Some(token), &tls, app.timeout(), "the host")?;
     Ok(match tokens {
         Tokens::Renewed(source) => api.renewed_by(source),
@@ -251,10 +252,8 @@ async fn save_context(app: &App, dir: &Path, tenant: Option<String>) -> Result<(
     };
     let host: Host = serde_json::from_str(&read("host.json")?)
         .map_err(|error| Failure::failed(format!("host.json: {error}")))?;
-    let (file, context) = (
-        std::path::absolute(app.config_file()?)?,
-        format!("cluster-{}", host.name),
-    );
+    let file = std::path::absolute(app.config_file()?)?;
+    let context = format!("cluster-{}", host.name);
     let key_file = file.with_file_name(format!("{context}.{ADMIN_KEY}"));
     let (name, port) = match host.address.rsplit_once(':') {
         _ if host.address.parse::<Ipv6Addr>().is_ok() => {

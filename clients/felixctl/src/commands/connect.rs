@@ -89,7 +89,8 @@ pub(crate) async fn builder(
     app: &App,
     settings: &Settings,
 ) -> Result<felix_client::Builder, Failure> {
-    let (mut builder, output) = (Client::builder(), app.output);
+    let mut builder = Client::builder();
+    let output = app.output;
     // Do not pass on broker addresses from a credentials file. The client reads that file itself, so it notices when
     // brokers are added.
     if settings.origin("brokers") != Origin::Credentials {

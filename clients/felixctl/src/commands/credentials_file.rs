@@ -106,7 +106,8 @@ fn merge(given: &[String], told: Vec<String>) -> Vec<String> {
 }
 
 async fn renew(app: &App, path: &Path) -> Result<(), Failure> {
-    let (old, settings) = (read_credentials(path)?, app.settings()?);
+    let old = read_credentials(path)?;
+    let settings = app.settings()?;
     // Test the key before changing the file. If the key is refused, the context may belong to another cluster.
     let exchange = Exchange {
         tenant: old.tenant.clone(),

@@ -82,7 +82,8 @@ impl Findings {
 }
 
 pub(super) async fn run(app: &App, wait: bool) -> Result<(), Failure> {
-    let (settings, mut shown) = (app.settings()?, String::new());
+    let settings = app.settings()?;
+    let mut shown = String::new();
     let is_problem = |finding: &&Finding| finding.status == Status::Problem;
     let mut findings = check_all(app, &settings).await;
     while wait && let Some(problem) = findings.iter().find(is_problem) {
@@ -254,10 +255,8 @@ async fn check_cluster(
     let healthy = healthy.map(|it| text(it, "/node/spec/client_addr"));
     let mut hosts = BTreeMap::new();
     for broker in &brokers {
-        let (name, endpoint) = (
-            text(broker, "/node/node_id"),
-            text(broker, "/node/spec/client_addr"),
-        );
+        let name = text(broker, "/node/node_id");
+        let endpoint = text(broker, "/node/spec/client_addr");
         let check = format!("broker {name}");
         if has_left(broker) {
             shards::check_broker(&check, broker, findings);

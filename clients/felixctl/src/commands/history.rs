@@ -111,7 +111,8 @@ pub(super) fn report_problems<'a>(
         let Ok(raw) = client.raw().stream(settings.namespace(), stream) else {
             continue;
         };
-        let (client, stream) = (client.clone(), stream.to_owned());
+        let client = client.clone();
+        let stream = stream.to_owned();
         tasks.spawn(async move {
             // Holds the names of the damaged objects, and `None` for the store itself.
             let mut reported = BTreeSet::new();

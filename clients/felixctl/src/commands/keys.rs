@@ -225,7 +225,8 @@ pub(super) async fn keys(app: &App, args: &CacheKeys) -> Result<(), Failure> {
         KEY_FIELDS
     };
     let open = open(app, &args.range.cache).await?;
-    let (cache, values) = (&open.cache, args.values);
+    let cache = &open.cache;
+    let values = args.values;
     let listing = Listing::new(app.output, "felixctl.cache.keys/1", fields);
     let listed = list(app, listing, &args.range, |options| async move {
         let page = cache.list(ListOptions { values, ..options }).await?;

@@ -56,7 +56,9 @@ fn source_of(program: &str) -> &'static str {
 
 /// Prepares a program with the current connection settings and one credential for `audience` in its environment.
 pub(super) fn connected(app: &App, name: &str, audience: Audience) -> Result<Command, Failure> {
-    let (mut command, settings, definition) = (find(name)?, app.settings()?, crate::cli::command());
+    let mut command = find(name)?;
+    let settings = app.settings()?;
+    let definition = crate::cli::command();
     let (token, token_file) = match audience {
         Audience::Broker => ("FELIX_AUTH_TOKEN", "FELIX_AUTH_TOKEN_FILE"),
         Audience::ControlPlane => ("FELIX_CONTROLPLANE_TOKEN", "FELIX_CONTROLPLANE_TOKEN_FILE"),

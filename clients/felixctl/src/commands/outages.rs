@@ -13,7 +13,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Reports when an outage starts and ends, until the returned `JoinSet` is dropped. Drop it before closing the client.
 pub(super) fn report(output: Output, client: &Client) -> JoinSet<()> {
-    let (client, mut task) = (client.clone(), JoinSet::new());
+    let client = client.clone();
+    let mut task = JoinSet::new();
     task.spawn(async move {
         let mut was_down = false;
         loop {

@@ -232,7 +232,8 @@ fn log_of(shard: &Shard) -> Option<PathBuf> {
     let cache = shard.stream.strip_prefix("cache ");
     let (tenant, rest) = cache.unwrap_or(&shard.stream).split_once('/')?;
     let (namespace, name) = rest.split_once('/')?;
-    let (incarnation, index) = (Incarnation(shard.incarnation), ShardIndex(shard.shard));
+    let incarnation = Incarnation(shard.incarnation);
+    let index = ShardIndex(shard.shard);
     let root = Path::new(BROKER);
     Some(if cache.is_some() {
         let cache = CacheId::new(tenant, namespace, name).ok()?;

@@ -225,7 +225,8 @@ pub(super) fn health_of(assignment: &Value) -> Value {
     if let Some(health) = assignment.get("health") {
         return health.clone();
     }
-    let (replicas, down) = (replicas(assignment), list(assignment, "unavailable"));
+    let replicas = replicas(assignment);
+    let down = list(assignment, "unavailable");
     let live = replicas.iter().filter(|name| !down.contains(name)).count();
     let (state, code) = match () {
         () if live * 2 <= replicas.len() => ("unavailable", "no_majority"),
@@ -250,7 +251,8 @@ fn replicas(assignment: &Value) -> Vec<&Value> {
 }
 
 fn row(assignment: &Value) -> Value {
-    let (replicas, health) = (replicas(assignment), health_of(assignment));
+    let replicas = replicas(assignment);
+    let health = health_of(assignment);
     let joining = list(assignment, "joining").iter();
     let copies = list(&health, "copies").iter();
     let lagging = copies.filter(|copy| !matches!(text(copy, "state"), "current" | "unknown"));
@@ -279,7 +281,8 @@ fn row(assignment: &Value) -> Value {
 
 fn show_lagging(copies: &Value) -> String {
     let copies = copies.as_array().into_iter().flatten().map(|copy| {
-        let (broker, state) = (text(copy, "broker"), text(copy, "state"));
+        let broker = text(copy, "broker");
+        let state = text(copy, "state");
         match copy.get("lag_records").and_then(Value::as_u64) {
             Some(lag) => format!("{broker} ({state}, lacks {lag})"),
             None => format!("{broker} ({state})"),

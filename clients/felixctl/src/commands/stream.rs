@@ -132,10 +132,8 @@ impl Streams<'_> {
         flatten(&mut stream);
         if is_brief {
             let number = |name| stream.get(name).and_then(Value::as_u64).unwrap_or(1);
-            let (shards, means) = (
-                counted(number("shards"), "shard"),
-                super::shard::text(&stream, "acknowledged_means"),
-            );
+            let shards = counted(number("shards"), "shard");
+            let means = super::shard::text(&stream, "acknowledged_means");
             let copies = match number("replication_factor") {
                 copies if copies == 1 || is_in_memory(&stream) => "1 copy".to_owned(),
                 copies => format!("{copies} copies"),
@@ -190,7 +188,8 @@ impl Streams<'_> {
             .api
             .make(self.all.routes.create_stream(&body))
             .await?;
-        let (name, outcome) = (&create.stream, created.outcome());
+        let name = &create.stream;
+        let outcome = created.outcome();
         self.app.output.say(&format!("stream {name} {outcome}"))?;
         let is_spread = stream.get("spread_keyless") == Some(&Value::Bool(true));
         if create.shards > 1 && create.spread_keyless.is_none() && !is_spread {

@@ -134,7 +134,8 @@ async fn measure(
         "size_bytes".into(),
         shards.iter().map(|it| it.bytes).sum::<u64>().into(),
     );
-    let (mut records, mut newest) = (0_u64, None);
+    let mut records = 0_u64;
+    let mut newest = None;
     for (index, shard) in (0..).zip(&shards) {
         // Offsets in the history store are counted without a read, because the store may be down.
         let place = places.iter().find(|it| it.shard == index);
@@ -216,7 +217,8 @@ async fn count(client: &Client, stream: &str, shard: u32, offsets: Range<u64>) -
         records: 1,
         ..PageLimits::default()
     };
-    let (mut from, mut records) = (offsets.start, 0);
+    let mut from = offsets.start;
+    let mut records = 0;
     while from < offsets.end {
         let page = client.stream_read(stream, shard, from, limits).await.ok()?;
         let Some(first) = page.records.first().map(|record| record.offset) else {

@@ -12,7 +12,8 @@ pub(super) async fn starts(
     ends: &BTreeMap<u32, u64>,
     count: usize,
 ) -> Result<BTreeMap<u32, u64>, ReadFailed> {
-    let (mut newest, mut starts) = (Vec::new(), BTreeMap::new());
+    let mut newest = Vec::new();
+    let mut starts = BTreeMap::new();
     for (&shard, &end) in ends {
         let (records, reached) = search(client, stream, (shard, end), count).await?;
         // If none of this shard's records are among the newest, start where the search stopped. That offset is before

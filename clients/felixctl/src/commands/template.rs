@@ -25,7 +25,8 @@ const ROOM_FIELDS: &[Field] = &[
 
 pub(super) async fn run(app: &App, command: TemplateCommand) -> Result<(), Failure> {
     let templates = Collection::open(app, &app.settings()?, "template").await?;
-    let (api, routes) = (&templates.api, &templates.routes);
+    let api = &templates.api;
+    let routes = &templates.routes;
     match command {
         TemplateCommand::Ls => {
             let items = templates.list().await?.into_iter().map(named);

@@ -145,7 +145,8 @@ impl Source {
 
     /// Loads the saved credentials for this tenant. A service account can start without any, because it has its key.
     fn kept(&self, store: &Store) -> Result<Credentials, Failure> {
-        let (url, tenant) = (&self.exchange.controlplane_url, &self.exchange.tenant);
+        let url = &self.exchange.controlplane_url;
+        let tenant = &self.exchange.tenant;
         match (store.load()?, &self.holder) {
             (Some(kept), _) if kept.are_for(url, tenant) => Ok(kept),
             (_, Holder::ServiceAccount(_) | Holder::CredentialsFile(_)) => {
@@ -187,10 +188,8 @@ impl Source {
         };
         // Try the key even if it belongs to another tenant. It may be an operator's key, which works in every tenant,
         // and only the control plane can tell.
-        let (issued, tenant) = (
-            self.exchange.exchange(&key.text, self.audience).await,
-            &self.exchange.tenant,
-        );
+        let issued = self.exchange.exchange(&key.text, self.audience).await;
+        let tenant = &self.exchange.tenant;
         issued.map_err(|failure| {
             let is_foreign =
                 key.tenant != *tenant && key.tenant != felix_meta::installation::TENANT;

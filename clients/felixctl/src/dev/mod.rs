@@ -47,7 +47,8 @@ pub async fn run(app: &App, args: &cli::Dev) -> Result<(), Failure> {
             None => Home::kept(&app.surroundings.dev_dir()?)?,
         }
     };
-    let (stop, early_stop) = (stop_signal(), stop_signal());
+    let stop = stop_signal();
+    let early_stop = stop_signal();
     let abandon = async {
         early_stop.await;
         tokio::time::sleep(START_GRACE).await;

@@ -117,7 +117,8 @@ fn escaped(letters: &mut std::str::Chars<'_>) -> Result<u8, BadFormat> {
                     .and_then(|c| c.to_digit(16))
                     .ok_or(BadFormat::Unfinished('\\'))
             };
-            let (high, low) = (digit()?, digit()?);
+            let high = digit()?;
+            let low = digit()?;
             u8::try_from(high * 16 + low).map_err(|_| BadFormat::Unfinished('\\'))?
         }
         letter => return Err(BadFormat::UnknownEscape { letter }),

@@ -26,7 +26,8 @@ pub fn retention_age(text: &str) -> Result<Duration, String> {
 /// # Errors
 /// When no stream can have this limit.
 pub fn record_size(text: &str) -> Result<u64, String> {
-    let (least, most) = (RECORD_BYTES_MIN as u64, RECORD_BYTES_MAX as u64);
+    let least = RECORD_BYTES_MIN as u64;
+    let most = RECORD_BYTES_MAX as u64;
     match size(text).map_err(|error| error.to_string())? {
         bytes if (least..=most).contains(&bytes) => Ok(bytes),
         _ => Err(format!(

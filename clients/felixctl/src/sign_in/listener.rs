@@ -189,7 +189,9 @@ impl Listener {
     fn target(&self, head: &str) -> Option<String> {
         let mut lines = head.split("\r\n");
         let mut first = lines.next()?.split(' ');
-        let (method, target, version) = (first.next()?, first.next()?, first.next()?);
+        let method = first.next()?;
+        let target = first.next()?;
+        let version = first.next()?;
         let host = lines.find_map(|line| {
             let (name, value) = line.split_once(':')?;
             name.eq_ignore_ascii_case("host").then(|| value.trim())
@@ -208,7 +210,9 @@ impl Listener {
         }
         let mut code = None;
         let mut error = None;
-        let (mut description, mut issuer, mut answered) = (None, None, None);
+        let mut description = None;
+        let mut issuer = None;
+        let mut answered = None;
         for (name, value) in url.query_pairs() {
             let field = match name.as_ref() {
                 "code" => &mut code,

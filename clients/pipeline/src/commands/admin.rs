@@ -140,7 +140,8 @@ impl Server {
                 Some(part.end?.saturating_sub(part.position?))
             }),
         ];
-        let (status, mut text) = (self.status(), self.metrics.render());
+        let status = self.status();
+        let mut text = self.metrics.render();
         for (name, read) in gauges {
             let _ = writeln!(text, "# TYPE felix_pipeline_{name} gauge");
             for (part, value) in status
@@ -170,7 +171,8 @@ impl Server {
                 let _ = writeln!(text, "felix_pipeline_{name} {value}");
             }
         }
-        let (name, is_up) = ("felix_pipeline_source_up", status.source_down.is_none());
+        let name = "felix_pipeline_source_up";
+        let is_up = status.source_down.is_none();
         let _ = writeln!(text, "# TYPE {name} gauge\n{name} {}", u8::from(is_up));
         let name = "felix_pipeline_time_since_commit_seconds";
         let _ = writeln!(

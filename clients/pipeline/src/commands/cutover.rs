@@ -56,7 +56,8 @@ impl Cutover {
             .collect();
 
         let topics: BTreeSet<&str> = partitions.iter().map(|one| &*one.topic).collect();
-        let (mut has_errors, mut has_warnings) = (false, false);
+        let mut has_errors = false;
+        let mut has_warnings = false;
         for topic in copies {
             let warnings = kafka::compare_settings(cluster, topic, &plan.directory, &topics).await;
             has_warnings |= !warnings.is_empty();

@@ -156,7 +156,8 @@ impl Command {
             })?;
             letters.checked = Some(std::mem::take(&mut letters.pass).seen);
         }
-        let (mut count, mut failed) = (0, 0);
+        let mut count = 0;
+        let mut failed = 0;
         while let Some(letter) = letters.next().await? {
             count += 1;
             failed += u64::from(!self.handle(&letter, &mut letters, &mut replay).await?);
@@ -223,7 +224,8 @@ async fn read_resolved(
     connector: &Connector<'_>,
     settings: &DeadLetters,
 ) -> Outcome<BTreeSet<String>> {
-    let (mut feed, mut resolved) = (connector.scan(&settings.target).await?, BTreeSet::new());
+    let mut feed = connector.scan(&settings.target).await?;
+    let mut resolved = BTreeSet::new();
     while let records @ [_, ..] = feed.next().await?.as_slice() {
         resolved.extend(
             records
@@ -284,7 +286,8 @@ impl DeadLetterReader<'_> {
         let Some(filter) = self.filter.as_ref().filter(|_| is_named) else {
             return Ok(is_named);
         };
-        let (plan, records) = (self.plan, std::slice::from_ref(&letter.record));
+        let plan = self.plan;
+        let records = std::slice::from_ref(&letter.record);
         let schemas = Schemas::fetch(plan.decoder.as_ref(), records, &plan.retry).await?;
         let record = schemas.decode(&letter.record, None)?;
         self.evaluator

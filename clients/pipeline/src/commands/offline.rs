@@ -304,10 +304,8 @@ async fn evaluate(
         Input::Topics(_, names) | Input::Streams(names) => names.first().map_or("", String::as_str),
         Input::File(..) => "-",
     };
-    let (partition, record) = (
-        sample.source(topic),
-        sample.record().map_err(|why| Exit(1, why.to_owned()))?,
-    );
+    let partition = sample.source(topic);
+    let record = sample.record().map_err(|why| Exit(1, why.to_owned()))?;
     let transformer = Transformer {
         destinations: &plan.destinations,
         evaluator,

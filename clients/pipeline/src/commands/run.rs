@@ -26,10 +26,8 @@ pub(super) async fn run(plan: Plan) -> Result<(), Exit> {
     if let Some(settings) = &plan.admin {
         admin::serve(settings, &engine, &instance).await?;
     }
-    let (cache, key) = (
-        connector.status_cache(),
-        format!("{}/{instance}", plan.name),
-    );
+    let cache = connector.status_cache();
+    let key = format!("{}/{instance}", plan.name);
     let measured = engine.clone();
     tokio::spawn(async move {
         loop {
@@ -41,7 +39,8 @@ pub(super) async fn run(plan: Plan) -> Result<(), Exit> {
         .clone()
         .map(|cache| tokio::spawn(publish_status(engine.clone(), cache, key.clone(), instance)));
 
-    let (stop, signal) = (CancellationToken::new(), felix_process::stop_signal());
+    let stop = CancellationToken::new();
+    let signal = felix_process::stop_signal();
     tracing::info!(
         pipeline = plan.name,
         delivery = plan.delivery.word(),

@@ -58,7 +58,8 @@ pub(super) fn is_same_cluster(a: &KafkaCluster, b: &KafkaCluster) -> bool {
         })
         .collect()
     };
-    let (own, other) = (addresses(a), addresses(b));
+    let own = addresses(a);
+    let other = addresses(b);
     a.brokers == b.brokers
         || (a.sasl.is_none()
             && b.sasl.is_none()

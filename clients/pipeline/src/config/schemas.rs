@@ -204,7 +204,8 @@ impl Checker<'_> {
 
     /// Warns if a destination's readers probably expect a different format from the one they will get.
     pub(super) fn warn_of_changed_format(&mut self, at: &At<file::Destination>) {
-        let (to, source) = (&at.value, &self.file.source.value);
+        let to = &at.value;
+        let source = &self.file.source.value;
         let decodes = |part| {
             source
                 .decode

@@ -21,7 +21,8 @@ impl Checker<'_> {
             .check(&url.value)
             .map_err(|why| self.refuse(url.place, why.message))
             .ok()?;
-        let (mut headers, mut secret_headers) = (Vec::new(), Vec::new());
+        let mut headers = Vec::new();
+        let mut secret_headers = Vec::new();
         for (name, At { place, .. }) in &to.headers.0 {
             match header_name(name) {
                 Ok(parsed) if headers.iter().any(|(_, other)| *other == parsed) => {

@@ -172,7 +172,9 @@ impl<'a> AtomicBatch<'a> {
         let addresses = self.addresses(count);
         let reason = "a destination does not answer";
         let addresses = alarm.if_slow(None, reason, addresses).await?;
-        let (mut writes, mut places, mut end) = (Vec::new(), Vec::new(), 0);
+        let mut writes = Vec::new();
+        let mut places = Vec::new();
+        let mut end = 0;
         for (position, entry) in self.entries.iter().take(count).enumerate() {
             for (index, output) in entry.outputs.iter().enumerate() {
                 if let Some(Some(address)) = addresses.get(output.sink(index, self.routes.len())) {
@@ -205,7 +207,8 @@ impl<'a> AtomicBatch<'a> {
     /// first `count` records.
     async fn addresses(&self, count: usize) -> Outcome<Vec<Option<Address>>> {
         let origin = self.routes.first().ok_or_else(unsupported)?.origin;
-        let (endpoints, mut addresses) = (&self.engine.endpoints, Vec::new());
+        let endpoints = &self.engine.endpoints;
+        let mut addresses = Vec::new();
         let sinks = Vec::from_iter(endpoints.sinks.iter().chain(&endpoints.dead_letters));
         for (number, sink) in sinks.into_iter().enumerate() {
             let mut outputs = self.entries.iter().take(count);
@@ -229,7 +232,8 @@ impl Entry<'_> {
     /// limit on dead letters.
     async fn wait(&mut self, alarms: &[Alarm<'_>]) {
         for (output, alarm) in self.outputs.iter_mut().zip(alarms) {
-            let (route, offset) = (output.route, self.source.offset);
+            let route = output.route;
+            let offset = self.source.offset;
             if let Some(failure) = &output.blocker {
                 let is_halted = matches!(output.fate, Fate::Halt);
                 let failures = if is_halted { u32::MAX } else { output.refusals };
@@ -354,7 +358,9 @@ impl<'a> Output<'a> {
 
 /// Counts the committed outputs of one destination, and marks them as finished in the commit tracker.
 fn finish<'a: 'b, 'b>(route: &Route<'_>, outputs: impl Iterator<Item = &'b Output<'a>>) {
-    let (mut delivered, mut filtered, mut parts) = (Vec::new(), Vec::new(), 0);
+    let mut delivered = Vec::new();
+    let mut filtered = Vec::new();
+    let mut parts = 0;
     for output in outputs {
         match &output.fate {
             Fate::Deliver if output.records.is_empty() => filtered.push(output.number),

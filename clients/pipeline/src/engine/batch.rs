@@ -30,14 +30,16 @@ impl Transformer<'_> {
     pub(crate) async fn transform(&self, mut batch: &[Record]) -> Outcome<Vec<Vec<Transformed>>> {
         let lookups = &self.evaluator.lookups;
         lookups.lock().known.clear();
-        let (mut round, fields) = (0, self.fields());
+        let mut round = 0;
+        let fields = self.fields();
         loop {
             let mut outputs: Vec<Vec<Transformed>> = self
                 .destinations
                 .iter()
                 .map(|_| Vec::with_capacity(batch.len()))
                 .collect();
-            let (mut count, mut spent) = (0, 0_u64);
+            let mut count = 0;
+            let mut spent = 0_u64;
             for record in batch {
                 spent =
                     spent.saturating_add(self.add_outputs(record, fields.as_ref(), &mut outputs));

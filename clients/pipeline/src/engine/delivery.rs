@@ -52,7 +52,9 @@ impl Route<'_> {
         batch: &[Record],
         outputs: Vec<Transformed>,
     ) -> Outcome {
-        let (mut queue, mut filtered, mut failed) = (Queue::new(), Vec::new(), Vec::new());
+        let mut queue = Queue::new();
+        let mut filtered = Vec::new();
+        let mut failed = Vec::new();
         for ((number, source), output) in (first..).zip(batch).zip(outputs) {
             match output {
                 Ok(records) if records.is_empty() => filtered.push(number),
@@ -113,7 +115,8 @@ impl Route<'_> {
                 independent(&queue, self.destination.concurrency)
             };
             let (wave, records): (Vec<Sending<'_>>, Vec<Record>) = queue.drain(..size).unzip();
-            let (began, offset) = (Instant::now(), records.first().map(|record| record.offset));
+            let began = Instant::now();
+            let offset = records.first().map(|record| record.offset);
             let outcomes = alarm
                 .if_slow(
                     offset,
@@ -129,7 +132,9 @@ impl Route<'_> {
                 "a sink must return one outcome for each record"
             );
 
-            let (mut ended, mut again, mut blocker) = (Vec::new(), Vec::new(), None);
+            let mut ended = Vec::new();
+            let mut again = Vec::new();
+            let mut blocker = None;
             let mut oldest_ms = None;
             for ((mut sending, record), outcome) in wave.into_iter().zip(records).zip(outcomes) {
                 let Err(failure) = outcome else {
@@ -199,7 +204,8 @@ impl Route<'_> {
 
     /// Records the outcomes of these parts, and finishes each source record that has no parts left.
     async fn end<'a>(&self, parts: &mut Parts<'a>, ended: Vec<(u64, End<'a>)>) -> Outcome {
-        let (mut delivered, mut failed) = (Vec::new(), Vec::new());
+        let mut delivered = Vec::new();
+        let mut failed = Vec::new();
         for (number, end) in ended {
             match parts.end(number, end) {
                 Some(End::Delivered) => delivered.push(number),
@@ -277,7 +283,8 @@ impl Route<'_> {
     /// Writes dead letters, and retries until each is stored or an operator skips it. A dead letter that is too large
     /// is replaced by a reference to its source record.
     async fn dead_letter(&self, mut failed: Vec<Failed<'_>>) -> Outcome {
-        let (plan, partition) = (&self.engine.plan, &self.origin.partition);
+        let plan = &self.engine.plan;
+        let partition = &self.origin.partition;
         let Some(sink) = &self.engine.endpoints.dead_letters else {
             unreachable!("a checked plan with `on_error: dead_letter` has `dead_letters`");
         };
@@ -289,7 +296,8 @@ impl Route<'_> {
         // Never shorten a dead letter from standard input. To replay a shortened dead letter, the pipeline must read
         // the record from the source again, and standard input cannot be read twice.
         let may_shorten = run_of(plan).is_none();
-        let (mut failed_waves, mut shortened) = (0, BTreeSet::new());
+        let mut failed_waves = 0;
+        let mut shortened = BTreeSet::new();
         while let Some(offset) = failed.first().map(|failed| failed.source.offset) {
             let allowed = self.allowance(&alarm, offset, failed.len()).await;
             let wave: Vec<Failed<'_>> = failed.drain(..allowed).collect();
@@ -313,7 +321,8 @@ impl Route<'_> {
                 letters.len(),
                 "a sink must return one outcome for each record"
             );
-            let (mut again, mut blocker) = (Vec::new(), None);
+            let mut again = Vec::new();
+            let mut blocker = None;
             for (failed, outcome) in wave.into_iter().zip(outcomes) {
                 if let Err(failure) = outcome {
                     if may_shorten && failure.is_too_large() && shortened.insert(failed.number) {
@@ -350,7 +359,8 @@ impl Route<'_> {
     }
 
     pub(super) fn letter(&self, failed: &Failed<'_>) -> Record {
-        let (plan, partition) = (&self.engine.plan, &self.origin.partition);
+        let plan = &self.engine.plan;
+        let partition = &self.origin.partition;
         failed.letter(
             plan,
             self.header_prefix(),
@@ -360,7 +370,8 @@ impl Route<'_> {
     }
 
     pub(super) fn short_letter(&self, failed: &Failed<'_>) -> Record {
-        let (plan, partition) = (&self.engine.plan, &self.origin.partition);
+        let plan = &self.engine.plan;
+        let partition = &self.origin.partition;
         failed.short_letter(
             plan,
             self.header_prefix(),
@@ -445,10 +456,8 @@ impl Route<'_> {
             delay = delay.min(OUTAGE_DELAY_MAX);
         }
         alarm.raise(Some(offset), failure);
-        let (id, mut skipped) = (
-            self.origin.partition.record_id(offset),
-            self.engine.skipped.subscribe(),
-        );
+        let id = self.origin.partition.record_id(offset);
+        let mut skipped = self.engine.skipped.subscribe();
         timeout(delay, async {
             skipped.wait_for(|skipped| *skipped == id).await.is_ok()
         })
@@ -483,7 +492,8 @@ impl Route<'_> {
 
 /// How many records at the front of the queue can be sent concurrently. No two of them may share a key.
 fn independent(queue: &Queue<'_>, concurrency: usize) -> usize {
-    let (mut sources, mut outputs) = (BTreeSet::new(), BTreeSet::new());
+    let mut sources = BTreeSet::new();
+    let mut outputs = BTreeSet::new();
     let mut count = 0;
     for (sending, record) in queue.iter().take(concurrency) {
         let is_new = sending

@@ -32,7 +32,8 @@ impl Engine {
         if self.plan.on_data_loss != OnDataLoss::Halt {
             return;
         }
-        let (id, mut skipped) = (partition.record_id(jump.from), self.skipped.subscribe());
+        let id = partition.record_id(jump.from);
+        let mut skipped = self.skipped.subscribe();
         let message = format!(
             "{}; to go on without them, run `pipeline skip` with {id}",
             removed(jump.from, jump.to)

@@ -107,7 +107,8 @@ impl PartitionTask {
     async fn commit_position(&self) {
         let is_committed = self.engine.tracker.lock().is_committed(&self.ticket);
         if let Some(committer) = self.committer.as_ref().filter(|_| !is_committed) {
-            let (engine, mut committer) = (&self.engine, committer.lock().await);
+            let engine = &self.engine;
+            let mut committer = committer.lock().await;
             committer.advance(engine, &self.ticket, self.position).await;
         }
     }
@@ -270,7 +271,8 @@ impl PartitionTask {
     /// Skips a record whose schema is missing. Destinations with `on_error: halt` drop the record, and the others apply
     /// their own `on_error`.
     async fn skip(&self, number: u64, record: &Record, failure: &Failure) -> Outcome {
-        let (routes, batch) = (Vec::from_iter(self.routes()), std::slice::from_ref(record));
+        let routes = Vec::from_iter(self.routes());
+        let batch = std::slice::from_ref(record);
         let fault = Fault {
             stage: "decode",
             failure: failure.clone(),
@@ -342,7 +344,8 @@ impl PartitionTask {
     }
 
     async fn transform(&self, batch: &[Record], schemas: &Schemas<'_>) -> Vec<Vec<Transformed>> {
-        let (engine, began) = (&self.engine, Instant::now());
+        let engine = &self.engine;
+        let began = Instant::now();
         let transformer = Transformer {
             destinations: &engine.plan.destinations,
             evaluator: &self.evaluator,

@@ -30,7 +30,8 @@ pub(super) fn parse(text: &str) -> Outcome<Value> {
 impl Decoder<'_> {
     /// Reads the next number from the text. The parser has already validated the text up to the end of that number.
     fn next_number(&mut self) -> Value {
-        let (mut is_quoted, mut is_escaped) = (false, false);
+        let mut is_quoted = false;
+        let mut is_escaped = false;
         let start = self.rest.bytes().position(|byte| {
             is_quoted ^= byte == b'"' && !is_escaped;
             is_escaped = byte == b'\\' && !is_escaped;

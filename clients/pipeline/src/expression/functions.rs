@@ -217,7 +217,8 @@ impl State {
         if !crate::felix::is_key(&key) {
             return Ok(Value::Null);
         }
-        let (mut lookups, entry) = (self.lookups.lock(), (table, key));
+        let mut lookups = self.lookups.lock();
+        let entry = (table, key);
         let Some(found) = lookups.known.get(&entry) else {
             lookups.wanted.entry(entry.0).or_default().insert(entry.1);
             return Err(Failure::rejected(

@@ -87,7 +87,8 @@ pub(super) fn add(
     patterns: &Arc<Patterns>,
 ) {
     for (guard, name) in GUARDS {
-        let (meter, patterns) = (meter.clone(), patterns.clone());
+        let meter = meter.clone();
+        let patterns = patterns.clone();
         let function: Function = Box::new(move |call| {
             guard
                 .apply(&meter, &patterns, std::mem::take(&mut call.args))
@@ -145,7 +146,8 @@ impl Guard {
         if first.is_owned() || matches!(self, Self::In) {
             read(meter, first.as_ref())?;
         }
-        let (a, b) = (first.as_ref(), last.as_ref());
+        let a = first.as_ref();
+        let b = last.as_ref();
         let holds = match self {
             Self::Loop => {
                 let step = a.downcast_ref::<CelInt>().map_or(1, |step| *step.inner());
@@ -243,7 +245,9 @@ fn estimate(meter: &Meter, method: &str, operands: &[Box<dyn Val + '_>]) -> Outc
             .unwrap_or_default()
     };
     let list = operands.first().and_then(|list| items(list.as_ref()));
-    let (list, whole, part) = (list.unwrap_or_default(), text_at(0), text_at(1));
+    let list = list.unwrap_or_default();
+    let whole = text_at(0);
+    let part = text_at(1);
     match method {
         "replace" => meter.charge(
             0,
@@ -284,7 +288,8 @@ fn contains(meter: &Meter, container: &dyn Val, wanted: &dyn Val) -> Outcome<boo
         found.or_else(|| is_long(wanted).then_some(false))
     });
     found.ok_or_else(|| {
-        let (wanted, container) = (wanted.get_type().name(), container.get_type().name());
+        let wanted = wanted.get_type().name();
+        let container = container.get_type().name();
         Failure::rejected(
             "wrong_type",
             format!("cannot look for {wanted} in {container}"),
@@ -324,7 +329,8 @@ fn order(a: &dyn Val, b: &dyn Val) -> Outcome<Ordering> {
         a.as_comparer().and_then(|a| a.compare(b).ok())
     };
     ordering.ok_or_else(|| {
-        let (a, b) = (a.get_type().name(), b.get_type().name());
+        let a = a.get_type().name();
+        let b = b.get_type().name();
         Failure::rejected("wrong_type", format!("cannot compare {a} with {b}"))
     })
 }

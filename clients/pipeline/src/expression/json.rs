@@ -220,7 +220,8 @@ pub(super) fn write(value: &Value, out: &mut Vec<u8>) -> Outcome {
         Value::Bytes(bytes) => write_plain(&STANDARD.encode(bytes.as_slice()), out),
         Value::Timestamp(time) => write_plain(&time.to_rfc3339().replace("+00:00", "Z"), out),
         Value::Duration(time) => {
-            let (seconds, nanos) = (time.num_seconds(), time.subsec_nanos());
+            let seconds = time.num_seconds();
+            let nanos = time.subsec_nanos();
             let sign = if seconds < 0 || nanos < 0 { "-" } else { "" };
             let text = format!(
                 "{sign}{}.{:09}",

@@ -204,7 +204,8 @@ impl Part {
 
 impl Evaluator {
     pub(crate) fn new(secrets: &Arc<Secrets>) -> Self {
-        let (lookups, meter) = (Arc::default(), Arc::default());
+        let lookups = Arc::default();
+        let meter = Arc::default();
         let patterns = Arc::new(Patterns::new(&meter));
         let mut root = Context::with_env(ENV.clone());
         functions::add(&mut root, secrets, &lookups, &meter, &patterns);

@@ -55,7 +55,8 @@ pub(super) fn compare(a: &Value, b: &Value) -> Option<Ordering> {
     if has_double && let (Some(a), Some(b)) = (as_double(a), as_double(b)) {
         return a.partial_cmp(&b);
     }
-    let (a, b) = (Decimal::of_value(a)?, Decimal::of_value(b)?);
+    let a = Decimal::of_value(a)?;
+    let b = Decimal::of_value(b)?;
     let magnitude = (a.exponent, &a.digits).cmp(&(b.exponent, &b.digits));
     Some(a.sign.cmp(&b.sign).then(if a.sign < 0 {
         magnitude.reverse()

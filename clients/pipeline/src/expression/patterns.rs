@@ -31,7 +31,9 @@ impl Patterns {
 
     pub(super) fn replace(&self, text: &str, pattern: &str, new: &str) -> Outcome<String> {
         let regex = self.prepare(text, pattern)?;
-        let (groups, mut out, mut end) = (groups_in(new), String::new(), 0);
+        let groups = groups_in(new);
+        let mut out = String::new();
+        let mut end = 0;
         let exists = |group: &&str| match group.parse::<usize>() {
             Ok(number) => number < regex.captures_len(),
             Err(_) => regex.capture_names().any(|name| name == Some(*group)),

@@ -88,7 +88,8 @@ fn visit(node: &mut IdedExpr) -> i64 {
 }
 
 fn visit_operands(call: &mut CallExpr) -> i64 {
-    let (is_math, is_method) = (namespace(call) == Some("math"), namespace(call).is_none());
+    let is_math = namespace(call) == Some("math");
+    let is_method = namespace(call).is_none();
     let name = call.func_name.as_str();
     let is_step = matches!(call.args.first(), Some(IdedExpr { expr: Expr::Ident(first), .. }) if first == ACCUMULATOR);
     let target = call.target.as_deref_mut().filter(|_| is_method);

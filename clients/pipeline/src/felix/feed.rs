@@ -123,10 +123,8 @@ impl ShardFeed {
     async fn identify(&mut self) -> Outcome {
         let Partition { topic, index } = &self.shard.partition;
         let described = self.connection.describe(topic).await?;
-        let (incarnation, is_durable) = (
-            described.incarnation,
-            described.is(DescribedStream::DURABLE),
-        );
+        let incarnation = described.incarnation;
+        let is_durable = described.is(DescribedStream::DURABLE);
         let mut id = incarnation;
         if !is_durable {
             let subscription = self.connection.client.subscribe(topic).shard(*index).await;

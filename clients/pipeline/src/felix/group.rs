@@ -186,7 +186,8 @@ impl Group {
             let first = u64::from(felix_model::murmur2(partition.topic.as_bytes()));
             (first + u64::from(partition.index)).checked_rem(count) == Some(rank)
         };
-        let (mut last_heartbeat, mut refresh) = (Instant::now(), Instant::now());
+        let mut last_heartbeat = Instant::now();
+        let mut refresh = Instant::now();
         loop {
             if refresh <= Instant::now()
                 && let Ok(Ok(mut added)) = timeout(self.session / 2, self.partitions()).await
@@ -259,7 +260,8 @@ impl Group {
     }
 
     pub(super) async fn commit(&self, positions: &[(Partition, Position)]) -> Outcome {
-        let ((member, generation), streams) = (self.member(), self.offsets(positions)?);
+        let (member, generation) = self.member();
+        let streams = self.offsets(positions)?;
         let answer = self
             .ask(KafkaCommit {
                 group: self.name.clone(),

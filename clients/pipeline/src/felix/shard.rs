@@ -128,12 +128,15 @@ impl Shard {
             });
         }
         let mut generation = None;
-        let (mut batches, mut records, mut bytes, mut next) =
-            (batches.joined(), Vec::new(), 0, from);
+        let mut batches = batches.joined();
+        let mut records = Vec::new();
+        let mut bytes = 0;
+        let mut next = from;
         // Compressed batches grow when they are unpacked, so check the size limit again here.
         while !batches.is_empty() && bytes < READ_BYTES && records.len() < READ_RECORDS {
             let batch = Records::new(&batches).map_err(bad_call)?;
-            let (size, is_control) = (batch.header().total_bytes(), batch.header().is_control());
+            let size = batch.header().total_bytes();
+            let is_control = batch.header().is_control();
             generation = batch
                 .header()
                 .generation()
@@ -228,8 +231,8 @@ impl Log for Shard {
     /// from the broker's refusal.
     fn tail(&self) -> BoxFuture<'_, Outcome<u64>> {
         Box::pin(async move {
-            let (Partition { topic, index }, probe) =
-                (&self.partition, [felix_client::Record::new("").key("")]);
+            let Partition { topic, index } = &self.partition;
+            let probe = [felix_client::Record::new("").key("")];
             match self
                 .connection
                 .client

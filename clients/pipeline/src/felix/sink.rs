@@ -83,7 +83,8 @@ impl StreamSink {
         let Width {
             shards, routing, ..
         } = self.width(origin).await;
-        let (index, partitioning) = (origin.partition.index, self.partitioning);
+        let index = origin.partition.index;
+        let partitioning = self.partitioning;
         if partitioning == Partitioning::Preserve && index >= shards {
             let message = format!(
                 "stream {} has no shard {index}; add shards, or use `partition: key`",

@@ -66,10 +66,8 @@ impl StreamSource {
             .flat_map(|stream| stream.shards.iter());
         let positions = partitions.iter().zip(shards).map(|(partition, shard)| {
             check(shard.error)?;
-            let (offset, generation) = (
-                shard.offset.try_into().ok(),
-                shard.generation.try_into().ok(),
-            );
+            let offset = shard.offset.try_into().ok();
+            let generation = shard.generation.try_into().ok();
             Ok(self
                 .group
                 .marks
@@ -145,7 +143,8 @@ impl Source for StreamSource {
     }
 
     fn open(&self, partition: &Partition, committed: Option<u64>) -> Outcome<Box<dyn Feed>> {
-        let (connection, mark) = (&self.group.connection, self.group.marks.open(partition));
+        let connection = &self.group.connection;
+        let mark = self.group.marks.open(partition);
         Ok(Box::new(ShardFeed::new(
             connection, partition, committed, mark,
         )))

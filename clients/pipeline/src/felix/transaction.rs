@@ -136,7 +136,8 @@ impl StreamProducer {
     /// Appends one batch at a time, and returns the shard's next sequence.
     async fn append(&self, shard: &Partition, own: &ShardWrites<'_>) -> Result<u32, CommitFailed> {
         let mut sequence = self.sequences.get(shard).copied().unwrap_or(0);
-        let (mut done, mut most) = (0, usize::MAX);
+        let mut done = 0;
+        let mut most = usize::MAX;
         while let Some(rest @ [_, ..]) = own.writes.get(done..) {
             let count = fitting(rest, usize::MAX).min(most);
             let (batch, _) = rest.split_at(count);

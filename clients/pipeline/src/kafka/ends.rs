@@ -21,7 +21,8 @@ pub(super) async fn each_end(
     partitions: &[Partition],
     patience: Duration,
 ) -> Vec<Outcome<u64>> {
-    let (client, asked) = (consumer.clone(), partitions.iter().cloned().collect());
+    let client = consumer.clone();
+    let asked = partitions.iter().cloned().collect();
     let groups = match blocking(move || by_leader(&client, &asked, patience)).await {
         Ok(groups) => groups,
         Err(failure) => return vec![Err(failure); partitions.len()],

@@ -57,7 +57,8 @@ impl Feed for QueueFeed {
             while !self.is_validated {
                 self.validate().await?;
             }
-            let (mut is_idle, mut may_have_passed) = (false, true);
+            let mut is_idle = false;
+            let mut may_have_passed = true;
             while self.jump.is_none() {
                 if let Some(lost) = self.lost.clone() {
                     self.restart(lost).await?;
@@ -162,7 +163,8 @@ impl QueueFeed {
     /// Makes the broker check the committed leader epoch against its log. This needs a seek, because librdkafka skips
     /// the check when it resumes from a committed offset.
     async fn validate(&mut self) -> Outcome {
-        let (consumer, partition) = (self.consumer.clone(), self.partition.clone());
+        let consumer = self.consumer.clone();
+        let partition = self.partition.clone();
         let sought = blocking(move || {
             let mut asked = TopicPartitionList::new();
             asked.add_partition(&partition.topic, partition.index.cast_signed());
@@ -192,7 +194,9 @@ impl QueueFeed {
     /// Takes the queued records. Returns an error only if it comes before the first record. The consumer's callbacks
     /// log later errors.
     fn drain(&self) -> Outcome<Vec<Record>> {
-        let (mut records, mut bytes, mut block) = (Vec::new(), 0, BytesMut::new());
+        let mut records = Vec::new();
+        let mut bytes = 0;
+        let mut block = BytesMut::new();
         while bytes < READ_BYTES && records.len() < READ_RECORDS {
             match self.queue.poll(Duration::ZERO) {
                 Some(Ok(message)) => {
@@ -225,7 +229,8 @@ impl QueueFeed {
         let mut notices = member.notices.lock();
         let cluster = member.cluster_id.get().and_then(Option::as_deref);
         if let Some((cluster, id)) = cluster.zip(notices.topic_id(&self.partition.topic)) {
-            let (log, mut mark) = (LogId::new(cluster, id), self.mark.lock());
+            let log = LogId::new(cluster, id);
+            let mut mark = self.mark.lock();
             if mark.log.as_ref().is_some_and(|old| log.replaces(old)) {
                 records.clear();
                 self.lost = Some(Lost::Topic(log));
@@ -248,9 +253,11 @@ impl QueueFeed {
 
     /// Moves the consumer to the oldest record.
     async fn restart(&mut self, lost: Lost) -> Outcome {
-        let (consumer, partition) = (self.consumer.clone(), self.partition.clone());
+        let consumer = self.consumer.clone();
+        let partition = self.partition.clone();
         let moved = blocking(move || {
-            let (topic, index) = (&partition.topic, partition.index.cast_signed());
+            let topic = &partition.topic;
+            let index = partition.index.cast_signed();
             let bounds = consumer.fetch_watermarks(topic, index, REQUEST_TIMEOUT);
             let oldest = bounds.map_err(unavailable)?.0.max(0);
             consumer.context().notices.lock().forget_reset(&partition);
@@ -282,7 +289,8 @@ impl QueueFeed {
 
     /// The consumer's position, which is past the transaction markers and control records that it has polled.
     async fn position(&self) -> Option<u64> {
-        let (consumer, partition) = (self.consumer.clone(), self.partition.clone());
+        let consumer = self.consumer.clone();
+        let partition = self.partition.clone();
         let position = blocking(move || {
             let all = consumer.position().map_err(unavailable)?;
             let own = all.find_partition(&partition.topic, partition.index.cast_signed());

@@ -184,7 +184,8 @@ impl Group {
     }
 
     fn poll_while_usable(&self, consumer: &BaseConsumer<Member>) -> Outcome {
-        let (member, mut subscribed) = (consumer.context(), Vec::new());
+        let member = consumer.context();
+        let mut subscribed = Vec::new();
         let _ = member.poller.set(std::thread::current());
         let mut waiting = Vec::new();
         while !self.is_leaving() && !member.notices.lock().has_recreated_topic() {

@@ -129,7 +129,8 @@ fn probe(cluster: &Cluster, directory: &Path) -> Outcome {
         .set("enable.sparse.connections", "false")
         .create_with_context(Probe::default())
         .map_err(|error| invalid(format!("{error}; check the files under `tls`")))?;
-    let (probe, deadline) = (consumer.context(), Instant::now() + LOGIN_TIMEOUT);
+    let probe = consumer.context();
+    let deadline = Instant::now() + LOGIN_TIMEOUT;
     // Keep polling until the reason for the refusal is known. A broker may close the connection before the client has
     // read the reason. The client may then get it on the next attempt.
     let is_refused = || probe.has_tried_all.load(Ordering::Relaxed) && probe.cause.lock().is_some();

@@ -35,7 +35,8 @@ impl Notices {
     /// Parses a line such as `Topic orders changed id from OLD to NEW`.
     fn read_topic_id(&mut self, line: &str) -> Option<()> {
         let (before, ids) = line.split_once(" changed id from ")?;
-        let (topic, id) = (before.rsplit(' ').next()?, ids.rsplit(' ').next()?);
+        let topic = before.rsplit(' ').next()?;
+        let id = ids.rsplit(' ').next()?;
         if id != NO_ID {
             let known = self.topic_ids.entry(topic.to_owned());
             self.has_recreated_topic |= known.or_insert_with(|| id.to_owned()) != id;

@@ -115,7 +115,8 @@ impl GroupOffsets {
         self.0
             .assign(&list([(partition, from)]))
             .map_err(unavailable)?;
-        let (mut last_record, mut block) = (Instant::now(), BytesMut::new());
+        let mut last_record = Instant::now();
+        let mut block = BytesMut::new();
         loop {
             match self.0.poll(REQUEST_TIMEOUT) {
                 Some(Ok(message)) => match visit(&record_of(&message, &mut block)) {

@@ -27,7 +27,8 @@ struct Scan {
 
 /// Reads a whole topic.
 pub(crate) async fn scan(topic: &Topic, directory: &Path) -> Outcome<Box<dyn Feed>> {
-    let (consumer, name) = (consumer(&topic.cluster, directory)?, topic.name.clone());
+    let consumer = consumer(&topic.cluster, directory)?;
+    let name = topic.name.clone();
     blocking(move || {
         let partitions = partitions_of(&consumer, std::slice::from_ref(&name))?;
         let list = list_of(&partitions, Offset::Beginning);
@@ -43,7 +44,8 @@ pub(crate) async fn scan_from(
     partition: &Partition,
     seek: Seek,
 ) -> Outcome<Box<dyn Feed>> {
-    let (consumer, partitions) = (consumer(cluster, directory)?, [partition.clone()]);
+    let consumer = consumer(cluster, directory)?;
+    let partitions = [partition.clone()];
     blocking(move || {
         let list = match seek {
             Seek::Offset(offset) => {
@@ -107,7 +109,9 @@ impl Scan {
     }
 
     fn read(&mut self) -> Outcome<Vec<Record>> {
-        let (mut records, mut bytes, mut block) = (Vec::new(), 0, BytesMut::new());
+        let mut records = Vec::new();
+        let mut bytes = 0;
+        let mut block = BytesMut::new();
         let mut deadline = Instant::now() + REQUEST_TIMEOUT;
         while !self.unread.is_empty() && bytes < READ_BYTES && records.len() < READ_RECORDS {
             let left = deadline.saturating_duration_since(Instant::now());

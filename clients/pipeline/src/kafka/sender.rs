@@ -55,7 +55,8 @@ impl Sender {
 
     /// The number of partitions, or `None` if the topic does not exist.
     pub(super) async fn partitions(&self, topic: &str) -> Outcome<Option<u32>> {
-        let (producer, topic) = (self.producer()?, topic.to_owned());
+        let producer = self.producer()?;
+        let topic = topic.to_owned();
         blocking(move || partitions_of_topic(producer.client(), &topic)).await
     }
 
@@ -90,7 +91,8 @@ impl Sender {
         partition: Option<u32>,
         records: &[Record],
     ) -> Vec<Outcome> {
-        let (mut outcomes, mut rest) = (Vec::with_capacity(records.len()), records);
+        let mut outcomes = Vec::with_capacity(records.len());
+        let mut rest = records;
         // The file may set a larger `batch.size`. Leave 1 % of it for batch headers.
         let bytes_max = PRODUCE_BYTES.max(self.batch_bytes() / 100 * 99);
         while !rest.is_empty() {

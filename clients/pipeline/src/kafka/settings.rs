@@ -68,7 +68,8 @@ fn settings_unknown(cause: &Failure) -> Failure {
 }
 
 fn difference(wanted: &ConfigEntry, found: &[ConfigEntry], is_felix: bool) -> Option<Failure> {
-    let (name, value) = (wanted.name.as_str(), wanted.value.as_deref()?);
+    let name = wanted.name.as_str();
+    let value = wanted.value.as_deref()?;
     if wanted.source != ConfigSource::DynamicTopic && !ALWAYS_COMPARED.contains(&name) {
         return None;
     }

@@ -230,8 +230,9 @@ impl TopicSink {
 
         // A resent record may now follow a newer record with the same key. Send the newer record again, so that the key
         // ends with its newest value.
-        let (mut late_keys, mut overtaken_keys, mut any_arrived) =
-            (BTreeSet::new(), BTreeSet::new(), false);
+        let mut late_keys = BTreeSet::new();
+        let mut overtaken_keys = BTreeSet::new();
+        let mut any_arrived = false;
         let mut again = Vec::new();
         for ((record, outcome), was_refused) in records.iter().zip(outcomes.iter()).zip(refused) {
             let key = record.key.as_deref().filter(|_| outcome.is_ok());

@@ -89,7 +89,8 @@ impl TopicSource {
         if partitions.is_empty() {
             return Ok(Vec::new());
         }
-        let (consumer, partitions) = (self.group.consumer(), partitions.to_vec());
+        let consumer = self.group.consumer();
+        let partitions = partitions.to_vec();
         blocking(move || {
             let asked = partitions.iter().map(|partition| {
                 (
@@ -163,7 +164,8 @@ impl Source for TopicSource {
 
     fn layout<'a>(&'a self, topic: &'a str) -> BoxFuture<'a, Outcome<Option<Layout>>> {
         Box::pin(async move {
-            let (consumer, name) = (self.group.consumer(), topic.to_owned());
+            let consumer = self.group.consumer();
+            let name = topic.to_owned();
             let partitions =
                 blocking(move || partitions_of_topic(consumer.client(), &name)).await?;
             let settings = async {
@@ -221,7 +223,8 @@ impl Source for TopicSource {
         let mut config = client_config(&self.cluster, &self.directory, &defaults)?;
         let id = transaction::id(&self.group_name, &partition.topic, partition.index);
         config.set("transactional.id", id);
-        let (group, marks) = (self.group.clone(), self.marks.clone());
+        let group = self.group.clone();
+        let marks = self.marks.clone();
         Ok(Box::new(TopicProducer::new(
             config, group, marks, partition,
         )))

@@ -51,7 +51,8 @@ pub(super) struct TopicProducer {
 impl Producer for TopicProducer {
     fn init(&mut self) -> BoxFuture<'_, Outcome> {
         Box::pin(async move {
-            let (config, old) = (self.config.clone(), self.client.take());
+            let config = self.config.clone();
+            let old = self.client.take();
             let client = blocking(move || {
                 drop(old);
                 let client: ThreadedProducer<Reports> = config
@@ -111,7 +112,8 @@ impl TopicProducer {
 
     /// Queues one batch at a time, so that no batch exceeds its topic's limit.
     async fn send(&mut self, writes: &[Write<'_>]) -> Result<(), CommitFailed> {
-        let (client, mut done) = (self.client()?, 0);
+        let client = self.client()?;
+        let mut done = 0;
         while let Some(rest @ [_, ..]) = writes.get(done..) {
             let (batch, _) = rest.split_at(fitting(rest, self.batch_bytes));
             let messages = Vec::from_iter(batch.iter().map(|write| {
@@ -169,7 +171,8 @@ impl TopicProducer {
         };
         let (metadata, _) = self.marks.encode(&self.partition, &position);
         let entries = [(self.partition.clone(), offset, metadata)];
-        let (client, consumer) = (self.client()?, self.group.consumer());
+        let client = self.client()?;
+        let consumer = self.group.consumer();
         blocking(move || {
             let list = commit_list(&consumer, &entries)?;
             let member = consumer.group_metadata();

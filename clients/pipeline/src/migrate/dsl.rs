@@ -257,7 +257,8 @@ fn colon_filter(text: &str, root: &str, depth: usize) -> Option<String> {
         "KEY_MATCHES" => on_key("matches"),
         "HEADER_EXISTS" => Some(format!("{} in headers", quoted(rest))),
         "HEADER" => {
-            let (name, (operator, wanted)) = (quoted(first), second.split_once(',')?);
+            let name = quoted(first);
+            let (operator, wanted) = second.split_once(',')?;
             let test = match operator {
                 "==" | "!=" => format!("headers[{name}] {operator} {}", quoted(wanted)),
                 _ => comparison(&format!("double(headers[{name}])"), second)
@@ -275,7 +276,8 @@ fn colon_filter(text: &str, root: &str, depth: usize) -> Option<String> {
 /// Splits the operands of `AND` or `OR` at colons, and keeps each keyword with its argument. Returns `None` for a
 /// nested `AND` or `OR`, because its end is ambiguous.
 fn operands(text: &str) -> Option<Vec<String>> {
-    let (mut operands, mut open) = (Vec::new(), String::new());
+    let mut operands = Vec::new();
+    let mut open = String::new();
     for part in text.split(':') {
         open.push_str(part);
         match part {
@@ -334,7 +336,8 @@ fn object<'a>(
 ) -> Option<String> {
     let entry = |entry: &str| {
         let (name, from) = entry.split_once('=')?;
-        let (name, from) = (quoted(name.trim()), from.trim());
+        let name = quoted(name.trim());
+        let from = from.trim();
         Some(match pointer(from) {
             Some(path) => format!("?{name}: {}", optional("value", &path)?),
             None => format!("{name}: {}", computed(from)?),
@@ -409,7 +412,8 @@ fn function_form(text: &str, depth: usize) -> Option<String> {
             let (.., template) = FUNCTIONS
                 .iter()
                 .find(|(own, count, _)| *own == name && *count == arguments.len())?;
-            let (mut cel, mut chars) = (String::new(), template.chars());
+            let mut cel = String::new();
+            let mut chars = template.chars();
             while let Some(c) = chars.next() {
                 let mut argument = || arguments.get(chars.next()?.to_digit(10)? as usize).copied();
                 match c {
@@ -506,7 +510,10 @@ fn unquoted(text: &str) -> Option<&str> {
 
 /// Splits at a separator that is outside quotes and parentheses.
 fn split_outside<'a>(text: &'a str, separator: &str) -> Vec<&'a str> {
-    let (mut parts, mut start, mut depth, mut quote) = (Vec::new(), 0, 0_usize, None);
+    let mut parts = Vec::new();
+    let mut start = 0;
+    let mut depth = 0_usize;
+    let mut quote = None;
     for (at, c) in text.char_indices() {
         match (quote, c) {
             (Some(open), _) => quote = Some(open).filter(|open| *open != c),

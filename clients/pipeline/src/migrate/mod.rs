@@ -375,7 +375,8 @@ impl Migration {
     }
 
     fn filter(&mut self, at: &str, routing_path: Option<&str>) {
-        let (route_key, key) = (format!("{at}/match_value"), format!("{at}/filter"));
+        let route_key = format!("{at}/match_value");
+        let key = format!("{at}/filter");
         let mut wanted = self.take(&route_key);
         if wanted.take_if(|wanted| wanted == "*").is_some() {
             self.note(&format!(

@@ -174,7 +174,8 @@ impl<'a> Replay<'a> {
         schemas: &Schemas<'_>,
     ) -> Option<Bytes> {
         let decoded = schemas.decode(record, None).ok()?;
-        let (steps, subject) = (&destination.transform, Subject::new(partition, &decoded));
+        let steps = &destination.transform;
+        let subject = Subject::new(partition, &decoded);
         let key = match &steps.key {
             Some(key) => {
                 let meter = &self.evaluator.meter;
@@ -199,10 +200,8 @@ impl<'a> Replay<'a> {
     pub(crate) async fn replay(&mut self, letter: &DeadLetter, dry_run: bool) -> Outcome<bool> {
         let destination = self.destination(&letter.destination)?;
         let (record, outputs) = self.outputs(destination, letter).await?;
-        let (name, keys) = (
-            guard_name(destination, &letter.partition),
-            keys_of(&outputs),
-        );
+        let name = guard_name(destination, &letter.partition);
+        let keys = keys_of(&outputs);
         if let Some(Some(guard)) = self.guards.get_mut(&name)
             && !keys.is_empty()
         {
@@ -243,7 +242,8 @@ impl<'a> Replay<'a> {
             None => letter.record.clone(),
         };
         let records = std::slice::from_ref(&record);
-        let (schemas, mut outputs) = (self.plan.schemas(records).await?, Vec::new());
+        let schemas = self.plan.schemas(records).await?;
+        let mut outputs = Vec::new();
         for output in self
             .transform(destination, &letter.partition, records, &schemas)
             .await?

@@ -21,7 +21,8 @@ struct References(Vec<Reference>);
 impl JsonSchema {
     pub(super) fn parse(text: &str, references: &[Reference]) -> Outcome<Self> {
         let document: Value = serde_json::from_str(text).map_err(invalid_schema)?;
-        let (mut compiler, mut schemas) = (Compiler::new(), Schemas::new());
+        let mut compiler = Compiler::new();
+        let mut schemas = Schemas::new();
         // Confluent's registry assumes this draft too.
         compiler.set_default_draft(Draft::V7);
         compiler.use_loader(Box::new(References(references.to_vec())));

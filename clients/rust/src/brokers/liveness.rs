@@ -90,8 +90,10 @@ impl Brokers {
     /// Closes the connection when its broker is silent or slow, and the cluster has marked it down. Does nothing while
     /// only one broker is known.
     pub(super) fn monitor(self: &Arc<Self>, link: &Link, slot: usize) {
-        let (brokers, mut advertised) = (Arc::downgrade(self), self.advertised.subscribe());
-        let (connection, broker) = (link.connection.clone(), link.broker.clone());
+        let brokers = Arc::downgrade(self);
+        let mut advertised = self.advertised.subscribe();
+        let connection = link.connection.clone();
+        let broker = link.broker.clone();
         tokio::spawn(async move {
             let monitor = async {
                 advertised.wait_for(|known| known.len() > 1).await.ok()?;

@@ -55,7 +55,9 @@ impl<'a> MessageCall<'a> {
 
     /// Sends the request. An `error` message from the broker becomes an `Err`, and any other answer is returned.
     pub(crate) async fn send(mut self) -> Result<Answered, CallFailed> {
-        let (brokers, at, how) = (self.brokers, self.at.take(), self.how);
+        let brokers = self.brokers;
+        let at = self.at.take();
+        let how = self.how;
         retry::send(&brokers.config, &mut self, at, how).await
     }
 

@@ -46,7 +46,8 @@ impl Width {
 }
 
 pub(crate) async fn ask_width(brokers: &Arc<Brokers>, names: &Names) -> Result<Width, CallFailed> {
-    let ((tenant_id, namespace, stream), request_id) = (owned(names), next_request_id());
+    let (tenant_id, namespace, stream) = owned(names);
+    let request_id = next_request_id();
     let ask = StreamShards {
         tenant_id,
         namespace,
@@ -57,7 +58,8 @@ pub(crate) async fn ask_width(brokers: &Arc<Brokers>, names: &Names) -> Result<W
     let view = answer!(call.answer().await?, StreamShardsView, request_id)?;
     let shards = view.shards;
     if shards == 0 {
-        let (namespace, stream) = (names.namespace(), names.stream());
+        let namespace = names.namespace();
+        let stream = names.stream();
         let message = format!("the broker does not know the stream {namespace}/{stream}");
         return Err(CallFailed::Refused(
             Failure::new(Code::NotFound, message).into(),
@@ -80,7 +82,8 @@ pub(crate) async fn ask_owners(
     names: &Names,
     kind: ObjectKind,
 ) -> Result<Vec<ShardOwner>, CallFailed> {
-    let ((tenant_id, namespace, name), request_id) = (owned(names), next_request_id());
+    let (tenant_id, namespace, name) = owned(names);
+    let request_id = next_request_id();
     let ask = ShardOwners {
         tenant_id,
         namespace,

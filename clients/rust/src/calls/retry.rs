@@ -106,10 +106,12 @@ pub(super) async fn repeat<R: Request>(
     let waits_until = started + how.patience;
     let deadline = waits_until + config.request_timeout;
     let last_start = deadline - RETRY_TIME_MIN.min(config.request_timeout / 4);
-    let (mut first, mut at) = (Some(first), None);
+    let mut first = Some(first);
+    let mut at = None;
     let mut backoff = Backoff::new(config.reconnect);
     let mut hops = 0;
-    let (mut unanswered, mut unconfirmed) = (None, None);
+    let mut unanswered = None;
+    let mut unconfirmed = None;
     loop {
         let outcome = match first.take() {
             Some(first) => first,

@@ -218,7 +218,8 @@ impl Routes {
         if table.lookup.as_ref().is_some_and(JoinHandle::is_finished) {
             table.finish_lookup().await;
         }
-        let (is_stale, now) = (route.is_stale.load(Relaxed), Instant::now());
+        let is_stale = route.is_stale.load(Relaxed);
+        let now = Instant::now();
         if table.lookup.is_none() && (is_stale || table.refresh_at <= now) {
             let lookup = look_up(Arc::clone(&self.brokers), kind, names.clone());
             table.lookup = Some(tokio::spawn(lookup));
@@ -277,7 +278,8 @@ impl Routes {
             return false;
         }
         *again = Instant::now() + METADATA_TTL;
-        let (brokers, leader) = (Arc::clone(&self.brokers), leader.clone());
+        let brokers = Arc::clone(&self.brokers);
+        let leader = leader.clone();
         tokio::spawn(async move { brokers.to(leader, slot).await });
         true
     }
@@ -308,8 +310,10 @@ impl Lease {
 impl Route {
     /// Creates a route. Until the first leader lookup ends, all requests go to the default (entry) broker.
     fn new() -> Arc<Self> {
-        let (shards, routing) = (1, Routing::Modulo);
-        let (width, by_shard) = (Width::keyed(shards, routing), Vec::new());
+        let shards = 1;
+        let routing = Routing::Modulo;
+        let width = Width::keyed(shards, routing);
+        let by_shard = Vec::new();
         Arc::new(Self {
             table: tokio::sync::Mutex::new(Table {
                 leaders: Arc::new(Leaders { width, by_shard }),

@@ -96,7 +96,8 @@ impl Assignment {
     pub(super) fn hold(self: &Arc<Self>, shard: u32, claim: Duration) -> Option<ShardGuard> {
         let mut state = self.lock();
         state.may_claim(shard).then(|| {
-            let (assignment, job) = (Arc::clone(self), (shard, Instant::now() + claim));
+            let assignment = Arc::clone(self);
+            let job = (shard, Instant::now() + claim);
             state.jobs.push(job);
             ShardGuard { assignment, job }
         })

@@ -125,7 +125,8 @@ fn push(
     settle: Settle,
     outstanding: Outstanding,
 ) -> Settled {
-    let (offset, attempts) = (record.offset, record.attempts);
+    let offset = record.offset;
+    let attempts = record.attempts;
     let (done, settled) = oneshot::channel();
     settler.push(Op {
         claim: Claim { offset, attempts },

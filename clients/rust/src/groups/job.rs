@@ -39,7 +39,8 @@ impl Job {
         shard: Arc<ShardGuard>,
         acks: Arc<Acks>,
     ) -> Self {
-        let (offset, attempts) = (record.offset, record.attempts);
+        let offset = record.offset;
+        let attempts = record.attempts;
         let claim = Claim { offset, attempts };
         let renewal = tokio::spawn(renew(
             Arc::clone(&worker),

@@ -331,7 +331,8 @@ impl Group {
             Repeat::Unapplied
         };
         let sought = self.ask_with(ask, repeat).await?;
-        let (offset, moved) = (sought.offset, sought.moved);
+        let offset = sought.offset;
+        let moved = sought.moved;
         Ok(Position { offset, moved })
     }
 

@@ -47,7 +47,8 @@ impl Poller {
     /// that the shard may be released.
     pub(super) async fn run(mut self) {
         let settler = Arc::new(Settler::default());
-        let (options, shard) = (Arc::clone(&self.options), self.shard);
+        let options = Arc::clone(&self.options);
+        let shard = self.shard;
         let polling = self.poll_on(&settler);
         settler
             .run_during(&options.group, shard, &options.name, polling)

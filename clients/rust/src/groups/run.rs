@@ -92,7 +92,9 @@ impl WorkerOptions {
     where
         F: Future<Output = Result<(), HandlerFailed>> + Send + 'static,
     {
-        let (concurrency, grace, handler) = (self.concurrency, self.grace, Arc::new(handler));
+        let concurrency = self.concurrency;
+        let grace = self.grace;
+        let handler = Arc::new(handler);
         let mut stop = pin!(stop);
         let mut worker = tokio::select! {
             worker = self.for_concurrent_jobs().into_future() => worker?,
@@ -118,7 +120,8 @@ impl WorkerOptions {
                 Err(failed) => break Err(failed),
             };
             for job in jobs {
-                let (handler, record) = (Arc::clone(&handler), GroupRecord::clone(&job));
+                let handler = Arc::clone(&handler);
+                let record = GroupRecord::clone(&job);
                 let task = running.handlers.spawn(async move { handler(record).await });
                 running.jobs.insert(task.id(), job);
             }

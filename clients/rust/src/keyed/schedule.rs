@@ -147,7 +147,8 @@ impl Schedule {
             id: Some(id.into()),
             shard: None,
         };
-        let (inner, how) = (&self.client.inner, How::new(Repeat::Always));
+        let inner = &self.client.inner;
+        let how = How::new(Repeat::Always);
         let added = inner.ask_leader(None, &self.names, ANY_SHARD, ask, how);
         Ok(added.await?.into())
     }
@@ -161,7 +162,8 @@ impl Schedule {
         &self,
         records: impl IntoIterator<Item = Delayed>,
     ) -> Result<Vec<ScheduledRecord>, CallFailed> {
-        let (mut records, mut added) = (records.into_iter(), Vec::new());
+        let mut records = records.into_iter();
+        let mut added = Vec::new();
         loop {
             let mut round = Vec::new();
             for delayed in records.by_ref().take(ADDS_IN_FLIGHT) {

@@ -74,7 +74,8 @@ impl Client {
         }
         let prepared = Prepared::new(records, shard, Purpose::Checked, &target, granted)?;
         if prepared.is_rich() {
-            let (brokers, how) = (&self.inner.brokers, How::new(Repeat::Unapplied));
+            let brokers = &self.inner.brokers;
+            let how = How::new(Repeat::Unapplied);
             let mut request = RecordsIf {
                 brokers,
                 target,

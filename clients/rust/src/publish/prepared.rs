@@ -285,7 +285,9 @@ impl Prepared {
 
     fn json(&self, target: &Names, stamp: Stamp, payloads: &Payloads) -> Bytes {
         let (tenant_id, namespace, stream) = owned(target);
-        let (payloads, key, shard) = (payloads.clone(), self.key.clone(), self.shard);
+        let payloads = payloads.clone();
+        let key = self.key.clone();
+        let shard = self.shard;
         match stamp.producer {
             Some(Producer {
                 id: producer_id,

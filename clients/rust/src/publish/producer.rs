@@ -91,9 +91,11 @@ impl Client {
         &self,
         stream: &str,
     ) -> Result<IdempotentProducer, PublishFailed> {
-        let (target, request_id) = (self.target(stream)?, next_request_id());
+        let target = self.target(stream)?;
+        let request_id = next_request_id();
         // Retrying this request is safe: if an answer is lost, that producer id is simply never used.
-        let (ask, needs) = (ProducerInit { request_id }, Features::IDEMPOTENT_PRODUCER);
+        let ask = ProducerInit { request_id };
+        let needs = Features::IDEMPOTENT_PRODUCER;
         let answer = self.query(ask, needs, "producer_init").await?;
         let keyless_shards = match ask_width(&self.inner.brokers, &target).await {
             Ok(width) if width.spread_keyless => width.shards,
@@ -318,7 +320,8 @@ impl Shard {
         prepared: &Prepared,
         (epoch, sequence): (u32, u64),
     ) -> Result<(), Lost> {
-        let (this, owner) = (Arc::clone(self), Arc::clone(shared));
+        let this = Arc::clone(self);
+        let owner = Arc::clone(shared);
         let answered = move |outcome| this.answered(&owner, epoch, sequence, outcome);
         let waiting = Waiting::Callback(Box::new(answered));
         pipe.submit(reserved, waiting, |request_id, outbox| {
@@ -335,7 +338,8 @@ impl Shard {
         state.due = Some(due);
         if !state.round {
             state.round = true;
-            let (this, shared) = (Arc::clone(self), Arc::clone(shared));
+            let this = Arc::clone(self);
+            let shared = Arc::clone(shared);
             tokio::spawn(async move { this.run_round(&shared).await });
         }
     }

@@ -75,7 +75,8 @@ impl Raw {
     ) -> Result<A::Reply, CallFailed> {
         let inner = &self.client.inner;
         let shard = ask.coordinator(inner.brokers.config.tenant.as_str());
-        let (names, how) = (self.names("", "")?, self.how(repeat, BUSY_WAIT));
+        let names = self.names("", "")?;
+        let how = self.how(repeat, BUSY_WAIT);
         let at = self.broker.clone();
         inner.ask_leader(at, &names, shard, ask, how).await
     }
@@ -138,7 +139,8 @@ impl RawStream {
         repeat: Repeat,
     ) -> Result<A::Reply, CallFailed> {
         let Self { raw, names, .. } = self;
-        let (at, how) = (raw.broker.clone(), raw.how(repeat, Duration::ZERO));
+        let at = raw.broker.clone();
+        let how = raw.how(repeat, Duration::ZERO);
         let inner = &raw.client.inner;
         inner.ask_leader(at, names, shard, ask, how).await
     }

@@ -44,7 +44,8 @@ impl RawStream {
 
     /// Gives up the records of a shard's damaged objects. Needs `stream.manage`.
     pub async fn skip_history(&self, shard: u32) -> Result<HistorySkipped, CallFailed> {
-        let (ask, how) = (HistorySkip { shard }, (Repeat::Unapplied, VERIFY_PATIENCE));
+        let ask = HistorySkip { shard };
+        let how = (Repeat::Unapplied, VERIFY_PATIENCE);
         self.ask_about_history(shard, ask, how).await
     }
 
@@ -62,7 +63,8 @@ impl RawStream {
         (repeat, patience): (Repeat, Duration),
     ) -> Result<A::Reply, CallFailed> {
         let Self { raw, names, .. } = self;
-        let (at, how) = (raw.broker.clone(), raw.how(repeat, patience));
+        let at = raw.broker.clone();
+        let how = raw.how(repeat, patience);
         let inner = &raw.client.inner;
         inner.ask_leader(at, names, shard, ask, how).await
     }

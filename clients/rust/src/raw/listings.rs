@@ -42,7 +42,8 @@ impl Raw {
     ) -> Result<Vec<TransactionListing>, CallFailed> {
         let mut found: Vec<TransactionListing> = Vec::new();
         for shard in 0..TRANSACTION_SHARDS {
-            let (mut after, mut more) = (None, true);
+            let mut after = None;
+            let mut more = true;
             while more && found.len() <= limit {
                 let ask = TransactionList {
                     shard,

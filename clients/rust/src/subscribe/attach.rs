@@ -255,7 +255,8 @@ impl SubscribeRequest {
         let Message::Subscribed(subscribed) = answer else {
             return Err(unexpected(&answer).into());
         };
-        let (id, limit) = (subscribed.subscription_id, brokers.config.request_timeout);
+        let id = subscribed.subscription_id;
+        let limit = brokers.config.request_timeout;
         let frames = link.router.events(id, limit).await?;
         let reset = match start {
             message::Start::Offset(from) => subscribed.reset.map(|reset| (from, reset)),

@@ -283,7 +283,8 @@ impl Subscription {
         self.next = next;
         let start = next.map_or(message::Start::Latest, message::Start::Offset);
         let at = at.and_then(|at| at.parse().ok());
-        let (wish, log) = (Arc::clone(&self.wish), self.log);
+        let wish = Arc::clone(&self.wish);
+        let log = self.log;
         let attaching = tokio::spawn(async move { wish.attach_again(start, log, at).await });
         self.source = Source::Seeking {
             attaching: Attaching(attaching),

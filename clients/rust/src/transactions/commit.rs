@@ -135,7 +135,8 @@ async fn width(inner: &Inner, stream: &Names) -> Result<Option<Width>, Transacti
         Err(failed) if failed.code() == Code::NotFound.name() => return Ok(None),
         width => width.map_err(TransactionFailed::before_commit)?,
     };
-    let (mut widths, now) = (inner.widths.0.lock(), Instant::now());
+    let mut widths = inner.widths.0.lock();
+    let now = Instant::now();
     widths.retain(|_, (_, until)| *until > now);
     widths.insert(stream.clone(), (width, now + METADATA_TTL));
     Ok(Some(width))
@@ -198,7 +199,8 @@ impl Commit<'_> {
             if answer.error != 0 {
                 return Err(TransactionFailed::answered(&answer));
             }
-            let (id, epoch) = (ProducerId(answer.producer), answer.epoch);
+            let id = ProducerId(answer.producer);
+            let epoch = answer.epoch;
             self.session.timeout_ms = Some(self.timeout_ms);
             self.session.stamp = stamp_of(&answer);
             self.session.sequences.clear();
@@ -222,10 +224,12 @@ impl Commit<'_> {
         }
         let deadline = Instant::now() + Duration::from_millis(self.timeout_ms.into());
         let number = self.add(plan, producer).await?;
-        let (mut appends, throttled) = (JoinSet::new(), Arc::new(AtomicBool::new(false)));
+        let mut appends = JoinSet::new();
+        let throttled = Arc::new(AtomicBool::new(false));
         for ((names, shard), batches) in batches {
             let stream = self.raw.stream(names.namespace(), names.stream())?;
-            let (id, shard) = (self.session.id.clone(), *shard);
+            let id = self.session.id.clone();
+            let shard = *shard;
             let throttled = Arc::clone(&throttled);
             appends.spawn(async move {
                 for batch in batches {

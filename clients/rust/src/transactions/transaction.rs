@@ -86,7 +86,8 @@ impl Transaction {
     /// Acknowledges a record that `group` delivered. The commit fails with [`TransactionFailed::ClaimLost`] if the
     /// claim is gone by then. After the commit, drop the [`Job`](crate::Job) or [`Delivery`](crate::Delivery).
     pub fn ack(&self, group: &Group, record: &GroupRecord) -> Result<(), TransactionFailed> {
-        let (offset, attempts) = (record.offset, record.attempts);
+        let offset = record.offset;
+        let attempts = record.attempts;
         self.ack_claim(
             group,
             record.origin,
@@ -110,7 +111,8 @@ impl Transaction {
             return Err(invalid(message.to_owned()));
         }
         if origin.group != group.fingerprint() {
-            let (group, stream) = (group.name(), names.stream());
+            let group = group.name();
+            let stream = names.stream();
             return Err(invalid(format!(
                 "the job is not from group `{group}` of `{stream}`; acknowledge it for the group that delivered it"
             )));
@@ -134,7 +136,8 @@ impl Transaction {
             return Ok(value);
         }
         let client = &self.options.client;
-        let (names, how) = (client.named(cache)?, How::new(Repeat::Always));
+        let names = client.named(cache)?;
+        let how = How::new(Repeat::Always);
         let get = TransactionGet {
             key: key.key.clone(),
         };
@@ -231,7 +234,8 @@ impl Transaction {
         if is_refused || failed.retry() != Retry::Retry || self.attempt >= self.options.attempts {
             return Err(failed);
         }
-        let (mut backoff, elapsed) = (self.backoff.clone(), self.first_began.elapsed());
+        let mut backoff = self.backoff.clone();
+        let elapsed = self.first_began.elapsed();
         let Some(wait) = backoff.next(elapsed, Duration::ZERO, backoff::random()) else {
             return Err(failed);
         };

@@ -42,7 +42,8 @@ impl WorkerOptions {
         let transact = move |job: GroupRecord| {
             let shared = Arc::clone(&shared);
             async move {
-                let ((group, handler), job) = (&*shared, &job);
+                let (group, handler) = &*shared;
+                let job = &job;
                 let body = |txn: Transaction| async move {
                     txn.ack(group, job)?;
                     let handled = handler(txn, job.clone()).await;
@@ -75,10 +76,12 @@ impl WorkerOptions {
     {
         self.handler_acks = true;
         let ids = &transactions.client.inner.transactional_ids;
-        let (pool, timeout_ms) = (ids.pool(&transactions.id), millis_u32(transactions.timeout));
+        let pool = ids.pool(&transactions.id);
+        let timeout_ms = millis_u32(transactions.timeout);
         pool.set_refusal(timeout_ms, None);
         let handler = move |record| {
-            let (handled, pool) = (handler(record), Arc::clone(&pool));
+            let handled = handler(record);
+            let pool = Arc::clone(&pool);
             async move {
                 handled
                     .await

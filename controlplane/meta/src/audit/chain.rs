@@ -149,7 +149,8 @@ impl AuditItem {
     #[must_use]
     pub fn of_tenant(entry: &Entry) -> Option<Self> {
         let audit = entry.audit.as_ref()?;
-        let (link, tenant) = (audit.tenant.as_ref()?, entry.event.tenant_id()?);
+        let link = audit.tenant.as_ref()?;
+        let tenant = entry.event.tenant_id()?;
         Some(Self::new(entry, &audit.row, link, Some(tenant)))
     }
 

@@ -184,7 +184,8 @@ fn earlier(before: &Catalogue, event: &Event) -> Option<Value> {
         Event::TenantDeleted { .. } | Event::TenantInitialized { .. } => Some(summary(entry)),
         Event::NamespaceDeleted { namespace, .. } => {
             let space = entry.namespaces.get(namespace)?;
-            let (streams, caches) = (space.streams.len(), space.caches.len());
+            let streams = space.streams.len();
+            let caches = space.caches.len();
             Some(serde_json::json!({
                 "display_name": space.display_name, "streams": streams, "caches": caches,
             }))

@@ -29,7 +29,8 @@ impl Catalogue {
     }
 
     pub(super) fn start_moves(&self, copies_max: usize) -> Option<Event> {
-        let (cluster, status) = (&self.cluster, self.cluster.status);
+        let cluster = &self.cluster;
+        let status = self.cluster.status;
         if status.paused || cluster.check_may_move().is_err() {
             return None;
         }
@@ -120,7 +121,8 @@ impl<'a> Balancer<'a> {
         wanted: impl Fn(&ResourceId) -> bool,
         rule: fn(&Self, &Assignment) -> Option<Move>,
     ) {
-        let (cluster, planned) = (self.cluster, self.moves.iter());
+        let cluster = self.cluster;
+        let planned = self.moves.iter();
         let planned: BTreeMap<_, _> = planned
             .map(|&(resource, index, step)| ((resource, index), step))
             .collect();
@@ -213,10 +215,8 @@ impl<'a> Balancer<'a> {
         }
         let gains = shard.replicas.iter().filter_map(|&from| {
             let to = self.best_spare(shard, from)?;
-            let (before, after) = (
-                self.zone_mates(shard, from, from),
-                self.zone_mates(shard, from, to),
-            );
+            let before = self.zone_mates(shard, from, from);
+            let after = self.zone_mates(shard, from, to);
             let excess = self.weight(from).saturating_sub(self.weight(to));
             // Loads that differ by at most a tenth count as even, so that growing shards do not move back and forth.
             let is_uneven =

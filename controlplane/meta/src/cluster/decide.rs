@@ -184,7 +184,8 @@ impl From<ClusterConflict> for Refused {
 
 impl Catalogue {
     pub(crate) fn decide_cluster(&self, command: &ClusterCommand) -> Result<Decision, Refused> {
-        let (cluster, status) = (&self.cluster, self.cluster.status);
+        let cluster = &self.cluster;
+        let status = self.cluster.status;
         let event = match command {
             ClusterCommand::Observing(observed, command) => {
                 return self.observing(observed).decide_cluster(command);

@@ -72,10 +72,8 @@ impl Catalogue {
         name: &NodeId,
     ) -> Result<Vec<Assigned>, Refused> {
         let cluster = &self.cluster;
-        let (shard, to) = (
-            cluster.find_shard(resource, index)?,
-            cluster.find_broker(name)?,
-        );
+        let shard = cluster.find_shard(resource, index)?;
+        let to = cluster.find_broker(name)?;
         cluster.check_may_move()?;
         if shard.moving.is_some() || !shard.joining.is_empty() {
             return Err(ClusterConflict::AlreadyMoving.into());

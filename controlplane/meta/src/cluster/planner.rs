@@ -96,7 +96,8 @@ pub(super) fn plan(cluster: &Cluster, demands: impl IntoIterator<Item = Demand>)
         own: Loads::default(),
         incoming: cluster.observing.incoming.clone(),
     };
-    let (mut assigned, mut count) = (Vec::new(), 0);
+    let mut assigned = Vec::new();
+    let mut count = 0;
     for demand in demands {
         if !cluster.is_formed() || count >= ASSIGNMENTS_PER_EVENT {
             break;

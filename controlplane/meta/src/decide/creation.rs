@@ -23,7 +23,8 @@ impl Creation<'_> {
         space: &NamespaceEntry,
         specs: &[StreamSpec],
     ) -> (Vec<Arc<StreamRecord>>, Vec<String>) {
-        let (mut new, mut differing) = (Vec::new(), Vec::new());
+        let mut new = Vec::new();
+        let mut differing = Vec::new();
         for spec in specs {
             match space.streams.get(spec.stream.as_ref()) {
                 None => new.push(Arc::new(self.stream(spec))),
@@ -40,7 +41,8 @@ impl Creation<'_> {
         space: &NamespaceEntry,
         specs: &[CacheSpec],
     ) -> (Vec<Arc<CacheRecord>>, Vec<String>) {
-        let (mut new, mut differing) = (Vec::new(), Vec::new());
+        let mut new = Vec::new();
+        let mut differing = Vec::new();
         for spec in specs {
             let mut wanted = self.cache(spec);
             match space.caches.get(spec.cache.as_ref()) {

@@ -71,7 +71,8 @@ impl Catalogue {
                 if let Some(tenant) = tenant_id {
                     self.find_tenant(tenant.as_ref())?;
                 }
-                let (tenant_id, records) = (tenant_id.clone(), records.clone());
+                let tenant_id = tenant_id.clone();
+                let records = records.clone();
                 Ok(Decision::Change(Event::Audited { tenant_id, records }))
             }
             other => self.decide_service(other),
@@ -92,7 +93,8 @@ impl Catalogue {
                 ISSUERS_PER_TENANT_MAX,
             )?;
         }
-        let (tenant_id, issuer) = (tenant.clone(), issuer.clone());
+        let tenant_id = tenant.clone();
+        let issuer = issuer.clone();
         Ok(Decision::Change(Event::IssuerSet { tenant_id, issuer }))
     }
 
@@ -219,7 +221,8 @@ impl Catalogue {
         if entry.quotas.get(scope).is_none() {
             return Err(Missing::new(Kind::Quota, &scope.to_string()).into());
         }
-        let (tenant_id, scope) = (tenant.clone(), scope.clone());
+        let tenant_id = tenant.clone();
+        let scope = scope.clone();
         Ok(Decision::Change(Event::QuotaRemoved { tenant_id, scope }))
     }
 }

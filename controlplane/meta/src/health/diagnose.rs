@@ -86,7 +86,8 @@ impl ClusterHealth {
     /// The problems of a broker's machine, by its own report and those of the others.
     #[must_use]
     pub fn host_problems(&self, broker: &BrokerRecord) -> Vec<HostProblem> {
-        let (cluster, faults) = (self.catalogue.cluster(), self.faults(broker.id));
+        let cluster = self.catalogue.cluster();
+        let faults = self.faults(broker.id);
         let names = |ids: &BTreeSet<BrokerId>| ids.iter().map(|id| cluster.label(*id)).collect();
         let mut problems = Vec::new();
         // On a slow link, ports can seem closed.

@@ -48,7 +48,8 @@ impl ClusterHealth {
 
     /// Takes a newer catalogue, and drops the reports of brokers that are down.
     pub fn follow(&mut self, catalogue: &Catalogue) {
-        let (old, new) = (self.catalogue.cluster(), catalogue.cluster());
+        let old = self.catalogue.cluster();
+        let new = catalogue.cluster();
         for (resource, placement) in new.changed_since(old) {
             let Some(placement) = placement else {
                 self.assigned_at.remove(resource);

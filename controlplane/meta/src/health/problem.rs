@@ -148,7 +148,8 @@ impl Subject<'_> {
 
     /// Describes the problem with a copy that is not up to date.
     pub(super) fn copy(self, copy: CopyReport) -> Problem {
-        let (name, leader) = (self.name(copy.broker), self.name(self.shard.leader));
+        let name = self.name(copy.broker);
+        let leader = self.name(self.shard.leader);
         let report = self.health.report(self.shard.leader);
         match copy.state {
             CopyState::Down => Problem::new(

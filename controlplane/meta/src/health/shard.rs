@@ -148,7 +148,8 @@ impl Subject<'_> {
         health: &ShardHealth,
         covering: Option<Covering<'_>>,
     ) -> Option<(ShardState, Problem)> {
-        let (cluster, shard) = (self.health.catalogue.cluster(), self.shard);
+        let cluster = self.health.catalogue.cluster();
+        let shard = self.shard;
         if !cluster.is_live(shard.leader) || !cluster.has_majority(&shard.replicas) {
             return Some((ShardState::Unavailable, self.no_majority()));
         }
@@ -219,7 +220,8 @@ impl Subject<'_> {
     }
 
     fn stuck_destination(self, health: &ShardHealth) -> Option<Problem> {
-        let (replicas, joining) = (&self.shard.replicas, &self.shard.joining);
+        let replicas = &self.shard.replicas;
+        let joining = &self.shard.joining;
         let leaves = |id| replicas.contains(&id) && !joining.contains(&id);
         let newcomers = health.copies.len() - replicas.len();
         // If the change removes more working copies than it adds, it also waits for the members that stay.

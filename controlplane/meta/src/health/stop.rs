@@ -99,10 +99,12 @@ impl ClusterHealth {
 impl Subject<'_> {
     /// Explains why the other replicas could not serve the shard without `broker`.
     fn needs(self, broker: BrokerId, health: ShardHealth) -> Option<Problem> {
-        let (replicas, name) = (&self.shard.replicas, self.name(broker));
+        let replicas = &self.shard.replicas;
+        let name = self.name(broker);
         if replicas.len() < 3 {
             if self.shard.moving.is_some() || !self.shard.joining.is_empty() {
-                let (reason, advice) = ("the copies are changing", "wait");
+                let reason = "the copies are changing";
+                let advice = "wait";
                 return Some(
                     health
                         .stuck

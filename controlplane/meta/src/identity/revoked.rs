@@ -138,7 +138,8 @@ impl Revocations {
         {
             record.not_before_ms = held.not_before_ms;
         }
-        let (at, not_before) = (record.at_ms, record.not_before_ms);
+        let at = record.at_ms;
+        let not_before = record.not_before_ms;
         self.prune(at);
         if record.kind == RevokedKind::Tenant {
             self.keep_where(|held| held.not_before_ms > not_before);

@@ -114,7 +114,8 @@ impl Sessions {
 
     pub(crate) fn open(&mut self, session: SessionRecord) {
         self.end(&session.session_id);
-        let (principal, id) = (&session.principal_id, session.session_id.clone());
+        let principal = &session.principal_id;
+        let id = session.session_id.clone();
         if self.of_principal.contains(principal) {
             self.of_principal.change(principal, |ids| {
                 ids.insert(id.clone());

@@ -82,7 +82,8 @@ impl Index {
             next_after: None,
             head,
         };
-        let (mut done, mut read) = (0, 0);
+        let mut done = 0;
+        let mut read = 0;
         while let Some(next) = at.get(done).copied() {
             let looked_at = asked.after + done as u64;
             if page.items.len() == asked.limit || read >= AUDIT_ENTRIES_READ {

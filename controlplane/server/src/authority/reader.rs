@@ -30,7 +30,8 @@ pub(super) enum Ask {
 /// Answers queries until all senders are dropped.
 pub(super) fn run(ledger: &dyn Ledger, mut asked: mpsc::Receiver<Ask>) {
     while let Some(first) = asked.blocking_recv() {
-        let (mut confirms, mut reads) = (Vec::new(), Vec::new());
+        let mut confirms = Vec::new();
+        let mut reads = Vec::new();
         let mut next = Some(first);
         while let Some(ask) = next {
             match ask {

@@ -120,7 +120,8 @@ pub(super) fn keep_snapshot(ledger: &dyn Ledger, catalogue: &Catalogue, vault: &
 /// Builds the records that mark a ledger as restored from a backup. The control plane then fetches newer shard
 /// assignments from the brokers, if it has any. It also gives up the history store, which the original may still use.
 pub(crate) fn mark_restored(ledger: &dyn Ledger) -> Result<Vec<Bytes>, StartFailed> {
-    let (mut catalogue, now) = (replay(ledger)?.0, crate::clock::now());
+    let mut catalogue = replay(ledger)?.0;
+    let now = crate::clock::now();
     let seen = Position {
         revision: catalogue.revision().next(),
         ..catalogue.position()

@@ -105,7 +105,8 @@ impl Writer {
         let mut moved = self.ledger.watch();
         // Pick up records that were appended since the replay.
         moved.mark_changed();
-        let (mut snapshot_at, mut snapshots) = (self.staged.revision(), None::<JoinHandle<()>>);
+        let mut snapshot_at = self.staged.revision();
+        let mut snapshots = None::<JoinHandle<()>>;
         loop {
             let is_due =
                 self.staged.revision().0 / SNAPSHOT_ENTRIES > snapshot_at.0 / SNAPSHOT_ENTRIES;
@@ -142,7 +143,8 @@ impl Writer {
 
     /// Saves a snapshot and trims the ledger on a separate thread, so that writes continue.
     fn snapshot(&self) -> Option<JoinHandle<()>> {
-        let (ledger, catalogue) = (Arc::clone(&self.ledger), self.staged.clone());
+        let ledger = Arc::clone(&self.ledger);
+        let catalogue = self.staged.clone();
         let vault = self.vault.read().clone();
         super::thread("felix-snapshot", move || {
             record::keep_snapshot(&**ledger, &catalogue, &vault)
@@ -203,7 +205,9 @@ impl Writer {
         mut jobs: VecDeque<Job>,
         waiting: &mut mpsc::Receiver<Job>,
     ) -> (Vec<Decided>, Vec<Bytes>) {
-        let (mut decided, mut records, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let mut decided = Vec::new();
+        let mut records = Vec::new();
+        let mut bytes = 0;
         let mut next = jobs.pop_front();
         while let Some(mut job) = next {
             job.command.date(now());
@@ -299,7 +303,8 @@ impl Writer {
     }
 
     fn answer(&self, decided: Vec<Decided>) {
-        let (mut answers, mut changed) = (Vec::new(), Vec::new());
+        let mut answers = Vec::new();
+        let mut changed = Vec::new();
         for Decided { job, outcome } in decided {
             let answer = match outcome {
                 Ok(Some(staged)) => {

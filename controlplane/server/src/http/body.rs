@@ -71,7 +71,8 @@ impl Raw {
     pub(crate) fn read_secret<T: DeserializeOwned>(&self) -> Result<T, Refusal> {
         self.must_be_no_array()?;
         serde_json::from_slice(&self.0).map_err(|error| {
-            let (line, column) = (error.line(), error.column());
+            let line = error.line();
+            let column = error.column();
             let message = format!(
                 "the body cannot be read, or a field is missing or unknown: line {line}, column {column}"
             );

@@ -115,10 +115,8 @@ pub(super) fn has_bootstrap_token(app: &App, headers: &HeaderMap) -> bool {
 /// Compares the digests of a presented token and the secret in constant time, so that timing reveals neither the
 /// secret's length nor where the two differ.
 fn is_same(presented: &[u8], secret: &Secret) -> bool {
-    let (a, b) = (
-        Sha256::digest(presented),
-        Sha256::digest(secret.0.as_bytes()),
-    );
+    let a = Sha256::digest(presented);
+    let b = Sha256::digest(secret.0.as_bytes());
     let difference = a.iter().zip(b.iter()).fold(0, |sum, (a, b)| sum | (a ^ b));
     difference == 0 && !secret.is_empty()
 }

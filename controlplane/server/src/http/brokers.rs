@@ -229,7 +229,8 @@ pub(super) fn with_disk<'a>(
 }
 
 fn item(app: &App, health: &ClusterHealth, broker: &BrokerRecord) -> Value {
-    let (cluster, report) = (health.catalogue().cluster(), health.report(broker.id));
+    let cluster = health.catalogue().cluster();
+    let report = health.report(broker.id);
     let reasons = [
         (!broker.is_live()).then_some("down"),
         (broker.state == BrokerState::Lost).then_some("lost"),

@@ -71,7 +71,8 @@ pub(crate) async fn finalize_one(
 ) -> Result<Json<Value>, Refusal> {
     let dry_run = admit(&app, &credentials, options).await?;
     let before = app.authority.catalogue();
-    let (cluster, wanted) = (before.cluster(), BTreeSet::from([feature.clone()]));
+    let cluster = before.cluster();
+    let wanted = BTreeSet::from([feature.clone()]);
     let enabled = enable(&app, &wanted, dry_run).await?;
     Ok(Json(json!({
         "feature": feature, "dry_run": dry_run, "enabled": enabled.contains(&feature),

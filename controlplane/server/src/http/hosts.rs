@@ -109,7 +109,8 @@ pub(super) async fn audit(
         first_ms: now(),
         last_ms: now(),
     };
-    let (tenant_id, records) = (None, vec![record]);
+    let tenant_id = None;
+    let records = vec![record];
     let command = Command::Audited { tenant_id, records };
     app.authority.submit(command).await?;
     Ok(())

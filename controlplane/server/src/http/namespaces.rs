@@ -115,7 +115,8 @@ pub(crate) async fn delete(
         namespace: &namespace,
     };
     caller.must(Action::NamespaceManage, &resource)?;
-    let (tenant_id, namespace_name) = (name("tenant_id", &tenant)?, name("namespace", &namespace)?);
+    let tenant_id = name("tenant_id", &tenant)?;
+    let namespace_name = name("namespace", &namespace)?;
     let command = Command::DeleteNamespace(tenant_id, namespace_name);
     match app.authority.submit(command).await {
         Ok(_) => Ok(StatusCode::NO_CONTENT),

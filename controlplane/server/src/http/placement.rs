@@ -62,9 +62,12 @@ pub(crate) async fn replication(
         .must(Action::NodeView, &Resource::Cluster)?;
     let Query(filter) = filter.map_err(|error| Refusal::invalid(error.body_text()))?;
     let health = app.health();
-    let (cluster, mut count, mut items) = (health.catalogue().cluster(), 0, Vec::new());
+    let cluster = health.catalogue().cluster();
+    let mut count = 0;
+    let mut items = Vec::new();
     for (resource, index, shard, judged) in health.shards() {
-        let (current, desired) = (current_copies(&health, shard, &judged), judged.wanted);
+        let current = current_copies(&health, shard, &judged);
+        let desired = judged.wanted;
         count += u64::from(current < desired);
         if current < desired || !filter.under_replicated {
             let down = shard.replicas.iter().filter(|id| !cluster.is_live(**id));

@@ -61,7 +61,8 @@ pub(crate) async fn list(
         None => entry.sessions.iter().collect(),
     };
     sessions.retain(|it| window.follows_cursor(&it.session_id) && may_see(&caller, &tenant, it));
-    let (mut chunks, mut items) = (sessions.chunks(REFRESHES_PER_CHANGE), Vec::new());
+    let mut chunks = sessions.chunks(REFRESHES_PER_CHANGE);
+    let mut items = Vec::new();
     while items.len() <= window.limit
         && let Some(chunk) = chunks.next()
     {

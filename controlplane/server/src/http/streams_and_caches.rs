@@ -64,7 +64,8 @@ impl FromRequestParts<App> for Call {
 
 impl Call {
     pub(super) fn list(&self, kind: Kind, paging: &Paging) -> Result<Json<Page<Record>>, Refusal> {
-        let (tenant, namespace) = (self.path.tenant_id.as_str(), self.path.namespace.as_str());
+        let tenant = self.path.tenant_id.as_str();
+        let namespace = self.path.namespace.as_str();
         let caller = self.app.caller_of(&self.credentials, tenant)?;
         if !kind.is_visible(&caller, (tenant, namespace), NamePattern::Any) {
             return Err(kind.refusal());
@@ -150,7 +151,8 @@ impl Call {
             body.read().ok().as_ref().and_then(kafka_operation),
         )?;
         let tenant = name("tenant_id", &self.path.tenant_id)?;
-        let (namespace, own) = (name("namespace", &self.path.namespace)?, &self.path.name);
+        let namespace = name("namespace", &self.path.namespace)?;
+        let own = &self.path.name;
         let command = match kind {
             Kind::Stream => {
                 Command::UpdateStream(tenant, namespace, name("stream", own)?, body.read()?)
@@ -175,7 +177,8 @@ impl Call {
             .caller_of(&self.credentials, &self.path.tenant_id)?;
         self.must_manage(&caller, kind, Some(Action::KafkaDelete))?;
         let tenant = name("tenant_id", &self.path.tenant_id)?;
-        let (namespace, own) = (name("namespace", &self.path.namespace)?, &self.path.name);
+        let namespace = name("namespace", &self.path.namespace)?;
+        let own = &self.path.name;
         let command = match kind {
             Kind::Stream => Command::DeleteStream(tenant, namespace, name("stream", own)?),
             Kind::Cache => Command::DeleteCache(tenant, namespace, name("cache", own)?),
@@ -207,7 +210,8 @@ impl Call {
     }
 
     fn resource<'a>(&'a self, kind: Kind, name: &'a str) -> Resource<'a> {
-        let (tenant, namespace) = (self.path.tenant_id.as_str(), self.path.namespace.as_str());
+        let tenant = self.path.tenant_id.as_str();
+        let namespace = self.path.namespace.as_str();
         match kind {
             Kind::Stream => Resource::Stream {
                 tenant,
@@ -224,8 +228,9 @@ impl Call {
 
     fn find(&self, kind: Kind) -> Result<Record, Missing> {
         let catalogue = self.app.authority.catalogue();
-        let (tenant, namespace, name) =
-            (&self.path.tenant_id, &self.path.namespace, &self.path.name);
+        let tenant = &self.path.tenant_id;
+        let namespace = &self.path.namespace;
+        let name = &self.path.name;
         Ok(match kind {
             Kind::Stream => {
                 Record::Stream(Arc::clone(catalogue.find_stream(tenant, namespace, name)?))
@@ -249,8 +254,9 @@ impl Call {
 
     /// Suggests names similar to the one in the path, among those that the caller may see.
     fn close(&self, kind: Kind, caller: &Caller) -> Vec<String> {
-        let (tenant, namespace, name) =
-            (&self.path.tenant_id, &self.path.namespace, &self.path.name);
+        let tenant = &self.path.tenant_id;
+        let namespace = &self.path.namespace;
+        let name = &self.path.name;
         let catalogue = self.app.authority.catalogue();
         let visible = |name: &str| self.may_see(kind, caller, name);
         match kind {
@@ -268,7 +274,8 @@ impl Kind {
         (tenant, namespace): (&str, &str),
         name: NamePattern,
     ) -> bool {
-        let (tenant, namespace) = (tenant.into(), NamePattern::Exact(namespace.into()));
+        let tenant = tenant.into();
+        let namespace = NamePattern::Exact(namespace.into());
         let (object, families): (_, &[&str]) = match self {
             Self::Stream => (
                 Object::Stream {

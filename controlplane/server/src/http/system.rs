@@ -118,10 +118,8 @@ pub(crate) async fn backup_archive(
     if has_roles || !caller.may(Action::TenantManage, &Resource::Cluster) {
         caller.must(Action::BackupCreate, &Resource::Cluster)?;
     }
-    let (principal, from) = (
-        caller.principal().subject.to_string(),
-        peer.ip().to_canonical(),
-    );
+    let principal = caller.principal().subject.to_string();
+    let from = peer.ip().to_canonical();
     super::hosts::audit(
         &app,
         ("downloaded", "the ledger".into()),

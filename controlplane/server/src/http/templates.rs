@@ -170,7 +170,8 @@ fn must_use(
     streams: &[StreamSpec],
     caches: &[CacheSpec],
 ) -> Result<(), Refusal> {
-    let (tenant, namespace) = (record.tenant_id.as_ref(), record.namespace.as_ref());
+    let tenant = record.tenant_id.as_ref();
+    let namespace = record.namespace.as_ref();
     let any = |actions: &[Action], resource: &Resource<'_>| {
         actions.iter().any(|action| caller.may(*action, resource))
     };
@@ -237,7 +238,8 @@ fn answer(
     };
     let gone =
         || Refusal::not_found("a stream or cache of the room was deleted during this request");
-    let (tenant, namespace) = (record.tenant_id.as_ref(), record.namespace.as_ref());
+    let tenant = record.tenant_id.as_ref();
+    let namespace = record.namespace.as_ref();
     let catalogue = app.authority.catalogue();
     let mut answer = ResourcesAnswer::default();
     for spec in streams {

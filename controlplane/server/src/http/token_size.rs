@@ -23,9 +23,11 @@ pub(super) fn check(app: &App, tenant: &TenantId, new: &felix_meta::Policy) -> R
         return Ok(());
     };
     // Index the tenant once, because a role can have thousands of holders.
-    let (mut roles, mut holders) = (Index::new(), Index::new());
+    let mut roles = Index::new();
+    let mut holders = Index::new();
     for one in entry.groupings.iter() {
-        let (user, role) = (one.user.as_str(), one.role.as_str());
+        let user = one.user.as_str();
+        let role = one.role.as_str();
         roles.entry(user).or_default().push(role);
         holders.entry(role).or_default().push(user);
     }
@@ -38,7 +40,8 @@ pub(super) fn check(app: &App, tenant: &TenantId, new: &felix_meta::Policy) -> R
         });
     }
     for holder in reachable(&new.subject, &holders) {
-        let (mut own_roles, mut own_rules) = (Vec::new(), Vec::new());
+        let mut own_roles = Vec::new();
+        let mut own_rules = Vec::new();
         for user in reachable(holder, &roles) {
             let assigned = roles.get(user).into_iter().flatten().copied();
             own_roles.extend(assigned.map(|role| Grouping { user, role }));
@@ -70,7 +73,8 @@ pub(super) fn check(app: &App, tenant: &TenantId, new: &felix_meta::Policy) -> R
 
 /// Returns `start`, and every name that the links lead to from there.
 fn reachable<'a>(start: &'a str, links: &Index<'a, &'a str>) -> BTreeSet<&'a str> {
-    let (mut found, mut pending) = (BTreeSet::new(), vec![start]);
+    let mut found = BTreeSet::new();
+    let mut pending = vec![start];
     while let Some(next) = pending.pop() {
         if found.insert(next) {
             pending.extend(links.get(next).into_iter().flatten().copied());

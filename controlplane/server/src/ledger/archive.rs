@@ -170,7 +170,8 @@ pub(super) fn pack(items: &[Bytes]) -> io::Result<Vec<u8>> {
 
 /// Undoes [`pack`].
 pub(super) fn unpack(packed: &[u8]) -> io::Result<Vec<Bytes>> {
-    let (mut rest, mut items) = (Bytes::from(zstd::decode_all(packed)?), Vec::new());
+    let mut rest = Bytes::from(zstd::decode_all(packed)?);
+    let mut items = Vec::new();
     while !rest.is_empty() {
         let length = rest.try_get_u32().ok().map(|length| length as usize);
         let length = length

@@ -251,7 +251,8 @@ pub(crate) fn a_writer_from_before_a_trim_loses_the_race(stand: &dyn Stand) {
     if !stand.several() {
         return;
     }
-    let (ledger, other) = (stand.open(), stand.open());
+    let ledger = stand.open();
+    let other = stand.open();
     append(&*ledger, 0, &["a"]);
     other.confirm().unwrap();
     append(&*ledger, 1, &["b"; 3000]);
@@ -356,7 +357,8 @@ pub(crate) fn exactly_one_of_two_competing_appends_wins(stand: &dyn Stand) {
     for round in 0..20 {
         let start = Arc::new(Barrier::new(2));
         let threads = [&one, &other].map(|ledger| {
-            let (ledger, start) = (Arc::clone(ledger), Arc::clone(&start));
+            let ledger = Arc::clone(ledger);
+            let start = Arc::clone(&start);
             std::thread::spawn(move || {
                 start.wait();
                 // Both writers append the same bytes, so the ledger cannot identify the winner by content.

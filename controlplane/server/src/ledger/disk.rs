@@ -178,7 +178,8 @@ impl Ledger for DiskLedger {
     }
 
     fn keep_snapshot(&self, at: Revision, state: &[u8]) -> Result<(), ReadFailed> {
-        let (disk, file) = (&*self.disk, &self.snapshot_file);
+        let disk = &*self.disk;
+        let file = &self.snapshot_file;
         snapshot_file::write(disk, file, (at, state), self.revision())
     }
 

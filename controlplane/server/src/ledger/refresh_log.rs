@@ -69,7 +69,9 @@ impl RefreshLog {
 
     fn replay(&mut self) -> Result<(), Box<dyn std::error::Error>> {
         let log = self.log()?;
-        let (reader, mut at, end) = (log.reader(), log.start(), log.end());
+        let reader = log.reader();
+        let mut at = log.start();
+        let end = log.end();
         while at < end {
             let batches = reader.read(at, REPLAY_BYTES, end)?.batches;
             if batches.is_empty() {

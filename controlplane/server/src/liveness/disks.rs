@@ -35,7 +35,8 @@ impl Disks {
     /// an eighth, so that small changes do not trigger a new placement check.
     pub(super) fn room_mib(&self, id: BrokerId) -> Option<u64> {
         let disk = self.get(id)?;
-        let (free, total) = (disk.free_bytes >> 20, disk.total_bytes >> 20);
+        let free = disk.free_bytes >> 20;
+        let total = disk.total_bytes >> 20;
         // A broker reserves this much space for its internal writes.
         let reserve = (total / 50).clamp(64, 1024).min(total / 4);
         let room = free.saturating_sub(reserve);

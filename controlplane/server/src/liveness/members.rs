@@ -16,7 +16,8 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) async fn reachable_members(core: &Arc<Core>) -> BTreeSet<u64> {
     let mut probes = JoinSet::new();
     for listed in core.members() {
-        let (core, member) = (Arc::clone(core), listed.member);
+        let core = Arc::clone(core);
+        let member = listed.member;
         probes.spawn(async move {
             if member == core.member() {
                 return Some(member);

@@ -91,7 +91,8 @@ impl Heartbeats {
 
     /// Returns each live broker's free space, progress and impairment, for placement decisions.
     pub fn observed(&self, instance: &impl Instance) -> Observed {
-        let (health, mut observed) = (self.reports.health(instance), Observed::default());
+        let health = self.reports.health(instance);
+        let mut observed = Observed::default();
         let brokers = health.catalogue().cluster().brokers();
         for broker in brokers.filter(|broker| broker.is_live()) {
             let full = health.is_full(broker.id).then_some(0);

@@ -17,7 +17,8 @@ const HOLD: Duration = Duration::from_secs(10 * 60);
 
 /// Runs until it is dropped.
 pub(crate) async fn follow_brokers(authority: &Authority, heartbeats: &Heartbeats) {
-    let (mut chosen, mut reported_at) = (None, uptime());
+    let mut chosen = None;
+    let mut reported_at = uptime();
     loop {
         sleep(REPORT_ROUND).await;
         let brokers = authority.catalogue().cluster().brokers().count();

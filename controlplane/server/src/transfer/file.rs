@@ -202,7 +202,8 @@ impl Reading {
 
     /// Reads the next page of records.
     pub(super) fn page(&mut self) -> Result<Vec<Bytes>, TransferFailed> {
-        let (mut page, mut bytes) = (Vec::new(), 0);
+        let mut page = Vec::new();
+        let mut bytes = 0;
         while self.left > 0 && bytes < REPLAY_BYTES {
             let record = self.record()?;
             bytes += record.len();

@@ -137,7 +137,8 @@ fn to_rule(ctx: &Ctx, creation: &AclCreation) -> Result<Policy, &'static str> {
         principal: creation.principal.as_str().to_owned(),
         operation: creation.operation,
     };
-    let (tenant, topics) = (ctx.who.tenant(), ctx.topics());
+    let tenant = ctx.who.tenant();
+    let topics = ctx.topics();
     let place = |name: &str| match topics.named(name).filter(|_| acl.pattern == LITERAL) {
         Some(topic) => Some(NewStream {
             namespace: topic.stream.namespace.clone(),

@@ -71,7 +71,8 @@ impl Fetched {
 /// [`Unreadable`] if the request is malformed.
 pub(super) fn begin(ctx: &Arc<Ctx>, call: Call) -> Result<Work<Answer>, Unreadable> {
     let request = Request::read(call.head.version, call.body)?;
-    let (ctx, head) = (Arc::clone(ctx), call.head);
+    let ctx = Arc::clone(ctx);
+    let head = call.head;
     Ok(Box::pin(async move { serve(&ctx, &head, request).await }))
 }
 

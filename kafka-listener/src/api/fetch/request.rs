@@ -56,7 +56,9 @@ impl Request {
             // Skip `replica_id`, which only Kafka's followers use.
             reader.i32()?;
         }
-        let (max_wait_ms, min_bytes, max_bytes) = (reader.i32()?, reader.i32()?, reader.i32()?);
+        let max_wait_ms = reader.i32()?;
+        let min_bytes = reader.i32()?;
+        let max_bytes = reader.i32()?;
         let committed = reader.i8()? == 1;
         let (session_id, session_epoch) = if version >= 7 {
             (reader.i32()?, reader.i32()?)

@@ -54,7 +54,8 @@ pub(in super::super) async fn answer(
     if head.version >= SEVERAL_FROM {
         let mut named = HashSet::new();
         let work = request.groups.into_iter().map(|group| {
-            let (ctx, stable) = (Arc::clone(&ctx), request.require_stable);
+            let ctx = Arc::clone(&ctx);
+            let stable = request.require_stable;
             let is_first = named.insert(group.group_id.clone());
             async move {
                 if is_first {

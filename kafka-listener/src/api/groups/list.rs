@@ -23,7 +23,8 @@ pub(in super::super) async fn answer(
     let (Ok(states), Ok(types)) = (states, types) else {
         return refused(INVALID_REQUEST);
     };
-    let (ask, mut listed) = (KafkaList { states, types }, Vec::new());
+    let ask = KafkaList { states, types };
+    let mut listed = Vec::new();
     let coordinators = ctx.routes().own_coordinators();
     for broker in coordinators {
         match call_at(&ctx, broker, ask.clone(), Duration::ZERO).await {

@@ -44,7 +44,8 @@ pub(super) async fn rewind_to_cut(
     committed: &mut [(i32, CommittedShard)],
 ) {
     let needs_rewind = ctx.needs_rewind.load(Ordering::Relaxed);
-    let (mut positions, mut asked) = (Vec::new(), Vec::new());
+    let mut positions = Vec::new();
+    let mut asked = Vec::new();
     for (partition, position) in committed {
         let own = i32::try_from(position.generation)
             .ok()

@@ -92,7 +92,8 @@ type Sent = Result<Underway, Done>;
 /// [`Unreadable`] if the request is malformed.
 pub(super) fn begin(ctx: &Arc<Ctx>, call: Call) -> Result<Work<Answer>, Unreadable> {
     let request = Request::read(call.head.version, call.body)?;
-    let (ctx, head) = (Arc::clone(ctx), call.head);
+    let ctx = Arc::clone(ctx);
+    let head = call.head;
     Ok(Box::pin(async move {
         let longest = Duration::from_millis(u64::try_from(request.timeout_ms).unwrap_or(0));
         let deadline = Instant::now() + longest.clamp(TIMEOUTS.0, TIMEOUTS.1);
@@ -278,7 +279,8 @@ async fn put_underway(
 ) -> Sent {
     let shard = partition.index.unsigned_abs();
     let leader = ctx.route(routes, &topic, shard).map_err(Done::refused)?;
-    let (batch, generation) = (partition.records.clone().unwrap_or_default(), None);
+    let batch = partition.records.clone().unwrap_or_default();
+    let generation = None;
     let sending = async {
         let stream = ctx.stream(&topic, leader).await?;
         match mode {

@@ -49,7 +49,8 @@ impl Request {
         } else {
             None
         };
-        let (acks, timeout_ms) = (reader.i16()?, reader.i32()?);
+        let acks = reader.i16()?;
+        let timeout_ms = reader.i32()?;
         // The shortest topic has an empty name, no partition and no tags.
         let count = reader.count(flexible, 3)?;
         let mut topics = Vec::with_capacity(count);

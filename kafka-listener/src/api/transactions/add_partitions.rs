@@ -52,7 +52,8 @@ async fn add(ctx: &Ctx, request: &AddPartitionsToTxnRequest) -> Result<Vec<i16>,
     let topics = ctx
         .topics_with(asked.iter().map(|topic| topic.name.as_str()))
         .await;
-    let (mut errors, mut streams) = (Vec::new(), Vec::new());
+    let mut errors = Vec::new();
+    let mut streams = Vec::new();
     for asked in asked.iter().filter(|asked| !asked.partitions.is_empty()) {
         let topic = metadata::named(ctx, &topics, asked.name.as_str());
         let shards = asked.partitions.iter().map(|index| index.cast_unsigned());

@@ -21,14 +21,16 @@ pub(in crate::api) async fn answer(
 ) -> DescribeProducersResponse {
     let names = request.topics.iter().map(|topic| topic.name.as_str());
     let topics = ctx.topics_with(names).await;
-    let (mut seen, mut described) = (HashSet::new(), Vec::new());
+    let mut seen = HashSet::new();
+    let mut described = Vec::new();
     for mut asked in request.topics {
         let topic = metadata::named(&ctx, &topics, asked.name.as_str());
         // A repeated partition is answered once, because it can have thousands of producers.
         let indexes = &mut asked.partition_indexes;
         indexes.retain(|index| seen.insert((asked.name.clone(), *index)));
         let work = asked.partition_indexes.into_iter().map(|index| {
-            let (ctx, topic) = (Arc::clone(&ctx), topic.clone());
+            let ctx = Arc::clone(&ctx);
+            let topic = topic.clone();
             async move {
                 let response = PartitionResponse::default().with_partition_index(index);
                 match async { producers(&ctx, &*topic?, index).await }.await {

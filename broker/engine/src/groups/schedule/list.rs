@@ -79,7 +79,9 @@ impl Listing {
     /// Builds the page from the records that were read for it.
     pub(in crate::groups) fn answer(self, found: Vec<(Want, Found)>) -> Answer {
         let mut found: BTreeMap<Want, Found> = found.into_iter().collect();
-        let (mut views, mut records, mut missing) = (Vec::new(), Vec::new(), None);
+        let mut views = Vec::new();
+        let mut records = Vec::new();
+        let mut missing = None;
         for item in self.items {
             let (due, order) = item.rank;
             let read = found.remove(&want(order));

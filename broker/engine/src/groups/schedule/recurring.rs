@@ -35,7 +35,8 @@ impl Schedules {
             return Err(GroupRefused::RunInProgress);
         }
         if self.recurring >= limits::RECURRING_MAX && self.recurring(&id).is_none() {
-            let (count, bytes) = (self.len(), self.bytes());
+            let count = self.len();
+            let bytes = self.bytes();
             return Err(GroupRefused::TooManySchedules { count, bytes });
         }
         self.unshelve(core, &id);

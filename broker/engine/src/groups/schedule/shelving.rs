@@ -240,7 +240,8 @@ impl Schedules {
     fn shelve(&mut self, core: &mut Core, holds: Holds, jobs: Vec<Job>, size: usize) {
         let most = (size * MERGED_FACTOR).min(POSITIONS_MAX);
         let record = self.shelved.of(holds).plan(holds, jobs, most);
-        let (at, now) = (core.group_log.end(), core.wall());
+        let at = core.group_log.end();
+        let now = core.wall();
         core.group_log
             .push_shard(now, &record.encode(), &mut core.effects);
         self.add_shelf(at, record);

@@ -21,7 +21,8 @@ pub struct ClassicOptions {
 
 impl ClassicOptions {
     pub(crate) fn check_session(&self, asked: u64) -> Result<(), MembershipRefused> {
-        let (min, max) = (self.session_ms_min, self.session_ms_max);
+        let min = self.session_ms_min;
+        let max = self.session_ms_max;
         if (min..=max).contains(&asked) {
             return Ok(());
         }

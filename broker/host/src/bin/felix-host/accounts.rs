@@ -84,7 +84,8 @@ impl Accounts<'_> {
         member: u64,
         key: &ServiceCredential,
     ) -> Result<(), Failure> {
-        let (account, catalogue) = (member_account(member), self.authority.catalogue());
+        let account = member_account(member);
+        let catalogue = self.authority.catalogue();
         let roles: &[&str] = match catalogue.is_installation(self.tenant.as_str()) {
             true => &[ADMIN_ROLE],
             false => &[TENANT_ADMIN_ROLE, OLD_OPERATOR_ROLE],

@@ -80,7 +80,8 @@ impl Address {
     }
 
     pub(crate) fn with_port(&self, default: u16) -> String {
-        let (name, port) = (&self.name, self.port(default));
+        let name = &self.name;
+        let port = self.port(default);
         match name.0.parse() {
             Ok(ip) => SocketAddr::new(ip, port).to_string(),
             Err(_) => format!("{name}:{port}"),

@@ -178,7 +178,8 @@ impl Caller {
         operation: HostOperation,
         target: &str,
     ) -> Result<(), Failure> {
-        let (url, from) = (|path| host.settings.address.control_plane(path), self.from);
+        let url = |path| host.settings.address.control_plane(path);
+        let from = self.from;
         let asked = HostRequest {
             operation,
             target: target.to_owned(),
@@ -279,7 +280,8 @@ async fn invite(
     caller: Caller,
     Json(asked): Json<Invitation>,
 ) -> Result<Json<Value>, Failure> {
-    let (member, life) = (host.member()?, Duration::from_secs(asked.ttl_seconds));
+    let member = host.member()?;
+    let life = Duration::from_secs(asked.ttl_seconds);
     let catalogue = member.catalogue().await?;
     let purpose = match (asked.replace, asked.role) {
         (Some(_), Some(_)) => {
@@ -372,7 +374,8 @@ async fn change(
     caller: Caller,
     Json(change): Json<Change>,
 ) -> Result<Json<Value>, Failure> {
-    let (member, operation) = (host.member()?, HostOperation::ManageCertificates);
+    let member = host.member()?;
+    let operation = HostOperation::ManageCertificates;
     caller.authorize(&host, operation, change.text()).await?;
     member.apply(change).await?;
     member.describe_certificates().await.map(Json)
@@ -383,7 +386,8 @@ async fn authority_key(
     caller: Caller,
     Json(id): Json<String>,
 ) -> Result<Json<Option<String>>, Failure> {
-    let (member, operation) = (host.member()?, HostOperation::ManageCertificates);
+    let member = host.member()?;
+    let operation = HostOperation::ManageCertificates;
     caller
         .authorize(&host, operation, "fetch the new authority's key")
         .await?;

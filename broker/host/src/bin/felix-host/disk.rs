@@ -44,7 +44,8 @@ impl DiskTest {
         let mut underway = self.underway.lock().await;
         underway.take_if(|(writing, _)| writing.is_finished());
         let (writing, began) = underway.get_or_insert_with(|| {
-            let (home, content) = (self.home.clone(), self.content);
+            let home = self.home.clone();
+            let content = self.content;
             (
                 spawn_blocking(move || write(&home, content)),
                 Instant::now(),

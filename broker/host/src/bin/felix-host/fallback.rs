@@ -18,7 +18,8 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Runs until it is dropped.
 pub(crate) async fn keep_choosing(member: Arc<Member>) {
     let own = member.settings.address.control_plane("");
-    let (addresses, mut other) = (Addresses::of(&own), None);
+    let addresses = Addresses::of(&own);
+    let mut other = None;
     loop {
         if member.authority().is_healthy() {
             other = None;

@@ -36,7 +36,8 @@ pub(crate) async fn choose(
         async { send(request.timeout(CONNECT_TIME)).await.map(|_| peer) }
     };
     loop {
-        let (current, mut probes) = (chosen.borrow().clone(), JoinSet::new());
+        let current = chosen.borrow().clone();
+        let mut probes = JoinSet::new();
         if let Some(current) = &current {
             probes.spawn(probe(current.clone()));
         }

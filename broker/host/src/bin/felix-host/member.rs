@@ -89,7 +89,8 @@ impl Member {
     /// Returns the certificate terms from the catalogue or from the saved file, whichever are newer. The file can be
     /// newer just after a start, while this member's catalogue catches up.
     pub(crate) fn terms(&self) -> Result<Terms, Failure> {
-        let (saved, catalogue) = (Terms::saved(&self.home)?, self.authority().catalogue());
+        let saved = Terms::saved(&self.home)?;
+        let catalogue = self.authority().catalogue();
         let newer = catalogue.certificates();
         let newer = newer.filter(|certificates| certificates.version > saved.version);
         Ok(newer.map_or(saved, Terms::of))

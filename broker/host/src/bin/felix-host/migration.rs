@@ -34,10 +34,12 @@ impl Member {
     /// applications' tenant keep working meanwhile.
     pub(crate) async fn copy_hosts(&self) -> Result<(), Failure> {
         self.installation.create().await.map_err(Failure::failed)?;
-        let (catalogue, accounts) = (self.catalogue().await?, self.accounts());
+        let catalogue = self.catalogue().await?;
+        let accounts = self.accounts();
         if catalogue.certificates().is_none() {
             let terms = Terms::saved(&self.home)?;
-            let (id, pem) = (terms.signer, terms.trusted_pem);
+            let id = terms.signer;
+            let pem = terms.trusted_pem;
             let create = CertificateCommand::Create(CertificateAuthority { id, pem }, terms.names);
             self.change_certificates(create).await?;
         }
@@ -49,7 +51,8 @@ impl Member {
         }
         // A member that is down keeps its number, and migrates its key when it returns.
         for account in self.old_accounts().list(&catalogue, MEMBER_PREFIX) {
-            let (name, host) = (&account.name, &account.display_name);
+            let name = &account.name;
+            let host = &account.display_name;
             accounts.create(name, host).await?;
         }
         let is_of_broker = |rule: &&Policy| {
@@ -76,7 +79,8 @@ impl Member {
     /// Removes hosts, invitations and every right on the cluster from the applications' tenant. The rules are
     /// removed last, because their presence marks the migration as unfinished.
     pub(crate) async fn remove_old_hosts(&self) -> Result<(), Failure> {
-        let (catalogue, old) = (self.catalogue().await?, self.old_accounts());
+        let catalogue = self.catalogue().await?;
+        let old = self.old_accounts();
         if self.is_separate(&catalogue) {
             return Ok(());
         }
@@ -118,8 +122,10 @@ impl Member {
     /// Adds the key in `admin.key` to this member's account in the installation's tenant. If the migration is over and
     /// the account has its role but no key, an administrator removed the key. In that case a new key is generated.
     async fn add_own_key(&self, catalogue: &Catalogue) -> Result<(), Failure> {
-        let (accounts, account) = (self.accounts(), member_account(self.number));
-        let (principal, entry) = (service_principal(&account), catalogue.installation());
+        let accounts = self.accounts();
+        let account = member_account(self.number);
+        let principal = service_principal(&account);
+        let entry = catalogue.installation();
         let has_role =
             entry.is_some_and(|entry| entry.groupings.iter().any(|one| one.user == principal));
         if has_role && self.is_separate(catalogue) {

@@ -106,7 +106,8 @@ impl Member {
     pub(crate) async fn found(&self, terms: Terms) -> Result<String, Failure> {
         self.installation.create().await.map_err(Failure::failed)?;
         self.remove_old_hosts().await?;
-        let (catalogue, accounts) = (self.catalogue().await?, self.accounts());
+        let catalogue = self.catalogue().await?;
+        let accounts = self.accounts();
         for prefix in [MEMBER_PREFIX, INVITATION_PREFIX] {
             for account in accounts.list(&catalogue, prefix) {
                 accounts.delete(&account.name).await?;
@@ -115,10 +116,12 @@ impl Member {
         for broker in catalogue.cluster().brokers() {
             self.revoke_broker(&broker.spec.node_id).await?;
         }
-        let (id, pem) = (terms.signer, terms.trusted_pem);
+        let id = terms.signer;
+        let pem = terms.trusted_pem;
         let reset = CertificateCommand::Reset(CertificateAuthority { id, pem }, terms.names);
         self.change_certificates(reset).await?;
-        let (name, key) = (self.settings.name.as_str(), new_key(&self.settings.tenant)?);
+        let name = self.settings.name.as_str();
+        let key = new_key(&self.settings.tenant)?;
         accounts.create(&member_account(1), name).await?;
         accounts.make_administrator(1, &key).await?;
         Ok(key.to_text())
@@ -165,7 +168,8 @@ impl Member {
         purpose: &Purpose,
         life: Duration,
     ) -> Result<String, Failure> {
-        let (catalogue, accounts) = (self.catalogue().await?, self.accounts());
+        let catalogue = self.catalogue().await?;
+        let accounts = self.accounts();
         for account in accounts.list(&catalogue, INVITATION_PREFIX) {
             if !account.keys.is_empty() && !account.keys.iter().any(is_valid) {
                 accounts.delete(&account.name).await?;
@@ -192,7 +196,8 @@ impl Member {
     /// Deletes all invitations. A join token holds a fingerprint of the trusted authorities, so it stops working
     /// when they change.
     pub(crate) async fn end_invitations(&self) -> Result<(), Failure> {
-        let (catalogue, accounts) = (self.catalogue().await?, self.accounts());
+        let catalogue = self.catalogue().await?;
+        let accounts = self.accounts();
         for account in accounts.list(&catalogue, INVITATION_PREFIX) {
             accounts.delete(&account.name).await?;
         }
@@ -201,10 +206,12 @@ impl Member {
 
     /// Admits a host. Everything is checked before the invitation is spent, so a refusal changes nothing.
     pub(crate) async fn admit(&self, application: Application) -> Result<Grant, Failure> {
-        let (catalogue, accounts) = (self.catalogue().await?, self.accounts());
+        let catalogue = self.catalogue().await?;
+        let accounts = self.accounts();
         let invitation = self.invitation(&catalogue, &application.token.parse()?);
         let invitation = invitation.ok_or_else(bad_token)?;
-        let (purpose, address) = (Purpose::of(invitation), &application.address);
+        let purpose = Purpose::of(invitation);
+        let address = &application.address;
         if application.keeps_data && catalogue.cluster().was_removed(&application.name) {
             return Err(Failure::removed(&application.name));
         }
@@ -403,7 +410,8 @@ impl Member {
     ) -> Result<Option<u64>, Failure> {
         // An attempt fails only when another host takes the number and becomes a member, so this loop is bounded.
         for _ in 0..=MEMBERS {
-            let (catalogue, accounts) = (self.catalogue().await?, self.accounts());
+            let catalogue = self.catalogue().await?;
+            let accounts = self.accounts();
             let members = accounts.list(&catalogue, MEMBER_PREFIX).into_iter();
             let numbers: Vec<u64> = members.filter_map(member_number).collect();
             let others = numbers.iter().filter(|number| Some(**number) != lost);

@@ -284,7 +284,8 @@ impl Servers {
             Some(_) => settings.address.listen(port::CONTROL_PLANE),
             None => SocketAddr::from(([127, 0, 0, 1], settings.address.port(port::CONTROL_PLANE))),
         };
-        let (socket, (choice, chosen)) = (listener::bind(local).await?, watch::channel(None));
+        let socket = listener::bind(local).await?;
+        let (choice, chosen) = watch::channel(None);
         self.tasks
             .spawn(forward::choose(choice, home.clone(), http.clone()));
         self.tasks.spawn(forward::serve(socket, chosen.clone()));
@@ -358,7 +359,8 @@ fn member_config(
 ) -> Result<felix_controlplane::Config, Failure> {
     let no_flags = BTreeMap::<String, String>::new();
     let loaded = felix_controlplane::Config::load(files.controlplane_config.as_deref(), &no_flags);
-    let (address, file) = (&settings.address, |name| Some(home.path(name)));
+    let address = &settings.address;
+    let file = |name| Some(home.path(name));
     Ok(felix_controlplane::Config {
         data_dir: home.path(home::CONTROL_PLANE),
         storage_backend: Some(StorageBackend::Raft),
@@ -384,7 +386,8 @@ fn connect_configs(
     broker: &mut felix_broker::Config,
     kafka: &mut felix_kafka::Config,
 ) {
-    let (address, file) = (&settings.address, |name| Some(home.path(name)));
+    let address = &settings.address;
+    let file = |name| Some(home.path(name));
     broker.node_id = settings.name.to_string();
     broker.zone.clone_from(&settings.zone);
     if broker.metrics_listen.port() == port::METRICS {
@@ -424,17 +427,16 @@ async fn get_vote(
     sponsor: &Address,
     http: &reqwest::Client,
 ) -> Result<(), Failure> {
-    let (url, ca) = (sponsor.url(port::CONTROL_PLANE, ""), home.read(home::CA)?);
+    let url = sponsor.url(port::CONTROL_PLANE, "");
+    let ca = home.read(home::CA)?;
     let exchanger = Exchanger::new(&url, settings.tenant.clone(), Some(ca.as_bytes()))
         .map_err(Failure::failed)?;
     let audience = Some(felix_auth::Audience::ControlPlane.name().to_owned());
-    let (key, spec) = (
-        home.read(home::ADMIN_KEY)?,
-        ExchangeSpec {
-            audience,
-            ..ExchangeSpec::default()
-        },
-    );
+    let key = home.read(home::ADMIN_KEY)?;
+    let spec = ExchangeSpec {
+        audience,
+        ..ExchangeSpec::default()
+    };
     let token = exchanger
         .exchange(&key, &spec)
         .await

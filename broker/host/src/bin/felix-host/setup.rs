@@ -391,7 +391,8 @@ fn restored_share(home: &Home) -> Result<Option<Share>, Failure> {
 
 /// Moves a restored backup into place. It can be repeated after a crash.
 fn adopt_backup(home: &Home, name: &NodeId) -> Result<(), Failure> {
-    let (restored, broker) = (home.path(home::RESTORED), home.path(home::BROKER));
+    let restored = home.path(home::RESTORED);
+    let broker = home.path(home::BROKER);
     let cluster = felix_controlplane::Config::default().cluster_id;
     drop(DataDir::open(&RealDisk, &broker, &cluster, name).map_err(Failure::failed)?);
     for (part, into) in [
@@ -428,7 +429,8 @@ async fn found(
     terms: Terms,
     control_plane: &ControlPlane,
 ) -> Result<[String; 2], Failure> {
-    let (tenant, authority) = (&settings.tenant, control_plane.authority());
+    let tenant = &settings.tenant;
+    let authority = control_plane.authority();
     let spec = InitializeSpec {
         display_name: tenant.to_string(),
         ..InitializeSpec::default()
@@ -470,7 +472,8 @@ async fn found(
 }
 
 async fn await_start(home: &Home, settings: &Settings) -> Result<(), Failure> {
-    let (name, began) = (&settings.name, Instant::now());
+    let name = &settings.name;
+    let began = Instant::now();
     if home.try_lock(home::RUNNING_LOCK)?.is_some() {
         println!(
             "Host {name} is set up. Start it with `systemctl start felix` or `felix-host run`."

@@ -60,7 +60,8 @@ pub(crate) async fn with_own_certificate<T>(
     let mut issued = Duration::MAX;
     loop {
         if unix_time().abs_diff(issued) > DAY {
-            let (terms, key) = (Terms::saved(home)?, PublicKey::of_host(home)?);
+            let terms = Terms::saved(home)?;
+            let key = PublicKey::of_host(home)?;
             issued = unix_time();
             let certificate = terms.issue(home, &key, &settings.address, settings.member)?;
             home.write(home::CERTIFICATE, &certificate)?;
@@ -76,7 +77,8 @@ pub(crate) async fn with_own_certificate<T>(
 pub(crate) async fn keep_certificate(host: Arc<Host>, token: Held) {
     // Uses the wall clock, so that correcting a wrong clock also renews the certificate.
     let mut issued = Duration::MAX;
-    let (mut written, mut served) = (Instant::now(), 0);
+    let mut written = Instant::now();
+    let mut served = 0;
     let step = async move || {
         let saved = Terms::saved(&host.home)?.version;
         if written.elapsed() > LOAD_TIME {
@@ -111,7 +113,8 @@ pub(crate) async fn keep_certificate(host: Arc<Host>, token: Held) {
 
 /// Keeps a copy of `ca.pem` that every user can read in `directory`, for a gateway that runs as another user.
 pub(crate) async fn publish_authorities(home: Home, directory: PathBuf) {
-    let (copy, next) = (directory.join(home::CA), directory.join("ca.next"));
+    let copy = directory.join(home::CA);
+    let next = directory.join("ca.next");
     let step = async move || {
         let pem = home.read(home::CA)?;
         if !fs::read_to_string(&copy).is_ok_and(|copied| copied == pem) {

@@ -98,7 +98,8 @@ impl Output {
                 Ok(Some(found)) => self.push(&found.header, &scan.batch(&found))?,
                 Ok(None) => break,
                 Err(Stop::Bad(kind)) => {
-                    let (position, offset) = (scan.position, scan.expected);
+                    let position = scan.position;
+                    let offset = scan.expected;
                     return Err(segment.damage(shared, position, offset, kind).into());
                 }
                 Err(Stop::Io(error)) => return Err(DiskError::new("read", &path, &error).into()),

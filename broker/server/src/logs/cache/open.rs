@@ -39,13 +39,12 @@ impl Caches {
         if let Kind::Memory { bytes } = spec.kind {
             return Ok(self.open_memory(&spec, bytes));
         }
-        let (store, options) = (self.store()?, options(&spec));
+        let store = self.store()?;
+        let options = options(&spec);
         let opened = self.open_log(handle, shard)?;
         let path = index_file(&spec.directory(&store.root, shard));
-        let (state, reader) = (
-            handle.state(shard).ok_or("no such shard")?,
-            opened.log.reader(),
-        );
+        let state = handle.state(shard).ok_or("no such shard")?;
+        let reader = opened.log.reader();
         let (mut fold, from) = if let Some(ready) = state.standby.take(&reader) {
             ready
         } else if let Some(index) = snapshot::read(store.disk.as_ref(), &path, opened.end)? {

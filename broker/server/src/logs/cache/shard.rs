@@ -303,7 +303,8 @@ impl CacheActor {
     pub(crate) fn checkpoint(self: &Arc<Self>, below: Offset, after: Option<&Key>) -> Option<Key> {
         self.with(|cache, io| {
             cache.decide_ops(io);
-            let (now, effects) = (expiry_now(), &mut cache.effects);
+            let now = expiry_now();
+            let effects = &mut cache.effects;
             let next = cache.core.checkpoint(now, below, after, effects);
             cache.perform_effects(io);
             next
@@ -381,7 +382,8 @@ impl CacheActor {
         pass: &mut Compaction,
         records: &[(Keyed, Offset, TimeMs)],
     ) -> Vec<Fate> {
-        let (cache, now) = (self.lock(), expiry_now());
+        let cache = self.lock();
+        let now = expiry_now();
         let fate = |(form, offset, time): &(Keyed, Offset, TimeMs)| {
             if pass.keeps(&cache.core, form, *offset, *time, now) {
                 return Fate::Stays;

@@ -53,7 +53,8 @@ impl Caches {
         for (handle, _, actor) in self.open_shards() {
             let id = &handle.spec().id;
             let of = (id.tenant.clone(), id.namespace.to_string());
-            let ((bytes, counters), stats) = (held.entry(of).or_insert((0, 0)), actor.stats());
+            let (bytes, counters) = held.entry(of).or_insert((0, 0));
+            let stats = actor.stats();
             *bytes += stats.live_bytes;
             *counters += stats.counters;
         }

@@ -51,7 +51,8 @@ impl Default for Coordinators {
 
 /// The number that identifies a stream in group assignments and stored positions.
 pub(crate) fn number(stream: &StreamRecord) -> u64 {
-    let (namespace, name) = (stream.namespace.as_str(), stream.stream.as_str());
+    let namespace = stream.namespace.as_str();
+    let name = stream.stream.as_str();
     stream.incarnation.number(namespace, name)
 }
 

@@ -113,7 +113,8 @@ impl Coordinating {
         done: Option<Callback<bool>>,
         io: &mut Io<Self>,
     ) {
-        let (mut writes, mut at_once) = (Vec::new(), Write::default());
+        let mut writes = Vec::new();
+        let mut at_once = Write::default();
         for effect in effects {
             match effect {
                 GroupEffect::Answer { ticket, answer } => at_once.answers.push((ticket, answer)),
@@ -233,7 +234,8 @@ impl CoordinatorShard {
                 return io.answer(Box::new(|| done(Err(MembershipRefused::NotCoordinator))));
             }
             machine.last_ticket += 1;
-            let (ticket, mut effects) = (Ticket(machine.last_ticket), Vec::new());
+            let ticket = Ticket(machine.last_ticket);
+            let mut effects = Vec::new();
             machine.parked.insert(ticket, Box::new(done));
             step(steady(), &mut machine.core, ticket, &mut effects);
             machine.perform(effects, None, io);

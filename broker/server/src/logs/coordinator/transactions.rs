@@ -38,7 +38,8 @@ impl CoordinatorShard {
         (writer, tag): (Writer, u64),
         done: impl FnOnce(Result<(), NotHeld>) + Send + 'static,
     ) {
-        let (producer, driver) = (writer.producer.id, Arc::clone(self));
+        let producer = writer.producer.id;
+        let driver = Arc::clone(self);
         self.with(|machine, io| {
             let (batch, changes, sender) = match machine.plan(id, commit, (writer, tag)) {
                 Ok(planned) => planned,
@@ -108,7 +109,8 @@ impl Coordinating {
         commit: &OffsetCommit,
         (writer, tag): (Writer, u64),
     ) -> Result<(Draft, Vec<Change>, u64), MembershipRefused> {
-        let (producer, core) = (writer.producer.id, &self.core);
+        let producer = writer.producer.id;
+        let core = &self.core;
         let (changes, stored) = core.commit_in_transaction(id, commit, (producer, tag))?;
         // Another connection of this producer may have a write in flight, which the core cannot see until it commits.
         // If so, make the client retry.
@@ -150,9 +152,11 @@ fn draft(changes: &[Change], writer: Writer, tag: u64) -> Result<Draft, Recovery
         }),
         ..BatchOptions::default()
     });
-    let (time, tag) = (now().0.cast_signed(), tag.to_be_bytes());
+    let time = now().0.cast_signed();
+    let tag = tag.to_be_bytes();
     for change in changes {
-        let (key, value) = (change.key(), change.value());
+        let key = change.key();
+        let value = change.value();
         batch.push(time, Some(&key), value.as_deref(), &[(TAG, Some(&tag))])?;
     }
     let mut log = batch.finish()?;

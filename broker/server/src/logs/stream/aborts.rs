@@ -88,7 +88,8 @@ impl AbortFiles {
     fn rebuild(&self, block: AbortBlock, log: &LogReader) -> Result<AbortList, OutcomeUnknown> {
         let path = self.path(block);
         tracing::warn!(path = %path.display(), "a list of aborted transactions is missing or damaged; rebuilding it from the log");
-        let (mut replay, offsets) = (AbortReplay::new(block), block.offsets());
+        let mut replay = AbortReplay::new(block);
+        let offsets = block.offsets();
         let from = offsets.start.max(log.start());
         replay_all(log, from..offsets.end, |batch| {
             replay.observe(&BatchHeader::parse(batch)?, batch);
@@ -177,7 +178,8 @@ impl<'a> AbortLookup<'a> {
     }
 
     fn load(&mut self, block: AbortBlock, batch: &BatchHeader) -> Result<(), OutcomeUnknown> {
-        let (files, log) = (self.actor.abort_files(), self.actor.log());
+        let files = self.actor.abort_files();
+        let log = self.actor.log();
         let missing = || RecoveryError::from("the shard has no log");
         let (files, log) = files.zip(log).ok_or_else(missing)?;
         let list = files.load(block, &log.reader())?;
@@ -193,7 +195,8 @@ impl<'a> AbortLookup<'a> {
     /// Replaces each aborted batch with a control batch that has the same offsets. Truncates the page at the first
     /// control batch that follows a data batch, because a delivery ends there.
     pub(super) fn hide(&mut self, batches: &mut Vec<Arc<Batch>>) -> Result<(), OutcomeUnknown> {
-        let (mut used, mut has_records) = (0, false);
+        let mut used = 0;
+        let mut has_records = false;
         for batch in batches.iter_mut() {
             if let Some(bytes) = batch.log().filter(|_| batch.is_transactional) {
                 let header = BatchHeader::parse(bytes).map_err(RecoveryError::from)?;

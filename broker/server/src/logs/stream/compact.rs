@@ -60,7 +60,8 @@ impl Streams {
             )
         });
         self.compact_each(&compacted, |(handle, shard, actor)| {
-            let (spec, shard) = (handle.spec(), shard.0);
+            let spec = handle.spec();
+            let shard = shard.0;
             let Some(log) = actor.log() else { return };
             let name = (spec.id.clone(), shard);
             if log.is_held() || !is_worth(actor, &log) || self.failed_lately(&name) {
@@ -170,10 +171,8 @@ impl Streams {
             let earlier = actor.lock().emptied.take();
             let earlier =
                 earlier.or_else(|| Emptied::read(&file.as_ref()?.load(&reader)?, compaction_now()));
-            let (earlier, last) = (
-                earlier.unwrap_or_default(),
-                remembered(actor.produced()).last,
-            );
+            let earlier = earlier.unwrap_or_default();
+            let last = remembered(actor.produced()).last;
             let outcomes = Outcomes::new(actor, log);
             let time = (compaction_now(), grace_ms);
             let mut keep = WithTransactions::new(keep, &outcomes, &last, earlier, time);

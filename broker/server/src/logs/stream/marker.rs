@@ -102,7 +102,8 @@ impl Streams {
         if handle.is_marked(shard, marker) {
             return Ok(());
         }
-        let (shards, handle) = (Arc::clone(self), Arc::clone(handle));
+        let shards = Arc::clone(self);
+        let handle = Arc::clone(handle);
         let marking = tokio::task::spawn_blocking(move || {
             let slot = handle.state(shard)?;
             let _writing = slot.marked.writing.lock();

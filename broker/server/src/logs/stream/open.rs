@@ -34,7 +34,8 @@ impl Streams {
         let store = self.store()?;
         let directory = spec.directory(&store.root, shard);
         let opened = self.open_log(handle, shard)?;
-        let (log, end) = (&opened.log, opened.end);
+        let log = &opened.log;
+        let end = opened.end;
         let mut options = opened.shard_options();
         // Followers write their marker files late, so in a cluster a log may have producers even without the marker.
         let is_replayed = self.cluster().is_some() || spec.may_have_history;

@@ -136,7 +136,8 @@ fn recover(
     options: &ShardOptions,
     saved: &mut Offset,
 ) -> Result<ProducerTable, RecoveryError> {
-    let (disk, path) = (store.disk.as_ref(), path(directory));
+    let disk = store.disk.as_ref();
+    let path = path(directory);
     let mut producers = ProducerTable::new(options.limits.producers_max);
     *saved = Offset::ZERO;
     match durable::read(disk, &path)?.map(|bytes| ProducerSnapshot::decode(&bytes)) {

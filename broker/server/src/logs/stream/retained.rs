@@ -65,10 +65,8 @@ impl Streams {
         (handle, shard, actor): &Served<StreamSpec>,
         start: Offset,
     ) -> Result<Option<Recording>, RecoveryError> {
-        let (age, log) = (
-            handle.spec().retention().and_then(|it| it.max_age_ms),
-            actor.log(),
-        );
+        let age = handle.spec().retention().and_then(|it| it.max_age_ms);
+        let log = actor.log();
         let is_replicated = log.is_some_and(|log| log.role() != Role::Alone);
         let every = age.map_or(DATING_MS_MAX, |age| {
             DATING_MS_MAX.min(age / DATINGS_PER_AGE)

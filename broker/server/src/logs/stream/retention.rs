@@ -87,7 +87,8 @@ impl Streams {
 
     /// Whether any open shard of a stream is exempt from retention.
     pub(crate) fn has_exempt_shard(&self, handle: &StreamHandle) -> bool {
-        let (spec, open) = (handle.spec(), handle.open_actors());
+        let spec = handle.spec();
+        let open = handle.open_actors();
         open.iter().any(|(_, actor)| self.is_exempt(&spec, actor))
     }
 

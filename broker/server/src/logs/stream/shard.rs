@@ -155,7 +155,8 @@ impl StateMachine for Stream {
             }
             Request::Feed(feed, from, link) => {
                 self.unfeed(feed, io);
-                let (reader, start) = (self.readers.add(Reader::Driver(link)), Start::Offset(from));
+                let reader = self.readers.add(Reader::Driver(link));
+                let start = Start::Offset(from);
                 let on_wait = None;
                 self.feeds.insert(feed, Feed { reader, on_wait });
                 self.handle_log(Input::Subscribe { reader, start }, io);

@@ -42,7 +42,8 @@ impl Streams {
         let (Some(files), Some(log)) = (handle.state(*shard), actor.log()) else {
             return Ok(());
         };
-        let (reader, marks) = (log.reader(), actor.marks());
+        let reader = log.reader();
+        let marks = actor.marks();
         let start = actor.unneeded_on_disk().min(marks.stable);
         let sifted = reader.bytes_below(*files.sifted_to.lock());
         let unsifted = reader.bytes_below(start).saturating_sub(sifted);
@@ -77,7 +78,8 @@ impl Streams {
         log: &Log,
         below: Offset,
     ) -> Result<Compacted, RecoveryError> {
-        let (spec, below) = (handle.spec(), below.min(actor.marks().stable));
+        let spec = handle.spec();
+        let below = below.min(actor.marks().stable);
         if matches!(spec.kind, Kind::Durable { cleanup, .. } if cleanup != Cleanup::Delete) {
             return Ok(self.compact_stream((&spec, actor), log)?);
         }

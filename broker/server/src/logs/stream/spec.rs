@@ -102,10 +102,8 @@ impl Spec for StreamSpec {
         shard: ShardIndex,
         replica: Followed<'_>,
     ) -> Result<(), RecoveryError> {
-        let (store, files) = (
-            streams.store()?,
-            handle.state(shard).ok_or("no such shard")?,
-        );
+        let store = streams.store()?;
+        let files = handle.state(shard).ok_or("no such shard")?;
         let directory = handle.spec().directory(&store.root, shard);
         producer_snapshot::save_follower(
             store,

@@ -42,7 +42,8 @@ pub(super) fn load(
     standby: &Standby<StateFold>,
     options: StateOptions,
 ) -> Result<Option<KeptState>, RecoveryError> {
-    let (reader, mut saved) = (opened.log.reader(), Saved::default());
+    let reader = opened.log.reader();
+    let mut saved = Saved::default();
     let (mut fold, from) = if let Some(ready) = standby.take(&reader) {
         saved.bytes_since = reader.bytes();
         ready

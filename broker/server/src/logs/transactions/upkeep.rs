@@ -82,7 +82,8 @@ impl TransactionShard {
 
 /// The stream or cache that holds a participant.
 pub(crate) fn resource(tenant: &str, participant: &Participant) -> Option<ResourceId> {
-    let (namespace, name) = (&*participant.namespace, &*participant.name);
+    let namespace = &*participant.namespace;
+    let name = &*participant.name;
     Some(match participant.kind {
         ParticipantKind::Offsets => ResourceId::Stream(StreamId::kafka_groups()),
         ParticipantKind::Stream | ParticipantKind::Groups => {
@@ -109,7 +110,8 @@ pub(crate) fn fence_in_copy(
         patch(&mut batch, log.end(), generation);
         log.append(&[batch.freeze()])?;
     }
-    let (end, bytes) = (log.end(), log.bytes());
+    let end = log.end();
+    let bytes = log.bytes();
     log.close()?;
     Ok(Copied {
         end,

@@ -34,7 +34,8 @@ impl Streams {
     /// Compacts the group logs that are much larger than their live data. Blocking.
     pub(crate) fn compact_group_logs(&self) {
         for (handle, shard, actor) in self.open_shards() {
-            let (spec, shard) = (handle.spec(), shard.0);
+            let spec = handle.spec();
+            let shard = shard.0;
             let Some(groups) = actor.groups() else {
                 continue;
             };

@@ -72,7 +72,8 @@ pub(super) async fn find_in_store(
     on_disk: Vec<(Want, Found)>,
     max_bytes: usize,
 ) -> Vec<(Want, Found)> {
-    let (mut results, mut bytes) = (Vec::with_capacity(on_disk.len()), 0);
+    let mut results = Vec::with_capacity(on_disk.len());
+    let mut bytes = 0;
     let mut page: Option<Page> = None;
     for mut result in on_disk {
         if bytes >= max_bytes && !results.is_empty() {

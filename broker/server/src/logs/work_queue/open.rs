@@ -48,7 +48,8 @@ impl Streams {
         if let Some(groups) = actor.groups() {
             return Ok(groups);
         }
-        let (shards, handle) = (Arc::clone(self), Arc::clone(handle));
+        let shards = Arc::clone(self);
+        let handle = Arc::clone(handle);
         // Open in a separate task, so that a client that disconnects cannot cancel it halfway.
         let opening = self.runtime.spawn(async move {
             let _opening = handle.opening(shard).await;
@@ -126,7 +127,8 @@ impl Streams {
                 if !handle.open_actor(shard).as_ref().is_some_and(owes) {
                     continue;
                 }
-                let (shards, handle) = (Arc::clone(self), Arc::clone(&handle));
+                let shards = Arc::clone(self);
+                let handle = Arc::clone(&handle);
                 self.runtime.spawn(async move {
                     if let Err(error) = shards.open_groups(&handle, shard).await {
                         tracing::warn!(stream = %handle.spec().id, shard = shard.0, %error, "failed again to open a shard's consumer groups");
@@ -187,11 +189,13 @@ impl Streams {
         shard: ShardIndex,
         actor: &Arc<StreamActor>,
     ) -> Result<Arc<QueueActor>, RecoveryError> {
-        let (store, spec) = (self.store()?, self.group_log_spec(&handle.spec(), shard)?);
+        let store = self.store()?;
+        let spec = self.group_log_spec(&handle.spec(), shard)?;
         let state_options = state_snapshot::options(&handle.spec());
         let is_added = (handle.spec().first_added_shard).is_some_and(|first| shard.0 >= first);
         let post = (self.common.share_post.clone(), handle.spec());
-        let (streams, handle) = (Arc::downgrade(self), Arc::downgrade(handle));
+        let streams = Arc::downgrade(self);
+        let handle = Arc::downgrade(handle);
         let data = actor.log().ok_or(OpenFailed::Interrupted)?;
         let opened = store.open(&spec, data.role(), move || {
             if let (Some(streams), Some(handle)) = (streams.upgrade(), handle.upgrade()) {
@@ -276,7 +280,8 @@ fn replay_groups(
     options: GroupOptions,
     replicated: Option<&LogReader>,
 ) -> Result<Replay, RecoveryError> {
-    let (mut replay, mut last) = (Replay::new(options), None);
+    let mut replay = Replay::new(options);
+    let mut last = None;
     let range = newest_checkpoint(group_log, &range)?..range.end;
     log::replay(group_log, range, |batch| {
         let header = BatchHeader::parse(batch)?;
@@ -299,10 +304,12 @@ fn replay_groups(
 /// Finds the offset of a group log's newest checkpoint, or the log's start if it has none. The search goes backwards,
 /// because millions of scheduled records may lie before the checkpoint.
 fn newest_checkpoint(log: &LogReader, range: &Range<Offset>) -> Result<Offset, RecoveryError> {
-    let (mut end, mut step) = (range.end, 16);
+    let mut end = range.end;
+    let mut step = 16;
     while end > range.start {
         let from = Offset(end.0.saturating_sub(step)).max(range.start);
-        let (mut searched_from, mut newest) = (from, None);
+        let mut searched_from = from;
+        let mut newest = None;
         log::replay_all(log, from..end, |batch| {
             let base = BatchHeader::parse(batch)?.base();
             searched_from = searched_from.min(base);

@@ -84,7 +84,8 @@ impl StateMachine for WorkQueue {
         if self.inputs.is_empty() {
             return;
         }
-        let ((moment, committed), space) = (moment(&stream), &self.group_log.space);
+        let (moment, committed) = moment(&stream);
+        let space = &self.group_log.space;
         self.core.set_stream_committed(committed);
         self.unfinalized.take_if(|cluster| is_finalized(cluster));
         if self.unfinalized.is_none() {
@@ -195,7 +196,8 @@ impl WorkQueue {
                 max_bytes,
             } => {
                 let Some(log) = stream.log() else { return };
-                let (data, group_log) = (log.reader(), self.group_log.reader());
+                let data = log.reader();
+                let group_log = self.group_log.reader();
                 let stream = Arc::clone(stream);
                 io.spawn_blocking(move |driver| {
                     let found = find(&data, &group_log, wants, max_bytes);
@@ -211,7 +213,8 @@ impl WorkQueue {
             Effect::Append { id, batch } => match Draft::from_log(batch) {
                 Ok(batch) => {
                     let link = io.link(move |outcome: Result<_, _>| {
-                        let (id, outcome) = (id.clone(), outcome.map(drop));
+                        let id = id.clone();
+                        let outcome = outcome.map(drop);
                         Some((Input::Appended { id, outcome }, None))
                     });
                     io.send_to(stream, stream::Request::append(batch, link));

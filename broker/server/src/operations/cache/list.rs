@@ -285,7 +285,8 @@ impl Parts {
     /// Merges the shards' pages of counters. Every shard sent either a full page or all of its
     /// rows, so the first `limit` merged rows have no gaps.
     fn merge_counters(&mut self) -> Outcome {
-        let (mut all, mut more) = (Vec::new(), false);
+        let mut all = Vec::new();
+        let mut more = false;
         for part in self.pages.drain(..) {
             if let CacheAnswer::Counters { rows, more: others } = part? {
                 all.extend(rows);

@@ -29,11 +29,9 @@ pub(crate) fn encode(
         producer,
         expected,
     } = publish;
-    let (tenant, namespace, stream) = (
-        to.tenant.as_str(),
-        to.namespace.as_str(),
-        to.stream.as_str(),
-    );
+    let tenant = to.tenant.as_str();
+    let namespace = to.namespace.as_str();
+    let stream = to.stream.as_str();
     match content {
         Content::Records(batch) => {
             let head = RecordsHead {

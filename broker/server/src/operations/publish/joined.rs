@@ -149,7 +149,8 @@ impl<R: Respond> Request for Joined<R> {
     }
 
     async fn serve(mut self, to: Target<'_, StreamSpec>, actor: &Arc<StreamActor>) {
-        let (options, started) = (self.options, self.started);
+        let options = self.options;
+        let started = self.started;
         if self.parts.len() == 1
             && let Some(part) = self.parts.pop()
         {

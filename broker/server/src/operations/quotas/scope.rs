@@ -145,10 +145,8 @@ impl Scope {
 }
 
 fn rate(limits: &QuotaLimits, now: Duration) -> Option<RateLimit> {
-    let (bytes, records) = (
-        limits.publish_bytes_per_second,
-        limits.publish_records_per_second,
-    );
+    let bytes = limits.publish_bytes_per_second;
+    let records = limits.publish_records_per_second;
     (bytes.is_some() || records.is_some())
         .then(|| RateLimit::new(bytes.unwrap_or(0), records.unwrap_or(0), now))
 }

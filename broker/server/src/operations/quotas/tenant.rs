@@ -175,7 +175,9 @@ impl TenantUse {
         if !self.rated.load(Ordering::Relaxed) && !self.caches_bounded.load(Ordering::Relaxed) {
             return Ok(0);
         }
-        let (costs, now, mut owed_ms) = (costs(), self.now(), 0);
+        let costs = costs();
+        let now = self.now();
+        let mut owed_ms = 0;
         let parts = costs.iter().map(|(&namespace, cost)| {
             (
                 User {

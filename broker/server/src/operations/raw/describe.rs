@@ -32,7 +32,8 @@ pub(crate) async fn describe(
         Some(named) => {
             let mut specs = Vec::new();
             for name in named.iter().take(DESCRIBED_MAX) {
-                let (namespace, stream) = (name.namespace.as_str(), name.stream.as_str());
+                let namespace = name.namespace.as_str();
+                let stream = name.stream.as_str();
                 let found = find(client, namespace, stream).await;
                 specs.push(((name.namespace.clone(), name.stream.clone()), found));
             }
@@ -155,7 +156,8 @@ fn of_spec(principal: &felix_auth::Principal, spec: &StreamSpec) -> DescribedStr
         flags |= DescribedStream::HISTORY;
     }
     let bound = |bound: Option<u64>| bound.map_or(-1, |bound| i64::try_from(bound).unwrap_or(-1));
-    let (mut retention_ms, mut retention_bytes) = (-1, -1);
+    let mut retention_ms = -1;
+    let mut retention_bytes = -1;
     if let Kind::Durable {
         retention, cleanup, ..
     } = spec.kind

@@ -155,7 +155,8 @@ impl Fetch {
     /// Answers a fetch that has to wait for the log, for a shard to be opened, or for a commit. `unsent` gives the
     /// bytes of earlier answers that the client has not read.
     pub(crate) async fn wait(&self, unsent: impl Fn() -> usize) -> Result<Fetched, Failure> {
-        let (mut watch, mut reads) = (None, StoreReads::default());
+        let mut watch = None;
+        let mut reads = StoreReads::default();
         loop {
             let has_room = unsent() < FETCHED_UNREAD_BYTES;
             if has_room {
@@ -215,7 +216,8 @@ impl Fetch {
     /// Starts a read for each open shard whose batches are in the history store, and waits briefly for the new reads.
     /// Returns whether there were any.
     async fn start_store_reads(&self, reads: &mut StoreReads) -> bool {
-        let (before, view) = (reads.results.len(), self.view);
+        let before = reads.results.len();
+        let view = self.view;
         for (index, Target { ask, shard }) in self.targets.iter().enumerate() {
             if reads.results.len() < STORE_READS_MAX
                 && !reads.results.contains_key(&index)
@@ -224,7 +226,8 @@ impl Fetch {
                 && actor.is_in_store(Offset(ask.offset))
             {
                 let result = Arc::clone(reads.results.entry(index).or_default());
-                let (from, waker) = (Offset(ask.offset), Arc::clone(&reads.waker));
+                let from = Offset(ask.offset);
+                let waker = Arc::clone(&reads.waker);
                 let budget = self.budget(&Collected::default(), ask);
                 tokio::spawn(async move {
                     let found = read(&actor, from, budget, view).await;
@@ -415,7 +418,8 @@ impl Collected {
         let bytes: usize = batches.iter().map(Bytes::len).sum();
         self.bytes += bytes;
         self.batches.extend(batches);
-        let (index, (high_watermark, stable)) = (self.shards.len() as u32, view.ends(&marks));
+        let index = self.shards.len() as u32;
+        let (high_watermark, stable) = view.ends(&marks);
         for (ProducerId(producer), Offset(first)) in aborted {
             self.aborted.push(Aborted {
                 index,
@@ -493,7 +497,8 @@ fn found(
     let readable = batches.iter().take_while(|batch| batch.base < until);
     let raw = readable.map(|batch| raw(batch));
     let raw: Vec<Bytes> = raw.collect::<Result<_, _>>()?;
-    let (bytes, limit) = (raw.first().map_or(0, Bytes::len), budget.batch_max);
+    let bytes = raw.first().map_or(0, Bytes::len);
+    let limit = budget.batch_max;
     if bytes > limit {
         let offset = batches.first().map(|batch| batch.base.0);
         tracing::warn!(

@@ -111,7 +111,8 @@ pub(crate) async fn skip(
 ) -> Result<HistorySkipped, Failure> {
     let served = &open_for(client, names, ask.shard, Action::StreamManage).await?;
     let offsets = client.shared.shards.skip_history(served).await?;
-    let (stream, principal) = (served.0.spec().id.to_string(), &client.principal.subject);
+    let stream = served.0.spec().id.to_string();
+    let principal = &client.principal.subject;
     tracing::warn!(%stream, shard = %served.1, ?offsets, %principal, "an operator skipped damaged history");
     let skipped = list(offsets.iter().map(|it| SkippedOffsets {
         start: it.start.0,
@@ -175,7 +176,8 @@ fn led_shards(shared: &Shared) -> Vec<ShardHistory> {
 
 pub(crate) async fn claim(client: &Client, ask: &HistoryClaim) -> Result<HistoryClaimed, Failure> {
     check_cluster(client, Action::NodeManage)?;
-    let (names, url) = (&client.shared.names, ask.url.as_str());
+    let names = &client.shared.names;
+    let url = ask.url.as_str();
     let owner = if ask.adopt {
         history::owner(url).await?
     } else {

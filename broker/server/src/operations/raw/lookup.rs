@@ -164,7 +164,8 @@ const NO_END: EpochEnd = EpochEnd {
 async fn end(client: &Arc<Client>, shard: &Shard, ask: &EpochAsk) -> Result<EpochEnd, RawError> {
     let actor = actor(client, shard).await?;
     check_generation(ask.generation, actor.generation())?;
-    let (marks, current) = (actor.marks(), u64::from(actor.generation().0));
+    let marks = actor.marks();
+    let current = u64::from(actor.generation().0);
     let of = ask.of;
     if of == current {
         return Ok(EpochEnd {

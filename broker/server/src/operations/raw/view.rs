@@ -69,7 +69,8 @@ impl View {
         mut lookup: AbortLookup<'_>,
         batches: &mut [Bytes],
     ) -> Result<Vec<(ProducerId, Offset)>, RawError> {
-        let (mut listed, mut open) = (Vec::new(), BTreeSet::new());
+        let mut listed = Vec::new();
+        let mut open = BTreeSet::new();
         let is_checked =
             |batch: &&mut Bytes| self != Self::ReadUncommitted && is_transactional(batch);
         for batch in batches.iter_mut().filter(is_checked) {

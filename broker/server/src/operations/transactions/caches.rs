@@ -38,8 +38,10 @@ pub(crate) async fn admit(
 ) -> Result<(), Failure> {
     let tenant = client.principal.tenant.as_str();
     for sent in caches.iter() {
-        let (namespace, name) = (sent.namespace.as_str(), sent.cache.as_str());
-        let (id, write) = (client.cache_id(tenant, namespace, name)?, decode(&sent)?);
+        let namespace = sent.namespace.as_str();
+        let name = sent.cache.as_str();
+        let id = client.cache_id(tenant, namespace, name)?;
+        let write = decode(&sent)?;
         allow(&client.principal, &id, &plain_op(&write))?;
         if let Change::Add { ttl_ms, .. } = write.change {
             counters::check_ttl(&client.shared, ttl_ms)?;

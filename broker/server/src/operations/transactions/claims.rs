@@ -31,7 +31,8 @@ pub(crate) async fn admit(
     into: &mut BTreeMap<Participant, Writes>,
 ) -> Result<(), Failure> {
     for of in claims.iter() {
-        let (namespace, name) = (of.namespace.as_str(), of.stream.as_str());
+        let namespace = of.namespace.as_str();
+        let name = of.stream.as_str();
         let id = client.stream_id(client.principal.tenant.as_str(), namespace, name)?;
         let plain_ack = GroupRequest::Settle(Settle {
             group: group::name(&of.group)?,
@@ -58,7 +59,8 @@ pub(crate) async fn admit(
         if of.claims.is_empty() {
             continue;
         }
-        let (kind, shard) = (ParticipantKind::Groups, ShardIndex(of.shard));
+        let kind = ParticipantKind::Groups;
+        let shard = ShardIndex(of.shard);
         let participant = Participant::new(kind, (namespace, name), incarnation, shard);
         into.entry(participant).or_default().claims.push(of);
     }

@@ -115,7 +115,9 @@ fn charge_commit(
     writes: &BTreeMap<Participant, Writes>,
 ) -> Charged {
     if let Some(full) = writes.keys().find(|it| is_full(client, id, it)) {
-        let (shard, name, why) = (full.shard, &full.name, AppendRefused::StorageFull);
+        let shard = full.shard;
+        let name = &full.name;
+        let why = AppendRefused::StorageFull;
         let message = format!("shard {shard} of `{name}`: {why}");
         return rejected(RejectionKind::WriteRefused, message, 0);
     }

@@ -23,7 +23,8 @@ const FAILURES_LOGGED: u32 = 25;
 
 pub(super) fn new(shared: Weak<Shared>) -> Courier {
     Arc::new(move |message, writes| {
-        let (shared, message) = (shared.upgrade(), message.clone());
+        let shared = shared.upgrade();
+        let message = message.clone();
         Box::pin(async move {
             let Some(shared) = shared else {
                 return Delivery::Failed;
@@ -31,7 +32,8 @@ pub(super) fn new(shared: Weak<Shared>) -> Courier {
             let answer = async { call(&shared, encode(&message, writes)?).await };
             answer.await.map(|it| delivery(&it)).unwrap_or_else(|failure| {
                 if message.failures == FAILURES_LOGGED {
-                    let (id, to) = (&message.id, &message.participant);
+                    let id = &message.id;
+                    let to = &message.participant;
                     tracing::warn!(tenant = &*id.tenant, id = &*id.id, kind = to.kind.name(), name = &*to.name, shard = to.shard.0, %failure, "a transaction cannot reach one of its shards; retrying");
                 }
                 Delivery::Failed
@@ -42,10 +44,8 @@ pub(super) fn new(shared: Weak<Shared>) -> Courier {
 
 fn encode(message: &Message, writes: Writes) -> Result<Call, Failure> {
     let internal = |error: &dyn std::fmt::Display| Failure::new(Code::Internal, error.to_string());
-    let (to, batch) = (
-        &message.participant,
-        message.control.batch(now().0.cast_signed()),
-    );
+    let to = &message.participant;
+    let batch = message.control.batch(now().0.cast_signed());
     let ask = ParticipantControl {
         kind: to.kind as u16,
         incarnation: to.incarnation.0,

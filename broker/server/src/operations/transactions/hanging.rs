@@ -65,7 +65,8 @@ pub(crate) async fn check(shared: &Arc<Shared>) {
             if !hangs(shared, &actor, begun).await.unwrap_or(false) {
                 continue;
             }
-            let (spec, producer) = (handle.spec(), begun.control.producer.id.0);
+            let spec = handle.spec();
+            let producer = begun.control.producer.id.0;
             if spec.id.is_internal() {
                 tracing::error!(
                     producer,
@@ -88,7 +89,8 @@ pub(crate) async fn check(shared: &Arc<Shared>) {
         {
             let is_forgotten = is_forgotten(shared, begun).await.unwrap_or(false);
             if is_forgotten && groups.open_transactions().contains(begun) {
-                let (spec, producer) = (handle.spec(), begun.control.producer.id.0);
+                let spec = handle.spec();
+                let producer = begun.control.producer.id.0;
                 tracing::error!(stream = %spec.id, shard = shard.0, producer, "a coordinator has lost a transaction; aborting its acknowledgements, so their records are delivered again");
                 let aborted =
                     claims::send(shared, (&handle, shard), abort_marker(begun), Acks::new());

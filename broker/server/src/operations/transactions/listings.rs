@@ -25,7 +25,8 @@ pub(crate) async fn list(client: &Arc<Client>, ask: &TransactionList) -> Result<
         id: ask.after.as_ref().map_or("", Text::as_str).into(),
     };
     let page = |core: &Coordinator| {
-        let (mut page, mut items) = (Vec::new(), 0);
+        let mut page = Vec::new();
+        let mut items = 0;
         for (id, record) in core.records_after(&after) {
             if (ask.unfinished && !record.state().is_unfinished())
                 || !may_use(&client.principal, &id.id)

@@ -156,7 +156,8 @@ pub(crate) async fn append(
         let _ = sender.send(outcome);
     };
     let admission = streams.admit(handle, shard).await?;
-    let (actor, leadership) = (&admission.actor, admission.actor.leadership());
+    let actor = &admission.actor;
+    let leadership = admission.actor.leadership();
     streams.mark(handle, shard, Marker::Producers).await?;
     if handle.spec().id.is_internal() {
         let groups = shared.coordinators.of_open_shard(streams, shard, actor);

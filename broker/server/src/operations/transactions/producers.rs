@@ -21,7 +21,8 @@ pub(crate) async fn producers(
     ask: &ShardProducers,
 ) -> Result<Reply, Failure> {
     let (_, _, actor) = open_for(client, names, ask.shard, Action::StreamSubscribe).await?;
-    let (marks, mut producers) = (actor.marks(), Vec::new());
+    let marks = actor.marks();
+    let mut producers = Vec::new();
     for (id, view) in actor.producers() {
         let epoch = view.open.map(|open| open.control.producer.epoch);
         let epoch = epoch

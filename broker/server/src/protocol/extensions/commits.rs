@@ -109,7 +109,8 @@ fn op(ask: Commit) -> Result<CommitOp, Failure> {
 
 /// Runs a read on its own task, so that disk access does not delay later calls.
 fn read(client: &Arc<Client>, id: &StreamId, op: Op, caller: Caller) {
-    let (client, id) = (Arc::clone(client), id.clone());
+    let client = Arc::clone(client);
+    let id = id.clone();
     tokio::spawn(async move {
         let answer = call(&client, &id, op).await;
         let reply = answer

@@ -123,7 +123,8 @@ async fn cancel_anywhere(
     // Wait for earlier requests first, because one of them may be about to create a group log. The cancellation itself
     // never creates a group log.
     client.router.settle().await;
-    let (streams, of) = (Arc::clone(&client.shared.shards), Arc::clone(handle));
+    let streams = Arc::clone(&client.shared.shards);
+    let of = Arc::clone(handle);
     let shards = tokio::task::spawn_blocking(move || streams.with_group_log(&of)).await;
     let message = "looking for the schedules was interrupted";
     let shards =
@@ -232,9 +233,11 @@ fn read_settlement(state: &StreamState, ask: SettleCall) -> Result<Question, Fai
             ))
         }
         SettleCall::GroupFail(fail) => {
-            let (reason, delay_ms) = (fail.reason.as_str(), fail.delay_ms);
+            let reason = fail.reason.as_str();
+            let delay_ms = fail.delay_ms;
             let reason = (!reason.is_empty()).then(|| reason.into());
-            let (offset, attempts) = (Offset(fail.claim.offset), fail.claim.attempts);
+            let offset = Offset(fail.claim.offset);
+            let attempts = fail.claim.attempts;
             let ask = GroupRequest::Settle(Settle {
                 group: name(&fail.group)?,
                 verb: Verb::Fail { delay_ms, reason },
@@ -288,7 +291,9 @@ fn read_settlement(state: &StreamState, ask: SettleCall) -> Result<Question, Fai
 fn read_management(spec: &StreamSpec, ask: ManageCall) -> Result<Question, Failure> {
     match ask {
         ManageCall::GroupSettingsGet(get) => {
-            let (group, shards, reply) = (name(&get.group)?, spec.shards, Reply::GroupSettingsGet);
+            let group = name(&get.group)?;
+            let shards = spec.shards;
+            let reply = Reply::GroupSettingsGet;
             Ok(question(
                 get.shard,
                 GroupRequest::Settings { group },
@@ -296,7 +301,9 @@ fn read_management(spec: &StreamSpec, ask: ManageCall) -> Result<Question, Failu
             ))
         }
         ManageCall::GroupSettingsSet(set) => {
-            let (group, shards, reply) = (name(&set.group)?, spec.shards, Reply::GroupSettingsSet);
+            let group = name(&set.group)?;
+            let shards = spec.shards;
+            let reply = Reply::GroupSettingsSet;
             let settings = ShardSettings {
                 group: set.settings,
                 shard: set.shard,
@@ -317,7 +324,8 @@ fn read_management(spec: &StreamSpec, ask: ManageCall) -> Result<Question, Failu
             ))
         }
         ManageCall::GroupPolicySet(set) => {
-            let (group, policy) = (name(&set.group)?, set.policy);
+            let group = name(&set.group)?;
+            let policy = set.policy;
             Ok(question(
                 set.shard,
                 GroupRequest::SetPolicy { group, policy },
@@ -334,7 +342,8 @@ fn read_management(spec: &StreamSpec, ask: ManageCall) -> Result<Question, Failu
             Ok(question(list.shard, ask, Form::Letters))
         }
         ManageCall::GroupRedrive(redrive) => {
-            let (group, which) = (name(&redrive.group)?, which(redrive.offsets.as_ref()));
+            let group = name(&redrive.group)?;
+            let which = which(redrive.offsets.as_ref());
             Ok(question(
                 redrive.shard,
                 GroupRequest::Redrive { group, which },
@@ -342,7 +351,8 @@ fn read_management(spec: &StreamSpec, ask: ManageCall) -> Result<Question, Failu
             ))
         }
         ManageCall::GroupDiscard(discard) => {
-            let (group, which) = (name(&discard.group)?, which(discard.offsets.as_ref()));
+            let group = name(&discard.group)?;
+            let which = which(discard.offsets.as_ref());
             Ok(question(
                 discard.shard,
                 GroupRequest::Discard { group, which },
@@ -350,7 +360,8 @@ fn read_management(spec: &StreamSpec, ask: ManageCall) -> Result<Question, Failu
             ))
         }
         ManageCall::GroupSeek(seek) => {
-            let (group, if_new) = (name(&seek.group)?, seek.if_new);
+            let group = name(&seek.group)?;
+            let if_new = seek.if_new;
             let to = match seek.start {
                 Start::Earliest => SeekTo::Earliest,
                 Start::Latest => SeekTo::Latest,

@@ -125,7 +125,8 @@ impl<M: Readable> Egress<M> {
 
     /// Tells the client to start again from this offset.
     fn resume_at(&self, offset: Offset) -> Stop {
-        let (shared, from) = (&self.conn.shared, self.durable.then_some(offset));
+        let shared = &self.conn.shared;
+        let from = self.durable.then_some(offset);
         Stop::Ending(moved(shared, &self.key, self.subscription_id, from))
     }
 

@@ -57,7 +57,8 @@ pub(crate) async fn answer(state: &StreamState, message: Message) -> Result<(), 
     let id = state
         .client
         .stream_id(&target.tenant_id, &target.namespace, &target.stream)?;
-    let (peer, runtime) = (state.peer, state.conn.shared.shards.runtime.clone());
+    let peer = state.peer;
+    let runtime = state.conn.shared.shards.runtime.clone();
     let request_id = target.request_id;
     let client = &state.client;
     let handle = client.shared.stream(&id, &client.principal).await?;
@@ -94,8 +95,10 @@ fn read(
     Ok(match message {
         Message::GroupPoll(poll) => {
             let holder = holder(poll.consumer.as_deref(), connection, principal)?;
-            let (max_records, wait_ms) = (poll.max_records, poll.wait_ms);
-            let (visibility_ms, reclaim) = (poll.visibility_ms, poll.reclaim);
+            let max_records = poll.max_records;
+            let wait_ms = poll.wait_ms;
+            let visibility_ms = poll.visibility_ms;
+            let reclaim = poll.reclaim;
             let (target, group) = target!(poll);
             let ask = GroupRequest::Poll(Poll {
                 group,
@@ -121,7 +124,8 @@ fn read(
             (target, settle(group, Verb::Nack { delay_ms }, item))
         }
         Message::GroupExtend(extend) => {
-            let (item, ms) = ((extend.offset, extend.attempts), extend.extend_ms);
+            let item = (extend.offset, extend.attempts);
+            let ms = extend.extend_ms;
             let (target, group) = target!(extend);
             (target, settle(group, Verb::Extend { ms }, item))
         }
@@ -203,10 +207,8 @@ fn encode(answer: Answer, request_id: u64, peer: &Peer, leadership: &Leadership)
 fn message(answer: Answer, request_id: u64, peer: &Peer) -> Result<Message, Failure> {
     Ok(match answer {
         Answer::Records(deliveries) => {
-            let (skipped, times) = (
-                peer.has(Features::GROUP_SKIPPED),
-                peer.has(Features::RECORD_TIMESTAMPS),
-            );
+            let skipped = peer.has(Features::GROUP_SKIPPED);
+            let times = peer.has(Features::RECORD_TIMESTAMPS);
             let records = deliveries
                 .into_iter()
                 .map(|delivery| record(delivery, skipped, times))

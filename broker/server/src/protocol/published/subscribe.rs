@@ -59,7 +59,8 @@ async fn begin(
     let positions = state.peer.extensions.contains(Extension::Positions);
     let log = positions.then(|| opened.log_id());
     let (reader, reset) = opened.attach(ask, log).await?;
-    let (start, live) = (reader.position, reader.live);
+    let start = reader.position;
+    let live = reader.live;
     let send = open_event_stream(conn).await?;
     let durable = matches!(spec.kind, Kind::Durable { .. });
     let offsets = durable && state.peer.flags.contains(Flags::EVENT_OFFSETS);

@@ -16,11 +16,9 @@ pub(super) async fn trim_before(state: &StreamState, ask: TrimBefore) -> Result<
         .client
         .stream_id(&ask.tenant_id, &ask.namespace, &ask.stream)?;
     let trim = Trim::admit(&state.client, &id, ask.shard).await?;
-    let (before, expected, request_id) = (
-        Offset(ask.before),
-        Offset(ask.expected_offset),
-        ask.request_id,
-    );
+    let before = Offset(ask.before);
+    let expected = Offset(ask.expected_offset);
+    let request_id = ask.request_id;
     match trim.delete_if(before, expected, ask.headers).await {
         Ok((record, start)) => Ok(Message::from(TrimOk {
             request_id,

@@ -240,7 +240,8 @@ async fn token(
     let text = |field: &Option<String>| field.clone().unwrap_or_default();
     let given = match form.grant_type.as_deref() {
         Some("authorization_code") => {
-            let (code, redirect) = (text(&form.code), text(&form.redirect_uri));
+            let code = text(&form.code);
+            let redirect = text(&form.redirect_uri);
             let verifier = text(&form.code_verifier);
             let mut desk = state.desk.lock();
             desk.redeem(&code, &redirect, &verifier, &secret, now())

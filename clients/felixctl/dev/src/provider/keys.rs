@@ -91,7 +91,8 @@ impl Keys {
         let Some((x, y)) = halves else {
             return Err(rcgen::Error::UnsupportedSignatureAlgorithm.into());
         };
-        let (x, y) = (URL_SAFE_NO_PAD.encode(x), URL_SAFE_NO_PAD.encode(y));
+        let x = URL_SAFE_NO_PAD.encode(x);
+        let y = URL_SAFE_NO_PAD.encode(y);
         let unusable = |_| ProviderFailed::Key(rcgen::Error::CouldNotParseKeyPair);
         Ok(Self {
             signing: EncodingKey::from_ec_der(&pair.serialize_der()),

@@ -53,7 +53,8 @@ pub(super) fn choose(asked: &AuthorizeParams) -> String {
 
 /// A page with a title and one paragraph.
 pub(super) fn message_page(title: &str, text: &str) -> String {
-    let (title, text) = (escape(title), escape(text));
+    let title = escape(title);
+    let text = escape(text);
     page(&title, &format!("<h1>{title}</h1>\n<p>{text}</p>"))
 }
 

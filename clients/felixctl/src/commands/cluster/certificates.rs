@@ -76,7 +76,8 @@ pub(super) async fn cancel_rotation(app: &App) -> Result<(), Failure> {
 
 /// Submits a certificate change, and waits until every host has applied it.
 async fn change(app: &App, change: Value) -> Result<Certificates, Failure> {
-    let (mut certificates, mut shown) = (ask(app, Some(&change)).await?, String::new());
+    let mut certificates = ask(app, Some(&change)).await?;
+    let mut shown = String::new();
     loop {
         let is_at_rest = certificates
             .rotation

@@ -52,8 +52,10 @@ pub(super) async fn check(api: &Api, client: &Client, findings: &mut Findings) {
     // The sizes come from the shards' leaders, and there are none while a share is missing.
     if findings.0.len() == before && !awaits_shares(findings) {
         let sum = |bytes: fn(&HistoryChecked) -> u64| show_size(brokers.iter().map(bytes).sum());
-        let (remote, waiting) = (sum(|it| it.remote_bytes), sum(|it| it.waiting_bytes));
-        let (url, local) = (&store.url, sum(|it| it.local_bytes));
+        let remote = sum(|it| it.remote_bytes);
+        let waiting = sum(|it| it.waiting_bytes);
+        let url = &store.url;
+        let local = sum(|it| it.local_bytes);
         let mut detail = format!(
             "{url} holds {remote}, and the leaders' disks {local}; {waiting} waits for upload"
         );
@@ -120,7 +122,8 @@ fn check_shard(shard: &ShardHistory, findings: &mut Findings) {
     let mut parts = shard.stream.as_str().splitn(3, '/');
     let [tenant, namespace, name] = [(); 3].map(|()| parts.next().unwrap_or_default());
     let stream = format!("{name} --tenant {tenant} --namespace {namespace}");
-    let (subject, index) = (&shard.stream, shard.shard);
+    let subject = &shard.stream;
+    let index = shard.shard;
     if let Some(problem) = problem(shard).filter(|_| !shard.damaged.is_empty()) {
         let mut detail = match shard.local_start > shard.start {
             true => format!(

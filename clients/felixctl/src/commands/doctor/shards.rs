@@ -58,8 +58,10 @@ pub(super) fn check_shards(shards: &[Value], brokers: usize, findings: &mut Find
             }
         };
         let field = |pointer| text(&health, pointer);
-        let (state, stuck) = (field("/state"), field("/stuck/reason"));
-        let (reason, advice) = (field("/problem/reason"), field("/problem/advice"));
+        let state = field("/state");
+        let stuck = field("/stuck/reason");
+        let reason = field("/problem/reason");
+        let advice = field("/problem/advice");
         let copies = health.get("copies").and_then(Value::as_array);
         let copies = copies.into_iter().flatten();
         let has_faulty_host = copies

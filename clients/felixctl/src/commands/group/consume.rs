@@ -147,7 +147,8 @@ async fn print_jobs(
     signals: &mut Signals,
     mut removals: Removals<'_>,
 ) -> Result<(), Failure> {
-    let (count, mut printed) = (args.count.unwrap_or(u64::MAX), 0);
+    let count = args.count.unwrap_or(u64::MAX);
+    let mut printed = 0;
     while printed < count {
         // Grow the batches slowly. Records are acknowledged once they are written to the pipe, so small batches limit
         // how many go unread if a reader such as `head` exits early.

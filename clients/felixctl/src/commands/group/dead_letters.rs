@@ -44,7 +44,8 @@ async fn list(app: &App, args: &GroupOf, limit: usize) -> Result<(), Failure> {
     let open = Open::new(app).await?;
     let group = open.group(&args.stream, &args.group)?;
     open.warn_if_unknown(app, args).await?;
-    let (mut rows, mut more) = (Vec::new(), false);
+    let mut rows = Vec::new();
+    let mut more = false;
     for shard in open.shards(app, &args.stream, args.shard).await? {
         let letters = group
             .dead_letters(shard, None, limit.saturating_add(1))
@@ -101,7 +102,8 @@ async fn apply(app: &App, args: &GroupOf, offsets: &[u64], how: Action) -> Resul
     let group = open.group(&args.stream, &args.group)?;
     open.warn_if_unknown(app, args).await?;
     let chosen = (!offsets.is_empty()).then_some(offsets);
-    let (mut rows, mut missing) = (Vec::new(), Vec::new());
+    let mut rows = Vec::new();
+    let mut missing = Vec::new();
     for shard in open.shards(app, &args.stream, args.shard).await? {
         let moved = match how {
             Action::Redrive => group.redrive(shard, chosen).await,

@@ -87,7 +87,8 @@ pub(super) async fn run(
         }
         spawned => spawned.map_err(cannot_start)?,
     };
-    let (stdin, value) = (child.stdin.take(), record.value.clone().unwrap_or_default());
+    let stdin = child.stdin.take();
+    let value = record.value.clone().unwrap_or_default();
     // Ignore write errors, because the command need not read its input.
     let feeding = tokio::spawn(async move { stdin?.write_all(&value).await.ok() });
     let mut tail = forward(child.stderr.take());

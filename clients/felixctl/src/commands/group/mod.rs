@@ -191,7 +191,8 @@ fn capped_visibility(app: &App, visibility: Duration) -> Duration {
 /// Caps a duration at the broker's limit, with a warning.
 fn capped(app: &App, flag: &str, time: Duration, limit: Duration) -> Duration {
     if time > limit {
-        let (time, limit) = (show_duration(time), show_duration(limit));
+        let time = show_duration(time);
+        let limit = show_duration(limit);
         app.output
             .warn(&format!("{flag} {time} is over the limit; {limit} is used"));
     }

@@ -60,10 +60,8 @@ impl<'a> Removals<'a> {
         let Some(record) = after_gap.filter(|_| self.may_ask) else {
             return;
         };
-        let (shard, from) = (
-            record.shard,
-            record.offset.saturating_sub(record.skipped_before),
-        );
+        let shard = record.shard;
+        let from = record.offset.saturating_sub(record.skipped_before);
         let nothing = PageLimits {
             end: Some(from),
             ..PageLimits::default()

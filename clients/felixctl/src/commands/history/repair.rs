@@ -38,7 +38,8 @@ impl History<'_> {
                 self.streams_with_history().await?
             }
         };
-        let (mut rows, mut all_faults) = (Vec::new(), Vec::<String>::new());
+        let mut rows = Vec::new();
+        let mut all_faults = Vec::<String>::new();
         let mut unchecked = Vec::new();
         for stream in streams {
             let raw = self.client.raw();
@@ -109,9 +110,12 @@ impl History<'_> {
         shard: u32,
     ) -> Result<(u64, Vec<String>), Failure> {
         let of = raw.history(shard).await?;
-        let (mut next, mut pieces, mut faults) = (Some(0), 0, Vec::new());
+        let mut next = Some(0);
+        let mut pieces = 0;
+        let mut faults = Vec::new();
         while let Some(from) = next {
-            let (stream, end) = (&of.stream, of.uploaded_end);
+            let stream = &of.stream;
+            let end = of.uploaded_end;
             if from > 0 {
                 let progress = format!("{stream}/{shard}: checked to offset {from} of {end}");
                 self.app.output.note(&progress);
@@ -194,7 +198,8 @@ fn summarise(faults: &[String]) -> Failure {
     let needs_key = |fault: &&String| fault.contains("forgotten key");
     let forgotten = faults.iter().filter(needs_key).count() as u64;
     let damaged = faults.len() as u64 - forgotten;
-    let (mut found, mut hints) = (Vec::new(), Vec::new());
+    let mut found = Vec::new();
+    let mut hints = Vec::new();
     if damaged > 0 {
         found.push(counted(damaged, "missing or damaged object"));
         hints.push("a piece whose records are on disk is uploaded again within a minute, unless its shard has commits or was compacted. Put other objects back from a backup, or see `felixctl history skip --help`");

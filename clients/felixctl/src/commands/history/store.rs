@@ -16,7 +16,8 @@ const UNUSABLE_HINT: &str = "check the mount or the bucket. If the store has mov
 impl History<'_> {
     /// With `start_over`, the store may replace one that cannot be used.
     pub(super) async fn set(&self, url: &str, start_over: Option<Asking>) -> Result<(), Failure> {
-        let (url, api) = (checked(url)?, self.api().await?);
+        let url = checked(url)?;
+        let api = self.api().await?;
         let next = match (self.check_named_store(&api).await?, start_over) {
             (Some(fault), Some(asking)) => {
                 check_new(url)?;

@@ -119,7 +119,8 @@ async fn make(
         user: principal(name),
         role: role.clone(),
     };
-    let (settings, roles) = (app.settings()?, Roles::read(api, routes).await?);
+    let settings = app.settings()?;
+    let roles = Roles::read(api, routes).await?;
     create.roles.iter().try_for_each(|role| roles.check(role))?;
     let mut created = Created::Unchanged;
     let issued = save_key(app, api, &create.key, async {

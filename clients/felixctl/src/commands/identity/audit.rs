@@ -91,7 +91,8 @@ async fn list(app: &App, log: &Log, args: &AuditLs) -> Result<(), Failure> {
     let mut window = wanted as u64;
     while end > args.after && newest.len() < wanted {
         let start = end.saturating_sub(window).max(args.after);
-        let (mut found, mut after) = (VecDeque::new(), Some(start));
+        let mut found = VecDeque::new();
+        let mut after = Some(start);
         while let Some(from) = after.filter(|from| *from < end) {
             let page = log.page(from).await?;
             found.extend(page.items.into_iter().filter(|item| item.seq <= end));

@@ -49,7 +49,8 @@ pub(super) struct Roles {
 
 impl Roles {
     pub(super) async fn read(api: &Api, tenant: &TenantRoutes) -> Result<Self, Failure> {
-        let (rules, groupings) = (api.all(tenant.policies()), api.all(tenant.groupings()));
+        let rules = api.all(tenant.policies());
+        let groupings = api.all(tenant.groupings());
         let (mut rules, groupings) = match tokio::try_join!(rules, groupings) {
             Err(failure) if failure.exit == Exit::Refused => {
                 return Ok(Self {

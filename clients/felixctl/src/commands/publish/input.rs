@@ -48,7 +48,8 @@ impl Input {
             ..Record::default()
         };
         if !args.reads_lines() {
-            let (value, file) = (args.data.clone(), args.source.file.clone());
+            let value = args.data.clone();
+            let file = args.source.file.clone();
             defaults.value = Some(value_of(&ValueSource { value, file })?);
             let copies = (1..=args.count).map(move |number| {
                 Ok(Line {

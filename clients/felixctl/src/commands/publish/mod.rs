@@ -230,7 +230,8 @@ impl Rounds<'_> {
         };
         drop(sending);
         self.tally.unknown = LineSet::default();
-        let (mut refused, mut ids) = (Vec::new(), Vec::new());
+        let mut refused = Vec::new();
+        let mut ids = Vec::new();
         for (batch, answer) in batches.into_iter().zip(answers) {
             match answer {
                 Ok(Stored::Appended(offset)) => self.tally.add_stored(&batch, offset),

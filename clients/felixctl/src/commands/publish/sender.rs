@@ -184,7 +184,8 @@ impl Sender {
             let answer = timeout(limit, async { receipt?.await }).await;
             let answer = answer.unwrap_or_else(|_| {
                 limit = Duration::ZERO;
-                let (why, changes) = (TIMED_OUT.to_owned(), true);
+                let why = TIMED_OUT.to_owned();
+                let changes = true;
                 Err(CallFailed::Unanswered { why, changes }.into())
             });
             let stored = answer.map(|published| Stored::Appended(published.offset));

@@ -79,7 +79,8 @@ impl Avro {
         wanted: Option<&Fields<'_>>,
         out: &mut Output,
     ) -> Outcome {
-        let (mut with_length, mut data) = (Vec::new(), data);
+        let mut with_length = Vec::new();
+        let mut data = data;
         if self.omits_length() {
             encode_varint((data.len() as u64) << 1, &mut with_length);
             with_length.extend_from_slice(data);

@@ -47,7 +47,8 @@ impl Unit {
         let nanos = i128::from(number) * self.nanos();
         let seconds = i64::try_from(nanos / SECOND).ok()?;
         let since = SignedDuration::new(seconds, i32::try_from(nanos % SECOND).ok()?);
-        let (time, digits) = (EPOCH.checked_add(since).ok()?, usize::from(self.digits));
+        let time = EPOCH.checked_add(since).ok()?;
+        let digits = usize::from(self.digits);
         Some(match self.kind {
             Kind::Date => time.date().to_string(),
             Kind::Time if (0..DAY).contains(&nanos) => format!("{:.digits$}", time.time()),

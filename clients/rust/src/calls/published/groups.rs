@@ -143,7 +143,8 @@ impl Asking<'_> {
     }
 
     pub(super) async fn extend(&self, ask: &GroupExtend) -> Asked {
-        let (mut unsettled, mut visible_ms) = (Vec::new(), ask.extend_ms);
+        let mut unsettled = Vec::new();
+        let mut visible_ms = ask.extend_ms;
         for Claim { offset, attempts } in ask.claims.iter() {
             let asking = self.next();
             let extend = super::about_stream!(
@@ -234,7 +235,8 @@ impl Asking<'_> {
     where
         F: Future<Output = Result<(), CallFailed>>,
     {
-        let (mut count, mut missing) = (0, Vec::new());
+        let mut count = 0;
+        let mut missing = Vec::new();
         for offset in offsets {
             match refusal_of_one(one(self.next(), offset).await)? {
                 None => count += 1,
@@ -267,7 +269,8 @@ impl Asking<'_> {
             .send(seek, Features::GROUP_ADMIN, "group_admin")
             .await?;
         let position = answer!(answer, GroupPosition, self.request_id)?;
-        let (offset, moved) = (position.offset, position.moved);
+        let offset = position.offset;
+        let moved = position.moved;
         Ok(Reply::GroupSeek(GroupSought { offset, moved }))
     }
 

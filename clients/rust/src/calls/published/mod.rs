@@ -73,7 +73,8 @@ async fn translate(brokers: &Arc<Brokers>, call: &Call, how: How) -> Asked {
         }
         Ask::GroupPoll(ask) => asking.poll(ask).await,
         Ask::GroupAck(ask) => {
-            let (shard, group) = (ask.shard, ask.group.to_string());
+            let shard = ask.shard;
+            let group = ask.group.to_string();
             asking
                 .settle(&ask.claims, |asking, claim| {
                     asking.ack(shard, group.clone(), claim.offset)
@@ -82,7 +83,9 @@ async fn translate(brokers: &Arc<Brokers>, call: &Call, how: How) -> Asked {
                 .map(Reply::GroupAck)
         }
         Ask::GroupNack(ask) => {
-            let (shard, group, delay) = (ask.shard, ask.group.to_string(), ask.delay_ms);
+            let shard = ask.shard;
+            let group = ask.group.to_string();
+            let delay = ask.delay_ms;
             asking
                 .settle(&ask.claims, |asking, claim| {
                     asking.nack(shard, group.clone(), delay, claim)
@@ -91,7 +94,8 @@ async fn translate(brokers: &Arc<Brokers>, call: &Call, how: How) -> Asked {
                 .map(Reply::GroupNack)
         }
         Ask::GroupSetAside(ask) => {
-            let (shard, group) = (ask.shard, ask.group.to_string());
+            let shard = ask.shard;
+            let group = ask.group.to_string();
             asking
                 .settle(&ask.claims, |asking, claim| {
                     asking.dead_letter(shard, group.clone(), claim.offset)
@@ -105,7 +109,8 @@ async fn translate(brokers: &Arc<Brokers>, call: &Call, how: How) -> Asked {
             Asking::page(offsets, ask.after, ask.limit)
         }
         Ask::GroupRedrive(ask) => {
-            let (shard, group) = (ask.shard, ask.group.to_string());
+            let shard = ask.shard;
+            let group = ask.group.to_string();
             let offsets = asking.chosen(shard, &group, ask.offsets.as_ref()).await?;
             let moved = asking.move_letters(offsets, |asking, offset| {
                 asking.redrive(shard, group.clone(), offset)
@@ -113,7 +118,8 @@ async fn translate(brokers: &Arc<Brokers>, call: &Call, how: How) -> Asked {
             moved.await.map(Reply::GroupRedrive)
         }
         Ask::GroupDiscard(ask) => {
-            let (shard, group) = (ask.shard, ask.group.to_string());
+            let shard = ask.shard;
+            let group = ask.group.to_string();
             let offsets = asking.chosen(shard, &group, ask.offsets.as_ref()).await?;
             let moved = asking.move_letters(offsets, |asking, offset| {
                 asking.discard(shard, group.clone(), offset)
@@ -204,7 +210,8 @@ impl<'a> Asking<'a> {
     }
 
     async fn cache_put(&self, ask: &CachePut) -> Asked {
-        let (key, value) = (ask.key.to_string(), ask.value.clone());
+        let key = ask.key.to_string();
+        let value = ask.value.clone();
         let ttl_ms = ask.ttl_ms;
         let Some(condition) = ask.condition else {
             let request_id = Some(self.request_id);

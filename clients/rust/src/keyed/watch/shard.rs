@@ -270,7 +270,8 @@ impl Follow {
 
     async fn emit_live(&self, place: &Progress) {
         if let (Some(log), WatchFrom::Offset(offset)) = (place.log, place.from) {
-            let (shard, position) = (self.shard, LogPosition { log, offset });
+            let shard = self.shard;
+            let position = LogPosition { log, offset };
             self.emit(ShardEvent::Live { shard, position }).await;
         }
     }
@@ -328,7 +329,8 @@ impl Follow {
         let Message::CacheWatchStarted(started) = answer else {
             return Err(unexpected(&answer).into());
         };
-        let (id, limit) = (started.subscription_id, brokers.config.request_timeout);
+        let id = started.subscription_id;
+        let limit = brokers.config.request_timeout;
         let frames = link.router.events(id, limit).await?;
         let counts = Features::CACHE_WATCH_RETAINED;
         let counts = link.granted.features.contains(counts);

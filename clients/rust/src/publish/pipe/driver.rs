@@ -126,7 +126,8 @@ impl Driver {
             return None;
         }
         let mut unknown = None;
-        let (mut window, mut room) = (0, 0);
+        let mut window = 0;
+        let mut room = 0;
         {
             let mut state = self.shared.lock();
             for (id, outcome) in self.answers.drain(..) {

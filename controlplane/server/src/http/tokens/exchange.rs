@@ -244,7 +244,8 @@ pub(super) async fn account(
     let entry = newest(app, tenant).await?;
     let catalogue = app.authority.catalogue();
     let find = |entry: Option<&Arc<TenantEntry>>| find_key(entry?, &credential.key_id);
-    let (own, of_operator) = (find(entry.as_ref()), find(catalogue.installation()));
+    let own = find(entry.as_ref());
+    let of_operator = find(catalogue.installation());
     let is_operator = of_operator.is_some();
     let found = of_operator.or(own);
     let digest = found.as_ref().map(|found| found.secret_sha256.as_str());

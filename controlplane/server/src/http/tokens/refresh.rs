@@ -131,7 +131,8 @@ async fn find(
     // Read the newest state. Otherwise a lagging instance would mistake a new token for a stolen one.
     let mut entry = newest(app, tenant).await?;
     // A broker whose session was moved to the system tenant still names its old tenant in requests.
-    let (catalogue, mut tenant) = (app.authority.catalogue(), tenant);
+    let catalogue = app.authority.catalogue();
+    let mut tenant = tenant;
     if let (Some(installation), Some(token)) = (catalogue.installation(), &token)
         && let Some(session) = installation.sessions.get(&token.session_id)
         && session.principal_id.starts_with(installation::NODE_PREFIX)
@@ -280,7 +281,8 @@ async fn spend(app: &App, found: &FoundSession, refresh: &Refresh) -> Result<boo
     if found.is_repeat {
         return is_latest(app, found, refresh).await;
     }
-    let (id, generation) = (&refresh.session_id, found.session.generation);
+    let id = &refresh.session_id;
+    let generation = found.session.generation;
     let recorded = found.entry.sessions.get(id);
     if recorded.is_some_and(|it| it.generation == generation) && may_have_older_instances(app) {
         let command = Command::RefreshSession {

@@ -174,7 +174,8 @@ async fn log_in(app: &App, spec: &ScramLoginSpec) -> Result<ScramLogin, Refusal>
     let held = held(&entry, &holder);
     // As in Kafka, a user without rules logs in, and is then refused everything.
     let token = |audience| {
-        let (subject, life) = (holder.principal_id.clone(), token_life(app, None));
+        let subject = holder.principal_id.clone();
+        let life = token_life(app, None);
         let permissions = expand(&held.permissions, audience);
         let mut claims = Claims::new(
             tenant.clone(),
@@ -257,7 +258,8 @@ fn malformed(bad: BadMessage) -> Refusal {
 /// Validates a new credential, and derives the keys to store.
 fn derive(mechanism: Mechanism, spec: &ScramSpec) -> Result<ScramCredential, Refusal> {
     if !ITERATIONS.contains(&spec.iterations) {
-        let (min, max) = (ITERATIONS.start(), ITERATIONS.end());
+        let min = ITERATIONS.start();
+        let max = ITERATIONS.end();
         return Err(Refusal::invalid(format!(
             "`iterations` must be {min} to {max}"
         )));

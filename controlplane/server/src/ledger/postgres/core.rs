@@ -103,7 +103,8 @@ impl Core {
             return Err(lost);
         }
         if seen.cluster != self.cluster.as_ref() {
-            let (found, own) = (seen.cluster, &self.cluster);
+            let found = seen.cluster;
+            let own = &self.cluster;
             return Err(self.lose_with(format!(
                 "the database has the ledger of cluster `{found}`, not of `{own}`"
             )));
@@ -113,7 +114,8 @@ impl Core {
             return Err(self.lose(known.revision));
         }
         if seen.version > schema::VERSION {
-            let (found, own) = (seen.version, schema::VERSION);
+            let found = seen.version;
+            let own = schema::VERSION;
             return Err(format!(
                 "a newer build upgraded the ledger's tables to version {found}, but this build supports only \
                  up to {own}"

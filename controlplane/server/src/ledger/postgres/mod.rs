@@ -146,7 +146,8 @@ impl PostgresLedger {
         }
         let batch = Batch::new(&tip, records).map_err(AppendRefused::Unfit)?;
         if batch.bytes() > POSTGRES_APPEND_BYTES_MAX {
-            let (bytes, max) = (batch.bytes(), POSTGRES_APPEND_BYTES_MAX);
+            let bytes = batch.bytes();
+            let max = POSTGRES_APPEND_BYTES_MAX;
             let unfit = format!("an append of {bytes} bytes exceeds the limit of {max}");
             return Err(AppendRefused::Unfit(unfit));
         }

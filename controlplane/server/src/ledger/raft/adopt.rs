@@ -80,7 +80,8 @@ pub(crate) fn adopt(
             why @ (NotWhole::Lost { .. } | NotWhole::Disk(_)) => AdoptFailed::NotWhole(why),
         })?;
     let reader = Archive::open(Arc::clone(disk), &root.join(OLD), log.reader(), log.start());
-    let (reader, end) = (reader.map_err(AdoptFailed::Old)?, log.end().0);
+    let reader = reader.map_err(AdoptFailed::Old)?;
+    let end = log.end().0;
     tracing::info!(records = end, "migrating the disk ledger to raft");
     let mut at = 0;
     while at < end {
@@ -103,7 +104,8 @@ pub(crate) fn adopt(
     let refreshes = RefreshLog::open(Arc::clone(disk), root.join(REFRESHES));
     store_refreshes(ledger, &refreshes.map_err(AdoptFailed::Old)?.get(None))?;
     // Only rename the directory. The old copy stays until an operator removes it.
-    let (old, adopted) = (root.join(OLD), root.join(ADOPTED));
+    let old = root.join(OLD);
+    let adopted = root.join(ADOPTED);
     durable::rename(&**disk, &old, &adopted)?;
     if disk.list(&Archive::dir(&old)).is_ok() {
         durable::rename(&**disk, &Archive::dir(&old), &adopted.join("archive"))?;

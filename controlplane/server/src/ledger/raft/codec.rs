@@ -129,7 +129,8 @@ pub(crate) fn decode_entry(mut bytes: Bytes) -> Result<Entry, Malformed> {
         }
         MEMBERSHIP => {
             let form = serde_json::from_slice(&bytes).map_err(|error| error.to_string());
-            let (membership, what) = (form.and_then(Membership::from_form), "a membership");
+            let membership = form.and_then(Membership::from_form);
+            let what = "a membership";
             EntryPayload::Membership(membership.map_err(|why| Malformed::Json { what, why })?)
         }
         found => {

@@ -460,7 +460,8 @@ fn create(
 fn config(options: &MemberOptions) -> Result<openraft::Config, MemberFailed> {
     let timing = options.timing;
     let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
-    let (min, max) = (millis(timing.election_min), millis(timing.election_max));
+    let min = millis(timing.election_min);
+    let max = millis(timing.election_max);
     // Pick the election timeout here and not in openraft, so that `draw` is the member's
     // only source of randomness and simulations are deterministic.
     let election = min + (options.draw)() % max.saturating_sub(min).max(1);

@@ -95,7 +95,8 @@ impl Core {
     /// Sends the request to the leader, if that is another member.
     async fn ask_pool(&self, ask: Ask) -> Option<Reply> {
         let leader = self.leader().filter(|id| *id != self.options.member)?;
-        let (peer, wait) = (self.peer(leader)?, self.options.timing.election_min);
+        let peer = self.peer(leader)?;
+        let wait = self.options.timing.election_min;
         self.caller.ask(&peer, None, ask, &[], wait).await.ok()
     }
 }

@@ -213,7 +213,8 @@ impl StoreState {
     fn read(&self, from: u64, until: u64, bytes_max: usize) -> Result<Vec<Entry>, LogFailed> {
         let mut from = from.max(self.first());
         let until = until.min(self.next());
-        let (mut entries, mut bytes) = (Vec::new(), 0);
+        let mut entries = Vec::new();
+        let mut bytes = 0;
         while from < until && (bytes < bytes_max || entries.is_empty()) {
             let page = self.reader.read(
                 Offset(from - self.file.base),

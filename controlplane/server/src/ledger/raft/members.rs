@@ -67,7 +67,8 @@ struct Logged {
 impl Core {
     /// Maintains the membership until this member stops.
     pub(crate) async fn maintain(self: Arc<Self>) {
-        let (mut state, mut logged) = (LeaderState::default(), Logged::default());
+        let mut state = LeaderState::default();
+        let mut logged = Logged::default();
         let every = self.options.timing.heartbeat * 2;
         loop {
             tokio::select! {
@@ -93,7 +94,9 @@ impl Core {
     }
 
     fn log_changes(&self, logged: &mut Logged) {
-        let (leader, voters, failure) = (self.leader(), self.voters(), self.has_stopped());
+        let leader = self.leader();
+        let voters = self.voters();
+        let failure = self.has_stopped();
         let now = Logged {
             leader,
             voters,

@@ -268,7 +268,8 @@ impl RaftNetworkV2<Types> for Connection {
         if !self.network.links.lock().may_lead() {
             return Err(unreachable("most members cannot call this leader"));
         }
-        let (prev, last) = (rpc.prev_log_id, rpc.last_log_id());
+        let prev = rpc.prev_log_id;
+        let last = rpc.last_log_id();
         let ask = Ask::Append {
             vote: rpc.vote,
             prev,

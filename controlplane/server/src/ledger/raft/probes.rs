@@ -40,7 +40,8 @@ impl Core {
                 }
             }
             let links = self.links.lock();
-            let (switches, may_elect) = (self.raft.runtime_config(), links.may_start_election());
+            let switches = self.raft.runtime_config();
+            let may_elect = links.may_start_election();
             if switches.is_elect_enabled() != may_elect {
                 switches.elect(may_elect);
             }
@@ -78,7 +79,8 @@ impl Core {
                 (member, view.flatten())
             });
         }
-        let (mut witnesses, mut heard) = (BTreeSet::from([self.member()]), Vec::new());
+        let mut witnesses = BTreeSet::from([self.member()]);
+        let mut heard = Vec::new();
         while !self.links.lock().is_majority(&witnesses) {
             if let Ok((member, Some(view))) = probes.join_next().await?
                 && self.is_witness(&view)

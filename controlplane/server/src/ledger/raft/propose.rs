@@ -78,7 +78,8 @@ impl Core {
     }
 
     async fn commit(&self, write: &Write, deadline: Instant) -> Result<Answer, AppendRefused> {
-        let (mut unsure, mut why) = (None, "no leader is known".to_owned());
+        let mut unsure = None;
+        let mut why = "no leader is known".to_owned();
         while Instant::now() < deadline {
             match self.try_commit(write, deadline).await {
                 Tried::Decided(answer) => return Ok(answer),

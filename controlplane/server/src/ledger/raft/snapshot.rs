@@ -183,7 +183,8 @@ pub(crate) fn take(
 ) -> Result<(), StageFailed> {
     let file = open_checked(raft_dir, staged)?;
     let mut have = held.reach().revision;
-    let (mut position, mut rest) = (0, BytesMut::new());
+    let mut position = 0;
+    let mut rest = BytesMut::new();
     while position < staged.bytes {
         let part = read(&*file, position, staged.bytes)?;
         position += part.len() as u64;
@@ -213,7 +214,8 @@ fn open_checked(raft_dir: &RaftDir, staged: &Staged) -> Result<Arc<dyn DiskFile>
     let file = disk
         .open_read_only(&path)
         .map_err(|error| DiskError::new("open", &path, &error))?;
-    let (mut position, mut sum) = (0, Sha256::new());
+    let mut position = 0;
+    let mut sum = Sha256::new();
     while position < staged.bytes {
         let part = read(&*file, position, staged.bytes)?;
         sum.update(&part);

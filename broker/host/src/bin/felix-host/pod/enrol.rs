@@ -44,9 +44,12 @@ impl Pod {
                 "its address {address} is not in DNS ({error}); if that lasts, correct clusterDomain or external.domain"
             )));
         }
-        let (options, secret) = (&self.options, self.kubernetes.secret("cluster").await?);
-        let (release, name) = (&options.release, &options.name);
-        let (request, invitation) = (format!("{name}{REQUEST}"), format!("{name}{INVITATION}"));
+        let options = &self.options;
+        let secret = self.kubernetes.secret("cluster").await?;
+        let release = &options.release;
+        let name = &options.name;
+        let request = format!("{name}{REQUEST}");
+        let invitation = format!("{name}{INVITATION}");
         if let Some(command) = secret.data.get(&invitation) {
             // Remove the invitation first, so that the pod requests a new one after any failure.
             let removal = [(invitation.as_str(), None)];

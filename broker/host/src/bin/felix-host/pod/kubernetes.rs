@@ -36,7 +36,9 @@ pub(super) struct Secret {
 
 impl Kubernetes {
     pub(super) fn new(options: &Options) -> Result<Self, Failure> {
-        let (directory, host, port) = (&options.account_dir, &options.api_host, options.api_port);
+        let directory = &options.account_dir;
+        let host = &options.api_host;
+        let port = options.api_port;
         let namespace = read(&directory.join("namespace"))?;
         let release = &options.release;
         Ok(Self {

@@ -63,7 +63,8 @@ pub(super) async fn update_readiness(
     broker_readiness: impl Fn() -> Result<(), String>,
     is_ready: Arc<AtomicBool>,
 ) {
-    let (mut waiting, mut has_caught_up) = (Waiting::default(), false);
+    let mut waiting = Waiting::default();
+    let mut has_caught_up = false;
     loop {
         if let Err(why) = broker_readiness() {
             is_ready.store(false, Ordering::Relaxed);

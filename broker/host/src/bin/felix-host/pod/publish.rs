@@ -45,7 +45,8 @@ impl Pod {
 
     async fn answer_pods(&self, member: &Member) -> Result<(), Failure> {
         let secret = self.kubernetes.secret("cluster").await?;
-        let (mut changes, mut outcome) = (Vec::new(), Ok(()));
+        let mut changes = Vec::new();
+        let mut outcome = Ok(());
         if !secret.data.contains_key(FORMED) {
             changes.push((FORMED.to_owned(), Some("true".to_owned())));
         }
@@ -70,7 +71,8 @@ impl Pod {
 
     /// Adds any configured shared names that the cluster's certificates lack.
     async fn share_names(&self, member: &Member) -> Result<(), Failure> {
-        let (shared, wanted) = (member.terms()?.names, self.options.shared_name.iter());
+        let shared = member.terms()?.names;
+        let wanted = self.options.shared_name.iter();
         let mut add: Vec<String> = wanted.map(ToString::to_string).collect();
         add.retain(|name| !shared.contains(name));
         if add.is_empty() {
@@ -96,7 +98,8 @@ impl Pod {
     /// keys.
     async fn publish_backup_key(&self, member: &Member) -> Result<(), Failure> {
         let secret = self.kubernetes.secret("backup").await?;
-        let (catalogue, accounts) = (member.catalogue().await?, member.accounts());
+        let catalogue = member.catalogue().await?;
+        let accounts = member.accounts();
         let installation = catalogue.installation().ok_or_else(|| {
             Failure::conflict("not_finalized", "run `felixctl cluster finalize` first")
         })?;

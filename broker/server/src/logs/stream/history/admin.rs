@@ -38,7 +38,8 @@ impl Remote {
         let Some(name) = object.object else {
             return Ok(None);
         };
-        let (open, path) = (self.store.remote.reader()?, self.path(name));
+        let open = self.store.remote.reader()?;
+        let path = self.path(name);
         let checked = if name.kind == ObjectKind::Piece {
             let piece = PieceRef {
                 name: path,
@@ -68,7 +69,8 @@ impl Remote {
                 self.section(&manifest, name).await?.encode()
             }
         };
-        let (open, path) = (self.store.remote.writer()?, self.path(name));
+        let open = self.store.remote.writer()?;
+        let path = self.path(name);
         self.check_owner().await?;
         let written = open.store.put_sealed(&path, &bytes).await;
         written.map_err(|error| error.to_string())?;
@@ -96,7 +98,8 @@ impl StreamActor {
             true => failed(error).with_retry(Retry::Fatal),
             false => failed(error),
         })?;
-        let (start, record) = (self.marks().start, self.history_record());
+        let start = self.marks().start;
+        let record = self.history_record();
         let mut damage = record.map_or_else(Vec::new, |record| remote.damage(start, &record));
         damage.retain(|it| it.offsets.end > from && next.is_none_or(|next| it.offsets.end <= next));
         let damaged = damage.iter().map(|it| remote.describe(it));
@@ -303,12 +306,15 @@ impl Job {
     }
 
     async fn skip(&self, worker: &mut Worker) -> Result<Vec<Range<Offset>>, RecoveryError> {
-        let (actor, remote) = (self.actor(), &self.remote);
+        let actor = self.actor();
+        let remote = &self.remote;
         let Some(record) = actor.history_record() else {
             return Ok(Vec::new());
         };
-        let (mut lost, mut pause) = (Vec::new(), self.pause());
-        let (mut manifest, start) = (None, actor.marks().start);
+        let mut lost = Vec::new();
+        let mut pause = self.pause();
+        let mut manifest = None;
+        let start = actor.marks().start;
         let job = self.clone();
         let view = blocking(move || job.view()).await?;
         for damage in remote.damage(start, &record) {

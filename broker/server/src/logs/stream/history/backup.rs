@@ -73,7 +73,8 @@ fn last_history_record(
     log: &LogReader,
     offsets: Range<Offset>,
 ) -> Result<Option<RemoteRecord>, Failure> {
-    let (mut last, mut needed_from) = (None, offsets.start);
+    let mut last = None;
+    let mut needed_from = offsets.start;
     let scanned = replay_all(log, offsets, |batch| {
         if let Some(record) = RemoteRecord::parse(batch) {
             (last, needed_from) = (Some(record), BatchHeader::parse(batch)?.base());

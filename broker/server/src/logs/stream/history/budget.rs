@@ -95,7 +95,9 @@ impl Uploads {
         backlogs: impl Iterator<Item = Backlog>,
         free_bytes: u64,
     ) -> Option<u64> {
-        let (limits, mut rate, mut waiting) = (RoundLimits::default(), 0_u64, 0_u64);
+        let limits = RoundLimits::default();
+        let mut rate = 0_u64;
+        let mut waiting = 0_u64;
         for backlog in backlogs {
             if backlog.is_urgent && backlog.bytes >= limits.small_piece_bytes {
                 return None;

@@ -61,9 +61,11 @@ impl Job {
         if worker.garbage.is_empty() || self.remote.store.holds.is_held() {
             return Ok(());
         }
-        let (open, mut deletes) = (self.remote.store.remote.writer()?, JoinSet::new());
+        let open = self.remote.store.remote.writer()?;
+        let mut deletes = JoinSet::new();
         for name in worker.garbage.iter().take(DELETES_AT_ONCE) {
-            let (open, name) = (Arc::clone(&open), name.clone());
+            let open = Arc::clone(&open);
+            let name = name.clone();
             deletes.spawn(async move {
                 let deleted = open.store.delete(&name).await;
                 deleted.map(|()| name)

@@ -62,7 +62,8 @@ impl Job {
         worker: &mut Worker,
     ) -> Result<(), RecoveryError> {
         let failing = worker.failing_checks.take();
-        let (job, released) = (self.clone(), self.remote.state.lock().released);
+        let job = self.clone();
+        let released = self.remote.state.lock().released;
         let due = blocking(move || job.due(released)).await??;
         if due.end <= released {
             return Ok(());
@@ -110,7 +111,9 @@ impl Job {
     /// Checks the pieces from `from` on that are due, and returns the offset up to which the store has them. It goes
     /// on after a lost piece, so that one round can replace several.
     async fn check_pieces(&self, mut from: Offset, due: Due) -> Result<Offset, ReadFailed> {
-        let (actor, start, mut first_lost) = (self.actor(), from, None);
+        let actor = self.actor();
+        let start = from;
+        let mut first_lost = None;
         for _ in 0..CHECKS_AT_ONCE {
             if from >= due.end {
                 break;
@@ -138,7 +141,9 @@ impl Job {
         let Some((record, limits)) = record.zip(self.served.0.spec().local_retention) else {
             return Ok(Due::default());
         };
-        let (mut end, mut excess_end, now) = (record.end, Offset::ZERO, now());
+        let mut end = record.end;
+        let mut excess_end = Offset::ZERO;
+        let now = now();
         if !self.log.space.is_low() {
             let first_retained =
                 |limits| self.log.first_retained(limits, now, actor.marks().stable);
@@ -163,13 +168,15 @@ impl Job {
 
     /// A disk can stay low for months, so a backup gives way only if it keeps much of the remaining space. Blocking.
     fn is_kept_for_backup(&self, end: Offset) -> bool {
-        let (log, space) = (&self.log, &self.log.space);
+        let log = &self.log;
+        let space = &self.log.space;
         log.is_held() && (!space.is_low() || log.reader().bytes_below(end) < space.least_free() / 4)
     }
 
     /// Lowers `end` to the first damaged object whose records may have their last copy on disk.
     fn before_damage(&self, end: Offset) -> Offset {
-        let (on_disk, damage) = (self.actor().first_on_disk(), self.damage());
+        let on_disk = self.actor().first_on_disk();
+        let damage = self.damage();
         let kept = damage.iter().filter(|it| it.offsets.end > on_disk);
         kept.map(|it| it.offsets.start).fold(end, Offset::min)
     }
@@ -206,7 +213,8 @@ async fn check_next(
     if span.offsets.end > due.end && from >= due.excess_end {
         return Ok(None);
     }
-    let (open, piece) = (remote.store.remote.reader()?, remote.piece(&span));
+    let open = remote.store.remote.reader()?;
+    let piece = remote.piece(&span);
     let (footer, manifest) = tokio::join!(
         open.store.check_footer(&piece),
         remote.verify(Damage::of_manifest(&record))

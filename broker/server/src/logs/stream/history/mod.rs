@@ -269,7 +269,8 @@ impl StreamActor {
         };
         let roomy_log = self.log().filter(|log| !log.space.is_low());
         let state = remote.state.lock();
-        let (released, frees_whole_segments) = (state.released, state.frees_whole_segments);
+        let released = state.released;
+        let frees_whole_segments = state.frees_whole_segments;
         drop(state);
         let unneeded = start.max(match &roomy_log {
             Some(log) if frees_whole_segments => log.reader().segment_start(released),
@@ -308,7 +309,8 @@ impl StreamActor {
 
     /// Blocking.
     fn waiting(&self, remote: &Remote) -> Waiting {
-        let (uploaded, marks) = (self.history_record().map(|it| it.end), self.marks());
+        let uploaded = self.history_record().map(|it| it.end);
+        let marks = self.marks();
         let from = uploaded.unwrap_or_default().max(marks.start);
         let end = marks.stable.min(marks.stable_kafka.listed);
         let (is_on, known) = {
@@ -332,7 +334,8 @@ impl StreamActor {
 
     /// A time by which every record below `end` had been appended. Blocking.
     fn appended_by(&self, end: Offset) -> TimeMs {
-        let (now, last) = (now(), Offset(end.0.saturating_sub(1)));
+        let now = now();
+        let last = Offset(end.0.saturating_sub(1));
         let first_after = |times: &[(Offset, TimeMs)]| {
             let later = times.iter().find(|(next, _)| *next >= end);
             later.map(|(_, time)| *time)
@@ -346,7 +349,8 @@ impl StreamActor {
 
     /// Describes the shard's history without calling the store. Blocking.
     pub(crate) fn history_status(&self) -> HistoryStatus {
-        let (marks, record) = (self.marks(), self.history_record());
+        let marks = self.marks();
+        let record = self.history_record();
         let mut status = HistoryStatus {
             start: marks.start,
             local_start: self.first_on_disk(),

@@ -39,7 +39,8 @@ impl Miss {
     /// before acting on the damage.
     pub(super) fn of(error: &StoreError, object: Damage) -> Self {
         let is_gone = matches!(error.kind(), ErrorKind::Missing | ErrorKind::Damaged);
-        let (key, mut why) = (error.missing_key(), error.to_string());
+        let key = error.missing_key();
+        let mut why = error.to_string();
         if let Some(name) = object.object.filter(|it| !why.contains(&it.to_string())) {
             why = format!("cannot read {name}: {why}");
         }
@@ -191,7 +192,8 @@ impl Remote {
         if let Some((_, manifest)) = known.filter(|(name, _)| *name == record.manifest) {
             return Ok(manifest);
         }
-        let (open, path) = (self.open()?, self.path(record.manifest));
+        let open = self.open()?;
+        let path = self.path(record.manifest);
         let decode: fn(&[u8]) -> Option<Manifest> = |bytes| Manifest::decode(bytes).ok();
         let loaded = open.reader.decoded(&self.tenant, &path, decode).await;
         let manifest = loaded.map_err(|error| Miss::of(&error, Damage::of_manifest(&record)))?;
@@ -209,7 +211,8 @@ impl Remote {
         if let Some(section) = known {
             return Ok(section);
         }
-        let (open, path) = (self.open()?, self.path(name));
+        let open = self.open()?;
+        let path = self.path(name);
         let listed = manifest.sections.iter().find(|span| span.name == name);
         let span = listed.ok_or_else(|| format!("the manifest does not list {path}"))?;
         let decode: fn(&[u8]) -> Option<Section> = |bytes| Section::decode(bytes).ok();
@@ -313,7 +316,8 @@ impl Remote {
             let Some(span) = next.await?.filter(|span| span.offsets.start < offsets.end) else {
                 return Ok(None);
             };
-            let (open, piece) = (self.open()?, self.piece(&span));
+            let open = self.open()?;
+            let piece = self.piece(&span);
             let finding =
                 (open.reader).offset_for_time(&self.tenant, &piece, scope, time, offsets.clone());
             match (finding.await).map_err(|error| Miss::of(&error, Damage::of(&span)))? {
@@ -331,7 +335,9 @@ impl Remote {
         mut time: i64,
         offsets: Range<Offset>,
     ) -> Result<i64, Miss> {
-        let (manifest, from, floor) = (self.manifest(record).await?, offsets.start, time);
+        let manifest = self.manifest(record).await?;
+        let from = offsets.start;
+        let floor = time;
         let listing = self.ask(&manifest, |known| {
             let is_later = move |span: &Span| span.largest_time > Some(floor);
             let later = manifest.pieces_where(from, known, is_later);
@@ -341,7 +347,8 @@ impl Remote {
         later.retain(|span| span.offsets.start < offsets.end);
         later.sort_by_key(|span| span.largest_time);
         while let Some(span) = later.pop().filter(|span| span.largest_time > Some(time)) {
-            let (open, piece) = (self.open()?, self.piece(&span));
+            let open = self.open()?;
+            let piece = self.piece(&span);
             let finding = (open.reader).max_time(&self.tenant, &piece, scope, offsets.clone());
             let found = (finding.await).map_err(|error| Miss::of(&error, Damage::of(&span)))?;
             time = time.max(found);

@@ -49,7 +49,8 @@ impl Job {
         if upload.remaining().start == first && !upload.has_replacements() {
             sent?;
         }
-        let (sections, mut counter) = (self.remote.state.lock().sections.clone(), random()?);
+        let sections = self.remote.state.lock().sections.clone();
+        let mut counter = random()?;
         let finished = upload.finish(&sections, || {
             counter = counter.wrapping_add(1);
             counter.to_be_bytes()
@@ -78,7 +79,9 @@ impl Job {
         open.check_owner().await?;
         let (turn, buffer) = self.streams.common.uploads.begin_piece().await?;
         let name = upload.piece_name(random()?.to_be_bytes());
-        let (job, store, offsets) = (self.clone(), open.store.clone(), lost.offsets.clone());
+        let job = self.clone();
+        let store = open.store.clone();
+        let offsets = lost.offsets.clone();
         let building = blocking(move || job.build(&store, name, buffer, offsets, None));
         let built = building.await?.and_then(|built| {
             let whole = built.filter(|it| it.piece.end == lost.offsets.end);
@@ -110,19 +113,23 @@ impl Job {
         upload: &mut Upload,
         mut generation: Option<Generation>,
     ) -> Result<(), RecoveryError> {
-        let (mut offsets, failed) = (upload.remaining(), CancellationToken::new());
+        let mut offsets = upload.remaining();
+        let failed = CancellationToken::new();
         let mut bytes_left = match self.log.space.is_low() {
             true => ROUND_BYTES_ON_LOW_DISK,
             false => ROUND_BYTES,
         };
-        let (mut puts, mut result) = (Vec::new(), Ok(()));
+        let mut puts = Vec::new();
+        let mut result = Ok(());
         while !offsets.is_empty() && bytes_left > 0 {
             let (turn, buffer) = self.streams.common.uploads.begin_piece().await?;
             if failed.is_cancelled() {
                 break;
             }
             let name = upload.piece_name(random()?.to_be_bytes());
-            let (job, store, rest) = (self.clone(), open.store.clone(), offsets.clone());
+            let job = self.clone();
+            let store = open.store.clone();
+            let rest = offsets.clone();
             let building = blocking(move || job.build(&store, name, buffer, rest, generation));
             let built = match building.await? {
                 Ok(Some(built)) => built,
@@ -135,7 +142,9 @@ impl Job {
             offsets.start = built.piece.end;
             bytes_left = bytes_left.saturating_sub(built.piece.bytes);
             generation = generation.max(built.generations.last().map(|it| it.generation));
-            let (open, failed, path) = (Arc::clone(open), failed.clone(), self.remote.path(name));
+            let open = Arc::clone(open);
+            let failed = failed.clone();
+            let path = self.remote.path(name);
             puts.push(tokio::spawn(async move {
                 let mut put = open.store.put(&path, built.bytes.clone()).await;
                 // A directory may be unmounted and mounted again within one round, so check after each piece.
@@ -173,7 +182,8 @@ impl Job {
     ) -> Result<Option<Built>, RecoveryError> {
         let mut builder = PieceBuilder::new(store.keys(), &self.remote.path(name))?.reusing(buffer);
         let mut lookup = AbortLookup::for_log(self.actor(), &self.log);
-        let (log, mut generations) = (self.log.reader(), Vec::new());
+        let log = self.log.reader();
+        let mut generations = Vec::new();
         'pages: while !offsets.is_empty() {
             self.check_open()?;
             let page = log.read(offsets.start, PAGE_BYTES, offsets.end)?;

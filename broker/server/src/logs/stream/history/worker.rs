@@ -112,7 +112,8 @@ impl Job {
         losses: &[String],
     ) -> Option<Self> {
         let (handle, shard, actor) = served;
-        let (spec, remote) = (handle.spec(), actor.remote()?);
+        let spec = handle.spec();
+        let remote = actor.remote()?;
         remote.state.lock().is_on = spec.local_retention.is_some();
         Some(Self {
             streams: Arc::clone(streams),
@@ -129,7 +130,8 @@ impl Job {
 
     /// Blocking.
     fn sample_traffic(&self) {
-        let (log, earlier) = (self.log.reader(), self.remote.state.lock().traffic);
+        let log = self.log.reader();
+        let earlier = self.remote.state.lock().traffic;
         let bytes_from = |offset| log.bytes().saturating_sub(log.bytes_below(offset));
         let traffic = earlier.sample(now(), log.end(), bytes_from);
         self.remote.state.lock().traffic = traffic;
@@ -167,7 +169,8 @@ impl Job {
 
     /// The objects that are known to be missing or damaged.
     pub(super) fn damage(&self) -> Vec<Damage> {
-        let (start, record) = (self.actor().marks().start, self.actor().history_record());
+        let start = self.actor().marks().start;
+        let record = self.actor().history_record();
         record.map_or_else(Vec::new, |record| self.remote.damage(start, &record))
     }
 
@@ -219,7 +222,8 @@ impl Job {
     }
 
     fn is_waiting(&self) -> bool {
-        let (marks, record) = (self.actor().marks(), self.actor().history_record());
+        let marks = self.actor().marks();
+        let record = self.actor().history_record();
         let uploaded = record.map_or(marks.start, |it| it.end.max(marks.start));
         self.remote.state.lock().is_on && marks.visible > uploaded
     }
@@ -299,7 +303,8 @@ impl Job {
             if let Some(failure) = marked.err().filter(|_| !self.log.space.is_any_full()) {
                 return Err(RecoveryError::from(failure.message));
             }
-            let (job, start) = (self.clone(), view.start);
+            let job = self.clone();
+            let start = view.start;
             let headers = blocking(move || job.trim_headers(start)).await?;
             if headers.is_some() || start > previous.start {
                 upload.set_trim_headers(headers.unwrap_or_default());
@@ -410,14 +415,16 @@ impl Job {
 
     /// Blocking.
     pub(super) fn view(&self) -> LogView {
-        let (actor, log) = (self.actor(), self.log.reader());
+        let actor = self.actor();
+        let log = self.log.reader();
         // Retention raises the start before it frees the disk, so look at the disk first.
         let mut local_start = log.start();
         if actor.has_commits() || log.cleaned_to() > local_start {
             // Compaction may thin out uploaded records at any time, so no piece is built from them again.
             local_start = local_start.max(actor.history_record().map_or(Offset::ZERO, |it| it.end));
         }
-        let (waiting, space) = (actor.waiting(&self.remote), &self.log.space);
+        let waiting = actor.waiting(&self.remote);
+        let space = &self.log.space;
         // A disk can stay low for months, and should not cause a tiny piece every second.
         let is_worthwhile = waiting.bytes >= RoundLimits::default().small_piece_bytes;
         LogView {
@@ -434,7 +441,8 @@ impl Job {
 
     /// Blocking.
     fn trim_headers(&self, start: Offset) -> Option<bytes::Bytes> {
-        let ((handle, shard, _), store) = (&self.served, &self.remote.store);
+        let (handle, shard, _) = &self.served;
+        let store = &self.remote.store;
         let directory = handle.spec().directory(&store.root, *shard);
         log_start::trim_headers(store.disk.as_ref(), &directory, start)
     }

@@ -78,7 +78,8 @@ impl StreamActor {
                 };
                 Box::new(StateView::new(options, StateFold::new(options.once)))
             });
-            let (effects, answers) = (&mut stream.effects, &mut stream.state_answers);
+            let effects = &mut stream.effects;
+            let answers = &mut stream.state_answers;
             view.commit(now, &mut stream.core, (ticket, op), effects, answers);
             stream.perform_effects(io);
         });

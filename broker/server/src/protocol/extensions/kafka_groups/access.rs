@@ -100,14 +100,17 @@ pub(super) fn may_in(
     (namespace, stream): (&str, &str),
     using: PositionUse,
 ) -> bool {
-    let (consume, read) = (Action::GroupConsume, Some(Action::StreamSubscribe));
+    let consume = Action::GroupConsume;
+    let read = Some(Action::StreamSubscribe);
     let (native, operation, on_stream) = match using {
         PositionUse::Commit => (consume, Action::KafkaRead, read),
         PositionUse::Describe => (consume, Action::KafkaDescribe, Some(Action::KafkaDescribe)),
         PositionUse::Forget => (consume, Action::KafkaDelete, read),
         PositionUse::DeleteGroup => (Action::GroupManage, Action::KafkaDelete, None),
     };
-    let (tenant, group, principal) = (id.tenant.as_str(), id.group.as_str(), &client.principal);
+    let tenant = id.tenant.as_str();
+    let group = id.group.as_str();
+    let principal = &client.principal;
     let of_stream = Resource::Group {
         tenant,
         namespace,

@@ -57,7 +57,8 @@ async fn numbered(
 /// position (0 if it is valid).
 async fn admit(client: &Client, group_id: &GroupId, ask: &KafkaCommit) -> (OffsetCommit, Vec<i16>) {
     let committed_at = now();
-    let (mut errors, mut positions) = (Vec::new(), Vec::new());
+    let mut errors = Vec::new();
+    let mut positions = Vec::new();
     for stream in ask.streams.iter() {
         let found = numbered(
             client,
@@ -108,7 +109,8 @@ pub(super) async fn commit_in_transaction(
     ask: TransactionOffsets,
     caller: Caller,
 ) {
-    let (id, epoch) = (ProducerId(ask.producer), ask.epoch);
+    let id = ProducerId(ask.producer);
+    let epoch = ask.epoch;
     let number = ask.number.map(Into::into);
     let writer = match writer(client, ask.id.as_str(), ProducerEpoch { id, epoch }, number) {
         Ok(writer) => writer,
@@ -323,7 +325,8 @@ pub(super) async fn forget(
     caller: Caller,
 ) {
     let read = group_shard.with_state(|core| subscribed(core.view(&group_id).as_ref()));
-    let (mut errors, mut partitions) = (Vec::new(), Vec::new());
+    let mut errors = Vec::new();
+    let mut partitions = Vec::new();
     for stream in ask.streams.iter() {
         let found = numbered(
             client,

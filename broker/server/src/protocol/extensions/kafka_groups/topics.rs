@@ -33,7 +33,8 @@ impl Topics {
     /// A number that changes whenever a lookup may give another result, because a stream changed or the caller has
     /// another token.
     pub(super) fn version(&self) -> u64 {
-        let (catalogue, caller) = (&self.catalogue, &self.principal);
+        let catalogue = &self.catalogue;
+        let caller = &self.principal;
         let mut hasher = DefaultHasher::new();
         (catalogue.cluster().epoch(), catalogue.sequences().streams).hash(&mut hasher);
         (&caller.subject, &caller.token_id, caller.issued_at_ms.0).hash(&mut hasher);
@@ -50,7 +51,8 @@ impl Topics {
         namespaces
             .flat_map(|it| it.streams.values())
             .filter_map(move |record| {
-                let (namespace, stream) = (record.namespace.as_str(), record.stream.as_str());
+                let namespace = record.namespace.as_str();
+                let stream = record.stream.as_str();
                 let topic = match namespace {
                     DEFAULT_NAMESPACE => stream.to_owned(),
                     _ => format!("{namespace}.{stream}"),
@@ -84,7 +86,8 @@ impl Topics {
         let mut places = std::iter::once((DEFAULT_NAMESPACE, topic)).chain(splits);
         places.find_map(|(namespace, stream)| {
             let found = self.stream(namespace, stream)?;
-            let (namespace, stream) = (namespace.to_owned(), stream.to_owned());
+            let namespace = namespace.to_owned();
+            let stream = stream.to_owned();
             Some((TopicName { namespace, stream }, found))
         })
     }

@@ -77,7 +77,8 @@ pub(super) async fn append(
         None => Reply::RawAppend,
     };
     let runtime = writer.is_some().then(Handle::current);
-    let (started, shard) = (Instant::now(), ShardIndex(ask.shard));
+    let started = Instant::now();
+    let shard = ShardIndex(ask.shard);
     let ack = if ask.early {
         Ack::Queued
     } else {
@@ -138,7 +139,8 @@ fn admit(
     ask: RawAppend,
     writer: Option<Box<Writer>>,
 ) -> Result<(KafkaBatch, Times), Failure> {
-    let (raw, generation) = (ask.batch, ask.generation);
+    let raw = ask.batch;
+    let generation = ask.generation;
     let mut valid = validate(&raw, spec)?;
     match writer {
         Some(writer) => valid.draft = valid.draft.in_transaction(*writer),
@@ -152,7 +154,8 @@ fn admit(
         }
         None => {}
     }
-    let (bytes, records) = (raw.len() as u64, valid.header.records());
+    let bytes = raw.len() as u64;
+    let records = valid.header.records();
     let times = Times {
         append_ms: valid.append_time_ms,
         throttle_ms: client.charge_ahead(spec.id.namespace.as_str(), bytes, records.into())?,

@@ -49,7 +49,8 @@ pub(super) async fn add(client: &Arc<Client>, ask: &TransactionAdd, caller: Call
         Ok(admitted) => admitted,
         Err(failure) => return caller.fail(failure),
     };
-    let (mut errors, mut message) = (Vec::new(), None);
+    let mut errors = Vec::new();
+    let mut message = None;
     for of in ask.streams.iter() {
         let found = stream(client, &of).await.map_err(|(error, why)| {
             message.get_or_insert(why);
@@ -123,7 +124,8 @@ fn admit_add(
 /// Looks up a stream that the client may publish to. Returns its first shard as a participant, and its shard count. On
 /// failure, returns an error code and a message.
 async fn stream(client: &Client, of: &ShardsOf) -> Result<(Participant, u32), (RawError, String)> {
-    let (namespace, name) = (of.namespace.as_str(), of.stream.as_str());
+    let namespace = of.namespace.as_str();
+    let name = of.stream.as_str();
     let named = StreamName::Text(client.principal.tenant.as_str(), namespace, name);
     let found = client.stream_to_publish(named).await;
     let found = found.map_err(|it| (RawError::of(&it.clone().into()), it.message));
@@ -133,7 +135,8 @@ async fn stream(client: &Client, of: &ShardsOf) -> Result<(Participant, u32), (R
         let message = format!("stream `{name}` is in memory; a transaction needs a durable stream");
         return Err((RawError::PolicyViolation, message));
     }
-    let (kind, shard) = (ParticipantKind::Stream, ShardIndex::ZERO);
+    let kind = ParticipantKind::Stream;
+    let shard = ShardIndex::ZERO;
     let participant = Participant::new(kind, (namespace, name), spec.incarnation, shard);
     Ok((participant, spec.shards))
 }
@@ -150,7 +153,8 @@ pub(super) async fn end(client: &Arc<Client>, ask: &TransactionEnd, caller: Call
 
 async fn admit_end(client: &Client, ask: &TransactionEnd) -> Result<Admitted, Failure> {
     let id = allow(client, ask.id.as_str())?;
-    let (mut writes, mut outcome) = (BTreeMap::new(), Outcome::Abort);
+    let mut writes = BTreeMap::new();
+    let mut outcome = Outcome::Abort;
     if ask.commit {
         let bytes = ask.caches.bytes_len().max(ask.claims.bytes_len());
         if bytes > WRITES_BYTES_MAX {
