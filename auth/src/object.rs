@@ -415,7 +415,7 @@ impl Object {
                     stream: of,
                     ..
                 },
-            ) => group_within(tenant, (space, of), (namespace, stream), group),
+            ) => group_within(tenant, space, of, namespace, stream, group),
             (Self::Transaction { tenant, id: a }, Self::Transaction { id: b, .. }) => {
                 Some(Self::Transaction {
                     tenant: tenant.clone(),
@@ -467,8 +467,10 @@ impl Object {
 /// intersects only with a group object that names its stream exactly.
 fn group_within(
     tenant: &str,
-    (space, of): (&NamePattern, &NamePattern),
-    (namespace, stream): (&NamePattern, &NamePattern),
+    space: &NamePattern,
+    of: &NamePattern,
+    namespace: &NamePattern,
+    stream: &NamePattern,
     group: &NamePattern,
 ) -> Option<Object> {
     let stream = of.intersect(stream)?;

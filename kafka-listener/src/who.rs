@@ -279,9 +279,11 @@ impl Logins {
     /// login if that is still valid and has the same permissions, so that their clients share broker connections.
     pub(crate) fn of_scram(
         &self,
-        (principal, tokens): (Principal, Tokens),
+        principal: Principal,
+        tokens: Tokens,
         rules: Rules,
-        (names, upstream): (&Names, &Upstream),
+        names: &Names,
+        upstream: &Upstream,
         now: TimeMs,
     ) -> Arc<Who> {
         let digest = digest_of([principal.tenant.as_str(), &principal.subject, "scram"]);

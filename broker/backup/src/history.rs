@@ -113,22 +113,20 @@ impl Writer {
                 return Err(Failure::HistoryMissing(why));
             };
             self.parts.name_history_key(&name, &bytes);
-            let names = (
-                format!("history-{:06}", self.next_number()),
-                "history".to_owned(),
-            );
-            let part = self.write(names, stream::iter([Ok(bytes)])).await?;
+            let object = format!("history-{:06}", self.next_number());
+            let holds = "history".to_owned();
+            let part = self.write(object, holds, stream::iter([Ok(bytes)])).await?;
             Ok((name, Some(part)))
         });
         let objects = copies.buffer_unordered(OBJECTS_AT_ONCE);
         let objects: Objects = objects.try_collect().await?;
         let text = serde_json::to_vec(&objects).map_err(std::io::Error::from)?;
         let chunks = text.chunks(CHUNK_BYTES).map(Bytes::copy_from_slice);
-        let names = (
-            format!("history-{:06}", self.next_number()),
-            "the list of history".to_owned(),
-        );
-        let list = self.write(names, stream::iter(chunks.map(Ok))).await?;
+        let object = format!("history-{:06}", self.next_number());
+        let holds = "the list of history".to_owned();
+        let list = self
+            .write(object, holds, stream::iter(chunks.map(Ok)))
+            .await?;
         Ok(History {
             source,
             list,

@@ -131,8 +131,9 @@ async fn execute(cli: Cli) -> Result<(), Failure> {
                 ),
             };
             let backup = Backup::open(&from, &encryption).await?;
-            let target = (dir.as_path(), layout);
-            backup.restore_cluster(target, share, &history).await?;
+            backup
+                .restore_cluster(&dir, layout, share, &history)
+                .await?;
             if share.count > 1 {
                 let ShareOf { number, count } = share;
                 eprintln!(

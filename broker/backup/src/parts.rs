@@ -91,7 +91,8 @@ impl Parts {
 
     pub(crate) async fn write(
         &self,
-        (object, holds): (String, String),
+        object: String,
+        holds: String,
         source: impl Stream<Item = Result<Bytes, Failure>>,
     ) -> Result<Part, Failure> {
         let mut source = pin!(source.fuse());

@@ -154,7 +154,7 @@ pub(crate) async fn verify(
     parts.begin(reading(bytes));
     let objects = history.map(|history| &history.objects);
     for part in manifest.parts.iter().filter(|part| !part.is_checked) {
-        let unpacked = check_part(parts, (part, manifest.format, manifest.kind), room).await?;
+        let unpacked = check_part(parts, part, manifest.format, manifest.kind, room).await?;
         for object in unpacked.lists.iter().flat_map(|(_, list)| &list.objects) {
             let found = objects.and_then(|objects| objects.get(&object.name));
             if !found.is_some_and(|part| part.is_some() || object.remote_end.is_some()) {
@@ -181,7 +181,9 @@ pub(crate) async fn verify(
 /// Unpacks an archive, and checks the logs in it.
 pub(crate) async fn check_part(
     parts: &Parts,
-    (part, format, kind): (&Part, u64, Kind),
+    part: &Part,
+    format: u64,
+    kind: Kind,
     room: &Path,
 ) -> Result<Unpacked, Failure> {
     let advice = "checking a backup needs room there for twice its largest part; TMPDIR chooses the temporary directory";

@@ -110,7 +110,8 @@ impl Backup {
     /// The directory is in use, the backup is damaged, or a store fails. The directory is then left as it was.
     pub async fn restore_cluster(
         &self,
-        (directory, layout): (&Path, Layout),
+        directory: &Path,
+        layout: Layout,
         share: ShareOf,
         history: &HistoryTarget,
     ) -> Result<(), Failure> {
@@ -156,7 +157,7 @@ impl Backup {
                     give_to(&path, &owner)?;
                 }
             }
-            Ok::<_, Failure>(move_into_place(&scratch, (directory, layout))?)
+            Ok::<_, Failure>(move_into_place(&scratch, directory, layout)?)
         };
         let outcome = Box::pin(outcome).await;
         self.parts.end();
@@ -321,7 +322,7 @@ fn shard_of(part: &Part) -> Option<(ResourceId, usize)> {
     Some((resource.to_owned().try_into().ok()?, index))
 }
 
-fn move_into_place(scratch: &Path, (directory, layout): (&Path, Layout)) -> io::Result<()> {
+fn move_into_place(scratch: &Path, directory: &Path, layout: Layout) -> io::Result<()> {
     let restored = scratch.join(RESTORED);
     if layout == Layout::Host {
         fs::rename(&restored, directory.join(RESTORED))?;

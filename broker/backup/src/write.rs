@@ -149,11 +149,11 @@ impl Writer {
         shard: Option<String>,
         archive: impl Stream<Item = Result<Bytes, Failure>>,
     ) -> Result<Part, Failure> {
-        let names = match shard {
+        let (object, holds) = match shard {
             Some(shard) => (format!("shard-{:06}.tar", self.next_number()), shard),
             None => (self.name_of_only("ledger"), "ledger".to_owned()),
         };
-        self.write(names, archive).await
+        self.write(object, holds, archive).await
     }
 
     /// Stores the contents of a local directory as one archive.
@@ -178,20 +178,22 @@ impl Writer {
                 Err(error) => Some(Err(Failure::Io(error))),
             }
         }));
-        let names = (self.name_of_only("files"), "the files".to_owned());
-        let part = self.write(names, chunks).await?;
+        let object = self.name_of_only("files");
+        let holds = "the files".to_owned();
+        let part = self.write(object, holds, chunks).await?;
         packing.await.map_err(io::Error::from)??;
         Ok(part)
     }
 
     pub(crate) async fn write(
         &self,
-        names: (String, String),
+        object: String,
+        holds: String,
         source: impl Stream<Item = Result<Bytes, Failure>>,
     ) -> Result<Part, Failure> {
         // A backup holds every tenant's keys, so only this user may read its files.
         rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
-        Box::pin(self.parts.write(names, source)).await
+        Box::pin(self.parts.write(object, holds, source)).await
     }
 
     /// The object name for an archive that occurs only once in a backup, such as the ledger's.
@@ -222,11 +224,7 @@ impl Writer {
         let scratch = self.scratch()?;
         let mut needed = Vec::new();
         for part in archives {
-            let lists = check_part(
-                &self.parts,
-                (part, CHUNKED_PARTS, self.kind),
-                scratch.path(),
-            );
+            let lists = check_part(&self.parts, part, CHUNKED_PARTS, self.kind, scratch.path());
             let lists = lists.await;
             if lists.is_err() {
                 self.check_claim().await?;

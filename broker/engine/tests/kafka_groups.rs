@@ -405,13 +405,13 @@ fn marker(number: u64, outcome: Outcome) -> Control {
 
 /// A coordinator in which transaction 1 has sent offset 7.
 fn with_pending_offset() -> Coordinator {
-    let (mut coordinator, sender) = (Coordinator::new(OPTIONS), (PRODUCER, 0));
+    let mut coordinator = Coordinator::new(OPTIONS);
     let (id, timeout_ms) = (IdHash([0; 16]), 1);
     coordinator.apply_control(control(1, transaction::Step::Begin { id, timeout_ms }));
     let ask = commit(&nobody(), -1, 7);
-    let planned = coordinator.commit_in_transaction(&group_id(), &ask, sender);
+    let planned = coordinator.commit_in_transaction(&group_id(), &ask, PRODUCER, 0);
     for change in planned.unwrap().0 {
-        coordinator.hold(sender, change);
+        coordinator.hold(PRODUCER, 0, change);
     }
     coordinator
 }

@@ -61,10 +61,10 @@ mod tests {
         fn commit(&mut self, op: CommitOp) -> u64 {
             self.tickets += 1;
             let (mut effects, mut answers) = (Vec::new(), Vec::new());
-            let asked = (Ticket(self.tickets), op);
+            let ticket = Ticket(self.tickets);
             let now = TimeMs(self.now);
             self.view
-                .commit(now, &mut self.shard, asked, &mut effects, &mut answers);
+                .commit(now, &mut self.shard, ticket, op, &mut effects, &mut answers);
             self.carry_out(effects, answers);
             self.tickets
         }

@@ -38,9 +38,10 @@ fn id() -> TransactionalId {
 
 impl World {
     fn new() -> Self {
-        let (now, shard) = (TimeMs(0), (ShardIndex(0), Stamp::default()));
+        let now = TimeMs(0);
+        let committed = Stamp::default();
         let mut world = Self {
-            core: Coordinator::open(now, OPTIONS, shard, [], &mut Vec::new()),
+            core: Coordinator::open(now, OPTIONS, ShardIndex(0), committed, [], &mut Vec::new()),
             effects: Vec::new(),
             now,
             end: Offset::ZERO,
@@ -205,8 +206,15 @@ fn no_epoch_of_a_producer_is_valid_after_a_restore() {
     world.settle();
     let old = world.record().producer.id;
     let records = [(id(), world.record().for_backup(world.now))];
-    let shard = (ShardIndex(0), world.record().stamp);
-    world.core = Coordinator::open(world.now, OPTIONS, shard, records, &mut world.effects);
+    let committed = world.record().stamp;
+    world.core = Coordinator::open(
+        world.now,
+        OPTIONS,
+        ShardIndex(0),
+        committed,
+        records,
+        &mut world.effects,
+    );
     for epoch in 0..=i16::MAX {
         world.call(Call::Add {
             producer: ProducerEpoch { id: old, epoch },

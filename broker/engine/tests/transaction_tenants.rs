@@ -39,8 +39,15 @@ fn open(committed: Stamp, stored: Option<Record>) -> Coordinator {
         idle_ms: 1_000_000,
         ids_of_tenant_max: 10,
     };
-    let (log, records) = ((ShardIndex(0), committed), stored.map(|it| (id(), it)));
-    Coordinator::open(TimeMs(0), options, log, records, &mut Vec::new())
+    let records = stored.map(|it| (id(), it));
+    Coordinator::open(
+        TimeMs(0),
+        options,
+        ShardIndex(0),
+        committed,
+        records,
+        &mut Vec::new(),
+    )
 }
 
 impl World {

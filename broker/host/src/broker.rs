@@ -28,14 +28,16 @@ pub struct Broker {
 impl Broker {
     /// Starts the broker, then a listener that is connected to it.
     pub async fn start(
-        broker: (felix_broker::Config, felix_broker::Embedding),
-        (mut kafka, mut embedding): (felix_kafka::Config, felix_kafka::Embedding),
+        broker: felix_broker::Config,
+        broker_embedding: felix_broker::Embedding,
+        mut kafka: felix_kafka::Config,
+        mut kafka_embedding: felix_kafka::Embedding,
     ) -> Result<Self, BrokerFailed> {
-        let advertised = broker.0.advertise.clone();
-        let broker = Box::pin(felix_broker::start(broker.0, broker.1)).await?;
+        let advertised = broker.advertise.clone();
+        let broker = Box::pin(felix_broker::start(broker, broker_embedding)).await?;
         kafka.brokers = vec![advertised.unwrap_or_else(|| broker.address().to_string())];
-        embedding.near = Some(Arc::new(InProcess(broker.in_process())));
-        match felix_kafka::start(kafka, embedding).await {
+        kafka_embedding.near = Some(Arc::new(InProcess(broker.in_process())));
+        match felix_kafka::start(kafka, kafka_embedding).await {
             Ok(kafka) => {
                 kafka.require_ready(broker.readiness());
                 Ok(Self { kafka, broker })

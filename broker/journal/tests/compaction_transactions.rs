@@ -167,8 +167,7 @@ impl Leader {
         .with_remembered(remembered, TimeMs(0))
         .with_tombstones_expired_below(if now < GRACE_MS { Offset::ZERO } else { stable });
         let (earlier, time) = (std::mem::take(&mut self.emptied), TimeMs(now));
-        let mut keep =
-            WithTransactions::new(&mut newest, history, &last, earlier, (time, GRACE_MS));
+        let mut keep = WithTransactions::new(&mut newest, history, &last, earlier, time, GRACE_MS);
         let done = self.log.compact(upto(stable), &mut keep).unwrap();
         assert_eq!(done.is_complete, history.unknown.is_none());
         let done = Compacted {

@@ -129,7 +129,9 @@ pub(super) fn unsupported(what: &str) -> Fault {
 pub(super) fn allowed(
     place: Option<usize>,
     rights: &[bool],
-    (kind, alias, action): (&str, &str, &str),
+    kind: &str,
+    alias: &str,
+    action: &str,
 ) -> Result<usize, Fault> {
     let alias = quoted(alias);
     let Some(place) = place else {

@@ -184,7 +184,7 @@ impl Session {
                 let ttl_ms = self.counter_ttl(counter, ttl_ms, id)?;
                 plain_key(&key).map_err(|fault| tell(fault.id(Some(id))))?;
                 let fault = Fault::new(Code::CounterFailed, "").id(Some(id));
-                self.charge((Kind::Counter, counter), 0, fault, now, people)?;
+                self.charge(Kind::Counter, counter, 0, fault, now, people)?;
                 self.writes.push(Write::Add {
                     counter,
                     key,
@@ -199,7 +199,7 @@ impl Session {
                 let counter = self.counter(&counter, "delete", &self.rights.delete, id)?;
                 plain_key(&key).map_err(|fault| tell(fault.id(Some(id))))?;
                 let fault = Fault::new(Code::CounterFailed, "").id(Some(id));
-                self.charge((Kind::Counter, counter), 0, fault, now, people)?;
+                self.charge(Kind::Counter, counter, 0, fault, now, people)?;
                 self.writes.push(Write::DeleteCounter { counter, key, id });
                 Ok(None)
             }
@@ -211,7 +211,7 @@ impl Session {
                 let cache = self.cache_to_write(&alias, &key, payload.len());
                 let cache = cache.map_err(|refusal| refusal.with(|fault| fault.cache(&alias)))?;
                 let fault = Fault::new(Code::CacheFailed, "").cache(&alias);
-                self.charge((Kind::Cache, cache), payload.len(), fault, now, people)?;
+                self.charge(Kind::Cache, cache, payload.len(), fault, now, people)?;
                 self.writes.push(Write::Put {
                     cache,
                     key,
@@ -223,7 +223,7 @@ impl Session {
                 let cache = self.cache_to_write(&alias, &key, 0);
                 let cache = cache.map_err(|refusal| refusal.with(|fault| fault.cache(&alias)))?;
                 let fault = Fault::new(Code::CacheFailed, "").cache(&alias);
-                self.charge((Kind::Cache, cache), 0, fault, now, people)?;
+                self.charge(Kind::Cache, cache, 0, fault, now, people)?;
                 self.writes.push(Write::Delete { cache, key });
                 Ok(None)
             }
@@ -239,7 +239,7 @@ impl Session {
                 let cache = self.cache_to_write(&alias, &key, payload.len());
                 let cache = cache.map_err(|refusal| refusal.with(marked))?;
                 let fault = marked(Fault::new(Code::CacheFailed, ""));
-                self.charge((Kind::Cache, cache), payload.len(), fault, now, people)?;
+                self.charge(Kind::Cache, cache, payload.len(), fault, now, people)?;
                 self.writes.push(Write::PutIf {
                     cache,
                     key,
@@ -260,7 +260,7 @@ impl Session {
                 let cache = self.cache_to_write(&alias, &key, 0);
                 let cache = cache.map_err(|refusal| refusal.with(marked))?;
                 let fault = marked(Fault::new(Code::CacheFailed, ""));
-                self.charge((Kind::Cache, cache), 0, fault, now, people)?;
+                self.charge(Kind::Cache, cache, 0, fault, now, people)?;
                 self.writes.push(Write::DeleteIf {
                     cache,
                     key,
@@ -404,7 +404,7 @@ impl Session {
             .map_or(0, |one| one.payload_bytes_max);
         fits(payload.len(), most).map_err(|refusal| refusal.with(|fault| fault.id(Some(id))))?;
         let fault = Fault::new(Code::PublishFailed, "").id(Some(id));
-        self.charge((Kind::Stream, stream), payload.len(), fault, now, people)?;
+        self.charge(Kind::Stream, stream, payload.len(), fault, now, people)?;
         self.writes.push(Write::Publish {
             stream,
             payload,
@@ -494,7 +494,7 @@ impl Session {
         list: fn(&Rights) -> &Vec<bool>,
     ) -> Result<usize, Fault> {
         let place = self.scope.stream(alias);
-        allowed(place, list(&self.rights), ("stream", alias, action))
+        allowed(place, list(&self.rights), "stream", alias, action)
     }
 
     fn cache(
@@ -504,7 +504,7 @@ impl Session {
         list: fn(&Rights) -> &Vec<bool>,
     ) -> Result<usize, Fault> {
         let place = self.scope.cache(alias);
-        allowed(place, list(&self.rights), ("cache", alias, action))
+        allowed(place, list(&self.rights), "cache", alias, action)
     }
 
     fn counter(
@@ -514,11 +514,7 @@ impl Session {
         rights: &[bool],
         id: u64,
     ) -> Result<usize, Effect> {
-        let place = allowed(
-            self.scope.counter(alias),
-            rights,
-            ("counter", alias, action),
-        );
+        let place = allowed(self.scope.counter(alias), rights, "counter", alias, action);
         place.map_err(|fault| tell(fault.id(Some(id))))
     }
 
@@ -546,7 +542,8 @@ impl Session {
     /// message filled in.
     fn charge(
         &mut self,
-        (kind, place): (Kind, usize),
+        kind: Kind,
+        place: usize,
         bytes: usize,
         fault: Fault,
         now: Duration,

@@ -146,8 +146,10 @@ async fn admit(app: &App, caller: Caller, text: &str) -> Result<(Joined, String)
     let rights = asks.rights(&granted);
     let hello = hello(
         app,
-        (&namespace, &join.scope),
-        (features, &names),
+        &namespace,
+        &join.scope,
+        features,
+        &names,
         &granted,
         &rights,
     );
@@ -271,15 +273,14 @@ impl ScopePermissions {
             optional: Vec::new(),
         };
         for stream in &scope.streams {
-            let mut ask =
-                |on, action| asks.want(on, (action, "stream"), &stream.resource, at, value);
+            let mut ask = |on, action| asks.want(on, action, "stream", &stream.resource, at, value);
             let publish = ask(stream.publish, "stream.publish")?;
             let subscribe = ask(stream.subscribe, "stream.subscribe")?;
             asks.publish.push(publish);
             asks.subscribe.push(subscribe);
         }
         for cache in &scope.caches {
-            let mut ask = |on, action| asks.want(on, (action, "cache"), &cache.resource, at, value);
+            let mut ask = |on, action| asks.want(on, action, "cache", &cache.resource, at, value);
             let read = ask(cache.read, "cache.read")?;
             let write = ask(cache.write, "cache.write")?;
             let watch = ask(cache.watch, "cache.read")?;
@@ -288,8 +289,7 @@ impl ScopePermissions {
             asks.watch.push(watch);
         }
         for counter in &scope.counters {
-            let mut ask =
-                |on, action| asks.want(on, (action, "cache"), &counter.resource, at, value);
+            let mut ask = |on, action| asks.want(on, action, "cache", &counter.resource, at, value);
             let add = ask(counter.add, "cache.write")?;
             let list = ask(counter.list, "cache.read")?;
             let delete = ask(counter.delete, "cache.write")?;
@@ -303,7 +303,8 @@ impl ScopePermissions {
     fn want(
         &mut self,
         on: bool,
-        (action, kind): (&str, &str),
+        action: &str,
+        kind: &str,
         resource: &Resource,
         (tenant, namespace): Where<'_>,
         value: &str,
@@ -354,8 +355,10 @@ impl ScopePermissions {
 
 fn hello(
     app: &App,
-    (namespace, value): (&str, &str),
-    (features, names): (Features, &[&'static str]),
+    namespace: &str,
+    value: &str,
+    features: Features,
+    names: &[&'static str],
     granted: &Granted,
     rights: &Rights,
 ) -> String {

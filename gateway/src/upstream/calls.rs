@@ -95,14 +95,14 @@ impl Calls {
                 ack,
                 id,
                 once: None,
-            } => self.publish(stream, &payload, (ack, id)),
+            } => self.publish(stream, &payload, ack, id),
             Write::Publish {
                 stream,
                 payload,
                 ack,
                 id,
                 once: Some(once),
-            } => self.publish_once(stream, &payload, once, (ack, id)),
+            } => self.publish_once(stream, &payload, once, ack, id),
             Write::Add {
                 counter,
                 key,
@@ -166,7 +166,7 @@ impl Calls {
         clippy::async_yields_async,
         reason = "the outer future starts the write, and the inner one awaits its reply"
     )]
-    fn publish(&mut self, place: usize, payload: &Bytes, (ack, id): (bool, u64)) -> Beginning {
+    fn publish(&mut self, place: usize, payload: &Bytes, wants_ack: bool, id: u64) -> Beginning {
         let (publisher, payload, alias) = match self.publisher(place, payload) {
             Ok(prepared) => prepared,
             Err(failed) => return refuse(publish_fault(&failed, id)),
@@ -175,7 +175,7 @@ impl Calls {
         Box::pin(async move {
             let began = Instant::now();
             match publisher.send(payload).await {
-                Ok(receipt) => Box::pin(acknowledged(app, alias, receipt, began, (ack, id))),
+                Ok(receipt) => Box::pin(acknowledged(app, alias, receipt, began, wants_ack, id)),
                 Err(failed) => ready(Some(publish_fault(&failed, id).to_text())),
             }
         })
@@ -192,7 +192,8 @@ impl Calls {
         place: usize,
         payload: &Bytes,
         once: Once,
-        (ack, id): (bool, u64),
+        wants_ack: bool,
+        id: u64,
     ) -> Beginning {
         let (payload, alias) = self.stamped_payload(place, payload);
         let name = self.stream_name(place);
@@ -205,7 +206,7 @@ impl Calls {
                 Ok(committed) => {
                     app.metrics.publish_ack(&alias, began.elapsed());
                     let offset = Some(committed.offset);
-                    ack.then(|| Answer::Ack { id, offset }.to_text())
+                    wants_ack.then(|| Answer::Ack { id, offset }.to_text())
                 }
                 Err(failed) => {
                     let fault = fault(Code::PublishFailed, &failed);
@@ -390,13 +391,14 @@ async fn acknowledged(
     alias: String,
     receipt: Receipt,
     began: Instant,
-    (ack, id): (bool, u64),
+    wants_ack: bool,
+    id: u64,
 ) -> Option<String> {
     match receipt.await {
         Ok(published) => {
             app.metrics.publish_ack(&alias, began.elapsed());
             let offset = published.offset;
-            ack.then(|| Answer::Ack { id, offset }.to_text())
+            wants_ack.then(|| Answer::Ack { id, offset }.to_text())
         }
         Err(failed) => Some(publish_fault(&failed, id).to_text()),
     }

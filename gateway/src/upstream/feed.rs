@@ -101,8 +101,7 @@ impl<S: Source> Feeds<S> {
         let feed = Arc::new(Feed::new(source.clone(), offset));
         feeds.insert(source.clone(), Arc::clone(&feed));
         let reader = self.add_reader(&feed, handle);
-        let first = (reader.id, handle.clone());
-        tokio::spawn(Arc::clone(self).run(feed, first, start()));
+        tokio::spawn(Arc::clone(self).run(feed, reader.id, handle.clone(), start()));
         reader
     }
 
@@ -127,7 +126,8 @@ impl<S: Source> Feeds<S> {
     async fn run<F: Future<Output = Stopped>>(
         self: Arc<Self>,
         feed: Arc<Feed<S>>,
-        (mut id, mut handle): (u64, S::Handle),
+        mut id: u64,
+        mut handle: S::Handle,
         mut read: impl FnMut(Arc<Feed<S>>, S::Handle) -> F,
     ) {
         let mut why = "no remaining browser may read this stream or cache".to_owned();

@@ -39,7 +39,7 @@ impl Calls {
                 entity,
                 shard,
                 id,
-            } => self.state_get(stream, (key, entity), shard, id),
+            } => self.state_get(stream, key, entity, shard, id),
             Ask::Read {
                 stream,
                 from,
@@ -123,7 +123,8 @@ impl Calls {
     fn state_get(
         &self,
         place: usize,
-        (key, entity): (String, String),
+        key: String,
+        entity: String,
         shard: Option<u32>,
         id: u64,
     ) -> PendingQuery {

@@ -72,7 +72,8 @@ impl Ctx {
     pub(super) async fn while_served<T>(
         &self,
         broker: Target,
-        (topic, shard): (&Topic, u32),
+        topic: &Topic,
+        shard: u32,
         call: impl Future<Output = Result<T, CallFailed>>,
     ) -> Result<T, CallFailed> {
         let is_lost = |now: &Catalogue| self.shared.names.lacks_majority(now, topic, shard);

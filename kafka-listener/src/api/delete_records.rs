@@ -68,7 +68,7 @@ async fn delete(ctx: &Ctx, topic: &Topic, partition: i32, offset: i64) -> Result
             .await
     };
     let deleted = ctx
-        .while_served(leader, (topic, shard), Box::pin(deleted))
+        .while_served(leader, topic, shard, Box::pin(deleted))
         .await
         .map_err(|failed| failed.raw_error().number())?;
     Ok(i64::try_from(deleted.start).unwrap_or(i64::MAX))

@@ -74,10 +74,14 @@ impl Step {
         };
         let tenant = before.tenant(login.tenant_id.as_str());
         let rules = tenant.map(|it| it.policies.clone()).unwrap_or_default();
-        let within = (&shared.names, &shared.upstream);
-        let who = shared
-            .logins
-            .of_scram((principal, tokens), rules, within, now());
+        let who = shared.logins.of_scram(
+            principal,
+            tokens,
+            rules,
+            &shared.names,
+            &shared.upstream,
+            now(),
+        );
         match self.same_as_before(who) {
             Ok(who) => self.welcome(who, login.server_final.0.into()),
             Err(refused) => self.refused(shared, &refused.0).await,

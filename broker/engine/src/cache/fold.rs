@@ -128,7 +128,7 @@ impl Fold {
     fn observe_transaction(&mut self, record: &Record, at: TimeMs) -> Result<(), BatchRefused> {
         let TransactionRecord { control, writes } = TransactionRecord::read(record)?;
         if record.offset >= self.covered {
-            let replayed = self.intents.replay((control, &writes), record.offset, at);
+            let replayed = self.intents.replay(control, &writes, record.offset, at);
             replayed.ok_or(BatchRefused::InternalHeader { name: "t" })?;
             self.covered = record.offset.plus(1);
         }

@@ -85,7 +85,8 @@ impl Coordinator {
         &self,
         id: &GroupId,
         ask: &OffsetCommit,
-        (producer, tag): (ProducerId, u64),
+        producer: ProducerId,
+        tag: u64,
     ) -> Result<(Vec<Change>, u64), MembershipRefused> {
         let named = u32::try_from(ask.generation).unwrap_or(u32::MAX);
         let stale = MembershipRefused::IllegalGeneration { current: 0, named };
@@ -112,7 +113,7 @@ impl Coordinator {
 
     /// Stores a transaction's offset as pending once it has reached the log, and creates its group if necessary. Call
     /// it in log order.
-    pub fn hold(&mut self, (producer, tag): (ProducerId, u64), change: Change) {
+    pub fn hold(&mut self, producer: ProducerId, tag: u64, change: Change) {
         let Change::Position {
             group_id,
             partition,

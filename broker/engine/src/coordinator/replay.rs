@@ -59,8 +59,8 @@ impl Replay {
     }
 
     /// See [`Coordinator::hold`].
-    pub fn hold(&mut self, sender: (ProducerId, u64), change: Change) {
-        self.core.hold(sender, change);
+    pub fn hold(&mut self, producer: ProducerId, tag: u64, change: Change) {
+        self.core.hold(producer, tag, change);
     }
 
     /// See [`Coordinator::apply_control`].

@@ -23,7 +23,7 @@ impl Groups {
     pub(super) fn send_settings(&mut self, name: &GroupName, to: u32) {
         let settings = self.find(name).and_then(|(group, _)| group.fold.settings);
         let kind = ShareKind::Settings(settings);
-        send(&mut self.core, message(name, (0, to), kind));
+        send(&mut self.core, message(name, 0, to, kind));
     }
 }
 
@@ -37,7 +37,7 @@ impl Group {
 
     pub(super) fn ask_for_settings(&self, core: &mut Core) {
         if let Some(shard) = core.added_shard {
-            let question = message(&self.name, (shard, 0), ShareKind::AskSettings);
+            let question = message(&self.name, shard, 0, ShareKind::AskSettings);
             send(core, question);
         }
     }
@@ -61,7 +61,7 @@ impl Group {
     }
 }
 
-fn message(group: &GroupName, (from, to): (u32, u32), kind: ShareKind) -> ShareMessage {
+fn message(group: &GroupName, from: u32, to: u32, kind: ShareKind) -> ShareMessage {
     ShareMessage {
         group: group.clone(),
         from,

@@ -264,7 +264,8 @@ impl Intents {
     /// Applies a record of the log. `None` if its writes are malformed.
     pub(crate) fn replay(
         &mut self,
-        (control, writes): (Control, &[u8]),
+        control: Control,
+        writes: &[u8],
         offset: Offset,
         at: TimeMs,
     ) -> Option<()> {

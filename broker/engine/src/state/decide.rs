@@ -26,7 +26,8 @@ impl StateView {
         &mut self,
         now: TimeMs,
         shard: &mut Shard,
-        (ticket, op): (Ticket, CommitOp),
+        ticket: Ticket,
+        op: CommitOp,
         effects: &mut Vec<Effect>,
         answers: &mut Vec<StateAnswer>,
     ) {

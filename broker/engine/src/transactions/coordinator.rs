@@ -42,7 +42,8 @@ impl Coordinator {
     pub fn open(
         now: TimeMs,
         options: Options,
-        (shard, committed): (ShardIndex, Stamp),
+        shard: ShardIndex,
+        committed: Stamp,
         records: impl IntoIterator<Item = (TransactionalId, Record)>,
         effects: &mut Vec<Effect>,
     ) -> Self {

@@ -46,7 +46,7 @@ pub(super) fn plan(record: Option<&Record>, call: Call, now: TimeMs) -> Result<P
             timeout_ms,
             current,
             fresh,
-        } => init(record, timeout_ms, (current, fresh), now).map(Plan::finish),
+        } => init(record, timeout_ms, current, fresh, now).map(Plan::finish),
         Call::Add {
             producer,
             stamp,
@@ -101,7 +101,8 @@ fn check(
 fn init(
     record: Option<&Record>,
     timeout_ms: u32,
-    (current, fresh): (Option<ProducerEpoch>, ProducerId),
+    current: Option<ProducerEpoch>,
+    fresh: ProducerId,
     now: TimeMs,
 ) -> Result<Option<Record>, Refused> {
     if !(1..=TIMEOUT_MS_MAX).contains(&timeout_ms) {

@@ -160,7 +160,8 @@ impl Participant {
     /// One shard of the stream or cache with this namespace and name.
     pub fn new(
         kind: ParticipantKind,
-        (namespace, name): (&str, &str),
+        namespace: &str,
+        name: &str,
         incarnation: Incarnation,
         shard: ShardIndex,
     ) -> Self {

@@ -108,7 +108,8 @@ impl<'a> WithTransactions<'a> {
         decisions: &'a dyn Decisions,
         last_batches: &'a BTreeSet<Offset>,
         earlier: Emptied,
-        (now, grace_ms): (TimeMs, u64),
+        now: TimeMs,
+        grace_ms: u64,
     ) -> Self {
         Self {
             records,

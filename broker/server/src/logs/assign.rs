@@ -12,6 +12,7 @@ use felix_replication::MemberId;
 use super::cluster::{Cluster, LOG_KINDS, NotServed, Role, ShardKey, is_replicated, sets_of};
 use super::handle::Handle;
 use super::log::LogSpec;
+use super::registry::OpenShard;
 use super::registry::Registry;
 use super::spec::Spec;
 
@@ -234,7 +235,7 @@ impl<S: Spec> Registry<S> {
     /// Asks the replicas of every open shard to confirm that this broker still leads it, even if the shard is idle. A
     /// leader that gets no answer steps down.
     pub(crate) fn confirm_all(&self) {
-        for (_, _, actor) in self.open_shards() {
+        for OpenShard { actor, .. } in self.open_shards() {
             if let Some(log) = actor.log() {
                 self.runtime
                     .spawn(async move { log.leadership().confirm().await });
@@ -249,7 +250,8 @@ impl<S: Spec> Registry<S> {
             .cluster()
             .is_some_and(|cluster| cluster.is_left_behind())
         {
-            for (handle, shard, _) in self.open_shards_of(|spec| spec.sync().is_none()) {
+            for OpenShard { handle, shard, .. } in self.open_shards_of(|spec| spec.sync().is_none())
+            {
                 self.reopen_if(&handle, shard, |_| true);
             }
         }

@@ -73,7 +73,8 @@ impl<M: StateMachine> Attached<M> {
     pub(super) async fn get_or_replay(
         &self,
         streams: &Arc<Streams>,
-        (shard, actor): (ShardIndex, &Arc<StreamActor>),
+        shard: ShardIndex,
+        actor: &Arc<StreamActor>,
         replay: impl Future<Output = Result<Arc<Driver<M>>, Failure>>,
     ) -> Result<Arc<Driver<M>>, Failure> {
         let opened = Arc::downgrade(actor);

@@ -7,6 +7,7 @@ use felix_meta::{BrokerId, ShardChange};
 use felix_replication::{COMPARE_EVERY, Compared, MemberId};
 
 use super::cluster::{Cluster, NotServed, Role, ShardKey};
+use super::registry::OpenShard;
 use super::registry::Registry;
 use super::report::{Outage, Survey};
 use super::spec::Spec;
@@ -69,7 +70,12 @@ impl<S: Spec> Registry<S> {
             return;
         };
         let catalogue = cluster.catalogue.current();
-        for (handle, shard, actor) in self.open_shards_of(|spec| spec.sync().is_some()) {
+        for OpenShard {
+            handle,
+            shard,
+            actor,
+        } in self.open_shards_of(|spec| spec.sync().is_some())
+        {
             let key = handle.spec().key(shard);
             let Some((assignment, log)) = key.assignment(&catalogue).zip(actor.log()) else {
                 continue;

@@ -22,7 +22,8 @@ impl<S: Spec> Registry<S> {
     pub(crate) fn follow_catalogue(
         self: &Arc<Self>,
         handles: impl IntoIterator<Item = Arc<Handle<S>>>,
-        (before, after): (&Catalogue, &Catalogue),
+        before: &Catalogue,
+        after: &Catalogue,
         find: impl Fn(&Catalogue, &S::Id) -> Option<S>,
     ) {
         for handle in handles {

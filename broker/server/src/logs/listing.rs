@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use felix_journal::data_dir::group_log_beside;
 use serde::Serialize;
 
+use super::registry::OpenShard;
 use super::registry::Registry;
 use super::spec::Spec;
 
@@ -34,7 +35,7 @@ impl<S: Spec> Registry<S> {
     pub(crate) fn damaged(&self) -> u64 {
         let shards = self.open_shards().into_iter();
         shards
-            .filter_map(|(_, _, actor)| actor.log()?.reader().damage())
+            .filter_map(|open| open.actor.log()?.reader().damage())
             .count() as u64
     }
 
@@ -66,7 +67,12 @@ impl<S: Spec> Registry<S> {
                 None => "orphan",
             };
         }
-        for (handle, shard, actor) in self.open_shards() {
+        for OpenShard {
+            handle,
+            shard,
+            actor,
+        } in self.open_shards()
+        {
             let spec = handle.spec();
             let marks = actor.marks();
             let row = listed

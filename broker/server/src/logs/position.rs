@@ -25,9 +25,11 @@ pub(super) fn memory_incarnation() -> Incarnation {
 /// Checks whether a reader's offset is still valid in the shard's `current` log. `known` identifies the log in which
 /// the reader reached that offset.
 pub(crate) async fn check(
-    (log, marks): (Option<Log>, Marks),
+    log: Option<Log>,
+    marks: Marks,
     current: LogId,
-    (known, offset): (LogId, Offset),
+    known: LogId,
+    offset: Offset,
 ) -> Result<Option<LogReset>, Failure> {
     let reset = |cause, at: Offset| LogReset {
         cause,

@@ -34,7 +34,12 @@ pub(super) enum Files {
 }
 
 /// An open shard with its stream or cache.
-pub(crate) type Served<S> = (Arc<Handle<S>>, ShardIndex, Arc<Actor<S>>);
+#[derive(Clone)]
+pub(crate) struct OpenShard<S: Spec> {
+    pub(crate) handle: Arc<Handle<S>>,
+    pub(crate) shard: ShardIndex,
+    pub(crate) actor: Arc<Actor<S>>,
+}
 
 /// All streams, or all caches, that this broker serves.
 #[derive(Debug)]
@@ -107,12 +112,16 @@ impl<S: Spec> Registry<S> {
         self.handles.lock().values().cloned().collect()
     }
 
-    pub(crate) fn open_shards(&self) -> Vec<Served<S>> {
+    pub(crate) fn open_shards(&self) -> Vec<OpenShard<S>> {
         self.open_shards_of(|_| true)
     }
 
     /// Calls `compact` for each shard, on as many threads as the journal lets compact at once. Blocking.
-    pub(super) fn compact_each(&self, shards: &[Served<S>], compact: impl Fn(&Served<S>) + Sync) {
+    pub(super) fn compact_each(
+        &self,
+        shards: &[OpenShard<S>],
+        compact: impl Fn(&OpenShard<S>) + Sync,
+    ) {
         let threads = self.store.as_ref().map_or(1, |it| it.journal.compactions());
         crate::cores::spread(shards, threads, |served| {
             if !self.is_stopping() {
@@ -122,7 +131,7 @@ impl<S: Spec> Registry<S> {
     }
 
     /// Lists the open shards whose settings match. Frequent tasks use it to avoid visiting thousands of idle shards.
-    pub(super) fn open_shards_of(&self, wanted: fn(&S) -> bool) -> Vec<Served<S>> {
+    pub(super) fn open_shards_of(&self, wanted: fn(&S) -> bool) -> Vec<OpenShard<S>> {
         let mut open = Vec::new();
         for handle in self
             .handles()
@@ -130,7 +139,12 @@ impl<S: Spec> Registry<S> {
             .filter(|handle| wanted(&handle.spec()))
         {
             for (shard, actor) in handle.open_actors() {
-                open.push((Arc::clone(&handle), shard, actor));
+                let handle = Arc::clone(&handle);
+                open.push(OpenShard {
+                    handle,
+                    shard,
+                    actor,
+                });
             }
         }
         open

@@ -201,7 +201,8 @@ impl TransactionShard {
     /// Runs a client's call. For a commit, `writes` holds the writes for each prepared participant.
     pub(crate) fn call(
         self: &Arc<Self>,
-        (id, call): (TransactionalId, Call),
+        id: TransactionalId,
+        call: Call,
         writes: BTreeMap<Participant, Writes>,
         done: impl FnOnce(Answer) + Send + 'static,
     ) {
@@ -261,7 +262,8 @@ impl Transactions {
     pub(crate) async fn of_open_shard(
         &self,
         streams: &Arc<Streams>,
-        (shard, actor): (ShardIndex, &Arc<StreamActor>),
+        shard: ShardIndex,
+        actor: &Arc<StreamActor>,
         courier: impl FnOnce() -> Courier,
     ) -> Result<Arc<TransactionShard>, Failure> {
         let replay = async {
@@ -274,7 +276,7 @@ impl Transactions {
             })?;
             let mut effects = Vec::new();
             let core =
-                Coordinator::open(steady(), OPTIONS, (shard, committed), records, &mut effects);
+                Coordinator::open(steady(), OPTIONS, shard, committed, records, &mut effects);
             let machine = Coordinating {
                 core,
                 effects,
@@ -292,7 +294,7 @@ impl Transactions {
             });
             Ok(coordinator)
         };
-        self.get_or_replay(streams, (shard, actor), replay).await
+        self.get_or_replay(streams, shard, actor, replay).await
     }
 }
 

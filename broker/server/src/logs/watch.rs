@@ -6,6 +6,7 @@ use felix_replication::{LogId, Shortfall};
 
 use super::cluster::{Role, ShardKey, is_replicated};
 use super::log::Store;
+use super::registry::OpenShard;
 use super::registry::Registry;
 use super::spec::Spec;
 
@@ -13,7 +14,12 @@ impl<S: Spec> Registry<S> {
     /// Reopens the unreplicated shards whose files were removed or truncated, so that recovery finds what they have
     /// lost. Blocking.
     pub(crate) fn watch_single_copies(self: &Arc<Self>) {
-        for (handle, shard, actor) in self.open_shards_of(|spec| spec.sync().is_some()) {
+        for OpenShard {
+            handle,
+            shard,
+            actor,
+        } in self.open_shards_of(|spec| spec.sync().is_some())
+        {
             if actor.log().is_none_or(|log| log.is_replicated()) {
                 continue;
             }
@@ -34,7 +40,8 @@ impl<S: Spec> Registry<S> {
     /// the catalogue's current entry for the stream or cache.
     pub(crate) async fn open_single_copy(
         self: &Arc<Self>,
-        (log, key): (&LogId, &ShardKey),
+        log: &LogId,
+        key: &ShardKey,
         spec: Option<S>,
     ) {
         let Some(store) = &self.store else { return };

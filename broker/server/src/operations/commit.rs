@@ -110,10 +110,7 @@ pub(crate) async fn call(client: &Arc<Client>, id: &StreamId, op: Op) -> Result<
     match op {
         Op::Commit { op, shard } => {
             let (sender, outcome) = oneshot::channel();
-            commit(client, id, (op, shard), |outcome| {
-                drop(sender.send(outcome))
-            })
-            .await;
+            commit(client, id, op, shard, |outcome| drop(sender.send(outcome))).await;
             let outcome = outcome.await.map_err(|_| {
                 Failure::new(Code::Storage, "the shard was closed while it committed")
                     .with_retry(Retry::OutcomeUnknown)
@@ -121,7 +118,7 @@ pub(crate) async fn call(client: &Arc<Client>, id: &StreamId, op: Op) -> Result<
             outcome?.map(Answer::Committed)
         }
         Op::Get { entity, key, shard } => {
-            let actor = open_to_read(client, id, (&entity, &key), shard).await?;
+            let actor = open_to_read(client, id, &entity, &key, shard).await?;
             get(actor, entity, key).await
         }
         Op::List {
@@ -131,7 +128,7 @@ pub(crate) async fn call(client: &Arc<Client>, id: &StreamId, op: Op) -> Result<
             limit,
             shard,
         } => {
-            let actor = open_to_read(client, id, (&entity, &prefix), shard).await?;
+            let actor = open_to_read(client, id, &entity, &prefix, shard).await?;
             let limit = if limit == 0 { LIST_MAX } else { limit };
             list(actor, entity, prefix, after, limit).await
         }
@@ -153,7 +150,8 @@ fn check(entity: &[u8], key: &[u8]) -> Result<(), Failure> {
 async fn open_to_read(
     client: &Arc<Client>,
     id: &StreamId,
-    (entity, key): (&[u8], &[u8]),
+    entity: &[u8],
+    key: &[u8],
     shard: Option<u32>,
 ) -> Result<Arc<StreamActor>, Failure> {
     check_native(&client.principal, Action::StreamSubscribe, id)?;
@@ -194,7 +192,8 @@ async fn find_shard(
 pub(crate) async fn commit(
     client: &Arc<Client>,
     id: &StreamId,
-    (op, shard): (CommitOp, Option<u32>),
+    op: CommitOp,
+    shard: Option<u32>,
     done: impl FnOnce(Result<Committed, Refused>) + Send + 'static,
 ) {
     let found = match check_native(&client.principal, Action::StreamPublish, id) {
@@ -273,7 +272,7 @@ async fn prepare(
     let shared = &to.client.shared;
     let spec = to.handle.spec();
     to.client.charge(spec.id.namespace.as_str(), bytes, 1)?;
-    let grant = reserve(shared, &spec.id.tenant, (bytes, 1), Ack::Committed).await?;
+    let grant = reserve(shared, &spec.id.tenant, bytes, 1, Ack::Committed).await?;
     shared
         .shards
         .mark(to.handle, to.shard, Marker::Commits)

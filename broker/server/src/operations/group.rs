@@ -20,6 +20,7 @@ use crate::errors::{append_failure, closed};
 use crate::logs::handle::Admission;
 use crate::logs::leadership::Leadership;
 use crate::logs::open_failed::OpenFailed;
+use crate::logs::registry::OpenShard;
 use crate::logs::stream::shard::StreamActor;
 use crate::logs::stream::{Kind, StreamHandle, StreamSpec};
 
@@ -223,7 +224,12 @@ pub(crate) fn lags(shared: &Shared) -> BTreeMap<(String, String), u64> {
 /// Every group of every open shard.
 pub(crate) fn listing(shared: &Shared) -> Vec<ListedGroup> {
     let mut listed = Vec::new();
-    for (handle, shard, actor) in shared.shards.open_shards() {
+    for OpenShard {
+        handle,
+        shard,
+        actor,
+    } in shared.shards.open_shards()
+    {
         let spec = handle.spec();
         let shard = shard.0;
         let Some(groups) = actor.groups() else {

@@ -16,6 +16,7 @@ use super::group;
 use super::shared::Shared;
 use super::transactions::courier;
 use super::transactions::participant::{NotDone, done};
+use crate::logs::registry::OpenShard;
 use crate::logs::stream::StreamSpec;
 
 /// How often to check whether the cluster is finalized.
@@ -39,7 +40,7 @@ pub(crate) async fn start(shared: &Arc<Shared>) {
             }
         });
     });
-    for (_, _, actor) in shared.shards.open_shards() {
+    for OpenShard { actor, .. } in shared.shards.open_shards() {
         if let Some(groups) = actor.groups() {
             groups.notice_post();
         }

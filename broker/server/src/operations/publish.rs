@@ -84,7 +84,8 @@ struct Append<R> {
 /// Carries out a Kafka produce, which is never forwarded.
 pub(crate) async fn append(
     to: Target<'_, StreamSpec>,
-    (batch, ack): (KafkaBatch, Ack),
+    batch: KafkaBatch,
+    ack: Ack,
     started: Instant,
     reply: impl FnOnce(Outcome) + Send + 'static,
 ) {
@@ -117,7 +118,8 @@ pub(crate) fn failed(client: &Client, failure: Failure) -> Outcome {
 
 fn admit(
     client: &Client,
-    (handle, spec): (&StreamHandle, &StreamSpec),
+    handle: &StreamHandle,
+    spec: &StreamSpec,
     publish: &mut Publish,
     width: Option<&PublishWidth>,
 ) -> Result<(ShardIndex, Size), Failure> {
@@ -234,7 +236,7 @@ impl Body {
         };
         let mut grant = None;
         if matches!(spec.kind, Kind::Durable { .. }) {
-            grant = Some(reserve(shared, &spec.id.tenant, (bytes, requests), ack).await?);
+            grant = Some(reserve(shared, &spec.id.tenant, bytes, requests, ack).await?);
             if is_idempotent {
                 shared
                     .shards
@@ -270,7 +272,8 @@ impl<R: FnOnce(Outcome) + Send + 'static> Request for Append<R> {
         let ack = self.options.ack;
         let started = self.started;
         let reply = self.reply;
-        let size = (self.body.size(), self.body.requests());
+        let size = self.body.size();
+        let requests = self.body.requests();
         let leadership = actor.leadership();
         let is_early = ack == Ack::Queued
             && (matches!(self.body, Body::Kafka(_))
@@ -279,7 +282,7 @@ impl<R: FnOnce(Outcome) + Send + 'static> Request for Append<R> {
             Ok(batch) => batch,
             Err(failure) => {
                 let refused = &to.client.shared.metrics.publish_refused;
-                refused.increment(size.1 as u64);
+                refused.increment(requests as u64);
                 return reply(Outcome::Failed(failure));
             }
         };
@@ -289,7 +292,7 @@ impl<R: FnOnce(Outcome) + Send + 'static> Request for Append<R> {
             let metrics = Arc::clone(&metrics);
             let grant = batch.grant.take();
             move |outcome: Result<Appended, AppendRefused>, _| {
-                count(&metrics, size, outcome.is_ok(), None);
+                count(&metrics, size, requests, outcome.is_ok(), None);
                 drop(grant);
             }
         });
@@ -299,6 +302,7 @@ impl<R: FnOnce(Outcome) + Send + 'static> Request for Append<R> {
                 count(
                     &metrics,
                     size,
+                    requests,
                     outcome.is_ok(),
                     (ack != Ack::Never).then_some(started),
                 );
@@ -352,7 +356,8 @@ async fn send_to(
 /// Counts the outcome of an append in the metrics. `waiting_since` is set if the client waits for the outcome.
 fn count(
     metrics: &Metrics,
-    (size, requests): (Size, usize),
+    size: Size,
+    requests: usize,
     is_stored: bool,
     waiting_since: Option<Instant>,
 ) {
@@ -375,7 +380,8 @@ fn count(
 pub(super) async fn reserve(
     shared: &Shared,
     tenant: &TenantId,
-    (bytes, requests): (u64, usize),
+    bytes: u64,
+    requests: usize,
     ack: Ack,
 ) -> Result<Grant, Failure> {
     shared.queue.acquire(tenant, bytes).await.map_err(|full| {

@@ -24,6 +24,7 @@ use crate::logs::cache::{CacheHandle, CacheSpec, Caches};
 use crate::logs::cluster::Cluster;
 use crate::logs::coordinator::Coordinators;
 use crate::logs::disk_speed::DiskMonitor;
+use crate::logs::registry::OpenShard;
 use crate::logs::report::Survey;
 use crate::logs::stream::{StreamHandle, Streams};
 use crate::logs::transactions::Transactions;
@@ -170,16 +171,20 @@ impl Shared {
         id: &CacheId,
         principal: &Principal,
     ) -> Result<Arc<CacheHandle>, Failure> {
-        let names = (id.tenant.as_str(), id.namespace.as_str(), id.cache.as_str());
-        match self.names.cache(names.0, names.1, names.2).await {
+        let tenant = id.tenant.as_str();
+        let namespace = id.namespace.as_str();
+        let cache = id.cache.as_str();
+        match self.names.cache(tenant, namespace, cache).await {
             Some(record) => Ok(self.caches.handle(CacheSpec::of(&record, &self.config))),
-            None => Err(self.missing_cache(names, principal)),
+            None => Err(self.missing_cache(tenant, namespace, cache, principal)),
         }
     }
 
     fn missing_cache(
         &self,
-        (tenant, namespace, cache): (&str, &str, &str),
+        tenant: &str,
+        namespace: &str,
+        cache: &str,
         principal: &Principal,
     ) -> Failure {
         let visible = |cache: &str| {
@@ -290,7 +295,7 @@ impl Shared {
 /// Sums over the groups of all open shards.
 fn group_totals(shared: &Shared) -> Totals {
     let mut sum = Totals::default();
-    for (_, _, actor) in shared.shards.open_shards() {
+    for OpenShard { actor, .. } in shared.shards.open_shards() {
         if let Some(groups) = actor.groups() {
             let totals = groups.totals();
             sum.groups += totals.groups;

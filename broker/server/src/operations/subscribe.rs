@@ -60,7 +60,7 @@ impl ReadShard {
         };
         let mut reset = None;
         if let (Some(log), Some(known), Start::Offset(offset)) = (log, ask.log, start) {
-            reset = self.actor.check_position(log, (known, offset)).await?;
+            reset = self.actor.check_position(log, known, offset).await?;
             start = match reset {
                 // Ask for the earliest record instead of an offset, because retention may move the start before the
                 // reader attaches.

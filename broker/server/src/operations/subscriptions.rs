@@ -67,9 +67,11 @@ impl Listing {
     /// Lists a subscription. Its id is unique on the whole broker.
     pub(crate) fn add(
         shared: &Arc<Shared>,
-        (connection, peer): (u64, SocketAddr),
+        connection: u64,
+        peer: SocketAddr,
         principal: &Principal,
-        (spec, shard): (&StreamSpec, u32),
+        spec: &StreamSpec,
+        shard: u32,
         reader: &Reader<Stream>,
     ) -> Self {
         let subscriptions = &shared.subscriptions;

@@ -17,6 +17,7 @@ use super::submit::{Target, open};
 use crate::errors::{NotPublished, not_appended};
 use crate::logs::cluster::Role;
 use crate::logs::log::Marks;
+use crate::logs::registry::OpenShard;
 use crate::logs::stream::shard::{Reply, StreamActor};
 use crate::logs::stream::{Kind, StreamHandle, Streams, log_start};
 
@@ -99,7 +100,11 @@ impl Trim {
         let leadership = (self.actor.group_log())
             .map_or_else(|| self.actor.leadership(), |log| log.leadership());
         let raising = tokio::task::spawn_blocking(move || {
-            let served = (self.handle, self.shard, self.actor);
+            let served = OpenShard {
+                handle: self.handle,
+                shard: self.shard,
+                actor: self.actor,
+            };
             let headers = headers.unwrap_or_default();
             self.streams.remove_before(&served, before, &headers)
         });

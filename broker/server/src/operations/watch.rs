@@ -125,7 +125,7 @@ impl Watched {
         let mut reset = None;
         let mut is_stale = false;
         if let (Some(log), Some(known), Some(from)) = (log, ask.log, from) {
-            reset = position::check((actor.log(), actor.marks()), log, (known, from)).await?;
+            reset = position::check(actor.log(), actor.marks(), log, known, from).await?;
             // Treat a position as stale if it is from an older generation and compaction has passed it. Compaction may
             // have removed the evidence of a truncation.
             let is_compacted = self.log().is_some_and(|log| from < log.cleaned_to());

@@ -92,10 +92,10 @@ pub(super) async fn publish(
         may_forward: request.expected.is_none()
             && (!is_idempotent || peer.extensions.contains(Extension::Requests)),
     };
-    let stream = (name, state.width.as_ref());
+    let width = state.width.as_ref();
     let client = &state.client;
     let publishes = &mut state.publishes;
     publishes
-        .publish(client, stream, (request, options), reply)
+        .publish(client, name, width, request, options, reply)
         .await;
 }

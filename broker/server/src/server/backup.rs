@@ -289,7 +289,7 @@ async fn copy(
     if !listed.exists(shared) {
         return Ok(None);
     }
-    match copy_shard(shared, (&listed.resource, listed.shard), end, to.to_owned()).await {
+    match copy_shard(shared, &listed.resource, listed.shard, end, to.to_owned()).await {
         Ok(copied) => Ok(copied),
         Err(source) if listed.exists(shared) => Err(listed.refused(source)),
         // The stream or cache was deleted during the copy, so the backup's catalogue will not have it either.

@@ -12,7 +12,7 @@ use tokio::task::JoinSet;
 use super::follow::{cache_spec, stream_spec};
 use super::shard_copy::{CopyFailed, ShardCopier, failed, open_cache, open_stream};
 use crate::logs::log::Log;
-use crate::logs::registry::{Registry, Served};
+use crate::logs::registry::{OpenShard, Registry};
 use crate::logs::spec::Spec;
 use crate::logs::stream::StreamSpec;
 use crate::logs::transactions::TransactionShard;
@@ -97,24 +97,30 @@ pub(super) async fn take(
 }
 
 /// Whether a shard of `_transactions` has ever had a record.
-pub(super) fn is_used((_, _, actor): &Served<StreamSpec>) -> bool {
+pub(super) fn is_used(OpenShard { actor, .. }: &OpenShard<StreamSpec>) -> bool {
     actor.visible_end() > Offset::ZERO
 }
 
-fn shards_of(shared: &Shared, id: &StreamId) -> Vec<Served<StreamSpec>> {
+fn shards_of(shared: &Shared, id: &StreamId) -> Vec<OpenShard<StreamSpec>> {
     let Some(handle) = shared.shards.get(id) else {
         return Vec::new();
     };
-    let open = |shard| Some((Arc::clone(&handle), shard, handle.open_actor(shard)?));
+    let open = |shard| {
+        Some(OpenShard {
+            handle: Arc::clone(&handle),
+            shard,
+            actor: handle.open_actor(shard)?,
+        })
+    };
     handle.indexes().filter_map(open).collect()
 }
 
 async fn coordinators(
     shared: &Arc<Shared>,
-) -> Result<Vec<(Served<StreamSpec>, Arc<TransactionShard>)>, CopyFailed> {
+) -> Result<Vec<(OpenShard<StreamSpec>, Arc<TransactionShard>)>, CopyFailed> {
     let mut found = Vec::new();
     for served in shards_of(shared, &StreamId::transactions()) {
-        let coordinator = coordinator(shared, (served.1, &served.2)).await;
+        let coordinator = coordinator(shared, served.shard, &served.actor).await;
         found.push((served, coordinator.map_err(|it| failed(it.message))?));
     }
     Ok(found)
@@ -134,7 +140,14 @@ async fn pause(shared: &Arc<Shared>, backup: BackupId) -> Result<(), CopyFailed>
 }
 
 /// Records the end offsets of an open shard's logs, without waiting. `None` for an in-memory shard.
-fn note<S: Spec>(backup: BackupId, (handle, shard, actor): &Served<S>) -> Option<ShardEnd> {
+fn note<S: Spec>(
+    backup: BackupId,
+    OpenShard {
+        handle,
+        shard,
+        actor,
+    }: &OpenShard<S>,
+) -> Option<ShardEnd> {
     let spec = handle.spec();
     let log = actor.log()?;
     let end_of = |log: &Log, needed_from: Offset| LogEnd {
@@ -186,7 +199,8 @@ async fn survey(shared: &Arc<Shared>, backup: BackupId) -> Vec<ShardEnd> {
 fn led(shared: &Shared) -> Vec<(ResourceId, ShardIndex)> {
     fn open<S: Spec>(registry: &Registry<S>) -> Vec<(ResourceId, ShardIndex)> {
         let open = registry.open_shards().into_iter();
-        open.map(|it| (it.0.spec().resource(), it.1)).collect()
+        open.map(|it| (it.handle.spec().resource(), it.shard))
+            .collect()
     }
     fn of<S: Spec>(registry: &Registry<S>, spec: Option<S>) -> Vec<(ResourceId, ShardIndex)> {
         let Some(spec) = spec.filter(|spec| spec.sync().is_some()) else {
@@ -219,11 +233,11 @@ pub(super) async fn settle(
     let (end, logs) = match resource {
         ResourceId::Stream(id) => {
             let (served, groups) = open_stream(shared, id, shard).await?;
-            (note(backup, &served), [served.2.log(), groups])
+            (note(backup, &served), [served.actor.log(), groups])
         }
         ResourceId::Cache(id) => {
             let served = open_cache(shared, id, shard).await?;
-            (note(backup, &served), [served.2.log(), None])
+            (note(backup, &served), [served.actor.log(), None])
         }
     };
     let flush = move || {

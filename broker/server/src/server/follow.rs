@@ -75,7 +75,7 @@ pub(crate) async fn follow_changes(service: &Service) {
             recheck_at.get_or_insert_with(|| Instant::now() + RECHECK_AFTER);
         }
         let changed = after.changed_since(&before).filter(|_| !is_due);
-        apply_settings(shared, changed, (&before, &after));
+        apply_settings(shared, changed, &before, &after);
         apply_assignments(shared, &before, &after);
         before = after;
     }
@@ -85,21 +85,24 @@ pub(crate) async fn follow_changes(service: &Service) {
 fn apply_settings(
     shared: &Shared,
     changed: Option<BTreeSet<&ResourceId>>,
-    states: (&Catalogue, &Catalogue),
+    before: &Catalogue,
+    after: &Catalogue,
 ) {
     let streams = &shared.shards;
     let caches = &shared.caches;
     let stream = |catalogue: &Catalogue, id: &StreamId| stream_spec(catalogue, id, &shared.config);
     let cache = |catalogue: &Catalogue, id: &CacheId| cache_spec(catalogue, id, &shared.config);
     let Some(changed) = changed else {
-        streams.follow_catalogue(streams.handles(), states, stream);
-        caches.follow_catalogue(caches.handles(), states, cache);
+        streams.follow_catalogue(streams.handles(), before, after, stream);
+        caches.follow_catalogue(caches.handles(), before, after, cache);
         return;
     };
     for resource in changed {
         match resource {
-            ResourceId::Stream(id) => streams.follow_catalogue(streams.get(id), states, stream),
-            ResourceId::Cache(id) => caches.follow_catalogue(caches.get(id), states, cache),
+            ResourceId::Stream(id) => {
+                streams.follow_catalogue(streams.get(id), before, after, stream)
+            }
+            ResourceId::Cache(id) => caches.follow_catalogue(caches.get(id), before, after, cache),
         }
     }
 }
@@ -146,11 +149,11 @@ impl Shared {
             match &key.resource {
                 ResourceId::Stream(id) => {
                     let spec = stream_spec(&catalogue, id, &self.config);
-                    self.shards.open_single_copy((&log, &key), spec).await;
+                    self.shards.open_single_copy(&log, &key, spec).await;
                 }
                 ResourceId::Cache(id) => {
                     let spec = cache_spec(&catalogue, id, &self.config);
-                    self.caches.open_single_copy((&log, &key), spec).await;
+                    self.caches.open_single_copy(&log, &key, spec).await;
                 }
             }
         }

@@ -17,7 +17,7 @@ use crate::logs::cache::CacheSpec;
 use crate::logs::cluster::Role;
 use crate::logs::log::{Log, Store};
 use crate::logs::position::cut_below;
-use crate::logs::registry::{Registry, Served};
+use crate::logs::registry::{OpenShard, Registry};
 use crate::logs::spec::Spec;
 use crate::logs::stream::StreamSpec;
 use crate::logs::stream::log_start::{copy_earlier_start, copy_start};
@@ -82,7 +82,7 @@ impl ShardCopier {
         shard: ShardIndex,
         to: PathBuf,
     ) -> Result<u64, CopyFailed> {
-        let copied = copy_shard(&self.0, (resource, shard), None, to).await?;
+        let copied = copy_shard(&self.0, resource, shard, None, to).await?;
         Ok(copied.map_or(0, |copied| copied.bytes))
     }
 }
@@ -92,7 +92,8 @@ impl ShardCopier {
 /// after its end was recorded.
 pub(super) async fn copy_shard(
     shared: &Shared,
-    (resource, shard): (&ResourceId, ShardIndex),
+    resource: &ResourceId,
+    shard: ShardIndex,
     noted: Option<ShardEnd>,
     to: PathBuf,
 ) -> Result<Option<Copied>, CopyFailed> {
@@ -105,14 +106,14 @@ pub(super) async fn copy_shard(
     let copying = match resource {
         ResourceId::Stream(id) => {
             let (served, groups) = open_stream(shared, id, shard).await?;
-            let spec = served.0.spec();
-            let log = served.2.log();
+            let spec = served.handle.spec();
+            let log = served.actor.log();
             let Some(log) = job.wanted(&*spec, log)? else {
                 return Ok(None);
             };
             tokio::task::spawn_blocking(move || {
                 let copied = job.copy_stream(&spec, &log, groups.as_ref())?;
-                if served.2.history_record().is_some() {
+                if served.actor.history_record().is_some() {
                     job.list_history(&served, &copied)?;
                 }
                 // The `_transactions` shards are copied last. If no transaction has used them by
@@ -126,7 +127,7 @@ pub(super) async fn copy_shard(
             })
         }
         ResourceId::Cache(id) => {
-            let (handle, _, actor) = open_cache(shared, id, shard).await?;
+            let OpenShard { handle, actor, .. } = open_cache(shared, id, shard).await?;
             let spec = handle.spec();
             let Some(log) = job.wanted(&*spec, actor.log())? else {
                 return Ok(None);
@@ -171,14 +172,14 @@ impl Job {
         // Copy the groups' positions before the records, so that no position points past the copied records.
         durable::create_dirs(disk, &target).map_err(failed)?;
         match &self.noted {
-            Some(noted) => copy_earlier_start(disk, (&origin, &target), noted.start),
+            Some(noted) => copy_earlier_start(disk, &origin, &target, noted.start),
             None => copy_start(disk, &origin, &target),
         }
         .map_err(failed)?;
         if let Some(groups) = groups {
             let to = group_log_beside(&target);
             if let Some(noted) = &self.noted {
-                let copy = |end| self.copy_noted(groups, (noted, end), &to);
+                let copy = |end| self.copy_noted(groups, noted, end, &to);
                 noted.groups.map(copy).transpose()?;
             } else {
                 self.copy_current(groups, &to)?;
@@ -196,12 +197,16 @@ impl Job {
     }
 
     /// Lists, beside a copied log, the objects of the manifest that the copy names.
-    fn list_history(&self, served: &Served<StreamSpec>, copied: &Copied) -> Result<(), CopyFailed> {
+    fn list_history(
+        &self,
+        served: &OpenShard<StreamSpec>,
+        copied: &Copied,
+    ) -> Result<(), CopyFailed> {
         // Only a backup that noted its ends keeps the leader from deleting those objects.
         let why = "history is in use; back up with this release's felix-backup, which supports it";
         let noted = self.noted.as_ref().ok_or_else(|| start_over(why))?;
         let listing = served
-            .2
+            .actor
             .history_objects(Offset(copied.start)..Offset(copied.end));
         let found = tokio::runtime::Handle::current().block_on(listing);
         let found = found.map_err(|failure| match failure.reason() {
@@ -229,7 +234,7 @@ impl Job {
             start: noted.start,
             objects: objects.collect(),
         };
-        let log = served.0.spec().directory(&self.to, self.shard);
+        let log = served.handle.spec().directory(&self.to, self.shard);
         let text = serde_json::to_vec(&list).map_err(failed)?;
         durable::replace(
             self.store.disk.as_ref(),
@@ -244,10 +249,10 @@ impl Job {
         let copied = match &self.noted {
             None => self.copy_current(log, &to)?,
             Some(noted) if noted.resource == ResourceId::Stream(StreamId::transactions()) => {
-                let copied = self.copy_noted(log, (noted, noted.data), &to)?;
-                fence_in_copy((&self.store.disk, &to), noted.generation, copied).map_err(failed)?
+                let copied = self.copy_noted(log, noted, noted.data, &to)?;
+                fence_in_copy(&self.store.disk, &to, noted.generation, copied).map_err(failed)?
             }
-            Some(noted) => self.copy_noted(log, (noted, noted.data), &to)?,
+            Some(noted) => self.copy_noted(log, noted, noted.data, &to)?,
         };
         Ok(Copied {
             stream: S::label(spec.id()),
@@ -269,7 +274,8 @@ impl Job {
     fn copy_noted(
         &self,
         log: &Log,
-        (noted, until): (&ShardEnd, LogEnd),
+        noted: &ShardEnd,
+        until: LogEnd,
         to: &Path,
     ) -> Result<backup::Copied, CopyFailed> {
         let reader = log.reader();
@@ -316,7 +322,7 @@ pub(super) async fn load_history(
         return Ok(());
     };
     let spec = stream_spec(&shared.names.catalogue(), id, &shared.config);
-    let (_, _, actor) = lead(&shared.shards, spec, shard).await?;
+    let actor = lead(&shared.shards, spec, shard).await?.actor;
     match Box::pin(actor.history_objects(Offset::ZERO..Offset::MAX)).await {
         Err(failure) if failure.reason() == Some("store_unavailable") => {
             Err(store_outage(&failure.message))
@@ -330,12 +336,12 @@ pub(super) async fn open_stream(
     shared: &Shared,
     id: &StreamId,
     shard: ShardIndex,
-) -> Result<(Served<StreamSpec>, Option<Log>), CopyFailed> {
+) -> Result<(OpenShard<StreamSpec>, Option<Log>), CopyFailed> {
     let spec = stream_spec(&shared.names.catalogue(), id, &shared.config);
     let served = lead(&shared.shards, spec, shard).await?;
-    let handle = &served.0;
+    let handle = &served.handle;
     let store = store(shared)?;
-    let Some(log) = served.2.log().filter(|_| !id.is_internal()) else {
+    let Some(log) = served.actor.log().filter(|_| !id.is_internal()) else {
         return Ok((served, None));
     };
     // Open the group log if it is on disk or the shard is replicated. A log that is not open may still exist: it may be
@@ -358,7 +364,7 @@ pub(super) async fn open_cache(
     shared: &Shared,
     id: &CacheId,
     shard: ShardIndex,
-) -> Result<Served<CacheSpec>, CopyFailed> {
+) -> Result<OpenShard<CacheSpec>, CopyFailed> {
     let spec = cache_spec(&shared.names.catalogue(), id, &shared.config);
     lead(&shared.caches, spec, shard).await
 }
@@ -373,14 +379,18 @@ async fn lead<S: Spec>(
     registry: &Arc<Registry<S>>,
     spec: Option<S>,
     shard: ShardIndex,
-) -> Result<Served<S>, CopyFailed> {
+) -> Result<OpenShard<S>, CopyFailed> {
     let spec = spec.filter(|spec| shard.0 < spec.shards());
     let handle =
         registry.handle(spec.ok_or_else(|| failed("the shard is not in this broker's catalogue"))?);
     let actor = registry.open(&handle, shard).await.map_err(failed)?;
     let confirmed = actor.leadership().confirm().await;
     confirmed.map_err(|failure| failed(failure.message))?;
-    Ok((handle, shard, actor))
+    Ok(OpenShard {
+        handle,
+        shard,
+        actor,
+    })
 }
 
 pub(super) fn failed(error: impl std::fmt::Display) -> CopyFailed {

@@ -44,12 +44,11 @@ impl BrokerPlan {
             advertise: None,
             ..from_environment
         };
-        let embedding = felix_broker::Embedding {
+        let broker_embedding = felix_broker::Embedding {
             token: Some(node.clone()),
             cluster: Some(CLUSTER.to_owned()),
             ..felix_broker::Embedding::default()
         };
-        let broker = (broker, embedding);
         let kafka = felix_kafka::Config {
             listen: self.ports.kafka,
             metrics_listen: self.ports.kafka_admin,
@@ -68,7 +67,7 @@ impl BrokerPlan {
                 controlplane_token: controlplane,
             }),
         };
-        Ok(Broker::start(broker, (kafka, embedding)).await?)
+        Ok(Broker::start(broker, broker_embedding, kafka, embedding).await?)
     }
 
     /// Returns the planned ports, with each port 0 replaced by the port that the system chose.

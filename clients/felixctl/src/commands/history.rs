@@ -83,7 +83,8 @@ fn refusal(error: CallFailed) -> Failure {
 pub(super) async fn explain(
     client: &Client,
     settings: &Settings,
-    (stream, shard): (&str, u32),
+    stream: &str,
+    shard: u32,
     failure: Failure,
 ) -> Failure {
     // The last retry may begin too close to the deadline to get the store's error.

@@ -152,7 +152,7 @@ async fn measure(
         } else {
             store_deadline
         };
-        let reading = tail::last_records(client, &name, (index, shard.high_watermark), 1);
+        let reading = tail::last_records(client, &name, index, shard.high_watermark, 1);
         let Ok(last) = timeout_at(deadline, reading).await else {
             app.output.warn(&format!(
                 "the history of {name}: the store did not return the newest record of shard {index} in time; see `felixctl history status {name}`"
@@ -230,7 +230,7 @@ async fn count(client: &Client, stream: &str, shard: u32, offsets: Range<u64>) -
         from = offsets.end.min(first + OFFSETS_SKIPPED + 1);
         let mut end = from;
         if from < offsets.end {
-            let last = tail::last_records(client, stream, (shard, from), 1).await;
+            let last = tail::last_records(client, stream, shard, from, 1).await;
             end = last.ok()?.back()?.0 + 1;
         }
         records += end.saturating_sub(first);

@@ -74,9 +74,17 @@ pub(super) async fn read(app: &App, args: &Read) -> Result<(), Failure> {
         }
     };
     for ((shard, end), from) in ends.into_iter().zip(starts) {
-        let range = (shard, from, end);
-        if read_shard(app, &settings, &client, args, range, &mut printer).await? == Printed::Enough
-        {
+        let printed = read_shard(
+            app,
+            &settings,
+            &client,
+            args,
+            shard,
+            from,
+            end,
+            &mut printer,
+        );
+        if printed.await? == Printed::Enough {
             client.close().await;
             return Ok(());
         }
@@ -115,7 +123,9 @@ async fn read_shard(
     settings: &Settings,
     client: &Client,
     args: &Read,
-    (shard, from, end): (u32, Start, u64),
+    shard: u32,
+    from: Start,
+    end: u64,
     printer: &mut Printer,
 ) -> Result<Printed, Failure> {
     let nothing = match from {
@@ -130,7 +140,7 @@ async fn read_shard(
     // Stop after the last real record. After a failover the log ends in a control record, which subscribers never get.
     // If the last record cannot be read, keep `end`: the subscription then delivers the earlier records and reports the
     // error.
-    let last = super::tail::last_records(client, &args.stream, (shard, end), 1).await;
+    let last = super::tail::last_records(client, &args.stream, shard, end, 1).await;
     let (end, is_end_exact) = match last {
         Ok(last) => (last.back().map_or(0, |(offset, _)| offset + 1), true),
         Err(_) => (end, false),
@@ -154,9 +164,13 @@ async fn read_shard(
             Some(position) => match tokio::time::timeout(IDLE_CHECK, reader.next()).await {
                 Ok(next) => next,
                 Err(_) => {
-                    let place = (shard, end);
-                    let asking =
-                        super::tail::is_past_last_record(client, &args.stream, place, position);
+                    let asking = super::tail::is_past_last_record(
+                        client,
+                        &args.stream,
+                        shard,
+                        end,
+                        position,
+                    );
                     match Box::pin(asking).await {
                         Ok(true) => break,
                         Ok(false) => continue,
@@ -170,7 +184,7 @@ async fn read_shard(
             Ok(Some(next)) => next,
             Ok(None) => break,
             Err(failure) => {
-                let explaining = history::explain(client, settings, (&args.stream, shard), failure);
+                let explaining = history::explain(client, settings, &args.stream, shard, failure);
                 return Err(Box::pin(explaining).await);
             }
         };

@@ -15,7 +15,7 @@ pub(super) async fn starts(
     let mut newest = Vec::new();
     let mut starts = BTreeMap::new();
     for (&shard, &end) in ends {
-        let (records, reached) = search(client, stream, (shard, end), count).await?;
+        let (records, reached) = search(client, stream, shard, end, count).await?;
         // If none of this shard's records are among the newest, start where the search stopped. That offset is before
         // any open transaction. A later start would show only part of the transaction.
         starts.insert(shard, reached);
@@ -38,17 +38,19 @@ pub(super) async fn starts(
 pub(super) async fn last_records(
     client: &Client,
     stream: &str,
-    place: (u32, u64),
+    shard: u32,
+    end: u64,
     count: usize,
 ) -> Result<VecDeque<(u64, u64)>, ReadFailed> {
-    Ok(search(client, stream, place, count).await?.0)
+    Ok(search(client, stream, shard, end, count).await?.0)
 }
 
 /// Whether no record is left to read from `next` up to `end`. A failure that may pass counts as `false`.
 pub(super) async fn is_past_last_record(
     client: &Client,
     stream: &str,
-    (shard, end): (u32, u64),
+    shard: u32,
+    end: u64,
     mut next: u64,
 ) -> Result<bool, ReadFailed> {
     let limits = PageLimits {
@@ -78,7 +80,8 @@ pub(super) async fn is_past_last_record(
 async fn search(
     client: &Client,
     stream: &str,
-    (shard, end): (u32, u64),
+    shard: u32,
+    end: u64,
     count: usize,
 ) -> Result<(VecDeque<(u64, u64)>, u64), ReadFailed> {
     let limits = PageLimits {

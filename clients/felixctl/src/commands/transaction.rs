@@ -29,7 +29,7 @@ pub(super) async fn run(app: &App, command: &TransactionCommand) -> Result<(), F
             stream: None,
             all,
             limit,
-        } => list(app, (&settings, &client), *all, *limit).await,
+        } => list(app, &settings, &client, *all, *limit).await,
         TransactionCommand::Ls {
             stream: Some(stream),
             limit,
@@ -49,7 +49,7 @@ pub(super) async fn run(app: &App, command: &TransactionCommand) -> Result<(), F
             hanging: Some(stream),
             yes,
             ..
-        } => abort_hanging(app, (&settings, &client), stream, (*yes).into()).await,
+        } => abort_hanging(app, &settings, &client, stream, (*yes).into()).await,
         TransactionCommand::Abort { id, yes, .. } => {
             abort(
                 app,
@@ -66,7 +66,8 @@ pub(super) async fn run(app: &App, command: &TransactionCommand) -> Result<(), F
 
 async fn list(
     app: &App,
-    (settings, client): (&Settings, &Client),
+    settings: &Settings,
+    client: &Client,
     all: bool,
     limit: usize,
 ) -> Result<(), Failure> {
@@ -213,7 +214,8 @@ async fn abort(app: &App, client: &Client, id: &str, asking: Asking) -> Result<(
 
 async fn abort_hanging(
     app: &App,
-    (settings, client): (&Settings, &Client),
+    settings: &Settings,
+    client: &Client,
     stream: &str,
     asking: Asking,
 ) -> Result<(), Failure> {

@@ -67,7 +67,8 @@ impl<'a> AtomicBatch<'a> {
     pub(super) fn new(
         engine: &'a Engine,
         routes: &'a [Route<'a>],
-        (first, batch): (u64, &'a [Record]),
+        first: u64,
+        batch: &'a [Record],
         outputs: Vec<Vec<Transformed>>,
     ) -> Self {
         let entry = |source| Entry {

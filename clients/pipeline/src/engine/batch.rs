@@ -116,7 +116,7 @@ impl Transformer<'_> {
             outputs.push(output.and_then(|mut records| {
                 for record in &mut records {
                     self.schemas
-                        .encode(&destination.encoders, (source, &decoded), record)
+                        .encode(&destination.encoders, source, &decoded, record)
                         .map_err(|failure| Fault {
                             stage: "encode",
                             failure,

@@ -279,7 +279,7 @@ impl PartitionTask {
         };
         if let Some(committer) = &self.committer {
             let outputs = vec![vec![Err(fault)]; routes.len()];
-            let mut batch = AtomicBatch::new(&self.engine, &routes, (number, batch), outputs);
+            let mut batch = AtomicBatch::new(&self.engine, &routes, number, batch, outputs);
             batch.skip_halted();
             batch.commit(&mut *committer.lock().await).await;
             return Ok(());
@@ -313,7 +313,7 @@ impl PartitionTask {
             let (slice, after) = rest.split_at(outputs.first().map_or(rest.len(), Vec::len));
             if let Some(committer) = &self.committer {
                 let routes = Vec::from_iter(self.routes());
-                let batch = AtomicBatch::new(&self.engine, &routes, (first, slice), outputs);
+                let batch = AtomicBatch::new(&self.engine, &routes, first, slice, outputs);
                 batch.commit(&mut *committer.lock().await).await;
             } else {
                 let routes = self.routes().zip(outputs);

@@ -80,9 +80,9 @@ impl Group {
         loop {
             let mut owned = Vec::new();
             let ended = match self.join().await {
-                Ok(share) => {
+                Ok((rank, count)) => {
                     logged = None;
-                    self.hold(share, &mut owned, &changes).await
+                    self.hold(rank, count, &mut owned, &changes).await
                 }
                 Err(failure) => failure,
             };
@@ -178,7 +178,8 @@ impl Group {
     /// ended.
     async fn hold(
         &self,
-        (rank, count): (u64, u64),
+        rank: u64,
+        count: u64,
         owned: &mut Vec<Partition>,
         changes: &mpsc::UnboundedSender<Change>,
     ) -> Failure {

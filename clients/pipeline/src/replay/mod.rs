@@ -192,7 +192,7 @@ impl<'a> Replay<'a> {
             key,
             ..Record::default()
         };
-        let encoded = schemas.encode(&destination.encoders, (record, &decoded), &mut output);
+        let encoded = schemas.encode(&destination.encoders, record, &decoded, &mut output);
         encoded.ok().and(output.key)
     }
 

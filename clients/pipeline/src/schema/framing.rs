@@ -164,7 +164,8 @@ impl<'a> Schemas<'a> {
     pub(crate) fn encode(
         &self,
         encoders: &[Encoder],
-        (source, decoded): (&Record, &Record),
+        source: &Record,
+        decoded: &Record,
         output: &mut Record,
     ) -> Outcome {
         for Encoder { part, fixed } in encoders {

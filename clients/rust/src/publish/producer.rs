@@ -302,7 +302,7 @@ impl Shard {
             let current = state.pipe.get_or_insert_with(|| pipe.clone());
             let reserved = reserved.filter(|_| current.is(&pipe));
             let sent = reserved.is_some_and(|reserved| {
-                let sent = self.submit(shared, (&pipe, reserved), &prepared, (epoch, sequence));
+                let sent = self.submit(shared, &pipe, reserved, &prepared, epoch, sequence);
                 sent.is_ok()
             });
             if !sent {
@@ -316,9 +316,11 @@ impl Shard {
     fn submit(
         self: &Arc<Self>,
         shared: &Arc<Shared>,
-        (pipe, reserved): (&Pipe, Reserved<'_>),
+        pipe: &Pipe,
+        reserved: Reserved<'_>,
         prepared: &Prepared,
-        (epoch, sequence): (u32, u64),
+        epoch: u32,
+        sequence: u64,
     ) -> Result<(), Lost> {
         let this = Arc::clone(self);
         let owner = Arc::clone(shared);
@@ -379,7 +381,7 @@ impl Shard {
             if state.due.is_some() || state.lane.epoch() != epoch {
                 continue;
             }
-            match self.submit(shared, (&pipe, reserved), &prepared, (epoch, sequence)) {
+            match self.submit(shared, &pipe, reserved, &prepared, epoch, sequence) {
                 Ok(()) => state.lane.resent(sequence),
                 Err(_) => state.again(),
             }

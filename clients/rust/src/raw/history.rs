@@ -32,35 +32,40 @@ impl RawStream {
     /// Asks a shard's leader which records are on its disk, and which are in the store.
     pub async fn history(&self, shard: u32) -> Result<ShardHistory, CallFailed> {
         let ask = HistoryDescribe { shard };
-        let how = (Repeat::Always, Duration::ZERO);
-        Ok(self.ask_about_history(shard, ask, how).await?.shard)
+        Ok(self
+            .ask_about_history(shard, ask, Repeat::Always, Duration::ZERO)
+            .await?
+            .shard)
     }
 
     /// Checks the next few objects of a shard. Needs `stream.manage`.
     pub async fn verify_history(&self, ask: HistoryVerify) -> Result<HistoryVerified, CallFailed> {
-        let how = (Repeat::Unapplied, VERIFY_PATIENCE);
-        self.ask_about_history(ask.shard, ask, how).await
+        self.ask_about_history(ask.shard, ask, Repeat::Unapplied, VERIFY_PATIENCE)
+            .await
     }
 
     /// Gives up the records of a shard's damaged objects. Needs `stream.manage`.
     pub async fn skip_history(&self, shard: u32) -> Result<HistorySkipped, CallFailed> {
         let ask = HistorySkip { shard };
-        let how = (Repeat::Unapplied, VERIFY_PATIENCE);
-        self.ask_about_history(shard, ask, how).await
+        self.ask_about_history(shard, ask, Repeat::Unapplied, VERIFY_PATIENCE)
+            .await
     }
 
     /// Lets a shard delete from the store again. Needs `stream.manage`.
     pub async fn resume_history(&self, shard: u32) -> Result<ShardHistory, CallFailed> {
         let ask = HistoryResume { shard };
-        let how = (Repeat::Unapplied, STORE_PATIENCE);
-        Ok(self.ask_about_history(shard, ask, how).await?.shard)
+        Ok(self
+            .ask_about_history(shard, ask, Repeat::Unapplied, STORE_PATIENCE)
+            .await?
+            .shard)
     }
 
     async fn ask_about_history<A: Asks>(
         &self,
         shard: u32,
         ask: A,
-        (repeat, patience): (Repeat, Duration),
+        repeat: Repeat,
+        patience: Duration,
     ) -> Result<A::Reply, CallFailed> {
         let Self { raw, names, .. } = self;
         let at = raw.broker.clone();

@@ -88,14 +88,15 @@ pub(crate) async fn authorize(
             "`target` must be one line of at most {TARGET_BYTES_MAX} bytes"
         )));
     }
-    audit(&app, (what, asked.target), principal.clone(), asked.from).await?;
+    audit(&app, what, asked.target, principal.clone(), asked.from).await?;
     Ok(Json(Authorized { principal }))
 }
 
 /// Writes the audit row of an operation on a target.
 pub(super) async fn audit(
     app: &App,
-    (what, target): (&str, String),
+    what: &str,
+    target: String,
     principal: String,
     from: Option<IpAddr>,
 ) -> Result<(), Refusal> {

@@ -40,7 +40,7 @@ pub(crate) async fn list(
                 namespace: namespace.as_ref(),
             };
             let has_visible = |kind: Kind| {
-                kind.is_visible(&caller, (&tenant, namespace.as_str()), NamePattern::Any)
+                kind.is_visible(&caller, &tenant, namespace.as_str(), NamePattern::Any)
             };
             caller.may(Action::NamespaceManage, &resource)
                 || has_visible(Kind::Stream)

@@ -67,7 +67,7 @@ impl Call {
         let tenant = self.path.tenant_id.as_str();
         let namespace = self.path.namespace.as_str();
         let caller = self.app.caller_of(&self.credentials, tenant)?;
-        if !kind.is_visible(&caller, (tenant, namespace), NamePattern::Any) {
+        if !kind.is_visible(&caller, tenant, namespace, NamePattern::Any) {
             return Err(kind.refusal());
         }
         let window = paging.read()?;
@@ -205,8 +205,9 @@ impl Call {
     }
 
     fn may_see(&self, kind: Kind, caller: &Caller, name: &str) -> bool {
-        let space = (self.path.tenant_id.as_str(), self.path.namespace.as_str());
-        kind.is_visible(caller, space, NamePattern::Exact(name.into()))
+        let tenant = self.path.tenant_id.as_str();
+        let namespace = self.path.namespace.as_str();
+        kind.is_visible(caller, tenant, namespace, NamePattern::Exact(name.into()))
     }
 
     fn resource<'a>(&'a self, kind: Kind, name: &'a str) -> Resource<'a> {
@@ -271,7 +272,8 @@ impl Kind {
     pub(super) fn is_visible(
         self,
         caller: &Caller,
-        (tenant, namespace): (&str, &str),
+        tenant: &str,
+        namespace: &str,
         name: NamePattern,
     ) -> bool {
         let tenant = tenant.into();

@@ -122,7 +122,8 @@ pub(crate) async fn backup_archive(
     let from = peer.ip().to_canonical();
     super::hosts::audit(
         &app,
-        ("downloaded", "the ledger".into()),
+        "downloaded",
+        "the ledger".into(),
         principal,
         Some(from),
     )

@@ -28,7 +28,8 @@ pub(super) fn read(
 pub(super) fn write(
     disk: &dyn Disk,
     file: &Path,
-    (at, state): (Revision, &[u8]),
+    at: Revision,
+    state: &[u8],
     end: Revision,
 ) -> Result<(), ReadFailed> {
     if matches!(read(disk, file), Ok(Some((kept, _))) if kept > at && kept <= end) {

@@ -319,9 +319,9 @@ async fn put_underway(
 }
 
 async fn finish(ctx: &Ctx, sent: Underway, deadline: Instant) -> Done {
-    let partition = (&*sent.topic, sent.shard);
     let answer = pin!(sent.appending.answer());
-    match timeout_at(deadline, ctx.while_served(sent.leader, partition, answer)).await {
+    let answer = ctx.while_served(sent.leader, &sent.topic, sent.shard, answer);
+    match timeout_at(deadline, answer).await {
         Ok(Ok(appended)) => appended_at(&appended),
         Ok(Err(failed)) => refusal(&failed),
         Err(_) => Done::refused(REQUEST_TIMED_OUT),

@@ -62,7 +62,7 @@ async fn producers(ctx: &Ctx, topic: &Topic, index: i32) -> Result<Vec<ProducerS
         let stream = ctx.stream(topic, leader).await?;
         stream.producers(ShardProducers { shard }).await
     });
-    match ctx.while_served(leader, (topic, shard), listed).await {
+    match ctx.while_served(leader, topic, shard, listed).await {
         Ok(listed) => Ok(listed.producers.iter().map(|one| state(&one)).collect()),
         Err(failed) if is_not_enabled(&failed) => Err(UNSUPPORTED_VERSION),
         Err(failed) => Err(failed.raw_error().number()),

@@ -319,7 +319,7 @@ impl Ledger {
         self.asked.insert(ticket, commit);
         let (mut effects, mut answers) = (Vec::new(), Vec::new());
         let (view, shard) = (&mut serving.view, &mut serving.shard);
-        view.commit(machine.now, shard, (ticket, op), &mut effects, &mut answers);
+        view.commit(machine.now, shard, ticket, op, &mut effects, &mut answers);
         self.follow(machine, effects, answers);
     }
 

@@ -89,8 +89,8 @@ impl Leader {
             std::mem::take(&mut self.emptied),
             world.random.pick([0, 100]),
         );
-        let time = (world.now, grace_ms);
-        let mut keep = WithTransactions::new(&mut newest, &outcomes, &last, earlier, time);
+        let mut keep =
+            WithTransactions::new(&mut newest, &outcomes, &last, earlier, world.now, grace_ms);
         let done = copy.compact(options, &mut keep)?;
         self.emptied = keep.finish(Some(&done), world.now);
 

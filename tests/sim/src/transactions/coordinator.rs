@@ -32,9 +32,15 @@ impl Leader {
             end: self.core.shard().committed(),
         };
         let (shard, mut effects) = (ShardIndex(self.id.log as u32), Vec::new());
-        let log = (shard, committed);
         self.coordinating = Some(Coordinating {
-            core: Coordinator::open(world.now, world.options, log, records, &mut effects),
+            core: Coordinator::open(
+                world.now,
+                world.options,
+                shard,
+                committed,
+                records,
+                &mut effects,
+            ),
             calls: BTreeMap::new(),
         });
         effects.into_iter().for_each(|it| self.carry_out(world, it));

@@ -73,7 +73,7 @@ impl Groups {
             }
             for (change, tag) in changes(entry) {
                 match entry.header.producer().zip(tag) {
-                    Some(sender) => replay.hold(sender, change),
+                    Some((producer, tag)) => replay.hold(producer, tag, change),
                     None => replay.take(change),
                 }
             }
@@ -100,7 +100,7 @@ impl Groups {
                 sender: (producer, _),
                 stored_tag,
                 changes,
-            } => (changes.into_iter()).for_each(|it| core.hold((producer, stored_tag), it)),
+            } => (changes.into_iter()).for_each(|it| core.hold(producer, stored_tag, it)),
             Update::Control(control) => core.apply_control(control),
         }
     }
@@ -165,7 +165,8 @@ impl Leader {
         writer.producer = twin::alias(world, writer.producer);
         let tag = if world.is(Twin::IgnoresTags) { 0 } else { tag };
         let (sender, ask) = ((writer.producer.id, tag), commit(&PARTITIONS, offset));
-        let planned = (groups.core).commit_in_transaction(&world.groups[id], &ask, sender);
+        let planned =
+            (groups.core).commit_in_transaction(&world.groups[id], &ask, sender.0, sender.1);
         let Ok((changes, stored_tag)) = planned else {
             return world.reply(caller, Reply::OtherTag);
         };

@@ -342,7 +342,7 @@ async fn start_broker(
         token: token.clone(),
         ..Default::default()
     };
-    let start = || Broker::start((broker.clone(), of_broker()), (kafka.clone(), of_kafka()));
+    let start = || Broker::start(broker.clone(), of_broker(), kafka.clone(), of_kafka());
     Box::pin(wait_for_control_plane(start)).await
 }
 

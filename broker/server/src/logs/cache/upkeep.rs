@@ -10,6 +10,7 @@ use super::open::index_file;
 use super::shard::CacheActor;
 use super::{CacheHandle, Caches, IndexState, snapshot};
 use crate::logs::log::Log;
+use crate::logs::registry::OpenShard;
 use crate::logs::spec::Spec;
 
 /// Memory for the cached values of all durable caches together.
@@ -32,7 +33,12 @@ impl Caches {
     pub(crate) fn tend(&self) {
         let open = self.open_shards();
         let share = VALUE_BYTES_TOTAL / (open.len() as u64).max(1);
-        for (handle, shard, actor) in &open {
+        for OpenShard {
+            handle,
+            shard,
+            actor,
+        } in &open
+        {
             actor.set_value_bytes(share.max(VALUE_BYTES_MIN));
             self.write_index_if_grown(handle, *shard, actor);
         }
@@ -42,15 +48,22 @@ impl Caches {
     /// Compacts every cache log with enough obsolete data. Runs every other second. It may block for a long time, so no
     /// other work may wait for it.
     pub(crate) fn compact_all(&self) {
-        self.compact_each(&self.open_shards(), |(handle, shard, actor)| {
-            self.compact_if_worth(handle, *shard, actor);
-        });
+        self.compact_each(
+            &self.open_shards(),
+            |OpenShard {
+                 handle,
+                 shard,
+                 actor,
+             }| {
+                self.compact_if_worth(handle, *shard, actor);
+            },
+        );
     }
 
     /// The bytes of keys and values, and the number of counters, in the open caches of each namespace.
     pub(crate) fn held(&self) -> BTreeMap<(TenantId, String), (u64, u64)> {
         let mut held = BTreeMap::new();
-        for (handle, _, actor) in self.open_shards() {
+        for OpenShard { handle, actor, .. } in self.open_shards() {
             let id = &handle.spec().id;
             let of = (id.tenant.clone(), id.namespace.to_string());
             let (bytes, counters) = held.entry(of).or_insert((0, 0));
@@ -64,7 +77,7 @@ impl Caches {
     /// Samples the current values of the cache metrics.
     pub(crate) fn refresh_gauges(&self) {
         let mut sum = CacheStats::default();
-        for (_, _, actor) in self.open_shards() {
+        for OpenShard { actor, .. } in self.open_shards() {
             let stats = actor.stats();
             sum.keys += stats.keys;
             sum.counters += stats.counters;

@@ -70,7 +70,7 @@ impl Coordinators {
         actor: &Arc<StreamActor>,
     ) -> Result<Arc<CoordinatorShard>, Failure> {
         let replay = CoordinatorShard::open(actor, OPTIONS, &streams.timers);
-        self.get_or_replay(streams, (shard, actor), replay).await
+        self.get_or_replay(streams, shard, actor, replay).await
     }
 
     /// Removes the native members that use a revoked login.

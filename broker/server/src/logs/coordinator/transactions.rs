@@ -34,14 +34,16 @@ impl CoordinatorShard {
     /// Stores a transaction's offsets. They take effect when the transaction's commit marker is written.
     pub(crate) fn commit_in_transaction(
         self: &Arc<Self>,
-        (id, commit): (&GroupId, &OffsetCommit),
-        (writer, tag): (Writer, u64),
+        id: &GroupId,
+        commit: &OffsetCommit,
+        writer: Writer,
+        tag: u64,
         done: impl FnOnce(Result<(), NotHeld>) + Send + 'static,
     ) {
         let producer = writer.producer.id;
         let driver = Arc::clone(self);
         self.with(|machine, io| {
-            let (batch, changes, sender) = match machine.plan(id, commit, (writer, tag)) {
+            let (batch, changes, sender) = match machine.plan(id, commit, writer, tag) {
                 Ok(planned) => planned,
                 // If the transaction is missing and the member is wrong too, report the missing transaction, as Kafka
                 // does.
@@ -57,7 +59,7 @@ impl CoordinatorShard {
                     tags.swap_remove(at);
                 }
                 for change in changes.into_iter().filter(|_| outcome.is_ok()) {
-                    machine.core.hold((producer, sender), change);
+                    machine.core.hold(producer, sender, change);
                 }
                 if outcome == Err(AppendRefused::NoTransaction) {
                     return driver.refuse_writer(machine, done);
@@ -87,7 +89,8 @@ impl CoordinatorShard {
     /// Appends a `Begin` or a marker.
     pub(crate) fn control(
         self: &Arc<Self>,
-        (control, batch): (Control, Draft),
+        control: Control,
+        batch: Draft,
         done: impl FnOnce(Result<Appended, AppendRefused>) + Send + 'static,
     ) {
         self.with(|machine, io| {
@@ -107,11 +110,12 @@ impl Coordinating {
         &self,
         id: &GroupId,
         commit: &OffsetCommit,
-        (writer, tag): (Writer, u64),
+        writer: Writer,
+        tag: u64,
     ) -> Result<(Draft, Vec<Change>, u64), MembershipRefused> {
         let producer = writer.producer.id;
         let core = &self.core;
-        let (changes, stored) = core.commit_in_transaction(id, commit, (producer, tag))?;
+        let (changes, stored) = core.commit_in_transaction(id, commit, producer, tag)?;
         // Another connection of this producer may have a write in flight, which the core cannot see until it commits.
         // If so, make the client retry.
         let mut in_flight = self.tags_in_flight.iter();
@@ -185,7 +189,7 @@ pub(super) fn replay(replay: &mut Replay, batch: &Bytes) -> Result<(), RecoveryE
                 let mut tag = tag
                     .and_then(|it| it.1)
                     .ok_or("a transactional offset record has no `tag` header")?;
-                replay.hold((producer, tag.try_get_u64()?), change);
+                replay.hold(producer, tag.try_get_u64()?, change);
             }
         }
     }

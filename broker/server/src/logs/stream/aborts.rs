@@ -33,8 +33,8 @@ pub(crate) enum OutcomeUnknown {
 /// The files that list one shard's aborted transactions. All methods block.
 #[derive(Debug)]
 pub(super) struct AbortFiles {
-    disk: Arc<dyn Disk>,
-    log_directory: PathBuf,
+    pub(super) disk: Arc<dyn Disk>,
+    pub(super) log_directory: PathBuf,
     /// The list that was loaded last. It is locked during a load, so that only one reader rebuilds a list.
     last: Mutex<Option<Arc<AbortList>>>,
 }
@@ -46,11 +46,6 @@ impl AbortFiles {
             log_directory: log_directory.to_owned(),
             last: Mutex::default(),
         }
-    }
-
-    /// The disk, and the directory of the shard's log.
-    pub(super) fn place(&self) -> (&dyn Disk, &Path) {
-        (self.disk.as_ref(), &self.log_directory)
     }
 
     pub(super) fn write(&self, list: &AbortList) {

@@ -24,6 +24,7 @@ use super::{Kind, StreamSpec, Streams};
 use crate::clock::{self, compaction_now, now};
 use crate::limits::{COMPACT_WHEN_FULL_BYTES, COMPACTION_RETRY};
 use crate::logs::log::Log;
+use crate::logs::registry::OpenShard;
 
 /// How long `_groups` keeps a transaction's control records after compaction has removed its
 /// writes. The time is short because only recovery reads these records, and a whole day's worth
@@ -59,7 +60,7 @@ impl Streams {
                 }
             )
         });
-        self.compact_each(&compacted, |(handle, shard, actor)| {
+        self.compact_each(&compacted, |OpenShard { handle, shard, actor }| {
             let spec = handle.spec();
             let shard = shard.0;
             let Some(log) = actor.log() else { return };
@@ -67,7 +68,7 @@ impl Streams {
             if log.is_held() || !is_worth(actor, &log) || self.failed_lately(&name) {
                 return;
             }
-            match self.compact_stream((&spec, actor), &log) {
+            match self.compact_stream(&spec, actor, &log) {
                 Ok(done) => tracing::info!(
                     stream = %spec.id, shard, bytes_before = done.bytes_before, bytes_after = done.bytes_after,
                     records = done.records_dropped, cleaned_to = done.cleaned_to.0, "compacted"
@@ -94,7 +95,8 @@ impl Streams {
 
     pub(super) fn compact_stream(
         &self,
-        (spec, actor): (&StreamSpec, &StreamActor),
+        spec: &StreamSpec,
+        actor: &StreamActor,
         log: &Log,
     ) -> Result<Compacted, NotCompacted> {
         log.roll()?;
@@ -113,7 +115,9 @@ impl Streams {
         );
         outcomes.check()?;
         let files = actor.abort_files();
-        let file = files.as_ref().map(|files| NotesFile::passes(files.place()));
+        let file = files
+            .as_ref()
+            .map(|it| NotesFile::passes(it.disk.as_ref(), &it.log_directory));
         let notes = file.as_ref().and_then(|file| file.load(&reader));
         let mut passes = Passes::read(&notes.unwrap_or_default(), compaction_now());
         let grace_ms = spec.tombstone_grace_ms;
@@ -130,9 +134,9 @@ impl Streams {
                 removed: NeededByState::of(actor),
                 actor,
             };
-            self.compact_log((spec, actor), log, options, &mut keep)?
+            self.compact_log(spec, actor, log, options, &mut keep)?
         } else {
-            self.compact_log((spec, actor), log, options, &mut keep)?
+            self.compact_log(spec, actor, log, options, &mut keep)?
         };
         if let Some(file) = file {
             passes.note(done.cleaned_to, compaction_now(), grace_ms);
@@ -145,7 +149,8 @@ impl Streams {
     /// `options.below` must not exceed the stable mark. Stops early when the broker stops. Blocking.
     pub(super) fn compact_log(
         &self,
-        (spec, actor): (&StreamSpec, &StreamActor),
+        spec: &StreamSpec,
+        actor: &StreamActor,
         log: &Log,
         options: CompactOptions,
         keep: &mut dyn Keep,
@@ -167,15 +172,15 @@ impl Streams {
             };
             let file = files
                 .as_ref()
-                .map(|files| NotesFile::emptied(files.place()));
+                .map(|it| NotesFile::emptied(it.disk.as_ref(), &it.log_directory));
             let earlier = actor.lock().emptied.take();
             let earlier =
                 earlier.or_else(|| Emptied::read(&file.as_ref()?.load(&reader)?, compaction_now()));
             let earlier = earlier.unwrap_or_default();
             let last = remembered(actor.produced()).last;
             let outcomes = Outcomes::new(actor, log);
-            let time = (compaction_now(), grace_ms);
-            let mut keep = WithTransactions::new(keep, &outcomes, &last, earlier, time);
+            let now = compaction_now();
+            let mut keep = WithTransactions::new(keep, &outcomes, &last, earlier, now, grace_ms);
             let done = log.compact(options, &mut keep, go_on);
             let found = keep.finish(done.as_ref().ok(), compaction_now());
             if let Some(file) = file {

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use super::Streams;
+use crate::logs::registry::OpenShard;
 use crate::logs::spec::Spec as _;
 
 /// The shortest time between two warnings of one broker.
@@ -26,7 +27,12 @@ impl Streams {
     /// Counts the drops since the last call, including those of subscribers that never read again.
     pub(crate) fn count_drops(&self) {
         let mut unlogged = self.common.drops.0.lock();
-        for (handle, shard, actor) in self.open_shards_of(|spec| spec.sync().is_none()) {
+        for OpenShard {
+            handle,
+            shard,
+            actor,
+        } in self.open_shards_of(|spec| spec.sync().is_none())
+        {
             let records = actor.take_drops();
             if records > 0 {
                 self.metrics.dropped.increment(records);

@@ -90,7 +90,8 @@ pub(crate) fn copy_start(disk: &dyn Disk, from: &Path, to: &Path) -> Result<(), 
 /// and `to` are the directories of the original and the copy. Blocking.
 pub(crate) fn copy_earlier_start(
     disk: &dyn Disk,
-    (from, to): (&Path, &Path),
+    from: &Path,
+    to: &Path,
     start: Offset,
 ) -> Result<(), DiskError> {
     if start == Offset::ZERO {

@@ -139,7 +139,8 @@ impl StreamActor {
     pub(crate) async fn check_position(
         self: &Arc<Self>,
         current: LogId,
-        (known, offset): (LogId, Offset),
+        known: LogId,
+        offset: Offset,
     ) -> Result<Option<LogReset>, Failure> {
         if known.incarnation == current.incarnation && known.generation < current.generation {
             let finding = Box::pin(self.generation_end_in_store(Generation(known.generation)));
@@ -150,7 +151,7 @@ impl StreamActor {
                 }));
             }
         }
-        position::check((self.log(), self.marks()), current, (known, offset)).await
+        position::check(self.log(), self.marks(), current, known, offset).await
     }
 
     async fn on_disk<T: Send + 'static>(

@@ -22,13 +22,13 @@ pub(super) struct NotesFile<'a> {
 
 impl<'a> NotesFile<'a> {
     /// The file that lists the transactions whose records have all been removed.
-    pub(super) fn emptied((disk, log_directory): (&'a dyn Disk, &Path)) -> Self {
+    pub(super) fn emptied(disk: &'a dyn Disk, log_directory: &Path) -> Self {
         let path = log_directory.with_file_name("emptied");
         Self { disk, path }
     }
 
     /// The file that lists the recent passes.
-    pub(super) fn passes((disk, log_directory): (&'a dyn Disk, &Path)) -> Self {
+    pub(super) fn passes(disk: &'a dyn Disk, log_directory: &Path) -> Self {
         let path = log_directory.with_file_name("passes");
         Self { disk, path }
     }

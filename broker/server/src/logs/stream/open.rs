@@ -73,7 +73,7 @@ impl Streams {
         let remote = |store| Arc::new(Remote::new(store, &self.metrics, &spec, shard));
         stream.remote = self.store.as_ref().map(remote);
         let actor = StreamActor::start(stream, Some(log.clone()), &self.timers);
-        self.open_group_log_if_there(handle, &spec, (shard, end), &actor)?;
+        self.open_group_log_if_there(handle, &spec, shard, end, &actor)?;
         if let Err(error) = self.record_for_newcomers(&spec, shard, &actor) {
             tracing::warn!(stream = %spec.id, shard = shard.0, %error, "failed to record append times; the next retention pass tries again");
         }

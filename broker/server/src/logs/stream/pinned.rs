@@ -7,6 +7,7 @@ use felix_meta::Cleanup;
 
 use super::{Kind, StreamSpec, Streams};
 use crate::clock::now;
+use crate::logs::registry::OpenShard;
 
 /// A transaction may pin this fraction of the free space. The rest must last until the records are removed.
 const FREE_SPACE_DIVISOR: u64 = 4;
@@ -18,7 +19,7 @@ impl Streams {
     /// The transactions that keep a shard above its quota, or keep a filling disk from being freed. Blocking.
     pub(crate) fn transactions_pinning_too_much(&self) -> Vec<Begun> {
         let mut found = Vec::new();
-        for (handle, _, actor) in self.open_shards() {
+        for OpenShard { handle, actor, .. } in self.open_shards() {
             let open = actor.open_transactions();
             let Some(log) = actor.log().filter(|_| !open.is_empty()) else {
                 continue;

@@ -17,6 +17,7 @@ use super::shard::StreamActor;
 use super::{StreamHandle, Streams, log_start};
 use crate::logs::log::{RecoveryError, Store, visible_end};
 use crate::logs::position::cut_below;
+use crate::logs::registry::OpenShard;
 use crate::logs::spec::Spec;
 use crate::logs::standby::Followed;
 
@@ -50,7 +51,12 @@ impl StreamHandle {
 impl Streams {
     /// Saves a producer snapshot for every log that has grown enough since its last one. Blocking.
     pub(crate) fn save_all_producers(&self) {
-        for (handle, shard, actor) in self.open_shards() {
+        for OpenShard {
+            handle,
+            shard,
+            actor,
+        } in self.open_shards()
+        {
             if !self.is_stopping()
                 && let (Some(files), Some(log)) = (handle.state(shard), actor.log())
             {

@@ -15,7 +15,7 @@ use crate::clock::now;
 use crate::logs::cluster::Role;
 use crate::logs::leadership::Leadership;
 use crate::logs::log::{Log, RecoveryError};
-use crate::logs::registry::Served;
+use crate::logs::registry::OpenShard;
 use crate::logs::spec::Spec;
 use crate::logs::work_queue::shard::QueueActor;
 
@@ -62,7 +62,11 @@ impl Streams {
     /// `None` if the start has not moved. Blocking.
     pub(super) fn record_start(
         self: &Arc<Self>,
-        (handle, shard, actor): &Served<StreamSpec>,
+        OpenShard {
+            handle,
+            shard,
+            actor,
+        }: &OpenShard<StreamSpec>,
         start: Offset,
     ) -> Result<Option<Recording>, RecoveryError> {
         let age = handle.spec().retention().and_then(|it| it.max_age_ms);
@@ -156,7 +160,11 @@ impl Streams {
     /// Records the idempotency keys of the commits below `offset`, so that those commits can leave the disk. Blocking.
     pub(super) fn record_keys(
         self: &Arc<Self>,
-        (handle, shard, actor): &Served<StreamSpec>,
+        OpenShard {
+            handle,
+            shard,
+            actor,
+        }: &OpenShard<StreamSpec>,
         offset: Offset,
     ) -> Result<(), RecoveryError> {
         let recorded = |it: &Retained| it.keys.last().map(|(_, known)| known.offset.plus(1));

@@ -16,7 +16,7 @@ use super::{Kind, StreamHandle, StreamSpec, Streams, log_start};
 use crate::clock::{self, now};
 use crate::logs::cluster::Role;
 use crate::logs::log::{Log, RecoveryError};
-use crate::logs::registry::Served;
+use crate::logs::registry::OpenShard;
 use crate::logs::spec::Spec;
 
 /// The message for a shard that is exempt from retention. `felixctl doctor` matches the first three words.
@@ -31,7 +31,8 @@ impl Streams {
     /// Applies retention to every open durable shard, except those that are only compacted. For a log without limits it
     /// only notes the append times, in case limits are set later. Blocking.
     pub(crate) fn retain(self: &Arc<Self>) {
-        let warn = |(handle, shard, _): &Served<StreamSpec>, error: RecoveryError| {
+        let warn = |OpenShard { handle, shard, .. }: &OpenShard<StreamSpec>,
+                    error: RecoveryError| {
             tracing::warn!(stream = %handle.spec().id, shard = shard.0, %error, "retention could not be applied");
         };
         // A pass also dates new records. Without a trusted time, only a size limit is worth that risk.
@@ -49,7 +50,7 @@ impl Streams {
             }
         }
         for (recording, start, served) in begun {
-            let (_, _, actor) = &served;
+            let OpenShard { actor, .. } = &served;
             let apply = |()| match start > actor.marks().start {
                 true => self.raise_start(&served, start, &[]),
                 false => free(actor),
@@ -63,11 +64,11 @@ impl Streams {
     /// Removes the records below `before` for good, and returns the shard's start. Blocking.
     pub(crate) fn remove_before(
         self: &Arc<Self>,
-        served: &Served<StreamSpec>,
+        served: &OpenShard<StreamSpec>,
         before: Offset,
         headers: &[u8],
     ) -> Result<Offset, RecoveryError> {
-        let (_, _, actor) = served;
+        let OpenShard { actor, .. } = served;
         // The caller may be deleting records that a later record replaces. Flush, so that a power cut cannot keep the
         // deletion and lose the replacement.
         log_of(actor)?.flush()?;
@@ -96,8 +97,8 @@ impl Streams {
     pub(crate) fn retention_suspended(&self) -> BTreeSet<String> {
         let bounded = self.open_shards_of(StreamSpec::has_bounds).into_iter();
         bounded
-            .filter(|(handle, _, actor)| self.is_exempt(&handle.spec(), actor))
-            .map(|(handle, _, _)| handle.spec().id.to_string())
+            .filter(|open| self.is_exempt(&open.handle.spec(), &open.actor))
+            .map(|open| open.handle.spec().id.to_string())
             .collect()
     }
 
@@ -114,7 +115,11 @@ impl Streams {
     /// The start offset that a shard's retention limits call for. Blocking.
     fn first_retained(
         &self,
-        (handle, shard, actor): &Served<StreamSpec>,
+        OpenShard {
+            handle,
+            shard,
+            actor,
+        }: &OpenShard<StreamSpec>,
     ) -> Result<Offset, RecoveryError> {
         // Read the shard's offsets before checking for commits, so that a commit that arrives in between lies above
         // those offsets and is not removed.
@@ -145,7 +150,11 @@ impl Streams {
 
     fn raise_start(
         &self,
-        (handle, shard, actor): &Served<StreamSpec>,
+        OpenShard {
+            handle,
+            shard,
+            actor,
+        }: &OpenShard<StreamSpec>,
         start: Offset,
         headers: &[u8],
     ) -> Result<(), RecoveryError> {

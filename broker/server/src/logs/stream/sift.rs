@@ -15,7 +15,7 @@ use super::shard::StreamActor;
 use super::{Kind, StreamSpec, Streams};
 use crate::logs::cluster::Role;
 use crate::logs::log::{Log, RecoveryError};
-use crate::logs::registry::Served;
+use crate::logs::registry::OpenShard;
 use crate::logs::stream::shard::Reply;
 
 impl Streams {
@@ -26,7 +26,11 @@ impl Streams {
             return;
         }
         for served in self.open_shards_of(|spec| spec.retention().is_some()) {
-            let (handle, shard, actor) = &served;
+            let OpenShard {
+                handle,
+                shard,
+                actor,
+            } = &served;
             if actor.has_state()
                 && !self.is_stopping()
                 && let Err(error) = self.sift_shard(&served)
@@ -37,8 +41,12 @@ impl Streams {
         }
     }
 
-    fn sift_shard(&self, served: &Served<StreamSpec>) -> Result<(), RecoveryError> {
-        let (handle, shard, actor) = served;
+    fn sift_shard(&self, served: &OpenShard<StreamSpec>) -> Result<(), RecoveryError> {
+        let OpenShard {
+            handle,
+            shard,
+            actor,
+        } = served;
         let (Some(files), Some(log)) = (handle.state(*shard), actor.log()) else {
             return Ok(());
         };
@@ -74,14 +82,14 @@ impl Streams {
 
     fn compact_below(
         &self,
-        (handle, _, actor): &Served<StreamSpec>,
+        OpenShard { handle, actor, .. }: &OpenShard<StreamSpec>,
         log: &Log,
         below: Offset,
     ) -> Result<Compacted, RecoveryError> {
         let spec = handle.spec();
         let below = below.min(actor.marks().stable);
         if matches!(spec.kind, Kind::Durable { cleanup, .. } if cleanup != Cleanup::Delete) {
-            return Ok(self.compact_stream((&spec, actor), log)?);
+            return Ok(self.compact_stream(&spec, actor, log)?);
         }
         if log.reader().closed_end() < below {
             log.roll()?;
@@ -92,7 +100,7 @@ impl Streams {
             bytes_per_second: Some(limits::COMPACT_BYTES_PER_SECOND),
         };
         let mut keep = NeededByState::of(actor);
-        Ok(self.compact_log((&spec, actor), log, options, &mut keep)?)
+        Ok(self.compact_log(&spec, actor, log, options, &mut keep)?)
     }
 }
 

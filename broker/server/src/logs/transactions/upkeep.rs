@@ -67,7 +67,7 @@ impl TransactionShard {
         drop(machine);
         for id in affected {
             let name = id.clone();
-            self.call((id, Call::Abort), BTreeMap::new(), move |answer| {
+            self.call(id, Call::Abort, BTreeMap::new(), move |answer| {
                 if answer.result.is_ok() {
                     tracing::warn!(
                         tenant = &*name.tenant,
@@ -96,7 +96,8 @@ pub(crate) fn resource(tenant: &str, participant: &Participant) -> Option<Resour
 /// In a copy of a shard of `_transactions`, fences every producer and aborts every open transaction. A coordinator that
 /// starts from the copy then sends the abort markers. Blocking.
 pub(crate) fn fence_in_copy(
-    (disk, directory): (&Arc<dyn Disk>, &Path),
+    disk: &Arc<dyn Disk>,
+    directory: &Path,
     generation: Generation,
     copied: Copied,
 ) -> Result<Copied, RecoveryError> {

@@ -10,6 +10,7 @@ use felix_model::{BatchHeader, Record};
 use super::shard::QueueActor;
 use crate::limits::COMPACT_WHEN_FULL_BYTES;
 use crate::logs::log::Log;
+use crate::logs::registry::OpenShard;
 use crate::logs::stream::Streams;
 
 /// A group log is compacted when it exceeds both this size and `COMPACT_FACTOR` times its live bytes.
@@ -33,7 +34,12 @@ enum NotCompacted {
 impl Streams {
     /// Compacts the group logs that are much larger than their live data. Blocking.
     pub(crate) fn compact_group_logs(&self) {
-        for (handle, shard, actor) in self.open_shards() {
+        for OpenShard {
+            handle,
+            shard,
+            actor,
+        } in self.open_shards()
+        {
             let spec = handle.spec();
             let shard = shard.0;
             let Some(groups) = actor.groups() else {

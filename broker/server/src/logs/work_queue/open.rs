@@ -81,7 +81,8 @@ impl Streams {
         self: &Arc<Self>,
         handle: &Arc<StreamHandle>,
         spec: &StreamSpec,
-        (shard, end): (ShardIndex, Offset),
+        shard: ShardIndex,
+        end: Offset,
         actor: &Arc<StreamActor>,
     ) -> Result<(), RecoveryError> {
         let Some(store) = &self.store else {
@@ -193,7 +194,8 @@ impl Streams {
         let spec = self.group_log_spec(&handle.spec(), shard)?;
         let state_options = state_snapshot::options(&handle.spec());
         let is_added = (handle.spec().first_added_shard).is_some_and(|first| shard.0 >= first);
-        let post = (self.common.share_post.clone(), handle.spec());
+        let post = self.common.share_post.clone();
+        let stream_spec = handle.spec();
         let streams = Arc::downgrade(self);
         let handle = Arc::downgrade(handle);
         let data = actor.log().ok_or(OpenFailed::Interrupted)?;
@@ -236,7 +238,14 @@ impl Streams {
         // rewind but keep the stream's new records, and the groups would skip them.
         let needs_flush =
             cut.is_some() || (replicated.is_none() && core.group_log_end() > opened.end);
-        let machine = WorkQueue::new(core, group_log.clone(), actor, self.cluster(), post);
+        let machine = WorkQueue::new(
+            core,
+            group_log.clone(),
+            actor,
+            self.cluster(),
+            post,
+            stream_spec,
+        );
         let groups = QueueActor::start(machine, Some(group_log.clone()), &self.timers);
         actor.lock().groups = Some(Arc::clone(&groups));
         actor.lock().owes_groups = false;

@@ -156,7 +156,8 @@ impl WorkQueue {
         group_log: Log,
         stream: &Arc<StreamActor>,
         cluster: Option<&Arc<Cluster>>,
-        (post, spec): (SharePost, Arc<StreamSpec>),
+        post: SharePost,
+        spec: Arc<StreamSpec>,
     ) -> Self {
         Self {
             core,

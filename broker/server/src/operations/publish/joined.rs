@@ -52,8 +52,10 @@ impl<R: Respond> Gathered<R> {
     pub(crate) async fn publish(
         &mut self,
         client: &Arc<Client>,
-        (name, width): (StreamName<'_>, Option<&PublishWidth>),
-        (mut publish, options): (Publish, Options),
+        name: StreamName<'_>,
+        width: Option<&PublishWidth>,
+        mut publish: Publish,
+        options: Options,
         reply: R,
     ) {
         let handle = match stream(client, name).await {
@@ -61,7 +63,7 @@ impl<R: Respond> Gathered<R> {
             Err(failure) => return reply.respond(failed(client, failure)),
         };
         let spec = handle.spec();
-        let (shard, size) = match admit(client, (&handle, &spec), &mut publish, width) {
+        let (shard, size) = match admit(client, &handle, &spec, &mut publish, width) {
             Ok(admitted) => admitted,
             Err(failure) => return reply.respond(failed(client, failure)),
         };
@@ -98,7 +100,7 @@ impl<R: Respond> Gathered<R> {
             handle,
             shard,
         };
-        submit(to, alone((publish, size, reply), options, started)).await;
+        submit(to, alone(publish, size, reply, options, started)).await;
     }
 
     /// Submits the gathered publishes, without waiting for their answers.
@@ -125,7 +127,9 @@ fn is_plain(publish: &Publish, spec: &StreamSpec) -> bool {
 }
 
 fn alone<R: Respond>(
-    (publish, size, reply): (Publish, Size, R),
+    publish: Publish,
+    size: Size,
+    reply: R,
     options: Options,
     started: Instant,
 ) -> Append<impl FnOnce(Outcome) + Send + 'static> {
@@ -152,9 +156,11 @@ impl<R: Respond> Request for Joined<R> {
         let options = self.options;
         let started = self.started;
         if self.parts.len() == 1
-            && let Some(part) = self.parts.pop()
+            && let Some((publish, size, reply)) = self.parts.pop()
         {
-            return alone(part, options, started).serve(to, actor).await;
+            return alone(publish, size, reply, options, started)
+                .serve(to, actor)
+                .await;
         }
         let mut total = Size::default();
         let parts = self.parts.into_iter().map(|(publish, size, reply)| {

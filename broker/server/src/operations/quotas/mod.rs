@@ -109,14 +109,19 @@ impl Quotas {
             return Arc::clone(known);
         }
         let rate = self.configured.tenants.get(tenant.as_str());
-        let rates = rate.map_or(
+        let (bytes, messages) = rate.map_or(
             (
                 self.configured.bytes_per_second,
                 self.configured.messages_per_second,
             ),
             |rate| (rate.bytes_per_second, rate.messages_per_second),
         );
-        let made = Arc::new(TenantUse::new(tenant.clone(), rates, self.started));
+        let made = Arc::new(TenantUse::new(
+            tenant.clone(),
+            bytes,
+            messages,
+            self.started,
+        ));
         if let Some(entry) = catalogue.tenant(tenant.as_str()) {
             made.set(&entry.quotas);
         }

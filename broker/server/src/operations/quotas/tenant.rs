@@ -67,7 +67,7 @@ impl std::ops::AddAssign for Cost {
 
 impl TenantUse {
     /// `bytes` and `messages` are the configured rates per second. 0 means no limit.
-    pub(super) fn new(tenant: TenantId, (bytes, messages): (u64, u64), started: Instant) -> Self {
+    pub(super) fn new(tenant: TenantId, bytes: u64, messages: u64, started: Instant) -> Self {
         let now = started.elapsed();
         let configured = (bytes > 0 || messages > 0).then(|| RateLimit::new(bytes, messages, now));
         Self {

@@ -3,7 +3,12 @@ use serde_json::{Value, json};
 use super::*;
 
 fn used(configured: (u64, u64), quotas: Value) -> Arc<TenantUse> {
-    let used = TenantUse::new("t".parse().unwrap(), configured, Instant::now());
+    let used = TenantUse::new(
+        "t".parse().unwrap(),
+        configured.0,
+        configured.1,
+        Instant::now(),
+    );
     used.set(&serde_json::from_value(quotas).unwrap());
     Arc::new(used)
 }

@@ -482,14 +482,15 @@ fn read_memory(
     }
     let lookup = AbortLookup::for_memory(actor);
     if from >= view.until(&marks) || budget.is_none() {
-        return Some(found(lookup, (marks, view), &[], budget));
+        return Some(found(lookup, marks, view, &[], budget));
     }
-    Some(found(lookup, (marks, view), &recent?, budget))
+    Some(found(lookup, marks, view, &recent?, budget))
 }
 
 fn found(
     lookup: AbortLookup<'_>,
-    (marks, view): (Marks, View),
+    marks: Marks,
+    view: View,
     batches: &[Arc<Batch>],
     budget: Budget,
 ) -> Result<ShardBatches, RawError> {
@@ -554,7 +555,7 @@ async fn read(
     let shard = Arc::clone(actor);
     let reading = actor.read(ask, move |page, lookup| match page_of(page) {
         Page::Batches(batches) | Page::Sparse { batches, .. } => {
-            found(lookup, (shard.marks(), view), &batches, budget)
+            found(lookup, shard.marks(), view, &batches, budget)
         }
         Page::BelowStart { .. } | Page::Unreadable => Err(RawError::StorageError),
     });

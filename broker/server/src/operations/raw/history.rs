@@ -14,7 +14,7 @@ use felix_wire::extension::requests::Text;
 use felix_wire::publish::Names;
 
 use super::shards::{list, open_for};
-use crate::logs::registry::Served;
+use crate::logs::registry::OpenShard;
 use crate::logs::stream::StreamSpec;
 use crate::operations::client::Client;
 use crate::operations::history;
@@ -34,8 +34,11 @@ pub(crate) async fn describe_shard(
     ask: &HistoryDescribe,
 ) -> Result<HistoryDescribed, Failure> {
     let served = open_for(client, names, ask.shard, Action::StreamSubscribe).await?;
-    let is_trusted = may(&client.principal, Action::StreamManage, &served.0.spec().id)
-        || check_cluster(client, Action::NodeView).is_ok();
+    let is_trusted = may(
+        &client.principal,
+        Action::StreamManage,
+        &served.handle.spec().id,
+    ) || check_cluster(client, Action::NodeView).is_ok();
     let mut shard = describe(&served);
     if !is_trusted && shard.error.is_some() {
         shard.error = Some(ERROR_HIDDEN.into());
@@ -50,7 +53,7 @@ pub(crate) async fn resume(
 ) -> Result<HistoryDescribed, Failure> {
     let served = open_for(client, names, ask.shard, Action::StreamManage).await?;
     client.shared.shards.resume_history(&served).await?;
-    let stream = served.0.spec().id.to_string();
+    let stream = served.handle.spec().id.to_string();
     let principal = &client.principal.subject;
     tracing::warn!(%stream, shard = ask.shard, %principal, "an operator resumed deletion from the history store");
     let shard = describe(&served);
@@ -65,7 +68,13 @@ fn check_cluster(client: &Client, action: Action) -> Result<(), Failure> {
     Err(Failure::new(Code::Forbidden, message))
 }
 
-fn describe((handle, shard, actor): &Served<StreamSpec>) -> ShardHistory {
+fn describe(
+    OpenShard {
+        handle,
+        shard,
+        actor,
+    }: &OpenShard<StreamSpec>,
+) -> ShardHistory {
     let status = actor.history_status();
     let damaged = status.damaged.into_iter().take(LISTED_MAX);
     ShardHistory {
@@ -89,7 +98,9 @@ pub(crate) async fn verify(
     names: &Names,
     ask: &HistoryVerify,
 ) -> Result<HistoryVerified, Failure> {
-    let (_, _, actor) = open_for(client, names, ask.shard, Action::StreamManage).await?;
+    let actor = open_for(client, names, ask.shard, Action::StreamManage)
+        .await?
+        .actor;
     let is_forgotten = |key: &String| {
         let catalogue = client.shared.names.catalogue();
         catalogue
@@ -111,9 +122,9 @@ pub(crate) async fn skip(
 ) -> Result<HistorySkipped, Failure> {
     let served = &open_for(client, names, ask.shard, Action::StreamManage).await?;
     let offsets = client.shared.shards.skip_history(served).await?;
-    let stream = served.0.spec().id.to_string();
+    let stream = served.handle.spec().id.to_string();
     let principal = &client.principal.subject;
-    tracing::warn!(%stream, shard = %served.1, ?offsets, %principal, "an operator skipped damaged history");
+    tracing::warn!(%stream, shard = %served.shard, ?offsets, %principal, "an operator skipped damaged history");
     let skipped = list(offsets.iter().map(|it| SkippedOffsets {
         start: it.start.0,
         end: it.end.0,
@@ -166,7 +177,7 @@ pub(crate) async fn check(client: &Client, ask: &HistoryCheck) -> Result<History
 /// The open shards with history, those with a damaged object first. Blocking.
 fn led_shards(shared: &Shared) -> Vec<ShardHistory> {
     let mut open = shared.shards.open_shards();
-    open.retain(|(handle, _, actor)| {
+    open.retain(|OpenShard { handle, actor, .. }| {
         handle.spec().may_have_history || actor.history_record().is_some()
     });
     let mut shards: Vec<_> = open.iter().map(describe).collect();

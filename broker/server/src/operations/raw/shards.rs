@@ -9,7 +9,7 @@ use felix_wire::extension::raw::RawError;
 use felix_wire::extension::requests::{Item, List};
 use felix_wire::publish::Names;
 
-use crate::logs::registry::Served;
+use crate::logs::registry::OpenShard;
 use crate::logs::stream::shard::StreamActor;
 use crate::logs::stream::{StreamHandle, StreamSpec};
 use crate::operations::client::Client;
@@ -57,7 +57,7 @@ pub(crate) async fn open_for(
     names: &Names,
     shard: u32,
     action: Action,
-) -> Result<Served<StreamSpec>, Failure> {
+) -> Result<OpenShard<StreamSpec>, Failure> {
     let id = client.stream_id(names.tenant(), names.namespace(), names.stream())?;
     if !may(&client.principal, Action::StreamManage, &id) {
         check_stream(&client.principal, action, &id)?;
@@ -67,7 +67,11 @@ pub(crate) async fn open_for(
         index: ShardIndex(shard),
     };
     let actor = shard.open(client).await?;
-    Ok((shard.handle, shard.index, actor))
+    Ok(OpenShard {
+        handle: shard.handle,
+        shard: shard.index,
+        actor,
+    })
 }
 
 pub(super) fn list<T: Item>(items: impl IntoIterator<Item = T>) -> Result<List<T>, Failure> {

@@ -55,7 +55,8 @@ pub(crate) async fn admit(
         (write.check(spec.max_record_bytes)).map_err(|why| cache_refused(&why))?;
         let participant = Participant::new(
             ParticipantKind::Cache,
-            (namespace, name),
+            namespace,
+            name,
             meant_incarnation(sent.incarnation, spec.incarnation),
             shard_of_key(&write.key, spec.shards),
         );

@@ -71,11 +71,11 @@ impl<D: FnOnce(Result<Decided, Failure>) + Send + 'static> Request for Submitted
             mut call,
             writes,
         } = admitted;
-        let coordinator = match coordinator(&to.client.shared, (to.shard, actor)).await {
+        let coordinator = match coordinator(&to.client.shared, to.shard, actor).await {
             Ok(coordinator) => coordinator,
             Err(failure) => return done(Err(failure)),
         };
-        let charged = match charge(to.client, (&coordinator, actor), (&id, &call), &writes) {
+        let charged = match charge(to.client, &coordinator, actor, &id, &call, &writes) {
             Ok(charged) => charged,
             Err(failure) => return done(Err(failure)),
         };
@@ -87,7 +87,7 @@ impl<D: FnOnce(Result<Decided, Failure>) + Send + 'static> Request for Submitted
             *outcome = Outcome::Abort;
             *prepared = BTreeSet::new();
         }
-        coordinator.call((id, call), writes, move |mut answer| {
+        coordinator.call(id, call, writes, move |mut answer| {
             if let Some(rejection) = charged.rejection.filter(|_| answer.result.is_ok()) {
                 answer.result = Err(Refused::Rejected(rejection));
             }

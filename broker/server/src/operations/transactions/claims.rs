@@ -61,7 +61,7 @@ pub(crate) async fn admit(
         }
         let kind = ParticipantKind::Groups;
         let shard = ShardIndex(of.shard);
-        let participant = Participant::new(kind, (namespace, name), incarnation, shard);
+        let participant = Participant::new(kind, namespace, name, incarnation, shard);
         into.entry(participant).or_default().claims.push(of);
     }
     Ok(())
@@ -88,15 +88,14 @@ pub(super) async fn control(
             .extend(items);
     }
     let shard = handle.index(ask.shard)?;
-    send(shared, (&handle, shard), control, acks)
-        .await
-        .map(Some)
+    send(shared, &handle, shard, control, acks).await.map(Some)
 }
 
 /// Passes a `Begin` or a marker to a shard's groups.
 pub(super) async fn send(
     shared: &Shared,
-    (handle, shard): (&Arc<StreamHandle>, ShardIndex),
+    handle: &Arc<StreamHandle>,
+    shard: ShardIndex,
     control: Control,
     acks: Acks,
 ) -> Result<ParticipantAnswer, NotDone> {

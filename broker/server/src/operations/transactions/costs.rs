@@ -38,8 +38,10 @@ pub(crate) struct Charged {
 /// Charges a call to the client's quotas. A call that may end a transaction is never refused.
 pub(crate) fn charge(
     client: &Client,
-    (coordinator, actor): (&TransactionShard, &StreamActor),
-    (id, call): (&TransactionalId, &Call),
+    coordinator: &TransactionShard,
+    actor: &StreamActor,
+    id: &TransactionalId,
+    call: &Call,
     writes: &BTreeMap<Participant, Writes>,
 ) -> Result<Charged, Failure> {
     // `Init` is free if the id has a transaction, because producers use it to abort or to recover from an abort. `Init`

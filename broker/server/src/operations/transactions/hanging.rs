@@ -16,6 +16,7 @@ use felix_wire::extension::transactions::TransactionKnown;
 
 use super::{caches, claims, courier, participant};
 use crate::clock::now;
+use crate::logs::registry::OpenShard;
 use crate::logs::stream::shard::StreamActor;
 use crate::metrics::as_gauge;
 use crate::operations::shared::Shared;
@@ -58,7 +59,12 @@ pub(crate) fn abort_marker(begun: &Begun) -> Control {
 /// Asks the coordinators about every overdue transaction on the shards that this broker leads.
 pub(crate) async fn check(shared: &Arc<Shared>) {
     let mut hanging = 0;
-    for (handle, shard, actor) in shared.shards.open_shards() {
+    for OpenShard {
+        handle,
+        shard,
+        actor,
+    } in shared.shards.open_shards()
+    {
         for begun in actor.open_transactions().iter().filter(|it| is_overdue(it)) {
             // If the coordinator is unreachable, it may still end the transaction later. Meanwhile the delay shows in
             // the metric for the age of the oldest open transaction.
@@ -72,7 +78,7 @@ pub(crate) async fn check(shared: &Arc<Shared>) {
                     producer,
                     "a coordinator has lost a transaction; aborting its offsets, so their group may read records again"
                 );
-                let aborted = participant::append(shared, (&handle, shard), abort_marker(begun));
+                let aborted = participant::append(shared, &handle, shard, abort_marker(begun));
                 hanging += u64::from(aborted.await.is_err());
             } else {
                 tracing::error!(stream = %spec.id, shard = shard.0, producer, offset = begun.offset.0, "a transaction hangs and holds readers back; end it with `felixctl transaction abort`");
@@ -93,12 +99,17 @@ pub(crate) async fn check(shared: &Arc<Shared>) {
                 let producer = begun.control.producer.id.0;
                 tracing::error!(stream = %spec.id, shard = shard.0, producer, "a coordinator has lost a transaction; aborting its acknowledgements, so their records are delivered again");
                 let aborted =
-                    claims::send(shared, (&handle, shard), abort_marker(begun), Acks::new());
+                    claims::send(shared, &handle, shard, abort_marker(begun), Acks::new());
                 hanging += u64::from(aborted.await.is_err());
             }
         }
     }
-    for (handle, shard, actor) in shared.caches.open_shards() {
+    for OpenShard {
+        handle,
+        shard,
+        actor,
+    } in shared.caches.open_shards()
+    {
         for begun in actor.open_transactions().iter().filter(|it| is_overdue(it)) {
             let is_lost = is_forgotten(shared, begun).await.unwrap_or(false);
             if is_lost && actor.open_transactions().contains(begun) {
@@ -122,10 +133,10 @@ pub(crate) fn measure(shared: &Shared) {
         .transactions_open
         .set(as_gauge(open.sum::<usize>() as u64));
     let shards = shared.shards.open_shards();
-    let begun = shards.iter().flat_map(|it| it.2.open_transactions());
+    let begun = shards.iter().flat_map(|it| it.actor.open_transactions());
     let caches = shared.caches.open_shards();
-    let begun = begun.chain(caches.iter().flat_map(|it| it.2.open_transactions()));
-    let groups = shards.iter().filter_map(|it| it.2.groups());
+    let begun = begun.chain(caches.iter().flat_map(|it| it.actor.open_transactions()));
+    let groups = shards.iter().filter_map(|it| it.actor.groups());
     let begun = begun.chain(groups.flat_map(|it| it.open_transactions()));
     let age = begun.map(|it| now().since(it.at)).max().unwrap_or(0);
     metrics.transaction_age.set(as_gauge(age) / 1000.0);

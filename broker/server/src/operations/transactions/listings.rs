@@ -76,10 +76,7 @@ async fn read(
         shard,
     })
     .await?;
-    let (page, more) = coordinator(shared, (shard, &actor))
-        .await?
-        .read(page)
-        .await?;
+    let (page, more) = coordinator(shared, shard, &actor).await?.read(page).await?;
     let transactions = List::build(page);
     Ok(TransactionListed {
         transactions: transactions

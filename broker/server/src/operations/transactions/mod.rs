@@ -124,15 +124,16 @@ pub(crate) fn writer(
 /// The coordinator of an open shard of `_transactions`.
 pub(crate) async fn coordinator(
     shared: &Arc<Shared>,
-    shard: (ShardIndex, &Arc<StreamActor>),
+    shard: ShardIndex,
+    actor: &Arc<StreamActor>,
 ) -> Result<Arc<TransactionShard>, Failure> {
     let courier = || courier::new(Arc::downgrade(shared));
     let coordinator = (shared.transactions)
-        .of_open_shard(&shared.shards, shard, courier)
+        .of_open_shard(&shared.shards, shard, actor, courier)
         .await?;
     let catalogue = shared.names.catalogue();
     coordinator.drop_deleted_tenants(&catalogue);
-    coordinator.abort_after_losses(shard.0, &catalogue);
+    coordinator.abort_after_losses(shard, &catalogue);
     Ok(coordinator)
 }
 
@@ -146,7 +147,7 @@ pub(crate) async fn start_coordinators(shared: &Arc<Shared>) {
     for shard in handle.indexes() {
         if let Some(actor) = handle.open_actor(shard) {
             // Ignore a failure. It has been logged, and the next pass tries again.
-            let _ = coordinator(shared, (shard, &actor)).await;
+            let _ = coordinator(shared, shard, &actor).await;
         }
     }
 }

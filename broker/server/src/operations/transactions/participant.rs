@@ -125,10 +125,10 @@ async fn control(
     let answer = match kind.ok_or_else(|| invalid("unknown kind of participant"))? {
         ParticipantKind::Offsets => {
             let handle = shared.coordinators.handle(&shared.shards);
-            Some(append(shared, (handle, shard), control).await?)
+            Some(append(shared, handle, shard, control).await?)
         }
         ParticipantKind::Stream => match stream(shared, names, ask).await {
-            Some(handle) => Some(append(shared, (&handle, shard), control).await?),
+            Some(handle) => Some(append(shared, &handle, shard, control).await?),
             None => None,
         },
         ParticipantKind::Groups => claims::control(shared, names, ask, control).await?,
@@ -145,7 +145,8 @@ async fn control(
 /// Appends a `Begin` or a marker to a shard of a stream or of `_groups`.
 pub(crate) async fn append(
     shared: &Shared,
-    (handle, shard): (&Arc<StreamHandle>, ShardIndex),
+    handle: &Arc<StreamHandle>,
+    shard: ShardIndex,
     control: Control,
 ) -> Result<ParticipantAnswer, NotDone> {
     let streams = &shared.shards;
@@ -161,7 +162,7 @@ pub(crate) async fn append(
     streams.mark(handle, shard, Marker::Producers).await?;
     if handle.spec().id.is_internal() {
         let groups = shared.coordinators.of_open_shard(streams, shard, actor);
-        groups.await?.control((control, batch), reply);
+        groups.await?.control(control, batch, reply);
     } else {
         let reply = Reply::Committed(Box::new(move |outcome, _| reply(outcome)));
         actor.append(batch, None, None, reply);
@@ -193,7 +194,8 @@ async fn expire(
     };
     let aborts = shared.metrics.transactions_expired.clone();
     coordinator.call(
-        (id.clone(), engine::Call::Abort),
+        id.clone(),
+        engine::Call::Abort,
         BTreeMap::new(),
         move |answer| {
             if answer.result.is_ok() {
@@ -216,7 +218,7 @@ async fn open_coordinator(
     let handle = shared.transactions.handle(&shared.shards);
     let shard = handle.index(shard)?;
     let actor = shared.shards.open(handle, shard).await?;
-    Ok(coordinator(shared, (shard, &actor)).await?)
+    Ok(coordinator(shared, shard, &actor).await?)
 }
 
 /// The id whose unfinished transaction has this number.

@@ -12,6 +12,7 @@ use felix_wire::publish::Names;
 
 use super::hanging::{abort_marker, hangs, is_overdue};
 use super::{failure, participant};
+use crate::logs::registry::OpenShard;
 use crate::operations::client::Client;
 use crate::operations::raw::shards::open_for;
 
@@ -20,7 +21,9 @@ pub(crate) async fn producers(
     names: &Names,
     ask: &ShardProducers,
 ) -> Result<Reply, Failure> {
-    let (_, _, actor) = open_for(client, names, ask.shard, Action::StreamSubscribe).await?;
+    let actor = open_for(client, names, ask.shard, Action::StreamSubscribe)
+        .await?
+        .actor;
     let marks = actor.marks();
     let mut producers = Vec::new();
     for (id, view) in actor.producers() {
@@ -58,7 +61,11 @@ pub(crate) async fn abort(
     names: &Names,
     ask: &ShardAbort,
 ) -> Result<Reply, Failure> {
-    let (handle, shard, actor) = open_for(client, names, ask.shard, Action::StreamManage).await?;
+    let OpenShard {
+        handle,
+        shard,
+        actor,
+    } = open_for(client, names, ask.shard, Action::StreamManage).await?;
     let mut open = actor.open_transactions().into_iter();
     let Some(begun) = open.find(|it| it.control.producer.id.0 == ask.producer) else {
         let message = format!(
@@ -75,8 +82,7 @@ pub(crate) async fn abort(
             message,
         ));
     }
-    let answer =
-        participant::append(&client.shared, (&handle, shard), abort_marker(&begun)).await?;
+    let answer = participant::append(&client.shared, &handle, shard, abort_marker(&begun)).await?;
     let principal = &client.principal.subject;
     tracing::warn!(stream = %handle.spec().id, shard = ask.shard, producer = ask.producer, %principal, "an operator aborted a hanging transaction");
     Ok(Reply::ShardAbort(answer))

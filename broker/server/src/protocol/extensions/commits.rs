@@ -68,7 +68,7 @@ async fn commit(client: &Arc<Client>, id: &StreamId, ask: Commit, caller: Caller
         let outcome = outcome.map_err(|refused| refusal(refused, &keys));
         caller.answer(outcome.and_then(|committed| reply(Answer::Committed(committed))));
     };
-    commit::commit(client, id, (op, shard), done).await;
+    commit::commit(client, id, op, shard, done).await;
 }
 
 fn op(ask: Commit) -> Result<CommitOp, Failure> {

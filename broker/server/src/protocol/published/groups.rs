@@ -113,24 +113,36 @@ fn read(
             (target, ask)
         }
         Message::GroupAck(ack) => {
-            let item = (ack.offset, 0);
+            let item = Item {
+                offset: Offset(ack.offset),
+                attempts: 0,
+            };
             let (target, group) = target!(ack);
             (target, settle(group, Verb::Ack, item))
         }
         Message::GroupNack(nack) => {
-            let item = (nack.offset, nack.attempts);
+            let item = Item {
+                offset: Offset(nack.offset),
+                attempts: nack.attempts,
+            };
             let delay_ms = nack.delay_ms.unwrap_or(0);
             let (target, group) = target!(nack);
             (target, settle(group, Verb::Nack { delay_ms }, item))
         }
         Message::GroupExtend(extend) => {
-            let item = (extend.offset, extend.attempts);
+            let item = Item {
+                offset: Offset(extend.offset),
+                attempts: extend.attempts,
+            };
             let ms = extend.extend_ms;
             let (target, group) = target!(extend);
             (target, settle(group, Verb::Extend { ms }, item))
         }
         Message::GroupDeadLetter(letter) => {
-            let item = (letter.offset, 0);
+            let item = Item {
+                offset: Offset(letter.offset),
+                attempts: 0,
+            };
             let (target, group) = target!(letter);
             (target, settle(group, Verb::Bury { reason: None }, item))
         }
@@ -179,12 +191,11 @@ fn read(
     })
 }
 
-fn settle(group: GroupName, verb: Verb, (offset, attempts): (u64, u32)) -> GroupRequest {
-    let offset = Offset(offset);
+fn settle(group: GroupName, verb: Verb, item: Item) -> GroupRequest {
     GroupRequest::Settle(Settle {
         group,
         verb,
-        items: vec![Item { offset, attempts }],
+        items: vec![item],
         holder: None,
     })
 }

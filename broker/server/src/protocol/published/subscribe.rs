@@ -66,9 +66,11 @@ async fn begin(
     let offsets = durable && state.peer.flags.contains(Flags::EVENT_OFFSETS);
     let listing = Listing::add(
         &conn.shared,
-        (conn.id, conn.remote),
+        conn.id,
+        conn.remote,
         &state.client.principal,
-        (spec, shard),
+        spec,
+        shard,
         &reader,
     );
     let subscription_id = listing.id();

@@ -334,8 +334,13 @@ async fn poll(app: &App, args: &PollArgs) -> Result<(), Failure> {
     let records = match existing(app, &open.settings, &args.stream, ask).await {
         Ok(records) => records,
         Err(failure) => {
-            let shard = (args.stream.as_str(), args.shard);
-            let explaining = history::explain(&open.client, &open.settings, shard, failure);
+            let explaining = history::explain(
+                &open.client,
+                &open.settings,
+                &args.stream,
+                args.shard,
+                failure,
+            );
             return Err(Box::pin(explaining).await);
         }
     };

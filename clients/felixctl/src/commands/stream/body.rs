@@ -44,8 +44,10 @@ pub(super) fn create_body(create: &StreamCreate) -> Value {
 /// so a limit that is not being changed is taken from `old`.
 fn limits(
     old: Option<&Value>,
-    (age_flag, age): (&'static str, Option<&str>),
-    (size_flag, bytes): (&'static str, Option<&str>),
+    age_flag: &'static str,
+    age: Option<&str>,
+    size_flag: &'static str,
+    bytes: Option<&str>,
 ) -> Result<Option<Value>, Failure> {
     if age.or(bytes).is_none() {
         return Ok(None);
@@ -75,17 +77,18 @@ pub(super) fn set_body(set: &StreamSet, found: &Value) -> Result<Value, Failure>
     let mut body = Map::new();
     let retention = limits(
         found.get("retention"),
-        ("--retention-age", set.retention_age.as_deref()),
-        ("--retention-size", set.retention_size.as_deref()),
+        "--retention-age",
+        set.retention_age.as_deref(),
+        "--retention-size",
+        set.retention_size.as_deref(),
     )?;
     put(&mut body, "retention", retention);
     let local = limits(
         found.get("local_retention"),
-        ("--local-retention", set.local_retention.as_deref()),
-        (
-            "--local-retention-size",
-            set.local_retention_size.as_deref(),
-        ),
+        "--local-retention",
+        set.local_retention.as_deref(),
+        "--local-retention-size",
+        set.local_retention_size.as_deref(),
     )?;
     put(&mut body, "local_retention", local);
     put(&mut body, "history", set.history);

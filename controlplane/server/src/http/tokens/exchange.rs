@@ -57,9 +57,17 @@ pub(crate) async fn exchange(
                     "`actor_token` cannot be used with an operator's key",
                 ));
             }
-            let operator = (&**installation, &identity.holder);
+            let operator = &identity.holder;
             let life = token_life(&app, identity.key_expiry);
-            return super::operator::token(&app, (&tenant, &entry), operator, &wanted, life);
+            return super::operator::token(
+                &app,
+                &tenant,
+                &entry,
+                installation,
+                operator,
+                &wanted,
+                life,
+            );
         }
         let may_act = actor(&app, &credentials, &tenant, &spec)?;
         let groups_omitted = identity.groups_omitted;
@@ -68,7 +76,7 @@ pub(crate) async fn exchange(
             ask,
             may_act,
         };
-        let opened = open_session(&app, (&tenant, &entry), &wanted, opening).await;
+        let opened = open_session(&app, &tenant, &entry, &wanted, opening).await;
         opened.map_err(|mut refusal| {
             if groups_omitted && refusal.message == nothing_left().message {
                 refusal.message.push_str(GROUPS_OMITTED);
@@ -109,7 +117,7 @@ async fn person(app: &App, tenant: &str, bearer: &str) -> Result<Authenticated, 
         return Err(refuse_untrusted(app, &token).await);
     };
     let vouched = vouch(app, &token, issuer).await?;
-    leave_groups(app, (&tenant, entry), &vouched).await?;
+    leave_groups(app, &tenant, entry, &vouched).await?;
     let principal = PrincipalRecord {
         principal_id: vouched.principal_id.clone(),
         issuer: vouched.issuer.clone(),
@@ -147,7 +155,8 @@ fn groups_of(vouched: &Vouched) -> Vec<String> {
 /// older than those of a later session.
 async fn leave_groups(
     app: &App,
-    (tenant, entry): (&TenantId, &TenantEntry),
+    tenant: &TenantId,
+    entry: &TenantEntry,
     vouched: &Vouched,
 ) -> Result<(), Refusal> {
     if !vouched.groups_are_told {
@@ -340,7 +349,8 @@ pub(super) struct Opening {
 /// Mints the first token of a session and opens it.
 pub(super) async fn open_session(
     app: &App,
-    (tenant, entry): (&TenantId, &Arc<TenantEntry>),
+    tenant: &TenantId,
+    entry: &Arc<TenantEntry>,
     wanted: &TokenScope,
     opening: Opening,
 ) -> Result<TokenAnswer, Refusal> {
@@ -360,7 +370,7 @@ pub(super) async fn open_session(
         life,
         loopback_only: false,
     };
-    let felix_token = mint_for(app, (tenant, entry), &identity.holder, wanted, &terms)?;
+    let felix_token = mint_for(app, tenant, entry, &identity.holder, wanted, &terms)?;
     let holder = identity.holder.clone();
     let at = now();
     let longest = app.config.refresh_token_ttl_seconds;
@@ -395,8 +405,7 @@ pub(super) async fn open_session(
         principal: identity.principal,
     };
     super::submitted(app, command).await?;
-    let minted = (entry.as_ref(), felix_token);
-    let felix_token = mint_again(app, tenant, minted, &holder, wanted, &terms)?;
+    let felix_token = mint_again(app, tenant, entry, felix_token, &holder, wanted, &terms)?;
     Ok(TokenAnswer {
         felix_token,
         expires_in: life,

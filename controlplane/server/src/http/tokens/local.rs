@@ -90,7 +90,7 @@ pub(crate) fn dev_token(
         loopback_only: life > DEV_TOKEN_SECONDS_ANYWHERE,
         ..Terms::default()
     };
-    let felix_token = mint_for(app, (tenant, entry), &holder(spec), &wanted, &terms)?;
+    let felix_token = mint_for(app, tenant, entry, &holder(spec), &wanted, &terms)?;
     Ok(TokenAnswer {
         felix_token,
         expires_in: life,
@@ -122,7 +122,7 @@ pub(crate) async fn dev_session(
         ask,
         may_act: None,
     };
-    open_session(app, (tenant, entry), &wanted, opening).await
+    open_session(app, tenant, entry, &wanted, opening).await
 }
 
 fn read(spec: &DevTokenSpec) -> Result<(TokenScope, SessionAsk), Refusal> {

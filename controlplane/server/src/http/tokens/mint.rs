@@ -60,7 +60,8 @@ pub(super) fn held(entry: &TenantEntry, holder: &Holder) -> Held {
 /// Mints a token with the holder's permissions, narrowed to the request.
 pub(super) fn mint_for(
     app: &App,
-    (tenant, entry): (&TenantId, &TenantEntry),
+    tenant: &TenantId,
+    entry: &TenantEntry,
     holder: &Holder,
     wanted: &TokenScope,
     terms: &Terms<'_>,
@@ -91,7 +92,8 @@ pub(super) fn mint_for(
 pub(super) fn mint_again(
     app: &App,
     tenant: &TenantId,
-    (known, minted): (&TenantEntry, String),
+    known: &TenantEntry,
+    minted: String,
     holder: &Holder,
     wanted: &TokenScope,
     terms: &Terms<'_>,
@@ -111,7 +113,7 @@ pub(super) fn mint_again(
         && known.current_key == entry.current_key;
     match same {
         true => Ok(minted),
-        false => mint_for(app, (tenant, entry), holder, wanted, terms),
+        false => mint_for(app, tenant, entry, holder, wanted, terms),
     }
 }
 

@@ -19,8 +19,10 @@ use crate::request;
 
 pub(super) fn token(
     app: &App,
-    (tenant, entry): (&TenantId, &TenantEntry),
-    (installation, operator): (&TenantEntry, &Holder),
+    tenant: &TenantId,
+    entry: &TenantEntry,
+    installation: &TenantEntry,
+    operator: &Holder,
     wanted: &TokenScope,
     life: u64,
 ) -> Result<TokenAnswer, Refusal> {

@@ -232,7 +232,7 @@ async fn rotate(
         life,
         loopback_only: false,
     };
-    let minted = mint_for(app, (tenant, entry), &holder, &wanted, &terms);
+    let minted = mint_for(app, tenant, entry, &holder, &wanted, &terms);
     let felix_token = match minted {
         Err(refusal) if refusal.status == StatusCode::FORBIDDEN => {
             end(app, found, "its owner has no permissions left").await?;
@@ -264,8 +264,7 @@ async fn rotate(
         end(app, found, "a refresh token was used twice").await?;
         return Err(ended());
     }
-    let minted = (entry.as_ref(), felix_token);
-    let felix_token = mint_again(app, tenant, minted, &holder, &wanted, &terms)?;
+    let felix_token = mint_again(app, tenant, entry, felix_token, &holder, &wanted, &terms)?;
     let left = refresh.expires_at_ms.0.saturating_sub(at.0) / 1000;
     Ok(TokenAnswer {
         felix_token,

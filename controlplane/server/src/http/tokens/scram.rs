@@ -55,7 +55,7 @@ pub(crate) async fn set_scram(
             "accounts of {tenant} manage the cluster, so they cannot have a password; use another tenant"
         )));
     }
-    change(&app, (tenant, name, mechanism), Some(credential)).await
+    change(&app, tenant, name, mechanism, Some(credential)).await
 }
 
 /// Removes a SCRAM credential, and revokes the account's tokens. The account keeps its keys and rules.
@@ -69,12 +69,14 @@ pub(crate) async fn remove_scram(
 ) -> Result<StatusCode, Refusal> {
     let tenant = manager(&app, &credentials, &tenant)?;
     read_mechanism(&mechanism)?;
-    change(&app, (tenant, name, mechanism), None).await
+    change(&app, tenant, name, mechanism, None).await
 }
 
 async fn change(
     app: &App,
-    (tenant_id, name, mechanism): (TenantId, String, String),
+    tenant_id: TenantId,
+    name: String,
+    mechanism: String,
     credential: Option<ScramCredential>,
 ) -> Result<StatusCode, Refusal> {
     let command = Command::SetScram {

@@ -260,7 +260,7 @@ impl Ledger for RaftLedger {
     fn keep_snapshot(&self, at: Revision, state: &[u8]) -> Result<(), ReadFailed> {
         let disk = &*self.disk;
         let file = &self.snapshot_file;
-        snapshot_file::write(disk, file, (at, state), self.revision())
+        snapshot_file::write(disk, file, at, state, self.revision())
     }
 
     fn trim(&self) -> Result<(), ReadFailed> {

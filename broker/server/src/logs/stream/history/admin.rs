@@ -17,7 +17,7 @@ use super::objects::Miss;
 use super::worker::{Job, Worker};
 use super::{Damage, Remote};
 use crate::logs::log::RecoveryError;
-use crate::logs::registry::Served;
+use crate::logs::registry::OpenShard;
 use crate::logs::stream::read::{ReadFailed, blocking};
 use crate::logs::stream::shard::StreamActor;
 use crate::logs::stream::{StreamSpec, Streams};
@@ -238,7 +238,7 @@ impl Streams {
     /// their offsets. A piece that can be uploaded again is not given up.
     pub(crate) async fn skip_history(
         self: &Arc<Self>,
-        served: &Served<StreamSpec>,
+        served: &OpenShard<StreamSpec>,
     ) -> Result<Vec<Range<Offset>>, Failure> {
         let Some(job) = self.job(served).await? else {
             return Ok(Vec::new());
@@ -260,7 +260,7 @@ impl Streams {
     /// Lets a shard delete from the store again after a loss.
     pub(crate) async fn resume_history(
         self: &Arc<Self>,
-        served: &Served<StreamSpec>,
+        served: &OpenShard<StreamSpec>,
     ) -> Result<(), Failure> {
         let Some(job) = self.job(served).await? else {
             return Ok(());
@@ -273,7 +273,7 @@ impl Streams {
         resuming.await.map_err(failed)?
     }
 
-    async fn job(self: &Arc<Self>, served: &Served<StreamSpec>) -> Result<Option<Job>, Failure> {
+    async fn job(self: &Arc<Self>, served: &OpenShard<StreamSpec>) -> Result<Option<Job>, Failure> {
         let store = self.store.clone();
         let losses = blocking(move || store.map(|store| store.list_losses())).await;
         let losses = losses.map_err(ReadFailed::into_failure)?;

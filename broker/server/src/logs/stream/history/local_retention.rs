@@ -138,7 +138,7 @@ impl Job {
     fn due(&self, released: Offset) -> Result<Due, RecoveryError> {
         let actor = self.actor();
         let record = actor.history_record().filter(|it| it.end > released);
-        let Some((record, limits)) = record.zip(self.served.0.spec().local_retention) else {
+        let Some((record, limits)) = record.zip(self.served.handle.spec().local_retention) else {
             return Ok(Due::default());
         };
         let mut end = record.end;

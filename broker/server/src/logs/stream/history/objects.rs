@@ -259,7 +259,8 @@ impl Remote {
     async fn read(
         self: Arc<Self>,
         record: RemoteRecord,
-        (from, max_bytes): (Offset, usize),
+        from: Offset,
+        max_bytes: usize,
         on_disk: Offset,
     ) -> Result<Stored, Miss> {
         let manifest = self.manifest(record).await?;
@@ -417,7 +418,7 @@ impl StreamActor {
         if from < oldest {
             return Err(ReadFailed::BelowStart { oldest });
         }
-        self.in_store(|remote, record| remote.read(record, (from, max_bytes), on_disk))
+        self.in_store(|remote, record| remote.read(record, from, max_bytes, on_disk))
             .await
     }
 

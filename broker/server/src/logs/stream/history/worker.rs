@@ -17,7 +17,7 @@ use super::repair::Repairs;
 use super::{Damage, HistoryStatus, Remote};
 use crate::clock::now;
 use crate::logs::log::{Log, RecoveryError};
-use crate::logs::registry::Served;
+use crate::logs::registry::OpenShard;
 use crate::logs::spec::Spec;
 use crate::logs::stream::marker::Marker;
 use crate::logs::stream::read::blocking;
@@ -51,7 +51,7 @@ pub(super) struct Worker {
 #[derive(Clone)]
 pub(super) struct Job {
     pub(super) streams: Arc<Streams>,
-    pub(super) served: Served<StreamSpec>,
+    pub(super) served: OpenShard<StreamSpec>,
     pub(super) remote: Arc<Remote>,
     pub(super) log: Log,
     /// A checksum of this broker's noted losses in the shard, or zero.
@@ -108,10 +108,14 @@ impl Job {
     /// `losses` are the lines of this broker's `losses.txt`. Returns `None` for an in-memory shard.
     pub(super) fn new(
         streams: &Arc<Streams>,
-        served: &Served<StreamSpec>,
+        served: &OpenShard<StreamSpec>,
         losses: &[String],
     ) -> Option<Self> {
-        let (handle, shard, actor) = served;
+        let OpenShard {
+            handle,
+            shard,
+            actor,
+        } = served;
         let spec = handle.spec();
         let remote = actor.remote()?;
         remote.state.lock().is_on = spec.local_retention.is_some();
@@ -125,7 +129,7 @@ impl Job {
     }
 
     pub(super) fn actor(&self) -> &Arc<StreamActor> {
-        &self.served.2
+        &self.served.actor
     }
 
     /// Blocking.
@@ -138,13 +142,13 @@ impl Job {
     }
 
     fn has_size_limit(&self) -> bool {
-        let local = self.served.0.spec().local_retention;
+        let local = self.served.handle.spec().local_retention;
         local.is_some_and(|it| it.max_bytes.is_some())
     }
 
     /// The local retention by which rounds are planned and paced. `None` if the stream's history is turned off.
     fn planned_retention_ms(&self) -> Option<u64> {
-        let local = self.served.0.spec().local_retention?;
+        let local = self.served.handle.spec().local_retention?;
         let age_ms = local.max_age_ms.unwrap_or(u64::MAX);
         let state = self.remote.state.lock();
         Some(match state.has_room {
@@ -247,7 +251,11 @@ impl Job {
 
     /// Decides from the history record and the known losses whether deletion is paused.
     pub(super) fn pause(&self) -> DeletionPause {
-        let (handle, shard, actor) = &self.served;
+        let OpenShard {
+            handle,
+            shard,
+            actor,
+        } = &self.served;
         let accepted = self.streams.cluster().and_then(|cluster| {
             let catalogue = cluster.catalogue.current();
             let key = handle.spec().key(*shard);
@@ -298,7 +306,7 @@ impl Job {
         let previous = Arc::clone(planner.manifest());
         let committing = async {
             // The marker makes recovery look for history records, even if the catalogue has forgotten the setting.
-            let (handle, shard, _) = &self.served;
+            let OpenShard { handle, shard, .. } = &self.served;
             let marked = self.streams.mark(handle, *shard, Marker::Producers).await;
             if let Some(failure) = marked.err().filter(|_| !self.log.space.is_any_full()) {
                 return Err(RecoveryError::from(failure.message));
@@ -399,7 +407,9 @@ impl Job {
         if manifest.is_none_or(|(_, it)| it.sections.is_empty()) {
             return;
         }
-        let limits = self.streams.limits_of(&self.served.0.spec(), self.actor());
+        let limits = self
+            .streams
+            .limits_of(&self.served.handle.spec(), self.actor());
         let actor = Arc::clone(self.actor());
         let Ok(Some(cutoff)) = blocking(move || actor.cutoff(limits, now())).await else {
             return;
@@ -441,7 +451,7 @@ impl Job {
 
     /// Blocking.
     fn trim_headers(&self, start: Offset) -> Option<bytes::Bytes> {
-        let (handle, shard, _) = &self.served;
+        let OpenShard { handle, shard, .. } = &self.served;
         let store = &self.remote.store;
         let directory = handle.spec().directory(&store.root, *shard);
         log_start::trim_headers(store.disk.as_ref(), &directory, start)

@@ -80,7 +80,7 @@ impl StreamActor {
             });
             let effects = &mut stream.effects;
             let answers = &mut stream.state_answers;
-            view.commit(now, &mut stream.core, (ticket, op), effects, answers);
+            view.commit(now, &mut stream.core, ticket, op, effects, answers);
             stream.perform_effects(io);
         });
     }

@@ -29,7 +29,10 @@ pub(super) enum PositionUse {
 const ALLOWED_MAX: usize = 1_024;
 
 /// A group that the caller may act on, and its coordinator.
-pub(super) type Group = (GroupId, Arc<CoordinatorShard>);
+pub(super) struct Group {
+    pub(super) id: GroupId,
+    pub(super) coordinator: Arc<CoordinatorShard>,
+}
 
 /// Checks the group's name and the caller's permission, and returns the group's id.
 pub(crate) fn allow(client: &Client, group: &Text, action: Action) -> Result<GroupId, Failure> {
@@ -65,7 +68,8 @@ pub(super) async fn coordinator(
 ) -> Result<Group, Failure> {
     let id = allow(client, group, action)?;
     let coordinator = coordinators::of_shard(client, shard_of(&id)).await;
-    Ok((id, coordinator.map_err(no_coordinator)?))
+    let coordinator = coordinator.map_err(no_coordinator)?;
+    Ok(Group { id, coordinator })
 }
 
 /// Maps a failure to reach a coordinator to its Kafka error.
@@ -97,7 +101,8 @@ fn actions(using: Action) -> (Action, Action) {
 pub(super) fn may_in(
     client: &Client,
     id: &GroupId,
-    (namespace, stream): (&str, &str),
+    namespace: &str,
+    stream: &str,
     using: PositionUse,
 ) -> bool {
     let consume = Action::GroupConsume;

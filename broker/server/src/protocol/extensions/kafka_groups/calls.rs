@@ -93,7 +93,10 @@ struct Call {
 impl Coordinated for Call {
     async fn serve(self, client: &Client, coordinator: Arc<CoordinatorShard>) {
         let caller = self.caller;
-        let group = (self.id, coordinator);
+        let group = Group {
+            id: self.id,
+            coordinator,
+        };
         match self.ask {
             OneGroupCall::KafkaJoin(ask) => join(client, &group, &ask, caller),
             OneGroupCall::KafkaSync(ask) => sync(client, &group, &ask, caller),
@@ -163,18 +166,22 @@ fn generation(asked: i64) -> u32 {
 
 fn classic(
     client: &Client,
-    (group_id, group_shard): &Group,
+    group: &Group,
     parked: Parked,
     caller: Caller,
     input: impl FnOnce(felix_engine::Ticket) -> ClassicInput,
 ) {
+    let Group {
+        id: group_id,
+        coordinator,
+    } = group;
     let topics = Topics::of(client);
     let find = |topic: &str| {
         topics
             .named(topic)
             .filter(|(name, _)| topics.readable(name).is_some())
     };
-    group_shard.park(
+    coordinator.park(
         |now, core, ticket, effects| {
             core.classic(
                 now,
@@ -337,8 +344,11 @@ fn heartbeat(
         client: truncate(&ask.client),
         host: truncate(&ask.host),
     };
-    let (group_id, group_shard) = group;
-    group_shard.decide(
+    let Group {
+        id: group_id,
+        coordinator,
+    } = group;
+    coordinator.decide(
         |now, core, effects| {
             // When a classic group is upgraded to KIP-848, look its topics up without a permission check. Otherwise
             // other members would lose the partitions that this caller may not read.

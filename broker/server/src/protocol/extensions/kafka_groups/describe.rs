@@ -16,7 +16,7 @@ use felix_wire::extension::raw::{
 };
 use felix_wire::extension::requests::{List, Reply as WireReply, Text};
 
-use super::access::{PositionUse, coordinator, may, may_in};
+use super::access::{Group, PositionUse, coordinator, may, may_in};
 use super::answers::{instance, list, text, topics};
 use crate::operations::client::Client;
 use crate::operations::coordinators;
@@ -48,9 +48,10 @@ pub(super) async fn describe(client: &Arc<Client>, groups: &List<Text>, caller: 
         }
         let found = coordinator(client, &group, Action::KafkaDescribe).await;
         described.push(match found {
-            Ok((group_id, group_shard)) => {
-                group_shard.with_state(|core| classic(&group_id, core.view(&group_id).as_ref()))
-            }
+            Ok(Group {
+                id: group_id,
+                coordinator,
+            }) => coordinator.with_state(|core| classic(&group_id, core.view(&group_id).as_ref())),
             Err(failure) => no_group(group, RawError::of(&failure.into())),
         });
     }
@@ -108,13 +109,17 @@ pub(super) async fn describe_consumers(client: &Arc<Client>, groups: &List<Text>
         }
         let found = coordinator(client, &group, Action::KafkaDescribe).await;
         described.push(match found {
-            Ok((group_id, group_shard)) => {
+            Ok(Group {
+                id: group_id,
+                coordinator,
+            }) => {
                 // Hide the streams on which the caller has no permission for this group.
                 let may_see = |name: &TopicName| {
-                    let name = (name.namespace.as_str(), name.stream.as_str());
-                    may_in(client, &group_id, name, PositionUse::Describe)
+                    let namespace = name.namespace.as_str();
+                    let stream = name.stream.as_str();
+                    may_in(client, &group_id, namespace, stream, PositionUse::Describe)
                 };
-                group_shard
+                coordinator
                     .with_state(|core| consumer(&group_id, core.view(&group_id).as_ref(), &may_see))
             }
             Err(failure) => no_consumers(group, RawError::of(&failure.into())),
@@ -197,13 +202,13 @@ pub(super) async fn list_groups(client: &Arc<Client>, ask: &KafkaList, caller: C
     };
     let mut found: BTreeMap<String, KafkaListing> = BTreeMap::new();
     for shard in 0..KAFKA_GROUP_SHARDS {
-        let group_shard = match coordinators::of_shard(client, ShardIndex(shard)).await {
-            Ok(group_shard) => group_shard,
+        let coordinator = match coordinators::of_shard(client, ShardIndex(shard)).await {
+            Ok(coordinator) => coordinator,
             // Skip the shards that other brokers lead. The client asks those brokers too.
             Err(failure) if failure.code() == Some(felix_wire::Code::NotLeader) => continue,
             Err(failure) => return caller.fail(failure),
         };
-        group_shard.with_state(|core| {
+        coordinator.with_state(|core| {
             for (group, protocol_type, view) in core.groups(&tenant) {
                 let kind = match view {
                     GroupView::Classic(_) => "classic",

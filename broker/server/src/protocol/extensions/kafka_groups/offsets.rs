@@ -38,12 +38,7 @@ async fn numbered(
 ) -> Result<(u64, u32), RawError> {
     let id = StreamId::new(&group_id.tenant, namespace.as_str(), stream.as_str());
     let id = id.map_err(|_| RawError::UnknownTopicOrPartition)?;
-    if !may_in(
-        client,
-        group_id,
-        (namespace.as_str(), stream.as_str()),
-        using,
-    ) {
+    if !may_in(client, group_id, namespace.as_str(), stream.as_str(), using) {
         return Err(RawError::TopicAuthorizationFailed);
     }
     let found = client.shared.find(&id).await;
@@ -105,10 +100,14 @@ async fn admit(client: &Client, group_id: &GroupId, ask: &KafkaCommit) -> (Offse
 
 pub(super) async fn commit_in_transaction(
     client: &Client,
-    (group_id, group_shard): Group,
+    group: Group,
     ask: TransactionOffsets,
     caller: Caller,
 ) {
+    let Group {
+        id: group_id,
+        coordinator,
+    } = group;
     let id = ProducerId(ask.producer);
     let epoch = ask.epoch;
     let number = ask.number.map(Into::into);
@@ -143,7 +142,7 @@ pub(super) async fn commit_in_transaction(
     if id > ProducerId::MAX {
         return done(Err(NotHeld::Append(AppendRefused::NoTransaction)));
     }
-    group_shard.commit_in_transaction((&group_id, &commit), (writer, ask.tag), done);
+    coordinator.commit_in_transaction(&group_id, &commit, writer, ask.tag, done);
 }
 
 fn not_stored(why: &NotHeld) -> RawError {
@@ -156,14 +155,13 @@ fn not_stored(why: &NotHeld) -> RawError {
     }
 }
 
-pub(super) async fn commit(
-    client: &Client,
-    (group_id, group_shard): Group,
-    ask: &KafkaCommit,
-    caller: Caller,
-) {
+pub(super) async fn commit(client: &Client, group: Group, ask: &KafkaCommit, caller: Caller) {
+    let Group {
+        id: group_id,
+        coordinator,
+    } = group;
     let (commit, errors) = admit(client, &group_id, ask).await;
-    group_shard.write(answer(caller), |core| {
+    coordinator.write(answer(caller), |core| {
         match core.commit(&group_id, &commit) {
             Ok(changes) => (changes, Reply::Commit(errors)),
             Err(why) => {
@@ -176,17 +174,16 @@ pub(super) async fn commit(
     });
 }
 
-pub(super) async fn fetch(
-    client: &Client,
-    (group_id, group_shard): Group,
-    ask: &KafkaOffsets,
-    caller: Caller,
-) {
+pub(super) async fn fetch(client: &Client, group: Group, ask: &KafkaOffsets, caller: Caller) {
+    let Group {
+        id: group_id,
+        coordinator,
+    } = group;
     let who = Who {
         member: ask.member.as_ref().map_or("", Text::as_str).into(),
         instance: None,
     };
-    if let Err(why) = group_shard.with_state(|core| core.may_ask(&group_id, &who, ask.epoch)) {
+    if let Err(why) = coordinator.with_state(|core| core.may_ask(&group_id, &who, ask.epoch)) {
         let error = not_committed(&why).number();
         let streams = List::default();
         caller.answer(Ok(WireReply::KafkaOffsets(KafkaCommitted {
@@ -211,7 +208,7 @@ pub(super) async fn fetch(
                     PositionUse::Describe,
                 )
                 .await;
-                streams.push(group_shard.with_state(|core| {
+                streams.push(coordinator.with_state(|core| {
                     committed(&of, found, core.positions(&group_id), &unstable(core))
                 }));
             }
@@ -219,13 +216,13 @@ pub(super) async fn fetch(
         }
         None => {
             let (held, unstable) =
-                group_shard.with_state(|core| (core.positions(&group_id).cloned(), unstable(core)));
+                coordinator.with_state(|core| (core.positions(&group_id).cloned(), unstable(core)));
             everything(client, &group_id, &held.unwrap_or_default(), &unstable)
         }
     };
     // A deposed coordinator would return stale offsets, so confirm its leadership with the replicas. Wait on a separate
     // task, so that other calls continue.
-    let log = group_shard.stream().and_then(|stream| stream.log());
+    let log = coordinator.stream().and_then(|stream| stream.log());
     let confirmed = log.map(|log| log.confirm());
     tokio::spawn(async move {
         let (error, streams) = if let Some(confirmed) = confirmed
@@ -307,8 +304,9 @@ fn everything(
     streams
         .filter_map(|record| {
             let shards = of.remove(&number(record))?;
-            let name = (record.namespace.as_str(), record.stream.as_str());
-            let allowed = may_in(client, group_id, name, PositionUse::Describe);
+            let namespace = record.namespace.as_str();
+            let stream = record.stream.as_str();
+            let allowed = may_in(client, group_id, namespace, stream, PositionUse::Describe);
             allowed.then(|| CommittedStream {
                 namespace: record.namespace.as_str().into(),
                 stream: record.stream.as_str().into(),
@@ -318,13 +316,12 @@ fn everything(
         .collect()
 }
 
-pub(super) async fn forget(
-    client: &Client,
-    (group_id, group_shard): Group,
-    ask: &KafkaForget,
-    caller: Caller,
-) {
-    let read = group_shard.with_state(|core| subscribed(core.view(&group_id).as_ref()));
+pub(super) async fn forget(client: &Client, group: Group, ask: &KafkaForget, caller: Caller) {
+    let Group {
+        id: group_id,
+        coordinator,
+    } = group;
+    let read = coordinator.with_state(|core| subscribed(core.view(&group_id).as_ref()));
     let mut errors = Vec::new();
     let mut partitions = Vec::new();
     for stream in ask.streams.iter() {
@@ -351,7 +348,7 @@ pub(super) async fn forget(
             }
         }
     }
-    group_shard.write(answer(caller), |core| {
+    coordinator.write(answer(caller), |core| {
         match core.forget_positions(&group_id, &partitions) {
             Ok(changes) => (changes, Reply::Forget(errors)),
             Err(why) => {
@@ -434,9 +431,12 @@ pub(super) async fn delete(client: &Arc<Client>, groups: &List<Text>, caller: Ca
         let found = coordinator(client, &group, Action::GroupManage).await;
         errors.push(match found {
             Err(failure) => RawError::of(&failure.into()).number(),
-            Ok((group_id, group_shard)) => {
+            Ok(Group {
+                id: group_id,
+                coordinator,
+            }) => {
                 let foreign = foreign(client, &group_id);
-                delete_group(&group_shard, &group_id, &foreign).await
+                delete_group(&coordinator, &group_id, &foreign).await
             }
         });
     }
@@ -492,8 +492,15 @@ fn foreign(client: &Client, group_id: &GroupId) -> HashSet<u64> {
     let streams = entry.namespaces.values().flat_map(|it| it.streams.values());
     streams
         .filter(|record| {
-            let name = (record.namespace.as_str(), record.stream.as_str());
-            !may_in(client, group_id, name, PositionUse::DeleteGroup)
+            let namespace = record.namespace.as_str();
+            let stream = record.stream.as_str();
+            !may_in(
+                client,
+                group_id,
+                namespace,
+                stream,
+                PositionUse::DeleteGroup,
+            )
         })
         .map(|record| number(record))
         .collect()

@@ -26,13 +26,17 @@ const INVALID_PATTERN: i16 = 128;
 /// The reply for a pattern that is invalid or matches too many streams.
 pub(super) fn resolve(
     topics: &Topics,
-    (group_id, group_shard): &Group,
+    group: &Group,
     ask: &ConsumerHeartbeat,
     new: Option<&str>,
 ) -> Result<Option<(Pattern, u64)>, ConsumerHeld> {
+    let Group {
+        id: group_id,
+        coordinator,
+    } = group;
     let version = topics.version();
     let stale = || {
-        group_shard.with_state(|core| {
+        coordinator.with_state(|core| {
             let (_, GroupView::Consumer(group)) = core.view(group_id)? else {
                 return None;
             };

@@ -59,7 +59,7 @@ pub(super) async fn in_transaction(
         batch: ask.batch,
     };
     match writer {
-        Ok(writer) => append(client, names, (raw, Some(Box::new(writer))), caller).await,
+        Ok(writer) => append(client, names, raw, Some(Box::new(writer)), caller).await,
         Err(failure) => caller.answer(
             encode(publish::failed(client, failure), Times::NONE).map(Reply::TransactionAppend),
         ),
@@ -69,7 +69,8 @@ pub(super) async fn in_transaction(
 pub(super) async fn append(
     client: &Arc<Client>,
     names: &Names,
-    (ask, writer): (RawAppend, Option<Box<Writer>>),
+    ask: RawAppend,
+    writer: Option<Box<Writer>>,
     caller: Caller,
 ) {
     let wrap = match writer {
@@ -105,7 +106,8 @@ pub(super) async fn append(
                     handle,
                     shard,
                 },
-                (batch, ack),
+                batch,
+                ack,
                 started,
                 reply,
             )

@@ -47,7 +47,7 @@ pub(crate) async fn turn(state: &StreamState, Turn { names, requests }: Turn<Raw
 async fn log_call(state: &StreamState, names: &Names, call: LogCall, caller: Caller) {
     let client = &state.client;
     match call {
-        LogCall::RawAppend(ask) => append::append(client, names, (ask, None), caller).await,
+        LogCall::RawAppend(ask) => append::append(client, names, ask, None, caller).await,
         LogCall::TransactionAppend(ask) => {
             Box::pin(append::in_transaction(client, names, ask, caller)).await;
         }

@@ -113,7 +113,8 @@ fn admit_add(
     let offsets = group.transpose()?.map(|group| {
         Participant::new(
             ParticipantKind::Offsets,
-            ("", ""),
+            "",
+            "",
             Incarnation(1),
             shard_of(&group),
         )
@@ -137,7 +138,7 @@ async fn stream(client: &Client, of: &ShardsOf) -> Result<(Participant, u32), (R
     }
     let kind = ParticipantKind::Stream;
     let shard = ShardIndex::ZERO;
-    let participant = Participant::new(kind, (namespace, name), spec.incarnation, shard);
+    let participant = Participant::new(kind, namespace, name, spec.incarnation, shard);
     Ok((participant, spec.shards))
 }
 
