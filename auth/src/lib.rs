@@ -10,6 +10,8 @@
 //! Begin with [`verify()`], which turns a token into a [`Principal`]; then read [`Permission`] for the grammar and
 //! [`Permissions`] for how a check is answered without allocating.
 
+#![warn(missing_docs)]
+
 mod action;
 mod certificate;
 mod digest;

@@ -63,7 +63,6 @@ pub enum StartRefused {
     /// The address cannot be bound.
     #[error("cannot listen on {address}: {source}")]
     Listen {
-        /// The address.
         address: SocketAddr,
         /// The operating system's error.
         source: std::io::Error,

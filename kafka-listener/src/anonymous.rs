@@ -16,7 +16,6 @@ use crate::who::{Logins, Tokens, Who};
 /// embeds the listener can set it.
 #[derive(Debug)]
 pub struct Anonymous {
-    /// The tenant.
     pub tenant: String,
     /// The token for brokers. The embedding process replaces it before it expires.
     pub token: Held,

@@ -119,7 +119,6 @@ pub enum StartRefused {
     /// A socket cannot be bound.
     #[error("cannot listen on {address}: {source}")]
     Listen {
-        /// The address.
         address: SocketAddr,
         /// The operating system's error.
         source: std::io::Error,

@@ -30,7 +30,6 @@ pub(crate) struct Topic {
     pub(crate) number: u64,
     /// The stream's key in the cluster's shard assignments.
     pub(crate) resource: ResourceId,
-    /// The stream.
     pub(crate) stream: Arc<StreamRecord>,
 }
 

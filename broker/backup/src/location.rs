@@ -76,7 +76,6 @@ impl Options {
 /// A backup that [`list`] found.
 #[derive(Debug)]
 pub struct Listed {
-    /// Its location.
     pub location: String,
     /// Its description, or why it has none: it is unfinished, or its manifest cannot be read.
     pub summary: Result<Summary, String>,

@@ -58,7 +58,6 @@ pub enum Effect {
     },
     /// Confirm a subscription.
     Subscribed {
-        /// The reader.
         reader: ReaderId,
         /// The first offset that will be delivered.
         start: Offset,
@@ -68,14 +67,12 @@ pub enum Effect {
     },
     /// Refuse a subscription. The shard forgets the reader.
     SubscribeRefused {
-        /// The reader.
         reader: ReaderId,
         /// The reason.
         why: SubscribeRefused,
     },
     /// Answer a `Pull`.
     Deliver {
-        /// The reader.
         reader: ReaderId,
         /// The first offset to deliver. The driver must skip any earlier records in the first
         /// batch.
@@ -101,7 +98,6 @@ pub enum Effect {
     },
     /// End a subscription. The shard forgets the reader.
     ReaderEnded {
-        /// The reader.
         reader: ReaderId,
         /// The reason, and the offset to resume from.
         why: ReaderEnd,

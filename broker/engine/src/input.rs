@@ -36,7 +36,6 @@ pub enum AckWhen {
 /// The producer and sequence number of an idempotent batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Produced {
-    /// The producer.
     pub producer: ProducerId,
     /// Starts at 0 and rises by one with each batch for this shard.
     pub sequence: u64,
@@ -139,7 +138,6 @@ pub enum Input {
     /// The reader is ready for more. Answered by one `Deliver` (now, after a page is read, or with the next commit) or
     /// by `ReaderEnded`. A second `Pull` before the answer only updates `max_bytes`.
     Pull {
-        /// The reader.
         reader: ReaderId,
         /// The delivery's size limit, measured by [`Batch::bytes_len`]. The first batch is delivered even if it is
         /// larger.
@@ -156,10 +154,7 @@ pub enum Input {
         page: Page,
     },
     /// Remove a reader. It gets no further effects.
-    Unsubscribe {
-        /// The reader.
-        reader: ReaderId,
-    },
+    Unsubscribe { reader: ReaderId },
     /// Retention removed everything below `start`. An in-memory stream ignores this, because only the size of its ring
     /// buffer limits what it keeps.
     Trimmed {

@@ -20,7 +20,6 @@ pub(crate) const REMEMBERED_BATCHES: usize = 5;
 /// The producer and sequence numbers in a Kafka batch's header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KafkaProduced {
-    /// The producer.
     pub producer: ProducerId,
     /// The producer's epoch; never negative.
     pub epoch: i16,

@@ -16,7 +16,6 @@ pub const WAIT_MS: u64 = 2_500;
 /// A broker's catalogue revision, and when this broker learned of it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Announcement {
-    /// The revision.
     pub revision: u64,
     /// When this broker learned of the revision, by its own clock.
     pub at: TimeMs,

@@ -82,7 +82,6 @@ impl Default for Limits {
 pub struct ShardOptions {
     /// The kind of storage, and its settings.
     pub storage: Storage,
-    /// The shard's limits.
     pub limits: Limits,
     /// The leader's generation, which is written into every new batch.
     pub generation: Generation,

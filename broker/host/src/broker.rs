@@ -21,7 +21,6 @@ pub enum BrokerFailed {
 pub struct Broker {
     /// The Kafka listener.
     pub kafka: felix_kafka::Running,
-    /// The broker.
     pub broker: felix_broker::Running,
 }
 

@@ -45,9 +45,7 @@ const FILE_SYSTEM_OWN: &str = "lost+found";
 pub struct Identity {
     /// Version of the layout; see [`FORMAT_VERSION`].
     pub format: u32,
-    /// The cluster.
     pub cluster: ClusterId,
-    /// The node.
     pub node: NodeId,
 }
 
@@ -96,7 +94,6 @@ pub enum DataDirRefused {
     /// The directory's identity file cannot be parsed.
     #[error("cannot parse {}: {why}", file.display())]
     Unreadable {
-        /// The file.
         file: PathBuf,
         /// The parse error.
         why: String,
@@ -125,11 +122,9 @@ pub type CachePlace = CacheLocation;
 /// A log found in a data directory.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LogLocation {
-    /// The stream.
     pub stream: StreamId,
     /// The stream's incarnation.
     pub incarnation: Incarnation,
-    /// The shard.
     pub shard: ShardIndex,
     /// The log's directory.
     pub dir: PathBuf,
@@ -138,11 +133,8 @@ pub struct LogLocation {
 /// The log of a cache's shard, found in a data directory.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct CacheLocation {
-    /// The cache.
     pub cache: CacheId,
-    /// The cache's incarnation.
     pub incarnation: Incarnation,
-    /// The shard.
     pub shard: ShardIndex,
     /// The log's directory.
     pub dir: PathBuf,

@@ -121,7 +121,6 @@ pub type Place = DamageLocation;
 /// The byte of a segment at which damage begins.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct DamageLocation {
-    /// The file.
     pub file: String,
     /// The segment's first offset, to pass to `repair`.
     pub segment: Offset,

@@ -78,7 +78,6 @@ pub enum ReadRefused {
 /// The first record at or after a given time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TimePoint {
-    /// Its offset.
     pub offset: Offset,
     /// The record's time in Unix ms, which is at or after the requested time.
     pub timestamp_ms: i64,
@@ -89,7 +88,6 @@ pub struct TimePoint {
 pub struct Scrubbed {
     /// Batches that passed.
     pub batches: u64,
-    /// Their bytes.
     pub bytes: u64,
 }
 

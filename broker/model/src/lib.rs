@@ -8,6 +8,8 @@
 //! Begin with [`batch`], which describes the record batch; then [`native`], which turns payload lists into
 //! batches and back. [`limits`] holds every bound with its reason.
 
+#![warn(missing_docs)]
+
 pub mod batch;
 pub mod forms;
 mod group_settings;

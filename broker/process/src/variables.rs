@@ -32,7 +32,6 @@ const OF_CLIENTS: &[&str] = &[
 /// A variable that is set and ignored.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Unknown {
-    /// Its name.
     pub name: String,
     /// The known variable that was probably meant.
     pub nearest: Option<String>,

@@ -21,7 +21,6 @@ pub enum Compared {
     Equal(usize),
     /// The replicas of a log differ. This is not reported again for the log until the difference is resolved.
     Diverged {
-        /// The log.
         log: LogId,
         /// The first batch that differs, or the start of the page that is damaged.
         offset: Offset,

@@ -7,6 +7,8 @@
 //! Start with [`frame`], then [`message`] for JSON requests and [`publish`] for the fast path. [`negotiate`] decides
 //! what each client may be sent, and [`session`] combines these into the broker's view of one stream.
 
+#![warn(missing_docs)]
+
 pub mod ack;
 mod cursor;
 pub mod error;

@@ -28,7 +28,6 @@ pub enum Rule {
 /// Identifies one assignment of a partition. The tracker ignores calls with the ticket of an earlier assignment.
 #[derive(Clone)]
 pub struct Ticket {
-    /// The partition.
     pub partition: Partition,
     epoch: u64,
 }
@@ -45,7 +44,6 @@ pub struct Commit {
 
 /// The progress of an assigned partition.
 pub struct Progress {
-    /// The partition.
     pub partition: Partition,
     /// The offset after the last record read.
     pub position: Option<u64>,

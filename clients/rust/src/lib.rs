@@ -13,6 +13,8 @@
 #![doc = include_str!("../examples/quickstart.rs")]
 //! ```
 
+#![warn(missing_docs)]
+
 mod account;
 mod address;
 mod backoff;

@@ -10,6 +10,8 @@
 //!
 //! Begin with [`Api::new`], then [`Follower::start`].
 
+#![warn(missing_docs)]
+
 mod addresses;
 mod api;
 mod bootstrap;

@@ -101,9 +101,7 @@ pub struct ShardEnd {
     pub backup: BackupId,
     /// The stream or cache.
     pub resource: ResourceId,
-    /// Its incarnation.
     pub incarnation: Incarnation,
-    /// The shard.
     pub shard: ShardIndex,
     /// The generation of its leader.
     pub generation: Generation,
@@ -151,7 +149,6 @@ pub fn confirmed(noted: Vec<ShardEnd>, later: &[ShardEnd]) -> Ends {
 pub struct ShardWanted {
     /// The stream or cache.
     pub resource: ResourceId,
-    /// The shard.
     pub shard: ShardIndex,
     /// The end of the log that the backup recorded earlier. If `None`, the shard is copied up to its current end.
     pub until: Option<ShardEnd>,
@@ -161,9 +158,7 @@ pub struct ShardWanted {
 #[derive(Clone, Copy, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct StepWanted {
-    /// The backup.
     pub backup: BackupId,
-    /// The step.
     pub step: Step,
 }
 

@@ -98,7 +98,6 @@ impl Sequences {
 /// One tenant and all it owns.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TenantEntry {
-    /// The display name.
     pub display_name: String,
     /// The revision at which the tenant was created. It distinguishes the tenant from an earlier one of the same name.
     /// It is 0 if the catalogue was read from an older release's snapshot.
@@ -114,7 +113,6 @@ pub struct TenantEntry {
     pub policies: Arc<SharedSet<Policy>>,
     /// Its role assignments, shared like the rules.
     pub groupings: Arc<SharedSet<Grouping>>,
-    /// Its namespaces.
     pub namespaces: SharedMap<Namespace, Arc<NamespaceEntry>>,
     /// The identity providers it trusts, by their `iss`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -128,10 +126,8 @@ pub struct TenantEntry {
     /// Its sessions. Not sent to nodes.
     #[serde(default, skip_serializing_if = "Sessions::is_empty")]
     pub sessions: Sessions,
-    /// Its revocations.
     #[serde(default, skip_serializing_if = "Revocations::is_empty")]
     pub revocations: Revocations,
-    /// Its quotas.
     #[serde(default, skip_serializing_if = "Quotas::is_empty")]
     pub quotas: Quotas,
     /// The head of its audit chain. Not sent to nodes.
@@ -142,9 +138,7 @@ pub struct TenantEntry {
 /// One namespace and all that is in it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NamespaceEntry {
-    /// The display name.
     pub display_name: String,
-    /// Its streams.
     pub streams: SharedMap<StreamName, Arc<StreamRecord>>,
     /// Its caches. A cache and a stream may have the same name.
     pub caches: SharedMap<CacheName, Arc<CacheRecord>>,

@@ -39,7 +39,6 @@ pub struct Certificates {
 pub struct CertificateAuthority {
     /// The id under which the hosts store the authority's key. It is empty for a cluster's first authority.
     pub id: String,
-    /// Its certificate.
     pub pem: String,
 }
 

@@ -20,7 +20,6 @@ pub enum Invalid {
     /// A number lies outside its range.
     #[error("`{field}` is {found}; it must be from {from} to {to}")]
     OutOfRange {
-        /// The field.
         field: &'static str,
         /// The value given.
         found: u64,
@@ -31,20 +30,13 @@ pub enum Invalid {
     },
     /// A limit is zero, which would allow nothing.
     #[error("`{field}` is 0, which would allow nothing; use null to leave it unset")]
-    ZeroBound {
-        /// The field.
-        field: &'static str,
-    },
+    ZeroBound { field: &'static str },
     /// A required string is empty.
     #[error("`{field}` is empty")]
-    Empty {
-        /// The field.
-        field: &'static str,
-    },
+    Empty { field: &'static str },
     /// A string is too long.
     #[error("`{field}` has {found} bytes; at most {limit} are allowed")]
     TooLong {
-        /// The field.
         field: &'static str,
         /// Its length in bytes.
         found: usize,
@@ -53,28 +45,16 @@ pub enum Invalid {
     },
     /// A string contains control characters, which could affect a terminal.
     #[error("`{field}` holds a control character")]
-    ControlCharacter {
-        /// The field.
-        field: &'static str,
-    },
+    ControlCharacter { field: &'static str },
     /// A batch contains the same name twice.
     #[error("`{name}` is named twice in this batch")]
-    NamedTwice {
-        /// The name.
-        name: String,
-    },
+    NamedTwice { name: String },
     /// A hash is not a SHA-256 in lower-case hex. The error does not show the value.
     #[error("`{field}` must be 64 lower-case hexadecimal digits")]
-    NoDigest {
-        /// The field.
-        field: &'static str,
-    },
+    NoDigest { field: &'static str },
     /// An id contains characters that Felix never uses in ids.
     #[error("`{field}` must be letters and digits")]
-    NoId {
-        /// The field.
-        field: &'static str,
-    },
+    NoId { field: &'static str },
     /// A name is invalid.
     #[error(transparent)]
     Name(felix_model::BadName),
@@ -93,10 +73,7 @@ pub enum Invalid {
     },
     /// An address has no usable host and port.
     #[error("`{field}` must be a host and port that others can connect to, such as broker-1:5000")]
-    NoAddress {
-        /// The field.
-        field: &'static str,
-    },
+    NoAddress { field: &'static str },
 }
 
 pub(crate) fn stream(spec: &StreamSpec) -> Result<(), Invalid> {

@@ -24,7 +24,6 @@ pub enum Command {
     DeleteTenant(TenantId),
     /// Give a tenant its first key and administrators, creating the tenant if needed.
     InitializeTenant {
-        /// The tenant.
         tenant: TenantRecord,
         /// Its first key.
         key: VerifyingKey,
@@ -41,9 +40,7 @@ pub enum Command {
     DeleteNamespace(TenantId, Namespace),
     /// Create streams and caches atomically.
     CreateResources {
-        /// The tenant.
         tenant_id: TenantId,
-        /// The namespace.
         namespace: Namespace,
         /// The streams to create.
         streams: Vec<StreamSpec>,
@@ -62,18 +59,14 @@ pub enum Command {
     SetTemplate(TemplateRecord),
     /// Remove a template. Its rooms stay.
     RemoveTemplate {
-        /// The tenant.
         tenant_id: TenantId,
-        /// The namespace.
         namespace: Namespace,
         /// The name.
         template: String,
     },
     /// Create a room's missing streams and caches.
     OpenRoom {
-        /// The tenant.
         tenant_id: TenantId,
-        /// The namespace.
         namespace: Namespace,
         /// The template's name.
         template: String,
@@ -104,7 +97,6 @@ pub enum Command {
     AddIssuer(TenantId, IssuerRecord),
     /// Stop trusting an identity provider.
     RemoveIssuer {
-        /// The tenant.
         tenant_id: TenantId,
         /// The provider.
         issuer: String,
@@ -115,27 +107,20 @@ pub enum Command {
     RecordPrincipal(TenantId, PrincipalRecord),
     /// Create a service account without keys.
     CreateServiceAccount {
-        /// The tenant.
         tenant_id: TenantId,
-        /// The name.
         name: String,
-        /// The display name.
         display_name: String,
     },
     /// Delete a service account with its rules and role assignments.
     DeleteServiceAccount {
-        /// The tenant.
         tenant_id: TenantId,
-        /// The name.
         name: String,
         /// The current time.
         now_ms: TimeMs,
     },
     /// Disable or enable a service account.
     DisableServiceAccount {
-        /// The tenant.
         tenant_id: TenantId,
-        /// The name.
         name: String,
         /// Whether the account is disabled.
         disabled: bool,
@@ -144,7 +129,6 @@ pub enum Command {
     },
     /// Add a key to a service account.
     AddServiceKey {
-        /// The tenant.
         tenant_id: TenantId,
         /// The account.
         name: String,
@@ -153,22 +137,18 @@ pub enum Command {
     },
     /// Remove a key from a service account.
     RemoveServiceKey {
-        /// The tenant.
         tenant_id: TenantId,
         /// The account.
         name: String,
-        /// The key.
         key_id: String,
         /// The current time.
         now_ms: TimeMs,
     },
     /// Set or remove a SCRAM credential. Setting one also creates its service account if needed.
     SetScram {
-        /// The tenant.
         tenant_id: TenantId,
         /// The account.
         name: String,
-        /// The mechanism.
         mechanism: String,
         /// The new credential, or `None` to remove it.
         credential: Option<crate::identity::ScramCredential>,
@@ -177,7 +157,6 @@ pub enum Command {
     },
     /// Use up the nonce of a SCRAM login whose proof is correct.
     UseScramNonce {
-        /// The tenant.
         tenant_id: TenantId,
         /// The account.
         name: String,
@@ -190,7 +169,6 @@ pub enum Command {
     },
     /// Open a session. Its `created_at_ms` serves as the current time.
     OpenSession {
-        /// The tenant.
         tenant_id: TenantId,
         /// The session, whose id must be new.
         session: SessionRecord,
@@ -200,9 +178,7 @@ pub enum Command {
     /// Refresh a session, unless another request has refreshed it first. The new refresh token has the same lifetime as
     /// the old one.
     RefreshSession {
-        /// The tenant.
         tenant_id: TenantId,
-        /// The session.
         session_id: String,
         /// The generation that the caller expects the session to have.
         expected_generation: u64,
@@ -215,9 +191,7 @@ pub enum Command {
     },
     /// End a session.
     EndSession {
-        /// The tenant.
         tenant_id: TenantId,
-        /// The session.
         session_id: String,
         /// A human-readable reason.
         reason: String,
@@ -228,14 +202,12 @@ pub enum Command {
     ExpireSessions {
         /// The sessions to consider, or none for all.
         only: Vec<String>,
-        /// The tenant.
         tenant_id: TenantId,
         /// The current time.
         now_ms: TimeMs,
     },
     /// Revoke tokens explicitly.
     Revoke {
-        /// The tenant.
         tenant_id: TenantId,
         /// The kind of revocation.
         kind: RevokedKind,
@@ -250,7 +222,6 @@ pub enum Command {
     },
     /// Create or replace the quota of a scope.
     SetQuota {
-        /// The tenant.
         tenant_id: TenantId,
         /// The quota's scope.
         scope: QuotaScope,
@@ -259,14 +230,12 @@ pub enum Command {
     },
     /// Set the tenant-wide quota, unless that would loosen it.
     TightenQuota {
-        /// The tenant.
         tenant_id: TenantId,
         /// The quota's limits.
         limits: QuotaLimits,
     },
     /// Remove a quota.
     RemoveQuota {
-        /// The tenant.
         tenant_id: TenantId,
         /// The quota's scope.
         scope: QuotaScope,

@@ -94,7 +94,6 @@ pub enum Conflict {
     /// Another request has refreshed the session, so the refresh token was already used.
     #[error("session `{session_id}` is at generation {found}, not at {expected}")]
     SessionMovedOn {
-        /// The id.
         session_id: String,
         /// The generation that the caller expected.
         expected: u64,
@@ -106,15 +105,11 @@ pub enum Conflict {
     IdTaken {
         /// The kind of object.
         kind: Kind,
-        /// The id.
         id: String,
     },
     /// The service account is disabled.
     #[error("service account `{name}` is disabled")]
-    AccountDisabled {
-        /// The name.
-        name: String,
-    },
+    AccountDisabled { name: String },
     /// The template's prefix cannot change, because rooms with that prefix exist.
     #[error("template `{template}` has {rooms} rooms, so its prefix cannot change")]
     RoomsExist {

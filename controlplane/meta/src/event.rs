@@ -31,18 +31,11 @@ use crate::template::TemplateRecord;
 #[serde(tag = "type", rename_all = "snake_case")]
 pub enum Event {
     /// A tenant was created, without keys.
-    TenantCreated {
-        /// The tenant.
-        tenant: TenantRecord,
-    },
+    TenantCreated { tenant: TenantRecord },
     /// A tenant was deleted with everything it owned.
-    TenantDeleted {
-        /// The tenant.
-        tenant_id: TenantId,
-    },
+    TenantDeleted { tenant_id: TenantId },
     /// A tenant got its first key and administrators. This also creates the tenant if it did not exist.
     TenantInitialized {
-        /// The tenant.
         tenant: TenantRecord,
         /// Its first key.
         key: VerifyingKey,
@@ -55,15 +48,10 @@ pub enum Event {
         issuers: Vec<IssuerRecord>,
     },
     /// A namespace was created.
-    NamespaceCreated {
-        /// The namespace.
-        namespace: NamespaceRecord,
-    },
+    NamespaceCreated { namespace: NamespaceRecord },
     /// A namespace was deleted with everything in it.
     NamespaceDeleted {
-        /// The tenant.
         tenant_id: TenantId,
-        /// The namespace.
         namespace: Namespace,
     },
     /// Streams and caches were created in one namespace.
@@ -86,11 +74,8 @@ pub enum Event {
     },
     /// A stream was deleted with its records.
     StreamDeleted {
-        /// The tenant.
         tenant_id: TenantId,
-        /// The namespace.
         namespace: Namespace,
-        /// The stream.
         stream: StreamName,
         /// The deleted incarnation. Data of other incarnations is not affected.
         incarnation: Incarnation,
@@ -105,34 +90,24 @@ pub enum Event {
     },
     /// A cache was deleted with its entries.
     CacheDeleted {
-        /// The tenant.
         tenant_id: TenantId,
-        /// The namespace.
         namespace: Namespace,
-        /// The cache.
         cache: CacheName,
         /// The deleted incarnation.
         incarnation: Incarnation,
     },
     /// A template was created or replaced.
-    TemplateSet {
-        /// The template.
-        template: TemplateRecord,
-    },
+    TemplateSet { template: TemplateRecord },
     /// A template was removed. Its rooms stay.
     TemplateRemoved {
-        /// The tenant.
         tenant_id: TenantId,
-        /// The namespace.
         namespace: Namespace,
         /// The name.
         template: String,
     },
     /// A room's missing streams and caches were created.
     RoomOpened {
-        /// The tenant.
         tenant_id: TenantId,
-        /// The namespace.
         namespace: Namespace,
         /// The template's name.
         template: String,
@@ -148,35 +123,29 @@ pub enum Event {
     },
     /// A key was added that verifies tokens but does not sign them yet.
     KeyStaged {
-        /// The tenant.
         tenant_id: TenantId,
-        /// The key.
         key: VerifyingKey,
     },
     /// A key became the one that signs new tokens.
     KeyActivated {
-        /// The tenant.
         tenant_id: TenantId,
         /// The id.
         kid: String,
     },
     /// A key no longer verifies tokens.
     KeyRetired {
-        /// The tenant.
         tenant_id: TenantId,
         /// The id.
         kid: String,
     },
     /// A rule was added.
     PolicyAdded {
-        /// The tenant.
         tenant_id: TenantId,
         /// The rule.
         policy: Policy,
     },
     /// A rule was removed.
     PolicyRemoved {
-        /// The tenant.
         tenant_id: TenantId,
         /// The rule.
         policy: Policy,
@@ -186,14 +155,12 @@ pub enum Event {
     },
     /// A role was assigned.
     GroupingAdded {
-        /// The tenant.
         tenant_id: TenantId,
         /// The role and its holder.
         grouping: Grouping,
     },
     /// A role assignment was removed.
     GroupingRemoved {
-        /// The tenant.
         tenant_id: TenantId,
         /// The role and its former holder.
         grouping: Grouping,
@@ -203,21 +170,18 @@ pub enum Event {
     },
     /// One new key replaced all others.
     KeyReplaced {
-        /// The tenant.
         tenant_id: TenantId,
         /// The only key from now on.
         key: VerifyingKey,
     },
     /// An identity provider was added, or its settings changed.
     IssuerSet {
-        /// The tenant.
         tenant_id: TenantId,
         /// The provider.
         issuer: IssuerRecord,
     },
     /// An identity provider was removed, which ends the sessions that it authenticated.
     IssuerRemoved {
-        /// The tenant.
         tenant_id: TenantId,
         /// The provider.
         issuer: String,
@@ -226,21 +190,16 @@ pub enum Event {
     },
     /// A principal signed in for the first time.
     PrincipalRecorded {
-        /// The tenant.
         tenant_id: TenantId,
-        /// The principal.
         principal: PrincipalRecord,
     },
     /// A service account was created.
     ServiceAccountCreated {
-        /// The tenant.
         tenant_id: TenantId,
-        /// The account.
         account: ServiceAccountRecord,
     },
     /// A service account was deleted with its keys, sessions, rules and role assignments.
     ServiceAccountDeleted {
-        /// The tenant.
         tenant_id: TenantId,
         /// The account.
         name: String,
@@ -249,7 +208,6 @@ pub enum Event {
     },
     /// A service account was disabled or enabled. Disabling it ends its sessions.
     ServiceAccountDisabled {
-        /// The tenant.
         tenant_id: TenantId,
         /// The account.
         name: String,
@@ -261,7 +219,6 @@ pub enum Event {
     },
     /// A key was added to a service account.
     ServiceKeyAdded {
-        /// The tenant.
         tenant_id: TenantId,
         /// The account.
         name: String,
@@ -270,22 +227,18 @@ pub enum Event {
     },
     /// A key was removed from a service account, which ends the account's sessions.
     ServiceKeyRemoved {
-        /// The tenant.
         tenant_id: TenantId,
         /// The account.
         name: String,
-        /// The key.
         key_id: String,
         /// The revocations that this change causes.
         revocations: Vec<RevocationRecord>,
     },
     /// A SCRAM credential was set or removed. Setting one also creates its service account if needed.
     ScramChanged {
-        /// The tenant.
         tenant_id: TenantId,
         /// The account.
         name: String,
-        /// The mechanism.
         mechanism: String,
         /// The new credential, or `None` if it was removed.
         credential: Option<crate::identity::ScramCredential>,
@@ -294,7 +247,6 @@ pub enum Event {
     },
     /// A service account logged in with SCRAM, which uses up a nonce.
     ScramLoggedIn {
-        /// The tenant.
         tenant_id: TenantId,
         /// The account.
         name: String,
@@ -307,9 +259,7 @@ pub enum Event {
     },
     /// A principal signed in.
     SessionOpened {
-        /// The tenant.
         tenant_id: TenantId,
-        /// The session.
         session: SessionRecord,
         /// The principal, if this is its first sign-in.
         #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -323,9 +273,7 @@ pub enum Event {
     },
     /// A session got a new refresh token.
     SessionRefreshed {
-        /// The tenant.
         tenant_id: TenantId,
-        /// The session.
         session_id: String,
         /// How many times the session has been refreshed.
         generation: u64,
@@ -338,9 +286,7 @@ pub enum Event {
     },
     /// A session was ended.
     SessionEnded {
-        /// The tenant.
         tenant_id: TenantId,
-        /// The session.
         session_id: String,
         /// A human-readable reason.
         reason: String,
@@ -349,7 +295,6 @@ pub enum Event {
     },
     /// Expired sessions were removed.
     SessionsExpired {
-        /// The tenant.
         tenant_id: TenantId,
         /// Sessions that expired at or before this time are removed.
         before_ms: TimeMs,
@@ -359,7 +304,6 @@ pub enum Event {
     },
     /// Tokens were revoked explicitly. This also ends the matching sessions.
     Revoked {
-        /// The tenant.
         tenant_id: TenantId,
         /// The requested revocation.
         revocation: RevocationRecord,
@@ -371,7 +315,6 @@ pub enum Event {
     },
     /// A quota was set.
     QuotaSet {
-        /// The tenant.
         tenant_id: TenantId,
         /// The quota's scope.
         scope: QuotaScope,
@@ -380,7 +323,6 @@ pub enum Event {
     },
     /// A quota was removed.
     QuotaRemoved {
-        /// The tenant.
         tenant_id: TenantId,
         /// The quota's scope.
         scope: QuotaScope,
@@ -404,7 +346,6 @@ pub enum Event {
     },
     /// A broker joined or came back. If a broker of the same name has a different disk, that broker is replaced.
     BrokerRegistered {
-        /// The broker.
         broker: BrokerRecord,
         /// Whether it forms the cluster and gets every stream and cache created so far.
         founder: bool,
@@ -430,7 +371,6 @@ pub enum Event {
     PromotedWithLoss {
         /// The stream or cache.
         resource: ResourceId,
-        /// The shard.
         shard: ShardIndex,
         /// The brokers whose replicas no longer count.
         lost: Vec<NodeId>,
@@ -486,7 +426,6 @@ pub enum Event {
     },
     /// A deleted stream has no objects left in the history store.
     HistoryEmptied {
-        /// The stream.
         stream: StreamId,
         /// The deleted incarnation.
         incarnation: Incarnation,

@@ -269,7 +269,6 @@ impl std::fmt::Debug for TokenAnswer {
 pub struct CatalogueSnapshot {
     /// The format version, numbered like that of an entry.
     pub version: u16,
-    /// The catalogue.
     pub catalogue: Catalogue,
 }
 

@@ -107,7 +107,6 @@ impl TemplateRecord {
 /// A template and the rooms opened from it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TemplateEntry {
-    /// The template.
     pub record: TemplateRecord,
     /// The scopes of its rooms. A room is listed while any of its streams or caches exists.
     #[serde(default, skip_serializing_if = "SharedSet::is_empty")]

@@ -19,7 +19,6 @@ pub enum TlsRefused {
     /// A file is missing, unreadable or invalid.
     #[error("{}: {detail}", file.display())]
     File {
-        /// The file.
         file: PathBuf,
         /// The error.
         detail: String,

@@ -24,7 +24,6 @@ use crate::liveness::{self, Heartbeats};
 /// The tasks of one instance that watch brokers and assign shards.
 #[derive(Debug)]
 pub struct Supervisor<'a, I> {
-    /// The instance.
     pub instance: &'a I,
     /// The heartbeats and reports that have reached it.
     pub heartbeats: &'a Heartbeats,

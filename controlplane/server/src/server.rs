@@ -65,7 +65,6 @@ pub enum RunFailed {
     /// An address cannot be bound.
     #[error("cannot listen on {address} for {what}: {detail}")]
     Listen {
-        /// The address.
         address: SocketAddr,
         /// The listener's purpose.
         what: &'static str,
@@ -83,7 +82,6 @@ impl From<RaftRefused> for RunFailed {
 /// The addresses that a control plane has bound, with their actual ports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Addresses {
-    /// The API.
     pub api: SocketAddr,
     /// Probes and metrics.
     pub metrics: SocketAddr,

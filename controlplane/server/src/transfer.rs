@@ -46,7 +46,6 @@ pub enum TransferFailed {
     /// A file cannot be read or written.
     #[error("{file}: {detail}")]
     File {
-        /// The file.
         file: String,
         /// The error.
         detail: String,

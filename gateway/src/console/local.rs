@@ -29,7 +29,6 @@ use crate::identity::Secret;
 /// The user that a local console acts as.
 #[derive(Debug)]
 pub struct LocalUser {
-    /// The user's tenant.
     pub tenant: String,
     /// The namespace that the console shows when it opens.
     pub namespace: String,

@@ -55,7 +55,6 @@ pub(crate) struct Head {
     pub(crate) api: Api,
     pub(crate) version: i16,
     pub(crate) correlation: i32,
-    /// The client's `client.id`.
     pub(crate) client_id: Bytes,
 }
 

@@ -20,7 +20,6 @@ use crate::transactions::{Rejection, RejectionKind, Ruling};
 pub struct TransactionWrite {
     /// The entry's or counter's key.
     pub key: Bytes,
-    /// The change.
     pub change: Change,
     /// A condition on the entry as it was before the transaction.
     pub condition: Option<Condition>,

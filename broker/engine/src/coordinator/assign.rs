@@ -7,7 +7,6 @@ use std::collections::{BTreeMap, BTreeSet};
 pub struct Partition {
     /// The stream's number, [`felix_model::Incarnation::number`].
     pub number: u64,
-    /// The shard.
     pub shard: u32,
 }
 

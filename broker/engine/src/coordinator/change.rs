@@ -45,25 +45,20 @@ pub struct GroupRecord {
 pub enum Change {
     /// Writes or deletes the group's own record. Its positions are deleted one by one.
     Group {
-        /// The group.
         group_id: GroupId,
         /// The new record, or `None` to delete it.
         kept: Option<GroupRecord>,
     },
     /// Writes or deletes a committed offset.
     Position {
-        /// The group.
         group_id: GroupId,
-        /// The partition.
         partition: Partition,
         /// The new position, or `None` to delete it.
         position: Option<Position>,
     },
     /// Writes or deletes a member of a KIP-848 or native group.
     Member {
-        /// The group.
         group_id: GroupId,
-        /// The member.
         member: MemberId,
         /// The new record, or `None` if the member has left.
         kept: Option<MemberRecord>,

@@ -30,9 +30,7 @@ pub struct Position {
 /// Identifies a group by tenant and name.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct GroupId {
-    /// The tenant.
     pub tenant: String,
-    /// The group.
     pub group: String,
 }
 
@@ -99,7 +97,6 @@ pub enum GroupEffect {
     Answer {
         /// The call.
         ticket: Ticket,
-        /// The answer.
         answer: GroupAnswer,
     },
     /// Append the changes to the log. Once they are committed, apply them and then answer the calls in `then`. This

@@ -128,7 +128,6 @@ pub enum Input {
     },
     /// Answers [`Effect::Read`]. Records beyond the read's size limit are left out.
     Read {
-        /// The read.
         read: ReadId,
         /// The results, in the order requested.
         found: Vec<(Want, Found)>,
@@ -179,7 +178,6 @@ pub enum Effect {
     Answer {
         /// The request.
         ticket: Ticket,
-        /// The answer.
         answer: Answer,
     },
     /// Attach a cursor to the stream's shard. The driver then answers each [`Effect::Pull`] with [`Input::Fed`], or

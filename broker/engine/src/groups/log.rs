@@ -167,9 +167,7 @@ pub enum GroupLogRefused {
     Newer {
         /// The record's offset.
         at: Offset,
-        /// Its version.
         version: u8,
-        /// Its kind.
         kind: u8,
     },
     /// The batch that holds the record cannot be read.

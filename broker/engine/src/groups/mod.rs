@@ -119,7 +119,6 @@ pub struct Totals {
     pub in_flight: u64,
     /// Records waiting to be handed out again.
     pub owed: u64,
-    /// Dead letters.
     pub dead_letters: u64,
     /// The number of waiting polls.
     pub waiting: u64,

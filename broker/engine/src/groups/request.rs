@@ -101,10 +101,7 @@ pub enum GroupRequest {
         sequential: bool,
     },
     /// Reads the settings. Answered by [`Answer::Settings`].
-    Settings {
-        /// The group.
-        group: GroupName,
-    },
+    Settings { group: GroupName },
     /// Changes the settings. Answered by [`Answer::Settings`].
     SetSettings {
         /// The group, which is created if it is new.
@@ -113,10 +110,7 @@ pub enum GroupRequest {
         settings: ShardSettings,
     },
     /// Reads the retry policy. Answered by [`Answer::Policy`].
-    Policy {
-        /// The group.
-        group: GroupName,
-    },
+    Policy { group: GroupName },
     /// Sets the retry policy. Answered by [`Answer::Policy`].
     SetPolicy {
         /// The group, which is created if it is new.
@@ -129,7 +123,6 @@ pub enum GroupRequest {
     Settle(Settle),
     /// Lists dead letters. Answered by [`Answer::Letters`].
     Letters {
-        /// The group.
         group: GroupName,
         /// List only dead letters above this offset.
         after: Option<Offset>,
@@ -140,21 +133,18 @@ pub enum GroupRequest {
     },
     /// Queues dead letters for redelivery. Answered by [`Answer::Moved`].
     Redrive {
-        /// The group.
         group: GroupName,
         /// The dead letters.
         which: Which,
     },
     /// Deletes dead letters. Answered by [`Answer::Moved`].
     Discard {
-        /// The group.
         group: GroupName,
         /// The dead letters.
         which: Which,
     },
     /// Moves a group's position and cancels its claims. Answered by [`Answer::Position`].
     Seek {
-        /// The group.
         group: GroupName,
         /// The new position.
         to: SeekTo,
@@ -162,15 +152,9 @@ pub enum GroupRequest {
         if_new: bool,
     },
     /// Reads a group's position and counts. Answered by [`Answer::Description`].
-    Describe {
-        /// The group.
-        group: GroupName,
-    },
+    Describe { group: GroupName },
     /// Deletes a group. Answered by [`Answer::Deleted`].
-    Delete {
-        /// The group.
-        group: GroupName,
-    },
+    Delete { group: GroupName },
     /// Lists the groups of the shard. Answered by [`Answer::Listed`].
     List {
         /// List only groups whose names sort after this one.
@@ -219,7 +203,6 @@ pub enum GroupRequest {
 /// Asks for records to work on.
 #[derive(Clone, Debug)]
 pub struct Poll {
-    /// The group.
     pub group: GroupName,
     /// The worker.
     pub holder: Holder,
@@ -241,7 +224,6 @@ pub struct Poll {
 /// A worker's report on delivered records.
 #[derive(Clone, Debug)]
 pub struct Settle {
-    /// The group.
     pub group: GroupName,
     /// The action to take.
     pub verb: Verb,
@@ -403,7 +385,6 @@ pub enum Answer {
 /// One record handed out.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Delivery {
-    /// The record.
     pub record: Record,
     /// How many times the record has been handed out, including this delivery.
     pub attempts: u32,
@@ -430,7 +411,6 @@ pub struct DeadLetterView {
 /// A group's position and counts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Description {
-    /// The group.
     pub group: GroupName,
     /// The offset below which every record is finished. `None` if the group has stored nothing yet.
     pub committed: Option<Offset>,
@@ -442,7 +422,6 @@ pub struct Description {
     pub in_flight: u64,
     /// Records waiting to be handed out again, at once or later.
     pub owed: u64,
-    /// Dead letters.
     pub dead_letters: u64,
     /// The number of unfinished offsets below `tail`.
     pub lag: u64,
@@ -455,7 +434,6 @@ pub struct Description {
 /// One scheduled record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ScheduleView {
-    /// The schedule's id.
     pub id: ScheduleId,
     /// When it is due.
     pub due: TimeMs,
@@ -570,7 +548,6 @@ pub enum GroupRefused {
     TooMany {
         /// How many it names.
         count: usize,
-        /// The limit.
         limit: usize,
     },
     /// The record is being appended and can no longer be cancelled.

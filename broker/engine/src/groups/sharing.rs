@@ -39,7 +39,6 @@ pub enum ShareKind {
 /// A message to shard 0, or its answer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ShareMessage {
-    /// The group.
     pub group: GroupName,
     /// The shard that sends the message.
     pub from: u32,

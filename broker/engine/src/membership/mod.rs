@@ -93,17 +93,11 @@ pub enum MembershipRefused {
     },
     /// The group is at its limit of members. Kafka's `GROUP_MAX_SIZE_REACHED`.
     #[error("the group has reached its limit of {limit} members")]
-    Full {
-        /// The limit.
-        limit: usize,
-    },
+    Full { limit: usize },
     /// The caller must join again with this id, which is reserved for one session timeout. Kafka's
     /// `MEMBER_ID_REQUIRED`.
     #[error("a member id is required; join again as {id}")]
-    IdRequired {
-        /// The id.
-        id: MemberId,
-    },
+    IdRequired { id: MemberId },
     /// The group has moved, and the client must find its new coordinator. Kafka's `NOT_COORDINATOR`.
     #[error("this broker no longer coordinates the group")]
     NotCoordinator,

@@ -50,7 +50,6 @@ pub struct GenerationStart {
     pub generation: Generation,
     /// The record's offset.
     pub offset: Offset,
-    /// The record.
     pub record: StartRecord,
 }
 

@@ -118,7 +118,6 @@ pub enum Phase {
 /// A replica's state, for operators.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Status {
-    /// Its phase.
     pub phase: Phase,
     /// The highest generation that the replica has accepted. It rejects leaders of lower ones.
     pub generation: Generation,

@@ -30,7 +30,6 @@ pub struct Health {
 /// Another member, as the leader knows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Follower {
-    /// The member.
     pub member: MemberId,
     /// Whether it keeps up.
     pub state: FollowerState,

@@ -55,7 +55,6 @@ pub(super) enum State {
 /// One line of a listing of subscriptions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReaderView {
-    /// The reader.
     pub reader: ReaderId,
     /// The next offset to deliver.
     pub position: Offset,

@@ -68,21 +68,17 @@ pub enum Input {
     Call {
         /// Identifies the call in its answer.
         ticket: Ticket,
-        /// The id.
         id: TransactionalId,
-        /// The call.
         call: Call,
     },
     /// Answers [`Effect::Write`], in the order of the writes. If a write's outcome is unknown, pass `Close` instead.
     Written {
-        /// The id.
         id: TransactionalId,
         /// The committed record's position, or `None` if it is certainly not in the log.
         position: Option<Stamp>,
     },
     /// Answers [`Effect::Send`].
     Sent {
-        /// The message.
         message: Message,
         /// Its result.
         delivery: Delivery,
@@ -109,7 +105,6 @@ pub enum Input {
 pub enum Effect {
     /// Append an id's record to the log.
     Write {
-        /// The id.
         id: TransactionalId,
         /// The record, or `None` to delete it.
         record: Option<Record>,
@@ -120,7 +115,6 @@ pub enum Effect {
     Answer {
         /// The call.
         ticket: Ticket,
-        /// The answer.
         answer: Answer,
         /// Whether the driver must confirm its leadership before it answers. Set if the call wrote nothing. Without a
         /// write, a deposed leader would not notice that it was deposed, and could report a stale state.

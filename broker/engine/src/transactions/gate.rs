@@ -31,7 +31,6 @@ pub struct Begun {
 /// The sender of a transactional write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Writer {
-    /// The producer.
     pub producer: ProducerEpoch,
     /// The transactional id that the sender may use.
     pub id: IdHash,

@@ -37,7 +37,6 @@ pub(super) const OWN_POSITION: Stamp = Stamp {
 /// A transactional id and its tenant.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TransactionalId {
-    /// The tenant.
     pub tenant: Arc<str>,
     /// The id that the client chose.
     pub id: Arc<str>,
@@ -67,7 +66,6 @@ pub struct Participant {
     pub name: Arc<str>,
     /// The incarnation of the stream or cache.
     pub incarnation: Incarnation,
-    /// The shard.
     pub shard: ShardIndex,
 }
 

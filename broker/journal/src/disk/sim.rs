@@ -69,7 +69,6 @@ impl CallKind {
 /// A disk call, as it is passed to a [`Hook`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Call {
-    /// The kind of call.
     pub kind: CallKind,
     /// The file or directory. For a rename, the new name.
     pub path: PathBuf,

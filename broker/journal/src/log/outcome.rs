@@ -59,7 +59,6 @@ pub struct Damage {
     pub position: u64,
     /// The offset expected there.
     pub offset: Offset,
-    /// The kind of damage.
     pub kind: DamageKind,
 }
 

@@ -17,7 +17,6 @@ const CHUNK_BYTES: usize = 256 * 1024;
 /// One good batch.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ScannedBatch {
-    /// Its header.
     pub(crate) header: BatchHeader,
     /// Its byte position in the file.
     pub(crate) position: u64,

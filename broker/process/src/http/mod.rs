@@ -103,7 +103,6 @@ pub struct Listener {
     pub tcp: TcpListener,
     /// Its TLS configuration; `None` serves plain HTTP.
     pub tls: Option<Reloading<Arc<ServerConfig>>>,
-    /// Its limits.
     pub limits: Limits,
 }
 

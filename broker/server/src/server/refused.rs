@@ -41,7 +41,6 @@ pub enum StartRefused {
     /// A listener cannot be opened.
     #[error("cannot listen on {address}: {source}")]
     Listen {
-        /// The address.
         address: SocketAddr,
         /// The operating system's error.
         source: std::io::Error,

@@ -23,7 +23,6 @@ pub enum CertificateFailed {
     /// A file of the data directory could not be read or written.
     #[error("{file}: {source}", file = file.display())]
     Io {
-        /// The file.
         file: PathBuf,
         /// The operating system's error.
         source: io::Error,

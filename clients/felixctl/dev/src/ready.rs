@@ -19,9 +19,7 @@ pub struct Ready {
     pub ca_file: PathBuf,
     /// The server name in the broker's certificate.
     pub server_name: String,
-    /// The tenant.
     pub tenant: String,
-    /// The namespace.
     pub namespace: String,
     /// Token for brokers.
     pub token: String,
@@ -35,11 +33,8 @@ pub struct Ready {
     pub bootstrap_url: String,
     /// The `host:port` of each Kafka listener, separated by commas.
     pub kafka_bootstrap: String,
-    /// The gateway's URL.
     pub gateway_url: String,
-    /// The console's URL.
     pub console_url: String,
-    /// The whiteboard's URL.
     pub whiteboard_url: String,
     /// The issuer URL of the development identity provider.
     pub issuer_url: String,

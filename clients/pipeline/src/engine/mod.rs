@@ -40,7 +40,6 @@ const COMMIT_RETRY: Duration = Duration::from_millis(250);
 
 /// A pipeline's source and sinks.
 pub struct Endpoints {
-    /// The source.
     pub source: Arc<dyn Source>,
     /// One sink for each destination, in the order of the pipeline file.
     pub sinks: Vec<Arc<dyn Sink>>,

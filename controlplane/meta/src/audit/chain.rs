@@ -176,7 +176,6 @@ pub enum ChainBroken {
     /// An item's content does not match its hash.
     #[error("line {seq} of {chain} was changed: its hash is {found}, it should be {expected}")]
     Changed {
-        /// The chain.
         chain: String,
         /// The item's sequence number.
         seq: u64,
@@ -188,7 +187,6 @@ pub enum ChainBroken {
     /// An item does not follow the previous one.
     #[error("line {seq} of {chain} does not follow line {before}")]
     Gap {
-        /// The chain.
         chain: String,
         /// The item's sequence number.
         seq: u64,

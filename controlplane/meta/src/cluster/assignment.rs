@@ -170,7 +170,6 @@ impl Placement {
 pub struct Assigned {
     /// The stream or cache.
     pub resource: ResourceId,
-    /// Its incarnation.
     pub incarnation: Incarnation,
     /// The changed shards. The first event for a resource lists all of them, in order.
     pub shards: Vec<(ShardIndex, Assignment)>,
@@ -182,9 +181,7 @@ pub struct Assigned {
 pub struct ShardRequest {
     /// The stream or cache.
     pub resource: ResourceId,
-    /// Its incarnation.
     pub incarnation: Incarnation,
-    /// The shard.
     pub shard: ShardIndex,
     /// The generation of the assignment that the leader saw.
     pub generation: Generation,
@@ -216,7 +213,6 @@ pub enum ShardChange {
     /// assignment as it saw it in `generation`. The request is refused if the ledger was never restored, and ignored
     /// unless the broker held the shard.
     Recall {
-        /// The leader.
         leader: BrokerId,
         /// The replica set.
         replicas: Vec<BrokerId>,

@@ -124,7 +124,6 @@ pub struct DiskSpeed {
 pub struct ShardReport {
     /// The stream or cache.
     pub resource: ResourceId,
-    /// The shard.
     pub shard: ShardIndex,
     /// Why it is not fully served.
     #[serde(default, skip_serializing_if = "is_default")]
@@ -159,7 +158,6 @@ pub enum Fault {
 pub struct CopyReport {
     /// The broker that holds it.
     pub broker: BrokerId,
-    /// Its state.
     pub state: CopyState,
     /// How many committed records the copy may be missing.
     pub lag_records: u64,
@@ -197,7 +195,6 @@ pub struct LaggingCopies {
 pub struct LaggingShard {
     /// The stream or cache.
     pub resource: ResourceId,
-    /// The shard.
     pub shard: ShardIndex,
     /// The brokers whose copies are not current.
     pub brokers: Vec<BrokerId>,

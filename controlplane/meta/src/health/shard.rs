@@ -28,7 +28,6 @@ pub enum ShardState {
 /// The health of one shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ShardHealth {
-    /// Its state.
     pub state: ShardState,
     /// How many copies it should have.
     pub wanted: u32,

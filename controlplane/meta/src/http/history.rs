@@ -39,7 +39,6 @@ pub enum HistoryReport {
     },
     /// A deleted stream has no objects left.
     Emptied {
-        /// The stream.
         stream: StreamId,
         /// The deleted incarnation.
         incarnation: Incarnation,

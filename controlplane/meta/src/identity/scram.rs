@@ -12,7 +12,6 @@ use crate::shared::SharedSet;
 /// The values that verify a password. The salt and the keys are in base64.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ScramCredential {
-    /// The salt.
     pub salt: String,
     /// How many times the password was hashed.
     pub iterations: u32,

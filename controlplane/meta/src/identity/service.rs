@@ -14,7 +14,6 @@ use crate::shelf::Shelf;
 pub struct ServiceAccountRecord {
     /// Its name in the tenant.
     pub name: String,
-    /// The display name.
     pub display_name: String,
     /// Whether the account is disabled. Its keys are kept, and work again once it is enabled.
     pub disabled: bool,

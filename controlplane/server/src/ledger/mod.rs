@@ -42,11 +42,9 @@ pub type DiskReports = BTreeMap<BrokerId, DiskSpace>;
 /// A broker's latest report on its shards.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PooledReport {
-    /// The broker.
     pub broker: BrokerId,
     /// Identifies this report among the broker's reports. No earlier report has the same number.
     pub sequence: u64,
-    /// The report.
     pub json: String,
 }
 

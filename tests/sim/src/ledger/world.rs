@@ -60,7 +60,6 @@ impl Plan {
 
 /// Counts of a run, or of many.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[expect(missing_docs, reason = "the field names are self-explanatory")]
 pub struct Tally {
     pub virtual_ms: u64,
     pub records: u64,

@@ -26,7 +26,6 @@ const STANDARD_ASSIGNORS: [&str; 4] = ["range", "roundrobin", "sticky", "coopera
 /// The stored session of a member that uses the classic protocol.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClassicSession {
-    /// The session timeout.
     pub timeout_ms: u64,
     /// The assignment protocols of its last join.
     pub protocols: Vec<Protocol>,

@@ -15,7 +15,6 @@ use crate::membership::{MemberId, Who};
 pub struct MemberRecord {
     /// The instance id of a static member, which survives its restarts.
     pub instance: Option<MemberId>,
-    /// The member's rack.
     pub rack: Option<String>,
     /// How long it may take to give up partitions, in milliseconds.
     pub rebalance_ms: u64,
@@ -30,7 +29,6 @@ pub struct MemberRecord {
     pub client: String,
     /// The client's host.
     pub host: String,
-    /// Its epoch.
     pub epoch: u32,
     /// The member's previous epoch. The member keeps sending this epoch if it missed the answer that carried the new
     /// epoch.

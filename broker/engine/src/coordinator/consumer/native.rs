@@ -38,7 +38,6 @@ pub struct NativeSession {
 /// The connection and login of a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Origin {
-    /// The connection.
     pub connection: u64,
     /// The login on that connection.
     pub login: u64,
@@ -47,7 +46,6 @@ pub struct Origin {
 /// A call of a native member.
 #[derive(Clone, Debug)]
 pub struct NativeCall {
-    /// The member.
     pub member: MemberId,
     /// The connection and login of the call.
     pub origin: Origin,
@@ -55,7 +53,6 @@ pub struct NativeCall {
     pub stream: (TopicName, Topic),
     /// The shards that the member is working on.
     pub held: Vec<u32>,
-    /// The request.
     pub request: NativeRequest,
 }
 

@@ -19,9 +19,7 @@ pub struct ConsumerOptions {
 /// A stream by name.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TopicName {
-    /// The namespace.
     pub namespace: String,
-    /// The stream.
     pub stream: String,
 }
 
@@ -82,7 +80,6 @@ impl Beat {
 /// The answer to a heartbeat.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberAssignment {
-    /// The member's epoch.
     pub epoch: i64,
     /// The partitions that it may own; `None` if unchanged since the last answer.
     pub assigned: Option<BTreeSet<Partition>>,
@@ -147,9 +144,7 @@ pub enum ConsumerState {
 pub struct ConsumerMemberView {
     /// The member's ids.
     pub who: Who,
-    /// The member's rack.
     pub rack: Option<String>,
-    /// Its epoch.
     pub epoch: i64,
     /// The client id.
     pub client: String,

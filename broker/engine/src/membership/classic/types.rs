@@ -57,7 +57,6 @@ pub struct Who {
 /// A member's program and host, shown to operators.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Client {
-    /// Its `client.id`.
     pub id: String,
     /// The address it connected from.
     pub host: String,
@@ -151,7 +150,6 @@ pub enum ClassicInput {
     Leave {
         /// Identifies the request in its answer.
         ticket: Ticket,
-        /// The members.
         members: Vec<Who>,
     },
     /// The time given by [`ClassicGroup::next_deadline`](super::ClassicGroup::next_deadline) has passed.

@@ -60,7 +60,6 @@ pub enum ProviderFailed {
     /// The signing key could not be read or written.
     #[error("{file}: {source}", file = file.display())]
     KeyFile {
-        /// The file.
         file: PathBuf,
         /// The operating system's error.
         source: io::Error,

@@ -32,7 +32,6 @@ pub(crate) type Metrics = RaftMetrics<Types>;
 /// A member's identity, peers and settings.
 #[derive(Clone)]
 pub struct MemberOptions {
-    /// The cluster.
     pub cluster: ClusterId,
     /// This member's number.
     pub member: u64,

@@ -32,7 +32,6 @@ pub enum LogFailed {
     /// An entry is too large.
     #[error("raft entry {index} is too large for the log: {why}")]
     Unfit {
-        /// Its index.
         index: u64,
         /// The reason.
         why: BuildRefused,
@@ -40,7 +39,6 @@ pub enum LogFailed {
     /// A batch or an entry is corrupt.
     #[error("entry {index}: {why}")]
     Entry {
-        /// Its index.
         index: u64,
         /// The decoding error.
         why: String,

@@ -38,7 +38,6 @@ pub type Draw = Arc<dyn Fn() -> u64 + Send + Sync>;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Identity {
     format: u32,
-    /// The cluster.
     pub cluster: ClusterId,
     /// The member's number.
     pub member: u64,
@@ -88,7 +87,6 @@ pub enum RaftDirRefused {
     /// A file cannot be parsed.
     #[error("{}: {why}", file.display())]
     Unreadable {
-        /// The file.
         file: PathBuf,
         /// The error.
         why: String,

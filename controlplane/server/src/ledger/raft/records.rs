@@ -62,7 +62,6 @@ pub enum RecordsFailed {
     /// A batch is malformed or was not written by this ledger.
     #[error("record {revision}: {why}")]
     Foreign {
-        /// Its revision.
         revision: u64,
         /// The decoding error.
         why: String,

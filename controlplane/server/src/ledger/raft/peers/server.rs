@@ -31,7 +31,6 @@ pub enum ServeFailed {
     /// The address cannot be bound.
     #[error("cannot listen on {address} for raft members: {detail}")]
     Listen {
-        /// The address.
         address: SocketAddr,
         /// The I/O error.
         detail: String,

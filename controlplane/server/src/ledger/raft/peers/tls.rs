@@ -24,7 +24,6 @@ pub fn certificate_name(member: u64) -> String {
 pub struct TlsFiles {
     /// This member's certificate and its intermediates.
     pub cert: PathBuf,
-    /// Its key.
     pub key: PathBuf,
     /// The roots that sign members' certificates.
     pub ca: PathBuf,
@@ -38,7 +37,6 @@ pub enum TlsRefused {
     File {
         /// The configuration key that names the file.
         what: &'static str,
-        /// The file.
         file: PathBuf,
         /// The error.
         detail: String,
