@@ -12,6 +12,7 @@
 mod clock;
 mod config;
 mod cores;
+mod direct_answer;
 mod errors;
 mod limits;
 mod logs;

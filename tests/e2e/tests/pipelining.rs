@@ -3,9 +3,14 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use bytes::BytesMut;
 use felix_client::{Builder, Client, Counter, Transport};
 use felix_e2e::Home;
 use felix_e2e::cluster::{Cluster, Outcome, until};
+use felix_e2e::raw::Wire;
+use felix_wire::extension::requests::{Call, CounterAdd};
+use felix_wire::frame::Incoming;
+use felix_wire::publish::Names;
 use tokio::task::JoinSet;
 
 const IN_FLIGHT: u64 = 800;
@@ -86,4 +91,42 @@ async fn a_write_to_a_cluster_carries_a_hundred_adds() -> Outcome {
         until(async || cluster.client(0).await).await
     })
     .await
+}
+
+#[tokio::test]
+async fn more_calls_than_the_broker_takes_at_once_are_all_answered() -> Outcome {
+    const CALLS: u64 = 12_000;
+    let home = Home::new(env!("CARGO_BIN_EXE_felix-e2e"))?;
+    let node = home.start().await?;
+    home.ok(&["cache", "create", "c"]).await?;
+    let counter = node.client().await?.counter("c")?;
+    counter.add("key", 1).await?;
+    let add = CounterAdd {
+        key: "key".into(),
+        delta: 1,
+        once: None,
+        ttl_ms: None,
+    };
+    let call = Call {
+        names: Names::new("dev", "default", "c")?,
+        ask: add.into(),
+    };
+    let mut frames = BytesMut::new();
+    for correlation in 0..CALLS {
+        call.encode_into(correlation, &mut frames)?;
+    }
+
+    let wire = Wire::connect(node.ready()).await?;
+    let mut stream = wire.authenticated().await?;
+    stream.write(&frames).await?;
+    let mut answered = Vec::new();
+    for _ in 0..CALLS {
+        if let Some(Incoming::Extension(frame)) = stream.incoming.frame().await? {
+            answered.push(frame.correlation);
+        }
+    }
+    answered.sort_unstable();
+    assert!(answered.into_iter().eq(0..CALLS));
+    assert_eq!(counter.get("key").await?, Some(1 + CALLS.cast_signed()));
+    Ok(())
 }

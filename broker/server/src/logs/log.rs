@@ -32,6 +32,7 @@ use super::object_store::ObjectStore;
 pub(crate) use super::open_failed::RecoveryError;
 use super::single_copies::SingleCopies;
 use super::space::SpaceGate;
+use crate::direct_answer;
 use crate::metrics::Metrics;
 
 /// Bytes read at a time while a log is replayed.
@@ -476,7 +477,7 @@ impl Progress {
 
     fn report(&self, report: WriteReport) {
         if let Some(core) = self.core() {
-            core.on_write(report);
+            direct_answer::send_after(|| core.on_write(report));
         }
     }
 }

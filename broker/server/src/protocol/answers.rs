@@ -3,7 +3,7 @@
 //! A publish reserves a slot when it is read. The thread that completes the publish, often a journal thread, fills the
 //! slot. All answers that are ready go out in one write.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::{Bytes, BytesMut};
 use felix_wire::error::Failure;
@@ -12,6 +12,7 @@ use felix_wire::session::{Slot, Window};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
+use crate::direct_answer::{self, AnswerSender};
 use crate::limits::CALLS_UNANSWERED_MAX;
 
 /// The most bytes that are reserved for replies before they are written.
@@ -22,6 +23,8 @@ const REPLIES_RESERVED_MAX: usize = 64 * 1024;
 pub(crate) struct Answers {
     state: Mutex<State>,
     ready: Notify,
+    /// Set if a journal thread may write to the stream.
+    sender: OnceLock<Weak<dyn AnswerSender>>,
 }
 
 #[derive(Debug)]
@@ -74,7 +77,12 @@ impl Answers {
         Arc::new(Self {
             state: Mutex::new(state),
             ready: Notify::new(),
+            sender: OnceLock::new(),
         })
+    }
+
+    pub(crate) fn set_sender(&self, sender: Weak<dyn AnswerSender>) {
+        self.sender.get_or_init(|| sender);
     }
 
     /// Reserves the next slot.
@@ -127,7 +135,7 @@ impl Answers {
         let wake = before == 0 && state.replied > 0;
         drop(state);
         if wake {
-            self.ready.notify_one();
+            self.send_soon();
         }
     }
 
@@ -202,6 +210,18 @@ impl Answers {
         self.ready.notified().await;
     }
 
+    /// Ends the wait in [`Self::ready`].
+    pub(crate) fn wake_task(&self) {
+        self.ready.notify_one();
+    }
+
+    /// Gets new answers sent, by this thread or by the stream's task.
+    fn send_soon(&self) {
+        if !self.sender.get().is_some_and(direct_answer::defer) {
+            self.wake_task();
+        }
+    }
+
     fn fill(&self, slot: Slot, answer: Bytes, is_stored: bool) {
         let mut state = self.lock();
         let State { window, ready, .. } = &mut *state;
@@ -214,7 +234,7 @@ impl Answers {
         let wake = ready.len() > before;
         drop(state);
         if wake {
-            self.ready.notify_one();
+            self.send_soon();
         }
     }
 

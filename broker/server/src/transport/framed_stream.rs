@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use super::frames::Frames;
+use super::idle_sender::IdleSender;
 use super::inline;
 use crate::protocol::event_stream::{gather_small, write_until_revoked};
 use crate::protocol::link::SendStream;
@@ -39,6 +40,18 @@ impl FramedStream {
         };
         let written = write_until_revoked(send.as_mut(), login, frames);
         inline::run_woken(written).await.is_ok()
+    }
+
+    /// Lets journal threads send answers until [`Self::take_back`].
+    pub(super) fn lend_to(&mut self, sender: &IdleSender) {
+        sender.lend(self.send.take());
+    }
+
+    /// Returns the bytes that must be written before any others.
+    pub(super) fn take_back(&mut self, sender: &IdleSender) -> Vec<Bytes> {
+        let loan = sender.take_back();
+        self.send = loan.send;
+        loan.unsent
     }
 
     /// Resets the stream, dropping any data that is not yet delivered.

@@ -6,6 +6,7 @@ mod connection;
 mod endpoints;
 mod framed_stream;
 mod frames;
+mod idle_sender;
 pub(crate) mod in_process;
 mod inline;
 pub(crate) mod listen;

@@ -7,6 +7,7 @@ use felix_wire::session::{Heard, Refusal, Session, Ways};
 
 use super::framed_stream::FramedStream;
 use super::frames::{Frames, FramesEnded, RecvStream};
+use super::idle_sender::IdleSender;
 use crate::limits::ENDING_WAIT;
 use crate::protocol::authenticate;
 use crate::protocol::connection::Conn;
@@ -108,6 +109,7 @@ async fn run(state: &mut StreamState, session: &Session, wire: &mut FramedStream
     let login = Arc::clone(&state.login);
     let login_changed = login.changed();
     tokio::pin!(login_changed);
+    let idle_sender = IdleSender::new(&state.answers);
     loop {
         // Check the login once for each batch of frames, not for each request.
         if login.serial() != state.seen() {
@@ -116,12 +118,16 @@ async fn run(state: &mut StreamState, session: &Session, wire: &mut FramedStream
                 return Exit::Revoked;
             }
         }
+        let mut has_backlog = false;
         if !ending {
             ending = match handle_frames(state, session, || wire.frames.buffered()).await {
                 // End the stream only once the buffer is empty, so that requests queued behind a refused request are
                 // refused too.
                 Ok(Stopped::Drained) => state.has_refused(),
-                Ok(Stopped::Full) => false,
+                Ok(Stopped::Full) => {
+                    has_backlog = true;
+                    false
+                }
                 Err(FramesEnded::Refused(why)) => {
                     state.send_refusal(session.unreadable(why));
                     true
@@ -140,18 +146,35 @@ async fn run(state: &mut StreamState, session: &Session, wire: &mut FramedStream
             state.client.router.settle().await;
             return Exit::Closed;
         }
+        let has_room = !state.answers.is_full();
+        if has_backlog && has_room {
+            // The client may send nothing more until the requests in the buffer are answered.
+            continue;
+        }
+        // In any other state, this task has more to do after an answer than to send it.
+        let is_reading = !ending && !finished && has_room;
+        if is_reading {
+            wire.lend_to(&idle_sender);
+        }
+        let mut is_broken = false;
         tokio::select! {
             biased;
             () = state.answers.ready() => {}
             () = &mut login_changed => {}
-            () = &mut gone, if finished => return Exit::Closed,
-            more = wire.frames.fill(), if !ending && !finished && !state.answers.is_full() => {
+            () = &mut gone, if finished => is_broken = true,
+            more = wire.frames.fill(), if is_reading => {
                 match more {
                     Ok(true) => {}
                     Ok(false) => finished = true,
-                    Err(_) => return Exit::Closed,
+                    Err(_) => is_broken = true,
                 }
             }
+        }
+        if is_reading {
+            out.extend(wire.take_back(&idle_sender));
+        }
+        if is_broken || (!out.is_empty() && !wire.write_while(&login, &mut out).await) {
+            return Exit::Closed;
         }
     }
 }
