@@ -1,7 +1,7 @@
 //! Buffers the frames that `h2` writes, and records traffic to distinguish a silent peer from a busy one.
 
 use std::future::poll_fn;
-use std::io;
+use std::io::{self, IoSlice};
 use std::pin::{Pin, pin};
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
@@ -12,6 +12,10 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Instant;
 
 use crate::spare;
+
+/// The first write of at least this size after a flush is not copied into the buffer. It is usually the only one.
+/// Later ones are buffered, so that many streams still share a system call.
+const LARGE_WRITE_BYTES: usize = 4 * 1024;
 
 /// The traffic of a socket so far.
 #[derive(Debug)]
@@ -35,7 +39,14 @@ impl Activity {
     fn note_sign_of_life(&self) {
         let mut totals = self.totals.lock();
         totals.signs_of_life += 1;
-        (totals.last_sign, totals.is_unanswered) = (Instant::now(), false);
+        totals.last_sign = Instant::now();
+        totals.is_unanswered = false;
+    }
+
+    fn note_write(&self) {
+        let mut totals = self.totals.lock();
+        totals.writes += 1;
+        totals.is_unanswered = true;
     }
 }
 
@@ -53,6 +64,8 @@ struct Writer<T> {
     /// `None` after a flush, so that an idle connection uses little memory.
     unsent: Option<BytesMut>,
     was_full: bool,
+    /// Whether a large write has come since the last flush.
+    had_large_write: bool,
 }
 
 impl<T> Clone for Socket<T> {
@@ -80,6 +93,7 @@ impl<T: AsyncWrite + Unpin> Socket<T> {
             inner,
             unsent: None,
             was_full: false,
+            had_large_write: false,
         }));
         Self { writer, activity }
     }
@@ -101,19 +115,36 @@ impl<T: AsyncWrite + Unpin> Socket<T> {
 
 impl<T: AsyncWrite + Unpin> Writer<T> {
     fn poll_send(&mut self, cx: &mut Context<'_>, activity: &Activity) -> Poll<io::Result<()>> {
-        while let Some(unsent) = self.unsent.as_mut().filter(|it| !it.is_empty()) {
-            let poll = Pin::new(&mut self.inner).poll_write(cx, unsent);
-            if let Poll::Ready(Ok(written)) = poll {
-                unsent.advance(written);
-            }
-            self.note_room(&poll, activity);
-            let mut totals = activity.totals.lock();
-            (totals.writes, totals.is_unanswered) = (totals.writes + 1, true);
-            if ready!(poll)? == 0 {
-                return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
-            }
+        while self.unsent.as_ref().is_some_and(|it| !it.is_empty()) {
+            ready!(self.poll_send_once(cx, &[], activity))?;
         }
         Poll::Ready(Ok(()))
+    }
+
+    /// Makes one write of the buffer and, behind it, `more`. Returns how many bytes of `more` were written.
+    fn poll_send_once(
+        &mut self,
+        cx: &mut Context<'_>,
+        more: &[u8],
+        activity: &Activity,
+    ) -> Poll<io::Result<usize>> {
+        let unsent = self.unsent.as_deref().unwrap_or_default();
+        let slices = [IoSlice::new(unsent), IoSlice::new(more)];
+        let poll = match more.is_empty() {
+            true => Pin::new(&mut self.inner).poll_write(cx, unsent),
+            false => Pin::new(&mut self.inner).poll_write_vectored(cx, &slices),
+        };
+        let buffered = unsent.len();
+        self.note_room(&poll, activity);
+        activity.note_write();
+        let written = ready!(poll)?;
+        if written == 0 {
+            return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
+        }
+        if let Some(unsent) = &mut self.unsent {
+            unsent.advance(written.min(buffered));
+        }
+        Poll::Ready(Ok(written.saturating_sub(buffered)))
     }
 
     fn poll_flush(&mut self, cx: &mut Context<'_>, activity: &Activity) -> Poll<io::Result<()>> {
@@ -121,6 +152,7 @@ impl<T: AsyncWrite + Unpin> Writer<T> {
         if let Some(buffer) = self.unsent.take() {
             spare::give_back(buffer);
         }
+        self.had_large_write = false;
         let poll = Pin::new(&mut self.inner).poll_flush(cx);
         self.note_room(&poll, activity);
         poll
@@ -163,6 +195,12 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for Socket<T> {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         let mut writer = self.writer.lock();
+        if bytes.len() >= LARGE_WRITE_BYTES
+            && !std::mem::replace(&mut writer.had_large_write, true)
+            && let Poll::Ready(written @ 1..) = writer.poll_send_once(cx, bytes, &self.activity)?
+        {
+            return Poll::Ready(Ok(written));
+        }
         if writer.unsent.as_ref().map_or(0, BytesMut::len) >= spare::BYTES {
             ready!(writer.poll_send(cx, &self.activity))?;
         }
@@ -180,5 +218,47 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for Socket<T> {
         let mut writer = self.writer.lock();
         ready!(writer.poll_flush(cx, &self.activity))?;
         Pin::new(&mut writer.inner).poll_shutdown(cx)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn small_and_large_writes_arrive_in_order_however_much_the_peer_takes_at_once() {
+        let sizes = [9, LARGE_WRITE_BYTES, 9, 3 * spare::BYTES, 1];
+        let writes: Vec<Vec<u8>> = (sizes.iter().enumerate())
+            .map(|(start, size)| (start..start + size).map(|it| (it % 251) as u8).collect())
+            .collect();
+        for room in [4, 9, 10, LARGE_WRITE_BYTES, 4 * spare::BYTES] {
+            let (near, mut far) = tokio::io::duplex(room);
+            let mut socket = Socket::new(near);
+            let send = async {
+                for write in &writes {
+                    socket.write_all(write).await.unwrap();
+                }
+                socket.shutdown().await.unwrap();
+            };
+            let mut received = Vec::new();
+            let ((), read) = tokio::join!(send, far.read_to_end(&mut received));
+            read.unwrap();
+            assert!(received == writes.concat(), "with room for {room} bytes");
+        }
+    }
+
+    #[tokio::test]
+    async fn only_the_first_large_write_after_a_flush_has_its_own_system_call() {
+        let (near, _far) = tokio::io::duplex(spare::BYTES);
+        let mut socket = Socket::new(near);
+        for flushes in 0..2 {
+            for _ in 0..5 {
+                socket.write_all(&[0; LARGE_WRITE_BYTES]).await.unwrap();
+            }
+            assert_eq!(socket.activity.totals.lock().writes, 2 * flushes + 1);
+            socket.clone().drive(async {}).await;
+        }
     }
 }
