@@ -1,4 +1,4 @@
-"""Describes the HTTP API, commands and flags, configuration keys, metrics and pipeline keys as lists of lines.
+"""Describes the HTTP API, commands and their output, configuration keys, metrics and pipeline keys as lists of lines.
 
     tests/python -m compat.interfaces    writes the lists into the folder of the newest release
 """
@@ -9,6 +9,7 @@ import subprocess
 from collections.abc import Iterator
 from typing import Any
 
+from compat.felixctl_output import felixctl_output
 from compat.release import RELEASES, REQUIRES, ROOT
 from rig import processes
 from rig.cluster import Cluster
@@ -126,6 +127,7 @@ def table(kind: str) -> Iterator[str]:
 INTERFACES = {
     "http-api": http_api,
     "commands": lambda: (line for program in PROGRAMS for line in command([program])),
+    "felixctl-output": felixctl_output,
     "configuration": lambda: table("config"),
     "metrics": lambda: table("metrics"),
     "pipeline-keys": pipeline_keys,

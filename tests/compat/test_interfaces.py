@@ -11,8 +11,9 @@ from rig.processes import PROGRAMS
 
 pytestmark = [pytest.mark.quick, pytest.mark.xdist_group("interfaces")]
 
-# The first release had no pipelines.
-CASES = [(one, name) for one in RELEASES for name in INTERFACES if (one, name) != (RELEASES[0], "pipeline-keys")]
+# The first release had no pipelines, and the script of commands needs the third.
+UNRECORDED = {(RELEASES[0], "pipeline-keys"), (RELEASES[0], "felixctl-output"), (RELEASES[1], "felixctl-output")}
+CASES = [(one, name) for one in RELEASES for name in INTERFACES if (one, name) not in UNRECORDED]
 PIPELINES = [file for one in RELEASES for file in sorted(one.folder.glob("pipelines/*")) if file.suffix != ".txt"]
 
 
