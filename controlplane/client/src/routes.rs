@@ -1,7 +1,9 @@
 //! Lists HTTP routes, with the types of their bodies and answers.
 //!
 //! [`crate::Api`] and `felixctl` both send these. Names are strings and some bodies are `impl Serialize`, so that
-//! `felixctl` can pass on the user's input for the server to validate. `Value` is used where `felix-meta` has no type.
+//! `felixctl` can pass on the user's input for the server to validate.
+//!
+//! The routes that return `Value` were released that way. [`cluster`] has most of them with their types.
 
 use felix_meta::health::{BrokerReport, LaggingCopies, SelfCheck};
 use felix_meta::http::{
@@ -103,6 +105,47 @@ table! {
     broker_backup(to): POST "/backup?to={to}" => Value;
     broker_backup_with_history(to): POST "/backup?to={to}&history=true" => Value;
     broker_backup_step(backup, step): POST "/backup/step?backup={backup}&step={step}" => Value;
+}
+
+/// The routes for operating a cluster, with typed bodies and answers.
+pub mod cluster {
+    use felix_meta::http::{
+        AssignmentItem, BrokerItem, BrokerLogs, BrokerPatch, Finalized, HostStatus,
+        InvitationAnswer, MemberList, MemberSpec, MoveCancelled, MoveList, MovePlan, MoveSpec,
+        MoveStarted, Page, Promotion, ShardsAnswer, StopCheck, SystemInfo,
+    };
+    use reqwest::Method;
+    use serde::Serialize;
+
+    use super::{Route, quote};
+
+    table! {
+        system_info(): GET "/v1/system/info" => SystemInfo;
+        members(): GET "/v1/controlplane/members" => MemberList;
+        add_member(): POST "/v1/controlplane/members" with spec: MemberSpec => MemberSpec;
+        finalize(dry_run): POST "/v1/fleet/finalize?dry_run={dry_run}" => Finalized;
+
+        brokers(): GET "/v1/nodes" => Page<BrokerItem>;
+        broker(node): GET "/v1/nodes/{node}" => BrokerItem;
+        update_broker(node): PATCH "/v1/nodes/{node}" with patch: BrokerPatch => BrokerItem;
+        drain_broker(node): POST "/v1/nodes/{node}/drain" => BrokerItem;
+        can_stop(node): GET "/v1/nodes/{node}/can-stop" => StopCheck;
+
+        assignments(): GET "/v1/shard-assignments" => Page<AssignmentItem>;
+        assignments_of(resource, limit):
+            GET "/v1/shard-assignments?resource={resource}&limit={limit}" => Page<AssignmentItem>;
+        moves(): GET "/v1/shard-moves" => MoveList;
+        start_move(): POST "/v1/shard-moves" with spec: MoveSpec => MoveStarted;
+        cancel_move(kind, tenant, namespace, name, shard):
+            DELETE "/v1/shard-moves/{tenant}/{namespace}/{name}/{shard}?kind={kind}" => MoveCancelled;
+        placement_plan(): GET "/v1/placement/plan" => MovePlan;
+        promote(): POST "/v1/placement/promote" with promotion: Promotion => ShardsAnswer;
+
+        // `felix-host` and a broker's admin listener serve these.
+        host_status(): GET "/v1/status" => HostStatus;
+        host_invite(): POST "/v1/invitations" with spec: impl Serialize => InvitationAnswer;
+        broker_logs(): GET "/shards" => BrokerLogs;
+    }
 }
 
 /// The routes below `/v1/tenants/{tenant}`.

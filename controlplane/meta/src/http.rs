@@ -1,8 +1,14 @@
 //! Request and response bodies of the API that are never stored.
 
+mod brokers;
 mod cluster;
+mod feeds;
 mod history;
+mod hosts;
+mod moves;
 mod scram;
+mod shards;
+mod system;
 mod tokens;
 
 use std::sync::Arc;
@@ -16,13 +22,29 @@ use crate::event::Entry;
 use crate::identity::{IssuerRecord, QuotaLimits, RevokedKind, kind_schema};
 use crate::record::{CacheRecord, CacheSpec, Grouping, Policy, StreamRecord, StreamSpec};
 
+pub use brokers::{
+    BrokerItem, BrokerNode, BrokerPatch, BrokerPlacement, BrokerStatus, FeatureFinalized,
+    Finalized, FleetFeatures, Ineligible, Lifecycle, StopCheck,
+};
 pub use cluster::{
     DiskSpace, Heartbeat, HeartbeatAnswer, Registered, RetentionHold, RetentionHoldSpec,
     ShardRequests, ShardsAnswer,
 };
+pub use feeds::{FeedChange, FeedKey, FeedPage, FeedSubject};
 pub use history::{HistoryOverview, HistoryReport, HistoryStoreSpec};
+pub use hosts::{BrokerLogs, HostStatus, InvitationAnswer, LogItem, LogProblem, LogState};
+pub use moves::{
+    MoveCancelled, MoveItem, MoveList, MovePlan, MoveSpec, MoveStarted, MoveStep, PlannedMove,
+};
 pub use scram::{
     ScramChallenge, ScramChallengeSpec, ScramItem, ScramLogin, ScramLoginSpec, ScramSpec,
+};
+pub use shards::{
+    AssignmentItem, CopyItem, HealthItem, ObstacleItem, ProblemItem, Promotion, ReplicationItem,
+    ReplicationList, ShardKey,
+};
+pub use system::{
+    LedgerCopied, MemberItem, MemberList, MemberSpec, ProbeAnswer, SystemFeatures, SystemInfo,
 };
 pub use tokens::{
     DelegateAnswer, DelegateSpec, ExchangeSpec, GRANT_TYPE_EXCHANGE, Hidden, Issuers, RefreshSpec,
@@ -265,19 +287,23 @@ impl std::fmt::Debug for TokenAnswer {
 }
 
 /// The whole catalogue, from which a follower starts.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct CatalogueSnapshot {
     /// The format version, numbered like that of an entry.
     pub version: u16,
+    /// In the ledger's own format, which `version` names.
+    #[schema(value_type = Object)]
     pub catalogue: Catalogue,
 }
 
 /// The ledger entries after a revision.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct CatalogueChanges {
     /// The entries, with consecutive revisions. Empty if nothing changed or `resync` is set.
+    #[schema(value_type = Vec<Object>)]
     pub entries: Vec<Entry>,
     /// The newest revision. When it is past the last entry, there is more to fetch.
+    #[schema(value_type = u64)]
     pub revision: Revision,
     /// The requested revision is too old or too new for the feed, so the follower must fetch a snapshot.
     #[serde(default)]

@@ -3,10 +3,9 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use felix_meta::http::CatalogueChanges;
-use felix_meta::{Catalogue, Change, Changed, Entry, Event, Op, Revision};
+use felix_meta::http::{CatalogueChanges, FeedChange};
+use felix_meta::{Catalogue, Change, Changed, Entry, Event, Revision};
 use felix_model::{NodeId, TimeMs};
-use serde_json::{Value, json};
 
 use crate::limits::{
     CHANGES_BYTES_PER_ANSWER, CHANGES_PER_ANSWER, FEED_ROWS, HISTORY_BYTES, HISTORY_ENTRIES,
@@ -128,7 +127,7 @@ impl History {
     /// If row `since` is no longer kept, the client sees a gap and knows that it must fetch a snapshot. The gap shows
     /// in the first row's sequence number, which is above `since`. If there are no rows, it shows in the returned
     /// number.
-    pub(crate) fn rows_from(&self, feed: Feed, since: u64) -> (Vec<Value>, u64) {
+    pub(crate) fn rows_from(&self, feed: Feed, since: u64) -> (Vec<FeedChange>, u64) {
         let [tenants, namespaces, streams, caches] = &self.rows;
         let rows = match feed {
             Feed::Tenants => tenants,
@@ -139,47 +138,20 @@ impl History {
         let first = rows.next - rows.kept.len() as u64;
         let skip = usize::try_from(since.saturating_sub(first)).unwrap_or(usize::MAX);
         let from = first + skip.min(rows.kept.len()) as u64;
-        let page: Vec<Value> = rows
+        let page: Vec<FeedChange> = rows
             .kept
             .iter()
             .skip(skip)
             .take(CHANGES_PER_ANSWER)
             .zip(from..)
-            .map(|(change, seq)| row(seq, change))
+            .map(|(change, seq)| FeedChange {
+                seq,
+                op: change.op,
+                subject: change.changed.clone().into(),
+            })
             .collect();
         let next = from + page.len() as u64;
         (page, next)
-    }
-}
-
-fn row(seq: u64, change: &Change) -> Value {
-    let op = match change.op {
-        Op::Created => "created",
-        Op::Updated => "updated",
-        Op::Deleted => "deleted",
-    };
-    match &change.changed {
-        Changed::Tenant(tenant, now) => {
-            json!({ "seq": seq, "op": op, "key": tenant, "tenant": now })
-        }
-        Changed::Namespace(tenant, namespace, now) => json!({
-            "seq": seq,
-            "op": op,
-            "key": { "tenant_id": tenant, "namespace": namespace },
-            "namespace": now,
-        }),
-        Changed::Stream(tenant, namespace, stream, now) => json!({
-            "seq": seq,
-            "op": op,
-            "key": { "tenant_id": tenant, "namespace": namespace, "stream": stream },
-            "stream": now,
-        }),
-        Changed::Cache(tenant, namespace, cache, now) => json!({
-            "seq": seq,
-            "op": op,
-            "key": { "tenant_id": tenant, "namespace": namespace, "cache": cache },
-            "cache": now,
-        }),
     }
 }
 
@@ -229,15 +201,12 @@ mod tests {
     fn rows_of_a_published_feed_are_numbered_without_gaps() {
         let history = tenants(4).1;
         let (rows, next) = history.rows_from(Feed::Tenants, 2);
-        assert_eq!(
-            rows.iter()
-                .map(|row| row["seq"].as_u64().unwrap())
-                .collect::<Vec<_>>(),
-            [2, 3]
-        );
+        assert_eq!(rows.iter().map(|row| row.seq).collect::<Vec<_>>(), [2, 3]);
         assert_eq!(next, 4);
-        assert_eq!(rows[0]["op"], "created");
-        assert_eq!(rows[0]["tenant"]["tenant_id"], "t2");
+        let first = serde_json::to_value(&rows[0]).unwrap();
+        assert_eq!(first["op"], "created");
+        assert_eq!(first["key"], "t2");
+        assert_eq!(first["tenant"]["tenant_id"], "t2");
         assert_eq!(history.rows_from(Feed::Streams, 0), (vec![], 0));
     }
 
@@ -245,7 +214,7 @@ mod tests {
     fn a_reader_can_tell_when_it_needs_a_snapshot() {
         let (catalogue, history) = tenants(FEED_ROWS + 3);
         let (rows, _) = history.rows_from(Feed::Tenants, 1);
-        assert_eq!(rows[0]["seq"], 3, "the first row is later than asked for");
+        assert_eq!(rows[0].seq, 3, "the first row is later than asked for");
         let (rows, next) = History::after(&catalogue).rows_from(Feed::Tenants, 1);
         assert!(
             rows.is_empty() && next > 1,

@@ -1,34 +1,14 @@
 //! Lists the shards on disk and in service, for operators.
 
 use std::collections::{BTreeMap, HashSet};
-use std::path::PathBuf;
 
 use felix_journal::data_dir::group_log_beside;
-use serde::Serialize;
+use felix_meta::http::{LogItem, LogProblem, LogState};
 
 use super::registry::OpenShard;
 use super::registry::Registry;
 use super::spec::Spec;
-
-/// One line of the shard listing.
-#[derive(Clone, Debug, Default, Serialize)]
-pub(crate) struct Listed {
-    stream: String,
-    incarnation: u64,
-    shard: u32,
-    /// `open`, `idle`, `corrupt` or `orphan`.
-    state: &'static str,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    directory: Option<PathBuf>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    start: Option<u64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    committed: Option<u64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    end: Option<u64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    detail: Option<String>,
-}
+use super::stream::RETENTION_SUSPENDED;
 
 impl<S: Spec> Registry<S> {
     /// The number of open shards in which a read has found damage.
@@ -40,8 +20,8 @@ impl<S: Spec> Registry<S> {
     }
 
     /// Every shard that is on disk or open, sorted by name.
-    pub(crate) fn listing(&self) -> Vec<Listed> {
-        let mut listed: BTreeMap<(String, u64, u32), Listed> = BTreeMap::new();
+    pub(crate) fn listing(&self) -> Vec<LogItem> {
+        let mut listed: BTreeMap<(String, u64, u32), LogItem> = BTreeMap::new();
         let corrupt = self
             .store
             .as_ref()
@@ -60,11 +40,12 @@ impl<S: Spec> Registry<S> {
                 .entry((S::label(&found.id), found.incarnation.0, found.shard.0))
                 .or_default();
             row.detail = corrupt.get(&found.directory).cloned();
+            row.problem = row.detail.as_ref().map(|_| LogProblem::Damaged);
             row.directory = Some(found.directory);
             row.state = match row.detail {
-                Some(_) => "corrupt",
-                None if served.contains(&(found.id, found.incarnation)) => "idle",
-                None => "orphan",
+                Some(_) => LogState::Corrupt,
+                None if served.contains(&(found.id, found.incarnation)) => LogState::Idle,
+                None => LogState::Orphan,
             };
         }
         for OpenShard {
@@ -78,23 +59,31 @@ impl<S: Spec> Registry<S> {
             let row = listed
                 .entry((S::label(spec.id()), spec.incarnation().0, shard.0))
                 .or_default();
-            row.state = "open";
+            row.state = LogState::Open;
             row.start = Some(marks.start.0);
             row.committed = Some(marks.committed.0);
             row.end = Some(marks.end.0);
             let group_log = row.directory.as_deref().map(group_log_beside);
-            let damage = group_log.and_then(|directory| corrupt.get(&directory));
-            row.detail = damage
-                .map(|damage| format!("group lane: {damage}"))
-                .or_else(|| spec.remark(&actor));
-            if let Some(damage) = actor.log().and_then(|log| log.reader().damage()) {
-                row.state = "corrupt";
-                row.detail = Some(damage.to_string());
-            }
+            let group_damage = group_log.and_then(|directory| corrupt.get(&directory));
+            let found = if let Some(damage) = actor.log().and_then(|log| log.reader().damage()) {
+                row.state = LogState::Corrupt;
+                Some((LogProblem::Damaged, damage.to_string()))
+            } else if let Some(damage) = group_damage {
+                // Older releases of `doctor` match this prefix.
+                Some((LogProblem::GroupLogDamaged, format!("group lane: {damage}")))
+            } else if spec.is_retention_suspended(&actor) {
+                Some((
+                    LogProblem::RetentionSuspended,
+                    RETENTION_SUSPENDED.to_owned(),
+                ))
+            } else {
+                None
+            };
+            (row.problem, row.detail) = found.unzip();
         }
         listed
             .into_iter()
-            .map(|((stream, incarnation, shard), row)| Listed {
+            .map(|((stream, incarnation, shard), row)| LogItem {
                 stream,
                 incarnation,
                 shard,

@@ -83,9 +83,9 @@ pub(crate) trait Spec: Debug + PartialEq + Send + Sync + Sized + 'static {
         shard: ShardIndex,
         replica: Followed<'_>,
     ) -> Result<(), RecoveryError>;
-    /// An optional note to show beside the shard in the shard listing.
-    fn remark(&self, _actor: &Actor<Self>) -> Option<String> {
-        None
+    /// Whether the shard keeps every record, although it has retention limits.
+    fn is_retention_suspended(&self, _actor: &Actor<Self>) -> bool {
+        false
     }
 }
 

@@ -11,6 +11,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
 use felix_meta::backup::{Step, StepWanted};
+use felix_meta::http::BrokerLogs;
 use felix_process::http::Listener;
 use serde::Deserialize;
 use serde_json::json;
@@ -56,18 +57,19 @@ async fn metrics(State(shared): State<Arc<Shared>>) -> Response {
         .into_response()
 }
 
-/// Lists the shards on disk with their state: `open`, `idle`, `corrupt` or `orphan`.
+/// Lists the shards on disk with their state.
 async fn shards(State(shared): State<Arc<Shared>>) -> Response {
     let mut shards = shared.shards.listing();
     shards.extend(shared.caches.listing());
-    Json(json!({
-        "version": 1,
-        "node_id": shared.config.node_id,
-        "shards": shards,
-        "disk_full": shared.is_disk_full(),
-        "losses": shared.losses(),
-        "problems": Vec::from_iter(crate::clock::problem().into_iter().chain(shared.disk_speed().stall())),
-    }))
+    let problems = [crate::clock::problem(), shared.disk_speed().stall()];
+    Json(BrokerLogs {
+        version: 1,
+        node_id: shared.config.node_id.clone(),
+        shards,
+        disk_full: shared.is_disk_full(),
+        losses: shared.losses(),
+        problems: problems.into_iter().flatten().collect(),
+    })
     .into_response()
 }
 

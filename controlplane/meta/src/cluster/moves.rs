@@ -32,7 +32,7 @@ pub struct Move {
 }
 
 /// Why a shard moves.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum MoveReason {
     /// An operator asked for it.

@@ -164,7 +164,7 @@ pub struct CopyReport {
 }
 
 /// The state of a copy, from the best to the worst.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum CopyState {
     /// The copy holds every record that was committed more than a second ago.
@@ -180,6 +180,21 @@ pub enum CopyState {
     /// The leader has not reported on it.
     #[serde(other)]
     Unknown,
+}
+
+impl CopyState {
+    /// Its name in JSON.
+    #[must_use]
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Current => "current",
+            Self::Behind => "behind",
+            Self::Silent => "silent",
+            Self::Down => "down",
+            Self::Diverged => "diverged",
+            Self::Unknown => "unknown",
+        }
+    }
 }
 
 /// The copies on live brokers that do not count as in sync.

@@ -1,14 +1,15 @@
 //! Determines the health of one shard.
 
 use felix_model::ShardIndex;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
 use super::problem::Subject;
 use super::{BrokerReport, ClusterHealth, CopyReport, CopyState, Fault, Problem, ShardReport};
 use crate::cluster::{Assignment, BrokerId, DISK_RECOVERY, ResourceId};
 
 /// The state of a shard in one word.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum ShardState {
     /// The shard is served and has as many copies as it should, all up to date.
@@ -22,7 +23,23 @@ pub enum ShardState {
     /// It is not served.
     Unavailable,
     /// Its leader has not reported on it.
+    #[serde(other)]
     Unknown,
+}
+
+impl ShardState {
+    /// Its name in JSON.
+    #[must_use]
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Ok => "ok",
+            Self::Changing => "changing",
+            Self::Degraded => "degraded",
+            Self::Full => "full",
+            Self::Unavailable => "unavailable",
+            Self::Unknown => "unknown",
+        }
+    }
 }
 
 /// The health of one shard.

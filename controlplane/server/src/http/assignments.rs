@@ -6,11 +6,10 @@ use axum::Json;
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Path, Query, State};
 use felix_auth::{Action, Resource};
-use felix_meta::http::{Page, ShardRequests, ShardsAnswer};
+use felix_meta::http::{AssignmentItem, Page, Promotion, ShardKey, ShardRequests, ShardsAnswer};
 use felix_meta::{Assignment, BrokerId, Cluster, ClusterCommand, Command, ResourceId};
 use felix_model::ShardIndex;
 use serde::Deserialize;
-use serde_json::{Value, json};
 
 use super::body::{Raw, name};
 use super::caller::Credentials;
@@ -41,21 +40,19 @@ impl Filter {
     }
 }
 
-/// Lists the brokers assigned to each shard. `replicas` lists the followers. While the replica set is changing,
-/// `joining` lists every member of the new set. `health` has `state`, `wanted`, `current`, `copies`, `problem` and
-/// `stuck`, as the leader reports them. Needs `node.view` over the cluster.
+/// Lists the brokers assigned to each shard, and its health. Needs `node.view` over the cluster.
 #[utoipa::path(get, path = "/v1/shard-assignments", tag = "nodes", operation_id = "list_assignments",
     params(("leader" = Option<String>, Query),
         ("resource" = Option<String>, Query, description = "stream:tenant/namespace/name or cache:tenant/namespace/name"),
         ("settle" = Option<bool>, Query, description = "wait up to 3 s for leaders that are taking over"),
         ("limit" = Option<u32>, Query), ("cursor" = Option<String>, Query)),
-    responses((status = 200, body = Object, description = "items, next_cursor")))]
+    responses((status = 200, body = Page<AssignmentItem>)))]
 pub(crate) async fn list(
     State(app): State<App>,
     credentials: Credentials,
     paging: Paging,
     filter: Result<Query<Filter>, QueryRejection>,
-) -> Result<Json<Page<Value>>, Refusal> {
+) -> Result<Json<Page<AssignmentItem>>, Refusal> {
     app.caller(&credentials)?
         .must(Action::NodeView, &Resource::Cluster)?;
     let Query(filter) = filter.map_err(|error| Refusal::invalid(error.body_text()))?;
@@ -82,12 +79,11 @@ pub(crate) async fn list(
             .map(|row| (cursor(row.0, row.1), row)),
     );
     let items = page.items.into_iter().map(|(resource, index, shard)| {
-        let mut item = item(cluster, resource, index, shard);
-        if let Some(fields) = item.as_object_mut() {
-            let health = health.judge(resource, index, shard);
-            fields.insert("health".into(), super::health::item(cluster, &health));
+        let health = health.judge(resource, index, shard);
+        AssignmentItem {
+            health: Some(super::health::item(cluster, health)),
+            ..item(cluster, resource, index, shard)
         }
-        item
     });
     Ok(Json(Page {
         items: items.collect(),
@@ -150,18 +146,6 @@ pub(crate) async fn adopt(
     submit(&app, ClusterCommand::Adopt(name("node_id", &node)?)).await
 }
 
-/// The body of a request that shrinks a shard's replica set to its live members.
-#[derive(Debug, Deserialize, utoipa::ToSchema)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct Promotion {
-    /// `stream:tenant/namespace/name` or `cache:tenant/namespace/name`.
-    #[schema(value_type = String)]
-    resource: ResourceId,
-    shard: u32,
-    /// Must be true, to confirm that acknowledged records may be lost.
-    accept_loss: bool,
-}
-
 /// Shrinks a shard's replica set to its live members. Records that exist only on the removed members are lost. Needs
 /// `node.manage` over the cluster.
 #[utoipa::path(post, path = "/v1/placement/promote", tag = "nodes", request_body = Promotion,
@@ -211,29 +195,12 @@ fn cursor(resource: &ResourceId, index: ShardIndex) -> String {
     format!("{is_cache}{}\0{:010}", resource.parts().join("\0"), index.0)
 }
 
-/// Adds the fields that identify a shard to a JSON object, and removes null fields.
-pub(super) fn with_key(resource: &ResourceId, index: ShardIndex, mut object: Value) -> Value {
-    let [kind, tenant, namespace, name] = resource.parts();
-    if let Some(fields) = object.as_object_mut() {
-        let key = [
-            ("tenant_id", tenant),
-            ("namespace", namespace),
-            ("stream", name),
-            ("kind", kind),
-        ];
-        fields.extend(key.map(|(field, value)| (field.to_owned(), value.into())));
-        fields.insert("shard".into(), index.0.into());
-        fields.retain(|_, value| !value.is_null());
-    }
-    object
-}
-
 pub(super) fn item(
     cluster: &Cluster,
     resource: &ResourceId,
     index: ShardIndex,
     shard: &Assignment,
-) -> Value {
+) -> AssignmentItem {
     let names = |wanted: &dyn Fn(BrokerId) -> bool| -> Vec<String> {
         shard
             .members()
@@ -246,16 +213,18 @@ pub(super) fn item(
         None if shard.joining.is_empty() => "active",
         None => "assigning",
     };
-    let fields = json!({
-        "generation": shard.generation,
-        "leader": cluster.label(shard.leader),
-        "replicas": names(&|id| id != shard.leader && shard.replicas.contains(&id)),
-        "joining": names(&|id| shard.joining.contains(&id)),
-        "unavailable": names(&|id| !cluster.is_live(id)),
-        "state": state,
-        "mib": shard.mib,
-        "successor": shard.moving.filter(|step| step.hands_over).map(|step| cluster.label(step.to)),
-        "move_reason": shard.moving.map(|step| step.reason),
-    });
-    with_key(resource, index, fields)
+    let handover = shard.moving.filter(|step| step.hands_over);
+    AssignmentItem {
+        key: ShardKey::new(resource, index),
+        generation: shard.generation.0,
+        leader: cluster.label(shard.leader),
+        replicas: names(&|id| id != shard.leader && shard.replicas.contains(&id)),
+        joining: names(&|id| shard.joining.contains(&id)),
+        unavailable: names(&|id| !cluster.is_live(id)),
+        state: state.to_owned(),
+        mib: shard.mib,
+        successor: handover.map(|step| cluster.label(step.to)),
+        move_reason: shard.moving.map(|step| step.reason),
+        health: None,
+    }
 }

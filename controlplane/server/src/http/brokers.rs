@@ -5,11 +5,13 @@ use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use felix_auth::{Action, Resource};
 use felix_meta::health::ClusterHealth;
-use felix_meta::http::{Heartbeat, HeartbeatAnswer, Page, Registered};
+use felix_meta::http::{
+    BrokerItem, BrokerNode, BrokerPatch, BrokerPlacement, BrokerStatus, Heartbeat, HeartbeatAnswer,
+    Ineligible, Lifecycle, Page, Registered,
+};
 use felix_meta::{
     BrokerMode, BrokerRecord, BrokerState, Cluster, ClusterCommand, Command, Registration,
 };
-use serde_json::{Value, json};
 
 use super::assignments::submit;
 use super::body::{Raw, name};
@@ -112,12 +114,12 @@ pub(crate) async fn heartbeat(
 /// The registered brokers, by name. Needs `node.view` over the cluster.
 #[utoipa::path(get, path = "/v1/nodes", tag = "nodes", operation_id = "list_brokers",
     params(("limit" = Option<u32>, Query), ("cursor" = Option<String>, Query)),
-    responses((status = 200, body = Object, description = "items with node and placement, next_cursor")))]
+    responses((status = 200, body = Page<BrokerItem>)))]
 pub(crate) async fn list(
     State(app): State<App>,
     credentials: Credentials,
     paging: Paging,
-) -> Result<Json<Page<Value>>, Refusal> {
+) -> Result<Json<Page<BrokerItem>>, Refusal> {
     app.caller(&credentials)?
         .must(Action::NodeView, &Resource::Cluster)?;
     let health = app.health();
@@ -129,16 +131,14 @@ pub(crate) async fn list(
     Ok(Json(paging.read()?.cut(by_name.into_iter())))
 }
 
-/// One broker. `node.status.disk` has `free_bytes` and `total_bytes`, or is null while they are unknown.
-/// `node.status.version` and `node.status.down_since_ms` may be null too.
-/// `placement.stuck` says why a drain makes no progress. Needs `node.view` over the cluster.
+/// One broker. Needs `node.view` over the cluster.
 #[utoipa::path(get, path = "/v1/nodes/{node_id}", tag = "nodes", operation_id = "get_broker",
-    params(("node_id" = String, Path)), responses((status = 200, body = Object, description = "node, placement")))]
+    params(("node_id" = String, Path)), responses((status = 200, body = BrokerItem)))]
 pub(crate) async fn get(
     State(app): State<App>,
     Path(node): Path<String>,
     credentials: Credentials,
-) -> Result<Json<Value>, Refusal> {
+) -> Result<Json<BrokerItem>, Refusal> {
     app.caller(&credentials)?
         .must(Action::NodeView, &Resource::Cluster)?;
     show(&app, &node)
@@ -146,42 +146,36 @@ pub(crate) async fn get(
 
 /// Moves a broker's shards elsewhere, unless a shard would be left without a majority. Needs `node.manage` over that broker.
 #[utoipa::path(post, path = "/v1/nodes/{node_id}/drain", tag = "nodes", params(("node_id" = String, Path)),
-    responses((status = 200, body = Object, description = "node, placement")))]
+    responses((status = 200, body = BrokerItem)))]
 pub(crate) async fn drain(
     State(app): State<App>,
     Path(node): Path<String>,
     credentials: Credentials,
-) -> Result<Json<Value>, Refusal> {
+) -> Result<Json<BrokerItem>, Refusal> {
     app.caller(&credentials)?.must_manage_node(&node)?;
     set_mode(&app, &node, BrokerMode::Draining).await?;
     show(&app, &node)
-}
-
-/// The body of a request to change a broker.
-#[derive(Debug, serde::Deserialize, utoipa::ToSchema)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct BrokerPatch {
-    /// `draining`, or `live` to end a drain.
-    lifecycle: String,
 }
 
 /// Starts or ends a drain. Starting a drain needs `node.manage` over that broker. Ending one needs `node.manage` over
 /// the cluster.
 #[utoipa::path(patch, path = "/v1/nodes/{node_id}", tag = "nodes", operation_id = "update_broker",
     params(("node_id" = String, Path)), request_body = BrokerPatch,
-    responses((status = 200, body = Object, description = "node, placement")))]
+    responses((status = 200, body = BrokerItem)))]
 pub(crate) async fn update(
     State(app): State<App>,
     Path(node): Path<String>,
     credentials: Credentials,
     body: Raw,
-) -> Result<Json<Value>, Refusal> {
+) -> Result<Json<BrokerItem>, Refusal> {
     let caller = app.caller(&credentials)?;
     caller.must_manage_node(&node)?;
-    let mode = match body.read::<BrokerPatch>()?.lifecycle.as_str() {
-        "live" => BrokerMode::Active,
-        "draining" => BrokerMode::Draining,
-        _ => return Err(Refusal::invalid("`lifecycle` must be `live` or `draining`")),
+    let mode = match body.read::<BrokerPatch>()?.lifecycle {
+        Lifecycle::Live => BrokerMode::Active,
+        Lifecycle::Draining => BrokerMode::Draining,
+        Lifecycle::Left | Lifecycle::Down | Lifecycle::Unknown => {
+            return Err(Refusal::invalid("`lifecycle` must be `live` or `draining`"));
+        }
     };
     if mode == BrokerMode::Active {
         caller.must(Action::NodeManage, &Resource::Cluster)?;
@@ -211,7 +205,7 @@ async fn set_mode(app: &App, node: &str, mode: BrokerMode) -> Result<(), Refusal
         .map(drop)
 }
 
-fn show(app: &App, node: &str) -> Result<Json<Value>, Refusal> {
+fn show(app: &App, node: &str) -> Result<Json<BrokerItem>, Refusal> {
     let health = app.health();
     let broker = health.catalogue().cluster().broker_named(node);
     let broker = broker.ok_or_else(|| Refusal::not_found(format!("no broker `{node}`")))?;
@@ -228,57 +222,68 @@ pub(super) fn with_disk<'a>(
         .filter(|broker| broker.spec.disk_id == disk_id)
 }
 
-fn item(app: &App, health: &ClusterHealth, broker: &BrokerRecord) -> Value {
-    let cluster = health.catalogue().cluster();
+fn item(app: &App, health: &ClusterHealth, broker: &BrokerRecord) -> BrokerItem {
+    BrokerItem {
+        node: BrokerNode {
+            node_id: broker.spec.node_id.to_string(),
+            broker_id: broker.id,
+            spec: broker.spec.clone(),
+            status: status(app, health, broker),
+        },
+        placement: placement(health, broker),
+    }
+}
+
+fn status(app: &App, health: &ClusterHealth, broker: &BrokerRecord) -> BrokerStatus {
     let report = health.report(broker.id);
-    let reasons = [
-        (!broker.is_live()).then_some("down"),
-        (broker.state == BrokerState::Lost).then_some("lost"),
-        (broker.mode == BrokerMode::Draining).then_some("draining"),
-        (broker.mode == BrokerMode::Removed).then_some("removed"),
-        (!cluster.is_formed()).then_some("waiting_for_data"),
-        (!cluster.missing_shares().is_empty()).then_some("waiting_for_shares"),
-    ];
-    let reasons: Vec<&str> = reasons.into_iter().flatten().collect();
     let lifecycle = match broker.mode {
-        _ if !broker.is_live() => "down",
-        BrokerMode::Active => "live",
-        BrokerMode::Draining => "draining",
-        BrokerMode::Removed => "left",
+        _ if !broker.is_live() => Lifecycle::Down,
+        BrokerMode::Active => Lifecycle::Live,
+        BrokerMode::Draining => Lifecycle::Draining,
+        BrokerMode::Removed => Lifecycle::Left,
     };
-    let disk = app
-        .heartbeats
-        .disks
-        .get(broker.id)
-        .filter(|_| broker.is_live());
+    let disk = app.heartbeats.disks.get(broker.id);
     let name = &broker.spec.node_id;
-    let down_since = app.authority.history().marked_down.get(name).copied();
-    json!({
-        "node": {
-            "node_id": broker.spec.node_id,
-            "broker_id": broker.id,
-            "spec": broker.spec,
-            "status": {
-                "lifecycle": lifecycle,
-                "down_since_ms": down_since.filter(|_| !broker.is_live()),
-                "version": report.and_then(|report| report.version.as_ref()),
-                "features": broker.features,
-                "problems": health.host_problems(broker),
-                "disk": disk,
-                "disk_full": report.map(|report| report.is_full),
-                "set_aside": report.map(|report| &report.set_aside),
-                "losses": report.map(|report| &report.losses),
-                "retention_suspended": report.map(|report| &report.retention_suspended),
-            },
-        },
-        "placement": {
-            "eligible": reasons.is_empty(),
-            "routable": broker.is_live(),
-            "reasons": reasons,
-            "missing_shares": cluster.missing_shares(),
-            "load": cluster.load(broker.id),
-            "moves_left": if broker.mode == BrokerMode::Active { 0 } else { cluster.moves_left(broker.id) },
-            "stuck": if broker.mode == BrokerMode::Active { Vec::new() } else { health.drain_obstacles(broker.id) },
-        },
-    })
+    let down_since_ms = app.authority.history().marked_down.get(name).map(|at| at.0);
+    BrokerStatus {
+        lifecycle,
+        down_since_ms: down_since_ms.filter(|_| !broker.is_live()),
+        version: report.and_then(|report| report.version.clone()),
+        features: broker.features.clone(),
+        problems: health.host_problems(broker),
+        disk: disk.filter(|_| broker.is_live()),
+        disk_full: report.map(|report| report.is_full),
+        set_aside: report.map(|report| report.set_aside.clone()),
+        losses: report.map(|report| report.losses.clone()),
+        retention_suspended: report.map(|report| report.retention_suspended.clone()),
+    }
+}
+
+fn placement(health: &ClusterHealth, broker: &BrokerRecord) -> BrokerPlacement {
+    let cluster = health.catalogue().cluster();
+    let missing_shares = cluster.missing_shares();
+    let reasons = [
+        (!broker.is_live()).then_some(Ineligible::Down),
+        (broker.state == BrokerState::Lost).then_some(Ineligible::Lost),
+        (broker.mode == BrokerMode::Draining).then_some(Ineligible::Draining),
+        (broker.mode == BrokerMode::Removed).then_some(Ineligible::Removed),
+        (!cluster.is_formed()).then_some(Ineligible::WaitingForData),
+        (!missing_shares.is_empty()).then_some(Ineligible::WaitingForShares),
+    ];
+    let reasons: Vec<Ineligible> = reasons.into_iter().flatten().collect();
+    let mut placement = BrokerPlacement {
+        eligible: reasons.is_empty(),
+        routable: broker.is_live(),
+        reasons,
+        missing_shares,
+        load: cluster.load(broker.id),
+        moves_left: 0,
+        stuck: Vec::new(),
+    };
+    if broker.mode != BrokerMode::Active {
+        placement.moves_left = cluster.moves_left(broker.id);
+        let obstacles = health.drain_obstacles(broker.id);
+        placement.stuck = obstacles.into_iter().map(Into::into).collect();
+    }
+    placement
 }

@@ -1,16 +1,17 @@
 //! Serves the change feeds that brokers follow: one for the whole catalogue, and one each for tenants, namespaces,
 //! streams and caches.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Json;
 use axum::extract::{FromRequestParts, Query, State};
 use axum::http::request::Parts;
 use felix_auth::{Action, Resource};
-use felix_meta::http::{CatalogueChanges, CatalogueSnapshot};
-use felix_meta::{NamespaceRecord, Revision, TenantRecord};
+use felix_meta::http::{CatalogueChanges, CatalogueSnapshot, FeedChange, FeedPage};
+use felix_meta::{CacheRecord, NamespaceRecord, Revision, StreamRecord, TenantRecord};
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use utoipa::ToSchema;
 
 use super::caller::Credentials;
 use super::error::Refusal;
@@ -48,7 +49,7 @@ impl<S: Send + Sync> FromRequestParts<S> for Since {
 
 /// The whole catalogue at one revision, public keys included.
 #[utoipa::path(get, path = "/v1/catalogue/snapshot", tag = "feeds",
-    responses((status = 200, body = Object, description = "version and catalogue")))]
+    responses((status = 200, body = CatalogueSnapshot)))]
 pub(crate) async fn catalogue_snapshot(
     State(app): State<App>,
     credentials: Credentials,
@@ -64,7 +65,7 @@ pub(crate) async fn catalogue_snapshot(
 /// The changes after a revision. With `wait_ms`, the request waits up to 25 s for a change.
 #[utoipa::path(get, path = "/v1/catalogue/changes", tag = "feeds",
     params(("since" = Option<u64>, Query), ("wait_ms" = Option<u64>, Query)),
-    responses((status = 200, body = Object, description = "entries, revision, resync; also epoch if the ledger was ever restored")))]
+    responses((status = 200, body = ChangesInEpoch)))]
 pub(crate) async fn catalogue_changes(
     State(app): State<App>,
     credentials: Credentials,
@@ -95,7 +96,7 @@ pub(crate) async fn catalogue_changes(
 }
 
 /// Catalogue changes, with the epoch of their revisions. The epoch changes when the ledger is restored from a backup.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct ChangesInEpoch {
     #[serde(flatten)]
     changes: CatalogueChanges,
@@ -110,11 +111,11 @@ fn in_epoch(app: &App, changes: CatalogueChanges) -> Json<ChangesInEpoch> {
 
 /// All tenants, and the sequence number of the next change.
 #[utoipa::path(get, path = "/v1/tenants/snapshot", tag = "feeds",
-    responses((status = 200, body = Object, description = "items, next_seq")))]
+    responses((status = 200, body = FeedPage<TenantRecord>)))]
 pub(crate) async fn tenants_snapshot(
     State(app): State<App>,
     credentials: Credentials,
-) -> Result<Json<Value>, Refusal> {
+) -> Result<Json<FeedPage<TenantRecord>>, Refusal> {
     must_view(&app, &credentials)?;
     let catalogue = app.authority.catalogue();
     let items: Vec<TenantRecord> = catalogue
@@ -124,30 +125,31 @@ pub(crate) async fn tenants_snapshot(
             display_name: entry.display_name.clone(),
         })
         .collect();
-    Ok(Json(
-        json!({ "items": items, "next_seq": catalogue.sequences().tenants }),
-    ))
+    Ok(Json(FeedPage {
+        items,
+        next_seq: catalogue.sequences().tenants,
+    }))
 }
 
 /// Changes to tenants, starting at sequence number `since`.
 #[utoipa::path(get, path = "/v1/tenants/changes", tag = "feeds",
     params(("since" = Option<u64>, Query)),
-    responses((status = 200, body = Object, description = "items, next_seq")))]
+    responses((status = 200, body = FeedPage<FeedChange>)))]
 pub(crate) async fn tenants_changes(
     State(app): State<App>,
     credentials: Credentials,
     at: Since,
-) -> Result<Json<Value>, Refusal> {
+) -> Result<Json<FeedPage<FeedChange>>, Refusal> {
     changes(&app, &credentials, Feed::Tenants, &at).await
 }
 
 /// All namespaces, and the sequence number of the next change.
 #[utoipa::path(get, path = "/v1/namespaces/snapshot", tag = "feeds",
-    responses((status = 200, body = Object, description = "items, next_seq")))]
+    responses((status = 200, body = FeedPage<NamespaceRecord>)))]
 pub(crate) async fn namespaces_snapshot(
     State(app): State<App>,
     credentials: Credentials,
-) -> Result<Json<Value>, Refusal> {
+) -> Result<Json<FeedPage<NamespaceRecord>>, Refusal> {
     must_view(&app, &credentials)?;
     let catalogue = app.authority.catalogue();
     let items: Vec<NamespaceRecord> = catalogue
@@ -158,74 +160,77 @@ pub(crate) async fn namespaces_snapshot(
             display_name: entry.display_name.clone(),
         })
         .collect();
-    Ok(Json(
-        json!({ "items": items, "next_seq": catalogue.sequences().namespaces }),
-    ))
+    Ok(Json(FeedPage {
+        items,
+        next_seq: catalogue.sequences().namespaces,
+    }))
 }
 
 /// Changes to namespaces, starting at sequence number `since`.
 #[utoipa::path(get, path = "/v1/namespaces/changes", tag = "feeds",
     params(("since" = Option<u64>, Query)),
-    responses((status = 200, body = Object, description = "items, next_seq")))]
+    responses((status = 200, body = FeedPage<FeedChange>)))]
 pub(crate) async fn namespaces_changes(
     State(app): State<App>,
     credentials: Credentials,
     at: Since,
-) -> Result<Json<Value>, Refusal> {
+) -> Result<Json<FeedPage<FeedChange>>, Refusal> {
     changes(&app, &credentials, Feed::Namespaces, &at).await
 }
 
 /// All streams, and the sequence number of the next change.
 #[utoipa::path(get, path = "/v1/streams/snapshot", tag = "feeds",
-    responses((status = 200, body = Object, description = "items, next_seq")))]
+    responses((status = 200, body = FeedPage<StreamRecord>)))]
 pub(crate) async fn streams_snapshot(
     State(app): State<App>,
     credentials: Credentials,
-) -> Result<Json<Value>, Refusal> {
+) -> Result<Json<FeedPage<Arc<StreamRecord>>>, Refusal> {
     must_view(&app, &credentials)?;
     let catalogue = app.authority.catalogue();
-    let items: Vec<_> = catalogue.streams().collect();
-    Ok(Json(
-        json!({ "items": items, "next_seq": catalogue.sequences().streams }),
-    ))
+    let items = catalogue.streams().cloned().collect();
+    Ok(Json(FeedPage {
+        items,
+        next_seq: catalogue.sequences().streams,
+    }))
 }
 
 /// Changes to streams, starting at sequence number `since`.
 #[utoipa::path(get, path = "/v1/streams/changes", tag = "feeds",
     params(("since" = Option<u64>, Query)),
-    responses((status = 200, body = Object, description = "items, next_seq")))]
+    responses((status = 200, body = FeedPage<FeedChange>)))]
 pub(crate) async fn streams_changes(
     State(app): State<App>,
     credentials: Credentials,
     at: Since,
-) -> Result<Json<Value>, Refusal> {
+) -> Result<Json<FeedPage<FeedChange>>, Refusal> {
     changes(&app, &credentials, Feed::Streams, &at).await
 }
 
 /// All caches, and the sequence number of the next change.
 #[utoipa::path(get, path = "/v1/caches/snapshot", tag = "feeds",
-    responses((status = 200, body = Object, description = "items, next_seq")))]
+    responses((status = 200, body = FeedPage<CacheRecord>)))]
 pub(crate) async fn caches_snapshot(
     State(app): State<App>,
     credentials: Credentials,
-) -> Result<Json<Value>, Refusal> {
+) -> Result<Json<FeedPage<Arc<CacheRecord>>>, Refusal> {
     must_view(&app, &credentials)?;
     let catalogue = app.authority.catalogue();
-    let items: Vec<_> = catalogue.caches().collect();
-    Ok(Json(
-        json!({ "items": items, "next_seq": catalogue.sequences().caches }),
-    ))
+    let items = catalogue.caches().cloned().collect();
+    Ok(Json(FeedPage {
+        items,
+        next_seq: catalogue.sequences().caches,
+    }))
 }
 
 /// Changes to caches, starting at sequence number `since`.
 #[utoipa::path(get, path = "/v1/caches/changes", tag = "feeds",
     params(("since" = Option<u64>, Query)),
-    responses((status = 200, body = Object, description = "items, next_seq")))]
+    responses((status = 200, body = FeedPage<FeedChange>)))]
 pub(crate) async fn caches_changes(
     State(app): State<App>,
     credentials: Credentials,
     at: Since,
-) -> Result<Json<Value>, Refusal> {
+) -> Result<Json<FeedPage<FeedChange>>, Refusal> {
     changes(&app, &credentials, Feed::Caches, &at).await
 }
 
@@ -234,7 +239,7 @@ async fn changes(
     credentials: &Credentials,
     feed: Feed,
     at: &Since,
-) -> Result<Json<Value>, Refusal> {
+) -> Result<Json<FeedPage<FeedChange>>, Refusal> {
     must_view(app, credentials)?;
     let read = || app.authority.history().rows_from(feed, at.since);
     let (mut items, mut next_seq) = read();
@@ -242,7 +247,7 @@ async fn changes(
         app.catch_up().await?;
         (items, next_seq) = read();
     }
-    Ok(Json(json!({ "items": items, "next_seq": next_seq })))
+    Ok(Json(FeedPage { items, next_seq }))
 }
 
 fn must_view(app: &App, credentials: &Credentials) -> Result<(), Refusal> {

@@ -6,9 +6,9 @@ use axum::Json;
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Path, Query, State};
 use felix_auth::{Action, Resource};
+use felix_meta::http::{FeatureFinalized, Finalized, FleetFeatures};
 use felix_meta::{Cluster, ClusterCommand, ClusterConflict, Command, Refused};
 use serde::Deserialize;
-use serde_json::{Value, json};
 
 use super::caller::Credentials;
 use super::error::Refusal;
@@ -22,29 +22,31 @@ pub(crate) struct Options {
 
 /// The features that every broker supports, and the features that are enabled. Needs `node.view` over the cluster.
 #[utoipa::path(get, path = "/v1/fleet/features", tag = "nodes",
-    responses((status = 200, body = Object, description = "supported, enabled, serving_nodes")))]
+    responses((status = 200, body = FleetFeatures)))]
 pub(crate) async fn features(
     State(app): State<App>,
     credentials: Credentials,
-) -> Result<Json<Value>, Refusal> {
+) -> Result<Json<FleetFeatures>, Refusal> {
     app.caller(&credentials)?
         .must(Action::NodeView, &Resource::Cluster)?;
     let catalogue = app.authority.catalogue();
     let cluster = catalogue.cluster();
-    Ok(Json(json!({
-        "supported": cluster.supported_features(), "enabled": cluster.enabled_features(), "serving_nodes": serving(cluster),
-    })))
+    Ok(Json(FleetFeatures {
+        supported: cluster.supported_features(),
+        enabled: cluster.enabled_features().clone(),
+        serving_nodes: serving(cluster),
+    }))
 }
 
-/// Enables every feature that all brokers support. Older brokers cannot join afterwards. `lacking` names the brokers
-/// that do not support a feature yet. Needs `node.manage` over the cluster.
+/// Enables every feature that all brokers support. Older brokers cannot join afterwards. Needs `node.manage` over the
+/// cluster.
 #[utoipa::path(post, path = "/v1/fleet/finalize", tag = "nodes", params(("dry_run" = Option<bool>, Query)),
-    responses((status = 200, body = Object, description = "dry_run, enabled, newly_enabled, lacking")))]
+    responses((status = 200, body = Finalized)))]
 pub(crate) async fn finalize(
     State(app): State<App>,
     credentials: Credentials,
     options: Result<Query<Options>, QueryRejection>,
-) -> Result<Json<Value>, Refusal> {
+) -> Result<Json<Finalized>, Refusal> {
     let dry_run = admit(&app, &credentials, options).await?;
     let before = app.authority.catalogue();
     let cluster = before.cluster();
@@ -54,31 +56,37 @@ pub(crate) async fn finalize(
         .chain(felix_meta::FEATURES.map(String::from))
         .collect();
     let enabled = enable(&app, &new, dry_run).await?;
-    Ok(Json(
-        json!({ "dry_run": dry_run, "enabled": enabled, "newly_enabled": new, "lacking": lacking(cluster, &known) }),
-    ))
+    Ok(Json(Finalized {
+        dry_run,
+        enabled,
+        newly_enabled: new,
+        lacking: lacking(cluster, &known),
+    }))
 }
 
 /// Enables one feature if all brokers support it. Needs `node.manage` over the cluster.
 #[utoipa::path(post, path = "/v1/fleet/features/{feature}/finalize", tag = "nodes",
     params(("feature" = String, Path), ("dry_run" = Option<bool>, Query)),
-    responses((status = 200, body = Object, description = "feature, dry_run, enabled, would_enable, lacking, serving_nodes")))]
+    responses((status = 200, body = FeatureFinalized)))]
 pub(crate) async fn finalize_one(
     State(app): State<App>,
     Path(feature): Path<String>,
     credentials: Credentials,
     options: Result<Query<Options>, QueryRejection>,
-) -> Result<Json<Value>, Refusal> {
+) -> Result<Json<FeatureFinalized>, Refusal> {
     let dry_run = admit(&app, &credentials, options).await?;
     let before = app.authority.catalogue();
     let cluster = before.cluster();
     let wanted = BTreeSet::from([feature.clone()]);
     let enabled = enable(&app, &wanted, dry_run).await?;
-    Ok(Json(json!({
-        "feature": feature, "dry_run": dry_run, "enabled": enabled.contains(&feature),
-        "would_enable": cluster.supported_features().contains(&feature),
-        "lacking": lacking(cluster, &wanted), "serving_nodes": serving(cluster),
-    })))
+    Ok(Json(FeatureFinalized {
+        dry_run,
+        enabled: enabled.contains(&feature),
+        would_enable: cluster.supported_features().contains(&feature),
+        feature,
+        lacking: lacking(cluster, &wanted),
+        serving_nodes: serving(cluster),
+    }))
 }
 
 /// Refuses the request if the cluster has not enabled `feature` yet.
@@ -123,11 +131,13 @@ async fn enable(
         .clone())
 }
 
-fn lacking<'a>(cluster: &'a Cluster, features: &BTreeSet<String>) -> Vec<&'a str> {
+fn lacking(cluster: &Cluster, features: &BTreeSet<String>) -> Vec<String> {
     let behind = cluster
         .brokers()
         .filter(|broker| !broker.features.is_superset(features));
-    behind.map(|broker| broker.spec.node_id.as_str()).collect()
+    behind
+        .map(|broker| broker.spec.node_id.to_string())
+        .collect()
 }
 
 fn serving(cluster: &Cluster) -> usize {

@@ -9,8 +9,8 @@ use felix_auth::{Action, Resource};
 use felix_meta::health::{
     BrokerReport, ClusterHealth, CopyState, LaggingCopies, LaggingShard, ShardHealth,
 };
+use felix_meta::http::{CopyItem, HealthItem, StopCheck};
 use felix_meta::{BrokerId, Cluster, DISK_RECOVERY};
-use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use super::body::Raw;
@@ -47,15 +47,14 @@ pub(crate) async fn report(
 }
 
 /// Checks whether every durable shard would still be served if this broker stopped now. The request waits a few seconds
-/// for new reports from the shard leaders. Each item in `obstacles` has `code`, `reason`, `advice`, `count` and a
-/// sample of `shards`. Needs `node.view` over the cluster.
+/// for new reports from the shard leaders. Needs `node.view` over the cluster.
 #[utoipa::path(get, path = "/v1/nodes/{node_id}/can-stop", tag = "nodes", params(("node_id" = String, Path)),
-    responses((status = 200, body = Object, description = "node_id, can_stop, obstacles")))]
+    responses((status = 200, body = StopCheck)))]
 pub(crate) async fn can_stop(
     State(app): State<App>,
     Path(node): Path<String>,
     credentials: Credentials,
-) -> Result<Json<Value>, Refusal> {
+) -> Result<Json<StopCheck>, Refusal> {
     app.caller(&credentials)?
         .must(Action::NodeView, &Resource::Cluster)?;
     app.catch_up().await?;
@@ -63,9 +62,11 @@ pub(crate) async fn can_stop(
     let broker = catalogue.cluster().broker_named(&node);
     let broker = broker.ok_or_else(|| Refusal::not_found(format!("no broker `{node}`")))?;
     let obstacles = app.fresh_health().await.stop_obstacles(broker.id);
-    Ok(Json(
-        json!({ "node_id": node, "can_stop": obstacles.is_empty(), "obstacles": obstacles }),
-    ))
+    Ok(Json(StopCheck {
+        node_id: node,
+        can_stop: obstacles.is_empty(),
+        obstacles: obstacles.into_iter().map(Into::into).collect(),
+    }))
 }
 
 /// The replicas on live brokers that lag behind, according to their leaders. Needs `node.view` over the cluster.
@@ -96,24 +97,24 @@ pub(crate) async fn lagging(
     }))
 }
 
-/// The JSON of a shard's health.
-pub(super) fn item(cluster: &Cluster, health: &ShardHealth) -> Value {
+/// A shard's health, with the names of its brokers.
+pub(super) fn item(cluster: &Cluster, health: ShardHealth) -> HealthItem {
     let copies = health.copies.iter().map(|copy| {
         let is_known = copy.lag_records > 0 || copy.state == CopyState::Current;
-        json!({
-            "broker": cluster.label(copy.broker),
-            "state": copy.state,
-            "lag_records": is_known.then_some(copy.lag_records),
-        })
+        CopyItem {
+            broker: cluster.label(copy.broker),
+            state: copy.state,
+            lag_records: is_known.then_some(copy.lag_records),
+        }
     });
-    json!({
-        "state": health.state,
-        "wanted": health.wanted,
-        "current": health.current,
-        "copies": copies.collect::<Vec<_>>(),
-        "problem": health.problem,
-        "stuck": health.stuck,
-    })
+    HealthItem {
+        state: health.state,
+        wanted: health.wanted,
+        current: health.current,
+        copies: copies.collect(),
+        problem: health.problem.map(Into::into),
+        stuck: health.stuck.map(Into::into),
+    }
 }
 
 impl App {

@@ -7,9 +7,8 @@ use axum::extract::rejection::QueryRejection;
 use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
 use felix_auth::{Action, Resource};
+use felix_meta::http::{MemberItem, MemberList, MemberSpec};
 use serde::Deserialize;
-use serde_json::{Value, json};
-use utoipa::ToSchema;
 
 use super::body::Raw;
 use super::caller::Credentials;
@@ -17,16 +16,6 @@ use super::error::Refusal;
 use crate::app::App;
 use crate::ledger::raft::{Change, Core, Listed, Refused};
 use crate::liveness::reachable_members;
-
-/// A member to add.
-#[derive(Clone, Debug, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct MemberSpec {
-    /// The member's number, starting at 1.
-    member: u64,
-    /// The address at which other members reach this one, as `host:port`.
-    address: String,
-}
 
 #[derive(Debug, Deserialize)]
 pub(crate) struct ListQuery {
@@ -37,13 +26,13 @@ pub(crate) struct ListQuery {
 /// All members. Needs `node.view` or `node.manage` over the cluster.
 #[utoipa::path(get, path = "/v1/controlplane/members", tag = "system",
     params(("probe" = Option<bool>, Query, description = "call each member, and add `reachable` to its item")),
-    responses((status = 200, body = Object, description = "items: member, address, storage, role, leads, holds"),
+    responses((status = 200, body = MemberList),
         (status = 404, body = felix_meta::http::ErrorBody)))]
 pub(crate) async fn list(
     State(app): State<App>,
     credentials: Credentials,
     query: Result<Query<ListQuery>, QueryRejection>,
-) -> Result<Json<Value>, Refusal> {
+) -> Result<Json<MemberList>, Refusal> {
     let caller = app.caller(&credentials)?;
     if !caller.may(Action::NodeManage, &Resource::Cluster) {
         caller.must(Action::NodeView, &Resource::Cluster)?;
@@ -54,29 +43,30 @@ pub(crate) async fn list(
         true => Some(reachable_members(&core).await),
         false => None,
     };
-    let item = |listed: &Listed| {
-        let mut item = shown(listed);
-        if let (Some(fields), Some(reachable)) = (item.as_object_mut(), &reachable) {
-            fields.insert(
-                "reachable".into(),
-                reachable.contains(&listed.member).into(),
-            );
-        }
-        item
+    let item = |listed: Listed| MemberItem {
+        member: listed.member,
+        address: listed.address,
+        storage: listed.storage.map(String::from),
+        role: listed.role.to_owned(),
+        leads: listed.leads,
+        holds: listed.holds,
+        reachable: reachable.as_ref().map(|all| all.contains(&listed.member)),
     };
-    let items: Vec<Value> = core.members().iter().map(item).collect();
-    Ok(Json(json!({ "items": items, "next_cursor": null })))
+    Ok(Json(MemberList {
+        items: core.members().into_iter().map(item).collect(),
+        next_cursor: None,
+    }))
 }
 
 /// Adds a member, which must be running with an empty directory. It starts as a learner and becomes a voter once it has
 /// all committed records. The member list shows its role.
 #[utoipa::path(post, path = "/v1/controlplane/members", tag = "system", request_body = MemberSpec,
-    responses((status = 202, body = Object), (status = 409, body = felix_meta::http::ErrorBody)))]
+    responses((status = 202, body = MemberSpec), (status = 409, body = felix_meta::http::ErrorBody)))]
 pub(crate) async fn add(
     State(app): State<App>,
     credentials: Credentials,
     body: Raw,
-) -> Result<(StatusCode, Json<Value>), Refusal> {
+) -> Result<(StatusCode, Json<MemberSpec>), Refusal> {
     let core = authorised_member(&app, &credentials)?;
     let MemberSpec { member, address } = body.read()?;
     let port = address
@@ -92,10 +82,7 @@ pub(crate) async fn add(
         address: address.clone(),
     };
     core.change_members(change).await.map_err(refusal)?;
-    Ok((
-        StatusCode::ACCEPTED,
-        Json(json!({ "member": member, "address": address })),
-    ))
+    Ok((StatusCode::ACCEPTED, Json(MemberSpec { member, address })))
 }
 
 /// Removes a member. The last voter cannot be removed.
@@ -145,10 +132,6 @@ fn member(app: &App) -> Result<Arc<Core>, Refusal> {
             "this control plane has no members, because its storage_backend is not raft",
         )
     })
-}
-
-fn shown(listed: &Listed) -> Value {
-    serde_json::to_value(listed).unwrap_or_default()
 }
 
 fn refusal(refused: Refused) -> Refusal {

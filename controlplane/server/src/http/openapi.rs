@@ -40,6 +40,14 @@ pub(crate) struct JwkDocument {
     x: String,
 }
 
+/// An OpenAPI document.
+#[derive(ToSchema)]
+#[expect(dead_code, reason = "only provides the document's own schema")]
+pub(crate) struct OpenApiDocument {
+    /// The version of the OpenAPI specification, which defines the other fields.
+    openapi: String,
+}
+
 #[derive(OpenApi)]
 #[openapi(
     info(

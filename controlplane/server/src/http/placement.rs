@@ -5,11 +5,11 @@ use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, State};
 use felix_auth::{Action, Resource};
 use felix_meta::health::{ClusterHealth, ShardHealth, ShardState};
+use felix_meta::http::{MovePlan, PlannedMove, ReplicationItem, ReplicationList, ShardKey};
 use felix_meta::{Assignment, BrokerMode, ClusterCommand, PlacementStatus};
 use serde::Deserialize;
-use serde_json::{Value, json};
 
-use super::assignments::{submit, with_key};
+use super::assignments::submit;
 use super::caller::Credentials;
 use super::error::Refusal;
 use crate::app::App;
@@ -18,11 +18,11 @@ use crate::ledger::Measure;
 /// The shard moves that would start next, to drain brokers, replace lost ones or rebalance. Needs `node.view` over the
 /// cluster.
 #[utoipa::path(get, path = "/v1/placement/plan", tag = "nodes",
-    responses((status = 200, body = Object, description = "paused, items")))]
+    responses((status = 200, body = MovePlan)))]
 pub(crate) async fn plan(
     State(app): State<App>,
     credentials: Credentials,
-) -> Result<Json<Value>, Refusal> {
+) -> Result<Json<MovePlan>, Refusal> {
     app.caller(&credentials)?
         .must(Action::NodeView, &Resource::Cluster)?;
     let catalogue = app.authority.catalogue().observing(&app.observed());
@@ -31,17 +31,22 @@ pub(crate) async fn plan(
         .planned_moves()
         .into_iter()
         .map(|(resource, index, step)| {
-            let fields = json!({
-                "action": if step.replaces.is_some() { "stage" } else { "fence" },
-                "reason": step.reason,
-                "destination": cluster.label(step.to),
-                "replacing": step.replaces.map(|id| cluster.label(id)),
-            });
-            with_key(resource, index, fields)
+            let action = match step.replaces {
+                Some(_) => "stage",
+                None => "fence",
+            };
+            PlannedMove {
+                key: ShardKey::new(resource, index),
+                action: action.to_owned(),
+                reason: step.reason,
+                destination: cluster.label(step.to),
+                replacing: step.replaces.map(|id| cluster.label(id)),
+            }
         });
-    Ok(Json(
-        json!({ "paused": cluster.status().paused, "items": items.collect::<Vec<_>>() }),
-    ))
+    Ok(Json(MovePlan {
+        paused: cluster.status().paused,
+        items: items.collect(),
+    }))
 }
 
 #[derive(Debug, Deserialize)]
@@ -52,12 +57,12 @@ pub(crate) struct Filter {
 
 /// How many in-sync copies each shard has, and how many it should have. Needs `node.view` over the cluster.
 #[utoipa::path(get, path = "/v1/placement/replication", tag = "nodes", params(("under_replicated" = Option<bool>, Query)),
-    responses((status = 200, body = Object, description = "under_replicated, items")))]
+    responses((status = 200, body = ReplicationList)))]
 pub(crate) async fn replication(
     State(app): State<App>,
     credentials: Credentials,
     filter: Result<Query<Filter>, QueryRejection>,
-) -> Result<Json<Value>, Refusal> {
+) -> Result<Json<ReplicationList>, Refusal> {
     app.caller(&credentials)?
         .must(Action::NodeView, &Resource::Cluster)?;
     let Query(filter) = filter.map_err(|error| Refusal::invalid(error.body_text()))?;
@@ -72,18 +77,21 @@ pub(crate) async fn replication(
         if current < desired || !filter.under_replicated {
             let down = shard.replicas.iter().filter(|id| !cluster.is_live(**id));
             let newcomer = shard.joining.iter().find(|id| !shard.replicas.contains(id));
-            let fields = json!({
-                "leader": cluster.label(shard.leader),
-                "desired_replicas": desired,
-                "current_replicas": current,
-                "under_replicated": current < desired,
-                "unavailable": down.map(|id| cluster.label(*id)).collect::<Vec<_>>(),
-                "restoring": newcomer.map(|id| cluster.label(*id)),
+            items.push(ReplicationItem {
+                key: ShardKey::new(resource, index),
+                leader: cluster.label(shard.leader),
+                desired_replicas: desired,
+                current_replicas: current,
+                under_replicated: current < desired,
+                unavailable: down.map(|id| cluster.label(*id)).collect(),
+                restoring: newcomer.map(|id| cluster.label(*id)),
             });
-            items.push(with_key(resource, index, fields));
         }
     }
-    Ok(Json(json!({ "under_replicated": count, "items": items })))
+    Ok(Json(ReplicationList {
+        under_replicated: count,
+        items,
+    }))
 }
 
 /// Pauses the automatic shard moves that drain brokers, replace lost ones or rebalance. Running moves finish, and

@@ -75,7 +75,7 @@ fn api() -> OpenApiRouter<App> {
 
 /// The OpenAPI document of this API.
 #[utoipa::path(get, path = "/v1/openapi.json", tag = "system", security(()),
-    responses((status = 200, body = Object)))]
+    responses((status = 200, body = openapi::OpenApiDocument)))]
 async fn document() -> Json<Value> {
     Json(openapi::complete(api().get_openapi()))
 }

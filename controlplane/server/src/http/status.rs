@@ -5,7 +5,7 @@ use axum::http::header::CONTENT_TYPE;
 use axum::response::IntoResponse;
 use axum::routing::get;
 use axum::{Json, Router};
-use serde_json::Value;
+use felix_meta::http::ProbeAnswer;
 
 use super::error::Refusal;
 use super::system::{live, readiness};
@@ -21,7 +21,7 @@ pub(crate) fn router(app: App) -> Router {
         .with_state(app)
 }
 
-async fn ready(State(app): State<App>) -> Result<Json<Value>, Refusal> {
+async fn ready(State(app): State<App>) -> Result<Json<ProbeAnswer>, Refusal> {
     readiness(&app)
 }
 

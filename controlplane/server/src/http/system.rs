@@ -7,9 +7,8 @@ use axum::Json;
 use axum::extract::{ConnectInfo, Path, Query, State};
 use axum::response::Response;
 use felix_auth::{Action, Resource};
-use felix_meta::http::Page;
+use felix_meta::http::{LedgerCopied, Page, ProbeAnswer, SystemFeatures, SystemInfo};
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 use utoipa::ToSchema;
 
 use super::caller::Credentials;
@@ -26,35 +25,40 @@ pub(crate) struct Region {
 
 /// This control plane's region, API version, features and time.
 #[utoipa::path(get, path = "/v1/system/info", tag = "system", security(()),
-    responses((status = 200, body = Object, description = "region_id, api_version, features, default_replication_factor, time_ms")))]
-pub(crate) async fn info(State(app): State<App>) -> Json<Value> {
-    Json(json!({
-        "region_id": app.config.region_id,
-        "api_version": "v1",
-        "features": { "durable_storage": true, "tiered_storage": app.authority.catalogue().history_store().is_some(), "bridges": false },
-        "default_replication_factor": app.authority.catalogue().cluster().replication_factor_default(),
-        "time_ms": crate::clock::now().0,
-    }))
+    responses((status = 200, body = SystemInfo)))]
+pub(crate) async fn info(State(app): State<App>) -> Json<SystemInfo> {
+    let catalogue = app.authority.catalogue();
+    Json(SystemInfo {
+        region_id: app.config.region_id.clone(),
+        api_version: "v1".to_owned(),
+        features: SystemFeatures {
+            durable_storage: true,
+            tiered_storage: catalogue.history_store().is_some(),
+            bridges: false,
+        },
+        default_replication_factor: Some(catalogue.cluster().replication_factor_default()),
+        time_ms: Some(crate::clock::now().0),
+    })
 }
 
 /// Liveness: whether the process responds.
 #[utoipa::path(get, path = "/v1/system/live", tag = "system", security(()),
-    responses((status = 200, body = Object)))]
-pub(crate) async fn live() -> Json<Value> {
-    Json(json!({ "status": "ok" }))
+    responses((status = 200, body = ProbeAnswer)))]
+pub(crate) async fn live() -> Json<ProbeAnswer> {
+    Json(ProbeAnswer::ok())
 }
 
 /// Readiness: whether this instance should receive requests.
 #[utoipa::path(get, path = "/v1/system/ready", tag = "system", security(()),
-    responses((status = 200, body = Object), (status = 503, body = felix_meta::http::ErrorBody)))]
-pub(crate) async fn ready(State(app): State<App>) -> Result<Json<Value>, Refusal> {
+    responses((status = 200, body = ProbeAnswer), (status = 503, body = felix_meta::http::ErrorBody)))]
+pub(crate) async fn ready(State(app): State<App>) -> Result<Json<ProbeAnswer>, Refusal> {
     readiness(&app)
 }
 
 /// An older name for `/v1/system/ready`.
 #[utoipa::path(get, path = "/v1/system/health", tag = "system", security(()),
-    responses((status = 200, body = Object), (status = 503, body = felix_meta::http::ErrorBody)))]
-pub(crate) async fn health(State(app): State<App>) -> Result<Json<Value>, Refusal> {
+    responses((status = 200, body = ProbeAnswer), (status = 503, body = felix_meta::http::ErrorBody)))]
+pub(crate) async fn health(State(app): State<App>) -> Result<Json<ProbeAnswer>, Refusal> {
     readiness(&app)
 }
 
@@ -70,12 +74,12 @@ pub(crate) struct BackupQuery {
 /// is accepted instead.
 #[utoipa::path(post, path = "/v1/system/backup", tag = "system",
     params(("to" = String, Query, description = "an absolute path")),
-    responses((status = 200, body = Object, description = "directory, revision, bytes")))]
+    responses((status = 200, body = LedgerCopied)))]
 pub(crate) async fn backup(
     State(app): State<App>,
     credentials: Credentials,
     Query(query): Query<BackupQuery>,
-) -> Result<Json<Value>, Refusal> {
+) -> Result<Json<LedgerCopied>, Refusal> {
     let caller = app.caller(&credentials)?;
     if !caller.may(Action::BackupCreate, &Resource::Cluster) {
         let action = match app.authority.catalogue().installation() {
@@ -97,10 +101,13 @@ pub(crate) async fn backup(
         .map_err(|failed| Refusal::copy_failed(failed.to_string()))?;
     let catalogue = app.authority.catalogue();
     let history_owner = catalogue.history_store().map(|store| store.owner.clone());
-    Ok(Json(json!({
-        "version": 1, "directory": query.to, "revision": copied.revision, "bytes": copied.bytes,
-        "history_owner": history_owner,
-    })))
+    Ok(Json(LedgerCopied {
+        version: 1,
+        directory: query.to,
+        revision: copied.revision.0,
+        bytes: copied.bytes,
+        history_owner,
+    }))
 }
 
 /// Sends a copy of the ledger, private keys included, as a tar archive. It is audited, and needs `backup.create` over
@@ -168,9 +175,9 @@ pub(crate) async fn region(
     Err(Refusal::not_found(format!("no region `{region}`")))
 }
 
-pub(super) fn readiness(app: &App) -> Result<Json<Value>, Refusal> {
+pub(super) fn readiness(app: &App) -> Result<Json<ProbeAnswer>, Refusal> {
     if app.is_ready() {
-        return Ok(Json(json!({ "status": "ok" })));
+        return Ok(Json(ProbeAnswer::ok()));
     }
     if app.is_draining() {
         return Err(Refusal::not_ready("draining"));

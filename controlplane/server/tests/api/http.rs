@@ -463,6 +463,35 @@ async fn system_routes_need_no_token() {
 }
 
 #[tokio::test]
+async fn the_openapi_document_names_the_fields_of_every_json_response() {
+    let world = World::new().await;
+    let document = world.call("GET", "/v1/openapi.json", "", None).await.body;
+    let mut untyped = Vec::new();
+    for (path, methods) in document["paths"].as_object().unwrap() {
+        for operation in methods.as_object().unwrap().values() {
+            for response in operation["responses"].as_object().unwrap().values() {
+                let schema = &response["content"]["application/json"]["schema"];
+                if schema["type"] == "object" && schema["properties"].is_null() {
+                    untyped.push(path);
+                }
+            }
+        }
+    }
+    assert!(untyped.is_empty(), "{untyped:?}");
+    for rest in document
+        .to_string()
+        .split("\"#/components/schemas/")
+        .skip(1)
+    {
+        let name = rest.split('"').next().unwrap();
+        assert!(
+            document["components"]["schemas"][name].is_object(),
+            "{name} is not defined"
+        );
+    }
+}
+
+#[tokio::test]
 async fn metrics_count_what_was_refused_and_never_name_a_tenant() {
     let world = World::new().await;
     world.call("GET", STREAMS, "junk", None).await;

@@ -16,10 +16,11 @@ use axum::{Json, Router};
 use felix_broker::{OwnProblems, Running, ShardCopier};
 use felix_controlplane::{Authorized, HostOperation, HostRequest};
 use felix_meta::health::{HostProblem, SelfCheck};
+use felix_meta::http::{HostStatus, InvitationAnswer};
 use felix_meta::installation;
 use felix_model::NodeId;
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::archive;
 use crate::certificates::{self, PublicKey};
@@ -237,7 +238,7 @@ async fn authorities(State(host): State<Arc<Host>>) -> Result<String, Failure> {
     host.home.read(home::CA)
 }
 
-async fn status(State(host): State<Arc<Host>>, _: Caller) -> Result<Json<Value>, Failure> {
+async fn status(State(host): State<Arc<Host>>, _: Caller) -> Result<Json<HostStatus>, Failure> {
     let disk = rustix::fs::statvfs(host.home.path(home::BROKER)).map_err(Failure::failed)?;
     let is_rotating = |member: &Member| {
         let catalogue = member.authority().catalogue();
@@ -246,18 +247,18 @@ async fn status(State(host): State<Arc<Host>>, _: Caller) -> Result<Json<Value>,
             .is_some_and(|all| all.rotation.is_some())
     };
     let is_separate = |member: &Member| member.is_separate(&member.authority().catalogue());
-    Ok(Json(json!({
-        "problems": host.problems().await,
-        "name": host.settings.name,
-        "member": host.settings.member,
-        "version": env!("CARGO_PKG_VERSION"),
-        "now_ms": clock_ms(),
-        "certificate_days_left": certificates::days_left(&host.home)?,
-        "disk_free_bytes": disk.f_bavail.saturating_mul(disk.f_frsize),
-        "disk_bytes": disk.f_blocks.saturating_mul(disk.f_frsize),
-        "installation_is_separate": host.member().ok().map(is_separate),
-        "authority_is_rotating": host.member().ok().map(is_rotating),
-    })))
+    Ok(Json(HostStatus {
+        problems: host.problems().await,
+        name: host.settings.name.to_string(),
+        member: host.settings.member,
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        now_ms: clock_ms(),
+        certificate_days_left: certificates::days_left(&host.home)?,
+        disk_free_bytes: disk.f_bavail.saturating_mul(disk.f_frsize),
+        disk_bytes: disk.f_blocks.saturating_mul(disk.f_frsize),
+        installation_is_separate: host.member().ok().map(is_separate),
+        authority_is_rotating: host.member().ok().map(is_rotating),
+    }))
 }
 
 #[derive(Deserialize)]
@@ -279,7 +280,7 @@ async fn invite(
     State(host): State<Arc<Host>>,
     caller: Caller,
     Json(asked): Json<Invitation>,
-) -> Result<Json<Value>, Failure> {
+) -> Result<Json<InvitationAnswer>, Failure> {
     let member = host.member()?;
     let life = Duration::from_secs(asked.ttl_seconds);
     let catalogue = member.catalogue().await?;
@@ -302,7 +303,8 @@ async fn invite(
     let target = format!("{}, within {} s", purpose.text(), life.as_secs());
     caller.authorize(&host, operation, &target).await?;
     let command = member.invite(&purpose, life).await?;
-    Ok(Json(json!({ "command": command, "role": role })))
+    let role = Some(role.to_owned());
+    Ok(Json(InvitationAnswer { command, role }))
 }
 
 async fn join(

@@ -25,6 +25,7 @@ use felix_journal::{RetentionPolicy, SyncMode};
 use felix_meta::Cleanup;
 use felix_model::{Incarnation, Routing, StreamId, TimeMs};
 
+pub(crate) use self::retention::RETENTION_SUSPENDED;
 use super::handle::Handle;
 use super::registry::Registry;
 

@@ -19,7 +19,7 @@ use crate::logs::log::{Log, RecoveryError};
 use crate::logs::registry::OpenShard;
 use crate::logs::spec::Spec;
 
-/// The message for a shard that is exempt from retention. `felixctl doctor` matches the first three words.
+/// The message for a shard that is exempt from retention. Older releases of `doctor` match its first three words.
 pub(crate) const RETENTION_SUSPENDED: &str = "retention is suspended, because the shard has commits \
     from an older release; after `felixctl cluster finalize`, confirm with `felixctl stream set \
     STREAM --retention-covers-commits`";

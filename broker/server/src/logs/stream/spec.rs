@@ -14,7 +14,7 @@ use metrics::Gauge;
 use parking_lot::Mutex;
 
 use super::marker::{Marked, Marker};
-use super::retention::{RETENTION_SUSPENDED, has_uncovered_commits};
+use super::retention::has_uncovered_commits;
 use super::shard::{Stream, StreamActor};
 use super::{Kind, StreamHandle, StreamSpec, Streams, drops, producer_snapshot, state_snapshot};
 use crate::logs::log::{LogSpec, RecoveryError, Store};
@@ -125,9 +125,8 @@ impl Spec for StreamSpec {
         streams.save_producers(handle, shard, actor);
     }
 
-    fn remark(&self, actor: &StreamActor) -> Option<String> {
-        (self.has_bounds() && has_uncovered_commits(self, actor))
-            .then(|| RETENTION_SUSPENDED.to_owned())
+    fn is_retention_suspended(&self, actor: &StreamActor) -> bool {
+        self.has_bounds() && has_uncovered_commits(self, actor)
     }
 }
 
