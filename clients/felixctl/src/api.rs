@@ -1,6 +1,4 @@
 //! Sends requests to the control plane, and turns failures into messages and exit codes.
-//!
-//! Most answers are kept as untyped JSON, so that fields from a newer server are not lost.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -123,19 +121,51 @@ impl Api {
         Ok(self)
     }
 
-    /// Sends a request and returns its answer as JSON.
+    /// Sends a request and returns its answer as JSON. To look into the answer, use [`Self::fetch`].
     pub(crate) async fn call<T>(&self, route: Route<T>) -> Result<Value, Failure> {
         Ok(self.send(&route.request).await?.1)
     }
 
-    /// Sends a request and parses its answer. `unreadable` builds the message for a parse error.
-    pub(crate) async fn read<T: DeserializeOwned>(
+    /// Sends a request and returns its answer as the route's type.
+    pub(crate) async fn fetch<T: DeserializeOwned>(&self, route: Route<T>) -> Result<T, Failure> {
+        self.parse(self.call(route).await?)
+    }
+
+    /// Like [`Self::fetch`], for an answer that holds a secret. The error does not quote the answer.
+    pub(crate) async fn fetch_secret<T: DeserializeOwned>(
         &self,
         route: Route<T>,
-        unreadable: fn(serde_json::Error) -> String,
+        secret: &str,
     ) -> Result<T, Failure> {
-        let answer = self.call(route).await?;
-        serde_json::from_value(answer).map_err(|error| Failure::failed(unreadable(error)))
+        let answer = serde_json::from_value(self.call(route).await?);
+        answer.map_err(|_| Failure::failed(format!("the answer of {} holds no {secret}", self.who)))
+    }
+
+    /// Like [`Self::all`], with items of the route's type.
+    pub(crate) async fn fetch_all<T: DeserializeOwned>(
+        &self,
+        route: Route<Page<T>>,
+    ) -> Result<Vec<T>, Failure> {
+        self.parse(self.all(route).await?.into())
+    }
+
+    pub(crate) fn parse<T: DeserializeOwned>(&self, answer: Value) -> Result<T, Failure> {
+        serde_json::from_value(answer).map_err(|error| {
+            Failure::failed(format!(
+                "the answer of {} cannot be read: {error}",
+                self.who
+            ))
+            .with_hint("check its address, and that felixctl is not older than it")
+        })
+    }
+
+    /// Like [`Self::make`], with an item of the route's type.
+    pub(crate) async fn fetch_made<T: DeserializeOwned>(
+        &self,
+        route: Route<T>,
+    ) -> Result<(Created, T), Failure> {
+        let (created, answer) = self.make(route).await?;
+        Ok((created, self.parse(answer)?))
     }
 
     /// Reads a listing to its end, page by page.

@@ -3,7 +3,8 @@
 mod stop;
 
 use felix_controlplane_client::routes;
-use serde_json::{Value, json};
+use felix_meta::http::{BrokerItem, BrokerPatch, Ineligible, Lifecycle};
+use serde::Serialize;
 
 use super::App;
 use super::stream::show_bytes;
@@ -32,15 +33,14 @@ const LIST_FIELDS: &[Field] = INFO_FIELDS.split_at(10).0;
 
 pub(super) async fn run(app: &App, command: BrokerCommand) -> Result<(), Failure> {
     let api = app.controlplane(&app.settings()?).await?;
-    // JSON keeps the control plane's state names, because scripts compare them.
-    let row = if app.output.is_json() { row } else { table_row };
+    let is_json = app.output.is_json();
     match command {
         BrokerCommand::Ls => {
-            let brokers = api.all(routes::brokers()).await?;
+            let brokers = api.fetch_all(routes::cluster::brokers()).await?;
             app.output.report(&Report::list(
                 "felixctl.broker.ls/1",
                 LIST_FIELDS,
-                brokers.iter().map(row),
+                brokers.iter().map(|broker| Row::of(broker, is_json)),
             ))?;
             super::doctor::warn_if_stale(app, &api).await;
             if brokers.is_empty() {
@@ -55,18 +55,21 @@ pub(super) async fn run(app: &App, command: BrokerCommand) -> Result<(), Failure
             }
         }
         BrokerCommand::Info { name } => {
-            let broker = api.call(routes::broker(&name)).await?;
+            let broker = api.fetch(routes::cluster::broker(&name)).await?;
             app.output.report(&Report::one(
                 "felixctl.broker.info/1",
                 INFO_FIELDS,
-                &row(&broker),
+                &Row::of(&broker, is_json),
             ))?;
         }
         BrokerCommand::CanStop(ask) => stop::can_stop(app, &api, &ask).await?,
         BrokerCommand::Drain { name, wait } => stop::drain(app, &api, &name, wait).await?,
         BrokerCommand::Restore { name } => {
-            let patch = json!({ "lifecycle": "live" });
-            api.call(routes::update_broker(&name, &patch)).await?;
+            let patch = BrokerPatch {
+                lifecycle: Lifecycle::Live,
+            };
+            api.call(routes::cluster::update_broker(&name, &patch))
+                .await?;
             app.output.say(&format!("Broker {name} can be assigned shards again. Run `felixctl shard rebalance` to move shards to it now."))?;
         }
         BrokerCommand::Remove { name, yes } => {
@@ -96,66 +99,89 @@ pub(super) async fn run(app: &App, command: BrokerCommand) -> Result<(), Failure
     Ok(())
 }
 
-fn waits_for_data(broker: &Value) -> bool {
-    let reasons = broker
-        .pointer("/placement/reasons")
-        .and_then(Value::as_array);
-    reasons.is_some_and(|reasons| reasons.iter().any(|reason| reason == "waiting_for_data"))
+fn waits_for_data(broker: &BrokerItem) -> bool {
+    broker
+        .placement
+        .reasons
+        .contains(&Ineligible::WaitingForData)
 }
 
-fn row(broker: &Value) -> Value {
-    json!({
-        "name": broker.pointer("/node/node_id"),
-        "id": broker.pointer("/node/broker_id"),
-        "state": broker.pointer("/node/status/lifecycle"),
-        "address": broker.pointer("/node/spec/client_addr"),
-        "zone": broker.pointer("/node/spec/zone"),
-        "leaders": broker.pointer("/placement/load/leaders"),
-        "replicas": broker.pointer("/placement/load/replicas"),
-        "mib": broker.pointer("/placement/load/mib"),
-        "disk_free_bytes": broker.pointer("/node/status/disk/free_bytes"),
-        "disk_total_bytes": broker.pointer("/node/status/disk/total_bytes"),
-        "peer_address": broker.pointer("/node/spec/advertise_addr"),
-        "kafka_address": broker.pointer("/node/spec/kafka_addr"),
-        "disk_id": broker.pointer("/node/spec/disk_id"),
-        "fingerprint": broker.pointer("/node/spec/fingerprint"),
-    })
+#[derive(Serialize)]
+struct Row<'a> {
+    name: &'a str,
+    id: u32,
+    state: State,
+    address: &'a str,
+    zone: Option<&'a str>,
+    leaders: u32,
+    replicas: u32,
+    mib: u64,
+    disk_free_bytes: Option<u64>,
+    disk_total_bytes: Option<u64>,
+    peer_address: &'a str,
+    kafka_address: Option<&'a str>,
+    disk_id: &'a str,
+    fingerprint: &'a str,
 }
 
-/// Like [`row`], but shows `drained` once a draining broker has no moves left. The control plane keeps reporting
-/// `draining` until the broker is restored.
-fn table_row(broker: &Value) -> Value {
-    let mut row = row(broker);
-    let moves_left = broker
-        .pointer("/placement/moves_left")
-        .and_then(Value::as_u64);
-    if let Some(state) = row.get_mut("state")
-        && state.as_str() == Some("draining")
-        && moves_left == Some(0)
-    {
-        *state = "drained".into();
+impl<'a> Row<'a> {
+    fn of(broker: &'a BrokerItem, is_json: bool) -> Self {
+        let BrokerItem { node, placement } = broker;
+        Self {
+            name: &node.node_id,
+            id: node.broker_id.0,
+            state: State::of(node.status.lifecycle, placement.moves_left, is_json),
+            address: &node.spec.client_addr,
+            zone: node.spec.zone.as_deref(),
+            leaders: placement.load.leaders,
+            replicas: placement.load.replicas,
+            mib: placement.load.mib,
+            disk_free_bytes: node.status.disk.map(|disk| disk.free_bytes),
+            disk_total_bytes: node.status.disk.map(|disk| disk.total_bytes),
+            peer_address: &node.spec.peer_addr,
+            kafka_address: node.spec.kafka_addr.as_deref(),
+            disk_id: &node.spec.disk_id,
+            fingerprint: &node.spec.fingerprint,
+        }
     }
-    row
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "snake_case")]
+enum State {
+    Drained,
+    #[serde(untagged)]
+    Reported(Lifecycle),
+}
+
+impl State {
+    /// A table shows `drained` once a draining broker has no moves left. The control plane reports `draining` until the
+    /// broker is restored. JSON keeps that name, because scripts compare it.
+    fn of(lifecycle: Lifecycle, moves_left: usize, is_json: bool) -> Self {
+        match !is_json && lifecycle == Lifecycle::Draining && moves_left == 0 {
+            true => Self::Drained,
+            false => Self::Reported(lifecycle),
+        }
+    }
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     #[test]
     fn a_table_says_drained_once_a_drain_has_no_moves_left() {
         for (lifecycle, moves_left, shown) in [
-            ("draining", 2, "draining"),
-            ("draining", 0, "drained"),
-            ("live", 0, "live"),
-            ("down", 0, "down"),
+            (Lifecycle::Draining, 2, "draining"),
+            (Lifecycle::Draining, 0, "drained"),
+            (Lifecycle::Live, 0, "live"),
+            (Lifecycle::Down, 0, "down"),
         ] {
-            let broker = json!({
-                "node": {"status": {"lifecycle": lifecycle}},
-                "placement": {"moves_left": moves_left},
-            });
-            assert_eq!(table_row(&broker)["state"], shown);
-            assert_eq!(row(&broker)["state"], lifecycle);
+            let state = |is_json| json!(State::of(lifecycle, moves_left, is_json));
+            assert_eq!(state(false), shown);
+            assert_eq!(state(true), json!(lifecycle));
         }
     }
 }

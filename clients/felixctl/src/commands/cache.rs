@@ -1,5 +1,6 @@
 //! `cache ls | info | create | set | rm`: manages caches in the control plane. `keys.rs` handles their keys.
 
+use felix_meta::CacheRecord;
 use serde_json::json;
 
 use super::replication::warn_of_unused_copies;
@@ -49,13 +50,13 @@ async fn catalogue(app: &App, command: CacheCommand) -> Result<(), Failure> {
     let api = &caches.api;
     match command {
         CacheCommand::Ls => {
-            let all = caches.list().await?;
+            let all = caches.caches().await?;
             Ok(app
                 .output
                 .report(&Report::list("felixctl.cache.ls/1", FIELDS, all))?)
         }
         CacheCommand::Info { cache } => {
-            let found = caches.find(&cache).await?;
+            let found: CacheRecord = caches.find(&cache).await?;
             Ok(app
                 .output
                 .report(&Report::one("felixctl.cache.info/1", FIELDS, &found))?)
@@ -75,10 +76,10 @@ async fn catalogue(app: &App, command: CacheCommand) -> Result<(), Failure> {
             }
             create
                 .replication
-                .complete(&caches, &create.cache, &mut body)
+                .complete(&caches, &create.cache, create.durable, &mut body)
                 .await?;
-            let (created, cache) = api.make(caches.routes.create_cache(&body)).await?;
-            warn_of_unused_copies(app.output, &cache);
+            let (created, cache) = api.fetch_made(caches.routes.create_cache(&body)).await?;
+            warn_of_unused_copies(app.output, cache.durable, cache.replication_factor);
             app.output
                 .say(&format!("cache {} {}", create.cache, created.outcome()))?;
             if app.output.is_brief() {
@@ -95,14 +96,14 @@ async fn catalogue(app: &App, command: CacheCommand) -> Result<(), Failure> {
         } => {
             let consistency = consistency.as_deref().map(pascal);
             let body = json!({ "replication_factor": replication, "consistency": consistency });
-            let cache = api.call(caches.routes.update_cache(&cache, &body)).await?;
-            warn_of_unused_copies(app.output, &cache);
+            let cache = api.fetch(caches.routes.update_cache(&cache, &body)).await?;
+            warn_of_unused_copies(app.output, cache.durable, cache.replication_factor);
             Ok(app
                 .output
                 .report(&Report::one("felixctl.cache.info/1", FIELDS, &cache))?)
         }
         CacheCommand::Rm { cache, yes, .. } => {
-            caches.find(&cache).await?;
+            caches.find::<CacheRecord>(&cache).await?;
             let what = format!("cache {cache} and every entry in it");
             confirm::destroy(&what, &cache, yes.into())?;
             caches.delete(&cache).await?;

@@ -13,12 +13,12 @@ use std::time::Duration;
 
 use felix_auth::Audience;
 use felix_controlplane_client::routes;
+use felix_meta::TenantRecord;
 use felix_meta::installation::{CLIENT_PORT, CONTROL_PLANE_PORT, HOST_PORT};
 use felix_model::TenantId;
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::json;
 
-use super::collection::names;
 use super::credential::Tokens;
 use super::{App, launch};
 use crate::api::Api;
@@ -163,7 +163,9 @@ async fn invite(
         fields.insert("role".into(), role.into());
     }
     let api = member_api(app, &app.settings()?).await?;
-    let answer = api.call(routes::host_invite(&body)).await?;
+    let answer = api
+        .fetch_secret(routes::cluster::host_invite(&body), "invitation")
+        .await?;
     if app.output.is_json() {
         const FIELDS: &[Field] = &[Field::plain("command"), Field::plain("role")];
         return Ok(app.output.report(&Report::one(
@@ -180,11 +182,7 @@ async fn invite(
              afterwards, so that clients refuse its certificate."
         ));
     }
-    let command = answer
-        .get("command")
-        .and_then(Value::as_str)
-        .unwrap_or_default();
-    Ok(app.output.text(&format!("{command}\n"))?)
+    Ok(app.output.text(&format!("{}\n", answer.command))?)
 }
 
 async fn set_up(app: &App, mut program: Command, host: &NewHost) -> Result<(), Failure> {
@@ -306,7 +304,7 @@ async fn check_tenant(
             return Ok(());
         }
     };
-    let known: Vec<_> = names(&tenants, "tenant_id").collect();
+    let known: Vec<_> = tenants.iter().map(|it| it.tenant_id.as_str()).collect();
     if known.contains(&tenant) {
         return Ok(());
     }
@@ -320,7 +318,7 @@ async fn list_tenants(
     app: &App,
     dir: &Path,
     mut connection: Connection,
-) -> Result<Vec<Value>, Failure> {
+) -> Result<Vec<TenantRecord>, Failure> {
     let key_file = dir.join(ADMIN_KEY);
     connection.tenant = Some(ServiceKey::read(&key_file)?.tenant);
     connection.service_account_key_file = Some(key_file);
@@ -328,5 +326,5 @@ async fn list_tenants(
     contexts.add("host", connection, Taken::Replace)?;
     let settings = Settings::resolve(&Given::default(), Connection::default(), &contexts, None)?;
     let api = app.controlplane(&settings).await?;
-    api.all(routes::tenants()).await
+    api.fetch_all(routes::tenants()).await
 }

@@ -1,7 +1,9 @@
 //! Looks up streams, caches and templates in the control plane, and suggests close names when one is missing.
 
 use felix_controlplane_client::routes::{self, NamespaceRoutes};
+use felix_meta::{CacheRecord, StreamRecord, TemplateRecord};
 use felix_model::close_matches;
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::App;
@@ -18,8 +20,7 @@ pub(crate) struct Collection {
 }
 
 impl Collection {
-    /// Opens the collection of one `kind`: `stream`, `cache` or `template`. `kind` selects the route, and is also the
-    /// JSON field that holds an item's name.
+    /// Opens the collection of one `kind`: `stream`, `cache` or `template`.
     pub(crate) async fn open(
         app: &App,
         settings: &Settings,
@@ -30,20 +31,54 @@ impl Collection {
         Ok(Self { api, routes, kind })
     }
 
-    pub(super) async fn get(&self, name: &str) -> Result<Value, Failure> {
-        self.api.call(self.routes.get(self.kind, name)).await
+    /// Reads one item. `T` has some or all of the fields of this kind's record.
+    pub(super) async fn get<T: DeserializeOwned>(&self, name: &str) -> Result<T, Failure> {
+        self.api
+            .parse(self.api.call(self.routes.get(self.kind, name)).await?)
     }
 
     pub(crate) async fn delete(&self, name: &str) -> Result<Value, Failure> {
         self.api.call(self.routes.delete(self.kind, name)).await
     }
 
-    pub(super) async fn list(&self) -> Result<Vec<Value>, Failure> {
-        self.api.all(self.routes.list(self.kind)).await
+    pub(super) async fn streams(&self) -> Result<Vec<StreamRecord>, Failure> {
+        self.api.fetch_all(self.routes.streams()).await
+    }
+
+    pub(super) async fn caches(&self) -> Result<Vec<CacheRecord>, Failure> {
+        self.api.fetch_all(self.routes.caches()).await
+    }
+
+    pub(super) async fn templates(&self) -> Result<Vec<TemplateRecord>, Failure> {
+        self.api.fetch_all(self.routes.templates()).await
+    }
+
+    /// The names of the items.
+    pub(super) async fn names(&self) -> Result<Vec<String>, Failure> {
+        Ok(match self.kind {
+            "stream" => self
+                .streams()
+                .await?
+                .iter()
+                .map(|it| it.stream.to_string())
+                .collect(),
+            "cache" => self
+                .caches()
+                .await?
+                .iter()
+                .map(|it| it.cache.to_string())
+                .collect(),
+            _ => self
+                .templates()
+                .await?
+                .iter()
+                .map(|it| it.template.to_string())
+                .collect(),
+        })
     }
 
     /// Reads one item. If the item does not exist, the error suggests similar names.
-    pub(super) async fn find(&self, name: &str) -> Result<Value, Failure> {
+    pub(super) async fn find<T: DeserializeOwned>(&self, name: &str) -> Result<T, Failure> {
         match self.get(name).await {
             Err(failure) if failure.exit == Exit::NotFound => {
                 Err(failure.with_matches(self.close_to(name).await))
@@ -53,8 +88,8 @@ impl Collection {
     }
 
     async fn close_to(&self, name: &str) -> Vec<String> {
-        let all = self.list().await.unwrap_or_default();
-        close_matches(name, names(&all, self.kind))
+        let all = self.names().await.unwrap_or_default();
+        close_matches(name, all.iter().map(String::as_str))
     }
 }
 
@@ -73,17 +108,18 @@ pub(super) async fn matches(
 }
 
 /// Finds an item in a listing, for kinds that have no route for a single item. `what` names the kind in the error.
-pub(super) fn pick(items: &[Value], field: &str, name: &str, what: &str) -> Result<Value, Failure> {
-    let is_wanted = |item: &&Value| item.get(field).and_then(Value::as_str) == Some(name);
-    items.iter().find(is_wanted).cloned().ok_or_else(|| {
-        Failure::new(Exit::NotFound, format!("there is no {what} {name}"))
-            .with_matches(close_matches(name, names(items, field)))
-    })
-}
-
-/// The text of `field` in each item.
-pub(super) fn names<'a>(items: &'a [Value], field: &'a str) -> impl Iterator<Item = &'a str> {
+pub(super) fn pick<T: Clone>(
+    items: &[T],
+    name_of: fn(&T) -> &str,
+    name: &str,
+    what: &str,
+) -> Result<T, Failure> {
     items
         .iter()
-        .filter_map(move |item| item.get(field)?.as_str())
+        .find(|item| name_of(item) == name)
+        .cloned()
+        .ok_or_else(|| {
+            Failure::new(Exit::NotFound, format!("there is no {what} {name}"))
+                .with_matches(close_matches(name, items.iter().map(name_of)))
+        })
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::FromArgMatches as _;
 use clap_complete::Shell;
 
-use super::{App, Collection, collection};
+use super::{App, Collection};
 use crate::cli::{self, Global};
 use crate::exit::Failure;
 use crate::settings::Given;
@@ -78,7 +78,7 @@ pub(super) async fn names(app: &App, words: &[String]) -> Result<(), Failure> {
         output: app.output,
     };
     let all = Collection::open(&app, &app.settings()?, kind).await?;
-    let items = all.list().await?;
-    let lines = collection::names(&items, kind).map(|name| app.output.name(name) + "\n");
+    let names = all.names().await?;
+    let lines = names.iter().map(|name| app.output.name(name) + "\n");
     Ok(app.output.text(&lines.collect::<String>())?)
 }

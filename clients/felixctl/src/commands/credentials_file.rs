@@ -34,8 +34,7 @@ pub(super) async fn run(app: &App, command: CredentialsCommand) -> Result<(), Fa
 
 /// Builds a credentials file, apart from its key, from the settings and the addresses that the cluster reports.
 pub(super) async fn describe(settings: &Settings, api: &Api) -> Result<CredentialsFile, Failure> {
-    let unreadable = |error| format!("the cluster's addresses are unreadable: {error}");
-    let told = match api.read(routes::addresses(), unreadable).await {
+    let told = match api.fetch(routes::addresses()).await {
         // An older control plane lacks the route.
         Err(failure) if failure.exit == Exit::NotFound => ClusterAddresses::default(),
         told => told?,

@@ -11,9 +11,9 @@ use std::time::Duration;
 
 use felix_controlplane_client::routes;
 use felix_meta::health::HostProblem;
+use felix_meta::http::{BrokerItem, HostStatus, MemberItem};
 use felix_meta::installation::host_url;
 use serde::Serialize;
-use serde_json::Value;
 
 use super::App;
 use super::backup::now_ms;
@@ -199,13 +199,13 @@ async fn name_silent_hosts(
     if !has_hosts(settings)? {
         return Ok(());
     }
-    for broker in api.all(routes::brokers()).await? {
-        let Some(url) = url_of_host(&broker).filter(|_| !has_left(&broker)) else {
+    for broker in api.fetch_all(routes::cluster::brokers()).await? {
+        let Some(url) = url_of_host(&broker).filter(|_| !broker.has_left()) else {
             continue;
         };
         let host = host_api(app, settings, &url).await?;
-        if let Err(failure) = host.call(routes::host_status()).await {
-            let check = format!("broker {}", text(&broker, "/node/node_id"));
+        if let Err(failure) = host.call(routes::cluster::host_status()).await {
+            let check = format!("broker {}", broker.name());
             let advice = "start it; if most members are permanently lost, restore a backup";
             findings.add(Status::Problem, &check, failure.message, advice);
         }
@@ -218,19 +218,9 @@ fn has_hosts(settings: &Settings) -> Result<bool, Failure> {
     Ok(settings.controlplane_url()?.starts_with("https://"))
 }
 
-pub(super) fn has_left(broker: &Value) -> bool {
-    text(broker, "/node/status/lifecycle") == "left"
-}
-
-fn is_live(broker: &Value) -> bool {
-    broker.pointer("/placement/routable") == Some(&Value::Bool(true))
-}
-
-fn url_of_host(broker: &Value) -> Option<String> {
-    let kafka = broker
-        .pointer("/node/spec/kafka_addr")
-        .and_then(Value::as_str);
-    host_url(text(broker, "/node/spec/client_addr"), kafka)
+fn url_of_host(broker: &BrokerItem) -> Option<String> {
+    let spec = &broker.node.spec;
+    host_url(&spec.client_addr, spec.kafka_addr.as_deref())
 }
 
 async fn check_cluster(
@@ -239,7 +229,7 @@ async fn check_cluster(
     api: &Api,
     findings: &mut Findings,
 ) -> Result<(), Failure> {
-    let brokers = api.all(routes::brokers()).await?;
+    let brokers = api.fetch_all(routes::cluster::brokers()).await?;
     retention::check_hold(api, findings).await?;
     if brokers.is_empty() {
         findings.add(Status::Ok, "cluster", "this is a single node", "");
@@ -248,22 +238,21 @@ async fn check_cluster(
     }
     retention::check_brokers(&brokers, findings);
     let has_hosts = has_hosts(settings)?;
-    let problems_of = |broker: &Value| hosts::read(broker.pointer("/node/status/problems"));
     let healthy = brokers
         .iter()
-        .find(|it| is_live(it) && problems_of(it).is_empty());
-    let healthy = healthy.map(|it| text(it, "/node/spec/client_addr"));
+        .find(|it| it.placement.routable && it.node.status.problems.is_empty());
+    let healthy = healthy.map(|it| it.node.spec.client_addr.as_str());
     let mut hosts = BTreeMap::new();
     for broker in &brokers {
-        let name = text(broker, "/node/node_id");
-        let endpoint = text(broker, "/node/spec/client_addr");
+        let name = broker.name();
+        let endpoint = &broker.node.spec.client_addr;
         let check = format!("broker {name}");
-        if has_left(broker) {
+        if broker.has_left() {
             shards::check_broker(&check, broker, findings);
             continue;
         }
-        let is_live = is_live(broker);
-        let mut problems = problems_of(broker);
+        let is_live = broker.placement.routable;
+        let mut problems = broker.node.status.problems.clone();
         let url = url_of_host(broker).filter(|_| has_hosts);
         if !is_live && let Some(url) = &url {
             hosts::probe(endpoint, url, healthy, &mut problems).await;
@@ -295,10 +284,10 @@ async fn check_cluster(
             continue;
         }
         let asked = now_ms();
-        match api.call(routes::host_status()).await {
+        match api.fetch(routes::cluster::host_status()).await {
             Ok(status) => {
                 check_host(&check, &status, asked, findings);
-                hosts::report(name, hosts::read(status.get("problems")), findings);
+                hosts::report(name, status.problems.clone(), findings);
                 hosts.insert(name, status);
             }
             Err(failure) => {
@@ -309,14 +298,14 @@ async fn check_cluster(
             }
         }
     }
-    let mut versions = hosts.values().map(|status| text(status, "/version"));
+    let mut versions = hosts.values().map(|status| &status.version);
     if versions
         .next()
         .is_some_and(|first| versions.any(|other| other != first))
     {
         let each = hosts
             .iter()
-            .map(|(name, status)| format!("{name} {}", text(status, "/version")));
+            .map(|(name, status)| format!("{name} {}", status.version));
         findings.add(
             Status::Warning,
             "versions",
@@ -329,29 +318,28 @@ async fn check_cluster(
     }
     check_installation(&hosts, findings);
     if !hosts.is_empty() {
-        let members = api.items(routes::members()).await?;
+        let members = api.fetch(routes::cluster::members()).await?.items;
         // The host of a removed broker may still be a member.
-        for broker in brokers.iter().filter(|it| has_left(it)) {
+        for broker in brokers.iter().filter(|it| it.has_left()) {
             if !absent_members(&members, &hosts).is_empty()
                 && let Some(url) = url_of_host(broker)
                 && let host = host_api(app, settings, &url).await?
-                && let Ok(status) = host.call(routes::host_status()).await
+                && let Ok(status) = host.fetch(routes::cluster::host_status()).await
             {
-                hosts.insert(text(broker, "/node/node_id"), status);
+                hosts.insert(broker.name(), status);
             }
         }
         check_members(&members, &hosts, findings);
     } else {
         instances::check(settings, findings).await?;
     }
-    let assignments = super::shard::settled(routes::assignments());
-    shards::check_shards(&api.all(assignments).await?, brokers.len(), findings);
+    let assignments = super::shard::settled(routes::cluster::assignments());
+    shards::check_shards(&api.fetch_all(assignments).await?, brokers.len(), findings);
     Ok(())
 }
 
-fn check_host(check: &str, status: &Value, asked_ms: i64, findings: &mut Findings) {
-    let number = |name: &str| status.get(name).and_then(Value::as_u64).unwrap_or_default();
-    let clock = number("now_ms").cast_signed();
+fn check_host(check: &str, status: &HostStatus, asked_ms: i64, findings: &mut Findings) {
+    let clock = status.now_ms.cast_signed();
     let skew = (clock - clock.clamp(asked_ms, now_ms().max(asked_ms))).abs();
     if skew > CLOCK_SKEW_MS_MAX {
         let detail = format!("its clock is {} s off from this machine's", skew / 1000);
@@ -364,7 +352,7 @@ fn check_host(check: &str, status: &Value, asked_ms: i64, findings: &mut Finding
         // The host counts its certificate's days by that clock.
         return;
     }
-    let days = number("certificate_days_left");
+    let days = status.certificate_days_left;
     if days < CERTIFICATE_DAYS_MIN {
         let advice = "it is not being renewed; see the host's log (`journalctl -u felix`, or `kubectl logs` on Kubernetes)";
         findings.add(
@@ -376,13 +364,11 @@ fn check_host(check: &str, status: &Value, asked_ms: i64, findings: &mut Finding
     }
 }
 
-fn check_installation(hosts: &BTreeMap<&str, Value>, findings: &mut Findings) {
-    let any = |field: &str, value: bool| {
-        hosts
-            .values()
-            .any(|host| host.get(field) == Some(&value.into()))
-    };
-    if any("installation_is_separate", false) {
+fn check_installation(hosts: &BTreeMap<&str, HostStatus>, findings: &mut Findings) {
+    if hosts
+        .values()
+        .any(|it| it.installation_is_separate == Some(false))
+    {
         findings.add(
             Status::Warning,
             "installation",
@@ -390,7 +376,10 @@ fn check_installation(hosts: &BTreeMap<&str, Value>, findings: &mut Findings) {
             "upgrade every host, and run `felixctl cluster finalize`",
         );
     }
-    if any("authority_is_rotating", true) {
+    if hosts
+        .values()
+        .any(|it| it.authority_is_rotating == Some(true))
+    {
         findings.add(
             Status::Warning,
             "authority",
@@ -401,20 +390,22 @@ fn check_installation(hosts: &BTreeMap<&str, Value>, findings: &mut Findings) {
 }
 
 /// Describes the members that do not vote, or whose host did not answer.
-fn absent_members(members: &[Value], hosts: &BTreeMap<&str, Value>) -> Vec<String> {
-    let is_absent = |member: &&Value| {
-        let is_its_host = |host: &Value| host.get("member") == member.get("member");
-        let runs = |host: &Value| is_its_host(host) && !hosts::has_stopped_member(host);
-        text(member, "/role") != "voter" || !hosts.values().any(runs)
+fn absent_members(members: &[MemberItem], hosts: &BTreeMap<&str, HostStatus>) -> Vec<String> {
+    let is_absent = |member: &&MemberItem| {
+        let runs = |host: &HostStatus| {
+            host.member == Some(member.member) && !hosts::has_stopped_member(host)
+        };
+        !member.votes() || !hosts.values().any(runs)
     };
-    let describe = |member: &Value| {
-        let id = member.get("member").unwrap_or_default();
-        format!("member {id} at {}", text(member, "/address"))
-    };
+    let describe = |it: &MemberItem| format!("member {} at {}", it.member, it.address);
     members.iter().filter(is_absent).map(describe).collect()
 }
 
-fn check_members(members: &[Value], hosts: &BTreeMap<&str, Value>, findings: &mut Findings) {
+fn check_members(
+    members: &[MemberItem],
+    hosts: &BTreeMap<&str, HostStatus>,
+    findings: &mut Findings,
+) {
     let absent = absent_members(members, hosts);
     let voters = members.len() - absent.len();
     let repair = format!(
@@ -464,11 +455,4 @@ fn show(app: &App, findings: &[Finding]) -> Result<(), Failure> {
         }
     }
     Ok(())
-}
-
-fn text<'a>(value: &'a Value, pointer: &str) -> &'a str {
-    value
-        .pointer(pointer)
-        .and_then(Value::as_str)
-        .unwrap_or_default()
 }

@@ -11,15 +11,13 @@ use std::time::Duration;
 use felix_client::raw::{HistoryCheck, HistoryChecked, RawStream, ShardHistory};
 use felix_client::{CallFailed, Client};
 use felix_controlplane_client::routes;
-use felix_meta::http::HistoryOverview;
-use serde_json::Value;
+use felix_meta::http::{BrokerItem, HistoryOverview};
 use tokio::task::JoinSet;
 
 pub(crate) use self::store::name_store;
 pub(crate) use self::store_wait::StoreWait;
 use super::App;
 use super::connect::connect;
-use super::doctor::has_left;
 use super::reading::existing;
 use crate::api::Api;
 use crate::cli::HistoryCommand;
@@ -142,8 +140,7 @@ pub(super) fn report_problems<'a>(
 }
 
 pub(super) async fn overview(api: &Api) -> Result<HistoryOverview, Failure> {
-    let unreadable = |error| format!("cannot read the control plane's answer: {error}");
-    api.read(routes::history(), unreadable).await
+    api.fetch(routes::history()).await
 }
 
 /// Asks every live broker about the store. With `prefixes`, also looks for prefixes that belong to no stream.
@@ -169,13 +166,11 @@ pub(super) async fn check_brokers(
 
 /// Names the brokers that [`check_brokers`] leaves out because they are down, if there are any.
 pub(super) async fn describe_left_out(api: &Api) -> Result<Option<String>, Failure> {
-    let brokers = api.all(routes::brokers()).await?;
-    let down = brokers.iter().filter(|it| {
-        !has_left(it) && it.pointer("/placement/routable") != Some(&Value::Bool(true))
-    });
-    let names: Vec<_> = down
-        .filter_map(|it| it.pointer("/node/node_id")?.as_str())
-        .collect();
+    let brokers = api.fetch_all(routes::cluster::brokers()).await?;
+    let down = brokers
+        .iter()
+        .filter(|it| !it.has_left() && !it.placement.routable);
+    let names: Vec<_> = down.map(BrokerItem::name).collect();
     let names = names.join(", ");
     Ok((!names.is_empty())
         .then(|| format!("the figures leave out any shard whose leader is down: {names}")))

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use felix_controlplane_client::routes;
-use serde_json::{Value, json};
+use felix_meta::http::{MemberItem, MemberSpec};
 use tokio::time::{Instant, sleep};
 
 use super::App;
@@ -31,7 +31,7 @@ pub(super) async fn run(app: &App, command: ControlPlaneCommand) -> Result<(), F
     let api = app.controlplane(&settings).await?;
     match command {
         MembersCommand::Ls => {
-            let all = api.items(routes::members()).await?;
+            let all = api.fetch(routes::cluster::members()).await?.items;
             super::doctor::warn_if_stale(app, &api).await;
             let report = Report::list("felixctl.controlplane.members.ls/1", FIELDS, all);
             Ok(app.output.report(&report)?)
@@ -41,8 +41,8 @@ pub(super) async fn run(app: &App, command: ControlPlaneCommand) -> Result<(), F
             address,
             no_wait,
         } => {
-            let body = json!({ "member": member, "address": address });
-            api.call(routes::add_member(&body)).await?;
+            let body = MemberSpec { member, address };
+            api.call(routes::cluster::add_member(&body)).await?;
             if no_wait {
                 return Ok(app.output.say(&format!("member {member} is joining"))?);
             }
@@ -61,16 +61,13 @@ pub(super) async fn run(app: &App, command: ControlPlaneCommand) -> Result<(), F
 async fn until_it_votes(api: &Api, member: u64) -> Result<(), Failure> {
     let until = Instant::now() + VOTES_WITHIN;
     loop {
-        let all = api.items(routes::members()).await?;
-        let row = all
-            .iter()
-            .find(|row| row.get("member").and_then(Value::as_u64) == Some(member));
-        let role = row.and_then(|row| row.get("role")).and_then(Value::as_str);
-        if role == Some("voter") {
+        let all = api.fetch(routes::cluster::members()).await?.items;
+        let found = all.iter().find(|it| it.member == member);
+        if found.is_some_and(MemberItem::votes) {
             return Ok(());
         }
         if Instant::now() >= until {
-            let role = role.unwrap_or("not known");
+            let role = found.map_or("not known", |it| it.role.as_str());
             return Err(Failure::new(
                 Exit::Failed,
                 format!(

@@ -1,7 +1,8 @@
 //! `namespace ls | info | create | rm`.
 
 use felix_controlplane_client::routes::{self, TenantRoutes};
-use serde_json::{Value, json};
+use felix_meta::NamespaceRecord;
+use serde_json::json;
 
 use super::App;
 use super::collection::pick;
@@ -28,7 +29,7 @@ pub(super) async fn run(app: &App, command: NamespaceCommand) -> Result<(), Fail
         // Handled above.
         NamespaceCommand::Template(_) => Ok(()),
         NamespaceCommand::Ls => {
-            let all = api.all(tenant.namespaces()).await?;
+            let all = api.fetch_all(tenant.namespaces()).await?;
             Ok(app
                 .output
                 .report(&Report::list("felixctl.namespace.ls/1", FIELDS, all))?)
@@ -42,7 +43,7 @@ pub(super) async fn run(app: &App, command: NamespaceCommand) -> Result<(), Fail
         NamespaceCommand::Create(create) => {
             let display_name = create.display_name.as_deref().unwrap_or(&create.name);
             let body = json!({ "namespace": create.name, "display_name": display_name });
-            let (created, namespace) = api.make(tenant.create_namespace(&body)).await?;
+            let (created, namespace) = api.fetch_made(tenant.create_namespace(&body)).await?;
             app.output
                 .say(&format!("namespace {} {}", create.name, created.outcome()))?;
             Ok(app.output.report(&Report::one(
@@ -62,7 +63,11 @@ pub(super) async fn run(app: &App, command: NamespaceCommand) -> Result<(), Fail
 }
 
 /// Finds a namespace by searching the listing, because the control plane has no route for a single namespace.
-async fn find(api: &Api, tenant: &TenantRoutes, namespace: &str) -> Result<Value, Failure> {
-    let all = api.all(tenant.namespaces()).await?;
-    pick(&all, "namespace", namespace, "namespace")
+async fn find(
+    api: &Api,
+    tenant: &TenantRoutes,
+    namespace: &str,
+) -> Result<NamespaceRecord, Failure> {
+    let all = api.fetch_all(tenant.namespaces()).await?;
+    pick(&all, |it| it.namespace.as_str(), namespace, "namespace")
 }

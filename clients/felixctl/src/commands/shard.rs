@@ -3,13 +3,18 @@
 mod moves;
 
 use felix_controlplane_client::routes;
-use serde_json::{Value, json};
+use felix_meta::ResourceId;
+use felix_meta::health::{CopyState, ShardState};
+use felix_meta::http::{AssignmentItem, CopyItem, LogItem, Promotion};
+use serde::{Deserialize as _, Serialize};
+use serde_json::Value;
 
 pub(super) use self::moves::{Obstacle, wait_until};
 use super::App;
 use crate::api::Api;
 use crate::cli::{ShardCommand, ShardName};
 use crate::exit::{Exit, Failure};
+use crate::older_releases;
 use crate::output::{Field, Report};
 use crate::settings::Settings;
 use crate::trust::Tls;
@@ -53,60 +58,15 @@ pub(super) async fn run(app: &App, command: ShardCommand) -> Result<(), Failure>
     let api = async || app.controlplane(&settings).await;
     let report = match command {
         ShardCommand::Ls { stream, local } => {
-            let wanted = |shard: &Value| {
-                let full = text(shard, "stream");
-                stream
-                    .as_deref()
-                    .is_none_or(|name| full == name || full.rsplit('/').next() == Some(name))
-            };
-            // Listing a broker's own logs needs neither the control plane nor a token.
-            let assigned = if local {
-                Vec::new()
-            } else {
-                match assignments(app, &settings).await {
-                    Err(failure) if settings.broker_admin_url().is_err() => return Err(failure),
-                    assigned => assigned.unwrap_or_default(),
-                }
-            };
-            let (schema, fields, mut rows) = match (assigned.is_empty(), app.output.is_json()) {
-                (true, _) => (
-                    "felixctl.shard.ls/1",
-                    LOG_FIELDS,
-                    logs(app, &settings).await?,
-                ),
-                (false, is_json) => (
-                    "felixctl.shard.assignments/1",
-                    if is_json {
-                        ASSIGNMENT_FIELDS
-                    } else {
-                        TABLE_FIELDS
-                    },
-                    assigned.iter().map(row).collect(),
-                ),
-            };
-            rows.retain(wanted);
-            if let Some(name) = stream.as_ref().filter(|_| rows.is_empty()) {
-                app.output
-                    .warn(&format!("no shard of a stream or cache {name:?} was found"));
-            }
-            if stream.is_none() && app.output.is_brief() {
-                // Hide Felix's internal shards unless they have a problem.
-                rows.retain(|row| {
-                    !text(row, "stream").starts_with("_felix/")
-                        || !text(row, "reason").is_empty()
-                        || !text(row, "detail").is_empty()
-                });
-            }
-            Report::list(schema, fields, rows)
+            list(app, &settings, stream.as_deref(), local).await?
         }
         ShardCommand::Info(shard) => info(app, &settings, &shard).await?,
         ShardCommand::Move { shard, to, wait } => {
             let api = api().await?;
             let started = moves::start(&api, &settings, &shard, &to).await?;
             if wait {
-                moves::wait_for(app, &api, &started).await?;
-                let moved = assignment(app, &settings, &shard).await?;
-                let leader = text(&moved, "leader");
+                moves::wait_for(app, &api, &started.assignment.key).await?;
+                let leader = assignment(app, &settings, &shard).await?.leader;
                 if leader != to {
                     return Err(Failure::failed(format!(
                         "{leader} leads the shard: the move to {to} was cancelled or rolled \
@@ -143,8 +103,15 @@ pub(super) async fn run(app: &App, command: ShardCommand) -> Result<(), Failure>
         }
         ShardCommand::Promote { shard, accept_loss } => {
             let history = if shard.cache { "" } else { HISTORY_LOSS };
-            let body = json!({ "resource": resource(&settings, &shard)?, "shard": shard.shard, "accept_loss": accept_loss });
-            api().await?.call(routes::promote(&body)).await?;
+            let promotion = Promotion {
+                resource: resource_id(&settings, &shard)?,
+                shard: shard.shard,
+                accept_loss,
+            };
+            api()
+                .await?
+                .call(routes::cluster::promote(&promotion))
+                .await?;
             app.output.say(&format!(
                 "The shard continues without its lost replicas. Records that only they held are gone.{history}"
             ))?;
@@ -154,16 +121,57 @@ pub(super) async fn run(app: &App, command: ShardCommand) -> Result<(), Failure>
     Ok(app.output.report(&report)?)
 }
 
-async fn assignments(app: &App, settings: &Settings) -> Result<Vec<Value>, Failure> {
-    let api = app.controlplane(settings).await?;
-    api.all(settled(routes::assignments())).await
+/// Lists the assignments of a cluster, or else the logs of one broker.
+async fn list(
+    app: &App,
+    settings: &Settings,
+    stream: Option<&str>,
+    local: bool,
+) -> Result<Report, Failure> {
+    let hides_internal = stream.is_none() && app.output.is_brief();
+    let is_shown = |full_name: &str, has_problem: bool| match stream {
+        Some(name) => full_name == name || full_name.rsplit('/').next() == Some(name),
+        None => has_problem || !(hides_internal && full_name.starts_with("_felix/")),
+    };
+    // Listing a broker's own logs needs neither the control plane nor a token.
+    let assigned = if local {
+        Vec::new()
+    } else {
+        match assignments(app, settings).await {
+            Err(failure) if settings.broker_admin_url().is_err() => return Err(failure),
+            assigned => assigned.unwrap_or_default(),
+        }
+    };
+    let warn_if = |is_empty: bool| {
+        if let Some(name) = stream.filter(|_| is_empty) {
+            app.output
+                .warn(&format!("no shard of a stream or cache {name:?} was found"));
+        }
+    };
+    if assigned.is_empty() {
+        let mut logs = logs(app, settings).await?;
+        logs.retain(|log| is_shown(&log.stream, log.detail.is_some()));
+        warn_if(logs.is_empty());
+        return Ok(Report::list("felixctl.shard.ls/1", LOG_FIELDS, logs));
+    }
+    let mut rows: Vec<Row<'_>> = assigned.iter().map(Row::of).collect();
+    rows.retain(|row| is_shown(&row.stream, row.reason.is_some()));
+    warn_if(rows.is_empty());
+    let fields = match app.output.is_json() {
+        true => ASSIGNMENT_FIELDS,
+        false => TABLE_FIELDS,
+    };
+    Ok(Report::list("felixctl.shard.assignments/1", fields, rows))
 }
 
-async fn logs(app: &App, settings: &Settings) -> Result<Vec<Value>, Failure> {
-    let listing = admin_api(app, settings)?
-        .call(routes::broker_logs())
-        .await?;
-    Ok(list(&listing, "shards").to_vec())
+async fn assignments(app: &App, settings: &Settings) -> Result<Vec<AssignmentItem>, Failure> {
+    let api = app.controlplane(settings).await?;
+    api.fetch_all(settled(routes::cluster::assignments())).await
+}
+
+async fn logs(app: &App, settings: &Settings) -> Result<Vec<LogItem>, Failure> {
+    let api = admin_api(app, settings)?;
+    Ok(api.fetch(routes::cluster::broker_logs()).await?.shards)
 }
 
 pub(super) fn admin_api(app: &App, settings: &Settings) -> Result<Api, Failure> {
@@ -181,11 +189,15 @@ async fn info(app: &App, settings: &Settings, shard: &ShardName) -> Result<Repor
     Ok(Report::one(
         "felixctl.shard.info/1",
         ASSIGNMENT_FIELDS,
-        &row(&found),
+        &Row::of(&found),
     ))
 }
 
-async fn assignment(app: &App, settings: &Settings, shard: &ShardName) -> Result<Value, Failure> {
+async fn assignment(
+    app: &App,
+    settings: &Settings,
+    shard: &ShardName,
+) -> Result<AssignmentItem, Failure> {
     let resource = resource(settings, shard)?;
     let shards = shards_of(&app.controlplane(settings).await?, &resource).await?;
     shards.into_iter().nth(shard.shard as usize).ok_or_else(|| {
@@ -201,9 +213,9 @@ async fn assignment(app: &App, settings: &Settings, shard: &ShardName) -> Result
 }
 
 /// The assignments of one stream or cache, by shard.
-async fn shards_of(api: &Api, resource: &str) -> Result<Vec<Value>, Failure> {
-    let route = routes::assignments_of(resource, &felix_meta::limits::SHARDS_MAX);
-    api.items(settled(route)).await
+async fn shards_of(api: &Api, resource: &str) -> Result<Vec<AssignmentItem>, Failure> {
+    let route = routes::cluster::assignments_of(resource, &felix_meta::limits::SHARDS_MAX);
+    Ok(api.fetch(settled(route)).await?.items)
 }
 
 fn resource(settings: &Settings, shard: &ShardName) -> Result<String, Failure> {
@@ -219,95 +231,69 @@ fn resource(settings: &Settings, shard: &ShardName) -> Result<String, Failure> {
     ))
 }
 
-/// Returns a shard's health. An older control plane does not report health, so in that case it is derived from which
-/// brokers are down.
-pub(super) fn health_of(assignment: &Value) -> Value {
-    if let Some(health) = assignment.get("health") {
-        return health.clone();
+fn resource_id(settings: &Settings, shard: &ShardName) -> Result<ResourceId, Failure> {
+    ResourceId::try_from(resource(settings, shard)?).map_err(Failure::usage)
+}
+
+#[derive(Serialize)]
+struct Row<'a> {
+    stream: String,
+    kind: &'a str,
+    shard: u32,
+    state: ShardState,
+    leader: &'a str,
+    generation: u32,
+    replicas: Vec<&'a String>,
+    joining: Vec<&'a String>,
+    down: &'a [String],
+    wanted: Option<u32>,
+    current: Option<u32>,
+    lagging: Vec<&'a CopyItem>,
+    reason: Option<String>,
+    advice: Option<String>,
+    code: Option<String>,
+}
+
+impl<'a> Row<'a> {
+    fn of(shard: &'a AssignmentItem) -> Self {
+        let health = shard.health.as_ref();
+        let (state, problem) = older_releases::state_of(shard);
+        let problem = problem.or_else(|| health?.stuck.clone());
+        let replicas: Vec<_> = shard.replica_set().collect();
+        let joining = shard.joining.iter().filter(|name| !replicas.contains(name));
+        let copies = health.into_iter().flat_map(|health| &health.copies);
+        let lagging =
+            copies.filter(|copy| !matches!(copy.state, CopyState::Current | CopyState::Unknown));
+        Self {
+            stream: shard.key.full_name(),
+            kind: &shard.key.kind,
+            shard: shard.key.shard,
+            state,
+            leader: &shard.leader,
+            generation: shard.generation,
+            joining: joining.collect(),
+            replicas,
+            down: &shard.unavailable,
+            wanted: health.map(|health| health.wanted),
+            current: health.map(|health| health.current),
+            lagging: lagging.collect(),
+            reason: problem.as_ref().map(|it| it.reason.clone()),
+            advice: problem.as_ref().map(|it| it.advice.clone()),
+            code: problem.map(|it| it.code),
+        }
     }
-    let replicas = replicas(assignment);
-    let down = list(assignment, "unavailable");
-    let live = replicas.iter().filter(|name| !down.contains(name)).count();
-    let (state, code) = match () {
-        () if live * 2 <= replicas.len() => ("unavailable", "no_majority"),
-        () if live < replicas.len() => ("degraded", "copy_down"),
-        () => ("unknown", "old_release"),
-    };
-    let (reason, advice) = if live < replicas.len() {
-        ("a broker is down", "start or replace it")
-    } else {
-        (
-            "the control plane's release does not support health reports",
-            "upgrade it",
-        )
-    };
-    json!({ "state": state, "problem": { "code": code, "reason": reason, "advice": advice } })
-}
-
-/// The replica set, with the leader first.
-fn replicas(assignment: &Value) -> Vec<&Value> {
-    let leader = assignment.get("leader").into_iter();
-    leader.chain(list(assignment, "replicas")).collect()
-}
-
-fn row(assignment: &Value) -> Value {
-    let replicas = replicas(assignment);
-    let health = health_of(assignment);
-    let joining = list(assignment, "joining").iter();
-    let copies = list(&health, "copies").iter();
-    let lagging = copies.filter(|copy| !matches!(text(copy, "state"), "current" | "unknown"));
-    let problem = |field: &str| {
-        let of = |kind: &str| health.get(kind)?.get(field);
-        of("problem").or_else(|| of("stuck"))
-    };
-    json!({
-        "stream": full_name(assignment),
-        "kind": assignment.get("kind"),
-        "shard": assignment.get("shard"),
-        "state": health.get("state"),
-        "leader": assignment.get("leader"),
-        "generation": assignment.get("generation"),
-        "replicas": replicas,
-        "joining": joining.filter(|name| !replicas.contains(name)).collect::<Vec<_>>(),
-        "down": list(assignment, "unavailable"),
-        "wanted": health.get("wanted"),
-        "current": health.get("current"),
-        "lagging": lagging.collect::<Vec<_>>(),
-        "reason": problem("reason"),
-        "advice": problem("advice"),
-        "code": problem("code"),
-    })
 }
 
 fn show_lagging(copies: &Value) -> String {
-    let copies = copies.as_array().into_iter().flatten().map(|copy| {
-        let broker = text(copy, "broker");
-        let state = text(copy, "state");
-        match copy.get("lag_records").and_then(Value::as_u64) {
+    let copies = Vec::<CopyItem>::deserialize(copies).unwrap_or_default();
+    let copies = copies.iter().map(|copy| {
+        let broker = &copy.broker;
+        let state = copy.state.as_str();
+        match copy.lag_records {
             Some(lag) => format!("{broker} ({state}, lacks {lag})"),
             None => format!("{broker} ({state})"),
         }
     });
     let shown = copies.collect::<Vec<_>>().join(", ");
     if shown.is_empty() { "-".into() } else { shown }
-}
-
-fn full_name(shard: &Value) -> String {
-    ["tenant_id", "namespace", "stream"]
-        .map(|part| text(shard, part))
-        .join("/")
-}
-
-pub(super) fn text<'a>(object: &'a Value, field: &str) -> &'a str {
-    object
-        .get(field)
-        .and_then(Value::as_str)
-        .unwrap_or_default()
-}
-
-pub(super) fn list<'a>(object: &'a Value, field: &str) -> &'a [Value] {
-    object
-        .get(field)
-        .and_then(Value::as_array)
-        .map_or(&[], Vec::as_slice)
 }

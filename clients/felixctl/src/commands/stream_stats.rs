@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use felix_client::raw::{DescribedStream, List, RawDescribe, ShardHistory, StreamName};
 use felix_client::{Client, PageLimits};
-use serde_json::{Map, Value};
+use felix_meta::StreamRecord;
+use serde::Serialize;
 use tokio::time::{Instant, timeout_at};
 
 use super::connect::connect;
@@ -49,13 +50,21 @@ pub(super) async fn without_shards(
     described.streams.iter().next()
 }
 
-/// Adds `records`, `size_bytes`, `newest` and `retention_exempt` to each stream that the control plane listed. If the
-/// brokers do not answer, prints a note and leaves these fields out.
-pub(super) async fn add_contents(app: &App, streams: &mut [Value]) {
-    let shards: u64 = streams
-        .iter()
-        .filter_map(|it| it.get("shards")?.as_u64())
-        .sum();
+/// What the brokers say about a stream. A field is `None` if they did not get that far.
+#[derive(Clone, Debug, Default, Serialize)]
+pub(super) struct Contents {
+    records: Option<u64>,
+    records_means: Option<&'static str>,
+    size_bytes: Option<u64>,
+    newest: Option<String>,
+    retention_exempt: Option<bool>,
+    remote_bytes: Option<u64>,
+    waiting_bytes: Option<u64>,
+}
+
+/// Fills in the contents of each stream. If the brokers do not answer, prints a note.
+pub(super) async fn add_contents(app: &App, streams: &[StreamRecord], contents: &mut [Contents]) {
+    let shards: u64 = streams.iter().map(|it| u64::from(it.shards)).sum();
     if app.output.shape == Shape::Name || shards == 0 {
         return;
     }
@@ -69,24 +78,15 @@ pub(super) async fn add_contents(app: &App, streams: &mut [Value]) {
     let measured = async {
         let settings = app.settings()?;
         let client = connect(app, &settings).await?;
-        for stream in streams.iter_mut().filter_map(Value::as_object_mut) {
+        for (stream, contents) in streams.iter().zip(contents) {
             let mut places = Vec::new();
-            if stream.get("may_have_history") == Some(&Value::Bool(true)) {
-                let found = measure_history(app, &client, settings.namespace(), stream).await;
+            if stream.may_have_history {
+                let found = measure_history(app, &client, stream, contents).await;
                 places = found.unwrap_or_default();
             }
-            if measure(
-                app,
-                &client,
-                settings.namespace(),
-                stream,
-                &places,
-                store_deadline,
-            )
-            .await
-            .is_some()
-            {
-                explain(app, &client, settings.namespace(), stream).await;
+            let measured = measure(app, &client, stream, contents, &places, store_deadline).await;
+            if measured.is_some() {
+                explain(app, &client, stream, contents).await;
             }
         }
         client.close().await;
@@ -108,13 +108,13 @@ pub(super) async fn add_contents(app: &App, streams: &mut [Value]) {
 async fn measure(
     app: &App,
     client: &Client,
-    namespace: &str,
-    stream: &mut Map<String, Value>,
+    stream: &StreamRecord,
+    contents: &mut Contents,
     places: &[ShardHistory],
     store_deadline: Instant,
 ) -> Option<()> {
-    let name = stream.get("stream")?.as_str()?.to_owned();
-    let ask = describe(namespace, &name)?;
+    let name = stream.stream.as_str();
+    let ask = describe(stream.namespace.as_str(), name)?;
     let described = client.raw().describe_at_leaders(ask).await.ok()?;
     let described = described.iter().find(|it| it.error == 0)?;
     let shards: Vec<_> = described.shards.iter().collect();
@@ -125,15 +125,12 @@ async fn measure(
         .iter()
         .map(|it| it.high_watermark.saturating_sub(it.start))
         .sum();
-    stream.insert("records".into(), records.into());
-    stream.insert("retention_exempt".into(), is_exempt(described).into());
+    contents.records = Some(records);
+    contents.retention_exempt = Some(is_exempt(described));
     if !described.is(DescribedStream::DURABLE) {
         return None;
     }
-    stream.insert(
-        "size_bytes".into(),
-        shards.iter().map(|it| it.bytes).sum::<u64>().into(),
-    );
+    contents.size_bytes = Some(shards.iter().map(|it| it.bytes).sum());
     let mut records = 0_u64;
     let mut newest = None;
     for (index, shard) in (0..).zip(&shards) {
@@ -152,7 +149,7 @@ async fn measure(
         } else {
             store_deadline
         };
-        let reading = tail::last_records(client, &name, index, shard.high_watermark, 1);
+        let reading = tail::last_records(client, name, index, shard.high_watermark, 1);
         let Ok(last) = timeout_at(deadline, reading).await else {
             app.output.warn(&format!(
                 "the history of {name}: the store did not return the newest record of shard {index} in time; see `felixctl history status {name}`"
@@ -165,12 +162,12 @@ async fn measure(
             continue;
         };
         records += local_start.min(last + 1).saturating_sub(shard.start);
-        records += count(client, &name, index, local_start..last + 1).await?;
+        records += count(client, name, index, local_start..last + 1).await?;
         newest = newest.max(i64::try_from(micros / 1_000).ok());
     }
-    stream.insert("records".into(), Value::from(records));
-    stream.insert("records_means".into(), RECORDS_MEANS.into());
-    stream.insert("newest".into(), newest.map(show_time).into());
+    contents.records = Some(records);
+    contents.records_means = Some(RECORDS_MEANS);
+    contents.newest = newest.map(show_time);
     Some(())
 }
 
@@ -179,17 +176,14 @@ async fn measure(
 async fn measure_history(
     app: &App,
     client: &Client,
-    namespace: &str,
-    stream: &mut Map<String, Value>,
+    stream: &StreamRecord,
+    contents: &mut Contents,
 ) -> Option<Vec<ShardHistory>> {
-    let name = stream.get("stream")?.as_str()?.to_owned();
-    let count = u32::try_from(stream.get("shards")?.as_u64()?).ok()?;
-    let raw = client.raw().stream(namespace, &name).ok()?;
-    let shards = history::shards(&raw, count).await.ok()?;
-    let remote: u64 = shards.iter().map(|it| it.remote_bytes).sum();
-    let waiting: u64 = shards.iter().map(|it| it.waiting_bytes).sum();
-    stream.insert("remote_bytes".into(), remote.into());
-    stream.insert("waiting_bytes".into(), waiting.into());
+    let name = stream.stream.as_str();
+    let raw = client.raw().stream(stream.namespace.as_str(), name).ok()?;
+    let shards = history::shards(&raw, stream.shards).await.ok()?;
+    contents.remote_bytes = Some(shards.iter().map(|it| it.remote_bytes).sum());
+    contents.waiting_bytes = Some(shards.iter().map(|it| it.waiting_bytes).sum());
     if let Some(problem) = shards.iter().find_map(history::problem) {
         let see = format!("see `felixctl history status {name}`");
         app.output
@@ -199,13 +193,11 @@ async fn measure_history(
 }
 
 /// Warns if transactions make a stream's `records` count too low or too high.
-async fn explain(app: &App, client: &Client, namespace: &str, stream: &Map<String, Value>) {
-    let number = |name| stream.get(name).and_then(Value::as_u64).unwrap_or(0);
-    let name = stream.get("stream").and_then(Value::as_str);
-    let name = name.unwrap_or_default();
-    let held = Held::ask(client, namespace, name, 0..number("shards") as u32).await;
+async fn explain(app: &App, client: &Client, stream: &StreamRecord, contents: &Contents) {
+    let name = stream.stream.as_str();
+    let held = Held::ask(client, stream.namespace.as_str(), name, 0..stream.shards).await;
     held.warn(app.output, None);
-    if held.may_have_markers && number("records") > 0 {
+    if held.may_have_markers && contents.records > Some(0) {
         note_markers(app.output, "records", name);
     }
 }

@@ -1,5 +1,8 @@
 //! `namespace template ls | show | set | open | rm`.
 
+use felix_meta::http::{ItemStatus, ResourcesAnswer};
+use felix_meta::{TemplateRecord, TemplateSpec};
+use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::replication::default_copies;
@@ -29,20 +32,21 @@ pub(super) async fn run(app: &App, command: TemplateCommand) -> Result<(), Failu
     let routes = &templates.routes;
     match command {
         TemplateCommand::Ls => {
-            let items = templates.list().await?.into_iter().map(named);
+            let items = templates.templates().await?.into_iter().map(Row::of);
             Ok(app
                 .output
                 .report(&Report::list("felixctl.template.ls/1", FIELDS, items))?)
         }
         TemplateCommand::Show { template } => {
-            let mut held = templates.get(&template).await?;
-            // The remaining fields are the body that `set --file` takes.
-            if let Some(fields) = held.as_object_mut() {
-                for name in ["tenant_id", "namespace", "template"] {
-                    fields.remove(name);
-                }
-            }
-            let text = serde_json::to_string_pretty(&held)
+            let held: TemplateRecord = templates.get(&template).await?;
+            // Print the body that `set --file` takes.
+            let spec = TemplateSpec {
+                prefix: held.prefix,
+                streams: held.streams,
+                caches: held.caches,
+                rooms_max: Some(held.rooms_max),
+            };
+            let text = serde_json::to_string_pretty(&json!(spec))
                 .map_err(|error| Failure::failed(error.to_string()))?;
             Ok(app.output.text(&format!("{text}\n"))?)
         }
@@ -59,7 +63,7 @@ pub(super) async fn run(app: &App, command: TemplateCommand) -> Result<(), Failu
                 .say(&format!("template {} is set", set.template))?)
         }
         TemplateCommand::Open { template, scope } => {
-            let (created, answer) = api.make(routes.open_room(&template, &scope)).await?;
+            let (created, answer) = api.fetch_made(routes.open_room(&template, &scope)).await?;
             let state = match created {
                 Created::New => "is open",
                 Created::Unchanged => "was already open",
@@ -72,7 +76,7 @@ pub(super) async fn run(app: &App, command: TemplateCommand) -> Result<(), Failu
             ))?)
         }
         TemplateCommand::Rm { template, yes } => {
-            templates.get(&template).await?;
+            templates.get::<TemplateRecord>(&template).await?;
             let what = format!("template {template}; its rooms stay");
             confirm::destroy(&what, &template, yes.into())?;
             templates.delete(&template).await?;
@@ -81,34 +85,50 @@ pub(super) async fn run(app: &App, command: TemplateCommand) -> Result<(), Failu
     }
 }
 
-/// Replaces a template's streams and caches with their names.
-fn named(mut template: Value) -> Value {
-    for (list, name) in [("streams", "stream"), ("caches", "cache")] {
-        let items = template.get(list).and_then(Value::as_array);
-        let names: Vec<&str> = items
-            .into_iter()
-            .flatten()
-            .filter_map(|item| item.get(name).and_then(Value::as_str))
-            .collect();
-        let names = names.join(", ");
-        if let Some(fields) = template.as_object_mut() {
-            fields.insert(list.to_owned(), Value::String(names));
-        }
-    }
-    template
+/// A template, with only the names of its streams and caches.
+#[derive(Serialize)]
+struct Row {
+    template: String,
+    prefix: String,
+    streams: String,
+    caches: String,
+    rooms_max: u32,
 }
 
-/// The streams and caches of a room, one per row.
-fn parts(answer: &Value) -> Vec<Value> {
-    let mut rows = Vec::new();
-    for (list, kind) in [("streams", "stream"), ("caches", "cache")] {
-        let items = answer.get(list).and_then(Value::as_array);
-        for item in items.into_iter().flatten() {
-            let name = item.get(kind).and_then(|held| held.get(kind));
-            rows.push(json!({ "kind": kind, "name": name, "status": item.get("status") }));
+impl Row {
+    fn of(record: TemplateRecord) -> Self {
+        let streams: Vec<_> = record.streams.iter().map(|it| it.stream.as_str()).collect();
+        let caches: Vec<_> = record.caches.iter().map(|it| it.cache.as_str()).collect();
+        Self {
+            template: record.template,
+            prefix: record.prefix,
+            streams: streams.join(", "),
+            caches: caches.join(", "),
+            rooms_max: record.rooms_max,
         }
     }
-    rows
+}
+
+/// A stream or cache of a room.
+#[derive(Serialize)]
+struct PartRow<'a> {
+    kind: &'static str,
+    name: &'a str,
+    status: ItemStatus,
+}
+
+fn parts(answer: &ResourcesAnswer) -> impl Iterator<Item = PartRow<'_>> {
+    let streams = answer.streams.iter().map(|it| PartRow {
+        kind: "stream",
+        name: it.stream.stream.as_str(),
+        status: it.status,
+    });
+    let caches = answer.caches.iter().map(|it| PartRow {
+        kind: "cache",
+        name: it.cache.cache.as_str(),
+        status: it.status,
+    });
+    streams.chain(caches)
 }
 
 /// The template that the flags describe, in the form of a template file.

@@ -1,7 +1,8 @@
 //! `tenant ls | info | create | rm`.
 
 use felix_controlplane_client::routes;
-use serde_json::{Value, json};
+use felix_meta::TenantRecord;
+use serde_json::json;
 
 use super::App;
 use super::collection::pick;
@@ -17,7 +18,7 @@ pub(super) async fn run(app: &App, command: TenantCommand) -> Result<(), Failure
     let api = app.controlplane(&app.settings()?).await?;
     match command {
         TenantCommand::Ls => {
-            let all = api.all(routes::tenants()).await?;
+            let all = api.fetch_all(routes::tenants()).await?;
             Ok(app
                 .output
                 .report(&Report::list("felixctl.tenant.ls/1", FIELDS, all))?)
@@ -31,7 +32,7 @@ pub(super) async fn run(app: &App, command: TenantCommand) -> Result<(), Failure
         TenantCommand::Create(create) => {
             let display_name = create.display_name.as_deref().unwrap_or(&create.tenant_id);
             let body = json!({ "tenant_id": create.tenant_id, "display_name": display_name });
-            let (created, tenant) = api.make(routes::create_tenant(&body)).await?;
+            let (created, tenant) = api.fetch_made(routes::create_tenant(&body)).await?;
             app.output.say(&format!(
                 "tenant {} {}",
                 create.tenant_id,
@@ -56,7 +57,7 @@ pub(super) async fn run(app: &App, command: TenantCommand) -> Result<(), Failure
 }
 
 /// Finds a tenant by searching the listing, because the control plane has no route for a single tenant.
-async fn find(api: &Api, tenant_id: &str) -> Result<Value, Failure> {
-    let all = api.all(routes::tenants()).await?;
-    pick(&all, "tenant_id", tenant_id, "tenant")
+async fn find(api: &Api, tenant_id: &str) -> Result<TenantRecord, Failure> {
+    let all = api.fetch_all(routes::tenants()).await?;
+    pick(&all, |it| it.tenant_id.as_str(), tenant_id, "tenant")
 }

@@ -188,8 +188,7 @@ async fn mint_token(app: &App, mint: &TokenMint) -> Result<(), Failure> {
         ..DevTokenSpec::default()
     };
     let route = routes::dev_token(settings.tenant()?, &spec);
-    let unreadable = |_| "the bootstrap listener's answer holds no token".into();
-    let answer = api.read(route, unreadable).await?;
+    let answer = api.fetch_secret(route, "token").await?;
     let token = answer.felix_token;
     const FIELDS: &[Field] = &[Field::plain("token"), Field::plain("expires_in_seconds")];
     if app.output.is_json() {

@@ -9,7 +9,6 @@ use felix_controlplane_client::{Api, Bootstrap, CallFailed, TokenSource, routes}
 use felix_meta::http::{DevTokenSpec, ServiceAccountSpec, ServiceKeySpec};
 use felix_meta::record::Grouping;
 use felix_model::TenantId;
-use serde_json::Value;
 
 use super::{certificates, seed};
 use crate::api;
@@ -102,10 +101,13 @@ async fn credential(api: &api::Api, directory: &Path, node: &str) -> Result<(), 
     if refresh.exists() {
         return Ok(());
     }
-    let answer = api.call(routes::node_credential(node)).await?;
+    let answer = api
+        .fetch_secret(routes::node_credential(node), "token")
+        .await?;
     let token = directory.join(format!("{node}.token"));
-    keep(&token, text(&answer, "felix_token")?)?;
-    keep(&refresh, text(&answer, "refresh_token")?)
+    let missing = || Failure::failed("the control plane's answer has no refresh token");
+    keep(&token, &answer.felix_token)?;
+    keep(&refresh, &answer.refresh_token.ok_or_else(missing)?)
 }
 
 /// Creates the users' service account and saves its key.
@@ -121,13 +123,8 @@ async fn account(api: &api::Api, directory: &Path) -> Result<(), Failure> {
     };
     api.call(tenant.create_account(&spec)).await?;
     let key = tenant.add_account_key(ACCOUNT, &ServiceKeySpec::default());
-    let answer = api.call(key).await?;
-    keep(&file, text(&answer, "key")?)
-}
-
-fn text<'a>(answer: &'a Value, field: &str) -> Result<&'a str, Failure> {
-    let found = answer.get(field).and_then(Value::as_str);
-    found.ok_or_else(|| Failure::failed(format!("the control plane's answer has no `{field}`")))
+    let answer = api.fetch_secret(key, "key").await?;
+    keep(&file, &answer.key.0)
 }
 
 fn keep(file: &Path, secret: &str) -> Result<(), Failure> {

@@ -1,26 +1,28 @@
 //! Drains a broker, and says whether it can be stopped.
 
-use felix_controlplane_client::routes;
-use serde_json::{Value, json};
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use felix_controlplane_client::routes::cluster;
+use felix_meta::http::{Lifecycle, ObstacleItem};
+use serde_json::json;
 
 use crate::api::Api;
 use crate::cli::CanStop;
 use crate::commands::App;
-use crate::commands::shard::{Obstacle, list, text, wait_until};
+use crate::commands::shard::{Obstacle, wait_until};
 use crate::exit::{Exit, Failure};
+use crate::older_releases::OLD_RELEASE;
 use crate::output::{Field, Report, counted};
 
 const FIELDS: &[Field] = &[Field::plain("name"), Field::plain("can_stop")];
 
-/// Codes that explain why a broker cannot be stopped. Waiting resolves neither of these two.
 const TOO_FEW_COPIES: &str = "too_few_copies";
-const OLD_RELEASE: &str = "old_release";
 
 pub(super) async fn can_stop(app: &App, api: &Api, ask: &CanStop) -> Result<(), Failure> {
     let name = &ask.name;
     let look = async || {
         let mut found = obstacles(api, name).await?;
-        found.retain(|it| !(ask.accept_downtime && text(it, "code") == TOO_FEW_COPIES));
+        found.retain(|it| !(ask.accept_downtime && it.problem.code == TOO_FEW_COPIES));
         match found.first() {
             None => Ok(None),
             Some(first) if ask.wait && !found.iter().any(is_lasting) => Ok(Some(waiting(first))),
@@ -41,13 +43,13 @@ pub(super) async fn can_stop(app: &App, api: &Api, ask: &CanStop) -> Result<(), 
 }
 
 pub(super) async fn drain(app: &App, api: &Api, name: &str, wait: bool) -> Result<(), Failure> {
-    api.call(routes::drain_broker(name)).await?;
+    api.call(cluster::drain_broker(name)).await?;
     if !wait {
         return Ok(app.output.say(&format!(
             "Broker {name} is draining. `felixctl shard moves` shows the progress."
         ))?);
     }
-    let is_known = std::sync::atomic::AtomicBool::new(true);
+    let is_known = AtomicBool::new(true);
     let stuck = Obstacle::default();
     wait_until(app, api, async |_| {
         if let Some(left) = shards_left(api, name, &stuck).await? {
@@ -55,11 +57,14 @@ pub(super) async fn drain(app: &App, api: &Api, name: &str, wait: bool) -> Resul
         }
         let found = match obstacles(api, name).await {
             // A control plane of an older release lacks this route.
-            Err(failure) if failure.exit == Exit::NotFound => vec![json!({ "code": OLD_RELEASE })],
+            Err(failure) if failure.exit == Exit::NotFound => {
+                is_known.store(false, Ordering::Relaxed);
+                return shards_left(api, name, &stuck).await;
+            }
             found => found?,
         };
-        is_known.store(found.is_empty(), std::sync::atomic::Ordering::Relaxed);
-        match found.iter().find(|it| text(it, "code") != OLD_RELEASE) {
+        is_known.store(found.is_empty(), Ordering::Relaxed);
+        match found.iter().find(|it| it.problem.code != OLD_RELEASE) {
             Some(obstacle) if is_lasting(obstacle) => Err(refusal(name, &found)),
             Some(obstacle) => Ok(Some(waiting(obstacle))),
             // The check took a few seconds, so make sure that the drain was not cancelled meanwhile.
@@ -75,8 +80,8 @@ pub(super) async fn drain(app: &App, api: &Api, name: &str, wait: bool) -> Resul
             "broker {name} is drained, but an older release does not report whether the other copies are current"
         ));
     }
-    let broker = api.call(routes::broker(name)).await?;
-    let kept = number(&broker, "/placement/load/replicas");
+    let broker = api.fetch(cluster::broker(name)).await?;
+    let kept = broker.placement.load.replicas;
     if kept > 0 {
         app.output.say(&format!(
             "There is no spare broker for {kept} of its replicas. Those shards have one copy fewer while it is stopped."
@@ -91,51 +96,47 @@ async fn shards_left(
     name: &str,
     obstacle: &Obstacle,
 ) -> Result<Option<String>, Failure> {
-    let broker = api.call(routes::broker(name).linearizable()).await?;
-    if broker
-        .pointer("/node/status/lifecycle")
-        .is_some_and(|state| state == "live")
-    {
+    let broker = api.fetch(cluster::broker(name).linearizable()).await?;
+    if broker.node.status.lifecycle == Lifecycle::Live {
         return Err(Failure::failed(format!(
             "the drain of broker {name} was ended by `felixctl broker restore`"
         )));
     }
-    let left = number(&broker, "/placement/moves_left");
-    let stuck = broker.pointer("/placement/stuck/0").map(|stuck| {
+    let left = broker.placement.moves_left;
+    let stuck = broker.placement.stuck.first().map(|stuck| {
         format!(
             "Shards left on {name}: {left}. The drain is stuck, because {}: {}. `felixctl broker restore {name}` cancels it",
-            text(stuck, "reason"),
-            text(stuck, "advice")
+            stuck.problem.reason,
+            stuck.problem.advice
         )
     });
     let stuck = obstacle.if_lasting(stuck, std::time::Instant::now());
     Ok((left > 0).then(|| stuck.unwrap_or_else(|| format!("Shards left on {name}: {left}"))))
 }
 
-async fn obstacles(api: &Api, name: &str) -> Result<Vec<Value>, Failure> {
-    let answer = api.call(routes::can_stop(name)).await?;
-    Ok(list(&answer, "obstacles").to_vec())
+async fn obstacles(api: &Api, name: &str) -> Result<Vec<ObstacleItem>, Failure> {
+    Ok(api.fetch(cluster::can_stop(name)).await?.obstacles)
 }
 
-fn is_lasting(obstacle: &Value) -> bool {
-    matches!(text(obstacle, "code"), TOO_FEW_COPIES | OLD_RELEASE)
+/// Whether waiting does not help.
+fn is_lasting(obstacle: &ObstacleItem) -> bool {
+    matches!(obstacle.problem.code.as_str(), TOO_FEW_COPIES | OLD_RELEASE)
 }
 
-fn waiting(obstacle: &Value) -> String {
+fn waiting(obstacle: &ObstacleItem) -> String {
     format!("Waiting for {}", describe(obstacle))
 }
 
-fn describe(obstacle: &Value) -> String {
-    let first = obstacle.pointer("/shards/0").and_then(Value::as_str);
+fn describe(obstacle: &ObstacleItem) -> String {
     format!(
         "{}, such as {}: {}",
-        counted(number(obstacle, "/count"), "shard"),
-        first.unwrap_or_default(),
-        text(obstacle, "reason")
+        counted(obstacle.count as u64, "shard"),
+        obstacle.shards.first().map_or("", String::as_str),
+        obstacle.problem.reason
     )
 }
 
-fn refusal(name: &str, obstacles: &[Value]) -> Failure {
+fn refusal(name: &str, obstacles: &[ObstacleItem]) -> Failure {
     let reasons: Vec<_> = obstacles.iter().map(describe).collect();
     let first = obstacles.iter().max_by_key(|it| is_lasting(it));
     Failure::failed(format!(
@@ -143,10 +144,6 @@ fn refusal(name: &str, obstacles: &[Value]) -> Failure {
         reasons.join("; and by ")
     ))
     .with_code("broker_needed")
-    .with_hint(first.map_or("", |it| text(it, "advice")))
-    .with_detail("obstacles", obstacles.to_vec())
-}
-
-fn number(object: &Value, pointer: &str) -> u64 {
-    object.pointer(pointer).and_then(Value::as_u64).unwrap_or(0)
+    .with_hint(first.map_or("", |it| it.problem.advice.as_str()))
+    .with_detail("obstacles", json!(obstacles))
 }

@@ -3,9 +3,8 @@
 
 use std::time::{Duration, Instant};
 
-use felix_controlplane_client::routes;
+use felix_controlplane_client::routes::cluster;
 use felix_meta::{INSTALLATION_TENANT, TRANSACTIONS};
-use serde_json::Value;
 
 use super::member_api;
 use crate::commands::App;
@@ -27,18 +26,16 @@ pub(super) async fn run(app: &App, dry_run: bool) -> Result<(), Failure> {
         .await
         .is_ok_and(|found| found == Some(false));
     let api = app.controlplane(&app.settings()?).await?;
-    let answer = api.call(routes::finalize(&dry_run)).await?;
+    let answer = api.fetch(cluster::finalize(&dry_run)).await?;
     let report = Report::one("felixctl.cluster.finalize/1", FIELDS, &answer);
     app.output.report(&report)?;
-    let new = answer.get("newly_enabled").and_then(Value::as_array);
-    if !dry_run && new.is_some_and(|new| new.contains(&TRANSACTIONS.into())) {
+    if !dry_run && answer.newly_enabled.contains(TRANSACTIONS) {
         app.output.note(
             "Transactions are enabled. Administrators may use them with their next token. Allow other \
              existing roles with `felixctl rbac policy add ROLE 'transaction:TENANT/*' transaction.use`.",
         );
     }
-    let enabled = answer.get("enabled").and_then(Value::as_array);
-    if migrates && enabled.is_some_and(|all| all.contains(&INSTALLATION_TENANT.into())) {
+    if migrates && answer.enabled.contains(INSTALLATION_TENANT) {
         await_migration(app).await?;
     }
     Ok(())
@@ -65,8 +62,6 @@ async fn await_migration(app: &App) -> Result<(), Failure> {
 
 async fn is_separate(app: &App) -> Result<Option<bool>, Failure> {
     let api = member_api(app, &app.settings()?).await?;
-    let status = api.call(routes::host_status()).await?;
-    Ok(status
-        .get("installation_is_separate")
-        .and_then(Value::as_bool))
+    let status = api.fetch(cluster::host_status()).await?;
+    Ok(status.installation_is_separate)
 }

@@ -25,8 +25,7 @@ pub(super) async fn hold(app: &App, duration: Option<Duration>, end: bool) -> Re
         Some(seconds) => routes::set_retention_hold(&RetentionHoldSpec { seconds }),
         None => routes::retention_hold(),
     };
-    let unreadable = |error| format!("cannot read the hold on retention: {error}");
-    let hold = api.read(route, unreadable).await?;
+    let hold = api.fetch(route).await?;
     if app.output.is_json() {
         return Ok(app.output.report(&Report::one(
             "felixctl.cluster.hold-retention/1",

@@ -158,7 +158,7 @@ fn check_shard(shard: &ShardHistory, findings: &mut Findings) {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use felix_meta::http::BrokerStatus;
 
     use super::*;
     use crate::commands::doctor::shards;
@@ -177,10 +177,13 @@ mod tests {
             fault: Some("the store is down".into()),
             seconds_left: Some(3),
         };
-        let full = json!({ "node": { "status": { "disk_full": true } } });
+        let full = BrokerStatus {
+            disk_full: Some(true),
+            ..BrokerStatus::default()
+        };
         for (check, predicts) in [("broker one", false), ("broker two", true)] {
             let mut findings = Findings::default();
-            shards::check_broker(check, &full, &mut findings);
+            shards::check_disk(check, &full, &mut findings);
             check_broker(&failing, &mut findings);
             assert_eq!(findings.0[1].detail.contains("full in"), predicts);
         }

@@ -6,9 +6,8 @@ use std::time::Duration;
 
 use felix_controlplane_client::{routes, self_check};
 use felix_meta::health::{HostProblem, Remedy};
+use felix_meta::http::HostStatus;
 use felix_meta::installation::{HOST_PORT, TCP_PORTS, host_address};
-use serde::Deserialize as _;
-use serde_json::Value;
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -19,14 +18,6 @@ use crate::api::Api;
 const CONNECT_TIME: Duration = Duration::from_secs(1);
 /// Long enough for TCP to repeat a lost packet.
 pub(super) const ANSWER_TIME: Duration = Duration::from_secs(2);
-
-/// Reads a list of problems. Older releases send none.
-pub(super) fn read(list: Option<&Value>) -> Vec<HostProblem> {
-    let items = list.and_then(Value::as_array).into_iter().flatten();
-    items
-        .map(|it| HostProblem::deserialize(it).unwrap_or(HostProblem::Unknown))
-        .collect()
-}
 
 /// Connects to a host that is down, to add what the cluster cannot see. `healthy` is the address of a live host.
 pub(super) async fn probe(
@@ -76,15 +67,15 @@ fn blocked_from_here(ports: BTreeSet<u16>) -> HostProblem {
 }
 
 /// Asks a host with a fault, which must not keep `doctor` waiting.
-pub(super) async fn status_if_quick(host: &Api) -> Option<Value> {
-    let answer = timeout(ANSWER_TIME, host.call(routes::host_status())).await;
+pub(super) async fn status_if_quick(host: &Api) -> Option<HostStatus> {
+    let answer = timeout(ANSWER_TIME, host.fetch(routes::cluster::host_status())).await;
     answer.ok()?.ok()
 }
 
 /// Whether a host's status says that its member of the control plane has stopped.
-pub(super) fn has_stopped_member(status: &Value) -> bool {
-    let problems = read(status.get("problems"));
-    problems
+pub(super) fn has_stopped_member(status: &HostStatus) -> bool {
+    status
+        .problems
         .iter()
         .any(|it| matches!(it, HostProblem::MemberStopped { .. }))
 }

@@ -3,15 +3,15 @@
 use std::collections::BTreeSet;
 
 use felix_controlplane_client::routes;
-use serde_json::Value;
+use felix_meta::http::{BrokerItem, LogItem, LogProblem};
 
-use super::{Findings, Status, text};
+use super::{Findings, Status};
 use crate::api::Api;
 use crate::exit::{Exit, Failure};
+use crate::older_releases::problem_of;
 
 pub(super) async fn check_hold(api: &Api, findings: &mut Findings) -> Result<(), Failure> {
-    let unreadable = |error| format!("cannot read the hold on retention: {error}");
-    let until_ms = match api.read(routes::retention_hold(), unreadable).await {
+    let until_ms = match api.fetch(routes::retention_hold()).await {
         // Older releases have no holds.
         Err(failure) if failure.exit == Exit::NotFound => None,
         hold => hold?.until_ms,
@@ -26,26 +26,22 @@ pub(super) async fn check_hold(api: &Api, findings: &mut Findings) -> Result<(),
 }
 
 /// Finds streams that are exempt from retention, using the reports from a cluster's brokers.
-pub(super) fn check_brokers(brokers: &[Value], findings: &mut Findings) {
+pub(super) fn check_brokers(brokers: &[BrokerItem], findings: &mut Findings) {
     let streams = brokers
         .iter()
-        .filter_map(|broker| {
-            broker
-                .pointer("/node/status/retention_suspended")?
-                .as_array()
-        })
+        .filter_map(|broker| broker.node.status.retention_suspended.as_ref())
         .flatten()
-        .filter_map(Value::as_str);
+        .map(String::as_str);
     let first = "finish the upgrade with `felixctl cluster finalize`; then, ";
     name(streams.collect(), first, findings);
 }
 
 /// Finds streams that are exempt from retention, using a standalone broker's list of logs.
-pub(super) fn check_logs(logs: &[Value], findings: &mut Findings) {
+pub(super) fn check_logs(logs: &[LogItem], findings: &mut Findings) {
     let streams = logs
         .iter()
-        .filter(|log| text(log, "/detail").starts_with("retention is suspended"))
-        .map(|log| text(log, "/stream"));
+        .filter(|log| problem_of(log) == Some(LogProblem::RetentionSuspended))
+        .map(|log| log.stream.as_str());
     name(streams.collect(), "", findings);
 }
 

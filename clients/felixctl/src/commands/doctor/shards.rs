@@ -1,12 +1,17 @@
 //! Runs the `shards` and `moves` checks, and checks the brokers' disks.
 
 use felix_controlplane_client::routes;
-use serde_json::Value;
+use felix_meta::health::{CopyState, ShardState};
+use felix_meta::http::{
+    AssignmentItem, BrokerItem, BrokerPlacement, BrokerStatus, CopyItem, Ineligible, LogProblem,
+    ProblemItem,
+};
 
 use super::hosts::{is_unreachable, still_runs};
-use super::{Findings, Status, text};
+use super::{Findings, Status};
 use crate::commands::App;
-use crate::commands::shard::{admin_api, health_of};
+use crate::commands::shard::admin_api;
+use crate::older_releases::{self, OLD_RELEASE};
 use crate::output::counted;
 use crate::parse::show_size;
 use crate::settings::Settings;
@@ -38,12 +43,11 @@ struct Group<'a> {
     streams: Vec<&'a str>,
 }
 
-pub(super) fn check_shards(shards: &[Value], brokers: usize, findings: &mut Findings) {
+pub(super) fn check_shards(shards: &[AssignmentItem], brokers: usize, findings: &mut Findings) {
     let mut groups: Vec<Group<'_>> = Vec::new();
     for shard in shards {
-        let health = health_of(shard);
         let mut note = |status, check: &'static str, state: &str, reason: &str, advice: &str| {
-            let name = text(shard, "/stream");
+            let name = shard.key.stream.as_str();
             let mut known = groups.iter_mut();
             match known.find(|it| it.check == check && it.state == state && it.reason == reason) {
                 Some(group) => group.streams.push(name),
@@ -57,47 +61,35 @@ pub(super) fn check_shards(shards: &[Value], brokers: usize, findings: &mut Find
                 }),
             }
         };
-        let field = |pointer| text(&health, pointer);
-        let state = field("/state");
-        let stuck = field("/stuck/reason");
-        let reason = field("/problem/reason");
-        let advice = field("/problem/advice");
-        let copies = health.get("copies").and_then(Value::as_array);
-        let copies = copies.into_iter().flatten();
-        let has_faulty_host = copies
-            .clone()
-            .any(|it| still_runs(text(it, "/broker"), findings));
-        let mut down = copies
-            .filter(|it| text(it, "/state") == "down")
-            .map(|it| text(it, "/broker"));
-        let advice = match field("/problem/code") {
-            "no_majority" | "copy_down" if down.clone().any(|it| still_runs(it, findings)) => {
-                REPAIR_FIRST
-            }
-            "copy_unreachable" | "copy_silent" if has_faulty_host => REPAIR_FIRST,
-            "no_majority" if down.any(|it| is_unreachable(it, findings)) => RECONNECT_FIRST,
-            _ => advice,
-        };
-        if !stuck.is_empty() {
-            let mut advice = field("/stuck/advice").to_owned();
+        let health = shard.health.as_ref();
+        let stuck = health.and_then(|health| health.stuck.as_ref());
+        if let Some(stuck) = stuck {
+            let mut advice = stuck.advice.clone();
             // Suggest `shard cancel` only for a move. Other changes to the replica set cannot be cancelled.
-            if !text(shard, "/move_reason").is_empty() {
+            if shard.move_reason.is_some() {
                 advice.push_str("; `felixctl shard cancel` cancels the move");
             }
-            note(Status::Problem, MOVES, "stuck", stuck, &advice);
+            note(Status::Problem, MOVES, "stuck", &stuck.reason, &advice);
         }
-        match field("/problem/code") {
-            "old_release" => note(Status::Warning, SHARDS, state, reason, advice),
-            "" if state == "changing" && stuck.is_empty() => {
+        match older_releases::state_of(shard) {
+            (state, Some(problem)) => {
+                let status = match problem.code == OLD_RELEASE {
+                    true => Status::Warning,
+                    false => Status::Problem,
+                };
+                let copies = health.map_or(&[][..], |health| &health.copies);
+                let advice = advice_for(&problem, copies, findings);
+                note(status, SHARDS, state.as_str(), &problem.reason, advice);
+            }
+            (ShardState::Changing, None) if stuck.is_none() => {
                 let advice = "wait; `felixctl shard ls` shows them";
                 note(Status::Warning, SHARDS, "being copied", "", advice);
             }
-            "" if health.get("wanted") == Some(&1.into()) && brokers >= 3 => {
+            (_, None) if health.is_some_and(|health| health.wanted == 1) && brokers >= 3 => {
                 let advice = "if they are durable, run `felixctl stream set NAME --replication 3`, or `cache set`";
                 note(Status::Warning, SHARDS, "with one copy", "", advice);
             }
-            "" => {}
-            _ => note(Status::Problem, SHARDS, state, reason, advice),
+            (_, None) => {}
         }
     }
     if !shards.is_empty() && groups.iter().all(|group| group.check != SHARDS) {
@@ -129,13 +121,53 @@ pub(super) fn check_shards(shards: &[Value], brokers: usize, findings: &mut Find
     }
 }
 
+/// The control plane's advice, unless `doctor` has found the cause on a host.
+fn advice_for<'a>(problem: &'a ProblemItem, copies: &[CopyItem], findings: &Findings) -> &'a str {
+    let has_faulty_host = copies.iter().any(|it| still_runs(&it.broker, findings));
+    let mut down = copies.iter().filter(|it| it.state == CopyState::Down);
+    match problem.code.as_str() {
+        "no_majority" | "copy_down" if down.clone().any(|it| still_runs(&it.broker, findings)) => {
+            REPAIR_FIRST
+        }
+        "copy_unreachable" | "copy_silent" if has_faulty_host => REPAIR_FIRST,
+        "no_majority" if down.any(|it| is_unreachable(&it.broker, findings)) => RECONNECT_FIRST,
+        _ => &problem.advice,
+    }
+}
+
 /// Checks a live broker's disk and its drain.
-pub(super) fn check_broker(check: &str, broker: &Value, findings: &mut Findings) {
-    let number = |pointer| broker.pointer(pointer).and_then(Value::as_u64);
-    let items = |pointer| broker.pointer(pointer).and_then(Value::as_array);
-    let free = number("/node/status/disk/free_bytes").unwrap_or_default();
-    let total = number("/node/status/disk/total_bytes").unwrap_or_default();
-    let is_full = broker.pointer("/node/status/disk_full") == Some(&Value::Bool(true));
+pub(super) fn check_broker(check: &str, broker: &BrokerItem, findings: &mut Findings) {
+    let status = &broker.node.status;
+    check_disk(check, status, findings);
+    check_waiting(check, &broker.placement, findings);
+    for directory in status.set_aside.iter().flatten() {
+        findings.add(
+            Status::Problem,
+            check,
+            format!("it cut acknowledged records from a log and set them aside in {directory}"),
+            "read them with `felix-broker inspect --records DIR`, publish again what you need, then delete the directory; a `group` log holds only positions and schedules",
+        );
+    }
+    check_losses(
+        check,
+        status.losses.as_deref().unwrap_or_default(),
+        findings,
+    );
+    for obstacle in &broker.placement.stuck {
+        let problem = &obstacle.problem;
+        let detail = format!(
+            "the drain of {} is stuck: {}",
+            broker.name(),
+            problem.reason
+        );
+        findings.add(Status::Problem, MOVES, detail, &problem.advice);
+    }
+}
+
+pub(super) fn check_disk(check: &str, status: &BrokerStatus, findings: &mut Findings) {
+    let free = status.disk.map_or(0, |disk| disk.free_bytes);
+    let total = status.disk.map_or(0, |disk| disk.total_bytes);
+    let is_full = status.disk_full == Some(true);
     // A broker reserves at most a quarter of its disk. So if it reports a full disk while a third is free, the cause is
     // something else, such as inodes or a quota.
     if is_full && free > total / 3 {
@@ -148,38 +180,24 @@ pub(super) fn check_broker(check: &str, broker: &Value, findings: &mut Findings)
         let detail = format!("its disk has {} free", show_size(free));
         findings.add(Status::Warning, check, detail, FREE_SPACE);
     }
-    let has_reason =
-        |reason: &str| items("/placement/reasons").is_some_and(|it| it.contains(&reason.into()));
-    if has_reason("waiting_for_shares") {
+}
+
+/// Checks whether the cluster waits for a broker with data.
+fn check_waiting(check: &str, placement: &BrokerPlacement, findings: &mut Findings) {
+    if placement.reasons.contains(&Ineligible::WaitingForShares) {
         let mut detail = AWAITS_SHARES.to_owned();
-        if let Some(missing) = items("/placement/missing_shares") {
-            let names: Vec<_> = missing.iter().map(|it| format!("share {it}")).collect();
+        let missing = placement.missing_shares.iter();
+        let names: Vec<_> = missing.map(|it| format!("share {it}")).collect();
+        if !names.is_empty() {
             detail += &format!("; it waits for {}", names.join(", "));
         }
         let advice = "run `felixctl cluster restore --share` on the remaining machines; then join them, or start their brokers";
         findings.add(Status::Problem, check, detail, advice);
-    } else if has_reason("waiting_for_data") {
+    } else if placement.reasons.contains(&Ineligible::WaitingForData) {
         let detail =
             "it serves nothing until the broker that holds the existing streams has joined";
         let advice = "restart that broker with `peer_listen` set; if no broker holds any records, run `felixctl broker adopt NAME`";
         findings.add(Status::Problem, check, detail, advice);
-    }
-    for directory in items("/node/status/set_aside").into_iter().flatten() {
-        findings.add(
-            Status::Problem,
-            check,
-            format!("it cut acknowledged records from a log and set them aside in {}", text(directory, "")),
-            "read them with `felix-broker inspect --records DIR`, publish again what you need, then delete the directory; a `group` log holds only positions and schedules",
-        );
-    }
-    check_losses(check, broker.pointer("/node/status/losses"), findings);
-    for obstacle in items("/placement/stuck").into_iter().flatten() {
-        let name = text(broker, "/node/node_id");
-        let detail = format!(
-            "the drain of {name} is stuck: {}",
-            text(obstacle, "/reason")
-        );
-        findings.add(Status::Problem, MOVES, detail, text(obstacle, "/advice"));
     }
 }
 
@@ -200,16 +218,20 @@ pub(super) fn has_full_disk(broker: &str, findings: &Findings) -> bool {
         .any(|it| it.detail == NODE_FULL || (it.check == check && it.detail.starts_with(DISK_FULL)))
 }
 
-fn check_losses(check: &str, losses: Option<&Value>, findings: &mut Findings) {
-    for loss in losses.and_then(Value::as_array).into_iter().flatten() {
+fn check_losses(check: &str, losses: &[String], findings: &mut Findings) {
+    for loss in losses {
         let advice = "publish again what you need, or restore a backup; then delete losses.txt in the broker's data directory";
-        findings.add(Status::Problem, check, text(loss, ""), advice);
+        findings.add(Status::Problem, check, loss, advice);
     }
 }
 
 /// Checks a standalone broker. It sends no reports to the control plane, so this asks its admin listener.
 pub(super) async fn check_single_node(app: &App, settings: &Settings, findings: &mut Findings) {
-    let listing = async { admin_api(app, settings)?.call(routes::broker_logs()).await };
+    let listing = async {
+        admin_api(app, settings)?
+            .fetch(routes::cluster::broker_logs())
+            .await
+    };
     let listing = match listing.await {
         Ok(listing) => listing,
         Err(failure) => {
@@ -219,22 +241,20 @@ pub(super) async fn check_single_node(app: &App, settings: &Settings, findings: 
         }
     };
     let before = findings.0.len();
-    if listing.get("disk_full") == Some(&Value::Bool(true)) {
+    if listing.disk_full {
         findings.add(Status::Problem, SHARDS, NODE_FULL, FREE_SPACE);
     }
-    let logs = listing.get("shards").and_then(Value::as_array);
-    for log in logs.into_iter().flatten() {
-        let fault = text(log, "/detail");
-        if text(log, "/state") == "corrupt" || fault.starts_with("group lane:") {
-            let shard = log.get("shard").and_then(Value::as_u64).unwrap_or_default();
-            let detail = format!(
-                "shard {shard} of {} is damaged: {fault}",
-                text(log, "/stream")
-            );
+    for log in &listing.shards {
+        if let Some(LogProblem::Damaged | LogProblem::GroupLogDamaged) =
+            older_releases::problem_of(log)
+        {
+            let fault = log.detail.as_deref().unwrap_or_default();
+            let detail = format!("shard {} of {} is damaged: {fault}", log.shard, log.stream);
+            let directory = log.directory.clone().unwrap_or_default();
             let advice = format!(
                 "stop the broker, and replace {} with a backup, or move it out of the data \
                  directory to start the shard empty",
-                text(log, "/directory").trim_end_matches("/data")
+                directory.to_string_lossy().trim_end_matches("/data")
             );
             findings.add(Status::Problem, SHARDS, detail, &advice);
         }
@@ -242,28 +262,25 @@ pub(super) async fn check_single_node(app: &App, settings: &Settings, findings: 
     if findings.0.len() == before {
         findings.add(Status::Ok, SHARDS, "all are served", "");
     }
-    let problems = super::hosts::read(listing.get("problems"));
-    super::hosts::report(text(&listing, "/node_id"), problems, findings);
-    check_losses("losses", listing.get("losses"), findings);
-    super::retention::check_logs(logs.map(Vec::as_slice).unwrap_or_default(), findings);
+    super::hosts::report(&listing.node_id, listing.problems, findings);
+    check_losses("losses", &listing.losses, findings);
+    super::retention::check_logs(&listing.shards, findings);
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     #[test]
     fn the_missing_shares_of_a_restore_are_named() {
         let mut findings = Findings::default();
         assert!(!awaits_shares(&findings));
-        let placement = json!({ "reasons": ["waiting_for_shares"], "missing_shares": [2, 4] });
-        check_broker(
-            "broker one",
-            &json!({ "placement": placement }),
-            &mut findings,
-        );
+        let placement = BrokerPlacement {
+            reasons: vec![Ineligible::WaitingForShares],
+            missing_shares: vec![2, 4],
+            ..BrokerPlacement::default()
+        };
+        check_waiting("broker one", &placement, &mut findings);
         assert!(findings.0[0].detail.ends_with("waits for share 2, share 4"));
         assert!(awaits_shares(&findings));
     }

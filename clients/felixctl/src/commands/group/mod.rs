@@ -16,14 +16,14 @@ use felix_client::{
     Claim, Client, Group, GroupStanding, PollOptions, RetryPolicy, Unsettled, WorkerOptions,
 };
 use felix_model::close_matches;
-use serde_json::{Value, json};
+use serde::Serialize;
+use serde_json::json;
 
 use self::removals::Removals;
 use self::seek::seek;
 use super::connect::connect;
 use super::held::{Held, note_markers};
 use super::reading::existing;
-use super::shard::text;
 use super::{App, Collection, history};
 use crate::cli::{GroupClaims, GroupCommand, GroupOf, GroupPoll as PollArgs};
 use crate::confirm;
@@ -151,13 +151,11 @@ impl Open {
     }
 
     /// Warns if transactions make the reported lag too low or too high. All `rows` belong to `stream`.
-    async fn explain_lag(&self, app: &App, stream: &str, rows: &[Value]) {
-        let numbers =
-            |name: &'static str| rows.iter().filter_map(move |row| row.get(name)?.as_u64());
-        let shards: BTreeSet<u32> = numbers("shard").map(|shard| shard as u32).collect();
+    async fn explain_lag(&self, app: &App, stream: &str, rows: &[StandingRow]) {
+        let shards: BTreeSet<u32> = rows.iter().map(|row| row.shard).collect();
         let held = Held::ask(&self.client, self.settings.namespace(), stream, shards).await;
         held.warn(app.output, None);
-        if held.may_have_markers && numbers("lag").any(|lag| lag > 0) {
+        if held.may_have_markers && rows.iter().any(|row| row.lag > 0) {
             note_markers(app.output, "lag", stream);
         }
     }
@@ -199,18 +197,31 @@ fn capped(app: &App, flag: &str, time: Duration, limit: Duration) -> Duration {
     time.min(limit)
 }
 
-fn standing(stream: &str, group: &str, shard: u32, standing: &GroupStanding) -> Value {
-    json!({
-        "stream": stream,
-        "group": group,
-        "shard": shard,
-        "committed": standing.committed,
-        "tail": standing.tail,
-        "lag": standing.lag,
-        "in_flight": standing.in_flight,
-        "owed": standing.owed,
-        "dead_letters": standing.dead_letters,
-    })
+#[derive(Serialize)]
+struct StandingRow {
+    stream: String,
+    group: String,
+    shard: u32,
+    committed: Option<u64>,
+    tail: u64,
+    lag: u64,
+    in_flight: u64,
+    owed: u64,
+    dead_letters: u64,
+}
+
+fn standing(stream: &str, group: &str, shard: u32, standing: &GroupStanding) -> StandingRow {
+    StandingRow {
+        stream: stream.to_owned(),
+        group: group.to_owned(),
+        shard,
+        committed: standing.committed,
+        tail: standing.tail,
+        lag: standing.lag,
+        in_flight: standing.in_flight,
+        owed: standing.owed,
+        dead_letters: standing.dead_letters,
+    }
 }
 
 async fn ls(app: &App, stream: Option<&str>, shard: Option<u32>) -> Result<(), Failure> {
@@ -223,16 +234,13 @@ async fn ls(app: &App, stream: Option<&str>, shard: Option<u32>) -> Result<(), F
     } else {
         let streams = Collection::open(app, &open.settings, "stream")
             .await?
-            .list()
+            .streams()
             .await?;
-        for stream in streams
-            .iter()
-            .filter(|it| it.get("durable") != Some(&Value::Bool(false)))
-        {
-            let shards = stream.get("shards").and_then(Value::as_u64).unwrap_or(1);
-            match standings(&open, text(stream, "stream"), (0..shards as u32).collect()).await {
+        for stream in streams.iter().filter(|it| it.durable) {
+            let name = stream.stream.as_str();
+            match standings(&open, name, (0..stream.shards).collect()).await {
                 Ok(found) => {
-                    open.explain_lag(app, text(stream, "stream"), &found).await;
+                    open.explain_lag(app, name, &found).await;
                     rows.extend(found);
                 }
                 // The caller may be allowed to list a stream but not its groups.
@@ -248,7 +256,11 @@ async fn ls(app: &App, stream: Option<&str>, shard: Option<u32>) -> Result<(), F
         .report(&Report::list("felixctl.group.ls/1", fields, rows))?)
 }
 
-async fn standings(open: &Open, stream: &str, shards: Vec<u32>) -> Result<Vec<Value>, Failure> {
+async fn standings(
+    open: &Open,
+    stream: &str,
+    shards: Vec<u32>,
+) -> Result<Vec<StandingRow>, Failure> {
     let mut rows = Vec::new();
     for shard in shards {
         let groups = open.client.groups(stream, shard).await?;

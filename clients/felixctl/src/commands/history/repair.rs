@@ -1,7 +1,7 @@
 //! Finds and skips damaged objects, and resumes deletion after a loss.
 
 use felix_client::raw::{HistoryVerify, RawStream};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::{History, overview, refusal};
 use crate::commands::Collection;
@@ -15,10 +15,9 @@ const LISTED_MAX: usize = 100;
 impl History<'_> {
     async fn streams_with_history(&self) -> Result<Vec<String>, Failure> {
         let all = Collection::open(self.app, self.settings, "stream").await?;
-        let mut streams = all.list().await?;
-        streams.retain(|it| it.get("may_have_history") == Some(&Value::Bool(true)));
-        let names = streams.iter().filter_map(|it| it.get("stream")?.as_str());
-        Ok(names.map(str::to_owned).collect())
+        let mut streams = all.streams().await?;
+        streams.retain(|it| it.may_have_history);
+        Ok(streams.iter().map(|it| it.stream.to_string()).collect())
     }
 
     pub(super) async fn verify(&self, stream: Option<String>) -> Result<(), Failure> {

@@ -7,13 +7,18 @@ use std::time::Duration;
 
 use felix_controlplane_client::routes::TenantRoutes;
 use felix_meta::Grouping;
-use felix_meta::http::{ServiceAccountPatch, ServiceAccountSpec, ServiceKeyAnswer, ServiceKeySpec};
+use felix_meta::http::{
+    ScramItem, ServiceAccountPatch, ServiceAccountSpec, ServiceKeyAnswer, ServiceKeyItem,
+    ServiceKeySpec,
+};
 use felix_model::TimeMs;
+use serde::Deserialize as _;
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::grant_check::check_role;
 use super::roles::Roles;
-use super::{show_ms, tenant, text};
+use super::{show_ms, tenant};
 use crate::api::{Api, Created};
 use crate::cli::{AccountCommand, AccountCreate, NewKey, ServiceKeyCommand};
 use crate::commands::{App, credentials_file};
@@ -27,8 +32,12 @@ const FIELDS: &[Field] = &[
     Field::plain("principal_id"),
     Field::plain("display_name"),
     Field::plain("disabled"),
-    Field::shown("keys", |keys| listed(keys, "key_id")),
-    Field::shown("scram", |passwords| listed(passwords, "mechanism")),
+    Field::shown("keys", |keys| {
+        listed(keys, |it: &ServiceKeyItem| &it.key_id)
+    }),
+    Field::shown("scram", |passwords| {
+        listed(passwords, |it: &ScramItem| &it.mechanism)
+    }),
 ];
 const KEY: &[Field] = &[
     Field::plain("name"),
@@ -46,7 +55,7 @@ pub(in crate::commands) async fn run(app: &App, command: AccountCommand) -> Resu
     };
     match command {
         AccountCommand::Ls => {
-            let items = api.all(routes.accounts()).await?;
+            let items = api.fetch_all(routes.accounts()).await?;
             Ok(app.output.report(&Report::list(
                 "felixctl.service-account.ls/1",
                 FIELDS,
@@ -54,7 +63,7 @@ pub(in crate::commands) async fn run(app: &App, command: AccountCommand) -> Resu
             ))?)
         }
         AccountCommand::Show { name } => {
-            let found = api.call(routes.account(&name)).await?;
+            let found = api.fetch(routes.account(&name)).await?;
             Ok(app.output.report(&Report::one(
                 "felixctl.service-account.show/1",
                 FIELDS,
@@ -220,8 +229,7 @@ async fn ask_key(
     let expires_at_ms = expires.map(|seconds| TimeMs(seconds.saturating_mul(1_000)));
     let route = routes.add_account_key(name, &ServiceKeySpec { expires_at_ms });
     // The parser's error could quote the key, so do not show it.
-    let unreadable = |_| "the control plane's answer holds no key".into();
-    api.read(route, unreadable).await
+    api.fetch_secret(route, "key").await
 }
 
 /// A new file that only its owner may read.
@@ -271,13 +279,9 @@ fn principal(name: &str) -> String {
 }
 
 /// Shows one field of each credential.
-fn listed(credentials: &Value, field: &str) -> String {
-    let ids: Vec<&str> = credentials
-        .as_array()
-        .into_iter()
-        .flatten()
-        .filter_map(|credential| text(credential, field))
-        .collect();
+fn listed<T: DeserializeOwned>(credentials: &Value, field: fn(&T) -> &str) -> String {
+    let credentials = Vec::<T>::deserialize(credentials).unwrap_or_default();
+    let ids: Vec<&str> = credentials.iter().map(field).collect();
     if ids.is_empty() {
         "none".into()
     } else {

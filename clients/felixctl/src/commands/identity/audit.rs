@@ -4,8 +4,9 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use felix_controlplane_client::routes::{self, TenantRoutes};
-use felix_meta::audit::{ChainHead, verify};
+use felix_meta::audit::{By, ChainHead, verify};
 use felix_meta::http::AuditPage;
+use serde::Deserialize as _;
 use serde_json::{Value, json};
 
 use super::{show_ms, tenant};
@@ -71,8 +72,7 @@ impl Log {
                 route = route.query(name, value);
             }
         }
-        let unreadable = |error| format!("the audit log is unreadable: {error}");
-        let page = self.api.read(route, unreadable).await?;
+        let page = self.api.fetch(route).await?;
         if page.next_after.is_some_and(|next| next <= after) {
             return Err(Failure::failed(
                 "the control plane returned the same audit page twice",
@@ -172,10 +172,8 @@ fn broken(why: &str) -> Failure {
 }
 
 fn by(value: &Value) -> String {
-    let field = |name: &str| value.get(name).and_then(Value::as_str);
-    match (field("principal"), field("from")) {
-        (Some(principal), Some(from)) => format!("{principal} from {from}"),
-        (Some(principal), None) => principal.to_owned(),
-        _ => "-".into(),
+    match By::deserialize(value) {
+        Ok(by) => format!("{} from {}", by.principal, by.from),
+        Err(_) => "-".into(),
     }
 }

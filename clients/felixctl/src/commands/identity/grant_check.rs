@@ -4,11 +4,10 @@ use std::collections::BTreeSet;
 
 use felix_auth::{Action, Object};
 use felix_controlplane_client::routes::TenantRoutes;
+use felix_meta::{Grouping, Policy};
 use felix_model::close_matches;
-use serde_json::Value;
 
 use super::actions::objects;
-use super::text;
 use crate::api::Api;
 use crate::exit::Exit;
 use crate::output::Output;
@@ -21,18 +20,20 @@ const TOKEN_BASE_BYTES: usize = 600;
 /// Warns if a role has no rules, or if it makes the token of a principal with that role too large. The change to the
 /// role has already succeeded, so this check is silently skipped if the caller may not list the rules.
 pub(super) async fn check_role(output: Output, api: &Api, tenant: &TenantRoutes, role: &str) {
-    let groupings = api.all(tenant.groupings()).await.unwrap_or_default();
-    let holders: Vec<&str> = select(&groupings, "role", role)
-        .filter_map(|it| text(it, "user"))
+    let groupings = api.fetch_all(tenant.groupings()).await.unwrap_or_default();
+    let holders: Vec<&str> = groupings
+        .iter()
+        .filter(|it| it.role == role)
+        .map(|it| it.user.as_str())
         .collect();
     if holders.is_empty() {
         return;
     }
-    let Ok(rules) = api.all(tenant.policies()).await else {
+    let Ok(rules) = api.fetch_all(tenant.policies()).await else {
         return;
     };
     if permissions(role, &groupings, &rules).is_empty() {
-        let close = close_matches(role, rules.iter().filter_map(|it| text(it, "subject")));
+        let close = close_matches(role, rules.iter().map(|it| it.subject.as_str()));
         let advice = close.first().map_or_else(
             || "add some with `felixctl rbac policy add`".to_owned(),
             |close| format!("did you mean {close}?"),
@@ -99,30 +100,21 @@ pub(super) fn check_object(output: Output, action: Action, object: &Object) {
 /// Each action and object that a subject gets, directly or through roles.
 fn permissions<'a>(
     subject: &'a str,
-    groupings: &'a [Value],
-    rules: &'a [Value],
+    groupings: &'a [Grouping],
+    rules: &'a [Policy],
 ) -> BTreeSet<(&'a str, &'a str)> {
     let mut subjects = BTreeSet::new();
     let mut pending = vec![subject];
     while let Some(next) = pending.pop() {
         if subjects.insert(next) {
-            pending.extend(select(groupings, "user", next).filter_map(|it| text(it, "role")));
+            let held = groupings.iter().filter(|it| it.user == next);
+            pending.extend(held.map(|it| it.role.as_str()));
         }
     }
-    let rules = subjects
-        .into_iter()
-        .flat_map(|subject| select(rules, "subject", subject));
-    rules
-        .filter_map(|rule| text(rule, "action").zip(text(rule, "object")))
-        .collect()
-}
-
-fn select<'a>(
-    items: &'a [Value],
-    field: &'a str,
-    value: &'a str,
-) -> impl Iterator<Item = &'a Value> {
-    items
+    let rules = rules
         .iter()
-        .filter(move |item| text(item, field) == Some(value))
+        .filter(|it| subjects.contains(it.subject.as_str()));
+    rules
+        .map(|it| (it.action.as_str(), it.object.as_str()))
+        .collect()
 }

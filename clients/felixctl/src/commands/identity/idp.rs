@@ -22,7 +22,7 @@ pub(in crate::commands) async fn run(app: &App, command: IdpCommand) -> Result<(
     let (api, routes) = tenant(app).await?;
     match command {
         IdpCommand::Ls => {
-            let all = api.items(routes.issuers()).await?;
+            let all = api.fetch(routes.issuers()).await?.items;
             Ok(app
                 .output
                 .report(&Report::list("felixctl.idp.ls/1", FIELDS, all))?)
@@ -37,8 +37,8 @@ pub(in crate::commands) async fn run(app: &App, command: IdpCommand) -> Result<(
             ))?)
         }
         IdpCommand::Rm { issuer, yes } => {
-            let all = api.items(routes.issuers()).await?;
-            pick(&all, "issuer", &issuer, "identity provider")?;
+            let all = api.fetch(routes.issuers()).await?.items;
+            pick(&all, |it| &it.issuer, &issuer, "identity provider")?;
             let what = format!("identity provider {issuer} and all its sessions");
             confirm::destroy(&what, &issuer, yes.into())?;
             api.call(routes.remove_issuer(&issuer)).await?;

@@ -35,11 +35,6 @@ async fn tenant(app: &App) -> Result<(Api, TenantRoutes), Failure> {
     Ok((app.controlplane(&settings).await?, tenant))
 }
 
-/// Reads a string field.
-fn text<'v>(value: &'v Value, field: &str) -> Option<&'v str> {
-    value.get(field).and_then(Value::as_str)
-}
-
 /// Formats Unix milliseconds for display.
 fn show_ms(value: &Value) -> String {
     value.as_i64().map_or_else(|| "-".into(), show_time)

@@ -1,9 +1,12 @@
 //! `quota ls | set | rm`.
 
 use felix_controlplane_client::routes::TenantRoutes;
+use felix_meta::QuotaLimits;
+use felix_meta::http::QuotaItem;
+use serde::Serialize;
 use serde_json::{Map, Value, json};
 
-use super::{tenant, text};
+use super::tenant;
 use crate::api::Api;
 use crate::cli::{QuotaCommand, QuotaScope, QuotaSet};
 use crate::commands::App;
@@ -31,7 +34,11 @@ pub(in crate::commands) async fn run(app: &App, command: QuotaCommand) -> Result
     let (api, routes) = tenant(app).await?;
     match command {
         QuotaCommand::Ls => {
-            let items = api.all(routes.quotas()).await?.into_iter().map(flat);
+            let items = api
+                .fetch_all(routes.quotas())
+                .await?
+                .into_iter()
+                .map(Row::of);
             Ok(app
                 .output
                 .report(&Report::list("felixctl.quota.ls/1", FIELDS, items))?)
@@ -39,7 +46,7 @@ pub(in crate::commands) async fn run(app: &App, command: QuotaCommand) -> Result
         QuotaCommand::Set(set) => {
             let given = given(&set)?;
             let retention = given.get("stream_retention_bytes").and_then(Value::as_u64);
-            let mut limits = held(api.all(routes.quotas()).await?, &set.scope);
+            let mut limits = held(api.fetch_all(routes.quotas()).await?, &set.scope);
             limits.extend(given);
             let route = match (&set.scope.of_namespace, &set.scope.of_principal) {
                 (Some(namespace), _) => routes.set_namespace_quota(namespace, &limits),
@@ -176,34 +183,36 @@ fn limit(
 }
 
 /// The scope's current limits, which are kept unless the command line changes them.
-fn held(items: Vec<Value>, scope: &QuotaScope) -> Map<String, Value> {
+fn held(items: Vec<QuotaItem>, scope: &QuotaScope) -> Map<String, Value> {
     let (kind, name) = match (&scope.of_namespace, &scope.of_principal) {
         (Some(namespace), _) => ("namespace", Some(namespace)),
         (None, Some(principal)) => ("principal", Some(principal)),
         (None, None) => ("tenant", None),
     };
-    let found = items.into_iter().find(|item| {
-        text(item, "scope") == Some(kind)
-            && name.is_none_or(|name| text(item, "name") == Some(name))
-    });
-    found.map(limits).unwrap_or_default()
-}
-
-fn limits(mut item: Value) -> Map<String, Value> {
-    match item.get_mut("limits").map(Value::take) {
+    let mut items = items.into_iter();
+    let found = items.find(|it| it.scope == kind && name.is_none_or(|name| it.name == *name));
+    match found.map(|it| json!(it.limits)) {
         Some(Value::Object(limits)) => limits,
         _ => Map::new(),
     }
 }
 
-/// Flattens the scope, name and limits into one row.
-fn flat(item: Value) -> Value {
-    let scope = item.get("scope").cloned().unwrap_or_default();
-    let name = item.get("name").cloned().unwrap_or_default();
-    let mut row = limits(item);
-    row.insert("scope".into(), scope);
-    row.insert("name".into(), name);
-    json!(row)
+#[derive(Serialize)]
+struct Row {
+    scope: String,
+    name: String,
+    #[serde(flatten)]
+    limits: QuotaLimits,
+}
+
+impl Row {
+    fn of(item: QuotaItem) -> Self {
+        Self {
+            scope: item.scope,
+            name: item.name,
+            limits: item.limits,
+        }
+    }
 }
 
 fn size(value: &Value) -> String {
@@ -244,10 +253,11 @@ mod tests {
 
     #[test]
     fn limits_that_are_not_given_are_kept() {
-        let items = vec![
-            json!({"scope": "tenant", "name": "dev", "limits": {"connections": 1}}),
-            json!({"scope": "namespace", "name": "dev", "limits": {"connections": 2}}),
-        ];
+        let items = json!([
+            {"scope": "tenant", "name": "dev", "limits": {"connections": 1}},
+            {"scope": "namespace", "name": "dev", "limits": {"connections": 2}},
+        ]);
+        let items: Vec<QuotaItem> = serde_json::from_value(items).expect("items");
         let namespace = QuotaScope {
             of_namespace: Some("dev".into()),
             of_principal: None,

@@ -3,11 +3,10 @@
 use felix_auth::{Action, Object, Permission};
 use felix_meta::{Grouping, Policy};
 use felix_model::close_matches;
-use serde_json::Value;
 
 use super::grant_check::{check_object, check_principal, check_role};
 use super::roles::Roles;
-use super::{tenant, text};
+use super::tenant;
 use crate::cli::{GroupingCommand, GroupingRule, PolicyCommand, PolicyRule, RbacCommand};
 use crate::commands::App;
 use crate::confirm;
@@ -33,8 +32,8 @@ async fn policy(app: &App, command: PolicyCommand) -> Result<(), Failure> {
     match command {
         PolicyCommand::Ls { subject } => {
             let (api, routes) = tenant(app).await?;
-            let mut rules = api.all(routes.policies()).await?;
-            rules.retain(|rule| is(rule, "subject", subject.as_deref()));
+            let mut rules = api.fetch_all(routes.policies()).await?;
+            rules.retain(|rule| is(&rule.subject, subject.as_deref()));
             Ok(app
                 .output
                 .report(&Report::list("felixctl.rbac.policy.ls/1", POLICY, rules))?)
@@ -78,10 +77,8 @@ async fn grouping(app: &App, command: GroupingCommand) -> Result<(), Failure> {
     match command {
         GroupingCommand::Ls { user, role } => {
             let (api, routes) = tenant(app).await?;
-            let mut rules = api.all(routes.groupings()).await?;
-            rules.retain(|rule| {
-                is(rule, "user", user.as_deref()) && is(rule, "role", role.as_deref())
-            });
+            let mut rules = api.fetch_all(routes.groupings()).await?;
+            rules.retain(|rule| is(&rule.user, user.as_deref()) && is(&rule.role, role.as_deref()));
             Ok(app.output.report(&Report::list(
                 "felixctl.rbac.grouping.ls/1",
                 GROUPING,
@@ -120,8 +117,8 @@ async fn grouping(app: &App, command: GroupingCommand) -> Result<(), Failure> {
     }
 }
 
-fn is(rule: &Value, field: &str, wanted: Option<&str>) -> bool {
-    wanted.is_none_or(|wanted| text(rule, field) == Some(wanted))
+fn is(name: &str, wanted: Option<&str>) -> bool {
+    wanted.is_none_or(|wanted| name == wanted)
 }
 
 fn policy_body(rule: &PolicyRule) -> Policy {

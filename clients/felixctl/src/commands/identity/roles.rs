@@ -4,9 +4,7 @@ use felix_auth::Action;
 use felix_controlplane_client::routes::TenantRoutes;
 use felix_meta::{Policy, installation};
 use felix_model::close_matches;
-use serde_json::Value;
 
-use super::text;
 use crate::api::Api;
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
@@ -49,9 +47,9 @@ pub(super) struct Roles {
 
 impl Roles {
     pub(super) async fn read(api: &Api, tenant: &TenantRoutes) -> Result<Self, Failure> {
-        let rules = api.all(tenant.policies());
-        let groupings = api.all(tenant.groupings());
-        let (mut rules, groupings) = match tokio::try_join!(rules, groupings) {
+        let rules = api.fetch_all(tenant.policies());
+        let groupings = api.fetch_all(tenant.groupings());
+        let (rules, groupings) = match tokio::try_join!(rules, groupings) {
             Err(failure) if failure.exit == Exit::Refused => {
                 return Ok(Self {
                     defined: None,
@@ -61,16 +59,14 @@ impl Roles {
             }
             listed => listed?,
         };
-        let names = |items: &[Value], field: &str| -> Vec<String> {
-            let names = items.iter().filter_map(|item| text(item, field));
-            names.map(str::to_owned).collect()
-        };
-        let defined = [names(&rules, "subject"), names(&groupings, "user")].concat();
-        rules.retain(|rule| text(rule, "action").is_none_or(|it| !it.starts_with("kafka.")));
+        let holders = groupings.iter().map(|it| it.user.clone());
+        let subjects = rules.iter().map(|it| it.subject.clone());
+        let native = rules.iter().filter(|it| !it.action.starts_with("kafka."));
+        let native = native.map(|it| it.subject.clone());
         Ok(Self {
-            defined: Some(defined),
-            assigned: names(&groupings, "role"),
-            native: [names(&rules, "subject"), names(&groupings, "user")].concat(),
+            defined: Some(subjects.chain(holders.clone()).collect()),
+            assigned: groupings.iter().map(|it| it.role.clone()).collect(),
+            native: native.chain(holders).collect(),
         })
     }
 

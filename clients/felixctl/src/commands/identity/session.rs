@@ -5,7 +5,7 @@ use felix_model::RevokedKind;
 
 use super::grant_check::check_principal;
 use super::roles::Roles;
-use super::{show_ms, tenant, text};
+use super::{show_ms, tenant};
 use crate::cli::{Revoke, SessionCommand};
 use crate::commands::App;
 use crate::commands::collection::pick;
@@ -30,20 +30,20 @@ pub(in crate::commands) async fn run(app: &App, command: SessionCommand) -> Resu
     let (api, routes) = tenant(app).await?;
     match command {
         SessionCommand::Ls { principal } => {
-            let mut all = api.all(routes.sessions()).await?;
+            let mut all = api.fetch_all(routes.sessions()).await?;
             all.retain(|session| {
                 principal
                     .as_deref()
-                    .is_none_or(|principal| text(session, "principal_id") == Some(principal))
+                    .is_none_or(|principal| session.principal_id == principal)
             });
             Ok(app
                 .output
                 .report(&Report::list("felixctl.session.ls/1", FIELDS, all))?)
         }
         SessionCommand::End { session_id, yes } => {
-            let all = api.all(routes.sessions()).await?;
-            let session = pick(&all, "session_id", &session_id, "session")?;
-            let whose = text(&session, "principal_id").unwrap_or_default();
+            let all = api.fetch_all(routes.sessions()).await?;
+            let session = pick(&all, |it| &it.session_id, &session_id, "session")?;
+            let whose = session.principal_id;
             let what = format!("session {session_id} of {whose}");
             confirm::destroy(&what, &session_id, yes.into())?;
             api.call(routes.end_session(&session_id)).await?;

@@ -96,8 +96,7 @@ async fn stage(api: &Api, routes: &TenantRoutes) -> Result<(String, SigningKeys)
 }
 
 async fn keys(api: &Api, route: Route<SigningKeys>) -> Result<SigningKeys, Failure> {
-    let unreadable = |error| format!("the control plane's keys are unreadable: {error}");
-    api.read(route, unreadable).await
+    api.fetch(route).await
 }
 
 fn show(app: &App, keys: &SigningKeys) -> Result<(), Failure> {

@@ -3,10 +3,14 @@
 use std::time::{Duration, Instant};
 
 use felix_controlplane_client::routes;
+use felix_meta::http::{
+    MoveItem, MoveList, MoveSpec, MoveStarted, MoveStep, PlannedMove, ShardKey,
+};
+use felix_meta::{MoveReason, PlacementStatus};
 use parking_lot::Mutex;
-use serde_json::{Value, json};
+use serde::Serialize;
 
-use super::{full_name, list, resource, shards_of, text};
+use super::{resource, resource_id, shards_of};
 use crate::api::Api;
 use crate::cli::ShardName;
 use crate::commands::App;
@@ -59,12 +63,18 @@ pub(super) async fn start(
     settings: &Settings,
     shard: &ShardName,
     to: &str,
-) -> Result<Value, Failure> {
+) -> Result<MoveStarted, Failure> {
     let [kind, tenant, namespace, name] = parts(settings, shard)?;
-    let body = json!({
-        "tenant_id": tenant, "namespace": namespace, "stream": name, "kind": kind, "shard": shard.shard, "destination": to,
-    });
-    let failure = match api.call(routes::start_move(&body)).await {
+    let spec = MoveSpec {
+        tenant_id: tenant,
+        namespace,
+        stream: name.clone(),
+        kind: Some(kind.clone()),
+        shard: shard.shard,
+        destination: to.to_owned(),
+        dry_run: false,
+    };
+    let failure = match api.fetch(routes::cluster::start_move(&spec)).await {
         Err(failure) if failure.exit == Exit::NotFound => failure,
         answer => return answer,
     };
@@ -86,23 +96,23 @@ pub(super) async fn cancel(
     shard: &ShardName,
 ) -> Result<(), Failure> {
     let [kind, tenant, namespace, name] = parts(settings, shard)?;
-    let route = routes::cancel_move(&kind, &tenant, &namespace, &name, &shard.shard);
+    let route = routes::cluster::cancel_move(&kind, &tenant, &namespace, &name, &shard.shard);
     api.call(route).await.map(drop)
 }
 
 pub(super) async fn show(app: &App, api: &Api) -> Result<(), Failure> {
-    let moves = api.call(routes::moves()).await?;
+    let moves = api.fetch(routes::cluster::moves()).await?;
     app.output.report(&Report::list(
         "felixctl.shard.moves/1",
         FIELDS,
-        list(&moves, "items").iter().map(row),
+        moves.items.iter().map(Row::of),
     ))?;
-    held_up(&moves).map_or(Ok(()), |why| Ok(app.output.say(why)?))
+    held_up(moves.status).map_or(Ok(()), |why| Ok(app.output.say(why)?))
 }
 
 pub(super) async fn show_plan(app: &App, api: &Api) -> Result<(), Failure> {
-    let plan = api.call(routes::placement_plan()).await?;
-    let rows = list(&plan, "items").iter().map(row);
+    let plan = api.fetch(routes::cluster::placement_plan()).await?;
+    let rows = plan.items.iter().map(PlanRow::of);
     Ok(app.output.report(&Report::list(
         "felixctl.shard.plan/1",
         FIELDS.split_at(6).0,
@@ -111,37 +121,30 @@ pub(super) async fn show_plan(app: &App, api: &Api) -> Result<(), Failure> {
 }
 
 pub(super) async fn rebalance(app: &App, api: &Api, wait: bool) -> Result<(), Failure> {
-    let is_rebalancing = |status: &Value| status.get("rebalancing") == Some(&Value::Bool(true));
-    let status = api.call(routes::rebalance()).await?;
+    let status = api.fetch(routes::rebalance()).await?;
     if wait {
         wait_until(app, api, async |moves| {
-            let stuck = list(moves, "items").iter().find_map(stuck);
-            Ok(is_rebalancing(moves).then(|| stuck.unwrap_or_else(|| "Rebalancing".to_owned())))
+            let stuck = moves.items.iter().find_map(stuck);
+            Ok(moves
+                .status
+                .rebalancing
+                .then(|| stuck.unwrap_or_else(|| "Rebalancing".to_owned())))
         })
         .await?;
     }
-    let outcome = match held_up(&status) {
-        _ if wait || !is_rebalancing(&status) => "The load is even.",
+    let outcome = match held_up(status) {
+        _ if wait || !status.rebalancing => "The load is even.",
         Some(why) => why,
         None => "Rebalancing. `felixctl shard moves` shows the progress.",
     };
     Ok(app.output.say(outcome)?)
 }
 
-/// Waits until the move that `started` describes has finished or was cancelled.
-pub(super) async fn wait_for(app: &App, api: &Api, started: &Value) -> Result<(), Failure> {
-    let key = |shard: &Value| {
-        (
-            full_name(shard),
-            shard.get("kind").cloned(),
-            shard.get("shard").cloned(),
-        )
-    };
-    let wanted = started.get("assignment").map(key);
+/// Waits until a shard's move has finished or was cancelled.
+pub(super) async fn wait_for(app: &App, api: &Api, shard: &ShardKey) -> Result<(), Failure> {
     let obstacle = Obstacle::default();
     wait_until(app, api, async |moves| {
-        let mut items = list(moves, "items").iter();
-        let own = items.find(|item| Some(key(item)) == wanted);
+        let own = moves.items.iter().find(|item| item.key == *shard);
         let stuck = obstacle.if_lasting(own.and_then(stuck), Instant::now());
         Ok(own.map(|_| stuck.unwrap_or_else(|| "Moving".to_owned())))
     })
@@ -153,12 +156,12 @@ pub(super) async fn wait_for(app: &App, api: &Api, started: &Value) -> Result<()
 pub(in crate::commands) async fn wait_until(
     app: &App,
     api: &Api,
-    left: impl AsyncFn(&Value) -> Result<Option<String>, Failure>,
+    left: impl AsyncFn(&MoveList) -> Result<Option<String>, Failure>,
 ) -> Result<(), Failure> {
     let mut shown = String::new();
     loop {
         let look = async {
-            let moves = api.call(routes::moves().linearizable()).await?;
+            let moves = api.fetch(routes::cluster::moves().linearizable()).await?;
             Ok::<_, Failure>(
                 left(&moves)
                     .await?
@@ -181,74 +184,99 @@ pub(in crate::commands) async fn wait_until(
     }
 }
 
-fn stuck(item: &Value) -> Option<String> {
-    let stuck = item.get("stuck")?;
+fn stuck(item: &MoveItem) -> Option<String> {
+    let stuck = item.stuck.as_ref()?;
     Some(format!(
         "The move of {} is stuck, because {}: {}. `felixctl shard cancel` cancels it",
-        text(item, "stream"),
-        text(stuck, "reason"),
-        text(stuck, "advice")
+        item.key.stream, stuck.reason, stuck.advice
     ))
 }
 
-fn progress(moves: &Value) -> String {
-    let items = list(moves, "items");
-    let percent = |item: &Value| {
-        item.get("copied_percent")
-            .and_then(Value::as_u64)
-            .unwrap_or(0)
-    };
-    match items
-        .iter()
-        .map(percent)
-        .sum::<u64>()
-        .checked_div(items.len() as u64)
-    {
-        Some(percent) => format!("In progress: {}, {percent} % copied.", items.len()),
-        None => held_up(moves).unwrap_or_default().to_owned(),
+fn progress(moves: &MoveList) -> String {
+    let count = moves.items.len();
+    let percents = moves.items.iter().map(|it| usize::from(it.copied_percent));
+    match percents.sum::<usize>().checked_div(count) {
+        Some(percent) => format!("In progress: {count}, {percent} % copied."),
+        None => held_up(moves.status).unwrap_or_default().to_owned(),
     }
 }
 
 /// Returns why automatic moves are on hold, or `None` if they are not.
-fn held_up(status: &Value) -> Option<&'static str> {
-    let reasons = [
-        ("paused", "Moves are paused until `felixctl shard resume`."),
-        (
-            "recovering",
-            "The control plane was restored, and is learning the assignments from the brokers.",
-        ),
-    ];
-    let found = reasons
-        .into_iter()
-        .find(|(field, _)| status.get(field) == Some(&Value::Bool(true)));
-    found.map(|(_, why)| why)
+const fn held_up(status: PlacementStatus) -> Option<&'static str> {
+    if status.paused {
+        Some("Moves are paused until `felixctl shard resume`.")
+    } else if status.recovering {
+        Some("The control plane was restored, and is learning the assignments from the brokers.")
+    } else {
+        None
+    }
 }
 
 fn parts(settings: &Settings, shard: &ShardName) -> Result<[String; 4], Failure> {
-    let id =
-        felix_meta::ResourceId::try_from(resource(settings, shard)?).map_err(Failure::usage)?;
-    Ok(id.parts().map(str::to_owned))
+    Ok(resource_id(settings, shard)?.parts().map(str::to_owned))
 }
 
-fn row(item: &Value) -> Value {
-    let mut row = item.clone();
-    if let Some(fields) = row.as_object_mut() {
-        fields.insert("stream".into(), full_name(item).into());
-        // Translate the step names here, and not in the API, because other tools depend on the API's names.
-        let step = match text(item, "step") {
-            "fenced" => "handing over",
-            _ if item.get("caught_up") == Some(&Value::Bool(true)) => "finishing",
-            _ => "copying",
-        };
-        fields.insert("step".into(), step.into());
-        for (field, pointer) in [("stuck", "/stuck/reason"), ("advice", "/stuck/advice")] {
-            fields.insert(
-                field.into(),
-                item.pointer(pointer).cloned().unwrap_or_default(),
-            );
+/// Which shard moves, why and where.
+#[derive(Serialize)]
+struct PlanRow<'a> {
+    stream: String,
+    kind: &'a str,
+    shard: u32,
+    reason: MoveReason,
+    replacing: Option<&'a str>,
+    destination: &'a str,
+}
+
+impl<'a> PlanRow<'a> {
+    fn of(item: &'a PlannedMove) -> Self {
+        Self {
+            stream: item.key.full_name(),
+            kind: &item.key.kind,
+            shard: item.key.shard,
+            reason: item.reason,
+            replacing: item.replacing.as_deref(),
+            destination: &item.destination,
         }
     }
-    row
+}
+
+#[derive(Serialize)]
+struct Row<'a> {
+    #[serde(flatten)]
+    plan: PlanRow<'a>,
+    step: &'static str,
+    copied_percent: u8,
+    mib: u32,
+    stuck: Option<&'a str>,
+    advice: Option<&'a str>,
+}
+
+impl<'a> Row<'a> {
+    fn of(item: &'a MoveItem) -> Self {
+        // Translate the step names here, and not in the API, because other tools depend on the API's names.
+        let step = if item.step == MoveStep::Fenced {
+            "handing over"
+        } else if item.caught_up {
+            "finishing"
+        } else {
+            "copying"
+        };
+        Self {
+            plan: PlanRow {
+                stream: item.key.full_name(),
+                kind: &item.key.kind,
+                shard: item.key.shard,
+                reason: item.reason,
+                replacing: item.replacing.as_deref(),
+                destination: &item.destination,
+            },
+            step,
+            copied_percent: item.copied_percent,
+            mib: item.mib,
+            stuck: item.stuck.as_ref().map(|it| it.reason.as_str()),
+            advice: item.stuck.as_ref().map(|it| it.advice.as_str()),
+        }
+    }
 }
 
 #[cfg(test)]

@@ -1,5 +1,6 @@
 //! Builds the request bodies of `stream create` and `stream set` from their flags.
 
+use felix_meta::{Retention, StreamRecord};
 use serde_json::{Map, Value, json};
 
 use super::{pascal, put};
@@ -43,7 +44,7 @@ pub(super) fn create_body(create: &StreamCreate) -> Value {
 /// Builds a pair of limits from the age and size flags, each with its name. The server replaces both limits together,
 /// so a limit that is not being changed is taken from `old`.
 fn limits(
-    old: Option<&Value>,
+    old: Retention,
     age_flag: &'static str,
     age: Option<&str>,
     size_flag: &'static str,
@@ -52,31 +53,27 @@ fn limits(
     if age.or(bytes).is_none() {
         return Ok(None);
     }
-    let old = |name: &str| {
-        old.and_then(|old| old.get(name))
-            .cloned()
-            .unwrap_or_default()
+    let max_age_seconds = match age {
+        None => old.max_age_seconds,
+        Some("default") => None,
+        Some(text) => Some(retention_age(text).map_err(bad(age_flag))?.as_secs()),
     };
-    let age = match age {
-        None => old("max_age_seconds"),
-        Some("default") => Value::Null,
-        Some(text) => retention_age(text).map_err(bad(age_flag))?.as_secs().into(),
+    let max_size_bytes = match bytes {
+        None => old.max_size_bytes,
+        Some("default") => None,
+        Some(text) => Some(size(text).map_err(bad(size_flag))?),
     };
-    let bytes = match bytes {
-        None => old("max_size_bytes"),
-        Some("default") => Value::Null,
-        Some(text) => size(text).map_err(bad(size_flag))?.into(),
-    };
-    Ok(Some(
-        json!({ "max_age_seconds": age, "max_size_bytes": bytes }),
-    ))
+    Ok(Some(json!(Retention {
+        max_age_seconds,
+        max_size_bytes
+    })))
 }
 
 /// Builds the body for `stream set`.
-pub(super) fn set_body(set: &StreamSet, found: &Value) -> Result<Value, Failure> {
+pub(super) fn set_body(set: &StreamSet, found: &StreamRecord) -> Result<Value, Failure> {
     let mut body = Map::new();
     let retention = limits(
-        found.get("retention"),
+        found.retention,
         "--retention-age",
         set.retention_age.as_deref(),
         "--retention-size",
@@ -84,7 +81,7 @@ pub(super) fn set_body(set: &StreamSet, found: &Value) -> Result<Value, Failure>
     )?;
     put(&mut body, "retention", retention);
     let local = limits(
-        found.get("local_retention"),
+        found.local_retention,
         "--local-retention",
         set.local_retention.as_deref(),
         "--local-retention-size",
@@ -123,6 +120,7 @@ fn bad<E: std::fmt::Display>(flag: &'static str) -> impl Fn(E) -> Failure {
 mod tests {
     use super::*;
     use crate::cli::{Cli, Command, StreamCommand};
+    use crate::commands::stream::tests::orders;
     use crate::exit::Exit;
 
     fn create(args: &[&str]) -> StreamCreate {
@@ -177,7 +175,13 @@ mod tests {
 
     #[test]
     fn changing_one_retention_limit_resends_the_other() {
-        let found = json!({"retention": {"max_age_seconds": 60, "max_size_bytes": 1000}});
+        let found = StreamRecord {
+            retention: Retention {
+                max_age_seconds: Some(60),
+                max_size_bytes: Some(1000),
+            },
+            ..orders()
+        };
         let set = StreamSet {
             stream: "orders".into(),
             retention_age: Some("1h".into()),

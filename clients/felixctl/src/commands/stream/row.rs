@@ -1,0 +1,101 @@
+//! Flattens a stream's settings and contents into the row that `stream ls` and `stream info` print.
+
+use felix_meta::{
+    Cleanup, Consistency, Delivery, LOCAL_RETENTION_SECONDS_DEFAULT, Overflow, StreamRecord,
+    SyncMode, Timestamps,
+};
+use felix_model::Routing;
+use serde::Serialize;
+
+use crate::commands::stream_stats::Contents;
+
+/// A setting that does not apply to the stream is `None`.
+#[derive(Serialize)]
+pub(super) struct Row<'a> {
+    stream: &'a str,
+    tenant_id: &'a str,
+    namespace: &'a str,
+    shards: u32,
+    #[serde(flatten)]
+    contents: Contents,
+    replication_factor: u32,
+    durable: bool,
+    sync: Option<SyncMode>,
+    consistency: Consistency,
+    delivery: Delivery,
+    overflow: Option<Overflow>,
+    retention_age_seconds: Option<u64>,
+    retention_bytes: Option<u64>,
+    history: bool,
+    local_retention_seconds: Option<u64>,
+    local_retention_bytes: Option<u64>,
+    routing: Routing,
+    spread_keyless: bool,
+    cleanup: Cleanup,
+    /// Released as null for the default.
+    timestamps: Option<Timestamps>,
+    max_record_bytes: u32,
+    region: Option<&'a str>,
+    incarnation: u64,
+    acknowledged_means: String,
+}
+
+impl<'a> Row<'a> {
+    pub(super) fn of(stream: &'a StreamRecord, contents: Contents) -> Self {
+        let local = stream.history.then_some(stream.local_retention);
+        Self {
+            stream: stream.stream.as_str(),
+            tenant_id: stream.tenant_id.as_str(),
+            namespace: stream.namespace.as_str(),
+            shards: stream.shards,
+            contents,
+            replication_factor: stream.replication_factor,
+            durable: stream.durable,
+            sync: stream.durable.then_some(stream.sync),
+            consistency: stream.consistency,
+            delivery: stream.delivery,
+            overflow: (!stream.durable).then_some(stream.overflow),
+            retention_age_seconds: stream.retention.max_age_seconds,
+            retention_bytes: stream.retention.max_size_bytes,
+            history: stream.history,
+            local_retention_seconds: local.map(|it| {
+                it.max_age_seconds
+                    .unwrap_or(LOCAL_RETENTION_SECONDS_DEFAULT)
+            }),
+            local_retention_bytes: local.and_then(|it| it.max_size_bytes),
+            routing: stream.routing,
+            spread_keyless: stream.spread_keyless,
+            cleanup: stream.cleanup,
+            timestamps: Some(stream.timestamps).filter(|it| *it != Timestamps::default()),
+            max_record_bytes: stream.max_record_bytes,
+            region: stream.region.as_deref(),
+            incarnation: stream.incarnation.0,
+            acknowledged_means: acknowledged_means(stream),
+        }
+    }
+}
+
+/// Describes in one sentence which failures an acknowledged record survives.
+pub(super) fn acknowledged_means(stream: &StreamRecord) -> String {
+    if !stream.durable {
+        return "the broker has it in memory; it is lost when the broker stops".into();
+    }
+    let disk = match stream.sync {
+        SyncMode::OnCommit => "flushed to disk: it survives a crash and a power cut",
+        SyncMode::None => {
+            "written to the file: it survives a crash; a power cut can lose what is not yet flushed"
+        }
+        SyncMode::Periodic => {
+            "written to the file: it survives a crash; a power cut can take the last quarter of a second"
+        }
+    };
+    // The consistency level does not matter here, because brokers wait for a majority at both levels.
+    match stream.replication_factor {
+        0 | 1 => disk.to_owned(),
+        2 => format!("on both copies, {disk}; writes stop while either broker is down"),
+        copies => format!(
+            "on a majority of its {copies} copies, {disk}; once all copies are filled, it survives the loss of {} of their brokers",
+            (copies - 1) / 2
+        ),
+    }
+}

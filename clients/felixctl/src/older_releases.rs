@@ -1,0 +1,97 @@
+//! Works out what the servers of older releases do not report as data.
+
+use felix_meta::health::ShardState;
+use felix_meta::http::{AssignmentItem, LogItem, LogProblem, LogState, ProblemItem};
+
+/// The code of the problem that a server is too old to report on a shard.
+pub(crate) const OLD_RELEASE: &str = "old_release";
+
+/// A shard's state and its problem. An older control plane reports only which brokers are down.
+pub(crate) fn state_of(shard: &AssignmentItem) -> (ShardState, Option<ProblemItem>) {
+    if let Some(health) = &shard.health {
+        return (health.state, health.problem.clone());
+    }
+    let copies = shard.replica_set().count();
+    let live = shard
+        .replica_set()
+        .filter(|name| !shard.unavailable.contains(name))
+        .count();
+    let problem = |code: &str, reason: &str, advice: &str| {
+        Some(ProblemItem {
+            code: code.to_owned(),
+            reason: reason.to_owned(),
+            advice: advice.to_owned(),
+        })
+    };
+    let down = |code| problem(code, "a broker is down", "start or replace it");
+    if live * 2 <= copies {
+        (ShardState::Unavailable, down("no_majority"))
+    } else if live < copies {
+        (ShardState::Degraded, down("copy_down"))
+    } else {
+        let reason = "the control plane's release does not support health reports";
+        (
+            ShardState::Unknown,
+            problem(OLD_RELEASE, reason, "upgrade it"),
+        )
+    }
+}
+
+/// What is wrong with a broker's log. An older broker says so only in words.
+pub(crate) fn problem_of(log: &LogItem) -> Option<LogProblem> {
+    let detail = log.detail.as_deref().unwrap_or_default();
+    if log.problem.is_some() {
+        log.problem
+    } else if log.state == LogState::Corrupt {
+        Some(LogProblem::Damaged)
+    } else if detail.starts_with("group lane:") {
+        Some(LogProblem::GroupLogDamaged)
+    } else if detail.starts_with("retention is suspended") {
+        Some(LogProblem::RetentionSuspended)
+    } else {
+        None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    #[test]
+    fn without_health_reports_a_shard_is_judged_by_the_brokers_that_are_down() {
+        for (down, state, code) in [
+            (json!([]), ShardState::Unknown, OLD_RELEASE),
+            (json!(["b"]), ShardState::Degraded, "copy_down"),
+            (json!(["a", "c"]), ShardState::Unavailable, "no_majority"),
+        ] {
+            let shard = json!({
+                "tenant_id": "t", "namespace": "n", "stream": "s", "kind": "stream", "shard": 0, "generation": 1,
+                "leader": "a", "replicas": ["b", "c"], "joining": [], "unavailable": down, "state": "active", "mib": 0,
+            });
+            let (found, problem) = state_of(&from_value(shard).unwrap());
+            assert_eq!((found, problem.unwrap().code.as_str()), (state, code));
+        }
+    }
+
+    #[test]
+    fn the_words_of_a_broker_count_only_if_it_names_no_problem() {
+        let log = |problem, detail: &str| LogItem {
+            problem,
+            detail: Some(detail.to_owned()),
+            ..LogItem::default()
+        };
+        let suspended = Some(LogProblem::RetentionSuspended);
+        assert_eq!(problem_of(&log(suspended, "group lane: x")), suspended);
+        assert_eq!(
+            problem_of(&log(None, "retention is suspended, because")),
+            suspended
+        );
+        assert_eq!(
+            problem_of(&log(None, "group lane: x")),
+            Some(LogProblem::GroupLogDamaged)
+        );
+        assert_eq!(problem_of(&log(None, "anything else")), None);
+    }
+}
