@@ -53,7 +53,8 @@ pub struct Refused {
     pub retry: Retry,
     /// A more specific cause, for example `moving` for `shard_unavailable`.
     pub reason: Option<String>,
-    /// The current version for `version_mismatch`, or the next offset for `offset_mismatch`.
+    /// The current version for `version_mismatch`, the next offset for `offset_mismatch`, or the expected sequence
+    /// number for `out_of_order_sequence_number`.
     pub number: Option<u64>,
 }
 

@@ -261,6 +261,10 @@ async fn a_batch_sent_again_is_answered_with_its_first_offset_also_after_a_kill(
         let again = stream.append(append(&late)).await.unwrap();
         assert_eq!((again.base_offset, again.repeated), (Some(4), true));
         assert_eq!(refused(stream, &gap).await, RawError::OutOfOrderSequence);
+        let Err(CallFailed::Refused(refusal)) = stream.append(append(&gap)).await else {
+            panic!("the gap was not refused");
+        };
+        assert_eq!(refusal.number, Some(14));
     };
     check(&stream).await;
     client.close().await;

@@ -357,7 +357,8 @@ pub struct Refused {
     /// The cause and the retry class.
     pub failure: Failure,
     /// The number that goes with the reason: the shard's next offset for `offset_mismatch`, the expected sequence for
-    /// `sequence_gap`, or the current version for `version_mismatch` (absent if the key has no value).
+    /// `sequence_gap` and `out_of_order_sequence_number`, or the current version for `version_mismatch` (absent if the
+    /// key has no value).
     pub number: Option<u64>,
     /// The shard's leader, if it is another broker.
     pub owner: Option<Box<Owner>>,

@@ -184,7 +184,16 @@ fn encode(outcome: Outcome, times: Times) -> Result<RawAppended, Refused> {
             appended, start, ..
         } => (appended, start),
         Outcome::Refused(refused, leadership) => {
-            return Err(leadership.explain(append_failure(refused)).into());
+            let number = if let AppendRefused::KafkaSequence { expected } = refused {
+                u64::try_from(expected).ok()
+            } else {
+                None
+            };
+            let failure = leadership.explain(append_failure(refused));
+            return Err(Refused {
+                number,
+                ..failure.into()
+            });
         }
         Outcome::Failed(failure) => return Err(failure.into()),
         Outcome::Forwarded(_, owner) => return Err(Failure::not_leader(owner).into()),
