@@ -13,8 +13,8 @@ use tokio::time::Instant;
 
 use crate::spare;
 
-/// The first write of at least this size after a flush is not copied into the buffer. It is usually the only one.
-/// Later ones are buffered, so that many streams still share a system call.
+/// While each flush has only one write of at least this size, that write is not copied into the buffer. Once several
+/// come together, they are buffered again, so that they share a system call.
 const LARGE_WRITE_BYTES: usize = 4 * 1024;
 
 /// The traffic of a socket so far.
@@ -64,8 +64,10 @@ struct Writer<T> {
     /// `None` after a flush, so that an idle connection uses little memory.
     unsent: Option<BytesMut>,
     was_full: bool,
-    /// Whether a large write has come since the last flush.
-    had_large_write: bool,
+    /// The number of large writes since the last flush.
+    large_writes: usize,
+    /// Whether the last flush with any large write had only one.
+    are_large_writes_alone: bool,
 }
 
 impl<T> Clone for Socket<T> {
@@ -93,7 +95,8 @@ impl<T: AsyncWrite + Unpin> Socket<T> {
             inner,
             unsent: None,
             was_full: false,
-            had_large_write: false,
+            large_writes: 0,
+            are_large_writes_alone: false,
         }));
         Self { writer, activity }
     }
@@ -152,7 +155,9 @@ impl<T: AsyncWrite + Unpin> Writer<T> {
         if let Some(buffer) = self.unsent.take() {
             spare::give_back(buffer);
         }
-        self.had_large_write = false;
+        if self.large_writes > 0 {
+            self.are_large_writes_alone = std::mem::take(&mut self.large_writes) == 1;
+        }
         let poll = Pin::new(&mut self.inner).poll_flush(cx);
         self.note_room(&poll, activity);
         poll
@@ -195,8 +200,11 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for Socket<T> {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         let mut writer = self.writer.lock();
-        if bytes.len() >= LARGE_WRITE_BYTES
-            && !std::mem::replace(&mut writer.had_large_write, true)
+        let is_large = bytes.len() >= LARGE_WRITE_BYTES;
+        writer.large_writes += usize::from(is_large);
+        if is_large
+            && writer.large_writes == 1
+            && writer.are_large_writes_alone
             && let Poll::Ready(written @ 1..) = writer.poll_send_once(cx, bytes, &self.activity)?
         {
             return Poll::Ready(Ok(written));
@@ -236,6 +244,7 @@ mod tests {
         for room in [4, 9, 10, LARGE_WRITE_BYTES, 4 * spare::BYTES] {
             let (near, mut far) = tokio::io::duplex(room);
             let mut socket = Socket::new(near);
+            socket.writer.lock().are_large_writes_alone = true;
             let send = async {
                 for write in &writes {
                     socket.write_all(write).await.unwrap();
@@ -250,14 +259,26 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_the_first_large_write_after_a_flush_has_its_own_system_call() {
-        let (near, _far) = tokio::io::duplex(spare::BYTES);
+    async fn large_writes_skip_the_buffer_only_while_they_come_alone() {
+        let (near, _far) = tokio::io::duplex(4 * spare::BYTES);
         let mut socket = Socket::new(near);
-        for flushes in 0..2 {
-            for _ in 0..5 {
+        let activity = Arc::clone(&socket.activity);
+        // The large writes between two flushes, and how many of them leave before the second.
+        for (count, early) in [
+            (1, 0),
+            (1, 1),
+            (0, 0),
+            (1, 1),
+            (5, 1),
+            (5, 0),
+            (1, 0),
+            (1, 1),
+        ] {
+            let before = activity.totals.lock().writes;
+            for _ in 0..count {
                 socket.write_all(&[0; LARGE_WRITE_BYTES]).await.unwrap();
             }
-            assert_eq!(socket.activity.totals.lock().writes, 2 * flushes + 1);
+            assert_eq!(activity.totals.lock().writes - before, early);
             socket.clone().drive(async {}).await;
         }
     }
