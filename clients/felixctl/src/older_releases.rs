@@ -1,4 +1,4 @@
-//! Works out what the servers of older releases do not report as data.
+//! Derives the fields that servers of older releases do not send.
 
 use felix_meta::health::ShardState;
 use felix_meta::http::{AssignmentItem, LogItem, LogProblem, LogState, ProblemItem};
@@ -37,7 +37,7 @@ pub(crate) fn state_of(shard: &AssignmentItem) -> (ShardState, Option<ProblemIte
     }
 }
 
-/// What is wrong with a broker's log. An older broker says so only in words.
+/// Returns a log's problem. An older broker sends no `problem` field, so its `detail` text is parsed.
 pub(crate) fn problem_of(log: &LogItem) -> Option<LogProblem> {
     let detail = log.detail.as_deref().unwrap_or_default();
     if log.problem.is_some() {

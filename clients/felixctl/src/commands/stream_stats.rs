@@ -50,7 +50,7 @@ pub(super) async fn without_shards(
     described.streams.iter().next()
 }
 
-/// What the brokers say about a stream. A field is `None` if they did not get that far.
+/// A stream's statistics, from its brokers. A field is `None` if it does not apply or could not be measured.
 #[derive(Clone, Debug, Default, Serialize)]
 pub(super) struct Contents {
     records: Option<u64>,

@@ -29,7 +29,7 @@ impl BrokerItem {
     }
 }
 
-/// Who a broker is, and how it is doing.
+/// A broker's identity, addresses and status.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct BrokerNode {
     pub node_id: String,
@@ -38,7 +38,7 @@ pub struct BrokerNode {
     pub status: BrokerStatus,
 }
 
-/// How a broker is doing. What comes from its reports is null while it sends none.
+/// A broker's status. The fields that come from its reports are null while it sends none.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct BrokerStatus {
     pub lifecycle: Lifecycle,

@@ -77,10 +77,10 @@ pub struct LogItem {
     pub committed: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub end: Option<u64>,
-    /// What is wrong, for programs.
+    /// The kind of problem, if there is one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub problem: Option<LogProblem>,
-    /// What is wrong, for people.
+    /// A human-readable description of the problem.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub detail: Option<String>,
 }
@@ -101,7 +101,7 @@ pub enum LogState {
     Unknown,
 }
 
-/// What is wrong with a shard on one broker.
+/// A problem with one broker's log of a shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum LogProblem {

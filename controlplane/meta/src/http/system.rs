@@ -17,7 +17,7 @@ pub struct SystemInfo {
     pub time_ms: Option<u64>,
 }
 
-/// What an installation can do.
+/// The features that an installation offers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct SystemFeatures {
     pub durable_storage: bool,
