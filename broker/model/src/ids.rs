@@ -146,8 +146,30 @@ impl ShardIndex {
 }
 
 impl ProducerId {
-    /// The largest id the allocator may hand out.
+    /// The largest id.
     pub const MAX: Self = Self(i64::MAX as u64);
+
+    /// The lowest temporary id.
+    const TEMPORARY_MIN: u64 = 0x7fff << 48;
+
+    /// An id that a client draws by itself, to number its plain publishes. Such a producer starts over under a new id if
+    /// a shard forgets it, so shards need not remember it for long.
+    #[must_use]
+    pub const fn temporary(random: u64) -> Self {
+        Self(Self::TEMPORARY_MIN | random >> 16)
+    }
+
+    /// An id that a broker hands out. It is never 0 or temporary.
+    #[must_use]
+    pub const fn lasting(random: u64) -> Self {
+        Self(1 + random % (Self::TEMPORARY_MIN - 1))
+    }
+
+    /// Whether the id has the form of [`Self::temporary`].
+    #[must_use]
+    pub const fn is_temporary(self) -> bool {
+        self.0 >= Self::TEMPORARY_MIN
+    }
 }
 
 impl TimeMs {

@@ -21,6 +21,7 @@ use crate::error::{CallFailed, ConnectFailed, PublishFailed};
 use crate::groups::ActiveJobs;
 use crate::limits::{CLOSE_TIMEOUT, GOODBYE_TIMEOUT};
 use crate::line::NearLine;
+use crate::publish::NumberedStreams;
 use crate::token::TokenSource;
 use crate::transactions::{Ids, Widths};
 use crate::transport::Dialer;
@@ -43,6 +44,7 @@ pub(crate) struct Inner {
     pub(crate) near: tokio::sync::Mutex<Option<Arc<NearLine>>>,
     pub(crate) routes: Arc<Routes>,
     pub(crate) series: Arc<Series>,
+    pub(crate) numbered_streams: NumberedStreams,
     /// The leader that each shard's transaction calls were last redirected to, keyed by stream or cache name and shard.
     /// Transaction coordinators use an empty name.
     pub(crate) redirects: Mutex<HashMap<(Names, u32), Address>>,
@@ -175,6 +177,7 @@ impl Inner {
         Self {
             routes: Arc::new(Routes::new(Arc::clone(&brokers))),
             series: Series::new(&brokers),
+            numbered_streams: NumberedStreams::default(),
             brokers,
             near: tokio::sync::Mutex::default(),
             redirects: Mutex::default(),

@@ -256,9 +256,10 @@ async fn a_leader_without_a_majority_acknowledges_nothing_and_recovers_by_itself
     let state = client.state("s", "order")?;
     let read = state.get("status");
     tokio::pin!(read);
+    let publisher = client.publisher("s")?;
     tokio::select! {
         read = &mut read => return Err(format!("a read was answered without a majority: {read:?}").into()),
-        published = client.publish("s", "in doubt") => {
+        published = publisher.publish("in doubt") => {
             let error = published.err().ok_or("acknowledged without a majority")?;
             assert_eq!((error.code(), error.retry()), ("quorum_timeout", Retry::OutcomeUnknown));
         }

@@ -40,7 +40,7 @@ pub struct ProducerTable {
     cap: usize,
     producers: BTreeMap<ProducerId, Producer>,
     /// The producers, ordered by the base offset of their last batch. The least recently active one is evicted first.
-    by_age: BTreeSet<(Offset, ProducerId)>,
+    by_age: ByAge,
     /// The Kafka producers. An id is either native or Kafka for its whole life.
     kafka: KafkaProducers,
     /// The log's transactions. They are never evicted.
@@ -48,6 +48,22 @@ pub struct ProducerTable {
     /// The newest committed record of the log's history, and its offset. It is kept here because the table's snapshots
     /// spare a new leader a scan of the log.
     pub remote: Option<(Offset, RemoteRecord)>,
+}
+
+/// Each kind of producer has its own limit, so that many short-lived clients cannot evict a lasting producer.
+#[derive(Clone, Debug, Default)]
+struct ByAge {
+    lasting: BTreeSet<(Offset, ProducerId)>,
+    temporary: BTreeSet<(Offset, ProducerId)>,
+}
+
+impl ByAge {
+    fn of(&mut self, producer: ProducerId) -> &mut BTreeSet<(Offset, ProducerId)> {
+        match producer.is_temporary() {
+            true => &mut self.temporary,
+            false => &mut self.lasting,
+        }
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -76,13 +92,13 @@ pub(crate) enum Verdict {
 }
 
 impl ProducerTable {
-    /// An empty table that remembers at most `producers_max` producers.
+    /// An empty table that remembers at most `producers_max` producers of each kind.
     pub fn new(producers_max: u32) -> Self {
         let cap = usize::try_from(producers_max).unwrap_or(usize::MAX).max(1);
         Self {
             cap,
             producers: BTreeMap::new(),
-            by_age: BTreeSet::new(),
+            by_age: ByAge::default(),
             kafka: KafkaProducers::new(cap),
             transactions: TransactionTable::default(),
             remote: None,
@@ -185,7 +201,7 @@ impl ProducerTable {
             last: base,
             recent: VecDeque::new(),
         });
-        self.by_age.remove(&(known.last, producer));
+        self.by_age.of(producer).remove(&(known.last, producer));
         if known.next != sequence {
             known.recent.clear();
         }
@@ -204,8 +220,13 @@ impl ProducerTable {
         }
         known.next = sequence.saturating_add(1);
         known.last = base;
-        self.by_age.insert((base, producer));
-        self.forget_oldest();
+        let by_age = self.by_age.of(producer);
+        by_age.insert((base, producer));
+        if by_age.len() > self.cap
+            && let Some((_, oldest)) = by_age.pop_first()
+        {
+            self.producers.remove(&oldest);
+        }
     }
 
     pub(crate) fn judge(&self, produced: Produced) -> Verdict {
@@ -251,36 +272,27 @@ impl ProducerTable {
     /// Forgets the batches at or beyond `from`, whose write failed.
     pub(crate) fn roll_back(&mut self, from: Offset) {
         self.kafka.roll_back(from);
-        let touched: Vec<ProducerId> = self
-            .by_age
-            .range((from, ProducerId(0))..)
+        let touched: Vec<ProducerId> = [&self.by_age.lasting, &self.by_age.temporary]
+            .into_iter()
+            .flat_map(|by_age| by_age.range((from, ProducerId(0))..))
             .map(|&(_, producer)| producer)
             .collect();
         for producer in touched {
             let Some(known) = self.producers.get_mut(&producer) else {
                 continue;
             };
-            self.by_age.remove(&(known.last, producer));
+            self.by_age.of(producer).remove(&(known.last, producer));
             while let Some(batch) = known.recent.pop_back_if(|batch| batch.base >= from) {
                 known.next = batch.sequence;
             }
             if let Some(batch) = known.recent.back() {
                 known.last = batch.base;
-                self.by_age.insert((known.last, producer));
+                self.by_age.of(producer).insert((known.last, producer));
             } else {
                 // All of this producer's batches were rolled back, so forget it. No committed batch is forgotten this
                 // way, because `admit` never drops a committed batch to make room for one in flight.
                 self.producers.remove(&producer);
             }
-        }
-    }
-
-    fn forget_oldest(&mut self) {
-        while self.producers.len() > self.cap {
-            let Some((_, producer)) = self.by_age.pop_first() else {
-                return;
-            };
-            self.producers.remove(&producer);
         }
     }
 }
@@ -341,6 +353,19 @@ mod tests {
         );
         assert_eq!(table.judge(sent(1, 2)), Verdict::Append);
         assert_eq!(table.len(), 2);
+    }
+
+    #[test]
+    fn temporary_producers_evict_only_each_other() {
+        let temporary = |number: u64| ProducerId::temporary(number << 16).0;
+        let mut table = ProducerTable::new(2);
+        table.observe(at(1, 0, 0));
+        for number in 1..=3 {
+            table.observe(at(temporary(number), 0, number));
+        }
+        let is_known = |id| table.judge(sent(id, 1)) == Verdict::Append;
+        let ids = [1, temporary(1), temporary(2), temporary(3)];
+        assert_eq!(ids.map(is_known), [true, false, true, true]);
     }
 
     #[test]

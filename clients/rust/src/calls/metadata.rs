@@ -25,7 +25,7 @@ pub struct Width {
 }
 
 impl Width {
-    pub(super) fn keyed(shards: u32, routing: Routing) -> Self {
+    pub(crate) fn keyed(shards: u32, routing: Routing) -> Self {
         Self {
             shards,
             routing,

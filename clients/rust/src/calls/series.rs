@@ -135,6 +135,15 @@ impl Series {
         })))
     }
 
+    /// Whether the cluster is known to take numbered writes and temporary producers.
+    pub(crate) fn is_on(self: &Arc<Self>, brokers: &Brokers) -> bool {
+        let numbering = self.0.lock().numbering;
+        if matches!(numbering, Numbering::Off { probe_at } if probe_at <= Instant::now()) {
+            self.probe(brokers);
+        }
+        matches!(numbering, Numbering::On { .. })
+    }
+
     /// Numbers a write. `None` if the cluster takes no numbers, or all slots are held.
     fn take<'a>(self: &'a Arc<Self>, brokers: &Brokers, now: Instant) -> Option<HeldSlot<'a>> {
         let mut state = self.0.lock();
@@ -150,7 +159,6 @@ impl Series {
                 return Some(HeldSlot { series: self, slot });
             }
             Numbering::Off { probe_at } if probe_at <= now => {
-                state.numbering = Numbering::off();
                 drop(state);
                 self.probe(brokers);
             }
@@ -162,6 +170,7 @@ impl Series {
     /// Asks in the background whether the cluster takes numbers by now.
     #[cold]
     fn probe(self: &Arc<Self>, brokers: &Brokers) {
+        self.0.lock().numbering = Numbering::off();
         let link = brokers.open_link(None, 0);
         let Some(link) = link.filter(|link| link.granted.extensions.contains(Extension::Requests))
         else {

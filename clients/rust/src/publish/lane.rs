@@ -1,496 +1,355 @@
 //! Tracks an idempotent producer's unacknowledged batches for one shard. Does no I/O.
 //!
-//! A batch gets its sequence number when it is accepted, and keeps it until it is acknowledged. After a retryable
-//! failure, all unacknowledged batches are resent in order with the same sequence numbers. The broker detects the
-//! duplicates and answers with their offsets. Each round of resending is an *epoch*. A failure from an earlier epoch is
-//! ignored, but an acknowledgement always counts.
+//! Each batch has a sequence number, by which the shard recognises a repeat. After a failure the lane sends nothing
+//! until every batch in flight has its answer. Then it [settles](Lane::settle) what to do, and resends the rest in order.
+
+#[cfg(test)]
+mod simulation;
+#[cfg(test)]
+mod tests;
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use felix_wire::error::Code;
 use felix_wire::message::RefusedReason;
+use felix_wire::publish::Producer;
 
-use super::answer::NotPublished;
+use super::answer::{Lost, NotPublished};
 use crate::error::{CallFailed, PublishFailed, Refused, Retry};
+
+/// What the failure of one batch means for the later ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Batches {
+    /// None may be stored without it. So the lane waits out every refusal that may pass, and any other ends the lane.
+    Dependent,
+    /// They go on without it. The lane waits only for the shard to come back, or to learn an unknown outcome.
+    Independent,
+}
 
 /// The sequence numbers and unacknowledged batches of one shard.
 #[derive(Debug)]
 pub(crate) struct Lane<T> {
-    /// The sequence number for the next batch.
-    next: u64,
-    /// The unacknowledged batches. Their sequence numbers are consecutive, and end just before `next`.
-    unanswered: VecDeque<Entry<T>>,
+    batches: Batches,
+    /// The producer's id, and the sequence number of the first entry. The others follow without gaps.
+    first: Producer,
+    entries: VecDeque<Entry<T>>,
+    /// How many attempts still await their answer.
+    in_flight: usize,
     phase: Phase,
-    epoch: u32,
 }
 
 #[derive(Debug)]
 struct Entry<T> {
-    sequence: u64,
     /// The batch, or `None` if it is already acknowledged and only waits for earlier batches to leave the queue.
     item: Option<T>,
+    /// Why its latest attempt failed, unless that only followed from an earlier batch's failure.
+    failure: Option<NotPublished>,
+    /// The failure of an attempt that may have been stored, or may still be.
+    doubt: Option<NotPublished>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Phase {
     /// New batches are sent at once.
     Flowing,
-    /// New batches wait while earlier batches are resent. `resend` is the sequence number of the next batch to resend.
-    Recovering {
-        resend: u64,
-    },
+    /// An attempt has failed. New batches wait.
+    Draining,
+    /// New batches wait while earlier ones are resent, from this sequence number on.
+    Resending(u64),
     Ended {
         why: String,
     },
 }
 
-/// Whether a batch may be sent at once.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Accepted {
-    Send {
-        sequence: u64,
-        epoch: u32,
-    },
-    /// Do not send the batch now. Earlier batches are being resent, and it will follow them.
-    Hold,
+/// What a lane needs next.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Need<'a, T> {
+    Nothing,
+    /// Call [`Lane::settle`].
+    Settle,
+    /// Send this batch again, with the number from [`Lane::resending`].
+    Resend(&'a T),
 }
 
-/// A batch to send again.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Resend<'a, T> {
-    pub(crate) sequence: u64,
-    pub(crate) epoch: u32,
-    pub(crate) item: &'a T,
+/// When and where to resend.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Pause {
+    pub(crate) at_least: Duration,
+    /// The leader that the broker named.
+    pub(crate) leader: Option<String>,
+    /// The broker's explanation, such as a full disk.
+    pub(crate) refusal: Option<String>,
 }
 
-/// The action to take after a failure.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Step<T> {
-    /// The failure is from before the latest resend, or the producer has already ended for this shard.
-    Ignore,
-    /// Resend all unacknowledged batches after this delay, to `leader` if the broker named one.
-    Recover {
-        after: Duration,
-        leader: Option<String>,
-    },
-    /// The producer has ended for this shard. The batch `first` fails with the error `refused`, and the other batches
-    /// fail with `ProducerEnded`.
-    End {
-        refused: PublishFailed,
-        first: Option<T>,
-        others: Vec<T>,
-        why: String,
-    },
+/// The result of [`Lane::settle`].
+#[derive(Debug)]
+pub(crate) struct Settled<T> {
+    pub(crate) failed: Vec<(T, PublishFailed)>,
+    /// `None` if the remaining batches can be resent at once, on the same stream.
+    pub(crate) pause: Option<Pause>,
 }
 
 impl<T> Lane<T> {
-    pub(crate) fn new() -> Self {
+    pub(crate) fn new(batches: Batches, id: u64) -> Self {
         Self {
-            next: 0,
-            unanswered: VecDeque::new(),
+            batches,
+            first: Producer { id, sequence: 0 },
+            entries: VecDeque::new(),
+            in_flight: 0,
             phase: Phase::Flowing,
-            epoch: 0,
         }
     }
 
-    /// Queues a batch and assigns it the next sequence number.
-    ///
-    /// # Errors
-    /// If the producer has ended for this shard, returns the batch together with the reason.
-    pub(crate) fn accept(&mut self, item: T) -> Result<Accepted, (T, PublishFailed)> {
-        let accepted = match &self.phase {
-            Phase::Flowing => Accepted::Send {
-                sequence: self.next,
-                epoch: self.epoch,
-            },
-            Phase::Recovering { .. } => Accepted::Hold,
-            Phase::Ended { why } => {
-                return Err((item, PublishFailed::ProducerEnded { why: why.clone() }));
-            }
-        };
-        self.unanswered.push_back(Entry {
-            sequence: self.next,
-            item: Some(item),
-        });
-        self.next += 1;
-        Ok(accepted)
+    pub(crate) fn is_empty(&self) -> bool {
+        self.entries.is_empty()
     }
 
-    /// Removes an acknowledged batch and returns it. Returns `None` for a repeated acknowledgement.
+    pub(crate) fn has_ended(&self) -> bool {
+        matches!(self.phase, Phase::Ended { .. })
+    }
+
+    /// Queues a batch. Returns its number if it is to be sent now. Each attempt must be reported to
+    /// [`Self::acknowledged`] or [`Self::failed`] exactly once.
+    ///
+    /// # Errors
+    /// If the producer has ended for this shard.
+    pub(crate) fn accept(&mut self, item: T) -> Result<Option<Producer>, PublishFailed> {
+        let number = match &self.phase {
+            Phase::Flowing => Some(self.attempt(self.first.sequence + self.entries.len() as u64)),
+            Phase::Draining | Phase::Resending(_) => None,
+            Phase::Ended { why } => return Err(PublishFailed::ProducerEnded { why: why.clone() }),
+        };
+        self.entries.push_back(Entry {
+            item: Some(item),
+            failure: None,
+            doubt: None,
+        });
+        Ok(number)
+    }
+
+    /// Removes an acknowledged batch and returns it.
     pub(crate) fn acknowledged(&mut self, sequence: u64) -> Option<T> {
-        let first = self.unanswered.front()?.sequence;
-        let index = usize::try_from(sequence.checked_sub(first)?).ok()?;
-        let item = self.unanswered.get_mut(index)?.item.take();
-        while self
-            .unanswered
-            .front()
-            .is_some_and(|entry| entry.item.is_none())
-        {
-            self.unanswered.pop_front();
+        self.in_flight = self.in_flight.saturating_sub(1);
+        let item = self.entry(sequence)?.item.take();
+        while self.entries.pop_front_if(|it| it.item.is_none()).is_some() {
+            self.first.sequence += 1;
         }
         item
     }
 
-    /// Handles the failure of the batch with this sequence, which was sent in `epoch`, and returns what to do next.
-    pub(crate) fn failed(&mut self, epoch: u32, sequence: u64, why: NotPublished) -> Step<T> {
-        if epoch != self.epoch || matches!(self.phase, Phase::Ended { .. }) {
-            return Step::Ignore;
-        }
-        match judge(why) {
-            RetryVerdict::Again { after, leader } => {
-                self.recover();
-                Step::Recover { after, leader }
-            }
-            // The broker refused an earlier batch and still expects it. That batch is still queued here, so resend.
-            RetryVerdict::Gap { expected, .. }
-                if self
-                    .unanswered
-                    .front()
-                    .is_some_and(|first| first.sequence <= expected)
-                    && expected <= sequence =>
-            {
-                self.recover();
-                Step::Recover {
-                    after: Duration::ZERO,
-                    leader: None,
-                }
-            }
-            RetryVerdict::Gap { refused, why, .. } | RetryVerdict::Over { refused, why } => {
-                self.end(sequence, refused, why)
-            }
-        }
-    }
-
-    /// Starts resending from the oldest unacknowledged batch, after a lost connection or a failed resend.
-    pub(crate) fn recover(&mut self) {
-        if matches!(self.phase, Phase::Ended { .. }) {
+    pub(crate) fn failed(&mut self, sequence: u64, why: NotPublished) {
+        self.in_flight = self.in_flight.saturating_sub(1);
+        let is_first = sequence == self.first.sequence;
+        let Some(entry) = self.entry(sequence) else {
             return;
+        };
+        if may_be_stored(&why) {
+            entry.doubt = Some(why.clone());
         }
-        let resend = self
-            .unanswered
-            .front()
-            .map_or(self.next, |entry| entry.sequence);
-        self.phase = Phase::Recovering { resend };
-        self.epoch = self.epoch.wrapping_add(1);
+        entry.failure = Some(why).filter(|why| is_first || !follows_from_earlier(why));
+        self.phase = Phase::Draining;
     }
 
-    /// The next batch to resend, with its sequence and epoch. Once all are sent, returns `None` and resumes normal
-    /// sending.
-    pub(crate) fn resend(&mut self) -> Option<Resend<'_, T>> {
-        let Phase::Recovering { resend } = &mut self.phase else {
-            return None;
-        };
-        let from = *resend;
-        let due = self
-            .unanswered
-            .iter()
-            .find(|entry| entry.sequence >= from && entry.item.is_some());
-        let Some((sequence, item)) =
-            due.and_then(|entry| Some((entry.sequence, entry.item.as_ref()?)))
-        else {
-            self.phase = Phase::Flowing;
-            return None;
-        };
-        *resend = sequence;
-        Some(Resend {
-            sequence,
-            epoch: self.epoch,
-            item,
-        })
+    pub(crate) fn need(&mut self) -> Need<'_, T> {
+        match self.phase {
+            Phase::Draining if self.in_flight == 0 => Need::Settle,
+            Phase::Resending(from) => {
+                let mut numbered = (self.first.sequence..).zip(&self.entries);
+                let due = numbered.find_map(|(sequence, entry)| {
+                    Some((sequence, entry.item.as_ref().filter(|_| sequence >= from)?))
+                });
+                self.phase = due.map_or(Phase::Flowing, |(next, _)| Phase::Resending(next));
+                due.map_or(Need::Nothing, |(_, item)| Need::Resend(item))
+            }
+            Phase::Flowing | Phase::Draining | Phase::Ended { .. } => Need::Nothing,
+        }
     }
 
-    /// Records that the batch with this sequence was resent.
-    pub(crate) fn resent(&mut self, sequence: u64) {
-        if let Phase::Recovering { resend } = &mut self.phase
-            && *resend == sequence
+    /// The number with which to send the batch that [`Self::need`] named. `None` if another attempt has failed since.
+    pub(crate) fn resending(&mut self) -> Option<Producer> {
+        let Phase::Resending(sequence) = self.phase else {
+            return None;
+        };
+        self.phase = Phase::Resending(sequence + 1);
+        Some(self.attempt(sequence))
+    }
+
+    /// Decides which batches have failed for good. `new_id` draws an id that no producer has.
+    pub(crate) fn settle(
+        &mut self,
+        is_overdue: impl Fn(&T) -> bool,
+        mut new_id: impl FnMut() -> u64,
+    ) -> Settled<T> {
+        let mut failed = Vec::new();
+        let mut pause = None;
+        // The shard stores batches only in order, so the first one decides.
+        while let Some(first) = self.entries.front_mut()
+            && let Some(why) = first.failure.take()
         {
-            *resend = sequence + 1;
+            let is_in_doubt = first.doubt.is_some();
+            let wait = pause_after(&why, self.batches, is_in_doubt);
+            let is_late = first.item.as_ref().is_some_and(&is_overdue);
+            if wait.is_some() && (self.batches == Batches::Dependent || !is_late) {
+                pause = wait;
+                break;
+            }
+            if self.batches == Batches::Dependent {
+                return Settled {
+                    failed: self.end(why),
+                    pause,
+                };
+            }
+            if follows_from_earlier(&why) && !is_in_doubt && !is_late {
+                // The shard has forgotten the producer, or lost batches that it had acknowledged.
+                self.restart(new_id());
+                pause = Some(Pause::default());
+                break;
+            }
+            self.skip_first(why, &mut new_id, &mut failed);
+        }
+        for entry in &mut self.entries {
+            entry.failure = None;
+        }
+        self.phase = Phase::Resending(self.first.sequence);
+        Settled { failed, pause }
+    }
+
+    /// Fails all batches, because no broker took them for too long. No attempt may be in flight.
+    pub(crate) fn give_up(&mut self, why: &CallFailed, new_id: u64) -> Vec<(T, PublishFailed)> {
+        if self.batches == Batches::Dependent {
+            // "Not sent" would be wrong for these batches.
+            if let CallFailed::NotSent { why } = why {
+                return self.end_with(why);
+            }
+            return self.end_with(&why.to_string());
+        }
+        let entries = std::mem::take(&mut self.entries).into_iter();
+        *self = Self::new(self.batches, new_id);
+        let fail = |entry: Entry<T>| {
+            let failed = entry.doubt.map_or_else(|| why.clone().into(), Into::into);
+            Some((entry.item?, failed))
+        };
+        entries.filter_map(fail).collect()
+    }
+
+    fn attempt(&mut self, sequence: u64) -> Producer {
+        self.in_flight += 1;
+        Producer {
+            sequence,
+            ..self.first
         }
     }
 
-    /// Ends the producer for this shard, because no broker could be reached for too long. Returns the unacknowledged
-    /// batches.
-    pub(crate) fn give_up(&mut self, why: &str) -> Vec<T> {
-        self.phase = Phase::Ended {
-            why: why.to_owned(),
+    fn entry(&mut self, sequence: u64) -> Option<&mut Entry<T>> {
+        let index = sequence.checked_sub(self.first.sequence)?;
+        self.entries.get_mut(usize::try_from(index).ok()?)
+    }
+
+    /// Fails the first batch, and renumbers the others. A number that may have been used is never given to another batch.
+    fn skip_first(
+        &mut self,
+        why: NotPublished,
+        new_id: impl FnOnce() -> u64,
+        failed: &mut Vec<(T, PublishFailed)>,
+    ) {
+        let is_used = |entry: &Entry<T>| entry.doubt.is_some() || entry.item.is_none();
+        let needs_new_id = self.entries.iter().any(is_used);
+        let Some(first) = self.entries.pop_front() else {
+            return;
         };
-        self.unanswered
-            .drain(..)
-            .filter_map(|entry| entry.item)
-            .collect()
-    }
-
-    pub(crate) fn is_empty(&self) -> bool {
-        self.unanswered.is_empty()
-    }
-
-    pub(crate) fn epoch(&self) -> u32 {
-        self.epoch
-    }
-
-    fn end(&mut self, sequence: u64, refused: PublishFailed, why: String) -> Step<T> {
-        self.phase = Phase::Ended { why: why.clone() };
-        let mut first = None;
-        let mut others = Vec::new();
-        for entry in self.unanswered.drain(..) {
-            if entry.sequence == sequence {
-                first = entry.item;
-            } else {
-                others.extend(entry.item);
+        let may_be_stored = first.doubt.is_some();
+        let why = first.doubt.unwrap_or(why);
+        failed.extend(first.item.map(|item| (item, why.into())));
+        // Later batches can be stored only if this one is. Under a new id, the shard would not recognise them.
+        for entry in self.entries.iter_mut().filter(|_| may_be_stored) {
+            if let Some(doubt) = entry.doubt.take() {
+                failed.extend(entry.item.take().map(|item| (item, doubt.into())));
             }
         }
-        Step::End {
-            refused,
-            first,
-            others,
-            why,
+        if needs_new_id {
+            self.restart(new_id());
         }
+    }
+
+    /// Goes on as a new producer. No remaining batch may have been stored.
+    fn restart(&mut self, id: u64) {
+        self.first = Producer { id, sequence: 0 };
+        self.entries.retain(|entry| entry.item.is_some());
+        for entry in &mut self.entries {
+            entry.doubt = None;
+        }
+    }
+
+    /// Ends the lane because of its first batch's failure. A refusal says nothing about that batch's earlier attempts.
+    fn end(&mut self, why: NotPublished) -> Vec<(T, PublishFailed)> {
+        let refused = match why {
+            NotPublished::Refused(failure) => Refused::from(failure),
+            NotPublished::OutOfPlace(_, why) => return self.end_with(&why),
+            NotPublished::Lost(Lost { why, .. }) => return self.end_with(&why),
+        };
+        let is_certain = self.entries.front().is_some_and(|it| it.doubt.is_none());
+        let mut failed = self.end_with(&refused.to_string());
+        if let Some((_, first)) = failed.first_mut().filter(|_| is_certain) {
+            *first = CallFailed::Refused(refused).into();
+        }
+        failed
+    }
+
+    fn end_with(&mut self, why: &str) -> Vec<(T, PublishFailed)> {
+        let why = why.to_owned();
+        let ended = PublishFailed::ProducerEnded { why: why.clone() };
+        self.phase = Phase::Ended { why };
+        let items = self.entries.drain(..).filter_map(|entry| entry.item);
+        items.map(|item| (item, ended.clone())).collect()
     }
 }
 
-enum RetryVerdict {
-    Again {
-        after: Duration,
-        leader: Option<String>,
-    },
-    Gap {
-        expected: u64,
-        refused: PublishFailed,
-        why: String,
-    },
-    Over {
-        refused: PublishFailed,
-        why: String,
-    },
-}
-
-fn judge(why: NotPublished) -> RetryVerdict {
-    let again = |after| RetryVerdict::Again {
-        after,
-        leader: None,
-    };
-    let ended = |why: String| PublishFailed::ProducerEnded { why };
+fn may_be_stored(why: &NotPublished) -> bool {
     match why {
-        NotPublished::Lost(_) => again(Duration::ZERO),
+        NotPublished::Lost(lost) => lost.sent,
         NotPublished::Refused(failure) => {
-            let refused = Refused::from(failure);
-            match refused.retry {
-                Retry::RetryAfter(after) => again(after),
-                Retry::Retry | Retry::Redirect | Retry::OutcomeUnknown => again(Duration::ZERO),
-                Retry::Fatal => {
-                    let why = refused.to_string();
-                    RetryVerdict::Over {
-                        refused: CallFailed::Refused(refused).into(),
-                        why,
-                    }
-                }
-            }
+            Refused::from(failure.clone()).retry == Retry::OutcomeUnknown
         }
-        NotPublished::OutOfPlace(RefusedReason::SequenceGap { expected }, why) => {
-            RetryVerdict::Gap {
-                expected,
-                refused: ended(why.clone()),
-                why,
-            }
-        }
-        NotPublished::OutOfPlace(RefusedReason::NotLeader { addr, .. }, _) => RetryVerdict::Again {
-            after: Duration::ZERO,
-            leader: addr,
-        },
-        NotPublished::OutOfPlace(
-            RefusedReason::UnknownProducer
-            | RefusedReason::SequenceExpired
-            | RefusedReason::SequenceReused
-            | RefusedReason::OffsetMismatch { .. },
-            why,
-        ) => RetryVerdict::Over {
-            refused: ended(why.clone()),
-            why,
-        },
+        NotPublished::OutOfPlace(..) => false,
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use felix_wire::error::{Code, Failure};
+/// Whether the shard lacks the batch before this one.
+fn follows_from_earlier(why: &NotPublished) -> bool {
+    matches!(
+        why,
+        NotPublished::OutOfPlace(
+            RefusedReason::SequenceGap { .. } | RefusedReason::UnknownProducer,
+            _
+        )
+    )
+}
 
-    use super::super::answer::Lost;
-    use super::*;
-
-    fn lost() -> NotPublished {
-        NotPublished::Lost(Lost::because(true, "lost"))
-    }
-
-    fn gap(expected: u64) -> NotPublished {
-        NotPublished::OutOfPlace(RefusedReason::SequenceGap { expected }, "gap".to_owned())
-    }
-
-    fn filled(count: u64) -> Lane<u64> {
-        let mut lane = Lane::new();
-        for sequence in 0..count {
-            assert_eq!(
-                lane.accept(sequence),
-                Ok(Accepted::Send { sequence, epoch: 0 })
-            );
+/// How to resend after a failure. `None` if the batch is not to be resent.
+fn pause_after(why: &NotPublished, batches: Batches, is_in_doubt: bool) -> Option<Pause> {
+    let failure = match why {
+        NotPublished::Lost(_) => return Some(Pause::default()),
+        NotPublished::OutOfPlace(RefusedReason::NotLeader { addr, .. }, _) => {
+            return Some(Pause {
+                leader: addr.clone(),
+                ..Pause::default()
+            });
         }
-        lane
-    }
-
-    fn resent(lane: &mut Lane<u64>) -> Vec<u64> {
-        let mut all = Vec::new();
-        while let Some(Resend { sequence, item, .. }) = lane.resend() {
-            assert_eq!(sequence, *item);
-            all.push(sequence);
-            lane.resent(sequence);
-        }
-        all
-    }
-
-    #[test]
-    fn sequences_begin_at_zero_and_rise_by_one() {
-        let mut lane = filled(3);
-        assert_eq!(lane.acknowledged(0), Some(0));
-        assert_eq!(lane.acknowledged(0), None);
-        assert_eq!(
-            lane.accept(3),
-            Ok(Accepted::Send {
-                sequence: 3,
-                epoch: 0
-            })
-        );
-    }
-
-    #[test]
-    fn after_a_loss_everything_unacknowledged_is_sent_again_in_order() {
-        let mut lane = filled(4);
-        assert_eq!(lane.acknowledged(0), Some(0));
-        assert_eq!(lane.acknowledged(2), Some(2));
-        let step = lane.failed(0, 1, lost());
-        assert_eq!(
-            step,
-            Step::Recover {
-                after: Duration::ZERO,
-                leader: None
-            }
-        );
-        assert_eq!(lane.failed(0, 3, lost()), Step::Ignore);
-        assert_eq!(lane.accept(4), Ok(Accepted::Hold));
-        assert_eq!(resent(&mut lane), [1, 3, 4]);
-        assert_eq!(
-            lane.accept(5),
-            Ok(Accepted::Send {
-                sequence: 5,
-                epoch: 1
-            })
-        );
-    }
-
-    #[test]
-    fn an_acknowledgement_from_an_earlier_round_counts() {
-        let mut lane = filled(2);
-        lane.recover();
-        assert_eq!(lane.acknowledged(0), Some(0));
-        assert_eq!(resent(&mut lane), [1]);
-    }
-
-    #[test]
-    fn a_loss_during_a_round_begins_another() {
-        let mut lane = filled(3);
-        lane.recover();
-        let Resend {
-            sequence, epoch, ..
-        } = lane.resend().unwrap();
-        assert_eq!((sequence, epoch), (0, 1));
-        lane.resent(0);
-        assert!(matches!(lane.failed(1, 0, lost()), Step::Recover { .. }));
-        assert_eq!(resent(&mut lane), [0, 1, 2]);
-        assert_eq!(lane.epoch(), 2);
-    }
-
-    #[test]
-    fn a_refused_batch_is_resent_and_gap_errors_of_later_batches_are_ignored() {
-        let mut lane = filled(3);
-        let overloaded = Failure::new(Code::Overloaded, "full").with_retry_after_ms(40);
-        let step = lane.failed(0, 0, NotPublished::Refused(overloaded));
-        assert_eq!(
-            step,
-            Step::Recover {
-                after: Duration::from_millis(40),
-                leader: None
-            }
-        );
-        assert_eq!(lane.failed(0, 1, gap(0)), Step::Ignore);
-        assert_eq!(resent(&mut lane), [0, 1, 2]);
-    }
-
-    #[test]
-    fn a_gap_at_an_unacknowledged_batch_is_filled_by_resending() {
-        let mut lane = filled(3);
-        assert!(matches!(lane.failed(0, 2, gap(1)), Step::Recover { .. }));
-        assert_eq!(resent(&mut lane), [0, 1, 2]);
-    }
-
-    #[test]
-    fn a_gap_at_an_acknowledged_batch_ends_the_producer() {
-        let mut lane = filled(3);
-        lane.acknowledged(0);
-        let Step::End {
-            first,
-            others,
-            refused,
-            ..
-        } = lane.failed(0, 1, gap(0))
-        else {
-            panic!("the broker lost batches that it had acknowledged");
-        };
-        assert_eq!((first, others), (Some(1), vec![2]));
-        assert_eq!(refused.code(), "producer_ended");
-        assert!(lane.accept(9).is_err());
-        assert_eq!(lane.failed(0, 2, lost()), Step::Ignore);
-    }
-
-    #[test]
-    fn a_fatal_refusal_fails_its_batch_and_ends_the_others() {
-        let mut lane = filled(2);
-        let forbidden = NotPublished::Refused(Failure::new(Code::Forbidden, "no"));
-        let Step::End {
-            refused,
-            first,
-            others,
-            ..
-        } = lane.failed(0, 0, forbidden)
-        else {
-            panic!("fatal");
-        };
-        assert_eq!(refused.code(), "forbidden");
-        assert_eq!((first, others), (Some(0), vec![1]));
-    }
-
-    #[test]
-    fn a_redirect_starts_a_round_at_the_new_leader() {
-        let mut lane = filled(1);
-        let reason = RefusedReason::NotLeader {
-            node_id: "b".to_owned(),
-            addr: Some("10.0.0.1:1".to_owned()),
-        };
-        let step = lane.failed(0, 0, NotPublished::OutOfPlace(reason, String::new()));
-        let leader = Some("10.0.0.1:1".to_owned());
-        assert_eq!(
-            step,
-            Step::Recover {
-                after: Duration::ZERO,
-                leader
-            }
-        );
-    }
-
-    #[test]
-    fn giving_up_returns_all_unacknowledged_batches() {
-        let mut lane = filled(2);
-        lane.recover();
-        assert_eq!(lane.give_up("no broker"), vec![0, 1]);
-        assert_eq!(lane.resend(), None);
-        let (item, failed) = lane.accept(7).unwrap_err();
-        assert_eq!((item, failed.code()), (7, "producer_ended"));
-    }
+        NotPublished::OutOfPlace(..) => return None,
+        NotPublished::Refused(failure) => failure,
+    };
+    let is_patient =
+        batches == Batches::Dependent || (is_in_doubt && failure.code() != Some(Code::NotFound));
+    let at_least = match Refused::from(failure.clone()).retry {
+        Retry::Retry | Retry::Redirect | Retry::OutcomeUnknown => Duration::ZERO,
+        Retry::RetryAfter(after) if is_patient => after,
+        Retry::RetryAfter(_) | Retry::Fatal => return None,
+    };
+    let explain = |reason| format!("{} ({reason})", failure.message);
+    Some(Pause {
+        at_least,
+        leader: None,
+        refusal: failure.reason().map(explain),
+    })
 }

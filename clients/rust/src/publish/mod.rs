@@ -3,15 +3,18 @@
 mod answer;
 mod conditional;
 mod lane;
+mod numbered;
 mod outbox;
 mod pipe;
 mod prepared;
 mod producer;
 mod publisher;
 mod rich;
+mod sender;
 
 use felix_wire::message::AckMode;
 
+pub(crate) use self::numbered::NumberedStreams;
 pub(crate) use self::outbox::Outbox;
 pub(crate) use self::pipe::Pipe;
 pub use self::producer::IdempotentProducer;

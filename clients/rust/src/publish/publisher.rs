@@ -6,6 +6,8 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
+use felix_wire::error::{Code, Failure};
+use felix_wire::message::RefusedReason;
 use felix_wire::publish::Names;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
@@ -26,8 +28,7 @@ use crate::record::Record;
 /// waits only until the in-flight limits allow another publish, and returns a [`Receipt`] to await later.
 ///
 /// If the connection is lost, publishes that were sent fail with an unknown outcome and are never resent. Unsent ones
-/// wait for the next connection. For retries without duplicates, use an
-/// [`IdempotentProducer`](super::IdempotentProducer).
+/// wait for the next connection. An [`idempotent`](Self::idempotent) publisher resends them safely.
 #[derive(Clone)]
 pub struct Publisher {
     inner: Arc<Inner>,
@@ -35,13 +36,14 @@ pub struct Publisher {
     slot: usize,
     ack: Ack,
     shard: Option<u32>,
+    is_idempotent: bool,
     /// The cached publish stream to the default (entry) broker, which saves a lookup for each publish.
     pipe: Arc<Mutex<Option<Pipe>>>,
 }
 
 impl Client {
-    /// Publishes one record and waits for the answer. A [`Publisher`] is cheaper per record and can have many publishes
-    /// in flight.
+    /// Publishes one record [idempotently](Publisher::idempotent), and waits for the answer. A [`Publisher`] is cheaper
+    /// per record and can have many publishes in flight.
     ///
     /// # Errors
     /// [`PublishFailed`] says whether the record may have been appended.
@@ -50,7 +52,8 @@ impl Client {
         stream: &str,
         record: impl Into<Record>,
     ) -> Result<Published, PublishFailed> {
-        self.publisher_on(stream, 0)?.publish(record).await
+        let publisher = self.publisher_on(stream, 0)?.idempotent();
+        publisher.publish(record).await
     }
 
     /// Publishes records with the same key as one batch, with contiguous offsets and one answer.
@@ -65,7 +68,8 @@ impl Client {
     where
         I: IntoIterator<Item: Into<Record>>,
     {
-        self.publisher_on(stream, 0)?.publish_batch(records).await
+        let publisher = self.publisher_on(stream, 0)?.idempotent();
+        publisher.publish_batch(records).await
     }
 
     /// Returns a handle for publishing to one stream. The first publish checks whether the stream exists.
@@ -83,6 +87,7 @@ impl Client {
             slot,
             ack: Ack::default(),
             shard: None,
+            is_idempotent: false,
             pipe: Arc::default(),
         })
     }
@@ -100,6 +105,17 @@ impl Publisher {
     #[must_use]
     pub fn shard(mut self, shard: u32) -> Self {
         self.shard = Some(shard);
+        self
+    }
+
+    /// Makes a failover a pause: each publish is resent until it is answered or the request timeout has passed, and is
+    /// stored at most once. A refused publish still fails at once, and by itself.
+    ///
+    /// At most 64 publishes to a shard are then in flight, so send batches to get more through. This has no effect with
+    /// [`Ack::None`], or before the cluster's upgrade is finalized.
+    #[must_use]
+    pub fn idempotent(mut self) -> Self {
+        self.is_idempotent = true;
         self
     }
 
@@ -130,7 +146,7 @@ impl Publisher {
     /// When the record could not be sent. The [`Receipt`] reports later failures.
     pub async fn send(&self, record: impl Into<Record>) -> Result<Receipt, PublishFailed> {
         let record = record.into();
-        if record.is_rich() || self.shard.is_some() {
+        if record.is_rich() || self.shard.is_some() || self.is_idempotent {
             return self.send_records(vec![record]).await;
         }
         let prepared = Prepared::one(record.payload, record.key, &self.target)?;
@@ -147,6 +163,11 @@ impl Publisher {
     }
 
     async fn send_records(&self, records: Vec<Record>) -> Result<Receipt, PublishFailed> {
+        let inner = &self.inner;
+        if self.is_idempotent && self.ack != Ack::None && inner.series.is_on(&inner.brokers) {
+            let stream = inner.numbered_stream(&self.target, self.slot);
+            return Box::pin(stream.send(records, self.shard)).await;
+        }
         let pipe = self.pipe().await?;
         let prepared = Prepared::new(
             records,
@@ -286,6 +307,13 @@ impl From<NotPublished> for PublishFailed {
     fn from(why: NotPublished) -> Self {
         match why {
             NotPublished::Refused(failure) => CallFailed::Refused(failure.into()).into(),
+            NotPublished::OutOfPlace(RefusedReason::NotLeader { .. }, message) => {
+                CallFailed::Refused(Failure::new(Code::NotLeader, message).into()).into()
+            }
+            NotPublished::OutOfPlace(
+                RefusedReason::SequenceGap { .. } | RefusedReason::UnknownProducer,
+                why,
+            ) => CallFailed::NotSent { why }.into(),
             NotPublished::OutOfPlace(reason, message) => {
                 let what = format!("unexpected {reason:?} in answer to a plain publish: {message}");
                 CallFailed::Protocol { what }.into()

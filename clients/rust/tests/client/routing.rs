@@ -4,7 +4,7 @@ use std::pin::pin;
 use std::task::{Context, Waker};
 use std::time::Duration;
 
-use felix_client::{Builder, Client};
+use felix_client::{Builder, Client, PublishFailed, Published};
 use felix_wire::Served;
 use felix_wire::ack::Ack;
 use felix_wire::error::{Code, Failure};
@@ -81,6 +81,15 @@ impl Cluster {
     }
 }
 
+/// Publishes without a sequence number, so that only the route keeps the order.
+async fn publish(
+    client: &Client,
+    stream: &str,
+    payload: &'static str,
+) -> Result<Published, PublishFailed> {
+    client.publisher(stream)?.publish(payload).await
+}
+
 async fn ack_next(pipe: &mut FakeStream, offset: u64) {
     let id = pipe.publish_id().await;
     pipe.ack(id, Some(offset)).await;
@@ -89,7 +98,7 @@ async fn ack_next(pipe: &mut FakeStream, offset: u64) {
 #[tokio::test]
 async fn a_publish_and_an_add_go_to_the_leader() {
     let cluster = Cluster::start(|builder| builder).await;
-    let (published, (conn, _pipe)) = tokio::join!(cluster.client.publish("orders", "a"), async {
+    let (published, (conn, _pipe)) = tokio::join!(publish(&cluster.client, "orders", "a"), async {
         cluster.name_leader(cluster.other.address()).await;
         let (conn, mut pipe) = cluster.welcome_at_other().await;
         ack_next(&mut pipe, 7).await;
@@ -121,7 +130,7 @@ async fn a_publish_and_an_add_go_to_the_leader() {
 async fn a_publish_is_forwarded_when_its_leader_cannot_be_reached() {
     let mut cluster = Cluster::start(|builder| builder).await;
     let client = cluster.client.clone();
-    let (published, ()) = tokio::join!(client.publish("orders", "a"), async {
+    let (published, ()) = tokio::join!(publish(&client, "orders", "a"), async {
         let untrusted = FakeBroker::start();
         cluster.name_leader(untrusted.address()).await;
         untrusted.turned_down().await;
@@ -133,7 +142,7 @@ async fn a_publish_is_forwarded_when_its_leader_cannot_be_reached() {
 #[tokio::test]
 async fn a_client_that_is_told_to_forward_publishes_at_its_entry_broker() {
     let mut cluster = Cluster::start(|builder| builder.forward(true)).await;
-    let published = cluster.client.publish("orders", "a");
+    let published = publish(&cluster.client, "orders", "a");
     let (published, ()) = tokio::join!(published, ack_next(&mut cluster.pipe, 7));
     assert_eq!(published.unwrap().offset, Some(7));
 }
@@ -143,7 +152,7 @@ async fn a_publish_to_a_new_leader_waits_for_the_answers_of_the_old_one() {
     let mut cluster = Cluster::start(|builder| builder).await;
     let publisher = cluster.client.publisher("orders").unwrap();
     // Connect to both brokers first, so that only ordering can delay a publish.
-    let (_, (_conn, mut new)) = tokio::join!(cluster.client.publish("another", "x"), async {
+    let (_, (_conn, mut new)) = tokio::join!(publish(&cluster.client, "another", "x"), async {
         cluster.name_leader(cluster.other.address()).await;
         let (conn, mut pipe) = cluster.welcome_at_other().await;
         ack_next(&mut pipe, 0).await;
@@ -172,7 +181,7 @@ async fn a_publish_to_a_new_leader_waits_for_the_answers_of_the_old_one() {
     cluster.name_leader(cluster.other.address()).await;
     // Make a round trip on another stream, to give the leader lookup time to finish.
     let (_, ()) = tokio::join!(
-        cluster.client.publish("another", "y"),
+        publish(&cluster.client, "another", "y"),
         ack_next(&mut new, 1)
     );
     assert!(

@@ -224,5 +224,5 @@ fn invalid(error: &dyn std::fmt::Display) -> Failure {
 pub(crate) fn producer_id() -> Result<u64, Failure> {
     let mut bytes = [0; 8];
     getrandom::fill(&mut bytes).map_err(|error| Failure::new(Code::Internal, error.to_string()))?;
-    Ok((u64::from_be_bytes(bytes) >> 1).max(1))
+    Ok(ProducerId::lasting(u64::from_be_bytes(bytes)).0)
 }

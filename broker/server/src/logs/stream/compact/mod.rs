@@ -300,21 +300,17 @@ impl Keep for CommitsToo<'_> {
 }
 
 /// Splits the batches in `known` into two sets: each producer's last batch, and all earlier batches. `known` must be
-/// grouped by producer and in offset order.
+/// grouped by producer and in offset order. A temporary producer needs no last batch.
 fn remembered(known: impl IntoIterator<Item = (ProducerId, Offset)>) -> ProducerBatches {
     let mut remembered = ProducerBatches::default();
-    let mut before: Option<(ProducerId, Offset)> = None;
-    for (producer, base) in known {
-        if let Some((other, last)) = before.replace((producer, base)) {
-            let bases = if other == producer {
-                &mut remembered.earlier
-            } else {
-                &mut remembered.last
-            };
-            bases.insert(last);
-        }
+    let mut known = known.into_iter().peekable();
+    while let Some((producer, base)) = known.next() {
+        let is_last = known.peek().is_none_or(|(next, _)| *next != producer);
+        match is_last && !producer.is_temporary() {
+            true => remembered.last.insert(base),
+            false => remembered.earlier.insert(base),
+        };
     }
-    remembered.last.extend(before.map(|(_, base)| base));
     remembered
 }
 
@@ -374,6 +370,8 @@ mod tests {
         // The first producer stops early; the second keeps sending.
         append(&mut log, &mut table, 1, 0, 0);
         append(&mut log, &mut table, 1, 1, 0);
+        // Nothing of an old temporary producer is kept.
+        append(&mut log, &mut table, ProducerId::temporary(1).0, 0, 0);
         for sequence in 0..100 {
             let time = if sequence < 95 { 0 } else { HOUR };
             append(&mut log, &mut table, 2, sequence, time);

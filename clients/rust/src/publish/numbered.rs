@@ -1,0 +1,128 @@
+//! The client's own producers. They number plain publishes, so that those can be repeated after a lost answer.
+
+use std::collections::{BTreeMap, HashMap};
+use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use felix_model::Routing;
+use felix_wire::publish::Names;
+use parking_lot::Mutex;
+
+use super::lane::Batches;
+use super::prepared::{Prepared, Purpose, has_several_keys};
+use super::publisher::Receipt;
+use super::sender::{Destination, Sender, temporary_id};
+use crate::backoff;
+use crate::calls::Width;
+use crate::client::Inner;
+use crate::error::{CallFailed, PublishFailed};
+use crate::record::Record;
+
+/// The streams to which a client has published, by name and connection.
+#[derive(Default)]
+pub(crate) struct NumberedStreams(Mutex<HashMap<(Names, usize), Arc<NumberedStream>>>);
+
+/// Sends independent batches to one stream. Each shard has a temporary producer of its own.
+pub(crate) struct NumberedStream {
+    to: Arc<Destination>,
+    senders: Mutex<BTreeMap<u32, Arc<Sender>>>,
+    /// Starts at random, so that short-lived clients spread their records too.
+    keyless_turn: AtomicU64,
+}
+
+impl Inner {
+    pub(crate) fn numbered_stream(&self, stream: &Names, slot: usize) -> Arc<NumberedStream> {
+        let mut streams = self.numbered_streams.0.lock();
+        let key = (stream.clone(), slot);
+        if let Some(known) = streams.get(&key) {
+            return Arc::clone(known);
+        }
+        if streams.len() == streams.capacity() {
+            streams.retain(|_, it| Arc::strong_count(it) > 1 || it.is_in_use());
+        }
+        let new = Arc::new(NumberedStream {
+            to: Destination::new(self, stream.clone(), slot),
+            senders: Mutex::default(),
+            keyless_turn: AtomicU64::new(backoff::random()),
+        });
+        Arc::clone(streams.entry(key).or_insert(new))
+    }
+}
+
+impl fmt::Debug for NumberedStreams {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("NumberedStreams").finish_non_exhaustive()
+    }
+}
+
+impl NumberedStream {
+    /// Sends a batch to the shard `named`, or else to that of its key.
+    pub(super) async fn send(
+        &self,
+        records: Vec<Record>,
+        named: Option<u32>,
+    ) -> Result<Receipt, PublishFailed> {
+        if let Some(shard) = named {
+            return self.send_to(shard, named, records, Purpose::Plain).await;
+        }
+        let width = match self.to.width().await {
+            // The broker refuses the publish too, and explains why.
+            Err(CallFailed::Refused(_)) => Width::keyed(1, Routing::Modulo),
+            width => width?,
+        };
+        let key = records.first().and_then(|record| record.key.as_deref());
+        let shard = self.choose_shard(width, key);
+        // The broker sends a numbered batch without a key to shard 0.
+        let is_spread = key.is_none() && shard > 0 && !has_several_keys(&records);
+        let named = is_spread.then_some(shard);
+        self.send_to(shard, named, records, Purpose::Plain).await
+    }
+
+    /// Sends a record, and also returns the shard that stores it.
+    pub(crate) async fn send_located(
+        &self,
+        record: Record,
+    ) -> Result<(u32, Receipt), PublishFailed> {
+        let shard = self.choose_shard(self.to.width().await?, record.key.as_deref());
+        // If the stream has just got more shards, the broker would choose another one for a key.
+        let named = (record.key.is_some() || shard > 0).then_some(shard);
+        let sent = self.send_to(shard, named, vec![record], Purpose::Checked);
+        Ok((shard, sent.await?))
+    }
+
+    async fn send_to(
+        &self,
+        shard: u32,
+        named: Option<u32>,
+        records: Vec<Record>,
+        purpose: Purpose,
+    ) -> Result<Receipt, PublishFailed> {
+        let granted = self.to.brokers.pipe(self.to.slot).await?.granted();
+        let prepared = Prepared::new(records, named, purpose, &self.to.stream, granted)?;
+        let new = || {
+            Sender::new(
+                Arc::clone(&self.to),
+                shard,
+                Batches::Independent,
+                temporary_id(),
+            )
+        };
+        let sender = Arc::clone(self.senders.lock().entry(shard).or_insert_with(new));
+        sender.send(prepared).await
+    }
+
+    fn choose_shard(&self, width: Width, key: Option<&[u8]>) -> u32 {
+        if key.is_some() || !width.spread_keyless {
+            return width.routing.shard(key, width.shards).0;
+        }
+        let turn = self.keyless_turn.fetch_add(1, Ordering::Relaxed);
+        u32::try_from(turn % u64::from(width.shards)).unwrap_or(0)
+    }
+
+    /// Whether the stream was used a moment ago, or has batches in flight, which later ones must not overtake.
+    fn is_in_use(&self) -> bool {
+        let senders = self.senders.lock();
+        self.to.fresh_width().is_some() || senders.values().any(|it| Arc::strong_count(it) > 1)
+    }
+}

@@ -1,0 +1,327 @@
+//! Runs the [`Lane`] of one shard: sends its batches, takes their answers, and resends after a failure.
+
+use std::sync::Arc;
+
+use felix_model::ProducerId;
+use felix_wire::publish::{Names, Producer};
+use parking_lot::Mutex;
+use tokio::sync::{Semaphore, oneshot};
+use tokio::time::{Instant, sleep};
+
+use super::answer::{Lost, NotPublished, Outcome, Waiter};
+use super::lane::{Batches, Lane, Need, Pause, Settled};
+use super::pipe::{Pipe, Reserved};
+use super::prepared::{Prepared, Stamp};
+use super::publisher::Receipt;
+use super::{Ack, Published};
+use crate::backoff::{self, Backoff};
+use crate::brokers::Brokers;
+use crate::calls::{Routes, ShardChoice, Width, ask_width};
+use crate::client::Inner;
+use crate::error::{CallFailed, ConnectFailed, PublishFailed};
+use crate::limits::{METADATA_TTL, PRODUCER_WINDOW};
+
+/// A stream, and the way to it.
+pub(super) struct Destination {
+    pub(super) brokers: Arc<Brokers>,
+    routes: Arc<Routes>,
+    pub(super) stream: Names,
+    pub(super) slot: usize,
+    /// The stream's shard count and routing, and when they were fetched.
+    width: Mutex<Option<(Instant, Width)>>,
+}
+
+/// Sends one producer's batches to one shard.
+pub(super) struct Sender {
+    to: Arc<Destination>,
+    shard: u32,
+    window: Semaphore,
+    state: Mutex<State>,
+}
+
+struct State {
+    lane: Lane<Item>,
+    /// The current publish stream. While batches are unanswered, only the recovery task replaces it.
+    pipe: Option<Pipe>,
+    is_recovering: bool,
+    trouble: Option<Trouble>,
+}
+
+/// The current run of failures.
+struct Trouble {
+    since: Instant,
+    backoff: Backoff,
+}
+
+struct Item {
+    prepared: Arc<Prepared>,
+    accepted_at: Instant,
+    told: oneshot::Sender<Result<Published, PublishFailed>>,
+}
+
+/// The next step of a recovery.
+enum Step {
+    Wait(Settled<Item>),
+    Resend(Pipe, Arc<Prepared>),
+}
+
+/// Draws an id for a producer of independent batches.
+pub(super) fn temporary_id() -> u64 {
+    ProducerId::temporary(backoff::random()).0
+}
+
+impl Destination {
+    pub(super) fn new(client: &Inner, stream: Names, slot: usize) -> Arc<Self> {
+        Arc::new(Self {
+            brokers: Arc::clone(&client.brokers),
+            routes: Arc::clone(&client.routes),
+            stream,
+            slot,
+            width: Mutex::default(),
+        })
+    }
+
+    pub(super) fn fresh_width(&self) -> Option<Width> {
+        let (since, width) = (*self.width.lock())?;
+        (since.elapsed() < METADATA_TTL).then_some(width)
+    }
+
+    pub(super) async fn width(&self) -> Result<Width, CallFailed> {
+        if let Some(width) = self.fresh_width() {
+            return Ok(width);
+        }
+        let width = Box::pin(ask_width(&self.brokers, &self.stream)).await?;
+        *self.width.lock() = Some((Instant::now(), width));
+        Ok(width)
+    }
+}
+
+impl Sender {
+    pub(super) fn new(to: Arc<Destination>, shard: u32, batches: Batches, id: u64) -> Arc<Self> {
+        Arc::new(Self {
+            to,
+            shard,
+            window: Semaphore::new(PRODUCER_WINDOW as usize),
+            state: Mutex::new(State {
+                lane: Lane::new(batches, id),
+                pipe: None,
+                is_recovering: false,
+                trouble: None,
+            }),
+        })
+    }
+
+    /// Sends a batch as soon as the in-flight limits allow. If this is cancelled, the batch is not sent.
+    pub(super) async fn send(self: &Arc<Self>, batch: Prepared) -> Result<Receipt, PublishFailed> {
+        // `acquire` fails if the producer has ended for this shard. `accept` below then returns the reason.
+        let permit = self.window.acquire().await.ok();
+        // A shard with no unacknowledged batches switches to the current route. Otherwise it keeps its publish stream
+        // until a batch fails.
+        let may_switch = |state: &State| !state.is_recovering && state.lane.is_empty();
+        let kept = {
+            let state = self.state.lock();
+            let is_outdated = |pipe: &Pipe| self.to.brokers.is_direct() || pipe.is_lost();
+            (state.pipe.clone()).filter(|pipe| !(may_switch(&state) && is_outdated(pipe)))
+        };
+        let pipe = match kept {
+            Some(pipe) => pipe,
+            None => Box::pin(self.pipe(None)).await?,
+        };
+        let reserved = pipe.reserve(batch.bytes).await;
+        let prepared = Arc::new(batch);
+        let (told, outcome) = oneshot::channel();
+        let mut state = self.state.lock();
+        if may_switch(&state) {
+            state.pipe = Some(pipe.clone());
+        }
+        let number = state.lane.accept(Item {
+            prepared: Arc::clone(&prepared),
+            accepted_at: Instant::now(),
+            told,
+        })?;
+        if let Some(permit) = permit {
+            permit.forget();
+        }
+        if let Some(number) = number {
+            let reserved = match state.pipe.as_ref().is_some_and(|it| it.is(&pipe)) {
+                true => reserved,
+                false => Err(Lost::because(false, "the route to the shard changed")),
+            };
+            self.submit(&mut state, &pipe, reserved, &prepared, number);
+        }
+        Ok(Receipt::of_producer(outcome))
+    }
+
+    fn submit(
+        self: &Arc<Self>,
+        state: &mut State,
+        pipe: &Pipe,
+        reserved: Result<Reserved<'_>, Lost>,
+        prepared: &Prepared,
+        number: Producer,
+    ) {
+        let this = Arc::clone(self);
+        let answered = move |outcome| this.answered(number.sequence, outcome);
+        let sent = reserved.and_then(|reserved| {
+            let waiting = Waiter::Callback(Box::new(answered));
+            pipe.submit(reserved, waiting, |request_id, outbox| {
+                let stamp = Stamp {
+                    request: Some((request_id, Ack::Batch)),
+                    producer: Some(number),
+                };
+                prepared.encode(&self.to.stream, stamp, outbox);
+            })
+        });
+        if let Err(lost) = sent {
+            state.lane.failed(number.sequence, NotPublished::Lost(lost));
+            self.recover_if_needed(state);
+        }
+    }
+
+    fn answered(self: &Arc<Self>, sequence: u64, outcome: Outcome) {
+        let mut state = self.state.lock();
+        let acknowledged = match outcome {
+            Ok(offset) => {
+                state.trouble = None;
+                state.lane.acknowledged(sequence).map(|it| (it, offset))
+            }
+            Err(why) => {
+                state.lane.failed(sequence, why);
+                None
+            }
+        };
+        self.recover_if_needed(&mut state);
+        drop(state);
+        if let Some((item, offset)) = acknowledged {
+            self.tell(item, Ok(Published { offset }));
+        }
+    }
+
+    fn tell(&self, item: Item, outcome: Result<Published, PublishFailed>) {
+        self.window.add_permits(1);
+        // The caller may have dropped its receipt.
+        drop(item.told.send(outcome));
+    }
+
+    fn tell_failed(&self, failed: Vec<(Item, PublishFailed)>) {
+        if self.state.lock().lane.has_ended() {
+            self.window.close();
+        }
+        for (item, why) in failed {
+            self.tell(item, Err(why));
+        }
+    }
+
+    fn recover_if_needed(self: &Arc<Self>, state: &mut State) {
+        if !state.is_recovering && matches!(state.lane.need(), Need::Settle) {
+            state.is_recovering = true;
+            tokio::spawn(Arc::clone(self).recover());
+        }
+    }
+
+    /// Serves the lane until it needs nothing.
+    async fn recover(self: Arc<Self>) {
+        while let Some(step) = self.next_step() {
+            match step {
+                Step::Wait(Settled { failed, pause }) => {
+                    self.tell_failed(failed);
+                    if let Some(pause) = pause
+                        && let Err(why) = self.wait(pause).await
+                    {
+                        let failed = self.state.lock().lane.give_up(&why, temporary_id());
+                        self.tell_failed(failed);
+                    }
+                }
+                Step::Resend(pipe, prepared) => {
+                    let reserved = pipe.reserve(prepared.bytes).await;
+                    let mut state = self.state.lock();
+                    if let Some(number) = state.lane.resending() {
+                        self.submit(&mut state, &pipe, reserved, &prepared, number);
+                    }
+                }
+            }
+        }
+    }
+
+    fn next_step(&self) -> Option<Step> {
+        let state = &mut *self.state.lock();
+        match (state.lane.need(), &state.pipe) {
+            (Need::Resend(item), Some(pipe)) => {
+                Some(Step::Resend(pipe.clone(), Arc::clone(&item.prepared)))
+            }
+            (Need::Settle, _) => {
+                let config = &self.to.brokers.config;
+                let patience = config.request_timeout.min(config.reconnect.give_up_after);
+                let is_overdue = |item: &Item| item.accepted_at.elapsed() >= patience;
+                Some(Step::Wait(state.lane.settle(is_overdue, temporary_id)))
+            }
+            (Need::Nothing | Need::Resend(_), _) => {
+                state.is_recovering = false;
+                state.trouble.take_if(|_| state.lane.is_empty());
+                None
+            }
+        }
+    }
+
+    /// Waits for the backoff, and finds the publish stream to resend on.
+    async fn wait(&self, pause: Pause) -> Result<(), CallFailed> {
+        let Destination {
+            brokers,
+            routes,
+            stream,
+            slot,
+            ..
+        } = &*self.to;
+        let wait = match &mut self.state.lock().trouble {
+            Some(Trouble { since, backoff }) => {
+                backoff.next(since.elapsed(), pause.at_least, backoff::random())
+            }
+            none @ None => {
+                *none = Some(Trouble {
+                    since: Instant::now(),
+                    backoff: Backoff::new(brokers.config.reconnect),
+                });
+                Some(pause.at_least)
+            }
+        };
+        let Some(wait) = wait else {
+            let why = "nothing was acknowledged for too long";
+            let explain = |refusal| format!("{why}: {refusal}");
+            let why = pause.refusal.map_or_else(|| why.to_owned(), explain);
+            return Err(CallFailed::NotSent { why });
+        };
+        if !wait.is_zero() {
+            sleep(wait).await;
+        }
+        if brokers.is_direct() {
+            routes.mark_stale(stream, *slot);
+        }
+        let pipe = self.pipe(pause.leader.as_deref()).await?;
+        self.state.lock().pipe = Some(pipe);
+        Ok(())
+    }
+
+    /// Returns the publish stream to `leader`, the address from a redirect. If there is no such address or it is
+    /// unreachable, returns the publish stream on the shard's usual route.
+    async fn pipe(&self, leader: Option<&str>) -> Result<Pipe, ConnectFailed> {
+        let Destination {
+            brokers,
+            routes,
+            stream,
+            slot,
+            ..
+        } = &*self.to;
+        if let Some(address) = leader.and_then(|leader| leader.parse().ok())
+            && let Ok(link) = brokers.to(address, *slot).await
+            && let Some(pipe) = link.open_pipe()
+        {
+            return Ok(pipe);
+        }
+        if !brokers.is_direct() {
+            return brokers.pipe(*slot).await;
+        }
+        // Do not keep the route locked. Sequence numbers preserve the order even if the route changes.
+        let routed = routes.to_stream(stream, *slot, ShardChoice::Index(self.shard));
+        Ok(routed.await?.0)
+    }
+}
