@@ -16,8 +16,8 @@ mod values;
 use std::sync::Arc;
 
 pub use index::{Entry, Index};
-pub use intents::{Change, Intents};
-pub(crate) use intents::{Intent, Lock};
+pub use intents::{Change, CounterBound, Intents};
+pub(crate) use intents::{CounterExtremes, Intent, Lock};
 pub(crate) use map::Hashed;
 pub use once::{FirstUse, Once, OnceBounds, OnceVerdict};
 pub use series::SeriesBounds;

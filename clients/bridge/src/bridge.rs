@@ -156,7 +156,7 @@ impl Handles {
             "transaction" => {
                 self.insert(
                     handle,
-                    Object::Transaction(Transaction::begin(client, args)?),
+                    Object::Transaction(Transaction::begin(client, connection.queues, args)?),
                 );
                 reply.send(Ok(Value::Null));
             }

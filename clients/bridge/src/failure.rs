@@ -94,6 +94,7 @@ fn kind(error: &Error) -> &'static str {
     match error.code() {
         _ if error.retry() == Retry::OutcomeUnknown => "outcome_unknown",
         "invalid_config" | "invalid_argument" => "value",
+        "out_of_bounds" => "out_of_bounds",
         "lock_busy" => "lock_busy",
         "lock_lost" => "lock_lost",
         "job_dead" | "job_cancelled" | "job_unknown" | "result_missing" => "job_failed",

@@ -155,7 +155,7 @@ pub(crate) async fn schedule(client: Client, name: &str, mut args: Args) -> Outc
     Ok(scheduled(added))
 }
 
-fn delayed(mut args: Args) -> Outcome<Delayed> {
+pub(crate) fn delayed(mut args: Args) -> Outcome<Delayed> {
     let delayed = Delayed::new(args.required("at")?, args.record()?);
     args.apply(delayed, "id", |it, id: String| it.id(id))
 }

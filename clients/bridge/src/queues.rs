@@ -12,7 +12,7 @@ use crate::failure::{Failure, Outcome};
 use crate::groups;
 use crate::value::{Value, fields, row};
 
-/// The queues that a connection has used. Calls name their queue, and share its producer through this table.
+/// The queues that a connection has used. Calls name their queue, and share what it has learned through this table.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Queues(Arc<Mutex<HashMap<(String, QueueOptions), Queue>>>);
 
@@ -47,19 +47,24 @@ pub(crate) async fn call(queue: Queue, name: &str, mut args: Args) -> Outcome {
     }
 }
 
-async fn add(queue: &Queue, mut args: Args) -> Outcome {
+async fn add(queue: &Queue, args: Args) -> Outcome {
+    Ok(queue.add(new_job(args)?).await?.id().into())
+}
+
+pub(crate) fn new_job(mut args: Args) -> Outcome<NewJob> {
     let mut job = NewJob::new(args.record()?);
     job = args.apply(job, "id", |job, id: String| job.id(id))?;
-    job = match (args.optional("at")?, args.optional::<Duration>("delay")?) {
-        (Some(_), Some(_)) => {
-            let message = "a job takes a delay or the time `at`, but not both";
-            return Err(Failure::wrong_type(message.to_owned()));
-        }
-        (Some(at), None) => job.at(at),
-        (None, Some(delay)) if delay > Duration::ZERO => job.at(SystemTime::now() + delay),
-        (None, _) => job,
-    };
-    Ok(queue.add(job).await?.id().into())
+    Ok(
+        match (args.optional("at")?, args.optional::<Duration>("delay")?) {
+            (Some(_), Some(_)) => {
+                let message = "a job takes a delay or the time `at`, but not both";
+                return Err(Failure::wrong_type(message.to_owned()));
+            }
+            (Some(at), None) => job.at(at),
+            (None, Some(delay)) if delay > Duration::ZERO => job.at(SystemTime::now() + delay),
+            (None, _) => job,
+        },
+    )
 }
 
 async fn progress(queue: &Queue, mut args: Args) -> Outcome {

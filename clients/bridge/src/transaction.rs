@@ -3,13 +3,15 @@
 
 use std::sync::Arc;
 
-use felix_client::{Claim, Client, Condition, Transactions};
+use felix_client::{Claim, Client, Condition, NewJob, Queue, TransactionFailed, Transactions};
 use parking_lot::Mutex;
 
 use crate::args::Args;
 use crate::failure::{Failure, Outcome};
 use crate::groups::{group, origin};
+use crate::keyed::delayed;
 use crate::publish::records;
+use crate::queues::{Queues, new_job};
 use crate::results::Reply;
 use crate::value::Value;
 
@@ -17,6 +19,9 @@ use crate::value::Value;
 #[derive(Debug)]
 pub(crate) struct Transaction {
     client: Client,
+    queues: Queues,
+    /// Adding a job takes calls to the broker. The commit makes them, so that the application need not await the add.
+    jobs: Mutex<Vec<(Queue, NewJob)>>,
     /// The current attempt, or the error of the first write that failed. The error is kept so that the commit fails
     /// too, in case the application did not await the write.
     attempt: Mutex<Outcome<felix_client::Transaction>>,
@@ -31,9 +36,14 @@ pub(crate) fn options(client: &Client, args: &mut Args) -> Outcome<Transactions>
 }
 
 impl Transaction {
-    pub(crate) fn begin(client: Client, mut args: Args) -> Outcome<Arc<Self>> {
+    pub(crate) fn begin(client: Client, queues: Queues, mut args: Args) -> Outcome<Arc<Self>> {
         let attempt = Mutex::new(Ok(options(&client, &mut args)?.begin()));
-        Ok(Arc::new(Self { client, attempt }))
+        Ok(Arc::new(Self {
+            client,
+            queues,
+            jobs: Mutex::default(),
+            attempt,
+        }))
     }
 
     /// Starts a call. `commit` answers true once committed, and false when the host language must run the transaction
@@ -51,8 +61,14 @@ impl Transaction {
                 let key = args.text("key")?;
                 reply.spawn(async move { Ok(transaction.get(&cache, &key).await?.into()) });
             }
+            "counter" => {
+                let cache = args.text("cache")?;
+                let key = args.text("key")?;
+                reply
+                    .spawn(async move { Ok(Value::Int(transaction.counter(&cache, &key).await?)) });
+            }
             "commit" => reply.spawn(async move {
-                let Err(failed) = transaction.commit().await else {
+                let Err(failed) = self.commit(&transaction).await else {
                     return Ok(true.into());
                 };
                 let next = transaction.retry(failed).await?;
@@ -66,6 +82,17 @@ impl Transaction {
             }
         }
         Ok(())
+    }
+
+    async fn commit(
+        &self,
+        transaction: &felix_client::Transaction,
+    ) -> Result<(), TransactionFailed> {
+        let jobs = std::mem::take(&mut *self.jobs.lock());
+        for (queue, job) in jobs {
+            Box::pin(transaction.add_job(&queue, job)).await?;
+        }
+        transaction.commit().await
     }
 
     fn write(
@@ -83,6 +110,15 @@ impl Transaction {
                     None => transaction.publish(&stream, record)?,
                 }
             }
+            return Ok(());
+        }
+        if name == "schedule" {
+            transaction.schedule(&args.text("stream")?, delayed(args)?)?;
+            return Ok(());
+        }
+        if name == "add_job" {
+            let job = (self.queues.get(&self.client, &mut args)?, new_job(args)?);
+            self.jobs.lock().push(job);
             return Ok(());
         }
         if name == "ack" {
@@ -109,10 +145,18 @@ impl Transaction {
                     version.map_or(Condition::Absent, Condition::Version),
                 )
             }
-            "add" => match (args.required("delta")?, args.optional("ttl")?) {
-                (delta, Some(ttl)) => transaction.add_with_ttl(&cache, &key, delta, ttl),
-                (delta, None) => transaction.add(&cache, &key, delta),
-            },
+            "add" => {
+                match (args.required("delta")?, args.optional("ttl")?) {
+                    (delta, Some(ttl)) => transaction.add_with_ttl(&cache, &key, delta, ttl)?,
+                    (delta, None) => transaction.add(&cache, &key, delta)?,
+                }
+                transaction.bound_counter(
+                    &cache,
+                    &key,
+                    args.optional("min")?,
+                    args.optional("max")?,
+                )
+            }
             _ => return Err(Failure::unknown_call(name)),
         }?)
     }

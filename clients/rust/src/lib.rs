@@ -85,7 +85,7 @@ pub use self::groups::{
     GroupRecord, GroupStanding, Job, KeyOrder, LettersMoved, Origin, PollOptions, Position,
     Settled, Unsettled, Worker, WorkerOptions,
 };
-pub use self::groups::{BadJobAddress, JobAddress, JobPage, JobStatus};
+pub use self::groups::{BadJobAddress, DayOfJobs, JobAddress, JobCounts, JobPage, JobStatus};
 pub use self::groups::{FoundLetter, LetterCursor, LetterPage, LetterSearch, SkippedShard};
 pub use self::in_process::{Near, NearCall, Opening};
 pub use self::keyed::{

@@ -11,7 +11,7 @@ use felix_model::{Offset, TimeMs};
 
 use super::decide::check_key;
 use super::{CacheAnswer, CacheEffect, CacheRefused, CacheShard, CacheTicket, Condition, Staged};
-use crate::keyed::{Change, Intent, Intents, Key};
+use crate::keyed::{Change, CounterBound, Intent, Intents, Key};
 use crate::refused::AppendRefused;
 use crate::transactions::{Rejection, RejectionKind, Ruling};
 
@@ -31,7 +31,7 @@ impl TransactionWrite {
     pub fn bytes(&self) -> u64 {
         let value = match &self.change {
             Change::Put { value, .. } => value.len(),
-            Change::Delete | Change::Add { .. } | Change::Check => 0,
+            Change::Delete | Change::Add { .. } | Change::Check | Change::Bound(_) => 0,
         };
         (self.key.len() + value) as u64
     }
@@ -137,6 +137,7 @@ impl CacheShard {
         for write in &call.writes {
             self.check_condition(now, write)?;
         }
+        self.check_bounds(now, &intent)?;
         self.check_counters(now, &intent)?;
         let offset = self.stage_control(now, call.control, intent.encode().into());
         self.intents.admit(offset, intent);
@@ -176,12 +177,31 @@ impl CacheShard {
         })
     }
 
-    /// Checks that the intent's adds cannot overflow a counter, whichever open transactions commit. Adds commute, so
+    /// Checks that the intent's bounds hold, whichever open transactions commit.
+    fn check_bounds(&self, now: TimeMs, intent: &Intent) -> Result<(), Rejection> {
+        for (key, bounds) in &intent.bounds {
+            let sum = self.sum_at_tail(now, key);
+            let adds = self.intents.swing(key);
+            if let Some(bound) = bounds.iter().find(|it| it.never_holds(sum, adds)) {
+                return Err(out_of_bound(key, sum, *bound));
+            }
+            // Overlapping reads could otherwise starve a plain add.
+            let is_read = bounds.iter().any(|it| matches!(it, CounterBound::Is(_)));
+            if !bounds.iter().all(|it| it.always_holds(sum, adds))
+                || (is_read && self.waiting.changes_counter(key))
+            {
+                return Err(conflict(key));
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that the intent's adds can neither overflow a counter nor break another's bound, whichever open transactions commit. Adds commute, so
     /// several transactions may add to the same counter.
     fn check_counters(&self, now: TimeMs, intent: &Intent) -> Result<(), Rejection> {
         for (key, swing) in &intent.counters {
             let sum = self.sum_at_tail(now, key);
-            if self.intents.swing(key).plus(*swing).fits(sum) {
+            if self.intents.allows(key, sum, *swing) {
                 continue;
             }
             let other = self.intents.find(|it| it.counters.contains_key(key));
@@ -215,7 +235,7 @@ impl CacheShard {
                     self.stage_record(now, Staged::Delete { key });
                 }
                 Change::Add { delta, ttl_ms } => self.stage_reserved_add(now, &key, delta, ttl_ms),
-                Change::Delete | Change::Check => {}
+                Change::Delete | Change::Check | Change::Bound(_) => {}
             }
         }
     }
@@ -239,6 +259,18 @@ impl CacheShard {
             }
         }
     }
+}
+
+fn out_of_bound(key: &[u8], sum: i64, bound: CounterBound) -> Rejection {
+    use RejectionKind::{ConditionFailed, OutOfBounds};
+    let (kind, problem) = match bound {
+        CounterBound::Is(read) => (ConditionFailed, format!("has changed from {read}")),
+        CounterBound::AtLeast(min) => (OutOfBounds, format!("would have to be at least {min}")),
+        CounterBound::AtMost(max) => (OutOfBounds, format!("would have to be at most {max}")),
+    };
+    let key = String::from_utf8_lossy(key);
+    let message = format!("counter `{key}` is at {sum}, and {problem}");
+    Rejection { kind, message }
 }
 
 fn conflict(key: &[u8]) -> Rejection {

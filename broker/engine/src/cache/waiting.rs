@@ -10,7 +10,7 @@ use felix_model::{Offset, TimeMs};
 
 use super::run::Prepared;
 use super::{CacheEffect, CacheOp, CacheRefused, CacheShard, CacheTicket};
-use crate::keyed::Lock;
+use crate::keyed::{CounterExtremes, Lock};
 use crate::refused::AppendRefused;
 
 /// How long an operation waits for a locked key, in milliseconds.
@@ -54,6 +54,13 @@ impl LockWaiters {
                 return None;
             };
             Some(&**key)
+        })
+    }
+
+    /// Whether an add to this counter, or its deletion, waits.
+    pub(super) fn changes_counter(&self, counter: &[u8]) -> bool {
+        self.ops.iter().any(|waiting| {
+            matches!(&waiting.op, CacheOp::Add { key, .. } | CacheOp::DeleteCounter { key, .. } if key == counter)
         })
     }
 }
@@ -126,9 +133,10 @@ impl CacheShard {
         let intents = &self.intents;
         let is_earlier = |holder: &Offset| *holder < arrived;
         // A write to a counter also waits for a transaction that began after the write arrived, if the write could make
-        // that transaction's adds overflow.
+        // that transaction's adds overflow, or break its bounds.
         let counter = |key: &[u8], new_sum: Option<i64>| {
-            let is_tight = || new_sum.is_some_and(|sum| !intents.swing(key).fits(sum));
+            let allows = |sum| intents.allows(key, sum, CounterExtremes::default());
+            let is_tight = || !new_sum.is_none_or(allows);
             let holder = intents.find(|intent| intent.counters.contains_key(key));
             holder.filter(|holder| is_earlier(holder) || is_tight())
         };

@@ -102,6 +102,12 @@ impl Groups {
             GroupRequest::SetPaused { group, is_paused } => {
                 self.set_paused(ticket, group, is_paused)
             }
+            GroupRequest::Counts { group } => {
+                let found = self.find(&group);
+                let day = found.map(|(group, core)| group.fold.notes.counts.last_day(core.wall()));
+                self.core
+                    .answer(ticket, GroupReply::Counts(day.unwrap_or_default()));
+            }
             GroupRequest::Jobs {
                 group,
                 state,
@@ -138,7 +144,7 @@ impl Groups {
             }
             GroupRequest::FindSchedule { id } => {
                 self.core
-                    .answer(ticket, GroupReply::Due(self.schedules.due_at(&id)));
+                    .answer(ticket, GroupReply::Due(self.schedules.find(&id)));
             }
             GroupRequest::RunSchedule { id } => {
                 let due = self.schedules.run_now(&mut self.core, &id);

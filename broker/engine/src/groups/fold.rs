@@ -44,7 +44,7 @@ pub(super) struct Fold {
     pub(super) reason_bytes: usize,
     pub(super) policy: Option<RetryPolicy>,
     /// The group's settings, or `None` until the group is first used. A retry policy, a pause or a cancellation does
-    /// not count as using the group.
+    /// not count as using the group, and nothing does while [`JobNotes::is_undecided`] is set.
     pub(super) settings: Option<ShardSettings>,
     /// The unfinished records of each key, for claims that are ordered by key.
     pub(super) order: KeyOrder,
@@ -119,18 +119,22 @@ impl Fold {
         offset < self.next || self.ahead.contains(offset)
     }
 
-    /// Applies a change that is, or will be, at offset `group_log` of the group log.
-    pub(super) fn apply(&mut self, change: &Change, group_log: u64) {
+    /// Applies a change that is, or will be, at offset `group_log` of the group log, with the timestamp `at`.
+    pub(super) fn apply(&mut self, change: &Change, group_log: u64, at: TimeMs) {
         self.persisted = true;
         self.order.unblocked.clear();
-        if !matches!(
-            change,
-            Change::Policy(_)
-                | Change::Skipped { .. }
-                | Change::Cut { .. }
-                | Change::Paused(_)
-                | Change::Cancelled(_)
-        ) {
+        self.notes.counts.note(change, at);
+        if !self.notes.is_undecided
+            && !matches!(
+                change,
+                Change::Policy(_)
+                    | Change::Skipped { .. }
+                    | Change::Cut { .. }
+                    | Change::Paused(_)
+                    | Change::Undecided
+                    | Change::Cancelled(_)
+            )
+        {
             self.settings.get_or_insert_default();
         }
         match change {
@@ -149,7 +153,11 @@ impl Fold {
                 }
                 self.pass(*next);
             }
-            Change::Settings(settings) => self.settings = Some(*settings),
+            Change::Settings(settings) => {
+                self.settings = Some(*settings);
+                self.notes.is_undecided = false;
+            }
+            Change::Undecided => self.notes.is_undecided = true,
             Change::Share(share) => {
                 self.shares.insert(share.shard, *share);
             }
@@ -368,8 +376,9 @@ impl Fold {
         }
         out.number_pairs(self.order.iter());
         out.number_pairs(self.starts.iter().map(|(at, count)| (*at, *count)));
-        // A seek sets `known_from` also in a cluster that is not finalized, which must not store it.
-        let has_notes = self.notes.has_notes() || (has_job_control && self.notes.known_from > 0);
+        // A cluster that is not finalized has `known_from` and counts too, but must not store them.
+        let has_notes = self.notes.has_notes()
+            || (has_job_control && (self.notes.known_from > 0 || !self.notes.counts.is_empty()));
         if has_notes || !self.shares.is_empty() {
             out.number(self.shares.len() as u64);
             for share in self.shares.values() {

@@ -145,12 +145,12 @@ impl Group {
         let before = self.fold.open.len();
         let error_bytes = self.fold.notes.error_bytes;
         let reason_bytes = self.fold.reason_bytes;
-        let now = core.now();
+        let now = core.wall();
         let key = self.name.as_str().as_bytes();
         let at = core
             .group_log
             .push_change(now, key, change, &mut core.effects);
-        self.fold.apply(change, at);
+        self.fold.apply(change, at, now);
         for offset in &self.fold.order.unblocked {
             if self.blocked.remove(offset) {
                 self.owed.insert(*offset);

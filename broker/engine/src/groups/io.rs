@@ -8,6 +8,7 @@ use felix_model::{Offset, Record, TimeMs};
 
 use super::request::{GroupReply, GroupRequest, ScheduleId, Ticket};
 use super::reservations::Acks;
+use super::schedule::NewSchedule;
 use super::sharing::ShareMessage;
 use crate::batch::Batch;
 use crate::refused::{AppendRefused, WriteFailure};
@@ -100,6 +101,8 @@ pub enum Input {
         control: Control,
         /// For `Begin`, the claims that the transaction acknowledges.
         acks: Acks,
+        /// The records that a `Begin` schedules.
+        schedules: Vec<NewSchedule>,
     },
     /// The client no longer waits for this request. A waiting poll ends without claiming records.
     Forget {

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use super::counts::RecentCounts;
 use super::limits;
 use super::log::{Fields, Writer};
 use super::ranges::{Ranges, Run};
@@ -21,12 +22,17 @@ pub(super) struct JobNotes {
     pub(super) cancelled: Ranges,
     /// The receipts with which workers finished jobs, by offset.
     pub(super) receipts: BTreeMap<u64, u64>,
+    /// Whether only polls without a consumer's name have used the group. Its first worker can then still share it.
+    pub(super) is_undecided: bool,
+    pub(super) counts: RecentCounts,
 }
 
 impl JobNotes {
     /// Whether there is a note that only a finalized cluster can have written.
     pub(super) fn has_notes(&self) -> bool {
-        self.is_paused || self.errors.len() + self.cancelled.len() + self.receipts.len() > 0
+        self.is_paused
+            || self.is_undecided
+            || self.errors.len() + self.cancelled.len() + self.receipts.len() > 0
     }
 
     pub(super) fn set_error(&mut self, offset: u64, error: Arc<str>) {
@@ -94,6 +100,10 @@ impl JobNotes {
         out.runs(self.cancelled.iter(), self.cancelled.len());
         let receipts = self.receipts.iter();
         out.number_pairs(receipts.map(|(offset, receipt)| (*offset, *receipt)));
+        if self.is_undecided || !self.counts.is_empty() {
+            out.number(self.is_undecided.into());
+            self.counts.encode(out);
+        }
     }
 
     /// Returns `None` if the fields are malformed.
@@ -110,6 +120,10 @@ impl JobNotes {
             notes.cancelled.insert(run);
         }
         notes.receipts.extend(fields.number_pairs()?);
+        if !fields.is_empty() {
+            notes.is_undecided = fields.number()? != 0;
+            notes.counts = RecentCounts::decode(fields)?;
+        }
         Some(notes)
     }
 }
@@ -117,9 +131,11 @@ impl JobNotes {
 #[cfg(test)]
 mod tests {
     use bytes::{Bytes, BytesMut};
+    use felix_model::TimeMs;
 
     use super::*;
     use crate::golden;
+    use crate::groups::log::Change;
 
     #[test]
     fn job_notes_keep_their_encoding() {
@@ -131,6 +147,9 @@ mod tests {
         notes.set_error(9, "down".into());
         notes.add_cancelled(Run { start: 4, count: 2 });
         notes.add_receipt(7, 300);
+        notes.is_undecided = true;
+        let failed = Change::Returned(vec![(9, 0)]);
+        notes.counts.note(&failed, TimeMs(600_000));
         let mut out = Writer(BytesMut::new());
         notes.encode(&mut out);
         golden::check("group-log-job-notes", &notes, &out.0, |bytes| {

@@ -211,10 +211,14 @@ impl Group {
     }
 
     fn retry_now(&mut self, core: &mut Core, offset: u64) -> JobView {
-        let state = self.fold.open.get(&offset).map(|open| open.state);
-        if matches!(state, Some(State::Resting(_))) {
+        if let Some(&Open {
+            state: State::Resting(_),
+            attempts,
+            ..
+        }) = self.fold.open.get(&offset)
+        {
             self.leave(core, offset);
-            self.commit(core, &Change::Returned(vec![(offset, 0)]));
+            self.commit(core, &Change::Redelivered(vec![(offset, attempts)]));
             self.owe(core, [offset]);
         }
         self.job(core, offset)

@@ -189,3 +189,9 @@ pub const RUN_LATE_MS: u64 = 60_000;
 /// The shortest pause between two runs of a recurring schedule, in milliseconds. Clients can change a schedule only
 /// between runs, so without a pause they could not change one that is catching up on missed runs.
 pub const RUN_PAUSE_MS: u64 = 50;
+
+/// The length of a period whose finished and failed jobs are counted together.
+pub const COUNTS_PERIOD_MS: u64 = 5 * 60 * 1000;
+
+/// How many such periods a group remembers on each shard. They make a day.
+pub const COUNTS_MAX: usize = 288;

@@ -26,13 +26,15 @@
 //! 20 recurring    due ms, record batch v2 of one record, cron expression, time zone, choice for missed runs
 //! 21 advanced     due ms                the next run of a recurring schedule, or a job that is run early
 //! 22 retained     start, covers commits, count, (offset, append ms)*, keys from, count, (key, digest, offset, ms)*
-//! 23 control      at ms, a transaction's `Begin` or marker as a control batch, count, (group, runs)*
+//! 23 control      at ms, a transaction's `Begin` or marker as a control batch, count, (group, runs)*,
+//!                 and if it schedules records: count, (id, due ms, record batch v2 of one record)*
 //! 24 shelf        0 waiting or 1 fired, count, (offset of a shelf that it replaces)*, jobs     (see `schedule/shelf.rs`)
 //! 25 unshelved    shelf's offset, position, due ms, offset of the record 16, size       (key: the schedule's id)
 //! 26 paused       1, or 0 to resume
 //! 27 failed       offset, error         the last error of an unfinished record
 //! 28 withdrawn    runs                  cancelled jobs; also removes their dead letters
 //! 29 receipt      offset, receipt       finishes the record
+//! 30 undecided                          polls without a consumer's name do not decide whether the group is shared
 //! 31 share        shard, version, running jobs, starts      a shard's permits under the group's limits
 //! 32 checkpoint   everything before it is superseded by the states that follow in the same batch
 //! 33 group        the state of a group
@@ -100,6 +102,7 @@ pub(super) enum Change {
         count: u64,
     },
     Paused(bool),
+    Undecided,
     Failed {
         offset: u64,
         error: Arc<str>,
@@ -285,6 +288,7 @@ pub(super) mod kind {
     pub(in super::super) const FAILED: u8 = 27;
     pub(in super::super) const WITHDRAWN: u8 = 28;
     pub(in super::super) const RECEIPT: u8 = 29;
+    pub(in super::super) const UNDECIDED: u8 = 30;
     pub(in super::super) const SHARE: u8 = 31;
     pub(in super::super) const CHECKPOINT: u8 = 32;
     pub(in super::super) const GROUP: u8 = 33;
@@ -353,6 +357,7 @@ impl Change {
                 out.number(*count);
             }
             Self::Deleted => out.kind(kind::DELETED),
+            Self::Undecided => out.kind(kind::UNDECIDED),
             Self::Skipped { below } => {
                 out.kind(kind::SKIPPED);
                 out.number(*below);
@@ -415,6 +420,7 @@ impl Change {
                 count: fields.number()?,
             },
             kind::DELETED => Self::Deleted,
+            kind::UNDECIDED => Self::Undecided,
             kind::SKIPPED => Self::Skipped {
                 below: fields.number()?,
             },
@@ -520,7 +526,7 @@ impl Entry {
         }
         let key = || record.key.clone().ok_or_else(malformed);
         match kind {
-            kind::DELIVERED..=kind::STARTED | kind::PAUSED..=kind::RECEIPT | kind::SHARE => {
+            kind::DELIVERED..=kind::STARTED | kind::PAUSED..=kind::SHARE => {
                 let change = Change::decode(kind, &mut fields).ok_or_else(malformed)?;
                 Ok(Self::Group(key()?, change))
             }
@@ -590,6 +596,7 @@ mod tests {
             Change::Share(Share::default()),
             Change::Started { at: 7, count: 2 },
             Change::Paused(true),
+            Change::Undecided,
             Change::Failed {
                 offset: 7,
                 error: "why".into(),

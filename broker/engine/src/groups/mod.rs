@@ -24,6 +24,7 @@
 
 mod added;
 mod core;
+mod counts;
 mod cron;
 mod dead_letters;
 mod dispatch;
@@ -57,6 +58,7 @@ use std::ops::Range;
 use felix_model::{Generation, Offset, TimeMs};
 
 pub use crate::deprecated::groups::*;
+pub use counts::JobCounts;
 pub use cron::{BadRecurrence, Cron};
 pub use io::{Effect, FeedEnd, FeedId, Input, LogKind, Moment, ReadId, RecordRead, RecordToRead};
 pub use jobs::{JobAction, JobState, JobView};
@@ -70,7 +72,7 @@ pub use request::{
 };
 pub use reservations::{Acks, ControlRefused};
 pub use retained::{RETAINED_KEYS_MAX, Retained};
-pub use schedule::{InDoubt, SCHEDULE_HEADER, schedule_of};
+pub use schedule::{InDoubt, NewSchedule, SCHEDULE_HEADER, schedule_of};
 pub use serve::carried_bytes;
 pub use settings::ShardSettings;
 pub use sharing::{ShareKind, ShareMessage};
@@ -271,7 +273,8 @@ impl Groups {
                 ticket,
                 control,
                 acks,
-            } => self.control(ticket, control, &acks),
+                schedules,
+            } => self.control(ticket, control, &acks, schedules),
             Input::Forget { ticket } => self.stop_waiting(ticket),
             Input::Fed { feed, batches } => {
                 if let Some(group) = self.fed(feed)

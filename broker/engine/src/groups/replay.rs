@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use felix_model::{BatchHeader, Offset, Record, Records};
+use felix_model::{BatchHeader, Offset, Record, Records, TimeMs};
 
 use super::core::{Core, GroupId};
 use super::fold::Fold;
@@ -94,7 +94,11 @@ impl Replay {
                 if change == Change::Deleted {
                     self.folds.remove(&name);
                 } else {
-                    self.folds.entry(name).or_default().apply(&change, at.0);
+                    let time = TimeMs(u64::try_from(record.timestamp_ms).unwrap_or(0));
+                    self.folds
+                        .entry(name)
+                        .or_default()
+                        .apply(&change, at.0, time);
                 }
             }
             Entry::Schedule(id, planned) => {
@@ -126,7 +130,10 @@ impl Replay {
             }
             Entry::Retained(change) => self.retained.merge(change),
             Entry::RetentionState(retained) => self.retained = retained,
-            Entry::Control(record) => self.reservations.replay(record, &mut self.folds),
+            Entry::Control(record) => {
+                self.reservations
+                    .replay(record, &mut self.folds, &mut self.schedules);
+            }
             Entry::Gate(gate) => self.reservations.gate = gate,
         }
         Ok(())
@@ -256,7 +263,9 @@ impl Groups {
                 let fold = &group.fold;
                 let letters = fold.dead_letters.len() as u64;
                 let open = (fold.open.len() + fold.ahead.len()) as u64;
-                let notes = (fold.notes.cancelled.len() + fold.notes.receipts.len()) as u64;
+                let notes = (fold.notes.cancelled.len()
+                    + fold.notes.receipts.len()
+                    + fold.notes.counts.len()) as u64;
                 let texts = (fold.reason_bytes + fold.notes.error_bytes) as u64;
                 GROUP + fold.dead_letter_bytes + texts + letters * ENTRY + (open + notes) * OPEN
             })

@@ -9,7 +9,7 @@ use felix_model::{
     TimeMs,
 };
 
-use super::{ControlRefused, Cron, JobAction, JobState, JobView, ShardSettings, limits};
+use super::{ControlRefused, Cron, JobAction, JobCounts, JobState, JobView, ShardSettings, limits};
 
 /// The name of a consumer group: 1 to [`limits::NAME_BYTES_MAX`] bytes. Cloning is cheap.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -180,6 +180,8 @@ pub enum GroupRequest {
         /// The page size, capped at [`limits::PAGE_MAX`].
         limit: u32,
     },
+    /// Asks how the last day's attempts ended. Answered by [`GroupReply::Counts`].
+    Counts { group: GroupName },
     /// Inspects, retries or cancels one job. Answered by [`GroupReply::Job`].
     Job {
         group: GroupName,
@@ -393,6 +395,8 @@ pub enum GroupReply {
         /// Whether another page follows.
         more: bool,
     },
+    /// The periods in which an attempt ended, oldest first, with their starts.
+    Counts(Vec<(TimeMs, JobCounts)>),
     /// A job's status after the request.
     Job(JobView),
     /// When a schedule is due; `None` if it is not pending.
@@ -552,7 +556,7 @@ pub enum GroupRefused {
     RunInProgress,
     /// A transaction has reserved one of the records, and the queue of requests that wait for
     /// transactions is full.
-    #[error("a transaction is acknowledging one of these records; try again")]
+    #[error("an open transaction holds one of these records; try again")]
     Reserved,
     /// The request would store something that older releases cannot read.
     #[error("operations on jobs are not enabled yet")]

@@ -1,4 +1,4 @@
-//! Lets transactions acknowledge claimed records.
+//! Lets transactions acknowledge claimed records, and schedule new ones (`schedule/reserved.rs`).
 //!
 //! A transaction's `Begin` reserves its records. A commit finishes them, and an abort returns them
 //! to their workers. Only one transaction can acknowledge a record, because a record that is
@@ -20,8 +20,10 @@ use super::group::{Group, UNKNOWN_HOLDER};
 use super::log::{Fields, Writer, kind};
 use super::ranges::Run;
 use super::request::{GroupName, GroupRefused, GroupReply, Holder, Item, Settle, Ticket, Verb};
+use super::schedule::{NewSchedule, Schedules};
 use super::settle::RecordState;
 use super::{Groups, limits};
+use crate::input::CloseReason;
 use crate::refused::AppendRefused;
 use crate::transactions::{Gate, OpenTransaction, Rejection, RejectionKind, Ruling};
 
@@ -65,6 +67,8 @@ pub(super) struct ControlRecord {
     at: TimeMs,
     /// The records that a `Begin` reserves.
     records: Records,
+    /// The records that the transaction schedules.
+    schedules: Vec<NewSchedule>,
 }
 
 impl ControlRecord {
@@ -78,6 +82,10 @@ impl ControlRecord {
             out.bytes(group.as_str().as_bytes());
             out.runs(runs.iter().copied(), runs.len());
         }
+        if !self.schedules.is_empty() {
+            out.number(self.schedules.len() as u64);
+            self.schedules.iter().for_each(|it| it.encode(&mut out));
+        }
         out
     }
 
@@ -87,6 +95,10 @@ impl ControlRecord {
             at: TimeMs(fields.number()?),
             control: Control::parse(&fields.bytes()?)?,
             records: fields.pairs(|it| Some((GroupName::new(&it.text()?).ok()?, it.runs()?)))?,
+            schedules: match fields.is_empty() {
+                true => Vec::new(),
+                false => fields.pairs(NewSchedule::decode)?,
+            },
         })
     }
 }
@@ -102,14 +114,20 @@ pub(super) struct Reservations {
 
 impl Reservations {
     /// Applies a control record. Returns the records of the transaction that it ends.
-    fn apply(&mut self, record: ControlRecord) -> Records {
+    fn apply(&mut self, record: ControlRecord, schedules: &mut Schedules) -> Records {
         let producer = record.control.producer.id;
         // Pass a dummy offset. The gate records offsets only to hold back a stream's readers, and the group log has no
         // such readers.
         let ends = self.gate.apply(record.control, Offset::ZERO, record.at);
         match record.control.step {
-            Step::Begin { .. } => drop(self.records.insert(producer, record.records)),
-            Step::Marker(_) if ends => return self.records.remove(&producer).unwrap_or_default(),
+            Step::Begin { .. } => {
+                schedules.reserve(producer, &record.schedules);
+                self.records.insert(producer, record.records);
+            }
+            Step::Marker(_) if ends => {
+                schedules.release(producer);
+                return self.records.remove(&producer).unwrap_or_default();
+            }
             Step::Marker(_) => {}
         }
         Vec::new()
@@ -117,14 +135,19 @@ impl Reservations {
 
     /// Replays a control record. Replaying a commit marker finishes no records, because their `Finished` changes come
     /// before the marker in the log.
-    pub(super) fn replay(&mut self, record: ControlRecord, folds: &mut BTreeMap<GroupName, Fold>) {
+    pub(super) fn replay(
+        &mut self,
+        record: ControlRecord,
+        folds: &mut BTreeMap<GroupName, Fold>,
+        schedules: &mut Schedules,
+    ) {
         let producer = record.control.producer.id;
         for (group, runs) in &record.records {
             if let Some(fold) = folds.get_mut(group) {
                 fold.set_state(offsets(runs), State::Reserved(producer));
             }
         }
-        for (group, runs) in self.apply(record) {
+        for (group, runs) in self.apply(record, schedules) {
             if let Some(fold) = folds.get_mut(&group) {
                 let reserved = fold.reserved_by(producer, &runs);
                 fold.set_state(offsets(&reserved), State::Owed);
@@ -139,13 +162,24 @@ impl Groups {
         self.reservations.gate.iter()
     }
 
-    pub(super) fn control(&mut self, ticket: Ticket, control: Control, acks: &Acks) {
+    pub(super) fn control(
+        &mut self,
+        ticket: Ticket,
+        control: Control,
+        acks: &Acks,
+        schedules: Vec<NewSchedule>,
+    ) {
+        let may_schedule = self.core.has_job_control && self.schedules.is_loaded();
         let result = match (self.reservations.gate.judge(&control), control.step) {
             (Ruling::Refuse(refused), _) => Err(ControlRefused::OutOfTurn(refused)),
             (Ruling::Acknowledge, _) => Ok(()),
-            (Ruling::Append, Step::Begin { .. }) => {
-                self.begin(control, acks).map_err(ControlRefused::Rejected)
+            (Ruling::Append, Step::Begin { .. }) if !may_schedule && !schedules.is_empty() => {
+                let reason = CloseReason::Reopening;
+                Err(ControlRefused::OutOfTurn(AppendRefused::Closed { reason }))
             }
+            (Ruling::Append, Step::Begin { .. }) => self
+                .begin(control, acks, schedules)
+                .map_err(ControlRefused::Rejected),
             (Ruling::Append, Step::Marker(outcome)) => {
                 self.end(control, outcome);
                 Ok(())
@@ -155,7 +189,17 @@ impl Groups {
     }
 
     /// Reserves all of a transaction's records, or none.
-    fn begin(&mut self, control: Control, acks: &Acks) -> Result<(), Rejection> {
+    fn begin(
+        &mut self,
+        control: Control,
+        acks: &Acks,
+        schedules: Vec<NewSchedule>,
+    ) -> Result<(), Rejection> {
+        let schedules = self.schedules.admit_all(&self.core, schedules);
+        let schedules = schedules.map_err(|refused| Rejection {
+            kind: RejectionKind::WriteRefused,
+            message: refused.to_string(),
+        })?;
         let mut records = Records::new();
         for (name, items) in acks {
             let (group, _) = self.find(name).ok_or_else(|| Rejection {
@@ -175,10 +219,11 @@ impl Groups {
             control,
             at,
             records,
+            schedules,
         };
         core.group_log
             .push_flushed(at, &record.encode(), &mut core.effects);
-        self.reservations.apply(record);
+        self.reservations.apply(record, &mut self.schedules);
         Ok(())
     }
 
@@ -189,12 +234,17 @@ impl Groups {
             control,
             at,
             records: Records::new(),
+            schedules: Vec::new(),
         };
         let marker = record.encode();
-        let records = self.reservations.apply(record);
-        // The order in the log matters. A commit writes its `Finished` changes before the marker.
+        let mut schedules = self.schedules.reserved_by(producer);
+        let records = self.reservations.apply(record, &mut self.schedules);
+        // A marker for another transaction of the producer ends nothing.
+        schedules.retain(|_| self.reservations.gate.open(producer).is_none());
+        // The order in the log matters. A commit writes its schedules and `Finished` changes before the marker.
         // An abort writes the marker before any change to the released records.
         if outcome == Outcome::Commit {
+            self.schedules.add_reserved(&mut self.core, schedules);
             for (name, runs) in &records {
                 if let Some((group, core)) = self.find(name) {
                     group.finish(core, group.fold.reserved_by(producer, runs));
@@ -230,6 +280,7 @@ impl Groups {
                 control,
                 at,
                 records: records.collect(),
+                schedules: self.schedules.reserved_by(producer),
             };
             states.push((Bytes::new(), record.encode()));
         }

@@ -13,6 +13,7 @@
 
 mod list;
 mod recurring;
+mod reserved;
 mod run_now;
 mod shelf;
 mod shelving;
@@ -26,6 +27,8 @@ use felix_model::{BatchBuilder, BatchOptions, Offset, Record, TimeMs};
 
 pub(super) use self::list::Listing;
 use self::recurring::{RUN_HEADER, Recurring};
+pub use self::reserved::NewSchedule;
+use self::reserved::Reserved;
 pub(super) use self::shelf::ShelvedRecords;
 use self::shelf::{Job, Rank};
 use self::shelving::Shelved;
@@ -61,6 +64,7 @@ pub(super) struct Schedules {
     fired: BTreeMap<ScheduleId, TimeMs>,
     fired_order: BTreeSet<(TimeMs, ScheduleId)>,
     shelved: Shelved,
+    reserved: Reserved,
 }
 
 /// The schedules whose records are being appended.
@@ -175,13 +179,7 @@ impl Schedules {
         batch: Bytes,
     ) {
         let now = core.wall();
-        self.forget_fired(core.now());
-        let known = self.due_at(&id).or_else(|| {
-            let fired = self.fired.get(&id).copied();
-            let fired = fired.or_else(|| self.shelved.fired_at(&id, core.now()))?;
-            Some(TimeMs(now.0.saturating_sub(core.now().since(fired))))
-        });
-        if let Some(due) = known {
+        if let Some(due) = self.known_due(core, &id) {
             let created = false;
             return core.answer(ticket, GroupReply::Scheduled { due, created });
         }
@@ -202,6 +200,18 @@ impl Schedules {
             self.fire(core);
         }
         self.shelve_waiting(core);
+    }
+
+    /// When the schedule with this id is or was due, if the id is in use.
+    fn known_due(&mut self, core: &Core, id: &ScheduleId) -> Option<TimeMs> {
+        self.forget_fired(core.now());
+        self.due_at(id).or_else(|| {
+            let fired = self.fired.get(id).copied();
+            let fired = fired.or_else(|| self.shelved.fired_at(id, core.now()))?;
+            Some(TimeMs(
+                core.wall().0.saturating_sub(core.now().since(fired)),
+            ))
+        })
     }
 
     fn admit(
@@ -244,6 +254,9 @@ impl Schedules {
     pub(super) fn cancel(&mut self, core: &mut Core, ticket: Ticket, id: &ScheduleId) {
         self.unshelve(core, id);
         let answer = match self.by_id.get(id) {
+            None if self.reserved.due_at(id).is_some() => {
+                GroupReply::Refused(GroupRefused::Reserved)
+            }
             None => GroupReply::Cancelled { existed: false },
             Some(schedule) if schedule.data_end.is_some() => {
                 GroupReply::Refused(match schedule.recurring {
@@ -456,6 +469,7 @@ impl Schedules {
                 self.wait_until(&id, *due);
             }
             ScheduleChange::Scheduled { due, batch, cron } => {
+                self.reserved.remove(&id);
                 let schedule = Schedule {
                     due: *due,
                     bytes: batch.len() as u64,

@@ -19,9 +19,7 @@ impl Group {
     /// Queues a poll, and serves it at once if records are available.
     pub(super) fn poll(&mut self, core: &mut Core, mut waiting: WaitingPoll) {
         self.used = core.now();
-        if waiting.mode.keeps_order() {
-            self.share_if_unused(core);
-        }
+        self.decide_sharing(core, &waiting);
         let ticket = waiting.ticket;
         let holder = waiting.poll.holder.clone();
         core.polls.insert(ticket, self.id);
@@ -330,7 +328,14 @@ impl Group {
         for offset in gone {
             Run::add(&mut runs, offset);
         }
-        self.finish(core, runs);
+        if !core.has_job_control || runs.is_empty() {
+            return self.finish(core, runs);
+        }
+        // They did not run, so they must not count as done.
+        for offset in runs.iter().copied().flat_map(Run::offsets) {
+            self.leave(core, offset);
+        }
+        self.commit(core, &Change::Cancelled(runs));
     }
 
     /// Claims the records, and answers the poll once their delivery is committed to the group log.
@@ -341,6 +346,7 @@ impl Group {
         old: Vec<(Record, u32)>,
         taken: Selection,
     ) {
+        self.leave_sharing_undecided(core, &waiting.poll);
         self.count_starts(core, old.len() + taken.deliveries.len());
         let mut deliveries = Vec::with_capacity(old.len() + taken.deliveries.len());
         let mut offsets = Vec::with_capacity(old.len() + taken.deliveries.len());

@@ -5,11 +5,11 @@ use std::time::Duration;
 use felix_model::{GroupSettings, Rate, TimeMs};
 
 use super::Groups;
-use super::core::{Core, Timer};
+use super::core::{Core, Mode, Timer, WaitingPoll};
 use super::group::Group;
 use super::log::{Change, Fields, Writer};
 use super::permits::Permits;
-use super::request::{GroupName, GroupRefused, GroupReply, Ticket};
+use super::request::{GroupName, GroupRefused, GroupReply, Poll, Ticket};
 
 /// Job starts are counted in this many time buckets per period of the rate limit. That bounds the memory, and lowers
 /// the achieved rate by at most 1 %.
@@ -102,6 +102,25 @@ impl Group {
             self.commit(core, &Change::Skipped { below });
         }
         self.commit(core, change);
+    }
+
+    /// A new group's first worker makes it shared. A named consumer that polls first expects shards of its own.
+    pub(super) fn decide_sharing(&mut self, core: &mut Core, first: &WaitingPoll) {
+        let is_named = first.poll.holder.member.is_some();
+        let is_undecided = self.fold.notes.is_undecided;
+        if first.mode.keeps_order() {
+            self.share_if_unused(core);
+        } else if first.mode == Mode::Poll && is_named && is_undecided {
+            self.commit(core, &Change::Settings(ShardSettings::default()));
+        }
+    }
+
+    /// Call it before records are handed to a poll.
+    pub(super) fn leave_sharing_undecided(&mut self, core: &mut Core, poll: &Poll) {
+        let is_first = self.fold.settings.is_none() && !self.fold.notes.is_undecided;
+        if is_first && poll.holder.member.is_none() && core.has_job_control {
+            self.commit(core, &Change::Undecided);
+        }
     }
 
     pub(super) fn share_if_unused(&mut self, core: &mut Core) {

@@ -4,10 +4,11 @@
 //! writes   each: kind u8 | key length u16 | key | 0 put: TTL u64 (all ones: none) | length u32 | value
 //!                                               | 1 delete | 2 add: delta i64 | 3 check
 //!                                               | 4 add with a TTL: delta i64 | TTL u64
+//!                                               | 5 counter is, 6 is at least, 7 is at most: sum i64
 //! ```
 
 use std::collections::BTreeMap;
-use std::ops::Bound;
+use std::ops::{Bound, RangeInclusive};
 
 use bytes::Bytes;
 use felix_model::codec::{Cursor, Encoding, Field, NoneIfMax, Prefixed};
@@ -22,6 +23,9 @@ const DELETE: u8 = 1;
 const ADD: u8 = 2;
 const CHECK: u8 = 3;
 const ADD_WITH_TTL: u8 = 4;
+const COUNTER_IS: u8 = 5;
+const COUNTER_AT_LEAST: u8 = 6;
+const COUNTER_AT_MOST: u8 = 7;
 
 /// A transaction's change to one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -44,6 +48,39 @@ pub enum Change {
     },
     /// Writes nothing, but keeps other writers from changing the entry.
     Check,
+    /// Writes nothing, but keeps other writers from taking the counter out of a bound.
+    Bound(CounterBound),
+}
+
+/// A condition on a counter, without the transaction's own adds. A missing counter is at 0.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CounterBound {
+    /// The transaction has read this sum.
+    Is(i64),
+    AtLeast(i64),
+    AtMost(i64),
+}
+
+impl CounterBound {
+    fn range(self) -> RangeInclusive<i128> {
+        match self {
+            Self::Is(sum) => sum.into()..=sum.into(),
+            Self::AtLeast(sum) => sum.into()..=i128::MAX,
+            Self::AtMost(sum) => i128::MIN..=sum.into(),
+        }
+    }
+
+    /// Whether it holds for `sum`, whichever of some adds follow.
+    pub(crate) fn always_holds(self, sum: i64, adds: CounterExtremes) -> bool {
+        let holds = |by| self.range().contains(&(i128::from(sum) + by));
+        holds(adds.down) && holds(adds.up)
+    }
+
+    /// Whether it fails for `sum`, whichever of some adds follow.
+    pub(crate) fn never_holds(self, sum: i64, adds: CounterExtremes) -> bool {
+        let sum = i128::from(sum);
+        sum + adds.up < *self.range().start() || sum + adds.down > *self.range().end()
+    }
 }
 
 /// A transaction's lock on an entry.
@@ -69,6 +106,13 @@ impl CounterExtremes {
         }
     }
 
+    fn minus(self, other: Self) -> Self {
+        Self {
+            down: self.down - other.down,
+            up: self.up - other.up,
+        }
+    }
+
     /// Whether the adds can be applied to `sum` without overflow.
     pub(crate) fn fits(self, sum: i64) -> bool {
         let fits = |by| i64::try_from(i128::from(sum) + by).is_ok();
@@ -81,9 +125,11 @@ impl CounterExtremes {
 pub(crate) struct Intent {
     pub(crate) writes: Vec<(Key, Change)>,
     pub(crate) entries: BTreeMap<Key, Lock>,
+    /// The counters that it adds to or bounds.
     pub(crate) counters: BTreeMap<Key, CounterExtremes>,
     /// The size of its keys and values.
     bytes: u64,
+    pub(crate) bounds: BTreeMap<Key, Vec<CounterBound>>,
 }
 
 impl Intent {
@@ -99,6 +145,15 @@ impl Intent {
                 }
                 Change::Delete => Lock::Exclusive,
                 Change::Check => Lock::Shared,
+                Change::Bound(bound) => {
+                    intent.counters.entry(Key::clone(key)).or_default();
+                    intent
+                        .bounds
+                        .entry(Key::clone(key))
+                        .or_default()
+                        .push(*bound);
+                    continue;
+                }
                 Change::Add { delta, .. } => {
                     let total = totals.entry(key).or_default();
                     *total += i128::from(*delta);
@@ -134,6 +189,9 @@ impl Intent {
                 Change::Add { ttl_ms: None, .. } => ADD,
                 Change::Add { .. } => ADD_WITH_TTL,
                 Change::Check => CHECK,
+                Change::Bound(CounterBound::Is(_)) => COUNTER_IS,
+                Change::Bound(CounterBound::AtLeast(_)) => COUNTER_AT_LEAST,
+                Change::Bound(CounterBound::AtMost(_)) => COUNTER_AT_MOST,
             };
             kind.put(&mut out);
             Prefixed::<u16>::put(key, &mut out);
@@ -148,6 +206,9 @@ impl Intent {
                         ttl_ms.put(&mut out);
                     }
                 }
+                Change::Bound(
+                    CounterBound::Is(sum) | CounterBound::AtLeast(sum) | CounterBound::AtMost(sum),
+                ) => sum.put(&mut out),
                 Change::Delete | Change::Check => {}
             }
         }
@@ -170,6 +231,9 @@ impl Intent {
                     ttl_ms: from.field_if(kind == ADD_WITH_TTL)?,
                 },
                 CHECK => Change::Check,
+                COUNTER_IS => Change::Bound(CounterBound::Is(from.field()?)),
+                COUNTER_AT_LEAST => Change::Bound(CounterBound::AtLeast(from.field()?)),
+                COUNTER_AT_MOST => Change::Bound(CounterBound::AtMost(from.field()?)),
                 _ => return None,
             };
             writes.push((key, change));
@@ -238,6 +302,17 @@ impl Intents {
             .values()
             .filter_map(|it| it.counters.get(key));
         swings.fold(CounterExtremes::default(), |all, one| all.plus(*one))
+    }
+
+    /// Whether every open transaction can still commit if a counter is at `sum`, and `adds` may follow.
+    pub(crate) fn allows(&self, key: &[u8], sum: i64, adds: CounterExtremes) -> bool {
+        let all = self.swing(key).plus(adds);
+        let keeps_bounds = |intent: &Intent| {
+            let others = all.minus(intent.counters.get(key).copied().unwrap_or_default());
+            let mut bounds = intent.bounds.get(key).into_iter().flatten();
+            bounds.all(|bound| bound.always_holds(sum, others))
+        };
+        all.fits(sum) && self.by_offset.values().all(keeps_bounds)
     }
 
     pub(crate) fn admit(&mut self, offset: Offset, intent: Intent) {
@@ -347,6 +422,23 @@ mod tests {
         golden::check("cache-intent", &intent.writes, &intent.encode(), |bytes| {
             Some(Intent::decode(bytes)?.writes)
         });
+    }
+
+    #[test]
+    fn bounds_on_counters_keep_their_bytes() {
+        let bounds = [
+            CounterBound::Is(7),
+            CounterBound::AtLeast(-1),
+            CounterBound::AtMost(9),
+        ];
+        let writes = bounds.map(|bound| (Key::from(b"key".as_slice()), Change::Bound(bound)));
+        let intent = Intent::new(writes.into());
+        golden::check(
+            "cache-intent-bounds",
+            &intent.writes,
+            &intent.encode(),
+            |bytes| Some(Intent::decode(bytes)?.writes),
+        );
     }
 
     #[test]

@@ -172,6 +172,8 @@ pub enum RejectionKind {
     ClaimLost,
     /// One of the transaction's writes is refused and cannot be applied.
     WriteRefused,
+    /// An add would take a counter past a bound that the transaction has set.
+    OutOfBounds,
 }
 
 /// A coordinator's answer.

@@ -37,6 +37,7 @@ fn transactions_on_a_shard_are_atomic_and_isolated_through_failures_and_crashes(
         "conflict",
         "crash with locks",
         "failed condition",
+        "out of bounds",
         "late begin",
         "overflow",
         "repeated begin",

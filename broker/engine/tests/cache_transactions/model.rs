@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use felix_engine::cache::{CacheAnswer, CacheOp, CacheRefused, Condition, TransactionWrite};
-use felix_engine::keyed::Change;
+use felix_engine::keyed::{Change, CounterBound};
 use felix_engine::transactions::RejectionKind;
 use felix_model::forms::Keyed;
 use felix_model::transaction::{Control, Outcome, Step, is_transactional};
@@ -35,7 +35,7 @@ impl Transaction {
 }
 
 pub(super) fn adds(change: &Change) -> bool {
-    matches!(change, Change::Add { .. })
+    matches!(change, Change::Add { .. } | Change::Bound(_))
 }
 
 pub(super) fn uses_entry(change: &Change) -> bool {
@@ -61,6 +61,16 @@ impl World {
             Condition::Absent => self.live(&write.key).is_none(),
             Condition::Version(version) => self.version(&write.key) == Some(version),
         })
+    }
+
+    fn is_within_bounds(&self, write: &TransactionWrite) -> bool {
+        let sum = self.sums.get(&write.key).copied().unwrap_or(0);
+        match write.change {
+            Change::Bound(CounterBound::Is(read)) => sum == read,
+            Change::Bound(CounterBound::AtLeast(min)) => sum >= min,
+            Change::Bound(CounterBound::AtMost(max)) => sum <= max,
+            Change::Put { .. } | Change::Delete | Change::Add { .. } | Change::Check => true,
+        }
     }
 
     pub(super) fn locking(&self) -> impl Iterator<Item = &Transaction> {
@@ -149,7 +159,9 @@ impl World {
             return self.note(true, "repeated begin");
         }
         let writes = &transaction.writes;
-        let holds = writes.iter().all(|write| self.holds(write));
+        let holds = writes
+            .iter()
+            .all(|write| self.holds(write) && self.is_within_bounds(write));
         let meets = |own: fn(&Change) -> bool, other| {
             let mut own = writes.iter().filter(|write| own(&write.change));
             own.any(|write| self.locking().any(|it| it.touches(&write.key, other)))
@@ -167,6 +179,10 @@ impl World {
                 assert!(!holds);
                 self.note(true, "failed condition");
             }
+            Some(RejectionKind::OutOfBounds) => {
+                assert!(!holds);
+                self.note(true, "out of bounds");
+            }
             Some(RejectionKind::WriteRefused) => {
                 assert!(writes.iter().any(|write| adds(&write.change)));
                 self.note(true, "overflow");
@@ -182,7 +198,12 @@ impl World {
         if is_repeat || transaction.marker.unwrap().step != Step::Marker(Outcome::Commit) {
             return;
         }
-        for TransactionWrite { key, change, .. } in transaction.writes.clone() {
+        let writes = transaction.writes.clone();
+        assert!(
+            writes.iter().all(|write| self.is_within_bounds(write)),
+            "a bound was broken before the commit"
+        );
+        for TransactionWrite { key, change, .. } in writes {
             match change {
                 Change::Put { value, ttl_ms } => {
                     let expires = ttl_ms.map(|ttl| self.now + ttl);
@@ -193,7 +214,7 @@ impl World {
                     let sum = self.sums.entry(key).or_default();
                     *sum = sum.checked_add(delta).expect("a commit never overflows");
                 }
-                Change::Check => {}
+                Change::Check | Change::Bound(_) => {}
             }
         }
         self.note(true, "commit");

@@ -8,7 +8,7 @@ use felix_engine::cache::{
     CacheShard, CacheTicket, Compaction, Condition, DeleteReply, Fold, LOCK_WAIT_MS,
     TransactionWrite,
 };
-use felix_engine::keyed::{Change, snapshot};
+use felix_engine::keyed::{Change, CounterBound, snapshot};
 use felix_engine::{
     AppendRefused, CommitWhen, Effect, Input, ProducerTable, Shard, ShardOptions, WriteFailure,
 };
@@ -162,7 +162,11 @@ impl World {
 
     fn random_write(&mut self) -> TransactionWrite {
         let key = self.key();
-        let change = match self.roll(7) {
+        let sum = self.sums.get(&key).copied().unwrap_or(0);
+        let change = match self.roll(10) {
+            7 => Change::Bound(CounterBound::Is(sum)),
+            8 => Change::Bound(CounterBound::AtLeast(sum.saturating_add(self.delta()))),
+            9 => Change::Bound(CounterBound::AtMost(sum.saturating_add(self.delta()))),
             0 | 1 => Change::Put {
                 value: self.value(),
                 ttl_ms: (self.roll(3) == 0).then_some(30),

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use felix_engine::groups::{
-    Cron, DeadLetterSelection, GroupRefused, GroupReply, GroupRequest, JobAction, JobState,
-    JobView, ScheduleId, SeekTo, SettleRefused, Verb, limits,
+    Cron, DeadLetterSelection, GroupRefused, GroupReply, GroupRequest, JobAction, JobCounts,
+    JobState, JobView, ScheduleId, SeekTo, SettleRefused, Verb, limits,
 };
 use felix_model::{BatchBuilder, BatchOptions, Offset, Records, Recurrence, TimeMs};
 use proptest::prelude::*;
@@ -91,6 +91,61 @@ impl World {
     fn restart_from_checkpoint(&mut self) {
         self.compact();
         self.crash(0);
+    }
+}
+
+#[test]
+fn the_counts_of_a_day_outlast_a_restart_and_a_checkpoint() {
+    let counts = |world: &mut World| {
+        let answer = world.asked(GroupRequest::Counts { group: name("g") });
+        let GroupReply::Counts(periods) = answer else {
+            panic!("{answer:?}");
+        };
+        let row = |(start, it): (TimeMs, JobCounts)| (start.0, it.done, it.retried, it.dead);
+        periods.into_iter().map(row).collect::<Vec<_>>()
+    };
+    let mut world = World::with_jobs(5);
+    world.take(5);
+    world.asked(settle("g", Verb::Ack, &[(0, 1), (1, 1)]));
+    world.asked(settle("g", Verb::Ack, &[(1, 1)]));
+    world.asked(settle("g", fail("down"), &[(2, 1)]));
+    world.act(2, JobAction::Retry);
+    world.act(3, JobAction::Cancel);
+    world.now = HOUR_MS;
+    world.asked(settle("g", Verb::Bury { reason: None }, &[(4, 1)]));
+    let day = [(0, 2, 1, 0), (HOUR_MS, 0, 0, 1)];
+    assert_eq!(counts(&mut world), day);
+    world.crash(0);
+    assert_eq!(counts(&mut world), day);
+    world.compact();
+    world.crash(0);
+    assert_eq!(counts(&mut world), day);
+    world.now = 24 * HOUR_MS;
+    assert_eq!(counts(&mut world), day[1..]);
+}
+
+#[test]
+fn only_a_worker_or_a_named_consumer_decides_whether_a_group_is_shared() {
+    let is_shared = |world: &mut World| {
+        let answer = world.asked(GroupRequest::Settings { group: name("g") });
+        let GroupReply::Settings(settings) = answer else {
+            panic!("{answer:?}");
+        };
+        settings.map(|it| it.shared)
+    };
+    for is_worker in [true, false] {
+        let mut world = World::with_jobs(3);
+        world.asked(GroupRequest::Poll(poll("g", holder(1, None), 1)));
+        world.asked(settle("g", Verb::Ack, &[(0, 1)]));
+        world.compact();
+        world.crash(0);
+        assert_eq!(is_shared(&mut world), None);
+        if is_worker {
+            world.take(1);
+        } else {
+            world.asked(GroupRequest::Poll(poll("g", holder(1, Some("c")), 1)));
+        }
+        assert_eq!(is_shared(&mut world), Some(is_worker));
     }
 }
 

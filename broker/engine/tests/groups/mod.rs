@@ -12,6 +12,7 @@ mod jobs;
 mod random;
 mod retained;
 mod schedule_order;
+mod scheduling_transactions;
 mod scripts;
 mod sharing;
 mod shelves;

@@ -262,6 +262,7 @@ impl Run {
                 | GroupReply::Settings(_)
                 | GroupReply::Recurrences(_)
                 | GroupReply::Jobs { .. }
+                | GroupReply::Counts(_)
                 | GroupReply::Job(_)
                 | GroupReply::Due(_)
                 | GroupReply::Deleted { .. }

@@ -454,6 +454,7 @@ fn show(answer: GroupReply) -> String {
             format!("{id} at {}", schedule.due)
         })),
         GroupReply::Jobs { jobs, .. } => join(jobs.into_iter().map(status)),
+        GroupReply::Counts(periods) => format!("{periods:?}"),
         GroupReply::Job(job) => status(job),
         GroupReply::Due(Some(due)) => format!("due at {due}"),
         GroupReply::Due(None) => "not scheduled".to_owned(),

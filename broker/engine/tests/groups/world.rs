@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use felix_engine::groups::{
-    Effect, FeedEnd, FeedId, GroupName, GroupOptions, GroupReply, GroupRequest, Groups, Holder,
-    Input, Item, LogKind, Moment, Poll, RecordRead, RecordToRead, Replay, ScheduleId, Settle,
-    Ticket, Verb, schedule_of,
+    Acks, Effect, FeedEnd, FeedId, GroupName, GroupOptions, GroupReply, GroupRequest, Groups,
+    Holder, Input, Item, LogKind, Moment, NewSchedule, Poll, RecordRead, RecordToRead, Replay,
+    ScheduleId, Settle, Ticket, Verb, schedule_of,
 };
 use felix_engine::{AppendRefused, Batch, CommitWhen};
 use felix_model::transaction::{Control, IdHash, ProducerEpoch, Stamp, Step};
@@ -375,13 +375,22 @@ impl World {
 
     /// Sends a transaction's `Begin`, with its claims on one group, or its marker.
     pub(crate) fn control(&mut self, control: Control, group: &str, items: Vec<Item>) -> Ticket {
+        self.control_with(control, [(name(group), items)].into(), Vec::new())
+    }
+
+    pub(crate) fn control_with(
+        &mut self,
+        control: Control,
+        acks: Acks,
+        schedules: Vec<NewSchedule>,
+    ) -> Ticket {
         self.tickets += 1;
         let ticket = Ticket(self.tickets);
-        let acks = [(name(group), items)].into();
         self.turn(Input::Control {
             ticket,
             control,
             acks,
+            schedules,
         });
         ticket
     }

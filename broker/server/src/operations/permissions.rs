@@ -82,6 +82,7 @@ pub(crate) fn check_group(
         GroupRequest::Letters { group, .. }
         | GroupRequest::Describe { group }
         | GroupRequest::Jobs { group, .. }
+        | GroupRequest::Counts { group }
         | GroupRequest::Job {
             group,
             action: JobAction::Inspect,

@@ -62,6 +62,8 @@ async fn answer(shared: &Arc<BrokerContext>, frame: ExtensionFrame) -> Bytes {
             .map_err(Failure::from)?;
         let reply = if matches!(call.ask, Ask::TransactionKnown(_)) {
             Reply::TransactionKnown(answer)
+        } else if matches!(call.ask, Ask::ParticipantSchedule(_)) {
+            Reply::ParticipantSchedule(answer)
         } else if matches!(call.ask, Ask::TransactionExpire(_)) {
             Reply::TransactionExpire(answer)
         } else if matches!(call.ask, Ask::GroupShare(_)) {

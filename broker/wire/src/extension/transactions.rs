@@ -11,9 +11,10 @@ mod fetch;
 mod listings;
 
 pub use self::calls::{
-    CacheWrite, ClaimsOf, ParticipantAnswer, ParticipantControl, Stamp, TransactionAbort,
-    TransactionAdd, TransactionAnswer, TransactionAppend, TransactionEnd, TransactionExpire,
-    TransactionGet, TransactionGot, TransactionInit, TransactionKnown, TransactionOffsets,
+    CacheWrite, ClaimsOf, ParticipantAnswer, ParticipantControl, ParticipantSchedule,
+    ScheduleWrite, Stamp, TransactionAbort, TransactionAdd, TransactionAnswer, TransactionAppend,
+    TransactionCommit, TransactionEnd, TransactionExpire, TransactionGet, TransactionGot,
+    TransactionInit, TransactionKnown, TransactionOffsets,
 };
 pub use self::error::TransactionError;
 pub use self::fetch::{Aborted, KafkaFetch, KafkaFetched, KafkaListOffsets};

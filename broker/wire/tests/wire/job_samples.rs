@@ -1,9 +1,9 @@
 //! One of every call on jobs, and of every reply, in the order of their numbers.
 
 use felix_wire::extension::requests::{
-    Ask, Claim, GroupPauseGet, GroupPauseSet, GroupsPaused, JobCancel, JobFinish, JobFound, JobGet,
-    JobList, JobListed, JobRetry, JobState, JobStatus, List, Reply, ScheduleFound, ScheduleGet,
-    ScheduleRun, Settled,
+    Ask, Claim, GroupPauseGet, GroupPauseSet, GroupsPaused, JobCancel, JobCount, JobCounts,
+    JobFinish, JobFound, JobGet, JobList, JobListed, JobRetry, JobState, JobStatus, JobsCounted,
+    List, Reply, ScheduleFound, ScheduleGet, ScheduleRun, Settled,
 };
 
 use crate::samples::Parts;
@@ -30,6 +30,11 @@ pub(crate) fn asks(p: &Parts) -> Vec<Ask> {
         ScheduleRun {
             shard,
             id: p.text(),
+        }
+        .into(),
+        JobCount {
+            shard,
+            group: p.text(),
         }
         .into(),
         GroupPauseGet {
@@ -108,6 +113,18 @@ pub(crate) fn replies(p: &Parts) -> Vec<Reply> {
     vec![
         Reply::ScheduleGet(due.clone()),
         Reply::ScheduleRun(due),
+        Reply::JobCount(JobsCounted {
+            shards,
+            period_ms: p.wide,
+            now_ms: p.wide,
+            periods: List::build(p.maybe(JobCounts {
+                start_ms: p.wide,
+                done: 1,
+                retried: 2,
+                dead: 3,
+            }))
+            .unwrap(),
+        }),
         Reply::GroupPauseGet(paused.clone()),
         Reply::GroupPauseSet(paused),
         Reply::JobList(JobListed {

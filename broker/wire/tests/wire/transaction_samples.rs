@@ -4,14 +4,14 @@ use felix_wire::extension::raw::{
     FetchShard, FetchStream, FetchedShard, KafkaCommits, OffsetAsk, OffsetFound, OffsetOf,
     OffsetsOf, RawAppended, RawOffsetsFound,
 };
-use felix_wire::extension::requests::{Ask, Claim, GroupShare, List, Reply};
+use felix_wire::extension::requests::{Ask, Claim, GroupShare, Header, List, Reply};
 use felix_wire::extension::transactions::{
     Aborted, CacheWrite, ClaimsOf, KafkaFetch, KafkaFetched, KafkaListOffsets, ParticipantAnswer,
-    ParticipantControl, ParticipantListing, ProducerListing, ShardAbort, ShardProducers,
-    ShardProducersListed, Stamp, TransactionAbort, TransactionAdd, TransactionAnswer,
-    TransactionAppend, TransactionDescribe, TransactionEnd, TransactionExpire, TransactionGet,
-    TransactionGot, TransactionInit, TransactionKnown, TransactionList, TransactionListed,
-    TransactionListing, TransactionOffsets,
+    ParticipantControl, ParticipantListing, ParticipantSchedule, ProducerListing, ScheduleWrite,
+    ShardAbort, ShardProducers, ShardProducersListed, Stamp, TransactionAbort, TransactionAdd,
+    TransactionAnswer, TransactionAppend, TransactionCommit, TransactionDescribe, TransactionEnd,
+    TransactionExpire, TransactionGet, TransactionGot, TransactionInit, TransactionKnown,
+    TransactionList, TransactionListed, TransactionListing, TransactionOffsets,
 };
 
 use crate::raw_samples::{error, shards_of};
@@ -25,6 +25,22 @@ repeats!(
     ProducerListing,
     TransactionListing
 );
+
+fn schedule_write(p: &Parts) -> ScheduleWrite {
+    ScheduleWrite {
+        namespace: p.text(),
+        stream: p.text(),
+        shard: p.narrow,
+        id: p.text(),
+        due_ms: p.wide,
+        key: p.maybe(p.value()),
+        headers: p.list(Header {
+            key: p.value(),
+            value: p.maybe(p.value()),
+        }),
+        value: p.value(),
+    }
+}
 
 fn stamp(p: &Parts) -> Stamp {
     Stamp {
@@ -159,13 +175,23 @@ pub(crate) fn asks(p: &Parts) -> Vec<Ask> {
         }
         .into(),
         TransactionGet { key: p.text() }.into(),
+        TransactionCommit {
+            id: p.text(),
+            producer,
+            epoch,
+            stamp: p.maybe(stamp(p)),
+            caches: caches.clone(),
+            claims: claims.clone(),
+            schedules: List::build(p.maybe(schedule_write(p))).unwrap(),
+        }
+        .into(),
         ParticipantControl {
             kind: 3,
             incarnation: p.wide,
             shard,
             batch: p.value(),
             caches,
-            claims,
+            claims: claims.clone(),
         }
         .into(),
         TransactionKnown {
@@ -176,6 +202,14 @@ pub(crate) fn asks(p: &Parts) -> Vec<Ask> {
         TransactionExpire {
             shard,
             number: stamp(p),
+        }
+        .into(),
+        ParticipantSchedule {
+            incarnation: p.wide,
+            shard,
+            batch: p.value(),
+            claims,
+            schedules: List::build(p.maybe(schedule_write(p))).unwrap(),
         }
         .into(),
         GroupShare {
@@ -263,7 +297,7 @@ pub(crate) fn replies(p: &Parts) -> Vec<Reply> {
         Reply::TransactionInit(answer.clone()),
         Reply::TransactionAdd(answer.clone()),
         Reply::TransactionEnd(answer.clone()),
-        Reply::TransactionAbort(answer),
+        Reply::TransactionAbort(answer.clone()),
         Reply::TransactionAppend(RawAppended {
             base_offset: p.number(),
             append_time_ms: p.signed,
@@ -293,9 +327,11 @@ pub(crate) fn replies(p: &Parts) -> Vec<Reply> {
             incarnation: p.wide,
             entry: p.maybe(p.entry()),
         }),
+        Reply::TransactionCommit(answer),
         Reply::ParticipantControl(of_participant.clone()),
         Reply::TransactionKnown(of_participant.clone()),
         Reply::TransactionExpire(of_participant.clone()),
+        Reply::ParticipantSchedule(of_participant.clone()),
         Reply::GroupShare(of_participant),
     ]
 }

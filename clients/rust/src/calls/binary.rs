@@ -173,6 +173,7 @@ impl Request for BinaryCall<'_> {
                 | Ask::GroupSettingsGet(_)
                 | Ask::GroupPauseGet(_)
                 | Ask::JobList(_)
+                | Ask::JobCount(_)
                 | Ask::JobGet(_)
                 | Ask::ScheduleGet(_)
                 | Ask::MemberList(_)

@@ -36,6 +36,9 @@ pub enum TransactionFailed {
     /// A read failed, or the broker refused the transaction for a reason that a retry will not fix.
     #[error(transparent)]
     Call(#[from] CallFailed),
+    /// An add would have taken a counter past a [bound](crate::Transaction::bound_counter).
+    #[error("the transaction would take a counter out of its bounds: {0}")]
+    OutOfBounds(String),
 }
 
 impl TransactionFailed {
@@ -45,6 +48,7 @@ impl TransactionFailed {
         match self {
             Self::Conflict(_) => TransactionError::Conflict.word(),
             Self::ConditionFailed(_) => TransactionError::ConditionFailed.word(),
+            Self::OutOfBounds(_) => TransactionError::OutOfBounds.word(),
             Self::Aborted(_) => "transaction_aborted",
             Self::ClaimLost(_) => TransactionError::ClaimLost.word(),
             Self::Fenced(_) => TransactionError::Fenced.word(),
@@ -59,7 +63,9 @@ impl TransactionFailed {
     pub fn retry(&self) -> Retry {
         match self {
             Self::Conflict(_) | Self::ConditionFailed(_) | Self::Aborted(_) => Retry::Retry,
-            Self::ClaimLost(_) | Self::Fenced(_) | Self::Ended => Retry::Fatal,
+            Self::ClaimLost(_) | Self::Fenced(_) | Self::OutOfBounds(_) | Self::Ended => {
+                Retry::Fatal
+            }
             Self::OutcomeUnknown(_) => Retry::OutcomeUnknown,
             Self::Call(failed) => failed.retry(),
         }
@@ -116,6 +122,7 @@ impl TransactionFailed {
             Some(TransactionError::Conflict) => Self::Conflict(message),
             Some(TransactionError::ConditionFailed) => Self::ConditionFailed(message),
             Some(TransactionError::ClaimLost) => Self::ClaimLost(message),
+            Some(TransactionError::OutOfBounds) => Self::OutOfBounds(message),
             Some(TransactionError::Fenced) => Self::Fenced(message),
             Some(
                 TransactionError::InvalidState

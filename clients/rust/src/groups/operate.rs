@@ -218,7 +218,7 @@ impl Group {
         settled(unsettled(&self.operate(request).await?.unsettled))
     }
 
-    async fn operate<A: Asks>(&self, request: A) -> Result<A::Reply, CallFailed> {
+    pub(super) async fn operate<A: Asks>(&self, request: A) -> Result<A::Reply, CallFailed> {
         self.ask(request).await.map_err(job_control_failure)
     }
 }

@@ -13,7 +13,7 @@ pub use self::commit::{Commit, Committed, State, StateEntry, StateRead};
 pub(crate) use self::counter::ttl_ms;
 pub use self::counter::{Added, Counter, CounterPage};
 pub use self::schedule::{Delayed, Schedule, SchedulePage, ScheduledRecord, Waiting};
-pub(crate) use self::schedule::{headers, random_id};
+pub(crate) use self::schedule::{checked_headers, headers, random_id, unix_ms};
 pub use self::watch::{Change, Watch, WatchFrom, WatchSignal, WatchStart, Watched};
 use crate::error::{CallFailed, too_large};
 

@@ -36,12 +36,12 @@ pub struct Schedule {
     names: Names,
 }
 
-/// A record for [`Schedule::add_many`].
+/// A record for [`Schedule::add_many`] or [`Transaction::schedule`](crate::Transaction::schedule).
 #[derive(Clone, Debug)]
 pub struct Delayed {
-    id: Option<String>,
-    due: SystemTime,
-    record: Record,
+    pub(crate) id: Option<String>,
+    pub(crate) due: SystemTime,
+    pub(crate) record: Record,
 }
 
 impl Delayed {
@@ -383,7 +383,7 @@ fn parse_cursor(hex: &str) -> Result<Bytes, CallFailed> {
 }
 
 /// Checks that a record can be scheduled, and returns its headers.
-fn checked_headers(record: &Record) -> Result<List<Header>, CallFailed> {
+pub(crate) fn checked_headers(record: &Record) -> Result<List<Header>, CallFailed> {
     if record.is_tombstone {
         return Err(CallFailed::Unsupported {
             feature: "scheduled tombstones",
@@ -399,7 +399,7 @@ pub(crate) fn headers(list: &List<Header>) -> Vec<(Bytes, Option<Bytes>)> {
         .collect()
 }
 
-fn unix_ms(time: SystemTime) -> u64 {
+pub(crate) fn unix_ms(time: SystemTime) -> u64 {
     let since = time.duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }

@@ -1,26 +1,20 @@
-//! Adds jobs. A plain job is published by an idempotent producer. One with a delay or an id is scheduled, because the
+//! Adds jobs. A plain job is a numbered publish. One with a delay or an id is scheduled, because the
 //! shard then recognises its id.
 
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, SystemTime};
 
-use parking_lot::Mutex;
+use felix_wire::error::Code;
 use tokio::time::{Instant, sleep};
 
 use super::handle::{POLL_PAUSE_MIN, longer_pause};
 use super::store::{Schedule, Store, Whereabouts};
-use super::{ID_HEADER, JobHandle, Queue};
+use super::{ID_HEADER, JobHandle, Queue, Shared};
 use crate::clock::now_ms;
-use crate::error::{CallFailed, Error, Refused};
+use crate::error::{CallFailed, Error, PublishFailed, Refused};
 use crate::groups::JobAddress;
 use crate::keyed::random_id;
-use crate::publish::IdempotentProducer;
 use crate::record::Record;
-
-/// A shard may have forgotten a producer that was idle for longer, and would then refuse its next job.
-const PRODUCER_IDLE_MAX: Duration = Duration::from_secs(600);
-
-/// How often an add that gets no answer checks that its stream still exists.
-const DELETION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The longest id that a schedule can have.
 const ID_BYTES_MAX: usize = 128;
@@ -29,25 +23,9 @@ const ID_BYTES_MAX: usize = 128;
 #[derive(Clone, Debug)]
 #[must_use]
 pub struct NewJob {
-    record: Record,
-    id: Option<String>,
-    due: Option<SystemTime>,
-}
-
-/// The producer of a queue's plain jobs.
-#[derive(Debug, Default)]
-pub(super) struct Adder {
-    current: Mutex<Option<Producing>>,
-    /// Held while a producer is made, so that concurrent adds share it.
-    starting: tokio::sync::Mutex<()>,
-}
-
-#[derive(Clone, Debug)]
-struct Producing {
-    producer: IdempotentProducer,
-    incarnation: u64,
-    max_record_bytes: usize,
-    last_used: Instant,
+    pub(super) record: Record,
+    pub(super) id: Option<String>,
+    pub(super) due: Option<SystemTime>,
 }
 
 impl NewJob {
@@ -72,6 +50,12 @@ impl NewJob {
         self.due = Some(due);
         self
     }
+
+    /// A handler may pass its own job's headers on.
+    pub(super) fn without_id_header(mut self) -> Self {
+        self.record.headers.retain(|(name, _)| name != ID_HEADER);
+        self
+    }
 }
 
 impl<R: Into<Record>> From<R> for NewJob {
@@ -87,13 +71,7 @@ impl Queue {
     /// With [`Retry::OutcomeUnknown`](crate::Retry::OutcomeUnknown), or any error for a job with an id or a delay, the
     /// job may have been added. If it has an id, it is safe to add it again.
     pub async fn add(&self, job: impl Into<NewJob>) -> Result<JobHandle, Error> {
-        let NewJob {
-            mut record,
-            id,
-            due,
-        } = job.into();
-        // A handler may pass its own job's headers on.
-        record.headers.retain(|(name, _)| name != ID_HEADER);
+        let NewJob { record, id, due } = job.into().without_id_header();
         if id.is_none() && due.is_none() {
             return self.publish(record).await;
         }
@@ -104,59 +82,35 @@ impl Queue {
     }
 
     async fn publish(&self, record: Record) -> Result<JobHandle, Error> {
-        let adder = &self.0.adder;
-        let mut producing = match adder.reuse() {
-            Some(producing) => producing,
-            None => Box::pin(self.start_adder()).await?,
-        };
-        // A refusal ends a producer, and with it the other jobs in flight.
-        if record.bytes() > producing.max_record_bytes {
-            producing = Box::pin(self.new_producer()).await?;
+        let Shared {
+            client,
+            is_open,
+            opening,
+            ..
+        } = &*self.0;
+        if !is_open.load(Relaxed) {
+            let _opening = opening.lock().await;
+            if !is_open.load(Relaxed) {
+                Box::pin(self.open()).await?;
+                is_open.store(true, Relaxed);
+            }
         }
-        let producer = producing.producer;
-        let published = tokio::select! {
-            biased;
-            published = producer.publish_located(record) => published,
-            deleted = self.deleted(producing.incarnation) => Err(deleted.into()),
+        let stream = client
+            .inner
+            .numbered_stream(&client.target(self.name())?, 0);
+        let published = async {
+            let (shard, receipt) = stream.send_located(record).await?;
+            Ok::<_, PublishFailed>((shard, receipt.await?))
         };
-        let (shard, published) = published.inspect_err(|_| adder.retire(&producer))?;
+        let (shard, published) = published.await.inspect_err(|failed| {
+            if failed.code() == Code::NotFound.name() {
+                is_open.store(false, Relaxed);
+            }
+        })?;
         let offset = published.offset.ok_or_else(|| CallFailed::Protocol {
             what: "a job was acknowledged without its offset".to_owned(),
         })?;
         Ok(self.job(&JobAddress { shard, offset }.to_string()))
-    }
-
-    /// Waits until the stream is gone. The producer would go on trying for a minute.
-    async fn deleted(&self, incarnation: u64) -> Refused {
-        loop {
-            sleep(DELETION_CHECK_INTERVAL).await;
-            let known = Box::pin(self.0.client.known_stream(self.name())).await;
-            if known.is_ok_and(|stream| stream.is_none_or(|it| it.incarnation > incarnation)) {
-                let message = format!("the queue {} was deleted; add the job again", self.name());
-                return Refused::by_client("not_found", message);
-            }
-        }
-    }
-
-    async fn start_adder(&self) -> Result<Producing, Error> {
-        let adder = &self.0.adder;
-        let _starting = adder.starting.lock().await;
-        if let Some(producing) = adder.reuse() {
-            return Ok(producing);
-        }
-        let producing = self.new_producer().await?;
-        *adder.current.lock() = Some(producing.clone());
-        Ok(producing)
-    }
-
-    async fn new_producer(&self) -> Result<Producing, Error> {
-        let stream = self.open().await?;
-        Ok(Producing {
-            producer: self.0.client.idempotent_producer(self.name()).await?,
-            incarnation: stream.incarnation,
-            max_record_bytes: stream.max_record_bytes as usize,
-            last_used: Instant::now(),
-        })
     }
 
     /// The id is stored last. If that fails, the shard still recognises the repeat of this call.
@@ -203,22 +157,7 @@ impl Queue {
     }
 }
 
-impl Adder {
-    fn reuse(&self) -> Option<Producing> {
-        let mut current = self.current.lock();
-        current.take_if(|it| it.last_used.elapsed() > PRODUCER_IDLE_MAX);
-        let producing = current.as_mut()?;
-        producing.last_used = Instant::now();
-        Some(producing.clone())
-    }
-
-    fn retire(&self, failed: &IdempotentProducer) {
-        let mut current = self.current.lock();
-        current.take_if(|it| it.producer.id() == failed.id());
-    }
-}
-
-fn check_id(id: &str) -> Result<(), CallFailed> {
+pub(super) fn check_id(id: &str) -> Result<(), CallFailed> {
     let problem = if id.is_empty() || id.len() > ID_BYTES_MAX {
         format!(
             "id has {} bytes, but must have 1 to {ID_BYTES_MAX}",

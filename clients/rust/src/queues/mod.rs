@@ -6,14 +6,15 @@ mod add;
 mod handle;
 mod search;
 mod store;
+mod transaction;
 mod work;
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use felix_model::CacheName;
 
-use self::add::Adder;
 pub use self::add::NewJob;
 pub use self::handle::{JobHandle, QueueJobState, QueueJobStatus};
 use crate::catalogue::{CacheSettings, StreamDescription, StreamSettings, SyncMode};
@@ -65,7 +66,10 @@ struct Shared {
     options: QueueOptions,
     group: Group,
     cache: Cache,
-    adder: Adder,
+    /// Whether the stream was found fit for jobs, and has not been missed since.
+    is_open: AtomicBool,
+    /// Lets concurrent adds share one check of the stream.
+    opening: tokio::sync::Mutex<()>,
 }
 
 impl Default for QueueOptions {
@@ -125,7 +129,8 @@ impl Client {
             group: self.group(name, &options.group)?,
             cache: self.cache(&cache)?,
             options,
-            adder: Adder::default(),
+            is_open: AtomicBool::new(false),
+            opening: tokio::sync::Mutex::default(),
         })))
     }
 }

@@ -66,11 +66,14 @@ impl Store<'_> {
         let entry = self.queue.0.cache.get(&self.id_key(id)).await;
         let entry = entry.map_err(|failed| self.explained(failed))?;
         let version = entry.as_ref().and_then(|entry| entry.version);
-        let parse = |value: &[u8]| Whereabouts::parse(value).ok_or_else(|| self.foreign_entry());
         Ok(IdEntry {
-            whereabouts: entry.map(|entry| parse(&entry.value)).transpose()?,
+            whereabouts: entry.map(|it| self.whereabouts(&it.value)).transpose()?,
             unchanged: version.map_or(Condition::Absent, Condition::Version),
         })
+    }
+
+    pub(super) fn whereabouts(self, value: &[u8]) -> Result<Whereabouts, CallFailed> {
+        Whereabouts::parse(value).ok_or_else(|| self.foreign_entry())
     }
 
     /// Changes nothing unless the condition holds. The entry is kept for longer by `delay`.
@@ -141,7 +144,7 @@ impl Store<'_> {
         self.put("writable", Bytes::new()).await
     }
 
-    fn id_key(self, id: &str) -> String {
+    pub(super) fn id_key(self, id: &str) -> String {
         format!("id/{}/{id}", self.incarnation)
     }
 
@@ -203,7 +206,7 @@ impl Store<'_> {
 }
 
 impl Whereabouts {
-    fn text(self) -> String {
+    pub(super) fn text(self) -> String {
         match self {
             Self::Scheduled(it) => format!("scheduled {} {} {}", it.shard, it.added_ms, it.due_ms),
             Self::Appended(address) => format!("appended {address}"),

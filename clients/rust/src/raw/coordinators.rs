@@ -6,8 +6,8 @@ use felix_model::routing::transaction_shard;
 
 use super::transactions::{
     KafkaFetch, KafkaFetched, KafkaListOffsets, ParticipantAnswer, ShardAbort, ShardProducers,
-    ShardProducersListed, TransactionAbort, TransactionAdd, TransactionAppend, TransactionDescribe,
-    TransactionEnd, TransactionInit, TransactionList,
+    ShardProducersListed, TransactionAbort, TransactionAdd, TransactionAppend, TransactionCommit,
+    TransactionDescribe, TransactionEnd, TransactionInit, TransactionList,
 };
 use super::{Append, Appending, Asks, Raw, RawAppended, RawOffsetsFound, RawStream};
 use crate::calls::Repeat;
@@ -41,6 +41,7 @@ by_id! {
     TransactionInit is_read: false,
     TransactionAdd is_read: false,
     TransactionEnd is_read: false,
+    TransactionCommit is_read: false,
     TransactionAbort is_read: false,
     TransactionDescribe is_read: true,
 }

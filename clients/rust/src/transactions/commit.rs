@@ -17,16 +17,17 @@ use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 use super::Transactions;
 use super::ids::{Pool, Session};
 use super::outcome::{Next, Pending, stamp_of};
-use super::writes::{Publish, Writes};
+use super::writes::{Publish, Scheduled, Writes, within_limit};
 use crate::calls::{Repeat, Width, ask_width, millis_u32};
 use crate::client::Inner;
 use crate::error::{CallFailed, Retry, TransactionFailed};
-use crate::keyed::unsendable;
+use crate::groups::job_control_failure;
+use crate::keyed::{checked_headers, oversized, unsendable};
 use crate::limits::METADATA_TTL;
 use crate::publish::batch_with;
 use crate::raw::transactions::{
-    CacheWrite, ClaimsOf, TransactionAdd, TransactionAnswer, TransactionAppend,
-    TransactionDescribe, TransactionEnd, TransactionError, TransactionInit,
+    CacheWrite, ClaimsOf, ScheduleWrite, TransactionAdd, TransactionAnswer, TransactionAppend,
+    TransactionCommit, TransactionDescribe, TransactionEnd, TransactionError, TransactionInit,
 };
 use crate::raw::{Coordinated, List, Raw, RawError, ShardsOf};
 use crate::record::Record;
@@ -61,6 +62,7 @@ struct Plan {
     shards: Vec<ShardRecords>,
     caches: List<CacheWrite>,
     claims: List<ClaimsOf>,
+    schedules: List<ScheduleWrite>,
 }
 
 /// One commit under one transactional id.
@@ -80,6 +82,7 @@ pub(super) async fn commit(options: Transactions, writes: Writes) -> Result<(), 
     let plan = Plan {
         caches: writes.caches()?,
         claims: writes.claims()?,
+        schedules: Box::pin(route_schedules(inner, writes.schedules)).await?,
         shards: route(inner, writes.records).await?,
     };
     let pool = inner.transactional_ids.pool(&options.id);
@@ -141,6 +144,46 @@ async fn route(
             records,
         })
         .collect())
+}
+
+async fn route_schedules(
+    inner: &Inner,
+    schedules: Vec<Scheduled>,
+) -> Result<List<ScheduleWrite>, TransactionFailed> {
+    let mut writes = Vec::new();
+    for scheduled in schedules {
+        let shard = shard_of_scheduled(inner, &scheduled).await?;
+        let Publish { stream, record, .. } = scheduled.publish;
+        writes.push(ScheduleWrite {
+            namespace: stream.namespace().into(),
+            stream: stream.stream().into(),
+            shard,
+            id: scheduled.id.into(),
+            due_ms: scheduled.due_ms,
+            headers: checked_headers(&record)?,
+            key: record.key,
+            value: record.payload,
+        });
+    }
+    let writes = List::build(writes).map_err(oversized("scheduled records"))?;
+    within_limit(writes, "scheduled records")
+}
+
+/// The shard that the broker would choose outside a transaction, because only that shard knows the id.
+pub(super) async fn shard_of_scheduled(
+    inner: &Inner,
+    scheduled: &Scheduled,
+) -> Result<u32, TransactionFailed> {
+    let Scheduled { publish, id, .. } = scheduled;
+    if let Some(shard) = publish.shard {
+        return Ok(shard);
+    }
+    // If the stream does not exist, the coordinator says so.
+    let Some(width) = width(inner, &publish.stream).await? else {
+        return Ok(0);
+    };
+    let by_id = width.spread_keyless.then_some(id.as_bytes());
+    Ok(width.choose_shard(publish.record.key.as_deref().or(by_id)))
 }
 
 /// Returns the stream's shard count and routing, or `None` if the stream does not exist.
@@ -345,18 +388,7 @@ impl Commit<'_> {
         let mut pending = Pending::new(number);
         let mut why = "the coordinator did not answer in time".to_owned();
         while Instant::now() < deadline {
-            let end = TransactionEnd {
-                id: self.session.id.clone(),
-                producer: producer.id.0,
-                epoch: producer.epoch,
-                commit: true,
-                stamp: Some(pending.stamp.into()),
-                caches: plan.caches.clone(),
-                claims: plan.claims.clone(),
-            };
-            // Disable automatic retries. `pending` must see the result of every attempt, because any attempt may have
-            // committed.
-            let answer = self.raw.ask_coordinator(end, Repeat::Never);
+            let answer = self.send_commit(&plan, producer, pending.stamp);
             let Ok(answer) = timeout_at(deadline, answer).await else {
                 break;
             };
@@ -381,6 +413,39 @@ impl Commit<'_> {
             sleep(PAUSE).await;
         }
         Err(TransactionFailed::OutcomeUnknown(why))
+    }
+
+    /// Sends the commit once, because [`Pending`] must see the result of every attempt. Older brokers know only the call
+    /// without schedules.
+    async fn send_commit(
+        &self,
+        plan: &Plan,
+        producer: ProducerEpoch,
+        stamp: Stamp,
+    ) -> Result<TransactionAnswer, CallFailed> {
+        let end = TransactionEnd {
+            id: self.session.id.clone(),
+            producer: producer.id.0,
+            epoch: producer.epoch,
+            commit: true,
+            stamp: Some(stamp.into()),
+            caches: plan.caches.clone(),
+            claims: plan.claims.clone(),
+        };
+        if plan.schedules.is_empty() {
+            return self.raw.ask_coordinator(end, Repeat::Never).await;
+        }
+        let commit = TransactionCommit {
+            id: end.id,
+            producer: end.producer,
+            epoch: end.epoch,
+            stamp: end.stamp,
+            caches: end.caches,
+            claims: end.claims,
+            schedules: plan.schedules.clone(),
+        };
+        let answer = self.raw.ask_coordinator(commit, Repeat::Never).await;
+        answer.map_err(job_control_failure)
     }
 
     /// Whether every shard is known to have the outcome of the id's last transaction.

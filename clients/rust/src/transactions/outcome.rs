@@ -66,6 +66,7 @@ impl Pending {
                     | TransactionError::ConditionFailed
                     | TransactionError::ClaimLost
                     | TransactionError::WriteRefused
+                    | TransactionError::OutOfBounds
                     | TransactionError::InvalidState,
                 ),
                 stamp,

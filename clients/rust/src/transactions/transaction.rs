@@ -5,17 +5,19 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use felix_wire::error::Code;
+use felix_wire::extension::requests::CounterGet;
 use felix_wire::extension::transactions::TransactionGet;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
-use super::writes::{GroupShard, Key, Publish, Writes};
+use super::writes::{GroupShard, Key, Publish, Scheduled, Writes};
 use super::{Transactions, commit};
 use crate::backoff::{self, Backoff, ReconnectPolicy};
 use crate::calls::{CallOptions, Repeat};
-use crate::error::{CallFailed, Retry, TransactionFailed};
+use crate::client::Client;
+use crate::error::{CallFailed, Refused, Retry, TransactionFailed};
 use crate::groups::{ActiveJob, Claim, Group, GroupRecord, Origin};
-use crate::keyed::Condition;
+use crate::keyed::{Condition, Delayed, random_id, unix_ms};
 use crate::record::Record;
 
 /// The waits between attempts. They start short, because a conflict ends as soon as the other transaction's commit
@@ -217,6 +219,71 @@ impl Transaction {
         self.edit(|writes| writes.add(key, delta, Some(ttl)))?
     }
 
+    /// Reads a counter, with this transaction's own adds. A missing counter is at 0. The commit fails with
+    /// [`TransactionFailed::ConditionFailed`] if the counter changes meanwhile, so on a busy counter prefer
+    /// [`bound_counter`](Self::bound_counter).
+    pub async fn counter(&self, cache: &str, key: &str) -> Result<i64, TransactionFailed> {
+        let key = self.key(cache, key)?;
+        let mut sum = self.edit(|writes| writes.sum_read(&key))?;
+        if sum.is_none() {
+            let client = self.client();
+            let how = CallOptions::new(Repeat::Always);
+            let get = CounterGet {
+                key: key.key.clone(),
+            };
+            sum = client
+                .inner
+                .ask(&client.named(cache)?, get, how)
+                .await?
+                .value;
+        }
+        self.edit(|writes| writes.read_counter(key, sum.unwrap_or(0)))?
+    }
+
+    /// Makes the commit fail with [`TransactionFailed::OutOfBounds`] unless the counter, with this transaction's adds so
+    /// far, is at least `min` and at most `max`. Other transactions may add to it at the same time, while there is room
+    /// for all of them.
+    pub fn bound_counter(
+        &self,
+        cache: &str,
+        key: &str,
+        min: Option<i64>,
+        max: Option<i64>,
+    ) -> Result<(), TransactionFailed> {
+        if let Some((min, max)) = min.zip(max).filter(|(min, max)| min > max) {
+            let message = format!("min is {min}, which is above max, {max}");
+            return Err(CallFailed::from(Refused::invalid_argument(message)).into());
+        }
+        let key = self.key(cache, key)?;
+        self.edit(|writes| writes.bound(key, min, max))
+    }
+
+    /// Schedules a record, and returns its name. As with [`Schedule::add_named`](crate::Schedule::add_named), a name that
+    /// is already scheduled adds nothing.
+    pub fn schedule(&self, stream: &str, record: Delayed) -> Result<String, TransactionFailed> {
+        let scheduled = self.scheduled(stream, record)?;
+        let id = scheduled.id.clone();
+        self.edit(|writes| writes.schedules.push(scheduled))?;
+        Ok(id)
+    }
+
+    /// Like [`Self::schedule`], but returns the record's shard.
+    pub(crate) async fn schedule_located(
+        &self,
+        stream: &str,
+        record: Delayed,
+    ) -> Result<u32, TransactionFailed> {
+        let mut scheduled = self.scheduled(stream, record)?;
+        let shard = commit::shard_of_scheduled(&self.client().inner, &scheduled).await?;
+        scheduled.publish.shard = Some(shard);
+        self.edit(|writes| writes.schedules.push(scheduled))?;
+        Ok(shard)
+    }
+
+    pub(crate) fn client(&self) -> &Client {
+        &self.options.client
+    }
+
     /// Applies all writes, or none. If this is cancelled, the commit goes on in the background.
     ///
     /// # Errors
@@ -301,6 +368,18 @@ impl Transaction {
                 shard,
                 record,
             })
+        })
+    }
+
+    fn scheduled(&self, stream: &str, delayed: Delayed) -> Result<Scheduled, CallFailed> {
+        Ok(Scheduled {
+            publish: Publish {
+                stream: self.client().named(stream)?,
+                shard: None,
+                record: delayed.record,
+            },
+            id: delayed.id.map_or_else(random_id, Ok)?,
+            due_ms: unix_ms(delayed.due),
         })
     }
 

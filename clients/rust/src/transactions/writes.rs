@@ -19,8 +19,8 @@ use crate::record::Record;
 pub(super) struct Writes {
     pub(super) records: Vec<Publish>,
     entries: BTreeMap<Key, Entry>,
-    /// The total of each counter's adds, and the first TTL among them.
-    counters: BTreeMap<Key, (i64, Option<Duration>)>,
+    pub(super) schedules: Vec<Scheduled>,
+    counters: BTreeMap<Key, Counter>,
     /// The offset and the attempt of each acknowledged record.
     claims: BTreeMap<GroupShard, BTreeSet<(u64, u32)>>,
     /// A key with two conditions that cannot both hold.
@@ -33,6 +33,25 @@ pub(super) struct Publish {
     /// The target shard, or `None` to route the record by its key.
     pub(super) shard: Option<u32>,
     pub(super) record: Record,
+}
+
+#[derive(Debug)]
+pub(super) struct Scheduled {
+    pub(super) publish: Publish,
+    pub(super) id: String,
+    pub(super) due_ms: u64,
+}
+
+/// A transaction's adds to a counter, and its conditions on the sum without those adds.
+#[derive(Debug, Default)]
+struct Counter {
+    /// The total of the adds, if there are any.
+    delta: Option<i64>,
+    /// The first TTL among the adds.
+    ttl: Option<Duration>,
+    read: Option<i64>,
+    at_least: Option<i64>,
+    at_most: Option<i64>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -65,6 +84,7 @@ struct Entry {
 impl Writes {
     pub(super) fn is_empty(&self) -> bool {
         self.records.is_empty()
+            && self.schedules.is_empty()
             && self.entries.is_empty()
             && self.counters.is_empty()
             && self.claims.is_empty()
@@ -109,13 +129,31 @@ impl Writes {
         delta: i64,
         ttl: Option<Duration>,
     ) -> Result<(), TransactionFailed> {
-        let (sum, first_ttl) = self.counters.entry(key).or_default();
-        *sum = sum.checked_add(delta).ok_or_else(|| {
-            let message = "the transaction's total for a counter overflows 64 bits".to_owned();
-            TransactionFailed::refused(Code::InvalidRequest.name(), message)
-        })?;
-        *first_ttl = first_ttl.or(ttl);
+        let counter = self.counters.entry(key).or_default();
+        counter.delta = Some(counter.plus(delta)?);
+        counter.ttl = counter.ttl.or(ttl);
         Ok(())
+    }
+
+    /// The sum that the transaction has read from the broker, if any.
+    pub(super) fn sum_read(&self, key: &Key) -> Option<i64> {
+        self.counters.get(key)?.read
+    }
+
+    /// Records the first read of a counter, and returns the sum that the transaction sees.
+    pub(super) fn read_counter(&mut self, key: Key, sum: i64) -> Result<i64, TransactionFailed> {
+        let counter = self.counters.entry(key).or_default();
+        let read = *counter.read.get_or_insert(sum);
+        counter.plus(read)
+    }
+
+    /// Bounds the counter's sum with the adds so far.
+    pub(super) fn bound(&mut self, key: Key, min: Option<i64>, max: Option<i64>) {
+        let counter = self.counters.entry(key).or_default();
+        let without_adds = |sum: i64| sum.saturating_sub(counter.delta.unwrap_or(0));
+        let at_most = max.map(without_adds).into_iter().chain(counter.at_most);
+        (counter.at_least, counter.at_most) =
+            (counter.at_least.max(min.map(without_adds)), at_most.min());
     }
 
     pub(super) fn ack(&mut self, at: GroupShard, claim: Claim) {
@@ -123,18 +161,14 @@ impl Writes {
         claims.insert((claim.offset, claim.attempts));
     }
 
-    /// Encodes the cache writes of the commit: at most one for each entry, and one for each counter.
+    /// Encodes the cache writes of the commit: at most one for each entry, and one add for each counter.
     pub(super) fn caches(&self) -> Result<List<CacheWrite>, TransactionFailed> {
         if let Some(Key { cache, key, .. }) = &self.contradiction {
             let message = format!("key {key:?} of {cache} cannot have two different versions");
             return Err(TransactionFailed::ConditionFailed(message));
         }
         let entries = self.entries.iter().map(|(key, entry)| entry.encode(key));
-        let counters = self.counters.iter().map(|(key, &(delta, ttl))| CacheWrite {
-            ttl_ms: ttl.map(ttl_ms),
-            delta,
-            ..key.change(CacheWrite::ADD)
-        });
+        let counters = self.counters.iter().flat_map(|(key, it)| it.encode(key));
         let writes = List::build(entries.chain(counters)).map_err(oversized("values"))?;
         within_limit(writes, "cache writes")
     }
@@ -175,6 +209,31 @@ impl Key {
     }
 }
 
+impl Counter {
+    fn plus(&self, amount: i64) -> Result<i64, TransactionFailed> {
+        self.delta.unwrap_or(0).checked_add(amount).ok_or_else(|| {
+            let message = "the transaction's total for a counter overflows 64 bits".to_owned();
+            TransactionFailed::refused(Code::InvalidRequest.name(), message)
+        })
+    }
+
+    fn encode(&self, key: &Key) -> impl Iterator<Item = CacheWrite> {
+        let writes = [
+            (CacheWrite::COUNTER_IS, self.read, None),
+            (CacheWrite::COUNTER_AT_LEAST, self.at_least, None),
+            (CacheWrite::COUNTER_AT_MOST, self.at_most, None),
+            (CacheWrite::ADD, self.delta, self.ttl),
+        ];
+        writes.into_iter().filter_map(|(kind, number, ttl)| {
+            Some(CacheWrite {
+                delta: number?,
+                ttl_ms: ttl.map(ttl_ms),
+                ..key.change(kind)
+            })
+        })
+    }
+}
+
 impl Entry {
     fn encode(&self, key: &Key) -> CacheWrite {
         let (kind, value) = match self.value.clone().filter(|_| self.is_written) {
@@ -199,7 +258,7 @@ impl Entry {
     }
 }
 
-fn within_limit<T>(list: List<T>, what: &str) -> Result<List<T>, TransactionFailed> {
+pub(super) fn within_limit<T>(list: List<T>, what: &str) -> Result<List<T>, TransactionFailed> {
     let bytes = list.bytes_len();
     if bytes <= WRITES_BYTES_MAX {
         return Ok(list);

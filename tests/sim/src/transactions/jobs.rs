@@ -106,6 +106,7 @@ impl Leader {
                 ticket,
                 control,
                 acks: Acks::from_iter(claim),
+                schedules: Vec::new(),
             }
         } else if let Request::Claim { visibility_ms } = *request {
             let ask = poll(group, 1, visibility_ms);

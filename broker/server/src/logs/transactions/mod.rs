@@ -21,7 +21,7 @@ use felix_model::routing::TRANSACTION_SHARDS;
 use felix_model::transaction::{Outcome, Stamp};
 use felix_model::{Generation, Offset, Records, ShardIndex, StreamId};
 use felix_wire::error::{Code, Failure, Retry};
-use felix_wire::extension::transactions::{CacheWrite, ClaimsOf};
+use felix_wire::extension::transactions::{CacheWrite, ClaimsOf, ScheduleWrite};
 use slab::Slab;
 
 use super::driver::attached::Attached;
@@ -54,6 +54,7 @@ pub(crate) type TransactionShard = Driver<TransactionCoordinatorShard>;
 pub(crate) struct Writes {
     pub(crate) caches: Vec<CacheWrite>,
     pub(crate) claims: Vec<ClaimsOf>,
+    pub(crate) schedules: Vec<ScheduleWrite>,
 }
 
 /// A function that delivers a coordinator's message to a participant, on this broker or another.

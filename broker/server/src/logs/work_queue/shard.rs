@@ -7,7 +7,7 @@ use std::sync::{Arc, Weak};
 
 use felix_engine::groups::{
     Acks, Description, Effect, FeedEnd, FeedId, GroupReply, GroupRequest, Groups, Input,
-    LiveRecords, Moment, Retained, ShareMessage, Ticket, Totals, limits,
+    LiveRecords, Moment, NewSchedule, Retained, ShareMessage, Ticket, Totals, limits,
 };
 use felix_engine::transactions::OpenTransaction;
 use felix_engine::{Draft, ReaderEnd, SubscribeRefused};
@@ -266,11 +266,18 @@ impl QueueActor {
     }
 
     /// Carries out a transaction's `Begin` or marker. `reply` may be called before this returns.
-    pub(crate) fn control(self: &Arc<Self>, control: Control, acks: Acks, reply: Reply) {
+    pub(crate) fn control(
+        self: &Arc<Self>,
+        control: Control,
+        acks: Acks,
+        schedules: Vec<NewSchedule>,
+        reply: Reply,
+    ) {
         let input = Input::Control {
             ticket: next_ticket(),
             control,
             acks,
+            schedules,
         };
         self.request((input, Some(reply)));
     }

@@ -4,6 +4,7 @@ pub(crate) mod coordinators;
 pub(crate) mod limits;
 pub(crate) mod members;
 pub(super) mod polls;
+pub(crate) mod schedule;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

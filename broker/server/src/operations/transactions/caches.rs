@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use felix_auth::Principal;
 use felix_engine::cache::{CacheAnswer, CacheOp, Condition, DeleteReply, TransactionWrite};
-use felix_engine::keyed::Change;
+use felix_engine::keyed::{Change, CounterBound};
 use felix_engine::transactions::{Participant, ParticipantKind, Rejection, RejectionKind};
 use felix_model::transaction::Control;
 use felix_model::{CacheId, Incarnation, Offset};
@@ -19,7 +19,7 @@ use felix_wire::publish::Names;
 use tokio::sync::oneshot;
 
 use super::participant::{NotDone, done, rejected};
-use super::{failure, meant_incarnation};
+use super::{check_job_control, failure, meant_incarnation};
 use crate::errors::cache_refused;
 use crate::logs::cache::shard::CacheActor;
 use crate::logs::cache::{CacheSpec, Kind};
@@ -45,6 +45,9 @@ pub(crate) async fn admit(
         allow(&client.principal, &id, &plain_op(&write))?;
         if let Change::Add { ttl_ms, .. } = write.change {
             counters::check_ttl(&client.shared, ttl_ms)?;
+        }
+        if let Change::Bound(_) = write.change {
+            check_job_control(&client.shared, "read or bound counters")?;
         }
         let spec = client.cache(&id).await?.spec();
         if let Kind::Memory { .. } = spec.kind {
@@ -85,12 +88,15 @@ fn decode(sent: &CacheWrite) -> Result<TransactionWrite, Failure> {
             ttl_ms: sent.ttl_ms,
         },
         CacheWrite::CHECK => Change::Check,
+        CacheWrite::COUNTER_IS => Change::Bound(CounterBound::Is(sent.delta)),
+        CacheWrite::COUNTER_AT_LEAST => Change::Bound(CounterBound::AtLeast(sent.delta)),
+        CacheWrite::COUNTER_AT_MOST => Change::Bound(CounterBound::AtMost(sent.delta)),
         kind => return Err(invalid(format!("unknown kind {kind} of cache write"))),
     };
     let condition = match sent.condition {
         CacheWrite::ALWAYS => None,
-        _ if sent.kind == CacheWrite::ADD => {
-            return Err(invalid("an add to a counter takes no condition".into()));
+        _ if matches!(change, Change::Add { .. } | Change::Bound(_)) => {
+            return Err(invalid("a counter takes no condition on a version".into()));
         }
         CacheWrite::IF_ABSENT => Some(Condition::Absent),
         CacheWrite::IF_VERSION => Some(Condition::Version(Offset(sent.version))),
@@ -123,6 +129,7 @@ fn plain_op(write: &TransactionWrite) -> CacheOp {
             numbered: None,
         },
         Change::Check => CacheOp::Get { key },
+        Change::Bound(_) => CacheOp::Sum { key },
     }
 }
 
@@ -135,10 +142,10 @@ fn delete(key: Bytes) -> CacheOp {
     }
 }
 
-/// Checks the permission for a transaction's cache operation. A version check needs either the read or the write
-/// permission, because a get and a conditional write both reveal versions.
+/// Checks the permission for a transaction's cache operation. A check needs either the read or the write
+/// permission, because writes reveal versions and sums too.
 fn allow(principal: &Principal, id: &CacheId, op: &CacheOp) -> Result<(), Failure> {
-    if let CacheOp::Get { key } = op
+    if let CacheOp::Get { key } | CacheOp::Sum { key } = op
         && check_cache(principal, id, &delete(key.clone())).is_ok()
     {
         return Ok(());

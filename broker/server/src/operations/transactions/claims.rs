@@ -4,18 +4,22 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use felix_engine::CloseReason;
-use felix_engine::groups::{Acks, ControlRefused, GroupReply, GroupRequest, Item, Settle, Verb};
+use felix_engine::groups::{
+    Acks, ControlRefused, GroupReply, GroupRequest, Item, NewSchedule, Settle, Verb,
+};
 use felix_engine::transactions::{Participant, ParticipantKind};
 use felix_model::transaction::Control;
 use felix_model::{Offset, ShardIndex};
 use felix_wire::error::{Code, Failure};
 use felix_wire::extension::requests::List;
-use felix_wire::extension::transactions::{ClaimsOf, ParticipantAnswer, ParticipantControl};
+use felix_wire::extension::transactions::{
+    ClaimsOf, ParticipantAnswer, ParticipantControl, ScheduleWrite,
+};
 use felix_wire::publish::Names;
 use tokio::sync::oneshot;
 
-use super::meant_incarnation;
 use super::participant::{self, NotDone, done, rejected};
+use super::{meant_incarnation, schedules};
 use crate::errors::{append_failure, closed};
 use crate::logs::stream::StreamHandle;
 use crate::logs::transactions::Writes;
@@ -76,6 +80,7 @@ pub(super) async fn control(
     names: &Names,
     request: &ParticipantControl,
     control: Control,
+    scheduled: &List<ScheduleWrite>,
 ) -> Result<Option<ParticipantAnswer>, NotDone> {
     let Some(handle) = participant::stream(shared, names, request).await else {
         return Ok(None);
@@ -91,7 +96,12 @@ pub(super) async fn control(
             .extend(items);
     }
     let shard = handle.index(request.shard)?;
-    send(shared, &handle, shard, control, acks).await.map(Some)
+    let spec = handle.spec();
+    let scheduled = scheduled.iter().map(|it| schedules::decode(&spec, &it));
+    let scheduled = scheduled.collect::<Result<_, _>>()?;
+    send(shared, &handle, shard, control, acks, scheduled)
+        .await
+        .map(Some)
 }
 
 /// Passes a `Begin` or a marker to a shard's groups.
@@ -101,13 +111,19 @@ pub(super) async fn send(
     shard: ShardIndex,
     control: Control,
     acks: Acks,
+    scheduled: Vec<NewSchedule>,
 ) -> Result<ParticipantAnswer, NotDone> {
     let groups = shared.shards.open_groups(handle, shard).await?;
     // Holding the admission makes a planned change of leader wait for this write. If the groups closed before the
     // admission was granted, they refuse the request.
     let admission = shared.shards.admit(handle, shard).await?;
     let (sender, answer) = oneshot::channel();
-    groups.control(control, acks, Box::new(|it| drop(sender.send(it))));
+    groups.control(
+        control,
+        acks,
+        scheduled,
+        Box::new(|it| drop(sender.send(it))),
+    );
     drop(admission);
     let failure = match answer.await {
         Ok(GroupReply::Control(Ok(()))) => return Ok(done()),

@@ -17,7 +17,7 @@ use felix_wire::error::Failure;
 use felix_wire::extension::raw::OffsetsOf;
 use felix_wire::extension::requests::List;
 
-use super::caches;
+use super::{caches, schedules};
 use crate::errors::append_failure;
 use crate::limits::TRANSACTION_RECORD_BYTES;
 use crate::logs::stream::shard::StreamActor;
@@ -113,7 +113,7 @@ fn namespaces(
     Some(participants.map(|it| Arc::clone(&it.namespace)).collect())
 }
 
-/// Charges the cache writes and acknowledgements that travel with a commit.
+/// Charges the cache writes, acknowledgements and schedules that travel with a commit.
 fn charge_commit(
     client: &Client,
     id: &TransactionalId,
@@ -132,7 +132,13 @@ fn charge_commit(
         for (participant, writes) in writes {
             let cost = costs.entry(&*participant.namespace).or_default();
             *cost += own_records(2);
-            for write in writes.caches.iter().filter_map(caches::cost) {
+            let scheduled = writes.schedules.iter().map(schedules::cost);
+            for write in writes
+                .caches
+                .iter()
+                .filter_map(caches::cost)
+                .chain(scheduled)
+            {
                 *cost += write;
             }
         }

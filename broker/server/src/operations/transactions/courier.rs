@@ -6,7 +6,7 @@ use felix_engine::transactions::{Delivery, Message, Rejection};
 use felix_wire::error::{Code, Failure};
 use felix_wire::extension::requests::{Ask, Call, List, Reply};
 use felix_wire::extension::transactions::{
-    ParticipantAnswer, ParticipantControl, TransactionError,
+    ParticipantAnswer, ParticipantControl, ParticipantSchedule, TransactionError,
 };
 use felix_wire::publish::Names;
 use tokio::sync::oneshot;
@@ -54,10 +54,20 @@ fn encode(message: &Message, writes: Writes) -> Result<Call, Failure> {
         caches: List::build(writes.caches).map_err(|it| internal(&it))?,
         claims: List::build(writes.claims).map_err(|it| internal(&it))?,
     };
+    let ask = match writes.schedules.is_empty() {
+        true => Ask::ParticipantControl(request),
+        false => Ask::ParticipantSchedule(ParticipantSchedule {
+            incarnation: request.incarnation,
+            shard: request.shard,
+            batch: request.batch,
+            claims: request.claims,
+            schedules: List::build(writes.schedules).map_err(|it| internal(&it))?,
+        }),
+    };
     Ok(Call {
         names: Names::new(&message.id.tenant, &to.namespace, &to.name)
             .map_err(|it| internal(&it))?,
-        ask: Ask::ParticipantControl(request),
+        ask,
     })
 }
 
@@ -124,6 +134,7 @@ pub(crate) async fn call(
         .map_err(|it| it.failure)?
     {
         Reply::ParticipantControl(answer)
+        | Reply::ParticipantSchedule(answer)
         | Reply::TransactionKnown(answer)
         | Reply::TransactionExpire(answer)
         | Reply::GroupShare(answer) => Ok(answer),

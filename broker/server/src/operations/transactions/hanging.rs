@@ -102,8 +102,14 @@ pub(crate) async fn check(shared: &Arc<BrokerContext>) {
                 let spec = handle.spec();
                 let producer = begun.control.producer.id.0;
                 tracing::error!(stream = %spec.id, shard = shard.0, producer, "a coordinator has lost a transaction; aborting its acknowledgements, so their records are delivered again");
-                let aborted =
-                    claims::send(shared, &handle, shard, abort_marker(begun), Acks::new());
+                let aborted = claims::send(
+                    shared,
+                    &handle,
+                    shard,
+                    abort_marker(begun),
+                    Acks::new(),
+                    Vec::new(),
+                );
                 hanging += u64::from(aborted.await.is_err());
             }
         }

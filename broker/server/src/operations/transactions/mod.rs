@@ -10,12 +10,13 @@ pub(crate) mod listings;
 pub(crate) mod participant;
 pub(crate) mod pinning;
 pub(crate) mod producers;
+pub(crate) mod schedules;
 
 use std::sync::Arc;
 
 use felix_auth::{Action, Principal, Resource};
 use felix_engine::transactions::{RejectionKind, TransactionalId, Writer};
-use felix_meta::TRANSACTIONS;
+use felix_meta::{JOB_CONTROL, TRANSACTIONS};
 use felix_model::transaction::{ID_BYTES_MAX, ProducerEpoch, Stamp};
 use felix_model::{Incarnation, Remedy, ShardIndex, StreamId};
 use felix_wire::error::{Code, Failure};
@@ -27,7 +28,7 @@ use crate::logs::stream::shard::StreamActor;
 use crate::logs::transactions::TransactionShard;
 
 /// Maps each reason why a participant may abort a transaction to its error code.
-pub(crate) const REJECTIONS: [(RejectionKind, TransactionError); 4] = [
+pub(crate) const REJECTIONS: [(RejectionKind, TransactionError); 5] = [
     (RejectionKind::Conflict, TransactionError::Conflict),
     (
         RejectionKind::ConditionFailed,
@@ -35,6 +36,7 @@ pub(crate) const REJECTIONS: [(RejectionKind, TransactionError); 4] = [
     ),
     (RejectionKind::ClaimLost, TransactionError::ClaimLost),
     (RejectionKind::WriteRefused, TransactionError::WriteRefused),
+    (RejectionKind::OutOfBounds, TransactionError::OutOfBounds),
 ];
 
 pub(crate) fn error_of(kind: RejectionKind) -> TransactionError {
@@ -73,6 +75,20 @@ pub(crate) fn check_enabled(shared: &BrokerContext) -> Result<(), Failure> {
         TransactionError::NotEnabled,
         message,
     ))
+}
+
+/// Fails unless every broker can store what a transaction wants to do.
+fn check_job_control(shared: &BrokerContext, wants_to: &str) -> Result<(), Failure> {
+    if !shared
+        .names
+        .catalogue()
+        .cluster()
+        .awaits_finalize(JOB_CONTROL)
+    {
+        return Ok(());
+    }
+    let message = format!("transactions cannot {wants_to} yet; {}", Remedy::Finalize);
+    Err(Failure::new(Code::FeatureNotEnabled, message).with_reason("not_finalized"))
 }
 
 pub(crate) fn may_use(principal: &Principal, id: &str) -> bool {

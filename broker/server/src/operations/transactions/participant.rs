@@ -13,9 +13,10 @@ use felix_model::transaction::{Control, Stamp};
 use felix_model::{Incarnation, ShardIndex, StreamId};
 use felix_wire::ack::Owner;
 use felix_wire::error::{Code, Failure};
-use felix_wire::extension::requests::{Ask, Call, Text};
+use felix_wire::extension::requests::{Ask, Call, List, Text};
 use felix_wire::extension::transactions::{
-    ParticipantAnswer, ParticipantControl, TransactionError, TransactionExpire, TransactionKnown,
+    ParticipantAnswer, ParticipantControl, ScheduleWrite, TransactionError, TransactionExpire,
+    TransactionKnown,
 };
 use felix_wire::publish::Names;
 use tokio::sync::oneshot;
@@ -74,7 +75,20 @@ pub(crate) async fn serve(
     call: &Call,
 ) -> Result<ParticipantAnswer, NotDone> {
     match &call.ask {
-        Ask::ParticipantControl(request) => control(shared, &call.names, request).await,
+        Ask::ParticipantControl(request) => {
+            control(shared, &call.names, request, &List::default()).await
+        }
+        Ask::ParticipantSchedule(request) => {
+            let begin = ParticipantControl {
+                kind: ParticipantKind::Groups as u16,
+                incarnation: request.incarnation,
+                shard: request.shard,
+                batch: request.batch.clone(),
+                caches: List::default(),
+                claims: request.claims.clone(),
+            };
+            control(shared, &call.names, &begin, &request.schedules).await
+        }
         Ask::TransactionKnown(request) => known(shared, request).await,
         Ask::TransactionExpire(request) => expire(shared, request).await,
         Ask::GroupShare(request) => limits::receive(shared, &call.names, request).await,
@@ -119,6 +133,7 @@ async fn control(
     shared: &Arc<BrokerContext>,
     names: &Names,
     request: &ParticipantControl,
+    schedules: &List<ScheduleWrite>,
 ) -> Result<ParticipantAnswer, NotDone> {
     let control =
         Control::parse(&request.batch).ok_or_else(|| invalid("invalid control record"))?;
@@ -135,7 +150,9 @@ async fn control(
             Some(handle) => Some(append(shared, &handle, shard, control).await?),
             None => None,
         },
-        ParticipantKind::Groups => claims::control(shared, names, request, control).await?,
+        ParticipantKind::Groups => {
+            claims::control(shared, names, request, control, schedules).await?
+        }
         ParticipantKind::Cache => caches::control(shared, names, request, control).await?,
     };
     match answer {

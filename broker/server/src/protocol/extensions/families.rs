@@ -65,6 +65,7 @@ macro_rules! families {
                     } )+)+)+
                     Ask::ParticipantControl(_)
                     | Ask::GroupShare(_)
+                    | Ask::ParticipantSchedule(_)
                     | Ask::TransactionExpire(_)
                     | Ask::TransactionKnown(_) => {
                         caller.fail(Failure::new(Code::Forbidden, "only brokers may make this call"));
@@ -90,7 +91,7 @@ families! {
             GroupDeadLetters, GroupRedrive, GroupDiscard, GroupSeek, GroupDescribe, GroupDelete, GroupList;
         ScheduleCall by GroupCall::Schedule: RecurringAdd, RecurringList, ScheduleAdd, ScheduleCancel, ScheduleList;
         JobCall by GroupCall::Job: ScheduleGet, ScheduleRun, GroupPauseGet, GroupPauseSet, JobList, JobGet, JobRetry,
-            JobCancel, JobFinish;
+            JobCancel, JobFinish, JobCount;
     }
     Members(MemberCall) {
         MemberCall by identity: MemberJoin, MemberHeartbeat, MemberLeave, MemberList;
@@ -103,7 +104,8 @@ families! {
         CatalogueCall by RawCall::Catalogue: CatalogueGet, CatalogueList, CatalogueCreate, CatalogueDelete;
     }
     Transactions(TransactionCall) {
-        ChangeCall by TransactionCall::Change: TransactionInit, TransactionAdd, TransactionEnd, TransactionAbort;
+        ChangeCall by TransactionCall::Change: TransactionInit, TransactionAdd, TransactionEnd, TransactionCommit,
+            TransactionAbort;
         InspectCall by TransactionCall::Inspect: TransactionList, TransactionDescribe, ShardProducers, ShardAbort;
     }
     KafkaGroups(KafkaGroupCall) {

@@ -294,6 +294,7 @@ fn message(answer: GroupReply, request_id: u64, peer: &Peer) -> Result<Message, 
         | GroupReply::Settings(_)
         | GroupReply::Recurrences(_)
         | GroupReply::Jobs { .. }
+        | GroupReply::Counts(_)
         | GroupReply::Job(_)
         | GroupReply::Due(_)
         | GroupReply::Scheduled { .. }

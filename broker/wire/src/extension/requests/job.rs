@@ -40,6 +40,44 @@ layout! {
 }
 
 layout! {
+    /// Asks how the attempts of a group ended on one shard in the last day.
+    JobCount {
+        /// The shard.
+        shard: u32,
+        /// The group.
+        group: Text,
+    }
+}
+
+item! {
+    /// How the attempts of one period ended.
+    JobCounts {
+        /// The period's start, in Unix milliseconds.
+        start_ms: u64,
+        /// The jobs that workers finished.
+        done: u64,
+        /// The failures that workers reported, and that were to be retried.
+        retried: u64,
+        /// The jobs that became dead letters.
+        dead: u64,
+    }
+}
+
+layout! {
+    /// The counts of the last day.
+    JobsCounted {
+        /// The stream's shard count.
+        shards: u32,
+        /// The length of a period, in milliseconds.
+        period_ms: u64,
+        /// The broker's time, in Unix milliseconds.
+        now_ms: u64,
+        /// The periods in which an attempt ended, oldest first.
+        periods: List<JobCounts>,
+    }
+}
+
+layout! {
     /// Pauses or resumes a group on one shard. Pausing creates the group if it is new.
     GroupPauseSet {
         /// The shard.

@@ -43,8 +43,9 @@ pub use self::group::{
     GroupSetAside, GroupSought, GroupStanding, Header, LettersMoved, Settled, Unsettled,
 };
 pub use self::job::{
-    GroupPauseGet, GroupPauseSet, GroupsPaused, JobCancel, JobFinish, JobFound, JobGet, JobList,
-    JobListed, JobRetry, JobState, JobStatus, ScheduleFound, ScheduleGet, ScheduleRun,
+    GroupPauseGet, GroupPauseSet, GroupsPaused, JobCancel, JobCount, JobCounts, JobFinish,
+    JobFound, JobGet, JobList, JobListed, JobRetry, JobState, JobStatus, JobsCounted,
+    ScheduleFound, ScheduleGet, ScheduleRun,
 };
 pub use self::member::{
     MemberAssigned, MemberHeartbeat, MemberJoin, MemberLeave, MemberLeft, MemberList, MemberListed,
@@ -78,11 +79,11 @@ use super::raw::{
     RawProducerId, RawRecordsDeleted,
 };
 use super::transactions::{
-    KafkaFetch, KafkaFetched, KafkaListOffsets, ParticipantAnswer, ParticipantControl, ShardAbort,
-    ShardProducers, ShardProducersListed, TransactionAbort, TransactionAdd, TransactionAnswer,
-    TransactionAppend, TransactionDescribe, TransactionEnd, TransactionExpire, TransactionGet,
-    TransactionGot, TransactionInit, TransactionKnown, TransactionList, TransactionListed,
-    TransactionOffsets,
+    KafkaFetch, KafkaFetched, KafkaListOffsets, ParticipantAnswer, ParticipantControl,
+    ParticipantSchedule, ShardAbort, ShardProducers, ShardProducersListed, TransactionAbort,
+    TransactionAdd, TransactionAnswer, TransactionAppend, TransactionCommit, TransactionDescribe,
+    TransactionEnd, TransactionExpire, TransactionGet, TransactionGot, TransactionInit,
+    TransactionKnown, TransactionList, TransactionListed, TransactionOffsets,
 };
 use super::{Extension, ExtensionFrame, HEADER_BYTES, header, known_flags};
 use crate::cursor::{Cursor, Malformed};
@@ -289,6 +290,8 @@ calls! {
     0x0264 ScheduleGet => ScheduleFound,
     /// Makes a scheduled record due at once.
     0x0265 ScheduleRun => ScheduleFound,
+    /// Asks how many jobs finished and failed in the last day.
+    0x0268 JobCount => JobsCounted,
     /// Asks which groups are paused.
     0x0269 GroupPauseGet => GroupsPaused,
     /// Pauses or resumes a group.
@@ -416,12 +419,16 @@ calls! {
     0x036c KafkaListOffsets => RawOffsetsFound,
     /// Reads one key of a cache for a transaction.
     0x036d TransactionGet => TransactionGot,
+    /// Commits a transaction that schedules records.
+    0x036e TransactionCommit => TransactionAnswer,
     /// Begins or ends a transaction on a participant.
     0x0371 ParticipantControl => ParticipantAnswer,
     /// Asks a coordinator whether it will still end a transaction.
     0x0372 TransactionKnown => ParticipantAnswer,
     /// Aborts a transaction that keeps too many records on a participant's disk.
     0x0373 TransactionExpire => ParticipantAnswer,
+    /// Passes a `Begin` that schedules records to a participant.
+    0x0374 ParticipantSchedule => ParticipantAnswer,
     /// Moves a part of a group's limits between its shards.
     0x037f GroupShare => ParticipantAnswer,
 }

@@ -5,7 +5,7 @@ use felix_model::{Generation, Offset, transaction};
 
 use crate::extension::raw::{OffsetsOf, ShardsOf};
 use crate::extension::requests::field::{List, Text, item, layout};
-use crate::extension::requests::{Claim, Entry};
+use crate::extension::requests::{Claim, Entry, Header};
 
 item! {
     /// A position in the coordinator's log. A transactional id gets a new stamp whenever one of its transactions is
@@ -99,13 +99,13 @@ item! {
         cache: Text,
         /// The key.
         key: Text,
-        /// [`CacheWrite::PUT`], [`CacheWrite::DELETE`], [`CacheWrite::ADD`] or [`CacheWrite::CHECK`].
+        /// One of the kinds from [`CacheWrite::PUT`] to [`CacheWrite::COUNTER_AT_MOST`].
         kind: u16,
         /// The value of a put.
         value: Bytes,
         /// The lifetime of a put, in milliseconds.
         ttl_ms: Option<u64>,
-        /// The amount of an add.
+        /// The amount of an add, or the sum that a counter is compared with.
         delta: i64,
         /// [`CacheWrite::ALWAYS`], [`CacheWrite::IF_ABSENT`] or [`CacheWrite::IF_VERSION`]. An add has no condition.
         condition: u16,
@@ -125,6 +125,12 @@ impl CacheWrite {
     pub const ADD: u16 = 2;
     /// Only checks the condition, and changes nothing.
     pub const CHECK: u16 = 3;
+    /// The counter must still have the sum that the transaction has read.
+    pub const COUNTER_IS: u16 = 4;
+    /// The counter must have at least this sum, without the transaction's own adds.
+    pub const COUNTER_AT_LEAST: u16 = 5;
+    /// The counter must have at most this sum, without the transaction's own adds.
+    pub const COUNTER_AT_MOST: u16 = 6;
 
     /// No condition.
     pub const ALWAYS: u16 = 0;
@@ -171,6 +177,48 @@ layout! {
         caches: List<CacheWrite>,
         /// The records to acknowledge on commit. If the worker has lost any of these claims, the transaction aborts.
         claims: List<ClaimsOf>,
+    }
+}
+
+item! {
+    /// A record that a transaction schedules. It is left out if its shard knows its id.
+    ScheduleWrite {
+        /// The namespace.
+        namespace: Text,
+        /// The stream.
+        stream: Text,
+        /// The shard.
+        shard: u32,
+        /// The schedule's id.
+        id: Text,
+        /// When the record is due, in Unix milliseconds.
+        due_ms: u64,
+        /// The record's key.
+        key: Option<Bytes>,
+        /// The record's headers.
+        headers: List<Header>,
+        /// The record's value.
+        value: Bytes,
+    }
+}
+
+layout! {
+    /// A [`TransactionEnd`] that commits, and also schedules records.
+    TransactionCommit {
+        /// The transactional id.
+        id: Text,
+        /// The producer id.
+        producer: u64,
+        /// The producer's epoch.
+        epoch: i16,
+        /// The stamp in the last answer that the sender got.
+        stamp: Option<Stamp> = 0x0002,
+        /// The cache writes to apply.
+        caches: List<CacheWrite>,
+        /// The records to acknowledge.
+        claims: List<ClaimsOf>,
+        /// The records to schedule.
+        schedules: List<ScheduleWrite>,
     }
 }
 
@@ -264,6 +312,22 @@ layout! {
         caches: List<CacheWrite>,
         /// If the batch is a `Begin` for a shard's groups, the claims that they must check and reserve.
         claims: List<ClaimsOf>,
+    }
+}
+
+layout! {
+    /// A [`ParticipantControl`] with a `Begin` for a shard's groups that also schedules records.
+    ParticipantSchedule {
+        /// The stream's incarnation.
+        incarnation: u64,
+        /// The shard.
+        shard: u32,
+        /// The control batch.
+        batch: Bytes,
+        /// The claims to check and reserve.
+        claims: List<ClaimsOf>,
+        /// The records to check and reserve.
+        schedules: List<ScheduleWrite>,
     }
 }
 

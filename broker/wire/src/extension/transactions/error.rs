@@ -57,6 +57,8 @@ errors! {
     1006 WriteRefused "write_refused",
     /// The cluster has not enabled transactions yet.
     1007 NotEnabled "transactions_not_enabled",
+    /// The transaction aborted, because an add would take a counter past a bound that the transaction has set.
+    1008 OutOfBounds "out_of_bounds",
 }
 
 impl TransactionError {

@@ -1,17 +1,19 @@
 //! Decodes and answers the calls that pause groups and operate on single jobs.
 
 use felix_engine::groups::{
-    Description, GroupReply, GroupRequest, JobAction, JobState, JobView, Verb,
+    Description, GroupReply, GroupRequest, JobAction, JobCounts, JobState, JobView, Verb, limits,
 };
-use felix_model::Offset;
+use felix_model::{Offset, TimeMs};
 use felix_wire::error::{Code, Failure};
 use felix_wire::extension::requests::{
-    self as wire, GroupsPaused, JobFound, JobListed, JobStatus, List, Reply, ScheduleFound, Text,
+    self as wire, GroupsPaused, JobFound, JobListed, JobStatus, JobsCounted, List, Reply,
+    ScheduleFound, Text,
 };
 use felix_wire::publish::PublishTooLong;
 
 use super::replies::{Form, Settles, mismatch, too_long};
 use super::{Question, Settling, page, question, schedule_id};
+use crate::clock::now;
 use crate::logs::stream::StreamSpec;
 use crate::operations::group::{consumer_of, name};
 use crate::protocol::extensions::families::JobCall;
@@ -23,6 +25,7 @@ pub(crate) enum JobForm {
     Due(fn(ScheduleFound) -> Reply),
     Paused(fn(GroupsPaused) -> Reply),
     Listed,
+    Counted,
     Found(fn(JobFound) -> Reply),
 }
 
@@ -37,6 +40,7 @@ pub(super) fn incarnation(call: &JobCall) -> Option<u64> {
         | JobCall::ScheduleRun(_)
         | JobCall::GroupPauseGet(_)
         | JobCall::GroupPauseSet(_)
+        | JobCall::JobCount(_)
         | JobCall::JobList(_) => None,
     }
 }
@@ -85,6 +89,14 @@ pub(super) fn read(
                 limit: page(list.limit),
             };
             ask(list.shard, request, JobForm::Listed)
+        }
+        JobCall::JobCount(count) => {
+            let group = name(&count.group)?;
+            ask(
+                count.shard,
+                GroupRequest::Counts { group },
+                JobForm::Counted,
+            )
         }
         JobCall::JobGet(get) => {
             let request = on_job(&get.group, get.offset, JobAction::Inspect)?;
@@ -141,6 +153,9 @@ pub(super) fn reply(answer: GroupReply, form: JobForm, shards: u32) -> Result<Re
         }
         (GroupReply::Jobs { jobs, more }, JobForm::Listed) => List::build(jobs.iter().map(status))
             .map(|jobs| Reply::JobList(JobListed { shards, jobs, more })),
+        (GroupReply::Counts(periods), JobForm::Counted) => {
+            counted(&periods, shards).map(Reply::JobCount)
+        }
         (GroupReply::Job(job), JobForm::Found(reply)) => Ok(reply(JobFound { job: status(&job) })),
         _ => return Err(mismatch()),
     };
@@ -151,6 +166,21 @@ fn paused(groups: &[Description], shards: u32) -> Result<GroupsPaused, PublishTo
     let paused = groups.iter().filter(|group| group.is_paused);
     let groups = List::build(paused.map(|group| Text::from(group.group.as_str())))?;
     Ok(GroupsPaused { shards, groups })
+}
+
+fn counted(periods: &[(TimeMs, JobCounts)], shards: u32) -> Result<JobsCounted, PublishTooLong> {
+    let periods = periods.iter().map(|(start, counts)| wire::JobCounts {
+        start_ms: start.0,
+        done: counts.done,
+        retried: counts.retried,
+        dead: counts.dead,
+    });
+    Ok(JobsCounted {
+        shards,
+        period_ms: limits::COUNTS_PERIOD_MS,
+        now_ms: now().0,
+        periods: List::build(periods)?,
+    })
 }
 
 fn status(job: &JobView) -> JobStatus {

@@ -9,12 +9,12 @@ use std::sync::Arc;
 use bytes::{Buf as _, Bytes};
 use felix_engine::groups::{
     Cron, DeadLetterSelection, GroupName, GroupRefused, GroupReply, GroupRequest, Holder, Item,
-    Poll, ScheduleId, SeekTo, Settle, ShardSettings, Verb,
+    Poll, SeekTo, Settle, ShardSettings, Verb,
 };
-use felix_model::{BatchBuilder, BatchOptions, Offset, ShardIndex, TimeMs};
+use felix_model::{Offset, ShardIndex, TimeMs};
 use felix_wire::error::{Code, Failure, Retry};
 use felix_wire::extension::requests::{
-    Claim, Header, List, RecurringAdd, Reply, ScheduleAdd, ScheduleCancelled, Text,
+    Claim, List, RecurringAdd, Reply, ScheduleAdd, ScheduleCancelled, Text,
 };
 use felix_wire::extension::{Extension, Refused};
 use felix_wire::limits::PAYLOAD_BYTES_MAX;
@@ -28,9 +28,9 @@ use crate::clock::now;
 use crate::logs::cluster::leadership::Leadership;
 use crate::logs::stream::{StreamHandle, StreamSpec};
 use crate::operations::client::Client;
+use crate::operations::group::schedule::{schedule_id, scheduled_batch};
 use crate::operations::group::{self, holder, name};
 use crate::operations::permissions::check_group;
-use crate::operations::publish::records::{Content, measure};
 use crate::protocol::group_errors::refused;
 use crate::protocol::stream::StreamState;
 
@@ -546,13 +546,6 @@ fn page(limit: u32) -> u32 {
     if limit == 0 { u32::MAX } else { limit }
 }
 
-fn schedule_id(id: &Text) -> Result<ScheduleId, Failure> {
-    ScheduleId::new(id.as_str().as_bytes()).map_err(|error| {
-        let message = format!("invalid schedule id: {error}");
-        Failure::new(Code::InvalidRequest, message).with_reason("bad_name")
-    })
-}
-
 fn schedule(spec: &StreamSpec, add: &ScheduleAdd) -> Result<Question, Failure> {
     let id = match &add.id {
         Some(id) => id.clone(),
@@ -606,29 +599,6 @@ fn recurring(spec: &StreamSpec, add: RecurringAdd) -> Result<Question, Failure> 
         request,
         form,
     })
-}
-
-fn scheduled_batch(
-    spec: &StreamSpec,
-    key: Option<&[u8]>,
-    headers: &List<Header>,
-    value: &[u8],
-) -> Result<Bytes, Failure> {
-    let invalid =
-        |error: &dyn std::fmt::Display| Failure::new(Code::InvalidRequest, error.to_string());
-    let headers: Vec<Header> = headers.iter().collect();
-    let pairs: Vec<(&[u8], Option<&[u8]>)> = headers
-        .iter()
-        .map(|header| (header.key.as_ref(), header.value.as_deref()))
-        .collect();
-    let mut builder = BatchBuilder::new(BatchOptions::default());
-    let time = i64::try_from(now().0).unwrap_or(i64::MAX);
-    builder
-        .push(time, key, Some(value), &pairs)
-        .map_err(|error| invalid(&error))?;
-    let batch = builder.finish().map_err(|error| invalid(&error))?.freeze();
-    measure(&Content::Records(batch.clone()), spec)?;
-    Ok(batch)
 }
 
 fn random_id() -> Result<Text, Failure> {

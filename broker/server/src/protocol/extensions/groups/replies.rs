@@ -165,6 +165,7 @@ pub(crate) fn reply(answer: GroupReply, form: Form) -> Result<Reply, Failure> {
             | GroupReply::Scheduled { .. }
             | GroupReply::Schedules { .. }
             | GroupReply::Jobs { .. }
+            | GroupReply::Counts(_)
             | GroupReply::Job(_)
             | GroupReply::Due(_)
             | GroupReply::Control(_),

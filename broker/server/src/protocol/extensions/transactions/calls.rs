@@ -13,8 +13,8 @@ use felix_wire::error::{Code, Failure};
 use felix_wire::extension::raw::{RawError, ShardsOf};
 use felix_wire::extension::requests::{List, Reply, Text};
 use felix_wire::extension::transactions::{
-    TransactionAbort, TransactionAdd, TransactionAnswer, TransactionEnd, TransactionError,
-    TransactionInit,
+    ScheduleWrite, TransactionAbort, TransactionAdd, TransactionAnswer, TransactionCommit,
+    TransactionEnd, TransactionError, TransactionInit,
 };
 
 use crate::logs::coordinator::shard_of;
@@ -23,7 +23,7 @@ use crate::logs::transactions::not_coordinator;
 use crate::operations::client::{Client, StreamName};
 use crate::operations::publish::records::producer_id;
 use crate::operations::transactions::calls::{Admitted, ThrottledReply};
-use crate::operations::transactions::{allow, caches, claims, error_of, failure};
+use crate::operations::transactions::{allow, caches, claims, error_of, failure, schedules};
 use crate::protocol::extensions::calls::Caller;
 use crate::protocol::extensions::kafka_groups;
 
@@ -155,26 +155,46 @@ async fn stream(
 pub(super) async fn end(client: &Arc<Client>, request: &TransactionEnd, caller: Caller) {
     send(
         client,
-        admit_end(client, request).await,
+        admit_end(client, request, &List::default()).await,
         caller,
         Reply::TransactionEnd,
     )
     .await;
 }
 
-async fn admit_end(client: &Client, request: &TransactionEnd) -> Result<Admitted, Failure> {
+pub(super) async fn commit(client: &Arc<Client>, request: TransactionCommit, caller: Caller) {
+    let end = TransactionEnd {
+        id: request.id,
+        producer: request.producer,
+        epoch: request.epoch,
+        commit: true,
+        stamp: request.stamp,
+        caches: request.caches,
+        claims: request.claims,
+    };
+    let admitted = admit_end(client, &end, &request.schedules).await;
+    send(client, admitted, caller, Reply::TransactionCommit).await;
+}
+
+async fn admit_end(
+    client: &Client,
+    request: &TransactionEnd,
+    scheduled: &List<ScheduleWrite>,
+) -> Result<Admitted, Failure> {
     let id = allow(client, request.id.as_str())?;
     let mut writes = BTreeMap::new();
     let mut outcome = Outcome::Abort;
     if request.commit {
         let bytes = request.caches.bytes_len().max(request.claims.bytes_len());
+        let bytes = bytes.max(scheduled.bytes_len());
         if bytes > WRITES_BYTES_MAX {
             return Err(over_limit(format!(
-                "the transaction has {bytes} bytes of cache writes or acknowledgements, but the limit is {WRITES_BYTES_MAX}; split it"
+                "the transaction has {bytes} bytes of cache writes, acknowledgements or schedules, but the limit is {WRITES_BYTES_MAX}; split it"
             )));
         }
         caches::admit(client, &request.caches, &mut writes).await?;
         claims::admit(client, &request.claims, &mut writes).await?;
+        schedules::admit(client, scheduled, &mut writes).await?;
         outcome = Outcome::Commit;
     }
     let call = Call::End {

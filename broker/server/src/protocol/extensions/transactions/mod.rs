@@ -23,6 +23,9 @@ pub(crate) async fn turn(client: &Arc<Client>, Turn { names, requests }: Turn<Tr
             TransactionCall::Change(call) => match call {
                 ChangeCall::TransactionInit(request) => calls::init(client, &request, caller).await,
                 ChangeCall::TransactionAdd(request) => calls::add(client, &request, caller).await,
+                ChangeCall::TransactionCommit(request) => {
+                    calls::commit(client, request, caller).await
+                }
                 ChangeCall::TransactionEnd(request) => calls::end(client, &request, caller).await,
                 ChangeCall::TransactionAbort(request) => {
                     calls::abort(client, &request, caller).await

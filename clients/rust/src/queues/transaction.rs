@@ -1,0 +1,57 @@
+//! Adds a job in a transaction. The job is scheduled, and its id is stored, by the same commit.
+
+use std::time::{Duration, SystemTime};
+
+use super::add::check_id;
+use super::store::{Schedule, Store, Whereabouts};
+use super::{ID_HEADER, JobHandle, NewJob, Queue, cache_name};
+use crate::clock::now_ms;
+use crate::error::{CallFailed, Refused, TransactionFailed};
+use crate::keyed::{Delayed, random_id, unix_ms};
+use crate::transactions::Transaction;
+
+impl Transaction {
+    /// Adds a job if the transaction commits. Until then, its status is unknown. A job without a delay joins the queue a
+    /// moment after the commit.
+    pub async fn add_job(
+        &self,
+        queue: &Queue,
+        job: impl Into<NewJob>,
+    ) -> Result<JobHandle, TransactionFailed> {
+        let NewJob { record, id, due } = job.into().without_id_header();
+        let client = &queue.0.client;
+        if client.named(queue.name())? != self.client().named(queue.name())? {
+            let message = "the queue and the transaction belong to different namespaces";
+            return Err(CallFailed::from(Refused::invalid_argument(message)).into());
+        }
+        let is_named = id.is_some();
+        let id = id.map_or_else(random_id, Ok)?;
+        check_id(&id)?;
+        let added_ms = now_ms();
+        let at = SystemTime::now().max(due.unwrap_or(SystemTime::UNIX_EPOCH));
+        let store = Store {
+            queue,
+            incarnation: queue.open().await?.incarnation,
+        };
+        let cache = cache_name(queue.name());
+        let key = store.id_key(&id);
+        if is_named
+            && let Some(known) = self.get(&cache, &key).await?
+            && store.whereabouts(&known)? != Whereabouts::Cancelled
+        {
+            return Ok(queue.job(&id));
+        }
+        let record = record.header(ID_HEADER, id.clone());
+        let delayed = Delayed::new(at, record).id(id.clone());
+        let due_ms = unix_ms(at);
+        let whereabouts = Whereabouts::Scheduled(Schedule {
+            shard: self.schedule_located(queue.name(), delayed).await?,
+            added_ms,
+            due_ms,
+        });
+        let delay = Duration::from_millis(due_ms.saturating_sub(added_ms));
+        let keep = queue.0.options.keep.saturating_add(delay);
+        self.put_with_ttl(&cache, &key, whereabouts.text(), keep)?;
+        Ok(queue.job(&id))
+    }
+}
