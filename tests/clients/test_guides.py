@@ -1,5 +1,6 @@
 """Runs the guides' programs and checks their types, with the Python and Node.js packages as users install them."""
 
+import json
 import re
 import shlex
 import shutil
@@ -74,7 +75,7 @@ def test_the_workers_of_the_transactions_guide_apply_each_job_once(dev, python, 
     assert (ROOT / "clients/rust/examples/deposits.rs").read_text().split("\n\n", 1)[1] == rust
     commands = [[PROGRAMS / "examples/deposits"]]
     for language, interpreter, file in ("python", python, "deposits.py"), ("js", "node", "deposits.mjs"):
-        (program,) = programs_of("transactions.md", language)
+        program = programs_of("transactions.md", language)[0]
         (project / file).write_text(program)
         commands.append([interpreter, project / file])
     lines = [shlex.split(line)[1:] for line in setup.splitlines()]
@@ -91,6 +92,13 @@ def test_the_workers_of_the_transactions_guide_apply_each_job_once(dev, python, 
     until(lambda: len(dev.records("statements")) >= 6)
     statements = [record["value"] for record in dev.records("statements")]
     assert statements == [f"ann {balance}" for balance in (20, 42, 62, 84, 104, 126)], statements
+
+
+@WITH_PYTHON
+def test_the_sale_of_the_transactions_guide_stops_at_an_empty_stock(dev, python):
+    _, program = programs_of("transactions.md", "python")
+    assert subprocess.check_output([python, "-c", program], env=dev.environment, text=True) == "sold\nsold out\n"
+    assert len(json.loads(dev.felixctl("schedule", "ls", "emails"))["items"]) == 1
 
 
 @WITH_PYTHON

@@ -150,7 +150,7 @@ def test_a_scheduled_job_can_be_run_now_on_any_shard(shared):
     until(lambda: shared.attempt("schedule", "run", stream, jobs[0]["id"]).returncode == 3, "the id to be unknown")
 
 
-def test_a_pause_an_error_and_a_cancellation_outlive_their_leader(start):
+def test_a_pause_an_error_a_cancellation_and_the_counts_outlive_their_leader(start):
     cluster = start(3, failure_timeout=USUAL)
     stream = cluster.create_stream()
     failed, cancelled, _ = add(cluster, stream, "failed", "cancelled", "kept")
@@ -158,9 +158,12 @@ def test_a_pause_an_error_and_a_cancellation_outlive_their_leader(start):
     cluster.run("group", "jobs", "cancel", stream, "g", cancelled)
     cluster.run("group", "pause", stream, "g")
     error = status(cluster, stream, failed)["error"]
+    (hour,) = listed(cluster, stream, "counts")
+    assert (hour["done"], hour["retried"], hour["dead"]) == (0, 1, 0)
 
     with cluster.fault("kill", cluster.leader(stream)):
         assert paused(cluster, "describe", stream, "g") == [True]
+        assert listed(cluster, stream, "counts") == [hour]
         assert poll(cluster, stream) == []
         assert [job["error"] for job in listed(cluster, stream, "retrying")] == [error]
         assert status(cluster, stream, cancelled)["state"] == "cancelled"

@@ -44,6 +44,7 @@ PROBES = {"/live": 200, "/ready": 503}
 
 # The routes of the gateway inside a host. Those of the console's API need a token.
 GROUP_ROUTES = ["/members", "/plan", "/policy", "/seek", "/settings", "/pause", "/jobs", "/jobs/retry", "/jobs/cancel"]
+GROUP_ROUTES += ["/jobs/counts"]
 GROUP_ROUTES += [f"/letters{rest}" for rest in ("", "/{offset}", "/search", "/redrive", "/discard")]
 STREAM_PARTS = ["", "/records", "/records/{offset}", "/scheduled", "/search", "/tail", "/transactions"]
 STREAM_PARTS += ["/scheduled/run", "/scheduled/cancel"]

@@ -67,6 +67,9 @@ export class ConflictError extends RefusedError {
   readonly nextOffset: bigint | null = null;
 }
 
+/** A transaction would have taken a counter below `min` or above `max`. */
+export class OutOfBoundsError extends RefusedError {}
+
 /** Another holder had the lock when the wait ended. */
 export class LockBusyError extends RefusedError {}
 
@@ -83,6 +86,7 @@ const CLASSES: Readonly<Record<string, typeof FelixError>> = {
   auth: UnauthorizedError,
   overloaded: RateLimitedError,
   conflict: ConflictError,
+  out_of_bounds: OutOfBoundsError,
   lock_busy: LockBusyError,
   lock_lost: LockLostError,
   job_failed: JobFailedError,

@@ -17,6 +17,7 @@ export {
   LockBusyError,
   LockLostError,
   OutcomeUnknownError,
+  OutOfBoundsError,
   RateLimitedError,
   RefusedError,
   TrimmedError,
@@ -36,6 +37,6 @@ export type { CacheChange, Notice, ReaderOptions, SubscribeOptions, WatchOptions
 export { Reader, Subscription, Watch } from "./readers.js";
 export type { BatchRecord, CallOptions, From, Integer, Payload, RecordOptions } from "./records.js";
 export { Event, Job } from "./records.js";
-export type { TransactionOptions, TransactOptions } from "./transaction.js";
+export type { TransactionAddOptions, TransactionOptions, TransactOptions } from "./transaction.js";
 export { Transaction } from "./transaction.js";
 export * from "./worker.js";

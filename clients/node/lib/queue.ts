@@ -1,6 +1,7 @@
 /** Job queues. */
 
 import { type Handle, seconds } from "./calls.js";
+import type { Args } from "./codec.js";
 import { Group } from "./group.js";
 import { encoded, JobHandle, type QueueJob } from "./jobs.js";
 import type { RecordOptions } from "./records.js";
@@ -49,10 +50,13 @@ export class Queue {
 
   /** Adds a job. `data` is stored as JSON, unless it is bytes. Jobs with the same `key` run one after another. */
   async add(data: unknown, options: JobOptions = {}): Promise<JobHandle> {
-    const { id, key, headers, delayMs, at, signal } = options;
+    return this.job(await this.#connection.call<string>("queue.add", this.jobArgs(data, options), options.signal));
+  }
+
+  /** @internal */
+  jobArgs(data: unknown, { id, key, headers, delayMs, at }: JobOptions): Args {
     const payload = ArrayBuffer.isView(data) || data instanceof ArrayBuffer ? data : encoded(data, "data");
-    const args = { ...this.where, payload, id, key, headers: traced(headers), delay: seconds(delayMs), at: seconds(at) };
-    return this.job(await this.#connection.call<string>("queue.add", args, signal));
+    return { ...this.where, payload, id, key, headers: traced(headers), delay: seconds(delayMs), at: seconds(at) };
   }
 
   /** The job with this id. */

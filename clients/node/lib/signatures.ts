@@ -23,10 +23,13 @@ const PUBLISHING = { ...TIMEOUT, delay: LATER, at: LATER, attempts: RETRIES, onc
 const CONDITIONAL = "use tryPut or putIf, with a condition";
 const PUTTING = { ...TIMEOUT, nx: CONDITIONAL, xx: CONDITIONAL, ifversion: CONDITIONAL, version: CONDITIONAL };
 const WORKING = { attempts: RETRIES, retries: RETRIES, backoff: RETRIES, limiter: "use the group's configure({ rate })" };
+const ADDING = { ...WORKING, jobid: "use id", priority: "use one worker for several queues" };
+const SCHEDULING = "to publish later, use the transaction's schedule or addJob";
 
 const CALL_FIELDS = { signal: SIGNAL };
 const ENVELOPE_FIELDS = { key: PAYLOAD, headers: OBJECT };
 const RECORD_FIELDS = { ...ENVELOPE_FIELDS, ...CALL_FIELDS };
+const JOB_FIELDS = { id: TEXT, delayMs: DURATION, at: TIME, ...ENVELOPE_FIELDS };
 const READER_FIELDS = { onNotice: FUNCTION, ...CALL_FIELDS };
 const TRANSACTION_FIELDS = { id: TEXT, timeoutMs: DURATION };
 const CATALOGUE_FIELDS = { shards: INTEGER, replication: INTEGER, durable: FLAG, sync: TEXT, maxRecordBytes: INTEGER, ...CALL_FIELDS };
@@ -46,6 +49,7 @@ const CALL_ON_SHARD = optionsOf({ shard: INTEGER, ...CALL_FIELDS }, TIMEOUT);
 const RECORD = optionsOf<RecordOptions>(RECORD_FIELDS, PUBLISHING);
 const PUT = optionsOf<PutOptions>({ ttlMs: DURATION, ...CALL_FIELDS }, PUTTING);
 const ADD = optionsOf<AddOptions>({ once: PAYLOAD, ttlMs: DURATION, ...CALL_FIELDS }, TIMEOUT);
+const BOUNDED_ADD = optionsOf({ ttlMs: DURATION, min: INTEGER, max: INTEGER }, { minimum: "use min", maximum: "use max" });
 /** Converting it to JSON checks it. */
 const ANY: Check = () => {};
 const JOB = kind("a job that the group delivered", (value) => Object(value).offset !== undefined);
@@ -236,10 +240,7 @@ checkMethods(Group.prototype, "throws", {
 checkMethods(Queue.prototype, "rejects", {
   add: {
     data: ANY,
-    options: strictOptionsOf<JobOptions>(
-      { id: TEXT, delayMs: DURATION, at: TIME, ...RECORD_FIELDS },
-      { ...TIMEOUT, ...WORKING, jobid: "use id", priority: "use one worker for several queues" },
-    ),
+    options: strictOptionsOf<JobOptions>({ ...JOB_FIELDS, ...CALL_FIELDS }, { ...TIMEOUT, ...ADDING }),
   },
 });
 
@@ -257,15 +258,18 @@ checkMethods(Worker.prototype, "rejects", { runUntilEmpty: { options: optionsOf(
 checkMethods(Transaction.prototype, "rejects", {
   get: { cache: TEXT, key: TEXT, options: CALL },
   getText: { cache: TEXT, key: TEXT, options: CALL },
+  counter: { cache: TEXT, key: TEXT, options: CALL },
 });
 
 checkMethods(Transaction.prototype, "throws", {
   publish: {
     stream: TEXT,
     payload: PAYLOAD,
-    options: optionsOf({ shard: INTEGER, ...ENVELOPE_FIELDS }, { delay: LATER, at: LATER }),
+    options: optionsOf({ shard: INTEGER, ...ENVELOPE_FIELDS }, { delay: SCHEDULING, at: SCHEDULING }),
   },
+  schedule: { stream: TEXT, at: TIME, payload: PAYLOAD, options: strictOptionsOf({ id: TEXT, ...ENVELOPE_FIELDS }) },
+  addJob: { queue: kind("a Queue", (value) => value instanceof Queue), data: ANY, options: strictOptionsOf(JOB_FIELDS, ADDING) },
   ack: { group: kind("a Group", (value) => value instanceof Group), job: JOB },
   put: { cache: TEXT, key: TEXT, value: PAYLOAD, options: optionsOf({ ttlMs: DURATION }) },
-  add: { cache: TEXT, key: TEXT, delta: optional(INTEGER), options: optionsOf({ ttlMs: DURATION }) },
+  add: { cache: TEXT, key: TEXT, delta: optional(INTEGER), options: BOUNDED_ADD },
 });

@@ -1,11 +1,14 @@
 /** Transactions. The Rust client collects the writes, commits them, and decides whether to run the body again. */
 
+import { randomUUID } from "node:crypto";
 import { refuseReturnedGenerator, requireFunction } from "./callbacks.js";
 import { Handle, seconds } from "./calls.js";
 import type { Args } from "./codec.js";
 import { RefusedError } from "./errors.js";
 import type { Group } from "./group.js";
+import type { JobHandle } from "./jobs.js";
 import type { Condition } from "./keyed.js";
+import type { JobOptions, Queue } from "./queue.js";
 import type { CallOptions, Integer, Job, Payload, RecordOptions } from "./records.js";
 import { traced } from "./tracing.js";
 
@@ -19,6 +22,15 @@ export interface TransactionOptions {
 export interface TransactOptions extends TransactionOptions {
   /** How often the body runs at most; 20 by default. */
   readonly attempts?: number | undefined;
+}
+
+export interface TransactionAddOptions {
+  /** If the counter has no expiry yet, it expires this long after the commit. */
+  readonly ttlMs?: number | undefined;
+  /** The commit throws `OutOfBoundsError` if the new sum would be lower. */
+  readonly min?: Integer | undefined;
+  /** The commit throws `OutOfBoundsError` if the new sum would be higher. */
+  readonly max?: Integer | undefined;
 }
 
 const utf8 = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
@@ -45,6 +57,24 @@ export class Transaction {
   /** Deletes a key from a compacted stream. */
   publishTombstone(stream: string, key: Payload): void {
     this.#write("publish", { stream, key, tombstone: true });
+  }
+
+  /** Publishes a record at a time, and returns its id. An `id` that already waits adds nothing. */
+  schedule(
+    stream: string,
+    at: Date,
+    payload: Payload,
+    { id = randomUUID(), key, headers }: Omit<RecordOptions, "signal"> & { readonly id?: string | undefined } = {},
+  ): string {
+    this.#write("schedule", { stream, at: seconds(at), payload, id, key, headers: traced(headers) });
+    return id;
+  }
+
+  /** Adds a job, as `queue.add` does. Until the commit, its status is `unknown`. */
+  addJob(queue: Queue, data: unknown, options: Omit<JobOptions, "signal"> = {}): JobHandle {
+    const id = options.id ?? randomUUID();
+    this.#write("add_job", queue.jobArgs(data, { ...options, id }));
+    return queue.job(id);
   }
 
   /** Finishes a job of that group. If its claim is gone by then, the commit fails with the code `claim_lost`. */
@@ -78,9 +108,14 @@ export class Transaction {
     this.#write("check", { cache, key, version });
   }
 
-  /** Adds to a counter. If it has no expiry yet, it expires `ttlMs` after the commit. */
-  add(cache: string, key: string, delta: Integer = 1, options?: { readonly ttlMs?: number | undefined }): void {
-    this.#write("add", { cache, key, delta, ttl: seconds(options?.ttlMs) });
+  /** Adds to a counter. */
+  add(cache: string, key: string, delta: Integer = 1, options?: TransactionAddOptions): void {
+    this.#write("add", { cache, key, delta, ttl: seconds(options?.ttlMs), min: options?.min, max: options?.max });
+  }
+
+  /** Reads a counter, with this transaction's own adds. The commit throws `ConflictError` if it changes. */
+  async counter(cache: string, key: string, options?: CallOptions): Promise<bigint> {
+    return this.#open().call("counter", { cache, key }, options?.signal);
   }
 
   /** Applies all writes. If it throws anything but `OutcomeUnknownError`, none was applied. */

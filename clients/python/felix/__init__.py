@@ -44,6 +44,7 @@ from ._errors import (
     NotFoundError,
     NotOnOwningShardError,
     OutcomeUnknownError,
+    OutOfBoundsError,
     OverloadedError,
     ShardUnavailableError,
 )
@@ -95,5 +96,5 @@ __all__ = [
     "StreamDescription", "AsyncPatternSubscription", "PatternSubscription",
     "FailedAttempt", "Reject", "Retry", "WorkerOptions", "Duration",
     "AsyncJob", "AsyncJobHandle", "AsyncQueue", "Job", "JobFailedError", "JobHandle", "JobState", "JobStatus", "Queue",
-    "QueueOptions",
+    "QueueOptions", "OutOfBoundsError",
 ]  # fmt: skip

@@ -68,6 +68,10 @@ class ForkedError(FelixError, RuntimeError):
     """The object belongs to the parent process. Make it again after the fork."""
 
 
+class OutOfBoundsError(FelixError):
+    """A transaction would have taken a counter below `min` or above `max`. Nothing was changed."""
+
+
 class LockBusyError(FelixError):
     """Another holder had the lock when the wait ended."""
 
@@ -109,6 +113,7 @@ _CLASSES: dict[str, type[FelixError]] = {
     "conflict": ConflictError,
     "closed": ClosedError,
     "forked": ForkedError,
+    "out_of_bounds": OutOfBoundsError,
     "lock_busy": LockBusyError,
     "lock_lost": LockLostError,
     "job_failed": JobFailedError,

@@ -7,16 +7,37 @@ import math
 import time
 from collections.abc import Iterator
 from dataclasses import dataclass
-from typing import Any, Literal
+from datetime import datetime
+from typing import TYPE_CHECKING, Any, Literal
 
 from ._arguments import Duration
 from ._calls import Args, Async, Blocking, Handle, deadline_after, nothing, operation
 from ._records import GroupRecord
+from ._tracing import traced
+
+if TYPE_CHECKING:
+    from ._records import Data, Headers
 
 JobState = Literal["scheduled", "waiting", "running", "retrying", "done", "dead", "cancelled", "unknown"]
 
 # A call cannot be cancelled, so a long wait for a result is made of short ones.
 _TURN_SECONDS = 5
+
+
+def job_args(
+    data: object,
+    *,
+    id: str | None,
+    key: Data | None,
+    delay: Duration | None,
+    at: datetime | None,
+    headers: Headers | None,
+) -> dict[str, object]:
+    if at is not None and not isinstance(at, datetime):
+        raise TypeError(f"at must be a datetime, not {type(at).__name__}; for a duration, use delay")
+    payload = data if isinstance(data, (bytes, bytearray, memoryview)) else encoded(data, "data")
+    record = {"payload": payload, "key": key, "headers": traced(headers)}
+    return {**record, "id": id, "delay": delay, "at": at and at.timestamp()}
 
 
 def encoded(value: object, name: str) -> str:

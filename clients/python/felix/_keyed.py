@@ -162,14 +162,14 @@ class AsyncCounter(_Counter, Async):
     """The counters of a cache."""
 
 
-def _timestamp(when: datetime | Duration) -> float:
+def timestamp(when: datetime | Duration) -> float:
     return when.timestamp() if isinstance(when, datetime) else time.time() + seconds(when, "when")
 
 
 def _delayed(it: Delayed) -> dict[str, object]:
     if not isinstance(it, Delayed):
         raise TypeError(f"records must be a list of felix.Delayed, not of {type(it).__name__}")
-    return {"at": _timestamp(it.when), "id": it.id, "payload": it.payload, "key": it.key, "headers": traced(it.headers)}
+    return {"at": timestamp(it.when), "id": it.id, "payload": it.payload, "key": it.key, "headers": traced(it.headers)}
 
 
 class _Schedule(_Named):
@@ -188,7 +188,7 @@ class _Schedule(_Named):
 
         A repeat may be scheduled again if its key, the stream's shard count or `spread_keyless` has changed.
         """
-        at = _timestamp(when)
+        at = timestamp(when)
         args = {"stream": self.name, "at": at, "id": id, "payload": payload, "key": key, "headers": traced(headers)}
         return self._handle.call("schedule.add", {**args, "timeout": timeout}, lambda it: Scheduled(**it))
 

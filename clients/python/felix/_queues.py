@@ -9,8 +9,7 @@ from typing import TYPE_CHECKING, Any, Generic, TypedDict, TypeVar
 from ._arguments import Duration, refuse_unknown
 from ._calls import Async, Blocking, Handle, operation
 from ._groups import AsyncGroup, Group, _Group
-from ._jobs import AsyncJob, AsyncJobHandle, Job, JobHandle, encoded
-from ._tracing import traced
+from ._jobs import AsyncJob, AsyncJobHandle, Job, JobHandle, job_args
 from ._worker import AsyncWorker, Route, Worker, WorkerOptions
 
 if TYPE_CHECKING:
@@ -60,12 +59,8 @@ class _Queue(Generic[J]):
 
         Adding an `id` again returns the first job. The job runs after `delay`, or `at` a time, or else at once.
         """
-        if at is not None and not isinstance(at, datetime):
-            raise TypeError(f"at must be a datetime, not {type(at).__name__}; for a duration, use delay")
-        payload = data if isinstance(data, (bytes, bytearray, memoryview)) else encoded(data, "data")
-        record = {"payload": payload, "key": key, "headers": traced(headers)}
-        args = {"id": id, "delay": delay, "at": at and at.timestamp(), "timeout": timeout}
-        return self._handle.call("queue.add", {**self._where, **record, **args}, self.job)
+        args = job_args(data, id=id, key=key, delay=delay, at=at, headers=headers)
+        return self._handle.call("queue.add", {**self._where, **args, "timeout": timeout}, self.job)
 
     def job(self, id: str) -> J:
         """The job with this id."""

@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from datetime import datetime
 from typing import TYPE_CHECKING, Any, TypeVar
+from uuid import uuid4
 
 from ._arguments import Duration
 from ._callbacks import finished, finished_async, refuse_generator
 from ._calls import Args, Async, Blocking, Handle, Receipt, operation
 from ._errors import exception
+from ._jobs import job_args
+from ._keyed import timestamp
 from ._records import GroupRecord
 from ._tracing import traced
 
@@ -16,8 +20,10 @@ if TYPE_CHECKING:
     from typing import Self
 
     from ._groups import AsyncGroup, Group
+    from ._queues import _Queue
     from ._records import Data, Headers
 
+J = TypeVar("J")
 T = TypeVar("T")
 
 _BODY = "the function of a transaction"
@@ -57,6 +63,40 @@ class _Transaction:
         """Deletes a key from a compacted stream."""
         self._write("publish", stream=stream, key=key, tombstone=True)
 
+    def schedule(
+        self,
+        stream: str,
+        when: datetime | Duration,
+        payload: Data,
+        *,
+        id: str | None = None,
+        key: Data | None = None,
+        headers: Headers | None = None,
+    ) -> str:
+        """Publishes a record at a time, or after some seconds, and returns its id. An `id` that waits adds nothing."""
+        id = uuid4().hex if id is None else id
+        record = {"payload": payload, "key": key, "headers": traced(headers)}
+        self._write("schedule", stream=stream, at=timestamp(when), id=id, **record)
+        return id
+
+    def add_job(
+        self,
+        queue: _Queue[J],
+        data: object,
+        *,
+        id: str | None = None,
+        key: Data | None = None,
+        delay: Duration | None = None,
+        at: datetime | None = None,
+        headers: Headers | None = None,
+    ) -> J:
+        """Adds a job, as `queue.add` does. Until the commit, its status is `unknown`."""
+        if not hasattr(queue, "_job_handle"):
+            raise TypeError(f"queue must come from client.queue, and not be a {type(queue).__name__}")
+        id = uuid4().hex if id is None else id
+        self._write("add_job", **queue._where, **job_args(data, id=id, key=key, delay=delay, at=at, headers=headers))
+        return queue.job(id)
+
     def ack(self, group: Group | AsyncGroup, job: GroupRecord) -> None:
         """Finishes a job of that group. If its claim is gone by then, the commit fails with the code `claim_lost`."""
         if not isinstance(job, GroupRecord):
@@ -78,9 +118,26 @@ class _Transaction:
         """The commit raises `ConflictError` unless the key has this version, or for None holds nothing."""
         self._write("check", cache=cache, key=key, version=version)
 
-    def add(self, cache: str, key: str, delta: int = 1, *, ttl: Duration | None = None) -> None:
-        """Adds to a counter. If it has no expiry yet, it expires `ttl` seconds after the commit."""
-        self._write("add", cache=cache, key=key, delta=delta, ttl=ttl)
+    def add(
+        self,
+        cache: str,
+        key: str,
+        delta: int = 1,
+        *,
+        ttl: Duration | None = None,
+        min: int | None = None,
+        max: int | None = None,
+    ) -> None:
+        """Adds to a counter. If it has no expiry yet, it expires `ttl` seconds after the commit.
+
+        The commit raises `OutOfBoundsError` if the new sum would be below `min` or above `max`.
+        """
+        self._write("add", cache=cache, key=key, delta=delta, ttl=ttl, min=min, max=max)
+
+    @operation
+    def counter(self, cache: str, key: str) -> int:
+        """Reads a counter, with this transaction's own adds. The commit raises `ConflictError` if it changes."""
+        return self._open().call("counter", {"cache": cache, "key": key})
 
     @operation
     def commit(self) -> None:
@@ -122,7 +179,7 @@ class Transaction(_Transaction, Blocking):
 
 
 class AsyncTransaction(_Transaction, Async):
-    """Like `Transaction`. Only `get` and `commit` are awaited."""
+    """Like `Transaction`. Only `get`, `counter` and `commit` are awaited."""
 
     async def __aenter__(self) -> Self:
         return self

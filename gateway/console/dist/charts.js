@@ -14,7 +14,7 @@ export function spark(series, label) {
     const area = points.length > 1 ? `${begin},${height - 1} ${line} ${width},${height - 1}` : "";
     return s("svg", { class: "spark", viewBox: `0 0 ${width} ${height}`, role: "img", "aria-label": label, preserveAspectRatio: "none" }, s("line", { class: "axis", x1: 0, x2: width, y1: height - 1, y2: height - 1 }), area === "" ? null : s("polygon", { class: "area", points: area }), points.length > 1 ? s("polyline", { class: "line", points: line }) : null);
 }
-function nice(value) {
+export function nice(value) {
     if (value <= 0)
         return 1;
     const scale = 10 ** Math.floor(Math.log10(value));

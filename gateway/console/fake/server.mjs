@@ -199,6 +199,10 @@ function groupAnswer(method, [stream, group, what, verb], query, body) {
     if (method === "PUT") g.isPaused = body.paused;
     return { shards: s.ends.length, paused_shards: g.isPaused ? s.ends.length : 0 };
   }
+  if (what === "jobs" && verb === "counts") {
+    const period = (_, i) => ({ start_ms: (Math.floor(Date.now() / 300_000) - 287 + i) * 300_000, done: Math.round(500 + 400 * Math.sin(i / 40)), retried: i % 50 < 3 ? 90 : 4, dead: i % 50 === 2 ? 12 : 0 });
+    return { period_ms: 300_000, periods: Array.from({ length: 288 }, period) };
+  }
   if (what === "jobs") return { items: [], next: null };
   if (what === "settings") return { shared: true, max_running: group === "billing" ? 20 : null, rate: group === "billing" ? { jobs: 100, per_ms: 60_000 } : null };
   if (what === "plan") return { moves: groupItem(g).shards.filter((one) => query.get("shard") === null || one.shard === Number(query.get("shard"))).map((one) => ({ shard: one.shard, current: one.committed, start: 0, end: one.tail, target: place(s, one.shard, query.get("to")), moved: false })) };

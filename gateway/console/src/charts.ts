@@ -27,7 +27,7 @@ export function spark(series: Series, label: string): SVGElement {
 }
 
 /** A number that is easy to divide, at or above `value`. */
-function nice(value: number): number {
+export function nice(value: number): number {
   if (value <= 0) return 1;
   const scale = 10 ** Math.floor(Math.log10(value));
   for (const step of [1, 2, 4, 5, 10]) if (step * scale >= value) return step * scale;

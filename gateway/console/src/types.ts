@@ -216,6 +216,12 @@ export type Creation = {
   created: boolean;
 };
 
+/** How many jobs finished and failed in each period of the last day, oldest first. */
+export type DayOfJobs = {
+  period_ms: number;
+  periods: JobCounts[];
+};
+
 /** A dead letter: a record that the group has stopped delivering. */
 export type DeadLetter = {
   attempts: number;
@@ -447,6 +453,13 @@ export type Job = {
   shard: number;
   time_zone: string | null;
   value: Bytes | null;
+};
+
+export type JobCounts = {
+  dead: number;
+  done: number;
+  retried: number;
+  start_ms: number;
 };
 
 /** At most `jobs` start in any period of `per_ms`. */

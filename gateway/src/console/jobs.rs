@@ -1,4 +1,4 @@
-//! Lists a group's running and retrying jobs, retries and cancels them, and pauses the group.
+//! Lists and counts a group's jobs, retries and cancels them, and pauses the group.
 
 use axum::Json;
 use axum::extract::{Path, Query};
@@ -56,6 +56,21 @@ pub(super) struct ChosenJob {
     offset: u64,
 }
 
+/// How many jobs finished and failed in each period of the last day, oldest first.
+#[derive(Debug, Serialize, ToSchema)]
+pub(super) struct DayOfJobs {
+    period_ms: u64,
+    periods: Vec<JobCounts>,
+}
+
+#[derive(Debug, Serialize, ToSchema)]
+struct JobCounts {
+    start_ms: u64,
+    done: u64,
+    retried: u64,
+    dead: u64,
+}
+
 /// On how many of its shards a group is paused.
 #[derive(Debug, Serialize, ToSchema)]
 pub(super) struct Pause {
@@ -90,6 +105,20 @@ pub(super) async fn list(
     Ok(Json(Listing {
         items: page.jobs.into_iter().map(GroupJob::from).collect(),
         next: page.next.map(|job| job.to_string()),
+    }))
+}
+
+pub(super) async fn counts(caller: Caller, names: Names) -> Result<Json<DayOfJobs>, Refusal> {
+    let day = existing(&caller, names).await?.job_counts().await?;
+    let periods = day.periods.iter().map(|counts| JobCounts {
+        start_ms: counts.start_ms,
+        done: counts.done,
+        retried: counts.retried,
+        dead: counts.dead,
+    });
+    Ok(Json(DayOfJobs {
+        period_ms: u64::try_from(day.period.as_millis()).unwrap_or(u64::MAX),
+        periods: periods.collect(),
     }))
 }
 

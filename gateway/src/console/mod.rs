@@ -159,6 +159,7 @@ fn of_groups() -> Router<App> {
         .route("/ns/{ns}/groups", get(groups::list))
         .route(group, get(groups::one))
         .route(&below("/jobs"), get(jobs::list))
+        .route(&below("/jobs/counts"), get(jobs::counts))
         .route(&below("/jobs/retry"), post(jobs::retry))
         .route(&below("/jobs/cancel"), post(jobs::cancel))
         .route(&below("/pause"), get(jobs::pause).put(jobs::set_pause))

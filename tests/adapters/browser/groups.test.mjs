@@ -123,6 +123,8 @@ test('a failing job shows its stack, and is retried now, seen running, and cance
   await picture(page, 'retrying');
   await page.getByRole('button', { name: 'Open job' }).click();
   assert.equal(await page.innerText('.stack'), `exit status 3: ${STACK}`);
+  await page.waitForSelector('dialog .record-detail:has-text("is no card")');
+  await picture(page, 'job');
   assert.equal(await page.locator('main img, dialog img').count(), 0);
   assert.deepEqual(await accessibilityProblems(page), []);
   await button('Retry now').click();
@@ -137,6 +139,16 @@ test('a failing job shows its stack, and is retried now, seen running, and cance
   await page.click('dialog form button:text("Cancel job")');
   await shows(/Job 0\/\d+ is cancelled/);
   await shows('No job is running');
+});
+
+test("a day's finished and failed jobs are there when the page opens", async () => {
+  await felixctl(['pub', 'mail', 'fine']);
+  await felixctl(['group', 'poll', 'mail', 'send', '--shard', '0', '--ack']);
+  await visit(page, 'default/groups/mail/send');
+  await page.waitForSelector('.chart.day');
+  assert.deepEqual(await page.locator('.legend > span').allInnerTexts(), ['1 done', '1 failed and retried', '0 dead']);
+  assert.equal(await page.locator('.chart.day rect').count(), 2);
+  assert.deepEqual(await accessibilityProblems(page), []);
 });
 
 test('a paused group says so on every tab and hands out nothing, and a delayed job can be run now', async () => {
@@ -169,7 +181,7 @@ test("a group's limits are shown above every tab, and in full on their own", asy
 
 test('a group that does not exist is not found, and one that is only empty is', async () => {
   await felixctl(['group', 'seek', 'jobs', 'idle', '--shard', '1', '--to', 'latest']);
-  for (const route of ['', '/jobs', '/pause', '/members', '/policy', '/settings', '/letters', '/letters/search']) {
+  for (const route of ['', '/jobs', '/jobs/counts', '/pause', '/members', '/policy', '/settings', '/letters', '/letters/search']) {
     const { status, body } = await api(`jobs/biling${route}`);
     assert.deepEqual([status, body.code], [404, 'not_found'], route);
     assert.equal((await api(`jobs/idle${route}`)).status, 200, route);

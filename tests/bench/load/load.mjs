@@ -63,6 +63,22 @@ const loads = {
     const worker = client.group(stream, "g").worker(() => --left === 0 && worker.stop(), { concurrency: CONCURRENCY });
     await timed(jobs, () => worker.run());
   },
+  // The queue loads keep results. They end when the last job's result is stored.
+  async queue() {
+    const queue = (await felix.connect()).queue(stream, { create: true });
+    let left = jobs;
+    const worker = queue.worker((job) => (--left === 0 && worker.stop(), job.json()), { concurrency: CONCURRENCY });
+    await timed(jobs, () => Promise.all([worker.run(), pipeline(() => queue.add({ to: "ann" }), jobs)]));
+  },
+  async bullmqResults() {
+    const { Queue, Worker } = await import("bullmq");
+    const connection = { host: "127.0.0.1", port: plan.redis };
+    const queue = new Queue(stream, { connection });
+    let left = jobs;
+    const worker = new Worker(stream, async (job) => job.data, { connection, concurrency: CONCURRENCY });
+    const done = new Promise((resolve) => worker.on("completed", () => --left === 0 && resolve()));
+    await timed(jobs, () => Promise.all([done, pipeline(() => queue.add("job", { to: "ann" }), jobs)]));
+  },
   async bullmq() {
     const { Queue, Worker } = await import("bullmq");
     const connection = { host: "127.0.0.1", port: plan.redis };

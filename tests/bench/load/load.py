@@ -2,10 +2,13 @@
 
 import asyncio
 import contextlib
+import itertools
 import json
 import ssl
 import sys
+import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import felix
 
@@ -13,6 +16,7 @@ PLAN = json.load(sys.stdin)
 STREAM, COUNT, PAYLOAD, IN_FLIGHT = PLAN["stream"], PLAN["count"], bytes(128), 1000
 # Loads that wait for each answer are shorter.
 FEW = max(COUNT // 50, 1)
+JOB, THREADS = {"to": "ann"}, 16
 AT = PLAN["tenant"], PLAN["namespace"], STREAM
 OLD = {"tenant_id": PLAN["tenant"], "token": PLAN["token"], "ca_file": PLAN["ca_file"]}
 
@@ -109,6 +113,44 @@ def one_worker():
 
 def eight_workers():
     return workers(8)
+
+
+async def queue():
+    """Like Celery's load: a blocking client adds jobs from threads, and a worker with threads keeps their results."""
+    with felix.connect() as adder, felix.connect() as runner:
+        left, jobs = itertools.count(FEW - 1, -1), adder.queue(STREAM, create=True)
+
+        def handle(job):
+            if not next(left):
+                worker.stop()
+            return job.json()
+
+        worker = runner.queue(STREAM, create=True).worker(handle, concurrency=THREADS)
+        with timed(FEW), ThreadPoolExecutor(THREADS) as adders:
+            added = adders.map(jobs.add, [JOB] * FEW)
+            worker.run()
+            list(added)
+
+
+async def celery():
+    from celery import Celery, signals
+    from celery.contrib.testing.worker import start_worker
+
+    url = f"redis://127.0.0.1:{PLAN['redis']}"
+    app, finished = Celery(STREAM, broker=url, backend=url), threading.Semaphore(0)
+    # Like Felix, it acknowledges a job after running it. Without a limit on prefetching, it never waits for its next poll.
+    app.conf.update(task_default_queue=STREAM, task_acks_late=True, worker_prefetch_multiplier=0)
+    app.conf.update(worker_redirect_stdouts=False, broker_pool_limit=THREADS)
+    echo = app.task(name="echo")(lambda data: data)
+    signals.task_postrun.connect(lambda **_: finished.release(), weak=False)
+    with (
+        start_worker(app, pool="threads", concurrency=THREADS, perform_ping_check=False, loglevel="ERROR"),
+        timed(FEW),
+        ThreadPoolExecutor(THREADS) as adders,
+    ):
+        list(adders.map(lambda job: echo.delay(job).id, [JOB] * FEW))
+        for _ in range(FEW):
+            finished.acquire()
 
 
 async def old_publish():

@@ -183,6 +183,7 @@ PAGES: dict[str, list[Step]] = {
         Run("stream create emails"),
         Run("group pause", prints=("paused send", "resumed send")),
         Run("jobs running", prints=("mail server down",)),
+        Run("jobs counts", prints=("RETRIED",)),
         Run("jobs cancel", prints=("cancelled",)),
         Run("schedule run", prints=("digest is due now",)),
         NotRun(FRAGMENT, "group.pause()"),
@@ -257,7 +258,7 @@ PAGES: dict[str, list[Step]] = {
     ],
     "guides/streams-from-code.md": [RunBy("tests/clients/test_locks_and_catalogue.py", "import felix", "@felix/node")],
     "guides/transactions.md": [
-        RunBy("tests/clients/test_guides.py", "stream create", "import felix", "@felix/node", "felix_client"),
+        RunBy("tests/clients/test_guides.py", "stream create", "def deposit", "@felix/node", "felix_client", "def sell"),
     ],
     "guides/webhook-relay.md": [
         DEV,

@@ -46,3 +46,19 @@ test("the habits of other libraries are refused by name", async () => {
     await assert.rejects(async () => call(), { name: "TypeError", message });
   }
 });
+
+test("a transaction adds a job only while a counter stays within its bounds", async () => {
+  const queue = client.queue("orders", { create: true });
+  await client.createCache("stock");
+  await client.counter("stock").add("pens", 1);
+  const sell = async (txn) => {
+    txn.add("stock", "pens", -1, { min: 0 });
+    txn.schedule("orders", new Date(Date.now() + 3_600_000), "{}", { id: "review" });
+    return [txn.addJob(queue, { pens: 1 }, { delayMs: 3_600_000 }), await txn.counter("stock", "pens")];
+  };
+  const [job, left] = await client.transact(sell);
+  await assert.rejects(client.transact(sell), { name: "OutOfBoundsError", code: "out_of_bounds" });
+  assert.deepEqual([(await job.status()).state, left], ["scheduled", 0n]);
+  assert.deepEqual((await client.schedule("orders").waiting()).map(({ id }) => id).sort(), [job.id, "review"].sort());
+  await assert.rejects(client.transact((txn) => txn.addJob(queue, 1, { delay: 5 })), { name: "TypeError", message: /delayMs/ });
+});

@@ -231,9 +231,11 @@ def test_a_mistake_is_reported_by_its_name_and_adds_nothing(dev, client, queue):
     assert dev.records(queue.name) == [] and client.schedule(queue.name).waiting() == []
 
 
-@pytest.mark.parametrize("command", [("create", "--at", "earliest"), ("seek", "--to", "earliest")])
+@pytest.mark.parametrize("command", [("create", "--at", "earliest"), ("seek", "--to", "earliest"), ("poll", "--ack", "--wait", "30s")])
 def test_a_group_that_felixctl_makes_before_its_first_worker_keeps_the_order_of_a_key(dev, client, command):
     stream, ran = dev.stream(), []
+    if command[0] == "poll":
+        client.publish(stream, "only polled")
     dev.felixctl("group", command[0], stream, "g", *command[1:])
     client.publish_batch(stream, ["first", "second"], key="ann")
 

@@ -1,6 +1,8 @@
 """Checks transactions through the Python package."""
 
 import asyncio
+from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
 
 import felix
 import pytest
@@ -101,3 +103,69 @@ async def test_an_async_worker_applies_each_job_once_although_attempts_fail(dev)
         worker.stop()
         await asyncio.wait_for(running, PATIENCE)
         assert await client.cache(cache).get("sum") == b"10"
+
+
+def test_a_transaction_adds_its_jobs_and_schedules_only_if_it_commits(dev):
+    stream, ran = dev.stream(), []
+    with felix.connect() as client:
+        queue = client.queue(dev.stream(spread_keyless=True), create=True)
+        with pytest.raises(felix.ConflictError), client.transaction() as txn:
+            aborted = txn.add_job(queue, "aborted")
+            txn.schedule(stream, 0, "aborted")
+            txn.check(dev.cache(), "k", 12345)
+        with client.transaction() as txn:
+            now = [txn.add_job(queue, number, key="k") for number in range(3)]
+            later = txn.add_job(queue, "later", id="reminder", delay=3600)
+            txn.schedule(stream, 0, "committed", id="note")
+        with client.transaction() as txn:
+            txn.add_job(queue, "again", id="reminder")
+        assert next(client.subscribe(stream, start="earliest")).text() == "committed"
+        until(lambda: all(job.status().state == "waiting" for job in now), "the jobs to be appended")
+        assert [aborted.status().state, later.status().state] == ["unknown", "scheduled"]
+        dev.felixctl("schedule", "run", queue.name, "reminder")
+        until(lambda: later.status().state == "waiting", "the delayed job to be appended")
+        queue.worker(lambda job: ran.append(job.json()) or job.json()).run_until_empty()
+        assert ([it for it in ran if it != "later"], len(ran), later.result(PATIENCE)) == ([0, 1, 2], 4, "later")
+
+
+def test_a_job_that_cannot_be_added_fails_the_whole_transaction(dev):
+    cache = dev.cache()
+    with felix.connect() as client:
+        with pytest.raises(felix.NotFoundError), client.transaction() as txn:
+            txn.put(cache, "k", "charged")
+            txn.add_job(client.queue("missing"), 1)
+        with pytest.raises(felix.FelixError) as refused, client.transaction() as txn:
+            txn.put(cache, "k", "charged")
+            txn.schedule(dev.stream(), 20 * 365 * 86_400, "too late")
+        with pytest.raises(TypeError, match="queue"), client.transaction() as txn:
+            txn.add_job("emails", 1)
+        assert (refused.value.code, client.cache(cache).get("k")) == ("write_refused", None)
+
+
+def test_concurrent_transactions_never_take_a_counter_past_its_bound(dev):
+    cache = dev.cache()
+    with felix.connect() as client, ThreadPoolExecutor(8) as pool:
+        client.counter(cache).add("stock", 10)
+
+        def sell(txn):
+            txn.add(cache, "stock", -1, min=0)
+            txn.add(cache, "sold", 1, max=100)
+
+        failures = [sale.exception() for sale in [pool.submit(client.transact, sell) for _ in range(24)]]
+        assert Counter(map(type, failures)) == {type(None): 10, felix.OutOfBoundsError: 14}
+        assert [client.counter(cache).get(key) for key in ("stock", "sold")] == [0, 10]
+
+
+def test_transact_runs_again_after_a_counter_that_it_read_has_changed(dev):
+    cache, seen = dev.cache(), []
+    with felix.connect() as client:
+
+        def double(txn):
+            txn.add(cache, "n", 1)
+            seen.append(txn.counter(cache, "n"))
+            if len(seen) == 1:
+                client.counter(cache).add("n", 5)
+            txn.add(cache, "n", seen[-1])
+
+        client.transact(double)
+        assert (seen, client.counter(cache).get("n")) == ([1, 6], 12)

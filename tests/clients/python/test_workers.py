@@ -81,11 +81,11 @@ def test_jobs_are_scheduled_in_bulk_listed_in_pages_and_cancelled(dev):
     assert sorted(int(it.id) for it in first + rest) == list(range(1, 20))
 
 
-def test_a_group_that_was_polled_first_is_not_shared(dev):
+def test_a_group_that_a_named_consumer_polled_first_is_not_shared(dev):
     stream = dev.stream(shards=1)
     with felix.connect() as client:
         client.publish_batch(stream, ["a", "b"], key="k")
-        assert len(client.group(stream, "g").poll(0)) == 2
+    dev.felixctl("group", "poll", stream, "g", "--consumer", "first", "--wait", "30s")
     assert json.loads(dev.felixctl("group", "settings", stream, "g"))["shared"] is False
 
 

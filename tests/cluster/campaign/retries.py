@@ -1,4 +1,4 @@
-"""Writes to a cache and its counters through our client, which repeats the calls that a fault interrupts."""
+"""Writes to a cache, its counters and streams through our client, which repeats the calls that a fault interrupts."""
 
 import itertools
 import json
@@ -11,18 +11,19 @@ from typing import Any
 from clients import packages
 from cluster.campaign.load import check_history
 from cluster.campaign.workload import Workload
-from rig.waiting import PATIENCE
+from rig.waiting import PATIENCE, until
 
 CLIENTS = Path(__file__).with_name("retries_clients.py")
-CACHE = "retried"
-USERS = 10
+CACHE, STREAM, QUEUE = "retried", "retried-records", "retried-sales"
+USERS = 14
 
 
 class Retries(Workload):
     def start(self) -> None:
-        self.cluster.run("cache", "create", CACHE, "--shards", "3", "--replication", "3", "--sync", "on_commit")
+        for kind, name in ("cache", CACHE), ("stream", STREAM), ("stream", QUEUE), ("cache", f"{QUEUE}.jobs"):
+            self.cluster.run(kind, "create", name, "--shards", "3", "--replication", "3", "--sync", "on_commit")
         variables = packages.unpack_python(self.cluster.home / "retries-python")
-        self.process = self.cluster.spawn("retries", [sys.executable, CLIENTS, CACHE], variables)
+        self.process = self.cluster.spawn("retries", [sys.executable, CLIENTS, CACHE, STREAM, QUEUE], variables)
         self.notes: dict[str, list[Any]] = defaultdict(list)
         self.lines_read = 0
 
@@ -64,6 +65,29 @@ class Retries(Workload):
             total = int(self.cluster.run("counter", "get", CACHE, key))
             assert len(set(seen)) == len(seen), f"two requests got the same count of {key}"
             assert max(seen) <= total <= len(seen) + failures[key], f"{key} is at {total} after {len(seen)} requests"
+
+    def stored(self, stream: str) -> list[dict[str, Any]]:
+        return [json.loads(line) for line in self.cluster.read(stream, "--json")]
+
+    def check_publishes(self) -> None:
+        by_key = defaultdict(list)
+        for record in self.stored(STREAM):
+            by_key[record["key"]].append(tuple(map(int, record["value"].split())))
+        acknowledged = set(map(tuple, self.noted("published")))
+        for key, records in by_key.items():
+            assert len(set(records)) == len(records), f"a record of {key} is stored twice"
+            known = [record for record in records if record in acknowledged]
+            assert known == sorted(known), f"the records of {key} are out of order"
+        assert acknowledged and acknowledged <= set(itertools.chain(*by_key.values())), "a record is lost"
+
+    def check_sales(self) -> None:
+        """There is one job for each item that left the stock, and the stock never fell below 0."""
+        sold, stock = (int(self.cluster.run("counter", "get", CACHE, key)) for key in ("sold", "stock"))
+        until(lambda: len(self.stored(QUEUE)) >= sold, "the delayed jobs to be appended")
+        jobs = [json.loads(record["value"]) for record in self.stored(QUEUE)]
+        assert len(jobs) == len(set(jobs)) == sold and set(self.noted("sold")) <= set(jobs)
+        assert self.noted("sold out") and set(self.noted("sold out")).isdisjoint(jobs)
+        assert stock >= 0 and min(self.noted("stock")) >= 1
 
     def check_lock(self) -> None:
         turns = sorted(self.noted("turn"))

@@ -1,7 +1,7 @@
-"""The program of retries.py. It uses caches and a lock through our Python package, and never repeats a call itself.
+"""The program of retries.py. It uses caches, a lock and streams through our Python package, and never repeats a call.
 
-Usage: retries_clients.py CACHE. It prints one JSON list to a line. Each line of input begins a round, and the end of
-the input stops it.
+Usage: retries_clients.py CACHE STREAM QUEUE. It prints one JSON list to a line. Each line of input begins a round, and
+the end of the input stops it.
 """
 
 import itertools
@@ -16,7 +16,7 @@ from functools import partial
 
 import felix
 
-CACHE = sys.argv[1]
+CACHE, STREAM, QUEUE = sys.argv[1:]
 USERS = 4
 # At the start of a round, the users do not pause, so that the fault finds writes in flight.
 RUSH_SECONDS = 1.5
@@ -114,9 +114,43 @@ def take_turns(client: felix.Connection, user: int) -> None:
         note("step", 2 * USERS + user)
 
 
-with felix.connect() as first, felix.connect() as second, ThreadPoolExecutor(3 * USERS) as pool:
+def publish(client: felix.Connection, user: int) -> None:
+    for number in ticks():
+        try:
+            client.publish(STREAM, f"{user} {number}", key=f"{user}-{number % 4}")
+            note("published", [user, number])
+        except felix.FelixError as error:
+            note("error", f"publish: {error!r}")
+        note("step", 2 * USERS + 2 + user)
+
+
+def sell(client: felix.Connection, user: int) -> None:
+    """Each transaction takes an item from the stock and adds a delayed job. The stock is refilled at half that rate."""
+    queue = client.queue(QUEUE, create=True)
+
+    def body(sale: str, txn: felix.Transaction) -> None:
+        txn.add(CACHE, "stock", -1, min=0)
+        txn.add(CACHE, "sold", 1)
+        txn.add_job(queue, sale, delay=0.5)
+
+    for number in ticks():
+        sale = f"{user} {number}"
+        try:
+            if number % 2:
+                note("stock", client.counter(CACHE).add("stock"))
+            client.transact(partial(body, sale))
+            note("sold", sale)
+        except felix.OutOfBoundsError:
+            note("sold out", sale)
+        except felix.FelixError as error:
+            note("error", f"sale: {error!r}")
+        note("step", 2 * USERS + 4 + user)
+
+
+with felix.connect() as first, felix.connect() as second, ThreadPoolExecutor(4 * USERS) as pool:
     work = [pool.submit(use, (first, second)[user % 2], user) for use in (use_keys, limit_rate) for user in range(USERS)]
-    work += [pool.submit(take_turns, client, user) for user, client in enumerate((first, second))]
+    for use in take_turns, publish, sell:
+        work += [pool.submit(use, client, user) for user, client in enumerate((first, second))]
     for _ in sys.stdin:
         ROUNDS.append(time.monotonic())
     STOPPING.set()

@@ -68,6 +68,14 @@ def test_writes_that_our_client_repeats_are_linearizable(campaign, checker):
     campaign["retries"].check_linearizability(checker)
 
 
+def test_publishes_that_our_client_repeats_are_stored_once_and_in_order(campaign):
+    campaign["retries"].check_publishes()
+
+
+def test_each_sale_has_one_job_and_the_stock_keeps_its_bound(campaign):
+    campaign["retries"].check_sales()
+
+
 def test_no_two_hold_a_lock_and_no_token_goes_down(campaign):
     campaign["retries"].check_lock()
 

@@ -1,9 +1,9 @@
-"""Our clients' writes to caches and counters outlast the death of any one broker."""
+"""Our clients' writes to caches, counters and streams outlast the death of any one broker."""
 
 from pathlib import Path
 
 from cluster.campaign.load import build_checker
-from cluster.campaign.retries import CACHE, Retries
+from cluster.campaign.retries import CACHE, STREAM, Retries
 from cluster.campaign.workload import go_on
 from rig.cluster import USUAL, Cluster
 from rig.waiting import until
@@ -11,6 +11,7 @@ from rig.waiting import until
 
 def kill_under_load(cluster: Cluster, load: Retries, broker: str) -> None:
     cluster.make_leader(broker, CACHE, "--cache", "--shard", "0")
+    cluster.make_leader(broker, STREAM, "--shard", "0")
     load.before_fault()
     steps = len(load.noted("step"))
     until(lambda: len(load.noted("step")) > steps + 50, "the clients to be busy")
@@ -30,4 +31,6 @@ def test_no_write_fails_and_every_count_is_exact_while_each_broker_is_killed_in_
     load.finish()
     assert load.errors() == []
     load.check_rate_limiter()
+    load.check_publishes()
+    load.check_sales()
     load.check_linearizability(checker)

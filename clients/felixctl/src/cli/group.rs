@@ -123,7 +123,7 @@ pub enum GroupCommand {
     /// List, redrive and discard dead letters
     #[command(subcommand)]
     DeadLetters(DeadLettersCommand),
-    /// List running and retrying jobs, and inspect, retry or cancel one
+    /// List and count jobs, and inspect, retry or cancel one
     #[command(subcommand)]
     Jobs(JobsCommand),
     /// Stop handing out a group's jobs; running jobs go on

@@ -33,6 +33,8 @@ pub enum JobsCommand {
     Running(JobListing),
     /// List the jobs that wait for another attempt, with their last errors
     Retrying(JobListing),
+    /// Show how many jobs finished and failed in each hour of the last day
+    Counts(WholeGroup),
     /// Show a job's state, attempts and last error
     Status {
         /// The group.

@@ -5,6 +5,7 @@ import { relative, time } from "../format.js";
 import { confirm, dialog, empty, guarded, toast } from "../overlay.js";
 import { poll, skeleton, table, writeControls } from "../parts.js";
 import { headline, reasonBox } from "../reason.js";
+import { detail } from "../record.js";
 import { link } from "../router.js";
 import { apiPath } from "./group.js";
 const NO_JOBS = { running: "No job is running", retrying: "No job waits for a retry" };
@@ -38,10 +39,17 @@ export async function jobs(part, state) {
         };
         const buttons = h("div", { class: "row end" }, state === "retrying" && button("retry"), button("cancel"));
         const error = job.error === null ? h("p", { class: "muted" }, "No attempt has reported an error.") : reasonBox(job.error, null);
-        const box = dialog(`Job ${addressOf(job)}`, error, writeControls({ action: "retry or cancel it", allowed: true, signal }, buttons));
+        const box = dialog(`Job ${addressOf(job)}`, error, recordOf(part, job), writeControls({ action: "retry or cancel it", allowed: true, signal }, buttons));
     };
     root.append(failure, list, commandLine(() => felixctl(space, "group", "jobs", state, stream, group, after === null ? null : option("--after", after))));
     await poll(signal, 2000, root, () => refresh().finally(() => list.querySelector(".skeleton")?.remove()));
+}
+function recordOf({ space, stream, signal }, { shard, offset }) {
+    const box = h("div", {}, skeleton(2));
+    void guarded(box, signal, async () => {
+        fill(box, detail(await get(["ns", space, "streams", stream, "records", offset], { shard }, signal), "auto"));
+    });
+    return box;
 }
 function columns({ space, stream }, state, open) {
     const record = (job) => h("a", { href: link([space, "streams", stream], { shard: job.shard, from: job.offset }) }, addressOf(job));

@@ -7,12 +7,13 @@ import { confirm, guarded, toast } from "../overlay.js";
 import { badge, card, field, select, skeleton, table } from "../parts.js";
 import { setQuery } from "../router.js";
 import { state } from "../state.js";
+import { lastDay } from "./group_day.js";
 export function offsets(part) {
     const { root, space, stream, group: name, signal } = part;
     const behind = h("div", {}, skeleton(3));
     const shards = h("div", {});
     const cards = h("div", { class: "grid wide-second" }, card("Lag by shard", behind));
-    root.append(cards, shards, commandLine(() => felixctl(space, "group", "describe", stream, name)));
+    root.append(lastDay(part), cards, shards, commandLine(() => felixctl(space, "group", "describe", stream, name)));
     const draw = async (now) => {
         const log = await get(["ns", space, "streams", stream], {}, signal).catch(() => null);
         if (signal.aborted)

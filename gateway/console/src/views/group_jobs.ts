@@ -7,8 +7,9 @@ import { relative, time } from "../format.js";
 import { confirm, dialog, empty, guarded, toast } from "../overlay.js";
 import { type Column, poll, skeleton, table, writeControls } from "../parts.js";
 import { headline, reasonBox } from "../reason.js";
+import { detail } from "../record.js";
 import { link } from "../router.js";
-import type { GroupJob, Page } from "../types.js";
+import type { GroupJob, Page, Rec } from "../types.js";
 import { apiPath, type GroupPart } from "./group.js";
 
 type State = "running" | "retrying";
@@ -45,10 +46,19 @@ export async function jobs(part: GroupPart, state: State): Promise<void> {
     };
     const buttons = h("div", { class: "row end" }, state === "retrying" && button("retry"), button("cancel"));
     const error = job.error === null ? h("p", { class: "muted" }, "No attempt has reported an error.") : reasonBox(job.error, null);
-    const box = dialog(`Job ${addressOf(job)}`, error, writeControls({ action: "retry or cancel it", allowed: true, signal }, buttons));
+    const box = dialog(`Job ${addressOf(job)}`, error, recordOf(part, job), writeControls({ action: "retry or cancel it", allowed: true, signal }, buttons));
   };
   root.append(failure, list, commandLine(() => felixctl(space, "group", "jobs", state, stream, group, after === null ? null : option("--after", after))));
   await poll(signal, 2000, root, () => refresh().finally(() => list.querySelector(".skeleton")?.remove()));
+}
+
+/** Shows the job's record, or why it cannot be read. */
+function recordOf({ space, stream, signal }: GroupPart, { shard, offset }: GroupJob): HTMLElement {
+  const box = h("div", {}, skeleton(2));
+  void guarded(box, signal, async () => {
+    fill(box, detail(await get<Rec>(["ns", space, "streams", stream, "records", offset], { shard }, signal), "auto"));
+  });
+  return box;
 }
 
 function columns({ space, stream }: GroupPart, state: State, open: (job: GroupJob) => void): Column<GroupJob>[] {

@@ -11,13 +11,14 @@ import { setQuery } from "../router.js";
 import { state } from "../state.js";
 import type { Group, Move, Moves, Standing, Stream } from "../types.js";
 import type { GroupPart } from "./group.js";
+import { lastDay } from "./group_day.js";
 
 export function offsets(part: GroupPart): void {
   const { root, space, stream, group: name, signal } = part;
   const behind = h("div", {}, skeleton(3));
   const shards = h("div", {});
   const cards = h("div", { class: "grid wide-second" }, card("Lag by shard", behind));
-  root.append(cards, shards, commandLine(() => felixctl(space, "group", "describe", stream, name)));
+  root.append(lastDay(part), cards, shards, commandLine(() => felixctl(space, "group", "describe", stream, name)));
   const draw = async (now: Group) => {
     const log = await get<Stream>(["ns", space, "streams", stream], {}, signal).catch(() => null);
     if (signal.aborted) return;

@@ -39,6 +39,7 @@ fn schemas() -> BTreeMap<String, Value> {
     all.add::<group_settings::GroupSettings>();
     all.add::<groups::Group>();
     all.add::<groups::Member>();
+    all.add::<jobs::DayOfJobs>();
     all.add::<jobs::GroupJob>();
     all.add::<jobs::Pause>();
     all.add::<kafka::Group>();

@@ -1,6 +1,6 @@
 //! `group pause`, `group resume` and `group jobs`: operates on a group's jobs.
 
-use felix_client::{CallFailed, Group, JobAddress, JobState, JobStatus};
+use felix_client::{CallFailed, Group, JobAddress, JobCounts, JobState, JobStatus};
 use serde_json::{Value, json};
 
 use super::Open;
@@ -92,6 +92,7 @@ pub(super) async fn run(app: &App, command: JobsCommand) -> Result<(), Failure> 
     let done = match &command {
         JobsCommand::Running(args) => list(app, &open, args, JobState::Running).await,
         JobsCommand::Retrying(args) => list(app, &open, args, JobState::Retrying).await,
+        JobsCommand::Counts(of) => counts(app, &open, of).await,
         JobsCommand::Status { of, job } => status(app, &open, of, *job).await,
         JobsCommand::Retry { of, all: true, .. } => retry_all(app, &open, of).await,
         JobsCommand::Retry { of, jobs, .. } => change(app, &open, of, jobs, Action::Retry).await,
@@ -125,6 +126,37 @@ async fn list(app: &App, open: &Open, args: &JobListing, state: JobState) -> Res
         ));
     }
     Ok(())
+}
+
+/// Lists the hours in which an attempt ended.
+async fn counts(app: &App, open: &Open, of: &WholeGroup) -> Result<(), Failure> {
+    const HOUR_MS: u64 = 60 * 60 * 1000;
+    const FIELDS: &[Field] = &[
+        Field::plain("hour_at_ms"),
+        Field::plain("done"),
+        Field::plain("retried"),
+        Field::plain("dead"),
+    ];
+    let mut periods = known_group(app, open, of)
+        .await?
+        .job_counts()
+        .await?
+        .periods;
+    periods.retain(|it| it.done > 0 || it.retried > 0 || it.dead > 0);
+    let hour_of = |period: &JobCounts| period.start_ms / HOUR_MS * HOUR_MS;
+    let hours = periods.chunk_by(|one, next| hour_of(one) == hour_of(next));
+    let rows = hours.map(|hour| {
+        let sum = |count: fn(&JobCounts) -> u64| hour.iter().map(count).sum::<u64>();
+        json!({
+            "hour_at_ms": hour.first().map(hour_of),
+            "done": sum(|it| it.done),
+            "retried": sum(|it| it.retried),
+            "dead": sum(|it| it.dead),
+        })
+    });
+    Ok(app
+        .output
+        .report(&Report::list("felixctl.group.jobs.counts/1", FIELDS, rows))?)
 }
 
 async fn status(app: &App, open: &Open, of: &WholeGroup, job: JobAddress) -> Result<(), Failure> {
