@@ -64,8 +64,7 @@ impl Transaction {
             "counter" => {
                 let cache = args.text("cache")?;
                 let key = args.text("key")?;
-                reply
-                    .spawn(async move { Ok(Value::Int(transaction.counter(&cache, &key).await?)) });
+                reply.spawn(async move { Ok(transaction.counter(&cache, &key).await?.into()) });
             }
             "commit" => reply.spawn(async move {
                 let Err(failed) = self.commit(&transaction).await else {
