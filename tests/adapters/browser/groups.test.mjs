@@ -148,6 +148,7 @@ test("a day's finished and failed jobs are there when the page opens", async () 
   await page.waitForSelector('.chart.day');
   assert.deepEqual(await page.locator('.legend > span').allInnerTexts(), ['1 done', '1 failed and retried', '0 dead']);
   assert.equal(await page.locator('.chart.day rect').count(), 2);
+  await picture(page, 'day');
   assert.deepEqual(await accessibilityProblems(page), []);
 });
 
