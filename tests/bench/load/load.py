@@ -141,7 +141,11 @@ async def celery():
     # Like Felix, it acknowledges a job after running it. Without a limit on prefetching, it never waits for its next poll.
     app.conf.update(task_default_queue=STREAM, task_acks_late=True, worker_prefetch_multiplier=0)
     app.conf.update(worker_redirect_stdouts=False, broker_pool_limit=THREADS)
-    echo = app.task(name="echo")(lambda data: data)
+
+    @app.task(name="echo")
+    def echo(data):
+        return data
+
     signals.task_postrun.connect(lambda **_: finished.release(), weak=False)
     with (
         start_worker(app, pool="threads", concurrency=THREADS, perform_ping_check=False, loglevel="ERROR"),
