@@ -50,6 +50,8 @@ pub struct Config {
     /// `true` creates a missing topic when a client asks for it, if the client allows auto-creation and has permission.
     #[serde(deserialize_with = "flag")]
     pub auto_create_topics: bool,
+    /// The partitions of a new topic whose client gives no count, as Kafka's `num.partitions`.
+    pub num_partitions: u32,
     /// Maximum client connections from one IP address. Raise it when many clients sit behind one NAT.
     pub connections_per_ip: usize,
     /// Maximum bytes of unanswered requests, across all connections. One tenant may use at most half. At the limit, the
@@ -76,6 +78,7 @@ impl Default for Config {
             tls_key: None,
             plaintext: false,
             auto_create_topics: false,
+            num_partitions: 1,
             connections_per_ip: 512,
             inflight_bytes: 256 * 1024 * 1024,
         }
@@ -102,6 +105,7 @@ pub const ENVIRONMENT: &[(&str, &str)] = &[
     ("FELIX_KAFKA_TLS_KEY", "tls_key"),
     ("FELIX_KAFKA_PLAINTEXT", "plaintext"),
     ("FELIX_KAFKA_AUTO_CREATE_TOPICS", "auto_create_topics"),
+    ("FELIX_KAFKA_NUM_PARTITIONS", "num_partitions"),
     ("FELIX_KAFKA_MAX_CONNECTIONS_PER_IP", "connections_per_ip"),
     ("FELIX_KAFKA_INFLIGHT_BYTES", "inflight_bytes"),
 ];
@@ -152,6 +156,10 @@ impl Config {
         conflict(
             self.brokers.is_empty(),
             "brokers must name at least one broker",
+        )?;
+        conflict(
+            !(1..=felix_meta::limits::SHARDS_MAX).contains(&self.num_partitions),
+            "num_partitions must be at least 1, and at most a stream's limit of shards",
         )?;
         conflict(
             self.connections_per_ip == 0,

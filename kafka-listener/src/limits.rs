@@ -133,8 +133,8 @@ pub(crate) const THROTTLE_MAX: Duration = Duration::from_secs(30);
 /// Longest time before a login must be renewed, even if its token lives longer.
 pub(crate) const LOGIN_LIFE_MAX: Duration = Duration::from_secs(30 * 24 * 3600);
 
-/// Partitions of a new topic when the client gives no count.
-pub(crate) const PARTITIONS_DEFAULT: u32 = 1;
+/// How long a request that only reads waits for the control plane, before it is answered from the local catalogue.
+pub(crate) const REFRESH_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// Most stream handles, with their encoded names, that one login caches.
 pub(crate) const STREAMS_KEPT_MAX: usize = 4096;

@@ -7,7 +7,9 @@ use felix_controlplane_client::{Follower, FollowerState, Lookups};
 use felix_meta::{Catalogue, TenantEntry};
 use felix_model::{ShardIndex, TenantId};
 use parking_lot::Mutex;
+use tokio::time::timeout;
 
+use crate::limits::REFRESH_WAIT_MAX;
 use crate::topics::{NewStream, Topic, Topics, place};
 
 /// The listener's copy of the catalogue, with each tenant's topics cached.
@@ -89,6 +91,16 @@ impl Names {
         }
         self.lookups.refresh_after_miss().await;
         self.topics(tenant)
+    }
+
+    /// Fetches the latest changes to the catalogue, but does not wait long for a slow control plane.
+    pub(crate) async fn refresh_briefly(&self) {
+        if timeout(REFRESH_WAIT_MAX, self.lookups.refresh())
+            .await
+            .is_err()
+        {
+            tracing::warn!("the control plane is slow; answering from the local catalogue");
+        }
     }
 
     /// Whether the listener is following the catalogue, retrying, or too old to understand it.

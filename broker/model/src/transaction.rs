@@ -3,7 +3,7 @@
 //!
 //! Each control record is stored in its own control batch. The batch's header has the transactional bit, the producer
 //! id and the epoch. The record's key and value use Kafka's format, so Kafka clients recognise commit and abort
-//! markers, and skip `Begin`.
+//! markers. They never get a `Begin`.
 //!
 //! ```text
 //! key:            version i16 (0) | type i16 (0 abort, 1 commit, 101 begin)
@@ -295,6 +295,39 @@ pub fn stub(aborted: &BatchHeader) -> Result<BytesMut, BuildRefused> {
 #[must_use]
 pub fn is_stub(header: &BatchHeader) -> bool {
     header.is_control() && header.base_sequence >= 0
+}
+
+/// Whether a batch commits or aborts a transaction. These are the only control batches that Kafka gives its clients.
+#[must_use]
+pub fn is_marker(batch: &Bytes) -> bool {
+    let Ok(mut records) = Records::new(batch) else {
+        return false;
+    };
+    let header = *records.header();
+    let key = records.next().and_then(|record| record.ok()?.key);
+    header.is_control()
+        && header.is_transactional()
+        && matches!(key.as_deref(), Some([0, 0, 0, ABORT | COMMIT]))
+}
+
+/// Builds a data batch without records that covers the offsets of another batch, as Kafka's compaction leaves one.
+#[must_use]
+pub fn emptied(other: &BatchHeader) -> Bytes {
+    const LENGTH: i32 = 49;
+    let header = BatchHeader {
+        batch_length: LENGTH,
+        attributes: 0,
+        base_timestamp: -1,
+        producer_id: -1,
+        producer_epoch: -1,
+        base_sequence: -1,
+        record_count: 0,
+        ..*other
+    };
+    let mut batch = BytesMut::new();
+    put_header(&mut batch, &header);
+    seal(&mut batch);
+    batch.freeze()
 }
 
 fn replace_header(batch: &mut [u8], header: &BatchHeader) {

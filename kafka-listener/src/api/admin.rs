@@ -9,7 +9,6 @@ use felix_meta::{
 use felix_model::{Namespace, Remedy, Routing};
 
 use super::RequestContext;
-use crate::limits::PARTITIONS_DEFAULT;
 use crate::topics::NewStream;
 use crate::wire::codes::{
     CLUSTER_AUTHORIZATION_FAILED, INVALID_CONFIG, INVALID_REQUEST, POLICY_VIOLATION,
@@ -84,16 +83,20 @@ impl Settings {
         (after != before && context.has_transactions()).then_some(after)
     }
 
-    /// Refuses `remote.storage.enable` without a store, or for a topic that is compacted. `before` is the topic's
-    /// cleanup policy. The control plane checks the same, but is not asked when a client only validates.
+    /// Refuses `remote.storage.enable` without a store or for a compacted topic, and a local retention above the whole
+    /// retention. `before` is `None` for a new topic. The control plane is not asked when a client only validates.
     pub(super) fn check_history(
         &self,
         context: &RequestContext,
-        before: Cleanup,
+        before: Option<&StreamRecord>,
     ) -> Result<(), Refused> {
-        let why = if self.history != Some(true) {
+        let has_history = self.history.or(before.map(|it| it.history)) == Some(true);
+        let cleanup = self.cleanup.or(before.map(|it| it.cleanup));
+        let why = if let Some(unit) = self.excess_local_retention(before).filter(|_| has_history) {
+            format!("local.retention.{unit} must not be more than retention.{unit}")
+        } else if self.history != Some(true) {
             return Ok(());
-        } else if self.cleanup.unwrap_or(before) != Cleanup::Delete {
+        } else if cleanup.unwrap_or_default() != Cleanup::Delete {
             "remote.storage.enable is not supported for compacted topics".to_owned()
         } else if context.shared.names.catalogue().history_store().is_none() {
             format!("remote.storage.enable needs a store; {}", Remedy::NameStore)
@@ -101,6 +104,35 @@ impl Settings {
             return Ok(());
         };
         Err(Refused::new(INVALID_CONFIG, why))
+    }
+
+    /// The unit in which these changes make the local retention larger than the whole.
+    fn excess_local_retention(&self, before: Option<&StreamRecord>) -> Option<&'static str> {
+        let (whole, local) =
+            before.map_or_else(Default::default, |it| (it.retention, it.local_retention));
+        let limits = [
+            (
+                "ms",
+                self.local_max_age,
+                local.max_age_seconds,
+                self.max_age,
+                whole.max_age_seconds,
+            ),
+            (
+                "bytes",
+                self.local_max_size,
+                local.max_size_bytes,
+                self.max_size,
+                whole.max_size_bytes,
+            ),
+        ];
+        limits
+            .into_iter()
+            .find_map(|(unit, new_local, local, new_whole, whole)| {
+                let is_changed = new_local.or(new_whole).is_some();
+                (is_changed && new_local.unwrap_or(local)? > new_whole.unwrap_or(whole)?)
+                    .then_some(unit)
+            })
     }
 }
 
@@ -127,7 +159,9 @@ pub(super) async fn create(
     topic: &NewTopic,
 ) -> Result<StreamRecord, Refused> {
     let mut spec = StreamSpec::new(place.stream.clone());
-    spec.shards = topic.partitions.unwrap_or(PARTITIONS_DEFAULT);
+    spec.shards = topic
+        .partitions
+        .unwrap_or(context.shared.config.num_partitions);
     spec.replication_factor = topic.replicas.unwrap_or_else(|| replicas_default(context));
     if spec.replication_factor > 1 {
         // Use quorum consistency, because producers expect a write with `acks=all` to survive the loss of a broker.

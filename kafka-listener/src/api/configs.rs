@@ -1,11 +1,13 @@
 //! DescribeConfigs for topics and for this listener, and AlterConfigs and IncrementalAlterConfigs for topics.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 
+use felix_meta::Retention;
 use kafka_protocol::messages::alter_configs_response::AlterConfigsResourceResponse as Replaced;
 use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
 use kafka_protocol::messages::describe_configs_response::{
-    DescribeConfigsResourceResult, DescribeConfigsResult,
+    DescribeConfigsResourceResult, DescribeConfigsResult, DescribeConfigsSynonym,
 };
 use kafka_protocol::messages::incremental_alter_configs_request::AlterConfigsResource;
 use kafka_protocol::messages::incremental_alter_configs_response::AlterConfigsResourceResponse;
@@ -16,7 +18,8 @@ use kafka_protocol::messages::{
 
 use super::admin::{self, Refused, Settings};
 use super::once::once;
-use super::settings::{self, Setting, Type};
+use super::settings::{self, Setting};
+use super::settings_table::{Type, broker_synonym};
 use super::{Head, RequestContext, metadata, text};
 use crate::limits::BATCH_BYTES_MAX;
 use crate::topics::Topic;
@@ -33,6 +36,8 @@ const DEFAULT: i8 = 5;
 /// Operations of an incremental change.
 const OPERATION_SET: i8 = 0;
 const OPERATION_DELETE: i8 = 1;
+const OPERATION_APPEND: i8 = 2;
+const OPERATION_SUBTRACT: i8 = 3;
 
 pub(super) async fn answer(
     context: Arc<RequestContext>,
@@ -43,7 +48,7 @@ pub(super) async fn answer(
         (resource.resource_type, resource.resource_name.clone())
     });
     // Refresh the catalogue first, because another listener may just have changed a setting.
-    context.shared.names.lookups.refresh().await;
+    context.shared.names.refresh_briefly().await;
     let results = asked.iter().map(|asked| {
         let result = DescribeConfigsResult::default()
             .with_error_message(None)
@@ -52,11 +57,15 @@ pub(super) async fn answer(
         match list(&context, asked) {
             Ok(all) => {
                 let wanted = |setting: &Setting| {
-                    let keys = asked.configuration_keys.as_ref();
-                    keys.is_none_or(|keys| keys.iter().any(|key| key.as_str() == setting.name))
+                    let keys = asked.configuration_keys.as_deref().unwrap_or_default();
+                    keys.is_empty() || keys.iter().any(|key| key.as_str() == setting.name)
                 };
                 let listed = all.into_iter().filter(wanted);
-                result.with_configs(listed.map(|setting| shown(&head, &setting)).collect())
+                let configs = listed.map(|setting| match request.include_synonyms {
+                    true => shown(&head, &setting).with_synonyms(synonyms(asked, &setting)),
+                    false => shown(&head, &setting),
+                });
+                result.with_configs(configs.collect())
             }
             Err(refused) => result
                 .with_error_code(refused.code)
@@ -101,6 +110,7 @@ fn list(
 fn of_listener(context: &RequestContext) -> Vec<Setting> {
     let shown = |name, value: String, kind| Setting {
         name,
+        default: value.clone(),
         value,
         kind,
         own: false,
@@ -129,7 +139,7 @@ fn of_listener(context: &RequestContext) -> Vec<Setting> {
         shown("min.insync.replicas", "1".into(), Type::Int),
         shown(
             "num.partitions",
-            crate::limits::PARTITIONS_DEFAULT.to_string(),
+            config.num_partitions.to_string(),
             Type::Int,
         ),
     ]
@@ -149,6 +159,25 @@ fn shown(head: &Head, setting: &Setting) -> DescribeConfigsResourceResult {
             is_inert.then(|| text("Felix stores this setting, but it has no effect."));
     }
     shown
+}
+
+/// Where a setting's value could come from, in the order of precedence.
+fn synonyms(of: &DescribeConfigsResource, setting: &Setting) -> Vec<DescribeConfigsSynonym> {
+    let synonym = |name: &str, value: &str, source| {
+        DescribeConfigsSynonym::default()
+            .with_name(text(name))
+            .with_value(Some(text(value)))
+            .with_source(source)
+    };
+    let at_broker = match of.resource_type {
+        TOPIC => broker_synonym(setting.name),
+        _ => Some(setting.name.to_owned()),
+    };
+    let own = setting
+        .own
+        .then(|| synonym(setting.name, &setting.value, SET));
+    let default = at_broker.map(|name| synonym(&name, &setting.default, DEFAULT));
+    own.into_iter().chain(default).collect()
 }
 
 pub(super) async fn alter(
@@ -233,22 +262,55 @@ async fn change(
     asked: &AlterConfigsResource,
     validate_only: bool,
 ) -> Result<(), Refused> {
-    let mut changes = Settings::default();
-    for config in &asked.configs {
-        let value = match config.config_operation {
-            OPERATION_SET => config.value.as_ref().map(|value| value.as_str()),
-            OPERATION_DELETE => None,
-            operation => {
-                let message =
-                    format!("config operation {operation} is not supported; use set or delete");
-                return Err(Refused::new(INVALID_CONFIG, message));
-            }
-        };
-        settings::set(&mut changes, config.name.as_str(), value)?;
-    }
     let kind = asked.resource_type;
     let name = asked.resource_name.as_str();
+    let topic = changed(context, kind, name)?;
+    let mut changes = Settings::default();
+    for config in &asked.configs {
+        let setting = config.name.as_str();
+        let given = config.value.as_ref().map(|value| value.as_str());
+        let value = match config.config_operation {
+            OPERATION_SET => given.map(str::to_owned),
+            OPERATION_DELETE => None,
+            operation @ (OPERATION_APPEND | OPERATION_SUBTRACT) => {
+                let list = list_setting(&topic, setting)?;
+                Some(edited(&list, operation, given.unwrap_or_default()))
+            }
+            operation => {
+                let message = format!("there is no config operation {operation}");
+                return Err(Refused::new(INVALID_REQUEST, message));
+            }
+        };
+        settings::set(&mut changes, setting, value.as_deref())?;
+    }
     apply(context, kind, name, &changes, validate_only).await
+}
+
+/// The value of a setting that is a list.
+fn list_setting(topic: &Topic, name: &str) -> Result<String, Refused> {
+    let all = settings::of_topic(&topic.stream, Retention::default());
+    let found = all
+        .into_iter()
+        .find(|it| it.name == name && it.kind == Type::List);
+    found.map(|it| it.value).ok_or_else(|| {
+        let message = format!("{name:?} is not a list, so it can only be set or deleted");
+        Refused::new(INVALID_CONFIG, message)
+    })
+}
+
+/// Appends the `given` items that the list lacks, or subtracts them.
+fn edited(list: &str, operation: i8, given: &str) -> String {
+    fn items(list: &str) -> impl Iterator<Item = &str> {
+        list.split(',').map(str::trim).filter(|it| !it.is_empty())
+    }
+    let (added, mut left_out) = match operation {
+        OPERATION_APPEND => (given, HashSet::new()),
+        _ => ("", items(given).collect()),
+    };
+    let kept = items(list)
+        .chain(items(added))
+        .filter(|item| left_out.insert(*item));
+    kept.collect::<Vec<_>>().join(",")
 }
 
 async fn apply(
@@ -259,7 +321,7 @@ async fn apply(
     validate_only: bool,
 ) -> Result<(), Refused> {
     let topic = changed(context, kind, name)?;
-    changes.check_history(context, topic.stream.cleanup)?;
+    changes.check_history(context, Some(&topic.stream))?;
     if validate_only || *changes == Settings::default() {
         return Ok(());
     }

@@ -67,8 +67,7 @@ async fn make(
         return Err(Refused::new(TOPIC_ALREADY_EXISTS, "the topic exists"));
     }
     let new = wanted(context, topic)?;
-    new.settings
-        .check_history(context, felix_meta::Cleanup::Delete)?;
+    new.settings.check_history(context, None)?;
     if validate_only {
         return Ok(());
     }
@@ -152,7 +151,10 @@ fn described(
     let Some(topic) = topics.named(asked.name.as_str()) else {
         // The request had `validate_only`, so no topic was created.
         return result
-            .with_num_partitions(asked.num_partitions.max(1))
+            .with_num_partitions(match asked.num_partitions {
+                -1 => context.shared.config.num_partitions.cast_signed(),
+                named => named,
+            })
             .with_replication_factor(match asked.replication_factor {
                 -1 => admin::replicas_default(context).try_into().unwrap_or(-1),
                 named => named,

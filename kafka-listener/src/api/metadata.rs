@@ -54,7 +54,7 @@ pub(super) async fn answer(
     let operations = request.include_topic_authorized_operations;
     let topics = match asked {
         None => {
-            context.shared.names.lookups.refresh().await;
+            context.shared.names.refresh_briefly().await;
             all(&context, operations).await
         }
         Some(asked) => {

@@ -25,6 +25,7 @@ mod readable;
 mod reassignments;
 mod scram;
 pub(crate) mod settings;
+mod settings_table;
 mod shards;
 mod transactions;
 

@@ -4,31 +4,9 @@ use felix_meta::{Cleanup, Consistency, Retention, StreamRecord, Timestamps};
 use kafka_protocol::protocol::StrBytes;
 
 use super::admin::{Refused, Settings};
+use super::settings_table::{DELETE_RETENTION, KEPT_AS_TEXT, TextSetting, Type};
 use crate::limits::{BATCH_BYTES_CEILING, BATCH_BYTES_MAX};
 use crate::wire::codes::INVALID_CONFIG;
-
-/// A setting's type, with Kafka's code for it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Type {
-    Boolean = 1,
-    Text = 2,
-    Int = 3,
-    Long = 5,
-    Double = 6,
-    List = 7,
-}
-
-impl Type {
-    fn accepts(self, value: &str) -> bool {
-        match self {
-            Self::Boolean => value.to_ascii_lowercase().parse::<bool>().is_ok(),
-            Self::Int => value.parse::<i32>().is_ok(),
-            Self::Long => value.parse::<i64>().is_ok(),
-            Self::Double => value.parse::<f64>().is_ok(),
-            Self::Text | Self::List => true,
-        }
-    }
-}
 
 /// A setting as DescribeConfigs lists it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,69 +14,11 @@ pub(super) struct Setting {
     pub(super) name: &'static str,
     pub(super) value: String,
     pub(super) kind: Type,
+    pub(super) default: String,
     /// Whether the topic overrides the default.
     pub(super) own: bool,
     pub(super) read_only: bool,
 }
-
-/// A setting that a stream keeps only as text.
-#[derive(Clone, Copy)]
-struct TextSetting {
-    name: &'static str,
-    default: &'static str,
-    kind: Type,
-}
-
-impl TextSetting {
-    const fn new(name: &'static str, default: &'static str, kind: Type) -> Self {
-        Self {
-            name,
-            default,
-            kind,
-        }
-    }
-}
-
-/// Settings that are stored and reported but have no effect. Each has the default value that best describes how Felix
-/// behaves.
-const WITHOUT_EFFECT: [TextSetting; 24] = [
-    TextSetting::new("compression.type", "producer", Type::Text),
-    TextSetting::new("unclean.leader.election.enable", "false", Type::Boolean),
-    TextSetting::new("compression.gzip.level", "-1", Type::Int),
-    TextSetting::new("compression.lz4.level", "9", Type::Int),
-    TextSetting::new("compression.zstd.level", "3", Type::Int),
-    TextSetting::new("file.delete.delay.ms", "60000", Type::Long),
-    TextSetting::new("flush.messages", "9223372036854775807", Type::Long),
-    TextSetting::new("flush.ms", "9223372036854775807", Type::Long),
-    TextSetting::new("follower.replication.throttled.replicas", "", Type::List),
-    TextSetting::new("index.interval.bytes", "4096", Type::Int),
-    TextSetting::new("leader.replication.throttled.replicas", "", Type::List),
-    TextSetting::new("max.compaction.lag.ms", "9223372036854775807", Type::Long),
-    TextSetting::new(
-        "message.timestamp.after.max.ms",
-        "9223372036854775807",
-        Type::Long,
-    ),
-    TextSetting::new(
-        "message.timestamp.before.max.ms",
-        "9223372036854775807",
-        Type::Long,
-    ),
-    TextSetting::new("min.cleanable.dirty.ratio", "0.5", Type::Double),
-    TextSetting::new("min.compaction.lag.ms", "0", Type::Long),
-    TextSetting::new("min.insync.replicas", "1", Type::Int),
-    TextSetting::new("preallocate", "false", Type::Boolean),
-    TextSetting::new("remote.log.copy.disable", "false", Type::Boolean),
-    TextSetting::new("remote.log.delete.on.disable", "false", Type::Boolean),
-    TextSetting::new("segment.bytes", "1073741824", Type::Int),
-    TextSetting::new("segment.index.bytes", "10485760", Type::Int),
-    TextSetting::new("segment.jitter.ms", "0", Type::Long),
-    TextSetting::new("segment.ms", "604800000", Type::Long),
-];
-
-/// How long compaction keeps a tombstone, with its default. No stream setting matches it, so brokers read its text.
-const DELETE_RETENTION: TextSetting =
-    TextSetting::new("delete.retention.ms", "86400000", Type::Long);
 
 /// Settings that Kafka 4 dropped. They are accepted because tools copy them from older clusters.
 const RETIRED: [&str; 3] = [
@@ -125,21 +45,17 @@ const COMPRESSION_TYPES: [&str; 6] = ["producer", "uncompressed", "gzip", "snapp
 
 /// Whether a topic setting changes what brokers do.
 pub(super) fn has_effect(name: &str) -> bool {
-    name == DELETE_RETENTION.name || WITH_EFFECT.iter().any(|(known, _)| *known == name)
-}
-
-/// The settings that a stream keeps only as text, each with its default.
-fn kept_as_text() -> impl Iterator<Item = TextSetting> {
-    WITHOUT_EFFECT.into_iter().chain([DELETE_RETENTION])
+    name == DELETE_RETENTION || WITH_EFFECT.iter().any(|(known, _)| *known == name)
 }
 
 /// Every setting of a topic, by name. `default` is the retention of its namespace.
 pub(super) fn of_topic(stream: &StreamRecord, default: Retention) -> Vec<Setting> {
-    let setting = |name, kind, own: Option<String>, otherwise| Setting {
+    let setting = |name, kind, own: Option<String>, default: String| Setting {
         name,
         kind,
         own: own.is_some(),
-        value: own.unwrap_or(otherwise),
+        value: own.unwrap_or_else(|| default.clone()),
+        default,
         read_only: false,
     };
     let written = |name: &str| stream.kafka_configs.get(name).cloned();
@@ -176,7 +92,8 @@ pub(super) fn of_topic(stream: &StreamRecord, default: Retention) -> Vec<Setting
         name,
         default,
         kind,
-    } in kept_as_text()
+        ..
+    } in KEPT_AS_TEXT
     {
         let value = match name {
             "min.insync.replicas" => acknowledging_replicas(stream).to_string(),
@@ -252,7 +169,7 @@ pub(super) fn defaults() -> Settings {
     let names = WITH_EFFECT
         .map(|(name, _)| name)
         .into_iter()
-        .chain(kept_as_text().map(|setting| setting.name))
+        .chain(KEPT_AS_TEXT.map(|setting| setting.name))
         .chain(RETIRED);
     Settings {
         written: names.map(|name| (name.to_owned(), None)).collect(),
@@ -356,36 +273,33 @@ fn parse(settings: &mut Settings, name: &str, value: Option<&str>) -> Result<(),
         "max.message.bytes" => {
             let bytes = match value {
                 None => BATCH_BYTES_MAX as u32,
-                Some(text) => text
-                    .parse()
-                    .ok()
-                    .filter(|bytes| (1..=BATCH_BYTES_CEILING as u32).contains(bytes))
-                    .ok_or_else(|| bad("a number of bytes up to 15728640"))?,
+                // Topics are often created with a limit far above their batches.
+                Some(text) => (text.parse::<i32>().ok())
+                    .and_then(|bytes| u32::try_from(bytes).ok())
+                    .ok_or_else(|| bad("a number of bytes"))?
+                    .clamp(1, BATCH_BYTES_CEILING as u32),
             };
             settings.max_record_bytes = Some(bytes);
         }
-        "delete.retention.ms" if value.is_some_and(|value| value.starts_with('-')) => {
-            return Err(bad("a number of milliseconds"));
+        "remote.log.copy.disable" if value.is_some_and(|it| it.eq_ignore_ascii_case("true")) => {
+            return Err(bad(
+                "false; to stop uploads and keep the history, turn remote.storage.enable off",
+            ));
         }
         "compression.type" if value.is_some_and(|value| !COMPRESSION_TYPES.contains(&value)) => {
             return Err(bad(&COMPRESSION_TYPES.join(", ")));
         }
         _ if RETIRED.contains(&name) => {}
         _ => {
-            let Some(TextSetting {
-                default: example,
-                kind,
-                ..
-            }) = kept_as_text().find(|known| known.name == name)
-            else {
+            let Some(known) = KEPT_AS_TEXT.into_iter().find(|known| known.name == name) else {
                 return Err(Refused::new(
                     INVALID_CONFIG,
                     format!("there is no topic setting {name:?}"),
                 ));
             };
-            if value.is_some_and(|value| !kind.accepts(value)) {
-                return Err(bad(&format!("a value such as {example}")));
-            }
+            value
+                .map_or(Ok(()), |it| known.check(it))
+                .map_err(|it| bad(&it))?;
         }
     }
     Ok(())
@@ -443,6 +357,7 @@ mod tests {
             ("remote.storage.enable", "yes"),
             ("compression.type", "rar"),
             ("segment.ms", "1.5"),
+            ("remote.log.copy.disable", "TRUE"),
             ("message.timestamp.type", "Whenever"),
             ("no.such.setting", "1"),
         ] {

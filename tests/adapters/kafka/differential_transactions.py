@@ -15,8 +15,8 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 from rig.kafka import protocol, transactional
-from rig.kafka.protocol import Member, Partition, Response, offsets_of
-from rig.kafka.transactional import ABORT, BEGIN, COMMIT, HOUR_MS, Producer, control_type, delivered, producer_of
+from rig.kafka.protocol import Member, Partition, Response, is_empty, offsets_of
+from rig.kafka.transactional import ABORT, COMMIT, HOUR_MS, Producer, control_type, delivered, producer_of
 from rig.kafka.wire import FIND_COORDINATOR, Wire, text
 from rig.waiting import until
 
@@ -39,7 +39,7 @@ class Log:
 
     def catch_up(self) -> None:
         while batches := self.partition.fetch(self.read)["batches"]:
-            self.begins += [offsets_of(one).start for one in batches if control_type(one) == BEGIN]
+            self.begins += [offsets_of(one).start for one in batches if is_empty(one)]
             self.read = offsets_of(batches[-1]).stop
 
     def shown(self, offset: int) -> int:
@@ -64,7 +64,7 @@ class Log:
         offset = self.position(shown)
         while True:
             found = self.partition.fetch(offset, max_bytes, isolation=isolation)
-            batches = [one for one in found["batches"] if control_type(one) != BEGIN]
+            batches = [one for one in found["batches"] if not is_empty(one)]
             if batches or not found["batches"]:
                 return found | {"batches": batches}
             offset = offsets_of(found["batches"][-1]).stop

@@ -1,6 +1,7 @@
 """Kafka clients on three brokers. The fault campaign in tests/cluster/campaign kills brokers under them."""
 
 import contextlib
+import signal
 import struct
 import subprocess
 
@@ -13,6 +14,7 @@ from rig.kafka import protocol
 from rig.kafka.protocol import Member, Partition
 from rig.kafka.wire import FETCH, Wire, array, text
 from rig.leaders import move_leaders
+from rig.processes import pause
 from rig.waiting import until
 
 EARLIEST_LOCAL = -4
@@ -80,3 +82,15 @@ def test_librdkafka_and_java_read_from_the_history_store_and_on_from_the_disk(cl
     with contextlib.closing(java.Client(node)) as jvm:
         assert [one["value"] for one in jvm.read(log.topic, 4)] == expected
         assert jvm.ask("at_time", topic=log.topic, partition=0, time=1500) == offsets[1]
+
+
+def test_topics_are_listed_while_the_control_plane_does_not_answer(start):
+    cluster = start(3)
+    topic = create(cluster).topic
+    admin = AdminClient({"bootstrap.servers": cluster.kafka_bootstrap})
+    until(lambda: topic in admin.list_topics(timeout=30).topics)
+    pause(cluster.dev)
+    try:
+        assert topic in admin.list_topics(timeout=8).topics
+    finally:
+        cluster.dev.send_signal(signal.SIGCONT)

@@ -38,6 +38,11 @@ def both_refuse_with(*ours: int) -> Callable[[Response, Response], bool]:
 
 
 STEPS = 300
+APPEND, SUBTRACT, STATIC = 2, 3, 4
+# The version of Kafka that this test runs does not have them yet.
+SINCE_4_4 = {
+    "errors.deadletterqueue.group.enable", "max.decompressed.message.bytes", "remote.copy.lag.bytes", "remote.copy.lag.ms"
+}  # fmt: skip
 
 # One more is out of reach of these requests: after a lost tail, OffsetFetch gives librdkafka and kafka-python the cut.
 INTENDED = [
@@ -251,6 +256,29 @@ def static_restarts(wire: Wire) -> Iterator[Step]:
         yield "static sync", topic, protocol.Reader(wire.ask(protocol.SYNC_GROUP, 3, sync)).skip(4).fields(error="h")
 
 
+def settings(wire: Wire) -> Iterator[Step]:
+    log = Partition(wire, "settings")
+    yield "create", None, log.create(configs={"max.message.bytes": "100000000", "segment.ms": "60000"})
+    until(lambda: log.list_offsets(-1)["error"] == 0)
+    synonyms = log.synonyms()
+    # Apache Kafka's own configuration sets some defaults.
+    defaults = {name: {it for it in found if it[1] != STATIC} for name, found in synonyms.items()}
+    yield "synonyms", None, {name: found for name, found in defaults.items() if name not in SINCE_4_4}
+    for name in sorted(set(synonyms) - SINCE_4_4):
+        for value in ("-3", "-1", "0", "1", "2", "10", "1048576", "3000000000", "0.5", "false"):
+            yield "alter", (name, value), log.alter(name, value)
+        yield "alter", (name, None), log.alter(name, None)
+    for operation, items, expected in (
+        (APPEND, "compact", "delete,compact"),
+        (APPEND, "compact,delete", "delete,compact"),
+        (SUBTRACT, "delete,other", "compact"),
+        (APPEND, "shred", "compact"),
+    ):
+        yield "edit", items, log.edit("cleanup.policy", operation, items)
+        until(lambda expected=expected: log.config("cleanup.policy")["value"] == expected, expected)
+    yield "edit", "a number", log.edit("retention.ms", APPEND, "5")
+
+
 def compare(brokers, run: Callable[[object, Wire], Iterator[Step]]) -> None:
     """Runs the same steps on both brokers, and fails at the first difference that is not intended."""
     kafka, felix = brokers
@@ -284,6 +312,10 @@ def seeds(count: int) -> list:
 
 def test_fixed_cases_of_transactions_get_the_answers_of_kafka(brokers):
     compare(brokers, transactions.fixed_cases)
+
+
+def test_topic_settings_get_the_answers_of_kafka(brokers):
+    compare(brokers, lambda _, wire: settings(wire))
 
 
 def test_a_static_member_that_restarts_gets_the_answers_of_kafka(brokers):

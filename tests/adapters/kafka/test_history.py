@@ -107,6 +107,14 @@ def test_kafka_and_felixctl_change_the_same_settings(node):
     assert (info["history"], info["local_retention_seconds"], info["remote_bytes"]) == (True, 6 * 3600, 0)
 
 
+def test_a_setting_that_history_cannot_obey_is_refused(node):
+    log = create(node, HISTORY | {"retention.bytes": "1000000"})
+    for name, value in ("local.retention.bytes", "1000001"), ("local.retention.ms", "-3"), ("remote.log.copy.disable", "true"):
+        assert log.alter(name, value) == INVALID_CONFIG, name
+    assert log.alter("local.retention.ms", "60000") == OK
+    assert log.alter("retention.ms", "1000") == INVALID_CONFIG
+
+
 def test_a_reader_may_only_see_where_its_records_are(node):
     topic = create(node, HISTORY).topic
     permission = f"stream.subscribe:stream:dev/default/{topic}"

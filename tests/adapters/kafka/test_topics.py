@@ -113,3 +113,15 @@ def test_compaction_and_commits_forbid_more_partitions(shared):
     for log, reason in ((compacted, "compacted"), (committed, "commits")):
         refusal = log.grow(2)
         assert refusal["error"] == 37 and reason in refusal["message"], refusal
+
+
+def test_a_topic_that_names_no_count_gets_the_listeners_number_of_partitions(start):
+    log = connect(start(1, variables={"FELIX_KAFKA_NUM_PARTITIONS": "4"}), "orders")
+    assert log.create(partitions=-1) == OK
+    assert [bool(Partition(log.wire, "orders", index).metadata()) for index in (3, 4)] == [True, False]
+
+
+def test_the_settings_that_kafka_4_4_added_are_accepted(shared):
+    configs = {"remote.copy.lag.ms": "5", "remote.copy.lag.bytes": "-1", "max.decompressed.message.bytes": "1000000"}
+    log = create(shared, configs | {"errors.deadletterqueue.group.enable": "false"})
+    assert [shown(log, name) for name in configs] == [(value, SET) for value in configs.values()]

@@ -49,6 +49,11 @@ def batch(
     return struct.pack(">qiiBI", 0, 9 + len(covered), -1, 2, crc32c(covered)) + covered
 
 
+def is_empty(batch: bytes) -> bool:
+    """Whether the batch has no record. Felix sends such a batch in place of a record of its own."""
+    return batch[57:61] == bytes(4)
+
+
 def offsets_of(batch: bytes) -> range:
     first = int.from_bytes(batch[:8], "big")
     return range(first, first + int.from_bytes(batch[23:27], "big") + 1)
@@ -109,6 +114,21 @@ class Partition:
         body = array(b"\2" + text(self.topic) + array(change)) + b"\0"
         return Reader(self.wire.ask(INCREMENTAL_ALTER_CONFIGS, 0, body)).skip(8).fields(error="h")
 
+    def edit(self, name: str, operation: int, items: str) -> Response:
+        """Appends to a list, with the operation 2, or subtracts from it, with 3."""
+        body = array(b"\2" + text(self.topic) + array(text(name) + bytes([operation]) + text(items))) + b"\0"
+        return Reader(self.wire.ask(INCREMENTAL_ALTER_CONFIGS, 0, body)).skip(8).fields(error="h")
+
+    def synonyms(self) -> Response:
+        """Asks with an empty list of keys. Returns the name and source of each setting's synonyms."""
+        reader = self.ask(DESCRIBE_CONFIGS, 1, array(b"\2" + text(self.topic) + array()) + b"\1")
+        found = {}
+        for _ in range(reader.number("i")):
+            setting = reader.fields(name="text", value="text", read_only="b", source="b", sensitive="b", count="i")
+            synonyms = [reader.fields(name="text", value="text", source="b") for _ in range(setting["count"])]
+            found[setting["name"]] = [(it["name"], it["source"]) for it in synonyms]
+        return found
+
     def grow(self, partitions: int, validate_only: bool = False) -> Response:
         body = array(text(self.topic) + struct.pack(">ii", partitions, -1)) + TIMEOUT + bytes([validate_only])
         return self.ask(CREATE_PARTITIONS, 1, body).fields(error="h", message="text")
@@ -148,12 +168,12 @@ class Partition:
             return Pending(response) if response["error"] else response
 
         while batches := until(fetched, f"a fetch of {self.topic}")["batches"]:
-            found += [one for one in batches if not one[22] & CONTROL]
+            found += [one for one in batches if not one[22] & CONTROL and not is_empty(one)]
             offset = offsets_of(batches[-1]).stop
         return found
 
     def offsets(self) -> list[int]:
-        """The offset of each record. In a replicated partition, every leader takes one more for a control record."""
+        """The offset of each record. In a replicated partition, every leader takes one more, in an empty batch."""
         return [offset for one in self.batches() for offset in offsets_of(one)]
 
     def list_offsets(self, time: int, epoch: int = -1, isolation: int = 0) -> Response:

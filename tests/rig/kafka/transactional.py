@@ -5,6 +5,7 @@ from __future__ import annotations
 import struct
 from collections.abc import Sequence
 from dataclasses import dataclass
+from itertools import filterfalse
 
 from rig.kafka import protocol
 from rig.kafka.protocol import CONTROL, TRANSACTIONAL, Member, Partition, Reader, Response
@@ -12,7 +13,7 @@ from rig.kafka.wire import INIT_PRODUCER_ID, LIST_OFFSETS, OFFSET_FETCH, Wire, a
 
 ADD_PARTITIONS, ADD_OFFSETS, END, COMMIT_OFFSETS = 24, 25, 26, 28
 DESCRIBE_PRODUCERS, DESCRIBE_TRANSACTIONS, LIST_TRANSACTIONS = 61, 65, 66
-ABORT, COMMIT, BEGIN = 0, 1, 101
+ABORT, COMMIT = 0, 1
 HOUR_MS = 3_600_000
 NO_TAGS = NULL = b"\0"
 
@@ -152,7 +153,7 @@ def control_type(batch: bytes) -> int | None:
 def delivered(fetched: Response) -> list[bytes]:
     """The batches of a fetch that Java's `read_committed` consumer passes on."""
     pending, dropping, kept = sorted(fetched["aborted"], key=lambda entry: entry[1]), set(), []
-    for batch in fetched["batches"]:
+    for batch in filterfalse(protocol.is_empty, fetched["batches"]):
         while pending and pending[0][1] < protocol.offsets_of(batch).stop:
             dropping.add(pending.pop(0)[0])
         kind, producer = control_type(batch), producer_of(batch)
@@ -166,7 +167,7 @@ def delivered(fetched: Response) -> list[bytes]:
 def delivered_by_librdkafka(fetched: Response) -> list[bytes]:
     """librdkafka looks at each producer's oldest entry, and removes it at that producer's next abort marker."""
     pending, kept = sorted(fetched["aborted"]), []
-    for batch in fetched["batches"]:
+    for batch in filterfalse(protocol.is_empty, fetched["batches"]):
         kind, producer, offset = control_type(batch), producer_of(batch), protocol.offsets_of(batch).start
         entry = next((one for one in pending if one[0] == producer and one[1] <= offset), None)
         if kind == ABORT and entry:
@@ -179,7 +180,7 @@ def delivered_by_librdkafka(fetched: Response) -> list[bytes]:
 def offsets_delivered_by_kafkajs(fetched: Response) -> list[int]:
     """kafkajs does not sort the entries, and applies at most one for each record."""
     pending, dropping, kept = list(fetched["aborted"]), set(), []
-    for batch in fetched["batches"]:
+    for batch in filterfalse(protocol.is_empty, fetched["batches"]):
         kind, producer = control_type(batch), producer_of(batch)
         for offset in protocol.offsets_of(batch):
             if pending and pending[0][1] <= offset:

@@ -47,7 +47,8 @@ impl BrokerPlan {
                 .map_err(|error| Failure::usage(error.to_string()))?,
             kafka: felix_kafka::Config {
                 auto_create_topics: true,
-                ..felix_kafka::Config::default()
+                ..felix_process::load(None, &[("FELIX_KAFKA_NUM_PARTITIONS", "num_partitions")])
+                    .map_err(|error| Failure::usage(error.to_string()))?
             },
         };
         self.wiring().connect_broker(&mut configs);

@@ -10,7 +10,7 @@ use felix_client::raw::{FetchShard, FetchStream, FetchedShard, List, Pieces, Raw
 use futures_util::future::{join_all, select_all};
 
 use super::request::{PartitionFetch, Request, TopicPartition};
-use super::{AbortedTransaction, DivergingEpoch, Fetched};
+use super::{AbortedTransaction, DivergingEpoch, Fetched, internal};
 use crate::api::brokers::Route;
 use crate::api::{RequestContext, too_long, transactions};
 use crate::limits::{FETCH_BYTES_MAX, SPLIT_FETCH_WAIT_MAX};
@@ -247,7 +247,7 @@ fn got(place: &TopicPartition, shard: &FetchedShard, records: Pieces) -> Fetched
         records: if diverging.is_some() {
             Pieces::default()
         } else {
-            records
+            internal::hide(records)
         },
         diverging,
     }

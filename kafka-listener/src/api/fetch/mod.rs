@@ -1,5 +1,6 @@
 //! Fetch: sends record batches as the log stores them, straight from the buffer of the broker's reply.
 
+mod internal;
 mod leaders;
 mod request;
 mod sessions;
