@@ -152,7 +152,10 @@ async fn run(mut queue: mpsc::UnboundedReceiver<(Command, Reply)>) {
                 reply.send(outcome.map(|it| it.offset.into()).map_err(Failure::from));
             })),
             Err(failed) => {
-                if matches!(failed, PublishFailed::Call(CallFailed::Connect(_))) {
+                if matches!(
+                    failed,
+                    PublishFailed::Call(CallFailed::Connect(_) | CallFailed::NotSent { .. })
+                ) {
                     unreachable = vec![failed.clone().into(); queue.len()];
                 }
                 reply.send(Err(failed.into()));

@@ -53,6 +53,7 @@ async fn add(queue: &Queue, args: Args) -> Outcome {
 
 pub(crate) fn new_job(mut args: Args) -> Outcome<NewJob> {
     let mut job = NewJob::new(args.record()?);
+    job = args.apply(job, "random_id", NewJob::random_id)?;
     job = args.apply(job, "id", |job, id: String| job.id(id))?;
     Ok(
         match (args.optional("at")?, args.optional::<Duration>("delay")?) {

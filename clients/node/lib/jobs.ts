@@ -26,12 +26,19 @@ const TURN_SECONDS = 5;
 export function encoded(value: unknown, name: string): string {
   let json: string | undefined;
   try {
-    json = JSON.stringify(value);
+    json = JSON.stringify(value, refuseEmptied);
   } catch (cause) {
     throw new TypeError(`${name} must be convertible to JSON: ${cause}`, { cause });
   }
   if (json === undefined) throw new TypeError(`${name} must be convertible to JSON, but is of the type ${typeof value}`);
   return json;
+}
+
+/** JSON would store these as `{}`. */
+function refuseEmptied(_key: string, value: unknown): unknown {
+  if (value instanceof Promise) throw new TypeError("it holds a Promise; await that first");
+  if (value instanceof Map || value instanceof Set) throw new TypeError("it holds a Map or a Set; use an object or an array");
+  return value;
 }
 
 function decoded(json: Uint8Array | null): unknown {

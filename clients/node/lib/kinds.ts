@@ -22,6 +22,8 @@ export const FUNCTION = kind("a function", (value) => typeof value === "function
 export const LIST = kind("an array", Array.isArray);
 export const OBJECT = kind("an object", (value) => typeof value === "object" && value !== null);
 export const TIME = kind("a valid Date", (value) => isDate(value) || isNumber(value));
+/** @internal A number could be meant as a delay. */
+export const DATE = kind("a valid Date", isDate);
 export const SIGNAL = kind("an AbortSignal", (value) => typeof (value as AbortSignal).addEventListener === "function");
 
 export const PAYLOAD = kind(

@@ -6,7 +6,7 @@ import { type BatchOptions, type CommitOptions, FelixClient, Producer, type Publ
 import { Group, type GroupSettings, type PollOptions, type RetryPolicy } from "./group.js";
 import { JobHandle, QueueJob } from "./jobs.js";
 import { type AddOptions, Cache, Counter, type PutOptions, type RecurringOptions, Schedule } from "./keyed.js";
-import { DURATION, FLAG, FROM, FUNCTION, INTEGER, LIST, NUMBER, OBJECT, PAYLOAD, SIGNAL, TEXT, TIME } from "./kinds.js";
+import { DATE, DURATION, FLAG, FROM, FUNCTION, INTEGER, LIST, NUMBER, OBJECT, PAYLOAD, SIGNAL, TEXT, TIME } from "./kinds.js";
 import type { LockOptions } from "./lock.js";
 import type { PatternOptions } from "./pattern.js";
 import { type JobOptions, Queue, type QueueOptions } from "./queue.js";
@@ -24,6 +24,7 @@ const CONDITIONAL = "use tryPut or putIf, with a condition";
 const PUTTING = { ...TIMEOUT, nx: CONDITIONAL, xx: CONDITIONAL, ifversion: CONDITIONAL, version: CONDITIONAL };
 const WORKING = { attempts: RETRIES, retries: RETRIES, backoff: RETRIES, limiter: "use the group's configure({ rate })" };
 const ADDING = { ...WORKING, jobid: "use id", priority: "use one worker for several queues" };
+const BOUNDING = { minimum: "use min", maximum: "use max", once: "get and put a key for the request in the transaction" };
 const SCHEDULING = "to publish later, use the transaction's schedule or addJob";
 
 const CALL_FIELDS = { signal: SIGNAL };
@@ -49,7 +50,7 @@ const CALL_ON_SHARD = optionsOf({ shard: INTEGER, ...CALL_FIELDS }, TIMEOUT);
 const RECORD = optionsOf<RecordOptions>(RECORD_FIELDS, PUBLISHING);
 const PUT = optionsOf<PutOptions>({ ttlMs: DURATION, ...CALL_FIELDS }, PUTTING);
 const ADD = optionsOf<AddOptions>({ once: PAYLOAD, ttlMs: DURATION, ...CALL_FIELDS }, TIMEOUT);
-const BOUNDED_ADD = optionsOf({ ttlMs: DURATION, min: INTEGER, max: INTEGER }, { minimum: "use min", maximum: "use max" });
+const BOUNDED_ADD = optionsOf({ ttlMs: DURATION, min: INTEGER, max: INTEGER }, BOUNDING);
 /** Converting it to JSON checks it. */
 const ANY: Check = () => {};
 const JOB = kind("a job that the group delivered", (value) => Object(value).offset !== undefined);
@@ -267,7 +268,7 @@ checkMethods(Transaction.prototype, "throws", {
     payload: PAYLOAD,
     options: optionsOf({ shard: INTEGER, ...ENVELOPE_FIELDS }, { delay: SCHEDULING, at: SCHEDULING }),
   },
-  schedule: { stream: TEXT, at: TIME, payload: PAYLOAD, options: strictOptionsOf({ id: TEXT, ...ENVELOPE_FIELDS }) },
+  schedule: { stream: TEXT, at: DATE, payload: PAYLOAD, options: strictOptionsOf({ id: TEXT, ...ENVELOPE_FIELDS }) },
   addJob: { queue: kind("a Queue", (value) => value instanceof Queue), data: ANY, options: strictOptionsOf(JOB_FIELDS, ADDING) },
   ack: { group: kind("a Group", (value) => value instanceof Group), job: JOB },
   put: { cache: TEXT, key: TEXT, value: PAYLOAD, options: optionsOf({ ttlMs: DURATION }) },

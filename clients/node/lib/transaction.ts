@@ -72,9 +72,9 @@ export class Transaction {
 
   /** Adds a job, as `queue.add` does. Until the commit, its status is `unknown`. */
   addJob(queue: Queue, data: unknown, options: Omit<JobOptions, "signal"> = {}): JobHandle {
-    const id = options.id ?? randomUUID();
-    this.#write("add_job", queue.jobArgs(data, { ...options, id }));
-    return queue.job(id);
+    const randomId = randomUUID();
+    this.#write("add_job", { ...queue.jobArgs(data, options), random_id: randomId });
+    return queue.job(options.id ?? randomId);
   }
 
   /** Finishes a job of that group. If its claim is gone by then, the commit fails with the code `claim_lost`. */

@@ -8,7 +8,7 @@ import { refuseReturnedGenerator, requireFunction } from "./callbacks.js";
 import { Handle, onAbort, seconds } from "./calls.js";
 import type { Args } from "./codec.js";
 import { FelixError } from "./errors.js";
-import { answerFor, type FailedAttempt, RejectJob } from "./failures.js";
+import { answerFor, type FailedAttempt, RejectJob, RetryJob } from "./failures.js";
 import { encoded, QueueJob } from "./jobs.js";
 import { withJson } from "./printing.js";
 import { Job, type JobRow } from "./records.js";
@@ -199,6 +199,7 @@ class Run {
       await processing(attempt, async () => {
         const returned = await handler(attempt.job, context);
         refuseReturnedGenerator(returned, "handler");
+        if (returned instanceof RejectJob || returned instanceof RetryJob) throw returned;
         if (returned !== undefined && where.is_queue && where.results !== false) result = resultOf(returned);
       });
       this.#attempts.delete(id);

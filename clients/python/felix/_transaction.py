@@ -93,9 +93,9 @@ class _Transaction:
         """Adds a job, as `queue.add` does. Until the commit, its status is `unknown`."""
         if not hasattr(queue, "_job_handle"):
             raise TypeError(f"queue must come from client.queue, and not be a {type(queue).__name__}")
-        id = uuid4().hex if id is None else id
-        self._write("add_job", **queue._where, **job_args(data, id=id, key=key, delay=delay, at=at, headers=headers))
-        return queue.job(id)
+        random_id, args = uuid4().hex, job_args(data, id=id, key=key, delay=delay, at=at, headers=headers)
+        self._write("add_job", **queue._where, **args, random_id=random_id)
+        return queue.job(random_id if id is None else id)
 
     def ack(self, group: Group | AsyncGroup, job: GroupRecord) -> None:
         """Finishes a job of that group. If its claim is gone by then, the commit fails with the code `claim_lost`."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import atexit
+import logging
 import time
 import weakref
 from collections import deque
@@ -16,6 +17,23 @@ _SLOT_BYTES = 4096
 _EXIT_SECONDS = 5
 
 
+class _Sent(Receipt[Any]):
+    """Logs a failure that nobody has looked at, as asyncio does for a future."""
+
+    __slots__ = ("_is_seen",)
+
+    def result(self) -> Any:
+        self._is_seen = True
+        return super().result()
+
+    def __del__(self) -> None:
+        if hasattr(self, "_is_seen") or not hasattr(self, "_answer") or self._bridge.is_forked():
+            return
+        answer = self._answer or next(iter(self._queue.take()), None)
+        if answer and not answer[1]:
+            logging.getLogger("felix").warning("a record from `send` may not be stored: %s", answer[2]["message"])
+
+
 class Window:
     def __init__(self, connection: Handle) -> None:
         self._connection = connection
@@ -26,7 +44,7 @@ class Window:
         slots = self._slots
         while len(slots) >= _SLOTS:
             slots.popleft().wait()
-        receipt: Receipt[Any] = Receipt(handle, "publish", args)
+        receipt = _Sent(handle, "publish", args)
         receipt.check_arguments()
         slots.extend([receipt] * (1 + len(args["payload"]) // _SLOT_BYTES))
         return receipt

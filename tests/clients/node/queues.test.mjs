@@ -25,7 +25,7 @@ test("a job has an id, a status, progress and a result", async () => {
 test("a job without a result says why", async () => {
   const queue = client.queue("failing", { create: true });
   const [rejected, unstorable, later] = [await queue.add(1), await queue.add(2), await queue.add(3, { delayMs: 3_600_000 })];
-  await queue.worker((job) => (job.json() === 1 ? Promise.reject(new RejectJob("no address")) : 2n), quiet).runUntilEmpty();
+  await queue.worker((job) => (job.json() === 1 ? new RejectJob("no address") : 2n), quiet).runUntilEmpty();
   await assert.rejects(rejected.result(), { name: "JobFailedError", code: "job_dead", message: /no address/ });
   await assert.rejects(unstorable.result(), { code: "job_dead", message: /convertible to JSON/ });
   await assert.rejects(later.result({ signal: AbortSignal.timeout(50) }), { name: "TimeoutError" });
@@ -41,6 +41,10 @@ test("the habits of other libraries are refused by name", async () => {
     [() => queue.add(1, { jobId: "a" }), /use id/],
     [() => queue.add(1, { priority: 1 }), /several queues/],
     [() => queue.add(), /data/],
+    [() => queue.add({ user: Promise.resolve(1) }), /await/],
+    [() => queue.add(new Map([[1, 2]])), /Map/],
+    [() => client.transact((txn) => txn.schedule("mistakes", 5000, "x")), /Date/],
+    [() => client.transact((txn) => txn.add("c", "k", 1, { once: "a" })), /once/],
     [() => client.queue("q", { keep: 5 }), /keepMs/],
   ]) {
     await assert.rejects(async () => call(), { name: "TypeError", message });

@@ -1,9 +1,12 @@
 """Checks that plain publishes stay independent of each other, although the client numbers them."""
 
 import asyncio
+import gc
 
 import felix
 import pytest
+
+from clients.dev import Dev
 
 
 async def test_a_refused_publish_fails_alone_and_the_others_keep_their_order(dev):
@@ -35,3 +38,28 @@ def test_publishing_goes_on_into_a_stream_that_was_created_again(dev, durable):
             client.delete_stream("again")
             with pytest.raises(felix.NotFoundError):
                 client.publish("again", "x", key="0")
+
+
+def test_a_failed_send_is_logged_unless_its_receipt_was_read(dev, caplog):
+    with felix.connect() as client:
+        client.send("ignored", "x")
+        with pytest.raises(felix.NotFoundError):
+            client.send("checked", "x").result()
+    del client
+    gc.collect()
+    assert [("ignored" in it.message, it.levelname) for it in caplog.records] == [(True, "WARNING")]
+
+
+def test_the_request_timeout_ends_a_publish_while_no_broker_is_up(start, monkeypatch):
+    cluster = start(1)
+    for name, value in Dev(cluster).environment.items():
+        monkeypatch.setenv(name, value)
+    stream = cluster.create_stream()
+    with felix.connect(request_timeout=1) as client:
+        client.publish(stream, "before")
+        cluster.kill("dev")
+        with pytest.raises((felix.OutcomeUnknownError, felix.ConnectionError)):
+            client.publish(stream, "in flight")
+        with pytest.raises(felix.ConnectionError) as failed:
+            client.publish(stream, "after")
+        assert failed.value.code == "not_sent"

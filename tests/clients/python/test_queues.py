@@ -8,6 +8,8 @@ import felix
 import pytest
 
 from clients.dev import ONE_COPY
+from rig.kafka.transactional import ABORT, Producer
+from rig.kafka.wire import Wire
 from rig.waiting import PATIENCE, until
 
 DAY = timedelta(days=1)
@@ -246,3 +248,46 @@ def test_a_group_that_felixctl_makes_before_its_first_worker_keeps_the_order_of_
 
     client.group(stream, "g").worker(handle).run_until_empty()
     assert ran == ["first", "first", "second"]
+
+
+@pytest.mark.parametrize("in_transaction", [False, True])
+def test_an_id_is_free_after_an_operator_cancelled_its_schedule_unless_it_recurs(dev, client, queue, in_transaction):
+    def add(data, id):
+        if in_transaction:
+            return client.transact(lambda txn: txn.add_job(queue, data, id=id, key="k"))
+        return queue.add(data, id=id, key="k")
+
+    queue.add("first", id="r", key="k", delay=DAY)
+    dev.felixctl("schedule", "cancel", queue.name, "r")
+    job = add("second", "r")
+    queue.worker(lambda running: running.json()).run_until_empty()
+    assert job.result(PATIENCE) == "second"
+    client.schedule(queue.name).add_recurring("yearly", "@yearly", "{}", key="k")
+    with pytest.raises(ValueError, match="recurring"):
+        add("once", "yearly")
+
+
+def test_the_jobs_of_transactions_keep_their_place_and_run_before_the_queue_is_empty(client, queue):
+    ran = []
+    for number in range(0, 20, 2):
+        client.transact(lambda txn, number=number: txn.add_job(queue, number, key="k"))
+        queue.add(number + 1, key="k")
+
+    def handle(txn, job):
+        ran.append(job.json())
+        if 19 <= job.json() < 25:
+            txn.add_job(queue, job.json() + 1, key="k", id=f"next-{job.json()}")
+
+    queue.group.transactional_worker(handle).run_until_empty()
+    assert list(dict.fromkeys(ran)) == list(range(26))
+
+
+def test_a_job_behind_an_open_transaction_is_waiting(dev, client):
+    queue = client.queue(dev.stream(shards=1), create=True)
+    topic = dev.cluster.topic(queue.name)
+    with Wire(dev.cluster) as wire:
+        producer = Producer(wire, topic)
+        until(lambda: producer.init() == 0 and producer.add(topic, 0) == [0])
+        job = client.transact(lambda txn: txn.add_job(queue, 1))
+        assert job.status().state == "waiting"
+        assert producer.end(ABORT) == 0

@@ -265,8 +265,8 @@ fn out_of_bound(key: &[u8], sum: i64, bound: CounterBound) -> Rejection {
     use RejectionKind::{ConditionFailed, OutOfBounds};
     let (kind, problem) = match bound {
         CounterBound::Is(read) => (ConditionFailed, format!("has changed from {read}")),
-        CounterBound::AtLeast(min) => (OutOfBounds, format!("would have to be at least {min}")),
-        CounterBound::AtMost(max) => (OutOfBounds, format!("would have to be at most {max}")),
+        CounterBound::AtLeast(_) => (OutOfBounds, "would fall below its `min`".to_owned()),
+        CounterBound::AtMost(_) => (OutOfBounds, "would rise above its `max`".to_owned()),
     };
     let key = String::from_utf8_lossy(key);
     let message = format!("counter `{key}` is at {sum}, and {problem}");

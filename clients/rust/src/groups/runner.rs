@@ -165,7 +165,7 @@ impl JobRunner {
         self
     }
 
-    /// Also stops once every job is finished or a dead letter. It waits for retries, but not for scheduled records.
+    /// Also stops once every job is finished or a dead letter. It waits for retries, but not for records that are not due.
     pub fn until_empty(mut self) -> Self {
         self.stops_when_empty = true;
         self

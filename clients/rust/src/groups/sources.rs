@@ -180,9 +180,22 @@ pub(super) async fn emptied(groups: &[Group]) -> Result<(), CallFailed> {
     }
 }
 
+/// A worker that may not schedule records cannot see them.
+async fn has_due_records(group: &Group, shard: u32) -> Result<bool, CallFailed> {
+    let schedules = group.client.schedule(group.names().stream())?;
+    match schedules.has_due_on(shard).await {
+        Err(failed) if failed.retry() == Retry::Fatal => Ok(false),
+        asked => asked,
+    }
+}
+
 async fn are_empty(groups: &[Group]) -> Result<bool, CallFailed> {
     for group in groups {
         for shard in 0..group.shards().await? {
+            // Look here first, because a record leaves the schedules only once it is in the stream.
+            if has_due_records(group, shard).await? {
+                return Ok(false);
+            }
             let standing = group.describe(shard).await?;
             if standing.lag > 0 || standing.in_flight > 0 || standing.owed > 0 {
                 return Ok(false);

@@ -18,6 +18,7 @@ use tokio::task::coop::unconstrained;
 use super::{oversized, unsendable};
 use crate::calls::{CallOptions, Repeat};
 use crate::client::Client;
+use crate::clock::now_ms;
 use crate::error::CallFailed;
 use crate::groups::{is_unsupported, job_control_failure};
 use crate::record::Record;
@@ -223,11 +224,7 @@ impl Schedule {
         let mut has_replaced = false;
         // Cancel this name on all other shards. An earlier call with a different key may have scheduled it there.
         for shard in (0..shards).filter(|shard| *shard != scheduled.shard) {
-            let cancel = ScheduleCancel {
-                id: id.into(),
-                shard: Some(shard),
-            };
-            has_replaced |= self.ask(cancel, Repeat::Always).await?.existed;
+            has_replaced |= self.cancel_on(shard, id).await?;
         }
         if has_replaced {
             // A concurrent call may have cancelled ours while we cancelled its schedule, so add ours again.
@@ -242,6 +239,33 @@ impl Schedule {
         let id = Text::from(id);
         let request = ScheduleCancel { id, shard: None };
         Ok(self.ask(request, Repeat::Always).await?.existed)
+    }
+
+    /// Like [`Self::cancel`], if the record's shard is known.
+    pub(crate) async fn cancel_on(&self, shard: u32, id: &str) -> Result<bool, CallFailed> {
+        let request = ScheduleCancel {
+            id: id.into(),
+            shard: Some(shard),
+        };
+        Ok(self.ask(request, Repeat::Always).await?.existed)
+    }
+
+    /// Whether a recurring schedule on a shard has this name.
+    pub(crate) async fn recurs_on(&self, shard: u32, id: &str) -> Result<bool, CallFailed> {
+        let listed = self.ask(RecurringList { shard }, Repeat::Always).await?;
+        Ok(listed.schedules.iter().any(|it| it.id.as_str() == id))
+    }
+
+    /// Whether a record on a shard is due, and has yet to be appended.
+    pub(crate) async fn has_due_on(&self, shard: u32) -> Result<bool, CallFailed> {
+        let request = ScheduleList {
+            limit: 1,
+            shard: Some(shard),
+            cursor: None,
+            want_values: false,
+        };
+        let listed = self.ask(request, Repeat::Always).await?;
+        Ok(listed.records.iter().any(|it| it.due_ms <= now_ms()))
     }
 
     /// When a scheduled record is due, in Unix milliseconds. Returns `None` if it was already appended or cancelled, or

@@ -98,7 +98,12 @@ impl NumberedStream {
         records: Vec<Record>,
         purpose: Purpose,
     ) -> Result<Receipt, PublishFailed> {
-        let granted = self.to.brokers.pipe(self.to.slot).await?.granted();
+        let connecting = self.to.brokers.pipe(self.to.slot);
+        let granted = self
+            .to
+            .connected(Batches::Independent, connecting)
+            .await?
+            .granted();
         let prepared = Prepared::new(records, named, purpose, &self.to.stream, granted)?;
         let new = || {
             Sender::new(

@@ -6,7 +6,7 @@ use felix_model::ProducerId;
 use felix_wire::publish::{Names, Producer};
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, oneshot};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::answer::{Lost, NotPublished, Outcome, Waiter};
 use super::lane::{Batches, Lane, Need, Pause, Settled};
@@ -35,6 +35,7 @@ pub(super) struct Destination {
 pub(super) struct Sender {
     to: Arc<Destination>,
     shard: u32,
+    batches: Batches,
     window: Semaphore,
     state: Mutex<State>,
 }
@@ -81,6 +82,20 @@ impl Destination {
         })
     }
 
+    /// Waits for a connection. For independent batches, that is part of a call, and the request timeout applies.
+    pub(super) async fn connected(
+        &self,
+        batches: Batches,
+        connecting: impl Future<Output = Result<Pipe, ConnectFailed>>,
+    ) -> Result<Pipe, CallFailed> {
+        if batches == Batches::Dependent {
+            return Ok(connecting.await?);
+        }
+        let why = || "no broker could be reached in time".to_owned();
+        let connected = timeout(self.brokers.config.request_timeout, connecting).await;
+        Ok(connected.map_err(|_| CallFailed::NotSent { why: why() })??)
+    }
+
     pub(super) fn fresh_width(&self) -> Option<Width> {
         let (since, width) = (*self.width.lock())?;
         (since.elapsed() < METADATA_TTL).then_some(width)
@@ -101,6 +116,7 @@ impl Sender {
         Arc::new(Self {
             to,
             shard,
+            batches,
             window: Semaphore::new(PRODUCER_WINDOW as usize),
             state: Mutex::new(State {
                 lane: Lane::new(batches, id),
@@ -125,7 +141,7 @@ impl Sender {
         };
         let pipe = match kept {
             Some(pipe) => pipe,
-            None => Box::pin(self.pipe(None)).await?,
+            None => Box::pin(self.to.connected(self.batches, self.pipe(None))).await?,
         };
         let reserved = pipe.reserve(batch.bytes).await;
         let prepared = Arc::new(batch);
@@ -296,7 +312,8 @@ impl Sender {
         if brokers.is_direct() {
             routes.mark_stale(stream, *slot);
         }
-        let pipe = self.pipe(pause.leader.as_deref()).await?;
+        let connecting = self.pipe(pause.leader.as_deref());
+        let pipe = self.to.connected(self.batches, connecting).await?;
         self.state.lock().pipe = Some(pipe);
         Ok(())
     }

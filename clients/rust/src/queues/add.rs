@@ -25,6 +25,8 @@ const ID_BYTES_MAX: usize = 128;
 pub struct NewJob {
     pub(super) record: Record,
     pub(super) id: Option<String>,
+    /// Whether no job can have had the id before.
+    pub(super) is_id_new: bool,
     pub(super) due: Option<SystemTime>,
 }
 
@@ -34,6 +36,7 @@ impl NewJob {
         Self {
             record: record.into(),
             id: None,
+            is_id_new: false,
             due: None,
         }
     }
@@ -42,7 +45,17 @@ impl NewJob {
     /// [keeps](crate::QueueOptions::keep) ids.
     pub fn id(mut self, id: impl Into<String>) -> Self {
         self.id = Some(id.into());
+        self.is_id_new = false;
         self
+    }
+
+    /// Gives the job an id that was drawn at random for this one add. The bindings use it to return a handle at once.
+    #[doc(hidden)]
+    pub fn random_id(self, id: String) -> Self {
+        Self {
+            is_id_new: true,
+            ..self.id(id)
+        }
     }
 
     /// Runs the job no earlier than `due`.
@@ -71,7 +84,9 @@ impl Queue {
     /// With [`Retry::OutcomeUnknown`](crate::Retry::OutcomeUnknown), or any error for a job with an id or a delay, the
     /// job may have been added. If it has an id, it is safe to add it again.
     pub async fn add(&self, job: impl Into<NewJob>) -> Result<JobHandle, Error> {
-        let NewJob { record, id, due } = job.into().without_id_header();
+        let NewJob {
+            record, id, due, ..
+        } = job.into().without_id_header();
         if id.is_none() && due.is_none() {
             return self.publish(record).await;
         }
@@ -113,6 +128,21 @@ impl Queue {
         Ok(self.job(&JobAddress { shard, offset }.to_string()))
     }
 
+    /// Jobs and recurring schedules share their ids, so the shard would take the job for a repeat.
+    pub(super) async fn refuse_recurring(&self, shard: u32, id: &str) -> Result<(), CallFailed> {
+        if self
+            .0
+            .client
+            .schedule(self.name())?
+            .recurs_on(shard, id)
+            .await?
+        {
+            let message = format!("id is {id}, but a recurring schedule of the stream has that id");
+            return Err(Refused::invalid_argument(message).into());
+        }
+        Ok(())
+    }
+
     /// The id is stored last. If that fails, the shard still recognises the repeat of this call.
     async fn schedule(
         &self,
@@ -124,9 +154,12 @@ impl Queue {
             queue: self,
             incarnation: self.open().await?.incarnation,
         };
-        let known = store.id(id).await?;
-        if !matches!(known.whereabouts, None | Some(Whereabouts::Cancelled)) {
-            return Ok(());
+        let mut known = store.id(id).await?;
+        if known.whereabouts.is_some() {
+            if self.job(id).exists(store, known).await? {
+                return Ok(());
+            }
+            known = store.id(id).await?;
         }
         let added_ms = now_ms();
         // The search for the job begins at its due time, so that must not be long ago.
@@ -134,6 +167,9 @@ impl Queue {
         let record = record.header(ID_HEADER, id.to_owned());
         let schedules = self.0.client.schedule(self.name())?;
         let added = schedules.add_named(id, at, record).await?;
+        if added.repeated {
+            self.refuse_recurring(added.shard, id).await?;
+        }
         let whereabouts = Whereabouts::Scheduled(Schedule {
             shard: added.shard,
             added_ms,

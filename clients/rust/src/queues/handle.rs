@@ -3,11 +3,13 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use felix_wire::error::Code;
 use felix_wire::extension::requests::JobState;
 use tokio::time::{Instant, sleep};
 
 use super::Queue;
-use super::store::{NO_RECEIPT, Store, Whereabouts};
+use super::store::{IdEntry, NO_RECEIPT, Store, Whereabouts};
+use crate::clock::now_ms;
 use crate::error::{CallFailed, ResultFailed};
 use crate::groups::{JobAddress, JobStatus};
 
@@ -60,11 +62,11 @@ pub struct QueueJobStatus {
     pub due_ms: Option<u64>,
 }
 
-/// Where a job is now.
+/// Where a job is now. `T` tells about a job in the stream.
 #[derive(Clone, Debug)]
-enum Found {
-    Scheduled { due_ms: u64 },
-    InStream(JobStatus),
+enum Found<T = JobStatus> {
+    Scheduled { shard: u32, due_ms: u64 },
+    InStream(T),
     Cancelled,
     Nowhere,
 }
@@ -116,7 +118,7 @@ impl JobHandle {
             due_ms: None,
         };
         match found {
-            Found::Scheduled { due_ms } => {
+            Found::Scheduled { due_ms, .. } => {
                 status.attempts = Some(0);
                 status.due_ms = Some(due_ms);
             }
@@ -182,9 +184,9 @@ impl JobHandle {
         let store = self.store().await?;
         loop {
             match self.find(store).await? {
-                Found::Scheduled { .. } => {
+                Found::Scheduled { shard, .. } => {
                     let schedules = self.queue.0.client.schedule(self.queue.name())?;
-                    match schedules.cancel(&self.id).await {
+                    match schedules.cancel_on(shard, &self.id).await {
                         Ok(true) => return store.set_cancelled(&self.id).await.map(|()| true),
                         Ok(false) => {}
                         Err(CallFailed::Refused(refused))
@@ -221,27 +223,58 @@ impl JobHandle {
                 found => found,
             };
         }
-        let known = store.id(&self.id).await?;
+        Ok(match self.locate(store, store.id(&self.id).await?).await? {
+            Found::InStream(address) => self.find_at(address).await?,
+            Found::Scheduled { shard, due_ms } => Found::Scheduled { shard, due_ms },
+            Found::Cancelled => Found::Cancelled,
+            Found::Nowhere => Found::Nowhere,
+        })
+    }
+
+    /// Whether a job has this id. An operator may have cancelled it without changing its entry.
+    pub(super) async fn exists(
+        &self,
+        store: Store<'_>,
+        known: IdEntry,
+    ) -> Result<bool, CallFailed> {
+        match self.locate(store, known).await {
+            Ok(found) => Ok(matches!(
+                found,
+                Found::Scheduled { .. } | Found::InStream(_)
+            )),
+            // A client that may only add jobs cannot search the stream.
+            Err(failed) if failed.code() == Code::Forbidden.name() => Ok(true),
+            Err(failed) => Err(failed),
+        }
+    }
+
+    /// Follows the entry of a job with an id, and updates it.
+    async fn locate(
+        &self,
+        store: Store<'_>,
+        known: IdEntry,
+    ) -> Result<Found<JobAddress>, CallFailed> {
         let schedule = match known.whereabouts {
             Some(Whereabouts::Scheduled(schedule)) => schedule,
-            Some(Whereabouts::Appended(address)) => return self.find_at(address).await,
+            Some(Whereabouts::Appended(address)) => return Ok(Found::InStream(address)),
             Some(Whereabouts::Cancelled) => return Ok(Found::Cancelled),
             Some(Whereabouts::Gone) | None => return Ok(Found::Nowhere),
         };
+        let shard = schedule.shard;
         let schedules = self.queue.0.client.schedule(self.queue.name())?;
-        if let Some(due_ms) = schedules.due_on(schedule.shard, &self.id).await? {
-            return Ok(Found::Scheduled { due_ms });
+        if let Some(due_ms) = schedules.due_on(shard, &self.id).await? {
+            return Ok(Found::Scheduled { shard, due_ms });
         }
-        let address = Box::pin(self.queue.search(&self.id, schedule)).await?;
-        let whereabouts = address.map_or(Whereabouts::Gone, Whereabouts::Appended);
+        let (whereabouts, found) = match Box::pin(self.queue.search(&self.id, schedule)).await? {
+            Some(address) => (Whereabouts::Appended(address), Found::InStream(address)),
+            None if now_ms() < schedule.due_ms => (Whereabouts::Cancelled, Found::Cancelled),
+            None => (Whereabouts::Gone, Found::Nowhere),
+        };
         let noted = store.set_id_if(&self.id, whereabouts, known.unchanged, Duration::ZERO);
         if let Err(failed) = noted.await {
             tracing::debug!(%failed, "cannot note where a job is; the next look searches again");
         }
-        match address {
-            Some(address) => self.find_at(address).await,
-            None => Ok(Found::Nowhere),
-        }
+        Ok(found)
     }
 
     async fn find_at(&self, address: JobAddress) -> Result<Found, CallFailed> {

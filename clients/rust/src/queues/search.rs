@@ -12,7 +12,8 @@ use super::{ID_HEADER, Queue};
 use crate::error::{CallFailed, Refused, Retry};
 use crate::groups::JobAddress;
 use crate::keyed::unsendable;
-use crate::raw::{FetchShard, FetchStream, FetchedShard, List, RawError, RawFetch};
+use crate::raw::transactions::KafkaFetch;
+use crate::raw::{FetchShard, FetchStream, FetchedShard, List, RawError};
 
 /// The job is usually among the first few records.
 const FETCH_BYTES: u32 = 64 * 1024;
@@ -95,7 +96,8 @@ impl Queue {
             incarnation: 0,
             shards: List::build([wanted]).map_err(unsendable)?,
         };
-        let fetch = RawFetch {
+        // Only this kind of fetch reads beyond an open transaction.
+        let fetch = KafkaFetch {
             max_bytes: FETCH_BYTES,
             min_bytes: 0,
             max_wait_ms: 0,
@@ -116,14 +118,18 @@ impl Queue {
     async fn fetch_at_leader(
         &self,
         shard: u32,
-        fetch: RawFetch,
+        fetch: KafkaFetch,
     ) -> Result<(FetchedShard, Bytes), CallFailed> {
         let leader = self.0.client.raw().at_leader(self.name(), shard).await?;
-        let answer = leader.fetch(fetch).await?.iter().next();
-        let (fetched, batches) = answer.ok_or_else(|| unreadable("it has no shard"))?;
+        let answer = leader.kafka_fetch(fetch).await?;
+        let fetched = answer
+            .shards
+            .iter()
+            .next()
+            .ok_or_else(|| unreadable("it has no shard"))?;
         let error = RawError::from_number(fetched.error);
         if fetched.error == 0 || error == Some(RawError::OffsetOutOfRange) {
-            return Ok((fetched, batches.joined()));
+            return Ok((fetched, answer.batches.joined()));
         }
         if error == Some(RawError::TopicAuthorizationFailed) {
             let message = "finding a job by its id needs the permission to subscribe";

@@ -23,7 +23,7 @@ pub(super) const NO_RECEIPT: u64 = 0;
 /// Where a job with an id is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Whereabouts {
-    /// It was scheduled, and may have been appended since.
+    /// It was scheduled or published in a transaction, and its offset is not known yet.
     Scheduled(Schedule),
     Appended(JobAddress),
     /// It was cancelled before it was due, so its id is free.

@@ -187,7 +187,10 @@ pub(super) async fn shard_of_scheduled(
 }
 
 /// Returns the stream's shard count and routing, or `None` if the stream does not exist.
-async fn width(inner: &Inner, stream: &Names) -> Result<Option<Width>, TransactionFailed> {
+pub(super) async fn width(
+    inner: &Inner,
+    stream: &Names,
+) -> Result<Option<Width>, TransactionFailed> {
     let known = inner.widths.0.lock().get(stream).copied();
     if let Some((width, _)) = known.filter(|(_, until)| *until > Instant::now()) {
         return Ok(Some(width));

@@ -280,6 +280,18 @@ impl Transaction {
         Ok(shard)
     }
 
+    /// Like [`Self::publish`], but returns the record's shard.
+    pub(crate) async fn publish_located(
+        &self,
+        stream: &str,
+        record: Record,
+    ) -> Result<u32, TransactionFailed> {
+        let width = commit::width(&self.client().inner, &self.client().named(stream)?).await?;
+        let shard = width.map_or(0, |it| it.choose_shard(record.key.as_deref()));
+        self.publish_to(stream, shard, record)?;
+        Ok(shard)
+    }
+
     pub(crate) fn client(&self) -> &Client {
         &self.options.client
     }
