@@ -9,7 +9,7 @@ const KINDS = [
     { key: "retried", name: "failed and retried", tone: "warn" },
     { key: "done", name: "done", tone: "" },
 ];
-const [WIDTH, HEIGHT, LEFT, TOP, BOTTOM] = [1152, 170, 48, 8, 22];
+const [WIDTH, HEIGHT, LEFT, TOP, BOTTOM] = [1008, 170, 48, 8, 22];
 const HOUR_MS = 3_600_000;
 const attempts = (period) => period.done + period.retried + period.dead;
 const clock = (ms) => time(ms).slice(11, 16);

@@ -16,7 +16,7 @@ const KINDS = [
   { key: "done", name: "done", tone: "" },
 ] as const;
 
-const [WIDTH, HEIGHT, LEFT, TOP, BOTTOM] = [1152, 170, 48, 8, 22];
+const [WIDTH, HEIGHT, LEFT, TOP, BOTTOM] = [1008, 170, 48, 8, 22];
 const HOUR_MS = 3_600_000;
 
 const attempts = (period: JobCounts) => period.done + period.retried + period.dead;

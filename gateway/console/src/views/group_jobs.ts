@@ -46,7 +46,8 @@ export async function jobs(part: GroupPart, state: State): Promise<void> {
     };
     const buttons = h("div", { class: "row end" }, state === "retrying" && button("retry"), button("cancel"));
     const error = job.error === null ? h("p", { class: "muted" }, "No attempt has reported an error.") : reasonBox(job.error, null);
-    const box = dialog(`Job ${addressOf(job)}`, error, recordOf(part, job), writeControls({ action: "retry or cancel it", allowed: true, signal }, buttons));
+    const controls = writeControls({ action: "retry or cancel it", allowed: true, signal }, buttons);
+    const box = dialog(`Job ${addressOf(job)}`, h("div", { class: "view" }, error, recordOf(part, job), controls));
   };
   root.append(failure, list, commandLine(() => felixctl(space, "group", "jobs", state, stream, group, after === null ? null : option("--after", after))));
   await poll(signal, 2000, root, () => refresh().finally(() => list.querySelector(".skeleton")?.remove()));
