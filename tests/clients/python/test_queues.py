@@ -100,7 +100,8 @@ def test_a_cancelled_job_never_runs_and_a_scheduled_one_frees_its_id(dev, queue)
 
     removed = queue.add(5, delay=DAY)
     dev.felixctl("schedule", "cancel", queue.name, removed.id)
-    for unknown in removed, queue.job("never"), queue.job("0/999"), queue.job("7/0"):
+    assert removed.status().state == "cancelled"
+    for unknown in queue.job("never"), queue.job("0/999"), queue.job("7/0"):
         assert (unknown.status().state, failure_of(unknown), unknown.cancel()) == ("unknown", "job_unknown", False)
 
 
