@@ -170,13 +170,13 @@ fn synonyms(of: &DescribeConfigsResource, setting: &Setting) -> Vec<DescribeConf
             .with_source(source)
     };
     let at_broker = match of.resource_type {
-        TOPIC => broker_synonym(setting.name),
-        _ => Some(setting.name.to_owned()),
+        TOPIC => broker_synonym(setting.name, &setting.default),
+        _ => Some((setting.name.to_owned(), setting.default.clone())),
     };
     let own = setting
         .own
         .then(|| synonym(setting.name, &setting.value, SET));
-    let default = at_broker.map(|name| synonym(&name, &setting.default, DEFAULT));
+    let default = at_broker.map(|(name, value)| synonym(&name, &value, DEFAULT));
     own.into_iter().chain(default).collect()
 }
 

@@ -1,6 +1,7 @@
 //! Maps Kafka's topic settings to and from stream settings.
 
 use felix_meta::{Cleanup, Consistency, Retention, StreamRecord, Timestamps};
+use felix_model::limits::{RECORD_BYTES_DEFAULT, RECORD_BYTES_MIN};
 use kafka_protocol::protocol::StrBytes;
 
 use super::admin::{Refused, Settings};
@@ -159,7 +160,7 @@ pub(crate) fn batch_bytes_max(stream: &StreamRecord) -> usize {
 
 fn batch_limit(max_record_bytes: u32) -> usize {
     match max_record_bytes as usize {
-        felix_model::limits::RECORD_BYTES_DEFAULT => BATCH_BYTES_MAX,
+        RECORD_BYTES_DEFAULT => BATCH_BYTES_MAX,
         limit => limit.min(BATCH_BYTES_CEILING),
     }
 }
@@ -249,7 +250,9 @@ fn parse(settings: &mut Settings, name: &str, value: Option<&str>) -> Result<(),
             settings.max_age = Some(age.map(|ms| ms.div_ceil(1000).max(1)));
         }
         "retention.bytes" => {
-            let size = bound(value).ok_or_else(|| bad("a number of bytes, or -1"))?;
+            // Kafka takes any negative number for no limit.
+            let size = bound(value.filter(|text| !text.parse::<i64>().is_ok_and(i64::is_negative)));
+            let size = size.ok_or_else(|| bad("a number of bytes, or -1"))?;
             settings.max_size = Some(size.map(|bytes| bytes.max(1)));
         }
         "remote.storage.enable" => {
@@ -277,7 +280,7 @@ fn parse(settings: &mut Settings, name: &str, value: Option<&str>) -> Result<(),
                 Some(text) => (text.parse::<i32>().ok())
                     .and_then(|bytes| u32::try_from(bytes).ok())
                     .ok_or_else(|| bad("a number of bytes"))?
-                    .clamp(1, BATCH_BYTES_CEILING as u32),
+                    .clamp(RECORD_BYTES_MIN as u32, BATCH_BYTES_CEILING as u32),
             };
             settings.max_record_bytes = Some(bytes);
         }

@@ -68,10 +68,22 @@ impl TextSetting {
                 value.parse().is_ok_and(|it| (0.0..=1.0).contains(&it)),
                 "a number from 0 to 1".to_owned(),
             ),
-            Type::Text | Type::List => return Ok(()),
+            Type::List => (
+                value == "*" || value.split(',').map(str::trim).all(is_replica_or_empty),
+                "*, or a list such as 0:1,1:2 of partitions and their brokers".to_owned(),
+            ),
+            Type::Text => return Ok(()),
         };
         is_valid.then_some(()).ok_or(expected)
     }
+}
+
+/// The only lists among these settings are those of throttled replicas.
+fn is_replica_or_empty(item: &str) -> bool {
+    let is_number = |text: &str| text.parse::<u32>().is_ok();
+    item.is_empty()
+        || (item.split_once(':'))
+            .is_some_and(|(partition, broker)| is_number(partition) && is_number(broker))
 }
 
 const UNLIMITED: &str = "9223372036854775807";
@@ -121,10 +133,21 @@ pub(super) const KEPT_AS_TEXT: [TextSetting; 29] = [
     TextSetting::new("unclean.leader.election.enable", "false", Type::Boolean),
 ];
 
-/// The broker setting from which a topic setting takes its default. Kafka lists no synonym for one whose broker setting has
-/// no default, or counts in another unit.
-pub(super) fn broker_synonym(name: &str) -> Option<String> {
+/// The name and value of the broker setting from which a topic setting takes its `default`. Kafka lists only those that
+/// have a default of their own.
+pub(super) fn broker_synonym(name: &str, default: &str) -> Option<(String, String)> {
+    let hours = || {
+        Some(
+            default
+                .parse::<i64>()
+                .ok()?
+                .div_euclid(3_600_000)
+                .to_string(),
+        )
+    };
     let (prefix, name) = match name {
+        "retention.ms" => return Some(("log.retention.hours".to_owned(), hours()?)),
+        "segment.ms" => return Some(("log.roll.hours".to_owned(), hours()?)),
         "max.message.bytes" => ("", "message.max.bytes"),
         "file.delete.delay.ms" => ("log.", "segment.delete.delay.ms"),
         "flush.messages" => ("log.", "flush.interval.messages"),
@@ -150,5 +173,5 @@ pub(super) fn broker_synonym(name: &str) -> Option<String> {
         }
         _ => return None,
     };
-    Some(format!("{prefix}{name}"))
+    Some((format!("{prefix}{name}"), default.to_owned()))
 }

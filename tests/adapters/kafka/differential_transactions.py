@@ -39,7 +39,7 @@ class Log:
 
     def catch_up(self) -> None:
         while batches := self.partition.fetch(self.read)["batches"]:
-            self.begins += [offsets_of(one).start for one in batches if is_empty(one)]
+            self.begins += [offset for one in batches if is_empty(one) for offset in offsets_of(one)]
             self.read = offsets_of(batches[-1]).stop
 
     def shown(self, offset: int) -> int:

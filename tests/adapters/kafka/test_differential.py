@@ -38,7 +38,9 @@ def both_refuse_with(*ours: int) -> Callable[[Response, Response], bool]:
 
 
 STEPS = 300
-APPEND, SUBTRACT, STATIC = 2, 3, 4
+APPEND, SUBTRACT = 2, 3
+# The sources of the defaults that the cluster and the configuration file of Apache Kafka have changed.
+CONFIGURED = (3, 4)
 # The version of Kafka that this test runs does not have them yet.
 SINCE_4_4 = {
     "errors.deadletterqueue.group.enable", "max.decompressed.message.bytes", "remote.copy.lag.bytes", "remote.copy.lag.ms"
@@ -261,11 +263,10 @@ def settings(wire: Wire) -> Iterator[Step]:
     yield "create", None, log.create(configs={"max.message.bytes": "100000000", "segment.ms": "60000"})
     until(lambda: log.list_offsets(-1)["error"] == 0)
     synonyms = log.synonyms()
-    # Apache Kafka's own configuration sets some defaults.
-    defaults = {name: {it for it in found if it[1] != STATIC} for name, found in synonyms.items()}
+    defaults = {name: {it for it in found if it[1] not in CONFIGURED} for name, found in synonyms.items()}
     yield "synonyms", None, {name: found for name, found in defaults.items() if name not in SINCE_4_4}
     for name in sorted(set(synonyms) - SINCE_4_4):
-        for value in ("-3", "-1", "0", "1", "2", "10", "1048576", "3000000000", "0.5", "false"):
+        for value in ("-3", "-1", "0", "1", "2", "10", "1048576", "3000000000", "0.5", "false", "*", "0:1, 1:2"):
             yield "alter", (name, value), log.alter(name, value)
         yield "alter", (name, None), log.alter(name, None)
     for operation, items, expected in (

@@ -46,7 +46,8 @@ def change_leader(cluster, log):
 def test_a_reader_gets_only_what_was_produced_through_changes_of_leader(shared, reader):
     log = create(shared)
     append(log, b"a")
-    change_leader(shared, log)
+    for _ in range(2):
+        change_leader(shared, log)
     append(log, b"b")
     change_leader(shared, log)
     with subprocess.Popen([*READERS[reader], shared.kafka_bootstrap, log.topic], stdout=subprocess.PIPE) as program:

@@ -116,9 +116,9 @@ def test_compaction_and_commits_forbid_more_partitions(shared):
 
 
 def test_a_topic_that_names_no_count_gets_the_listeners_number_of_partitions(start):
-    log = connect(start(1, variables={"FELIX_KAFKA_NUM_PARTITIONS": "4"}), "orders")
+    log = connect(start(1, variables={"FELIX_KAFKA_NUM_PARTITIONS": "4"}), "four")
     assert log.create(partitions=-1) == OK
-    assert [bool(Partition(log.wire, "orders", index).metadata()) for index in (3, 4)] == [True, False]
+    assert [bool(Partition(log.wire, "four", index).metadata()) for index in (3, 4)] == [True, False]
 
 
 def test_the_settings_that_kafka_4_4_added_are_accepted(shared):

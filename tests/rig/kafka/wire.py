@@ -154,5 +154,6 @@ def whole_batches(data: bytes) -> list[bytes]:
 
 
 def first_offset(wire: Wire, topic: str) -> int:
-    """Where the first record of an empty topic will be: behind the control record of a replicated one."""
-    return len(whole_batches(fetched(wire.ask(FETCH, 11, fetch(topic, 0)), topic)[2]))
+    """Where the first record of an empty topic will be: behind the empty batch of a replicated one."""
+    batches = whole_batches(fetched(wire.ask(FETCH, 11, fetch(topic, 0)), topic)[2])
+    return sum(int.from_bytes(one[23:27], "big") + 1 for one in batches)

@@ -6,12 +6,15 @@ use felix_client::raw::Pieces;
 use felix_model::transaction::{emptied, is_marker};
 use felix_model::{BatchHeader, HEADER_BYTES};
 
-/// Replaces each control batch that is not a marker by an empty data batch with the same offsets.
+/// Replaces each control batch that is not a marker by an empty data batch with the same offsets. Neighbours become one
+/// batch, because kafka-go misreads what follows two empty ones.
 pub(super) fn hide(mut batches: Pieces) -> Pieces {
     if is_only_data(batches.clone()) {
         return batches;
     }
     let mut shown = Vec::new();
+    // The header of the last piece, if that is an empty batch.
+    let mut empty = None;
     while !batches.is_empty() {
         let head = batches.split_to(HEADER_BYTES).joined();
         let Ok(header) = BatchHeader::parse(&head) else {
@@ -20,18 +23,42 @@ pub(super) fn hide(mut batches: Pieces) -> Pieces {
         };
         let body = batches.split_to(header.total_bytes().saturating_sub(HEADER_BYTES));
         let pieces = std::iter::once(head).chain(body);
-        if header.is_control() {
-            let batch = pieces.collect::<Pieces>().joined();
-            shown.push(if is_marker(&batch) {
-                batch
-            } else {
-                emptied(&header)
-            });
-        } else {
+        let before = empty.take();
+        if !header.is_control() {
             shown.extend(pieces);
+            continue;
         }
+        let batch = pieces.collect::<Pieces>().joined();
+        if is_marker(&batch) {
+            shown.push(batch);
+            continue;
+        }
+        let both = before.and_then(|before| spanning(&before, &header));
+        shown.truncate(shown.len() - usize::from(both.is_some()));
+        shown.push(emptied(empty.insert(both.unwrap_or(header))));
     }
     shown.into_iter().chain(batches).collect()
+}
+
+/// The offset after `batches`, if they are just one empty batch.
+pub(super) fn end_of_empty(batches: &Pieces) -> Option<i64> {
+    let head = (batches.len() == HEADER_BYTES).then(|| batches.clone().joined())?;
+    BatchHeader::parse(&head)
+        .ok()?
+        .next_offset()
+        .0
+        .try_into()
+        .ok()
+}
+
+/// A header for the offsets of both batches, unless there are too many.
+fn spanning(first: &BatchHeader, last: &BatchHeader) -> Option<BatchHeader> {
+    let between = i32::try_from(last.base_offset - first.base_offset).ok()?;
+    Some(BatchHeader {
+        base_offset: first.base_offset,
+        last_offset_delta: between.checked_add(last.last_offset_delta)?,
+        ..*last
+    })
 }
 
 /// A quick look that leaves the pieces whole. It is `false` also if a header lies in two pieces.
@@ -99,8 +126,16 @@ mod tests {
             .unwrap()
             .freeze();
         let empty = |batch: &Bytes| emptied(&BatchHeader::parse(batch).unwrap());
-        let expected = [data(1), empty(&begin), empty(&own), marker.clone(), data(8)].concat();
-        let stored = Bytes::from([data(1), begin, own.clone(), marker, data(8)].concat());
+        // The `Begin` is at offset 0, so it and its neighbour end where that one does.
+        let both = empty(&own);
+        let both = emptied(&BatchHeader {
+            base_offset: 0,
+            last_offset_delta: 6,
+            ..BatchHeader::parse(&both).unwrap()
+        });
+        let expected = [data(1), both, marker.clone(), empty(&own), data(8)].concat();
+        let stored = [data(1), begin, own.clone(), marker, own.clone(), data(8)];
+        let stored = Bytes::from(stored.concat());
         for end in 0..stored.len() {
             let pieces = [stored.slice(..end), stored.slice(end..)]
                 .into_iter()

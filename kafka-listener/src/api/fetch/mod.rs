@@ -5,6 +5,7 @@ mod leaders;
 mod request;
 mod sessions;
 
+use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -34,6 +35,9 @@ const SMALL_BYTES: usize = 2 * 1024;
 
 /// The tag of the `diverging_epoch` field.
 const DIVERGING_TAG: u32 = 0;
+
+/// The version of Fetch that the reader of segmentio/kafka-go uses.
+const KAFKA_GO_VERSION: i16 = 10;
 
 /// The epoch in which a consumer's log diverges from the leader's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -120,6 +124,9 @@ async fn serve(context: &RequestContext, head: &Head, mut request: Request) -> E
         Err(error) => return write(head, error, 0, &[]),
     };
     let mut got = fetch(context, &request, &plan.wanted).await;
+    if head.version == KAFKA_GO_VERSION {
+        got = Box::pin(without_empty_answers(context, &request, &plan.wanted, got)).await;
+    }
     if plan.session_id != 0 {
         sessions.record_response(&plan, &mut got);
     }
@@ -128,6 +135,31 @@ async fn serve(context: &RequestContext, head: &Head, mut request: Request) -> E
     let bytes: usize = got.iter().map(|got| got.records.len()).sum();
     context.shared.metrics.fetched_bytes.increment(bytes as u64);
     write(head, NONE, plan.session_id, &got)
+}
+
+/// kafka-go goes back to offset 1 if it gets nothing but an empty batch. So it gets what follows that batch, or nothing.
+async fn without_empty_answers(
+    context: &RequestContext,
+    request: &Request,
+    wanted: &[PartitionFetch],
+    mut got: Vec<Fetched>,
+) -> Vec<Fetched> {
+    let mut wanted = Cow::Borrowed(wanted);
+    loop {
+        let mut has_moved = false;
+        for (index, got) in got.iter().enumerate() {
+            if let Some(end) = internal::end_of_empty(&got.records)
+                && let Some(wanted) = wanted.to_mut().get_mut(index).filter(|it| it.offset < end)
+            {
+                wanted.offset = end;
+                has_moved = true;
+            }
+        }
+        if !has_moved {
+            return got;
+        }
+        got = fetch(context, request, &wanted).await;
+    }
 }
 
 /// Returns the tenant's topics, and refreshes the catalogue first if a requested name is unknown.
