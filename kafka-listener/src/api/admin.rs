@@ -90,8 +90,8 @@ impl Settings {
         context: &RequestContext,
         before: Option<&StreamRecord>,
     ) -> Result<(), Refused> {
-        let has_history = self.history.or(before.map(|it| it.history)) == Some(true);
-        let cleanup = self.cleanup.or(before.map(|it| it.cleanup));
+        let has_history = self.history.or_else(|| before.map(|it| it.history)) == Some(true);
+        let cleanup = self.cleanup.or_else(|| before.map(|it| it.cleanup));
         let why = if let Some(unit) = self.excess_local_retention(before).filter(|_| has_history) {
             format!("local.retention.{unit} must not be more than retention.{unit}")
         } else if self.history != Some(true) {

@@ -67,7 +67,11 @@ const loads = {
   async queue() {
     const queue = (await felix.connect()).queue(stream, { create: true });
     let left = jobs;
-    const worker = queue.worker((job) => (--left === 0 && worker.stop(), job.json()), { concurrency: CONCURRENCY });
+    const handle = (job) => {
+      if (--left === 0) worker.stop();
+      return job.json();
+    };
+    const worker = queue.worker(handle, { concurrency: CONCURRENCY });
     await timed(jobs, () => Promise.all([worker.run(), pipeline(() => queue.add({ to: "ann" }), jobs)]));
   },
   async bullmqResults() {
