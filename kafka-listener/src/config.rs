@@ -237,10 +237,10 @@ mod tests {
     }
 
     #[test]
-    fn the_configuration_has_at_most_17_keys() {
-        // The listener may have at most fifteen configuration keys, plus the client certificate and its key
-        // (docs/adr/0029).
-        assert!(ENVIRONMENT.len() <= 17, "{}", ENVIRONMENT.len());
+    fn the_configuration_has_at_most_18_keys() {
+        // The listener may have at most fifteen configuration keys, plus the client certificate, its key and
+        // `num_partitions` (docs/adr/0029).
+        assert!(ENVIRONMENT.len() <= 18, "{}", ENVIRONMENT.len());
     }
 
     #[test]
