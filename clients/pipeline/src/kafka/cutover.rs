@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::offsets::{GroupOffsets, group_active};
+use super::offsets::{GroupOffsets, OUT_OF_RANGE, group_active};
 use crate::config::{Cluster, Plan, SOURCE_TOPIC, Topic};
 use crate::cutover::{Next, Translation};
 use crate::failure::{Failure, Outcome};
@@ -157,7 +157,7 @@ impl<'a> GroupMove<'a> {
 
 fn beyond_end(side: &str) -> Failure {
     Failure::rejected(
-        "offset_out_of_range",
+        OUT_OF_RANGE,
         format!(
             "the group's offset lies beyond the end of the {side}; reset it there, and try again"
         ),

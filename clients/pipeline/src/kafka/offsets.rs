@@ -8,17 +8,21 @@ use std::time::Instant;
 use bytes::BytesMut;
 use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer, ConsumerContext};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
-use rdkafka::{ClientContext, Offset, TopicPartitionList};
+use rdkafka::{ClientConfig, ClientContext, Offset, TopicPartitionList};
 
-use super::source::offset_of;
 use super::{client_config, login, missing_topic, record_of, unavailable};
 use crate::config::Cluster;
 use crate::failure::{Failure, Outcome};
 use crate::limits::REQUEST_TIMEOUT;
 use crate::record::{Partition, Record};
 
+pub(super) const OUT_OF_RANGE: &str = "offset_out_of_range";
+
 /// One group on one cluster.
-pub(super) struct GroupOffsets(BaseConsumer<Quiet>);
+pub(super) struct GroupOffsets {
+    consumer: BaseConsumer<Quiet>,
+    config: ClientConfig,
+}
 
 /// A client context that logs no errors, because the calls return them.
 pub(super) struct Quiet;
@@ -35,7 +39,12 @@ impl GroupOffsets {
             .set("enable.auto.commit", "false")
             .set("auto.offset.reset", "earliest")
             .set("enable.partition.eof", "true");
-        login::consumer(&config, Quiet).map(Self)
+        Self::with(config)
+    }
+
+    fn with(config: ClientConfig) -> Outcome<Self> {
+        let consumer = login::consumer(&config, Quiet)?;
+        Ok(Self { consumer, config })
     }
 
     pub(super) fn committed(&self, partitions: &[Partition]) -> Outcome<Vec<Option<u64>>> {
@@ -43,7 +52,7 @@ impl GroupOffsets {
             return Ok(Vec::new());
         }
         let asked = list(partitions.iter().map(|partition| (partition, 0)));
-        let answers = self.0.committed_offsets(asked, REQUEST_TIMEOUT);
+        let answers = self.consumer.committed_offsets(asked, REQUEST_TIMEOUT);
         let answers = answers.map_err(unavailable)?;
         let answer = |partition: &Partition| {
             let found = answers.find_partition(&partition.topic, partition.index.cast_signed());
@@ -59,40 +68,48 @@ impl GroupOffsets {
     /// Commits the group's offsets. Brokers refuse the commit while the group has members.
     pub(super) fn commit(&self, offsets: &[(&Partition, u64)]) -> Outcome {
         let offsets = list(offsets.iter().copied());
-        self.0.commit(&offsets, CommitMode::Sync).map_err(|error| {
-            let has_members = matches!(
-                error.rdkafka_error_code(),
-                Some(Code::UnknownMemberId | Code::IllegalGeneration | Code::RebalanceInProgress)
-            );
-            if has_members {
-                group_active()
-            } else {
-                unavailable(error)
-            }
-        })
+        self.consumer
+            .commit(&offsets, CommitMode::Sync)
+            .map_err(|error| {
+                let has_members = matches!(
+                    error.rdkafka_error_code(),
+                    Some(
+                        Code::UnknownMemberId | Code::IllegalGeneration | Code::RebalanceInProgress
+                    )
+                );
+                if has_members {
+                    group_active()
+                } else {
+                    unavailable(error)
+                }
+            })
     }
 
     /// The oldest offset of a partition, and its end.
     pub(super) fn bounds(&self, partition: &Partition) -> Outcome<Range<u64>> {
         let index = partition.index.cast_signed();
         let bounds = self
-            .0
+            .consumer
             .fetch_watermarks(&partition.topic, index, REQUEST_TIMEOUT);
         let (oldest, end) = bounds.map_err(|error| missing_topic(&partition.topic, error))?;
         Ok(oldest.max(0).cast_unsigned()..end.max(0).cast_unsigned())
     }
 
     /// Whether the partition ends before `offset`. Comparing with the end offset is not enough: Felix reports an end
-    /// that excludes trailing control records, and a consumer may have committed past them.
+    /// that excludes trailing empty batches, and a consumer may have committed past them. So this tries to read there.
     pub(super) fn ends_before(&self, partition: &Partition, offset: u64) -> Outcome<bool> {
         let end = self.bounds(partition)?.end;
         if offset <= end {
             return Ok(false);
         }
-        self.assign_and_read(partition, end, |_| ControlFlow::Break(()))?;
-        let positions = self.0.position().map_err(unavailable)?;
-        self.0.unassign().map_err(unavailable)?;
-        Ok(positions.elements().first().and_then(offset_of) < Some(offset))
+        let mut strict = self.config.clone();
+        strict
+            .set("auto.offset.reset", "error")
+            .set("isolation.level", "read_uncommitted");
+        match Self::with(strict)?.read(partition, offset, |_| ControlFlow::Break(())) {
+            Err(failure) if failure.code == OUT_OF_RANGE => Ok(true),
+            other => other.map(|_| false),
+        }
     }
 
     /// Passes records to `visit` until it returns `Break`. Returns `None` if the partition ends first.
@@ -103,7 +120,7 @@ impl GroupOffsets {
         visit: impl FnMut(&Record) -> ControlFlow<T>,
     ) -> Outcome<Option<T>> {
         let found = self.assign_and_read(partition, from, visit)?;
-        self.0.unassign().map_err(unavailable)?;
+        self.consumer.unassign().map_err(unavailable)?;
         Ok(found)
     }
 
@@ -113,13 +130,13 @@ impl GroupOffsets {
         from: u64,
         mut visit: impl FnMut(&Record) -> ControlFlow<T>,
     ) -> Outcome<Option<T>> {
-        self.0
+        self.consumer
             .assign(&list([(partition, from)]))
             .map_err(unavailable)?;
         let mut last_record = Instant::now();
         let mut block = BytesMut::new();
         loop {
-            match self.0.poll(REQUEST_TIMEOUT) {
+            match self.consumer.poll(REQUEST_TIMEOUT) {
                 Some(Ok(message)) => match visit(&record_of(&message, &mut block)) {
                     ControlFlow::Break(found) => return Ok(Some(found)),
                     ControlFlow::Continue(()) => last_record = Instant::now(),
@@ -132,6 +149,10 @@ impl GroupOffsets {
                     | Code::AllBrokersDown
                     | Code::OperationTimedOut,
                 ))) if last_record.elapsed() < REQUEST_TIMEOUT => {}
+                Some(Err(KafkaError::MessageConsumption(Code::AutoOffsetReset))) => {
+                    let message = format!("{} does not exist", partition.record_id(from));
+                    return Err(Failure::rejected(OUT_OF_RANGE, message));
+                }
                 Some(Err(error)) => return Err(unavailable(error)),
                 None => return Err(unavailable("the broker does not answer")),
             }
