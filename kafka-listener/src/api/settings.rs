@@ -344,8 +344,8 @@ mod tests {
             Some(Some(1000))
         );
         assert_eq!(
-            one("max.message.bytes", "5").unwrap().max_record_bytes,
-            Some(5)
+            one("max.message.bytes", "50").unwrap().max_record_bytes,
+            Some(50)
         );
     }
 

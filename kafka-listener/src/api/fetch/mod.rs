@@ -6,6 +6,7 @@ mod request;
 mod sessions;
 
 use std::borrow::Cow;
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -38,6 +39,9 @@ const DIVERGING_TAG: u32 = 0;
 
 /// The version of Fetch that the reader of segmentio/kafka-go uses.
 const KAFKA_GO_VERSION: i16 = 10;
+
+/// The newest version of Fetch that kafkajs knows.
+const KAFKAJS_VERSION: i16 = 11;
 
 /// The epoch in which a consumer's log diverges from the leader's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -124,8 +128,9 @@ async fn serve(context: &RequestContext, head: &Head, mut request: Request) -> E
         Err(error) => return write(head, error, 0, &[]),
     };
     let mut got = fetch(context, &request, &plan.wanted).await;
-    if head.version == KAFKA_GO_VERSION {
-        got = Box::pin(without_empty_answers(context, &request, &plan.wanted, got)).await;
+    if head.version <= KAFKAJS_VERSION {
+        let past = past_empty_batches(context, head, &request, &plan.wanted, got);
+        got = Box::pin(past).await;
     }
     if plan.session_id != 0 {
         sessions.record_response(&plan, &mut got);
@@ -137,14 +142,19 @@ async fn serve(context: &RequestContext, head: &Head, mut request: Request) -> E
     write(head, NONE, plan.session_id, &got)
 }
 
-/// kafka-go goes back to offset 1 if it gets nothing but an empty batch. So it gets what follows that batch, or nothing.
-async fn without_empty_answers(
+/// Replaces each answer that is only an empty batch by what follows it, and waits for that as for any record.
+///
+/// After such an answer, kafkajs asks for the same offset again at once, and kafka-go goes back to offset 1. If nothing
+/// follows, all but kafka-go get the empty batch after all, because other clients need it to reach the end.
+async fn past_empty_batches(
     context: &RequestContext,
+    head: &Head,
     request: &Request,
     wanted: &[PartitionFetch],
     mut got: Vec<Fetched>,
 ) -> Vec<Fetched> {
     let mut wanted = Cow::Borrowed(wanted);
+    let mut skipped = HashMap::new();
     loop {
         let mut has_moved = false;
         for (index, got) in got.iter().enumerate() {
@@ -152,14 +162,24 @@ async fn without_empty_answers(
                 && let Some(wanted) = wanted.to_mut().get_mut(index).filter(|it| it.offset < end)
             {
                 wanted.offset = end;
+                skipped.insert(index, got.records.clone());
                 has_moved = true;
             }
         }
         if !has_moved {
-            return got;
+            break;
         }
         got = fetch(context, request, &wanted).await;
     }
+    for (index, empty) in skipped {
+        let is_at_end = |got: &&mut Fetched| got.error == NONE && got.records.is_empty();
+        if head.version != KAFKA_GO_VERSION
+            && let Some(got) = got.get_mut(index).filter(is_at_end)
+        {
+            got.records = empty;
+        }
+    }
+    got
 }
 
 /// Returns the tenant's topics, and refreshes the catalogue first if a requested name is unknown.
