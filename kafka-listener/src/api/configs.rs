@@ -161,7 +161,7 @@ fn shown(head: &Head, setting: &Setting) -> DescribeConfigsResourceResult {
     shown
 }
 
-/// Where a setting's value could come from, in the order of precedence.
+/// A setting's synonyms: the topic's own value if it has one, and then the broker's default.
 fn synonyms(of: &DescribeConfigsResource, setting: &Setting) -> Vec<DescribeConfigsSynonym> {
     let synonym = |name: &str, value: &str, source| {
         DescribeConfigsSynonym::default()

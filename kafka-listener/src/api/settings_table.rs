@@ -52,7 +52,7 @@ impl TextSetting {
     }
 
     /// # Errors
-    /// What the value should have been.
+    /// Describes the allowed values, if `value` is not one of them.
     pub(super) fn check(&self, value: &str) -> Result<(), String> {
         let (min, max) = (self.range.start(), self.range.end());
         let (is_valid, expected) = match self.kind {

@@ -18,12 +18,12 @@ use felix_wire::publish::Producer;
 use super::answer::{Lost, NotPublished};
 use crate::error::{CallFailed, PublishFailed, Refused, Retry};
 
-/// What the failure of one batch means for the later ones.
+/// Whether later batches may be stored after an earlier one has failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Batches {
-    /// None may be stored without it. So the lane waits out every refusal that may pass, and any other ends the lane.
+    /// They may not. The lane retries after a temporary refusal, and ends after any other.
     Dependent,
-    /// They go on without it. The lane waits only for the shard to come back, or to learn an unknown outcome.
+    /// They may. The lane waits only for the shard to come back, or to learn an unknown outcome.
     Independent,
 }
 
@@ -62,7 +62,7 @@ enum Phase {
     },
 }
 
-/// What a lane needs next.
+/// The sender's next action.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Need<'a, T> {
     Nothing,

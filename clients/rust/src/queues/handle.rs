@@ -62,7 +62,7 @@ pub struct QueueJobStatus {
     pub due_ms: Option<u64>,
 }
 
-/// Where a job is now. `T` tells about a job in the stream.
+/// The result of looking up a job. `T` holds the details of a job that is already in the stream.
 #[derive(Clone, Debug)]
 enum Found<T = JobStatus> {
     Scheduled { shard: u32, due_ms: u64 },

@@ -80,7 +80,7 @@ impl Schedules {
         }
     }
 
-    /// What is left of a transaction's schedules, in order.
+    /// The schedules that a transaction still has reserved, in order.
     pub(in crate::groups) fn reserved_by(&self, producer: ProducerId) -> Vec<NewSchedule> {
         let own = self.reserved.0.get(&producer).into_iter();
         let mut own: Vec<_> = own.flat_map(BTreeMap::values).collect();

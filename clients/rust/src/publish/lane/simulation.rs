@@ -35,7 +35,7 @@ struct World {
     log: Vec<u32>,
     sent: VecDeque<(Producer, u32)>,
     delayed: VecDeque<(Producer, u32)>,
-    /// What each publish was told: stored, not stored, or neither.
+    /// The reported outcome of each publish: stored, not stored, or unknown.
     told: BTreeMap<u32, Option<bool>>,
     published: u32,
     last_id: u64,
