@@ -9,7 +9,7 @@ use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use felix_model::Offset;
+use felix_model::{Generation, Offset};
 
 use crate::disk::{Disk, DiskError, DiskFile, IoContext};
 use crate::durable;
@@ -128,6 +128,22 @@ pub fn restore(
         durable::replace(disk.as_ref(), &mark_file(to), &mark.encode())?;
     }
     Ok(copied)
+}
+
+/// Records that the closed log or copy in `dir` has reached `generation`, which none of its batches may show. Does
+/// nothing if there is no log.
+pub fn raise_generation(
+    disk: &dyn Disk,
+    dir: &Path,
+    generation: Generation,
+) -> Result<(), DiskError> {
+    match read_mark(disk, dir)? {
+        Some(mut mark) if mark.last_generation < generation.0 => {
+            mark.last_generation = generation.0;
+            durable::replace(disk, &mark_file(dir), &mark.encode())
+        }
+        Some(_) | None => Ok(()),
+    }
 }
 
 /// Opens a copy for reading, and checks every batch.

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
 use felix_engine::replica::{MemberId, Phase, Status};
-use felix_model::Offset;
+use felix_model::{Generation, Offset};
 use tokio::time::{Instant, sleep};
 
 use crate::checksums::{self, Batches, Checksums, Request};
@@ -36,8 +36,8 @@ struct Progress {
     next: Offset,
     /// When the comparison started from the oldest record.
     began: Instant,
-    /// The log's end offset when the comparison last caught up with it.
-    done_at: Option<Offset>,
+    /// The last generation that this broker had led, and the log's end, when the comparison last caught up.
+    done_at: Option<(Generation, Offset)>,
     diverged_at: Option<Offset>,
 }
 
@@ -66,6 +66,7 @@ struct Round<'a> {
 struct DueComparison {
     log: LogId,
     replica: Mailbox,
+    led_in: Generation,
     end: Offset,
 }
 
@@ -116,10 +117,16 @@ impl Round<'_> {
                 *progress = Progress::default();
             }
             let end = watched.reader.end();
-            if progress.done_at != Some(end) {
+            let led_in = watched.led_in;
+            if progress.done_at != Some((led_in, end)) {
                 let log = LogId::clone(log);
                 let replica = watched.mailbox.clone();
-                due.push(DueComparison { log, replica, end });
+                due.push(DueComparison {
+                    log,
+                    replica,
+                    led_in,
+                    end,
+                });
             }
         }
         due
@@ -133,9 +140,8 @@ impl Round<'_> {
             if std::mem::take(progress).diverged_at.is_some() {
                 (self.report)(Compared::Resolved(LogId::clone(&due.log)));
             }
-            // Mark the log as done. If this broker later takes over as leader, it appends a start record. That moves
-            // the log's end, so the log is visited again.
-            progress.done_at = Some(due.end);
+            // Mark the log as done. It is visited again if this broker takes over as leader.
+            progress.done_at = Some((due.led_in, due.end));
             return false;
         }
         if status.phase != Phase::Leading {
@@ -143,7 +149,7 @@ impl Round<'_> {
         }
         for _ in 0..COMPARE_PAGES_PER_LOG {
             if progress.next >= due.end {
-                progress.done_at = Some(due.end);
+                progress.done_at = Some((due.led_in, due.end));
                 return false;
             }
             sleep(self.every / COMPARE_PAGES_PER_ROUND).await;

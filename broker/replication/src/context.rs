@@ -120,6 +120,8 @@ pub(crate) struct SweptLog {
     /// The log's end at the last call of [`crate::Replicas::take_changed`].
     pub(crate) reported: Offset,
     pub(crate) idle_sweeps: u64,
+    /// The last generation in which this broker led the log.
+    pub(crate) led_in: Generation,
 }
 
 impl Context {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
+use felix_engine::replica::History;
 use felix_journal::LogHandle;
 use felix_model::{Generation, Offset};
 use tokio::sync::oneshot;
@@ -27,6 +28,8 @@ pub struct Leader {
     pub start: Offset,
     /// The log's end when this handle was created. Everything below it is committed, and the first write begins here.
     pub end: Offset,
+    /// The generations of the log, up to this one.
+    pub history: History,
     /// The local log. Use it only for reads, retention, rolling and compaction, and only below the committed mark.
     /// Followers repeat retention and compaction automatically. Never write to it or close it.
     pub log: LogHandle,

@@ -5,7 +5,7 @@ use std::time::Duration;
 const MIB: usize = 1024 * 1024;
 
 /// The newest version of the protocol between brokers. Two brokers use the newest version that both know.
-pub const PROTOCOL: u8 = 4;
+pub const PROTOCOL: u8 = 5;
 /// From this version on, brokers tell each other their revision of the catalogue.
 pub(crate) const PROTOCOL_WITH_REVISIONS: u8 = 2;
 /// From this version on, brokers tell each other the state of their disks.

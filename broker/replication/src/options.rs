@@ -108,4 +108,7 @@ pub struct Storage {
     /// With `OnCommit`, a record counts as stored on this replica once it is flushed. With any other mode, it counts
     /// once it is written. Changing the mode reopens the log, and makes a leader ask for a new generation.
     pub sync: SyncMode,
+    /// Whether this broker starts its generations without a start record. Set it only once every broker of the cluster
+    /// can read such a history.
+    pub starts_bare: bool,
 }

@@ -58,7 +58,7 @@ impl Repairs {
         };
         let fork = ours.fork(theirs);
         if fork <= from {
-            let is_newer = ours.0.last() > theirs.0.last();
+            let is_newer = ours.starts.last() > theirs.starts.last();
             return if is_newer {
                 Salvaged::Gone
             } else {
@@ -66,10 +66,10 @@ impl Repairs {
             };
         }
         let disk = context.options.disk.as_ref();
-        let generations = Generations(ours.0);
+        let generations = Generations(ours.starts);
         match replica::salvage(disk, &self.dir, &generations, from, APPEND_BYTES) {
             // The history changed during the read, so the log may have been truncated and rewritten.
-            _ if self.history().0 != generations.0 => Salvaged::Unreadable,
+            _ if self.history().starts != generations.0 => Salvaged::Unreadable,
             Ok(Salvaged::Batches(mut batches)) => {
                 let is_shared = |header: BatchHeader| header.next_offset() <= fork;
                 batches.retain(|batch| BatchHeader::parse(batch).is_ok_and(is_shared));
@@ -229,7 +229,7 @@ impl Mender {
 
 impl Source for Mender {
     fn generations(&self) -> Generations {
-        Generations(self.repairs.history().0)
+        Generations(self.repairs.history().starts)
     }
 
     /// Fetches the batches at `from` from a peer. If it returns `Gone`, the local copy is discarded, and the replica

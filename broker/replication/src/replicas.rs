@@ -11,7 +11,7 @@ use felix_engine::replica::StoredMarks;
 use felix_engine::replica::{
     Assignment, Event, Fault, Forgotten, Health, Input, MemberId, Message, Shortfall, Status,
 };
-use felix_journal::{Completions, Disk, DiskError, LogReader, durable};
+use felix_journal::{Completions, Disk, DiskError, LogReader, backup, durable};
 use felix_model::Offset;
 use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use tokio::net::TcpListener;
@@ -435,12 +435,16 @@ impl Replicas {
 
     /// Stops replicating a log whose only replica is on this broker. The call must succeed before the broker writes to
     /// the log directly. That also applies to the first write after a restart. It costs nothing for a log that is not
-    /// replicated.
-    pub async fn make_single(&self, log: &LogId) -> Result<(), DiskError> {
+    /// replicated. `dir` is the log's directory.
+    pub async fn make_single(&self, log: &LogId, dir: &Path) -> Result<(), DiskError> {
         self.remove(log).await;
         if !self.context.promises.contains(log) {
             return Ok(());
         }
+        // No batch shows an idle generation. Without this, the log's generation would fall and its readers be reset.
+        let generation = self.context.promises.get(log).generation;
+        let (disk, dir) = (Arc::clone(&self.context.options.disk), dir.to_owned());
+        blocking(move || backup::raise_generation(disk.as_ref(), &dir, generation)).await?;
         // Drop the promise, because its generation history would not cover the records written from now on.
         self.context.promises.save(log, Change::DropPromise).await
     }

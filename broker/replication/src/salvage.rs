@@ -85,7 +85,7 @@ mod tests {
 
     #[test]
     fn a_message_decodes_only_when_whole_and_no_flipped_bit_panics() {
-        let history = History(vec![(Generation(1), Offset(0)), (Generation(4), Offset(7))]);
+        let history = History::from(vec![(Generation(1), Offset(0)), (Generation(4), Offset(7))]);
         check(&Request {
             log: "log".into(),
             from: Offset(9),

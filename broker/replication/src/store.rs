@@ -9,7 +9,7 @@ use felix_journal::{
     Completions, DiskError, LogHandle, OpenRefused, SyncMode, TruncateRefused, WriteFailure,
     durable,
 };
-use felix_model::Offset;
+use felix_model::{Generation, Offset};
 
 use crate::context::{Command, Context, LogBounds, Mailbox, SweptLog, blocking, extent};
 use crate::limits::{RETRY, SILENCE};
@@ -99,7 +99,7 @@ impl Store {
     fn mend(&self, op: &DiskOp, failure: Failure) -> Result<(), Failure> {
         let promise = self.context.promises.get(&self.id);
         let suspect = match op {
-            _ if promise.forgotten == Forgotten::Anything || promise.history.0.is_empty() => {
+            _ if promise.forgotten == Forgotten::Anything || promise.history.starts.is_empty() => {
                 return Err(failure);
             }
             DiskOp::Stage(_) => return Err(failure),
@@ -283,7 +283,9 @@ impl Store {
     }
 
     fn open(&mut self) -> Result<OpenedLog, Failure> {
-        let Storage { dir, options, sync } = &self.storage;
+        let Storage {
+            dir, options, sync, ..
+        } = &self.storage;
         let Options {
             journal,
             snapshots,
@@ -333,6 +335,7 @@ impl Store {
             seen: LogBounds { extent, end },
             reported: Offset::ZERO,
             idle_sweeps: 0,
+            led_in: Generation::ZERO,
         };
         self.context
             .open_logs

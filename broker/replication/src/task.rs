@@ -80,6 +80,7 @@ pub(crate) fn spawn(
     let repairs = Repairs::new(context, id, me, storage.dir.clone(), assignment.clone());
     let run = RandomState::new().hash_one(id);
     let mut replica = Replica::new(me, context.promises.get(id), assignment, limits, run);
+    replica.start_bare(storage.starts_bare);
     let committed = context.promises.committed(id);
     replica.handle(TimeMs::ZERO, Input::WasCommitted(committed));
     let health = Arc::default();
@@ -195,6 +196,7 @@ impl Task {
                 if storage.sync != self.store.storage.sync {
                     self.replica.handle(now, Input::Failed(Fault::Reconfigured));
                 }
+                self.replica.start_bare(storage.starts_bare);
                 self.store.storage = storage;
                 self.replica.handle(now, input(assignment));
             }
@@ -289,8 +291,12 @@ impl Task {
                         shrink::check(&self.store, generation);
                     }
                     Effect::Event(event) => {
-                        if matches!(event, Event::Leading { .. }) {
+                        if let Event::Leading { generation } = event {
                             self.cleanup.cancel().await;
+                            let Store { context, id, .. } = &self.store;
+                            if let Some(log) = context.open_logs.lock().get_mut(id) {
+                                log.led_in = generation;
+                            }
                         }
                         self.report(event);
                     }
@@ -439,6 +445,7 @@ impl Task {
                 generation,
                 start,
                 end,
+                history: self.replica.history().clone(),
                 log,
                 serial: self.serial,
                 mailbox,

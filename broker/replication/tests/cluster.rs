@@ -107,6 +107,7 @@ impl Cluster {
                 dir: root.path().join("shard/data"),
                 options,
                 sync,
+                starts_bare: false,
             },
             root,
         };

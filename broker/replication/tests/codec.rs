@@ -83,13 +83,33 @@ fn free_space_has_a_fixed_encoding_and_decodes_only_when_complete() {
     assert!(input.is_empty());
 }
 
+#[test]
+fn a_history_with_bare_generations_has_one_encoding_that_older_releases_refuse() {
+    use felix_model::codec::{decode, encode};
+    let history = |bare: &[u32]| History {
+        starts: vec![(Generation(1), Offset(0)), (Generation(2), Offset(0))],
+        bare: bare.iter().copied().map(Generation).collect(),
+    };
+    let bytes = encode(&history(&[2]));
+    assert_eq!(
+        bytes[..16],
+        [255, 255, 255, 255, 0, 0, 0, 1, 0, 0, 0, 2, 0, 0, 0, 2]
+    );
+    assert_eq!(decode(&bytes), Some(history(&[2])));
+    assert_eq!(decode::<Vec<(Generation, Offset)>>(&bytes), None);
+    assert_eq!(decode::<History>(&bytes[12..]), None, "unmarked");
+    for bare in [&[3][..], &[2, 1], &[2, 2]] {
+        assert_eq!(decode::<History>(&encode(&history(bare))), None, "{bare:?}");
+    }
+}
+
 pub(crate) fn messages() -> Vec<Message> {
     let (generation, end, bytes) = (Generation(3), Offset(9), Bytes::from("abc"));
     let down = [
         Downstream::Fence,
         Downstream::Offer(Offer {
             run: 1,
-            history: History(vec![(generation, Offset(4))]),
+            history: History::from(vec![(generation, Offset(4))]),
             end,
         }),
         Downstream::Append(Offset(8), vec![batch(end, generation, &[("k", None)])]),

@@ -124,7 +124,8 @@ async fn a_log_that_was_a_single_copy_in_between_replaces_its_former_replicas() 
     let mut cluster = Cluster::start(SyncMode::OnCommit).await;
     let writer = cluster.elect(0).await;
     cluster.caught_up(1, &writer).await;
-    cluster.replicas(0).make_single(&log()).await.unwrap();
+    let dir = &cluster.storage.dir;
+    cluster.replicas(0).make_single(&log(), dir).await.unwrap();
     let disk = Arc::new(cluster.disks[0].clone());
     let (mut single, _) = Log::open(disk, &cluster.storage.dir, cluster.storage.options).unwrap();
     single
@@ -136,6 +137,41 @@ async fn a_log_that_was_a_single_copy_in_between_replaces_its_former_replicas() 
     let writer = cluster.elect(0).await;
     assert!(writer.leader.generation > Generation(9));
     assert_eq!(records(&cluster.caught_up(1, &writer).await), written);
+}
+
+#[tokio::test]
+async fn bare_generations_take_no_offsets_and_survive_a_restart_of_every_broker() {
+    let mut cluster = Cluster::start(SyncMode::OnCommit).await;
+    cluster.storage.starts_bare = true;
+    for leader in [0, 1, 2] {
+        assert_eq!(cluster.elect(leader).await.end, Offset::ZERO);
+    }
+    for broker in 0..3 {
+        cluster.kill(broker).await;
+        cluster.restart(broker).await;
+    }
+    let writer = cluster.elect(0).await;
+    assert_eq!(writer.end, Offset::ZERO);
+    let bare = &writer.leader.history.bare;
+    assert_eq!(bare[..3], [1, 2, 3].map(Generation));
+}
+
+#[tokio::test]
+async fn an_idle_log_keeps_its_generation_as_a_single_copy_and_when_it_grows_again() {
+    let mut cluster = Cluster::start(SyncMode::OnCommit).await;
+    cluster.storage.starts_bare = true;
+    cluster.assignment.generation = Generation(6);
+    let generation = cluster.elect(0).await.leader.generation;
+    let dir = &cluster.storage.dir;
+    cluster.replicas(0).make_single(&log(), dir).await.unwrap();
+    let disk = Arc::new(cluster.disks[0].clone());
+    let (single, recovered) = Log::open(disk, dir, cluster.storage.options).unwrap();
+    assert_eq!(recovered.last_generation, generation);
+    single.close().unwrap();
+    // A cluster that is restored from a backup counts its generations from the beginning.
+    cluster.assignment.generation = Generation::ZERO;
+    cluster.assignment.replicas = vec![id(0)];
+    assert!(cluster.elect(0).await.leader.generation > generation);
 }
 
 #[tokio::test]

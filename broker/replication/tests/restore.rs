@@ -77,7 +77,8 @@ async fn remembered_sets_are_kept_until_the_log_is_deleted() {
         .remember(&log(), seated.clone())
         .await
         .unwrap();
-    cluster.replicas(0).make_single(&log()).await.unwrap();
+    let dir = &cluster.storage.dir;
+    cluster.replicas(0).make_single(&log(), dir).await.unwrap();
     for _ in 0..2 {
         cluster.kill(0).await;
         cluster.restart(0).await;

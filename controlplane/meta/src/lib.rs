@@ -45,10 +45,10 @@ pub use change::{Change, Changed, Op, changes};
 pub use check::Invalid;
 pub use cluster::{
     Assigned, Assignment, BrokerId, BrokerMode, BrokerRecord, BrokerSpec, BrokerState, Cluster,
-    ClusterCommand, ClusterConflict, DISK_RECOVERY, FEATURES, HOST_KEYS, INSTALLATION_TENANT,
-    Impairment, JOB_CONTROL, Load, Move, MoveReason, Observed, Placement, PlacementStatus,
-    Position, ProposedMove, Registration, ResourceId, ShardChange, ShardRequest, Share, Shares,
-    TRANSACTIONS, WRITE_SERIES,
+    ClusterCommand, ClusterConflict, DENSE_OFFSETS, DISK_RECOVERY, FEATURES, HOST_KEYS,
+    INSTALLATION_TENANT, Impairment, JOB_CONTROL, Load, Move, MoveReason, Observed, Placement,
+    PlacementStatus, Position, ProposedMove, Registration, ResourceId, ShardChange, ShardRequest,
+    Share, Shares, TRANSACTIONS, WRITE_SERIES,
 };
 pub use command::Command;
 pub use decide::{Conflict, Decision, Refused};

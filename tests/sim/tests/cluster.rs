@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use felix_engine::replica::{Event, MemberId, Phase};
 use felix_model::{Generation, Offset};
-use felix_sim::cluster::{Check, Cluster, Plan, Tally, Twin, run};
+use felix_sim::cluster::{Check, Cluster, Plan, Starts, Tally, Twin, run};
 use felix_sim::readings::{self, Kind, run_replicated};
 
 pub(crate) const A: MemberId = MemberId(1);
@@ -38,10 +38,14 @@ fn three_and_five_brokers_keep_every_rule_under_a_sample_of_seeds() {
 
 #[test]
 fn a_shard_recovers_when_a_restore_undoes_a_request_or_a_handover() {
-    for plan in [20_818, 21_534, 45_786].map(Plan::of) {
+    let plan_of = |seed| Plan {
+        starts: Starts::Recorded,
+        ..Plan::of(seed)
+    };
+    for plan in [20_818, 21_534, 45_786].map(plan_of) {
         assert_eq!(run(plan).violations, [], "{plan:?}");
     }
-    for plan in [14_551, 20_470].map(Plan::of) {
+    for plan in [14_551, 20_470].map(plan_of) {
         let outcome = run_replicated(readings::Plan::on(plan), plan);
         assert_eq!(outcome.violations, [], "{plan:?}");
     }

@@ -1,5 +1,6 @@
 //! The crate's integration tests, linked as one program.
 
+mod bare_starts;
 mod cluster;
 mod confirmation;
 mod copies;

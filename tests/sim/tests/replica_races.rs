@@ -38,7 +38,7 @@ fn an_offset_skip_interrupted_by_a_crash_is_completed_once() {
             .map(|&(at, start)| (Generation(at), Offset(start)));
         let promise = Promise {
             generation: Generation(6),
-            history: History(entries.collect()),
+            history: History::from(entries.collect::<Vec<_>>()),
             ..Promise::default()
         };
         let (mut leader, _) = open(me, promise, assignment, Offset(end));
@@ -197,7 +197,7 @@ fn open(
 }
 
 fn history() -> History {
-    History(vec![(Generation(1), Offset::ZERO)])
+    History::from(vec![(Generation(1), Offset::ZERO)])
 }
 
 fn offer(run: u64) -> Input {
@@ -205,7 +205,7 @@ fn offer(run: u64) -> Input {
         1,
         Body::Down(Downstream::Offer(Offer {
             run,
-            history: History([history().0, vec![(GENERATION, END)]].concat()),
+            history: History::from([history().starts, vec![(GENERATION, END)]].concat()),
             end: END,
         })),
     )

@@ -49,7 +49,7 @@ impl Assignment {
 /// plane fails, the broker must retry it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// The record that starts the new generation is committed, so this broker can serve the log.
+    /// A majority has stored the start of the new generation, so this broker can serve the log.
     Leading {
         /// The generation to write under.
         generation: Generation,
@@ -109,7 +109,7 @@ pub enum Phase {
     Fencing,
     /// The new leader fetches the most up-to-date log from another replica.
     Fetching,
-    /// The new leader waits for a majority to store the record that starts its generation.
+    /// The new leader waits for a majority to store the start of its generation.
     Starting,
     /// The replica is the leader and serves requests.
     Leading,

@@ -96,10 +96,11 @@ impl Replica {
 
     fn lag_of(&self, member: MemberId, sender: &Sender) -> u64 {
         let is_unheard = sender.answer.is_none() && self.assignment.replicas.contains(&member);
-        let generation = self.local.promise.history.0.last();
+        let generation = self.local.promise.history.starts.last();
+        let matched = sender.matched.unwrap_or_default();
         let held = match generation {
-            Some((_, start)) if is_unheard => sender.matched.max(*start),
-            _ => sender.matched,
+            Some((_, start)) if is_unheard => matched.max(*start),
+            _ => matched,
         };
         let lag = self.local.committed.0.saturating_sub(held.0);
         match self.assignment.loss {
@@ -129,7 +130,7 @@ impl Replica {
             followers: self
                 .senders
                 .iter()
-                .map(|(id, sender)| (*id, sender.matched))
+                .map(|(id, sender)| (*id, sender.matched.unwrap_or_default()))
                 .collect(),
         }
     }

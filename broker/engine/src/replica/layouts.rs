@@ -43,20 +43,37 @@ layout! {
     }
 }
 
-/// A history is read only if both its generations and its offsets rise.
+/// Takes the place of a history's count if it has bare or empty generations.
+const EXTENDED: [u8; 4] = [0xff; 4];
+
+/// A history is read only if its generations rise and its offsets do not fall.
 impl Field for History {
     fn put(&self, to: &mut impl BufMut) {
-        self.0.put(to);
+        if self.is_extended() {
+            EXTENDED.put(to);
+            self.bare.put(to);
+        }
+        self.starts.put(to);
     }
 
     fn read(from: &mut impl Cursor) -> Option<Self> {
-        let history = Self(from.field()?);
-        let rises = history
-            .0
-            .is_sorted_by(|(generation, start), (next_generation, next_start)| {
-                generation < next_generation && start < next_start
-            });
-        rises.then_some(history)
+        let is_extended = from.rest().starts_with(&EXTENDED);
+        let mut history = Self::default();
+        if is_extended {
+            from.constant(&EXTENDED)?;
+            history.bare = from.field()?;
+        }
+        history.starts = from.field()?;
+        let rises =
+            history
+                .starts
+                .is_sorted_by(|(generation, start), (next_generation, next_start)| {
+                    generation < next_generation && start <= next_start
+                });
+        let mut listed = history.starts.iter();
+        let is_listed = |bare: &_| listed.any(|(generation, _)| generation == bare);
+        let is_valid = rises && history.bare.iter().all(is_listed);
+        (is_valid && history.is_extended() == is_extended).then_some(history)
     }
 }
 

@@ -15,10 +15,11 @@ use super::send::Sender;
 /// how long writers must wait for them.
 const NEAR_MS: u64 = 1_000;
 
-/// The state of a leader that has appended the record that starts its generation.
+/// The state of a leader that has started its generation.
 #[derive(Debug)]
 pub(super) struct Leading {
-    /// The offset after the generation's start record. Nothing is committed until a majority has stored that record.
+    /// The offset of the generation's first record for clients. Nothing is committed until a majority has saved the
+    /// leader's history and holds the log below this offset.
     start_end: Offset,
     is_serving: bool,
     commit_by: Option<TimeMs>,
@@ -139,8 +140,10 @@ impl Leading {
     }
 
     fn commit(&mut self, local: &mut Local, votes: Votes<'_>) {
-        let held = self.agreed(votes, local.held, |sender| sender.matched);
-        if held >= self.start_end && held > local.committed {
+        if let Some(held) = self.agreed(votes, Some(local.held), |sender| sender.matched)
+            && held >= self.start_end
+            && (held > local.committed || !self.is_serving)
+        {
             local.committed = held;
             self.commit_by = None;
             local.effects.push(Effect::Committed(held));
@@ -166,12 +169,12 @@ impl Leading {
             self.change = Change::None;
             return;
         }
-        let held = votes.majority(joining, local.held, |sender| sender.matched);
+        let held = votes.majority(joining, Some(local.held), |sender| sender.matched);
         let slowest = votes
             .slowest_awaited(self.answers_by <= local.now)
             .min(held);
         while let Change::CatchingUp(target, since) = self.change
-            && slowest >= target
+            && slowest >= Some(target)
         {
             self.change = if local.now.since(since) < NEAR_MS {
                 Change::Joint
@@ -179,7 +182,10 @@ impl Leading {
                 Change::CatchingUp(local.end, local.now)
             };
         }
-        if self.change == Change::Joint && held >= local.committed && slowest >= self.start_end {
+        if self.change == Change::Joint
+            && held >= Some(local.committed)
+            && slowest >= Some(self.start_end)
+        {
             self.change = Change::Reported;
             local.report(Event::Seated {
                 generation: *generation,
@@ -201,11 +207,12 @@ impl Leading {
 }
 
 impl Votes<'_> {
-    /// The lowest log end among the members that must catch up before the replica set changes.
+    /// The lowest log end among the members that must catch up before the replica set changes. `None` if one of them
+    /// has not saved the leader's history, or is silent.
     ///
     /// If any member leaves, the whole next set must catch up, because the leaving member deletes its copy. Otherwise
     /// only the new members must catch up. Once `is_overdue` is set, some unresponsive members are left out.
-    fn slowest_awaited(self, is_overdue: bool) -> Offset {
+    fn slowest_awaited(self, is_overdue: bool) -> Option<Offset> {
         let Assignment {
             replicas, joining, ..
         } = self.assignment;
@@ -226,14 +233,9 @@ impl Votes<'_> {
             }
         };
         let awaited = joining.iter().filter(|id| is_awaited(id));
-        let held = awaited.filter_map(|id| self.senders.get(id)).map(|sender| {
-            if sender.is_probing() {
-                Offset::ZERO
-            } else {
-                sender.matched
-            }
-        });
-        held.min().unwrap_or(Offset::MAX)
+        let senders = awaited.filter_map(|id| self.senders.get(id));
+        let held = senders.map(|sender| sender.matched.filter(|_| !sender.is_probing()));
+        held.min().unwrap_or(Some(Offset::MAX))
     }
 
     /// The highest value that more than half of `set` have reached.

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use felix_model::{BatchHeader, Generation, Offset, TimeMs};
 
 use super::assignment::{Event, MemberId};
-use super::history::History;
+use super::history::{History, Tip};
 use super::io::{DiskOp, Effect, Extent, Fault, Forgotten, Limits, OpenedLog, Promise};
 use super::message::{Body, Message, ReplicaReport};
 use super::tail::Tail;
@@ -105,9 +105,14 @@ impl Local {
     }
 
     pub(super) fn answer(&self) -> ReplicaReport {
+        // A damaged log cannot be fetched, so it must never look the most up to date.
+        let tip = match self.disk {
+            Disk::Damaged => Tip::default(),
+            Disk::Closed(_) | Disk::Busy | Disk::Open => self.promise.history.tip(self.end),
+        };
         ReplicaReport {
             run: self.run,
-            tip: self.promise.history.tip(self.end),
+            tip,
             forgotten: self.promise.forgotten,
         }
     }
@@ -176,7 +181,7 @@ impl Local {
     /// Truncates the log to match `leader`'s history. Removed records that may have been acknowledged to clients are
     /// saved first.
     pub(super) fn truncate(&mut self, keep: Offset, leader: &History) {
-        let last = self.answer().tip.generation;
+        let last = self.promise.history.last_written(self.end);
         let committed = self.known_committed();
         let is_committed = keep < committed && !leader.begins_after(last, committed);
         self.begin(if keep < self.end && (is_committed || last < self.loss) {
@@ -234,9 +239,11 @@ impl Local {
         self.committed = self.committed.min(opened.end);
         self.was_committed = self.was_committed.min(opened.end);
         self.note_progress();
-        if self.promise.generation == Generation::ZERO && opened.end > Offset::ZERO {
+        if self.promise.generation == Generation::ZERO {
             self.promise.generation = opened.last_generation;
-            self.promise.history = History(vec![(Generation::ZERO, Offset::ZERO)]);
+            if opened.end > Offset::ZERO {
+                self.promise.history = History::from(vec![(Generation::ZERO, Offset::ZERO)]);
+            }
         }
         self.flushes = opened.flushes;
         self.flush = Flush::NotNeeded;

@@ -6,7 +6,7 @@ use felix_model::{Generation, Offset, TimeMs};
 
 use super::assignment::{Assignment, Cause, Event, MemberId};
 use super::confirm::AcceptedLeader;
-use super::history::Tip;
+use super::history::{History, Tip};
 use super::io::{DiskOp, Effect, Fault, Forgotten, Input, Limits, Promise};
 use super::lead::Leading;
 use super::local::{Disk, Local};
@@ -34,6 +34,8 @@ pub struct Replica {
     pub(super) receiver: Option<Receiver>,
     /// See [`Replica::take_shortfall`].
     pub(super) shortfall: Option<Shortfall>,
+    /// See [`Replica::start_bare`].
+    pub(super) starts_bare: bool,
 }
 
 #[derive(Debug)]
@@ -73,9 +75,22 @@ impl Replica {
             senders: BTreeMap::new(),
             receiver: None,
             shortfall: None,
+            starts_bare: false,
         };
         replica.follow();
         replica
+    }
+
+    /// Sets whether this member starts its generations without a start record, so that they take no offset. The
+    /// members of a set need not agree, but all must run a release that knows such generations.
+    pub fn start_bare(&mut self, starts_bare: bool) {
+        self.starts_bare = starts_bare;
+    }
+
+    /// The generations of this replica's log.
+    #[must_use]
+    pub fn history(&self) -> &History {
+        &self.local.promise.history
     }
 
     /// Handles one input. `now` must not decrease.
@@ -130,7 +145,7 @@ impl Replica {
         if matches!(self.local.disk, Disk::Closed(due) if due <= now) {
             let promise = &self.local.promise;
             let is_relied_on =
-                !promise.history.0.is_empty() && promise.forgotten != Forgotten::Anything;
+                !promise.history.starts.is_empty() && promise.forgotten != Forgotten::Anything;
             self.local.begin(if is_relied_on {
                 DiskOp::OpenIntact
             } else {

@@ -137,7 +137,7 @@ impl Receiver {
             if local.promise.history != offer.history {
                 local.promise.history = offer.history;
                 local.save();
-                // Mark the log dirty now, because a write will follow. The new history and the dirty flag then share
+                // Mark the log dirty now, because a write usually follows. The new history and the dirty flag then share
                 // one flush.
                 local.mark_dirty();
             }

@@ -23,8 +23,9 @@ pub(super) struct Sender {
     state: State,
     /// The member's latest answer to [`Downstream::Fence`].
     pub(super) answer: Option<ReplicaReport>,
-    /// The offset up to which the member has acknowledged the log in this generation.
-    pub(super) matched: Offset,
+    /// The offset up to which the member has acknowledged the log in this generation. `None` until it has saved the
+    /// sender's history.
+    pub(super) matched: Option<Offset>,
     /// The number of the latest leadership confirmation that the member answered.
     pub(super) confirmed: u64,
     next: Offset,
@@ -56,7 +57,7 @@ impl Sender {
             to,
             state: State::Probing(Backoff::default()),
             answer: None,
-            matched: Offset::ZERO,
+            matched: None,
             confirmed: 0,
             next: Offset::ZERO,
             in_flight: VecDeque::new(),
@@ -119,12 +120,12 @@ impl Sender {
             }
             Upstream::Resume { end, cleaned_to } if !is_streaming && end <= local.end => {
                 self.enter(State::Streaming);
-                self.matched = end;
+                self.matched = Some(end);
                 self.next = end;
                 self.start = Offset::ZERO;
                 self.cleaned_to = cleaned_to;
             }
-            Upstream::Ack(held) if self.matched < held && held <= local.end => {
+            Upstream::Ack(held) if self.matched < Some(held) && held <= local.end => {
                 self.acknowledged(local, held)
             }
             Upstream::NextChunk {
@@ -151,7 +152,7 @@ impl Sender {
 
     fn acknowledged(&mut self, local: &mut Local, held: Offset) {
         local.note_progress();
-        self.matched = held;
+        self.matched = Some(held);
         self.next = self.next.max(held);
         while let Some((_, bytes)) = self.in_flight.pop_front_if(|(end, _)| *end <= held) {
             self.in_flight_bytes -= bytes;

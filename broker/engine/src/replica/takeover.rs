@@ -1,5 +1,5 @@
 //! Takes over a log as its new leader: makes a majority reject older leaders, fetches the most up-to-date log, and
-//! appends the record that starts the new generation.
+//! starts the new generation.
 
 use felix_model::{Offset, TimeMs};
 
@@ -155,11 +155,11 @@ impl Replica {
         (done < skips).then(|| skips - done)
     }
 
-    /// Checks whether the fetched log is missing committed records. Call it before the start record is appended.
+    /// Checks whether the fetched log is missing committed records. Call it before the generation starts.
     fn find_shortfall(&self) -> Option<Shortfall> {
         let local = &self.local;
         let replicas = self.assignment.replicas.len();
-        let latest = local.promise.history.0.last().map(|(known, _)| *known);
+        let latest = local.promise.history.starts.last().map(|(known, _)| *known);
         let is_accepted = self.assignment.loss.map(|loss| loss.generation) > latest;
         if is_accepted || self.answers(Forgotten::Nothing) >= replicas.div_ceil(2) {
             return None;
@@ -174,9 +174,10 @@ impl Replica {
     fn start(&mut self, wall_clock: TimeMs) {
         self.shortfall = self.find_shortfall();
         self.local.lost_committed = Offset::ZERO;
-        let (records, offsets) = self
-            .skips_owed()
-            .map_or((1, 1), |skips| (skips, OFFSETS_SKIPPED));
+        let (records, offsets) = match self.skips_owed() {
+            Some(skips) => (skips, OFFSETS_SKIPPED),
+            None => (u64::from(!self.starts_bare), 1),
+        };
         let local = &mut self.local;
         let generations = local.promise.history.continued_by(local.end);
         let record = StartRecord { generations };
@@ -186,9 +187,11 @@ impl Replica {
         local
             .promise
             .history
-            .begin(local.promise.generation, local.end);
+            .begin(local.promise.generation, local.end, records == 0);
         local.promise.forgotten = Forgotten::Nothing;
         local.save();
+        // The first write then need not wait for another flush of the promise.
+        local.mark_dirty();
         for _ in 0..records {
             let mut record = record.clone();
             felix_model::patch(&mut record, local.end, local.promise.generation);

@@ -132,7 +132,7 @@ mod tests {
             leader,
             forgotten,
             is_dirty: true,
-            history: History(vec![(Generation(1), Offset(0)), (Generation(4), Offset(7))]),
+            history: History::from(vec![(Generation(1), Offset(0)), (Generation(4), Offset(7))]),
         };
         let sets = Sets {
             generation: Generation(4),

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use felix_engine::remote::RemoteRecord;
-use felix_engine::replica::StartRecord;
+use felix_engine::replica::{History, StartRecord};
 use felix_engine::transactions::KafkaEnds;
 use felix_engine::{Batch, CommitWhen, Input, Page, Shard, ShardOptions};
 use felix_journal::{
@@ -74,6 +74,7 @@ impl LogSpec {
                 dir: self.directory.clone(),
                 options: self.options(),
                 sync: self.sync,
+                starts_bare: false,
             },
         )
     }
@@ -184,7 +185,8 @@ impl Store {
             });
         }
         if let Some(cluster) = self.cluster.get() {
-            tokio::runtime::Handle::current().block_on(cluster.replicas.make_single(&spec.id))?;
+            let ending = cluster.replicas.make_single(&spec.id, &spec.directory);
+            tokio::runtime::Handle::current().block_on(ending)?;
         }
         let opened = self
             .journal
@@ -334,6 +336,15 @@ impl Log {
         self.leader
             .as_ref()
             .map_or(Role::Alone, |leader| Role::Leader(leader.generation))
+    }
+
+    /// The generations of a replicated log. An unreplicated log has none.
+    pub(crate) fn history(&self) -> &History {
+        static NONE: History = History {
+            starts: Vec::new(),
+            bare: Vec::new(),
+        };
+        self.leader.as_ref().map_or(&NONE, |leader| &leader.history)
     }
 
     pub(crate) fn leadership(&self) -> Leadership {

@@ -242,6 +242,10 @@ impl Job {
             }
             Some(noted) => self.copy_noted(log, noted, noted.data, &to)?,
         };
+        if let Role::Leader(generation) = log.role() {
+            // No batch shows an idle generation, and the restored log must continue above it.
+            backup::raise_generation(self.store.disk.as_ref(), &to, generation).map_err(failed)?;
+        }
         Ok(ShardCopied {
             stream: S::label(spec.id()),
             incarnation: spec.incarnation().0,

@@ -28,8 +28,12 @@ pub const WRITE_SERIES: &str = "write_series";
 /// Group logs hold pauses, cancelled jobs, receipts and the errors of retrying jobs.
 pub const JOB_CONTROL: &str = "job_control";
 
+/// The leader of a stream starts its generation in the replicas' histories, without a record that takes an offset.
+pub const DENSE_OFFSETS: &str = "dense_offsets";
+
 /// The features of this release. A name is never removed.
-pub const FEATURES: [&str; 7] = [
+pub const FEATURES: [&str; 8] = [
+    DENSE_OFFSETS,
     DISK_RECOVERY,
     HOST_KEYS,
     INSTALLATION_TENANT,

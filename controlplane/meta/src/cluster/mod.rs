@@ -33,8 +33,8 @@ pub use self::broker::{
 pub use self::decide::{ClusterCommand, ClusterConflict};
 use self::deleted::Deleted;
 pub use self::features::{
-    DISK_RECOVERY, FEATURES, HOST_KEYS, INSTALLATION_TENANT, JOB_CONTROL, TRANSACTIONS,
-    WRITE_SERIES,
+    DENSE_OFFSETS, DISK_RECOVERY, FEATURES, HOST_KEYS, INSTALLATION_TENANT, JOB_CONTROL,
+    TRANSACTIONS, WRITE_SERIES,
 };
 pub use self::moves::{Move, MoveReason};
 use self::observed::HeartbeatView;

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use felix_engine::replica::{
-    AcceptedLeader, Assignment, Body, DiskOp, Effect, Event, Fault, Forgotten, Input, Limits,
-    Loaded, MemberId, Message, Read, Replica, Upstream,
+    AcceptedLeader, Assignment, Body, DiskOp, Effect, Event, Fault, Forgotten, History, Input,
+    Limits, Loaded, MemberId, Message, Promise, Read, Replica, Upstream,
 };
 use felix_model::{BatchBuilder, BatchHeader, BatchOptions, Generation, Offset, TimeMs};
 
@@ -138,7 +138,9 @@ impl Broker {
             }
             return None;
         }
-        if let Some(replica) = &self.replica {
+        let starts_bare = world.starts_bare();
+        if let Some(replica) = &mut self.replica {
+            replica.start_bare(starts_bare);
             // Restoring the control plane from a backup can undo a planned change.
             if assignment.generation <= self.closed {
                 self.closed = Generation::ZERO;
@@ -164,7 +166,17 @@ impl Broker {
         if world.is(Twin::ForgetsPromise) {
             promise.generation = promise.generation.min(Generation(1));
         }
+        if world.is(Twin::ForgetsBareStarts) {
+            promise.history.bare.clear();
+        }
+        if world.is(Twin::FlushesHistoryLate) && promise.leader != Some(self.id) {
+            let end = self.disk.offset(self.disk.log.len());
+            let History { starts, bare } = &mut promise.history;
+            starts.retain(|(_, start)| *start < end);
+            bare.retain(|bare| starts.iter().any(|(generation, _)| generation == bare));
+        }
         let mut replica = Replica::new(self.id, promise, assignment, LIMITS, world.random.next());
+        replica.start_bare(starts_bare);
         if !world.is(Twin::ForgetsCommitted) {
             replica.handle(world.now, Input::WasCommitted(self.disk.committed));
         }
@@ -256,7 +268,7 @@ impl Broker {
             world.progress.insert(self.id, self.disk.progress.value);
         }
         match effect {
-            Effect::Save(promise) => self.disk.promise = promise,
+            Effect::Save(promise) => self.save(world, promise),
             Effect::Disk(op) => {
                 self.check_cut(world, &op);
                 world.tally.truncations +=
@@ -289,7 +301,14 @@ impl Broker {
                 };
                 world.soon(self.id, Step::Input(Input::Loaded(to, ticket, loaded)));
             }
-            Effect::Send(to, message) => world.send(self.id, to, message),
+            Effect::Send(to, mut message) => {
+                if let Body::Up(Upstream::Promised(answer)) = &mut message.body
+                    && world.is(Twin::OffersDamagedLog)
+                {
+                    answer.tip = self.disk.promise.history.tip(answer.tip.end);
+                }
+                world.send(self.id, to, message);
+            }
             Effect::Trim(start) if world.is(Twin::TrimsOnlyWhatItHolds) && start < world.start => {}
             Effect::Trim(start) => self.shrink(world, start, Offset::ZERO),
             Effect::Compact(list) => self.shrink(world, Offset::ZERO, self.disk.offset(list.len())),
@@ -309,6 +328,32 @@ impl Broker {
                 world.requests.push((self.id, event));
             }
         }
+    }
+
+    fn save(&mut self, world: &mut World, promise: Promise) {
+        let generation = promise.generation;
+        let starts_bare = promise.leader == Some(self.id)
+            && promise.history.bare.last() == Some(&generation)
+            && !self.disk.promise.history.has_started(generation);
+        self.disk.promise = promise;
+        if !starts_bare {
+            return;
+        }
+        self.start(world, generation);
+        if world.is(Twin::TakesSilenceForZero) && self.disk.log.is_empty() {
+            let (end, cleaned_to) = (Offset::ZERO, Offset::ZERO);
+            for member in world.assignment.members() {
+                let body = Body::Up(Upstream::Resume { end, cleaned_to });
+                let input = Input::Message(member, Message { generation, body });
+                world.schedule(0, self.id, Step::Input(input));
+            }
+        }
+    }
+
+    fn start(&mut self, world: &mut World, generation: Generation) {
+        world.checker.start(generation, &self.disk.log);
+        self.committed = 0;
+        self.reads.clear();
     }
 
     fn check_cut(&self, world: &mut World, op: &DiskOp) {
@@ -349,9 +394,7 @@ impl Broker {
                 batch = record(self.disk.offset(self.disk.log.len()), generation, b"other");
             }
         } else if is_start(&batch) && !self.disk.log.last().is_some_and(has_started) {
-            world.checker.start(generation, &self.disk.log);
-            self.committed = 0;
-            self.reads.clear();
+            self.start(world, generation);
         }
         self.disk.log.push(batch);
         world.soon(self.id, Step::Written);
@@ -383,6 +426,8 @@ impl Broker {
                 .commit(offset, record, self.disk.promise.generation);
         }
         self.committed = self.committed.max(end);
+        let generation = self.disk.promise.generation;
+        world.checker.serve(generation, self.committed);
     }
 
     fn answer_reads(&mut self, world: &mut World, round: u64) {

@@ -412,6 +412,7 @@ impl Cluster {
         self.run_for(60_000);
         self.check_readers();
         self.check_resets();
+        self.check_density();
         let world = &mut self.world;
         if after.committed <= before.committed || !world.assignment.joining.is_empty() {
             return world.checker.fail(

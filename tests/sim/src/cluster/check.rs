@@ -1,6 +1,6 @@
 //! Checks what leaders acknowledge against one history.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use felix_model::{BatchHeader, Generation, Offset};
@@ -38,6 +38,8 @@ pub enum Check {
     /// When a replica must remove records that it knows were committed, it sets them aside. It sets records aside
     /// only after a loss.
     Kept,
+    /// If all generations are bare, only an accepted loss leaves offsets without a client's record.
+    Dense,
 }
 
 /// A broken rule.
@@ -97,6 +99,18 @@ pub enum Twin {
     ForgetsCommitted,
     /// A quiet log is marked clean without a flush.
     SkipsFlush,
+    /// A leader appends a start record although its generations should be bare.
+    WritesStartRecords,
+    /// The saved history does not say which generations are bare.
+    ForgetsBareStarts,
+    /// A damaged log reports the last bare generation that began at offset zero.
+    OffersDamagedLog,
+    /// A follower answers its leader at once, and flushes the history only with the next record.
+    FlushesHistoryLate,
+    /// A leader counts a silent member as holding the log up to offset zero.
+    TakesSilenceForZero,
+    /// A reader's position is checked against a history without its empty generations.
+    DropsEmptyGenerations,
 }
 
 /// An accepted loss after which no leader has started yet.
@@ -105,6 +119,14 @@ pub(super) struct PendingLoss {
     pub(super) generation: Generation,
     /// How many committed batches the survivors hold. These must stay.
     pub(super) kept: usize,
+}
+
+/// The part of the committed log that a generation served.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Served {
+    /// How many losses had happened. It is an index into [`Checker::before_losses`] if another followed.
+    pub(super) losses: usize,
+    pub(super) batches: usize,
 }
 
 #[derive(Debug, Default)]
@@ -119,6 +141,8 @@ pub(super) struct Checker {
     /// Committed records may be gone without an accepted loss: all disks lost power, or a rollback went unnoticed.
     pub(super) may_have_lost: bool,
     started: BTreeSet<Generation>,
+    /// What the readers of each generation that served may have seen.
+    pub(super) served: BTreeMap<Generation, Served>,
     pub(super) violations: Vec<Violation>,
 }
 
@@ -149,6 +173,11 @@ impl Checker {
                 format!("generation {generation} started twice"),
             );
         }
+    }
+
+    pub(super) fn serve(&mut self, generation: Generation, batches: usize) {
+        let losses = self.before_losses.len();
+        self.served.insert(generation, Served { losses, batches });
     }
 
     /// Allows the loss of all committed batches but the first `kept`. Readers may have seen them.

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use felix_engine::replica::{
-    Chunk, DiskOp, Extent, Fault, Forgotten, Input, Loaded, OpenedLog, Progress, Promise,
+    Chunk, DiskOp, Extent, Fault, Forgotten, Input, Loaded, OpenedLog, Progress, Promise, Tip,
 };
 use felix_model::{BatchHeader, Generation, Offset};
 
@@ -41,6 +41,10 @@ pub(super) struct Disk {
 impl Disk {
     pub(super) fn may_have_forgotten(&self) -> bool {
         self.promise.forgotten != Forgotten::Nothing || self.fault.is_some() || self.is_rolled_back
+    }
+
+    pub(super) fn tip(&self) -> Tip {
+        self.promise.history.tip(self.offset(self.log.len()))
     }
 
     /// The number of batches that take up space.

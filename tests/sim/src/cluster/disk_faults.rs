@@ -7,7 +7,7 @@ use felix_engine::replica::{Fault, Input, MemberId};
 use felix_model::Offset;
 
 use super::broker::Broker;
-use super::check::{Check, Twin, generation_of};
+use super::check::{Check, Twin};
 use super::world::{Cluster, Step};
 
 impl Cluster {
@@ -33,6 +33,15 @@ impl Cluster {
     pub fn forget_progress(&mut self, id: MemberId) {
         self.world.progress.remove(&id);
         self.world.checker.may_have_lost = true;
+    }
+
+    /// Kills a broker and damages its log beyond repair.
+    pub fn damage(&mut self, id: MemberId) {
+        if let Some(broker) = self.brokers.get_mut(&id) {
+            broker.kill();
+            broker.disk.cut(0);
+            broker.disk.fault = Some(Fault::Damaged);
+        }
     }
 
     pub(super) fn fill(&mut self, id: MemberId) {
@@ -131,7 +140,7 @@ impl Cluster {
         }
     }
 
-    /// Checks that a set change drops a copy only when each new member holds this generation's start record. A
+    /// Checks that a set change drops a copy only when each new member holds this generation's start. A
     /// member that has since lost records is exempt.
     pub(super) fn check_copies(&mut self) {
         let sets = &self.world.assignment;
@@ -142,7 +151,7 @@ impl Cluster {
         for id in newcomers {
             if let Some(Broker { disk, .. }) = self.brokers.get(id)
                 && !disk.may_have_forgotten()
-                && disk.log.last().and_then(generation_of) < Some(sets.generation)
+                && disk.tip().generation < sets.generation
             {
                 let detail = format!("a copy is dropped while {id:?} lacks the log");
                 self.world.checker.fail(Check::Copies, detail);

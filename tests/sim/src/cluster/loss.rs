@@ -1,16 +1,15 @@
 //! Destroys most replicas, accepts the loss as an operator would, and checks what readers see afterwards.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use felix_engine::replica::{Loss, MemberId, StartRecord};
+use felix_engine::replica::{Loss, MemberId};
 use felix_engine::{
     Batch, CommitWhen, Effect, Input, Page, ProducerTable, ReaderId, Shard, ShardOptions, Start,
 };
 use felix_model::{Generation, Offset, TimeMs};
 
-use super::check::{Check, PendingLoss, Twin, generation_of};
+use super::check::{Check, PendingLoss, Twin};
 use super::world::Cluster;
 
 impl Cluster {
@@ -78,36 +77,6 @@ impl Cluster {
                 checker.fail(Check::GapReported, detail);
             }
             next = offsets.end;
-        }
-    }
-
-    /// Checks, for a reader from each generation, that the start records reset it exactly when they should.
-    pub(super) fn check_resets(&mut self) {
-        let misses_fork = self.world.is(Twin::MissesFork);
-        let checker = &mut self.world.checker;
-        let log = checker.committed.clone();
-        let kept = |reader: Generation| {
-            let end = log.partition_point(|(batch, _)| generation_of(batch) <= Some(reader));
-            let next = log
-                .get(end)
-                .and_then(|(batch, _)| StartRecord::parse(batch));
-            let is_fork = next.is_some_and(|next| !next.continues(reader));
-            if is_fork && !misses_fork { 0 } else { end }
-        };
-        for seen in std::mem::take(&mut checker.before_losses) {
-            let pairs = seen.iter().zip(&log);
-            let same = pairs.take_while(|((old, _), (new, _))| old == new).count();
-            let readers: BTreeSet<_> = seen.iter().skip(same).map(|(_, by)| *by).collect();
-            if let Some(reader) = readers.into_iter().find(|reader| kept(*reader) > same) {
-                let detail = format!("a reader of generation {reader} keeps lost batch {same}");
-                checker.fail(Check::ReaderReset, detail);
-            }
-        }
-        let written = log.iter().filter_map(|(batch, _)| generation_of(batch));
-        let readers: BTreeSet<_> = written.collect();
-        if let Some(reader) = readers.into_iter().find(|reader| kept(*reader) == 0) {
-            let detail = format!("a reader of generation {reader} is reset without a reason");
-            checker.fail(Check::ReaderReset, detail);
         }
     }
 }

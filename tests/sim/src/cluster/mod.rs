@@ -9,8 +9,9 @@ mod check;
 mod disk;
 mod disk_faults;
 mod loss;
+mod offsets;
 mod world;
 
 pub use campaign::{Outcome, Tally, run};
 pub use check::{Check, Twin, Violation};
-pub use world::{Cluster, Plan};
+pub use world::{Cluster, Plan, Starts};

@@ -21,20 +21,38 @@ pub struct Plan {
     pub brokers: u32,
     /// Whether replicas flush before they acknowledge.
     pub flushes: bool,
+    /// How leaders start their generations.
+    pub starts: Starts,
     /// A deliberate defect.
     pub twin: Option<Twin>,
     /// Whether to print every step.
     pub is_printed: bool,
 }
 
+/// How leaders start their generations.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Starts {
+    /// With a start record, as in a cache, or before `cluster finalize`.
+    Recorded,
+    /// In the history alone.
+    Bare,
+    /// Each broker chooses anew with each assignment, which covers any order in which they learn of `cluster finalize`.
+    Mixed,
+}
+
 impl Plan {
-    /// Consecutive seeds cover three and five brokers, with and without flushing.
+    /// Consecutive seeds cover three and five brokers, with and without flushing, and each kind of start.
     #[must_use]
     pub fn of(seed: u64) -> Self {
         Self {
             seed,
             brokers: if seed & 1 == 0 { 3 } else { 5 },
             flushes: seed & 2 == 0,
+            starts: match seed & 12 {
+                0 => Starts::Recorded,
+                8 => Starts::Mixed,
+                _ => Starts::Bare,
+            },
             twin: None,
             is_printed: false,
         }
@@ -362,6 +380,15 @@ impl Cluster {
 impl World {
     pub(super) fn is(&self, twin: Twin) -> bool {
         self.plan.twin == Some(twin)
+    }
+
+    /// Draws whether a broker starts its next generation without a start record.
+    pub(super) fn starts_bare(&mut self) -> bool {
+        match self.plan.starts {
+            Starts::Recorded => false,
+            Starts::Bare => !self.is(Twin::WritesStartRecords),
+            Starts::Mixed => self.random.percent(50),
+        }
     }
 
     pub(super) fn trace(&self, id: MemberId, what: &dyn Debug) {

@@ -21,8 +21,8 @@ use felix_controlplane_client::{Follower, FollowerState};
 use felix_engine::routing::Outage;
 use felix_meta::health::ports::Ports;
 use felix_meta::{
-    Assignment, BrokerId, BrokerRecord, Catalogue, DISK_RECOVERY, ResourceId, ShardChange,
-    ShardRequest,
+    Assignment, BrokerId, BrokerRecord, Catalogue, DENSE_OFFSETS, DISK_RECOVERY, ResourceId,
+    ShardChange, ShardRequest,
 };
 use felix_model::{Generation, Incarnation, Remedy, ShardIndex, TimeMs};
 use felix_replication::{Cause, Event, LogId, Loss, MemberId, Peer, Replicas, Sets, Storage};
@@ -462,7 +462,11 @@ impl Cluster {
         } else {
             Replicas::assign
         };
-        for (log, storage) in logs {
+        // Clients count on the offsets of their streams only.
+        let is_dense = matches!(&key.resource, ResourceId::Stream(id) if !id.is_internal())
+            && !catalogue.cluster().awaits_finalize(DENSE_OFFSETS);
+        for (log, mut storage) in logs {
+            storage.starts_bare = is_dense && log == key.log("data");
             assign(
                 &self.replicas,
                 &log,
@@ -564,8 +568,8 @@ impl Cluster {
     }
 }
 
-/// Whether a shard uses replication. A shard with a single copy normally does not, so its offsets
-/// have no gaps and it can restart without the control plane. A single copy that has lost records
+/// Whether a shard uses replication. A shard with a single copy normally does not, so that
+/// it can restart without the control plane. A single copy that has lost records
 /// does use replication, because it needs a leader's start record to skip the lost offsets.
 pub(super) fn is_replicated(assignment: &Assignment) -> bool {
     assignment.replicas.len() > 1

@@ -8,7 +8,7 @@
 use std::hash::{BuildHasher, RandomState};
 use std::ops::Range;
 
-use felix_engine::replica::{OFFSETS_SKIPPED, StartRecord};
+use felix_engine::replica::{History, LaterBatch, OFFSETS_SKIPPED, StartRecord};
 use felix_journal::{LogReader, ReadRefused};
 use felix_model::{BatchHeader, Generation, Incarnation, Offset};
 use felix_wire::error::{Code, Failure, Retry};
@@ -47,9 +47,10 @@ pub(crate) async fn check(
         return Ok(None);
     };
     let search = move || {
-        let log = log.reader();
-        let start = marks.start.min(log.start());
-        changed_below(&log, Generation(known.generation), start..offset)
+        let reader = log.reader();
+        let kept = kept_since(&reader, log.history(), Generation(known.generation))?;
+        let kept = kept.max(marks.start.min(reader.start()));
+        Ok((kept < offset).then_some(kept))
     };
     let failed = |why: String| Failure::new(Code::Storage, why).with_retry(Retry::Retry);
     let cut = tokio::task::spawn_blocking(search)
@@ -62,35 +63,20 @@ pub(crate) async fn check(
     }
 }
 
-/// The first offset, from the log's start up to a reader's `offset`, whose record may have changed since `generation`.
+/// The offset below which the log is certainly unchanged since `generation`. It may lie below the log's start.
 /// Blocking.
-fn changed_below(
+pub(crate) fn kept_since(
     log: &LogReader,
+    history: &History,
     generation: Generation,
-    Range { start, end: offset }: Range<Offset>,
-) -> Result<Option<Offset>, ReadRefused> {
-    let cut = cut_below(log, generation, offset)?;
-    let from = cut.unwrap_or(offset).max(log.start());
-    let end = log.generation_end(generation, from..log.end())?;
-    let kept = kept_by_takeover(log, generation, start..end)?;
-    Ok(kept.filter(|kept| *kept < offset).or(cut))
-}
-
-/// Returns the offset below which the log is certainly unchanged since `generation`. The range runs from the
-/// log's start to the end of that generation. Returns `None` unless a take-over ended the generation. Blocking.
-pub(crate) fn kept_by_takeover(
-    log: &LogReader,
-    generation: Generation,
-    Range { start, end }: Range<Offset>,
-) -> Result<Option<Offset>, ReadRefused> {
-    let page = log.read(end, 1, log.end())?;
-    Ok(match page.batches.first().and_then(StartRecord::parse) {
-        Some(record) if record.continues(generation) => Some(end),
-        // The new leader's log does not continue the log of `generation`. The reader may have seen uncommitted writes
-        // of a deposed leader, and it is unknown where those begin.
-        Some(_) => Some(start),
-        None => None,
-    })
+) -> Result<Offset, ReadRefused> {
+    let kept = history.kept_since(generation, || {
+        let offset = log.generation_end(generation, log.start()..log.end())?;
+        let page = log.read(offset, 1, log.end())?;
+        let record = page.batches.first().and_then(StartRecord::parse);
+        Ok::<_, ReadRefused>(LaterBatch { offset, record })
+    })?;
+    Ok(kept.min(log.end()))
 }
 
 /// The offsets that hold no records: the log's leading start records, and the gaps after accepted losses. Blocking.
@@ -162,10 +148,9 @@ pub(in crate::logs) mod tests {
             (&[], 2, 4, None),
         ] {
             let log = log_of(&[(1, Some(&[0]), 5), (3, Some(continued), 5)]);
-            let read = Offset::ZERO..Offset(offset);
-            let changed = changed_below(&log.reader(), Generation(generation), read);
+            let kept = kept_since(&log.reader(), &History::default(), Generation(generation));
             assert_eq!(
-                changed.unwrap(),
+                Some(kept.unwrap()).filter(|kept| kept.0 < offset),
                 expected.map(Offset),
                 "{offset}@{generation} after {continued:?}"
             );

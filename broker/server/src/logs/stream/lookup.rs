@@ -1,8 +1,10 @@
 //! Looks up times and generations in a durable stream shard's log, on disk and in the history store.
 
+use std::convert::Infallible;
 use std::ops::Range;
 use std::sync::Arc;
 
+use felix_engine::replica::LaterBatch;
 use felix_journal::{LogReader, ReadRefused, TimePoint, TimeScope};
 use felix_model::{BatchHeader, Generation, Offset, Records};
 use felix_wire::error::Failure;
@@ -10,9 +12,9 @@ use felix_wire::message::{LogId, LogReset, ResetCause};
 
 use super::read::{ReadFailed, blocking};
 use super::shard::StreamActor;
-use crate::logs::readers::position::{self, kept_by_takeover};
+use crate::logs::readers::position::{self, kept_since};
 
-/// The generation of the last record before a generation's end, if it is known, and that end.
+/// The newest of the log's generations up to a given one, if it is known, and where the given one ends.
 pub(crate) type GenerationEnd = (Option<Generation>, Offset);
 
 impl StreamActor {
@@ -100,9 +102,14 @@ impl StreamActor {
             return Ok(found);
         }
         let marks = self.marks();
+        let history = self.log().map(|log| log.history().clone());
+        let history = history.unwrap_or_default();
         let search = move |log: &LogReader| -> Result<GenerationEnd, ReadRefused> {
-            let end = log.generation_end(generation, first..marks.committed)?;
-            let end = kept_by_takeover(log, generation, marks.start..end)?.unwrap_or(end);
+            let end = kept_since(log, &history, generation)?;
+            let end = end.min(marks.committed).max(marks.start);
+            if history.end_of(generation).is_some() {
+                return Ok((Some(generation), end));
+            }
             // If compaction removed the generation's last record, the lookup finds a batch of a later generation.
             // Ignore such a result.
             let before = match end > first {
@@ -114,14 +121,17 @@ impl StreamActor {
         self.on_disk(search).await
     }
 
-    /// Like [`Self::generation_end`], but returns `None` unless the next generation's start has left the disk.
+    /// Like [`Self::generation_end`], but returns `None` unless only the store knows the next generation's start.
     async fn generation_end_in_store(
         &self,
         generation: Generation,
     ) -> Result<Option<GenerationEnd>, ReadFailed> {
         let start = self.marks().start;
         let first = self.local_start().first_from(start);
-        if first <= start
+        let Some(log) = self.log().filter(|_| start < first) else {
+            return Ok(None);
+        };
+        if log.history().end_of(generation).is_some()
             || self
                 .generation_at(first)
                 .await?
@@ -131,9 +141,14 @@ impl StreamActor {
         }
         let manifest = self.uploaded_manifest().await?;
         Ok(manifest.start_after(generation).map(|next| {
-            if next.offset > start && next.record.continues(generation) {
+            // The manifest has an empty list for a generation without a start record.
+            let record = Some(next.record.clone()).filter(|it| !it.generations.is_empty());
+            let offset = next.offset;
+            let later = || Ok::<_, Infallible>(LaterBatch { offset, record });
+            let Ok(kept) = log.history().kept_since(generation, later);
+            if kept > start {
                 let mut known = manifest.generations.iter().map(|it| it.generation);
-                (known.rfind(|it| *it <= generation), next.offset)
+                (known.rfind(|it| *it <= generation), kept)
             } else {
                 (None, start)
             }

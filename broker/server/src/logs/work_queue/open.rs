@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use felix_engine::CommitWhen;
 use felix_engine::groups::{GroupOptions, InDoubt, Replay, ScheduleId, schedule_of};
-use felix_engine::replica::StartRecord;
+use felix_engine::replica::{History, StartRecord};
 use felix_journal::{DiskError, LogReader, ReadRefused, SyncMode, data_dir, spare};
 use felix_model::codec;
 use felix_model::{BatchHeader, Generation, Offset, Records, ShardIndex};
@@ -16,7 +16,7 @@ use super::shard::{QueueActor, WorkQueue, moment};
 use crate::logs::cluster::Role;
 use crate::logs::log::{self, Log, LogSpec, RecoveryError, Store};
 use crate::logs::readers::Readable;
-use crate::logs::readers::position::{kept_by_takeover, skipped_offsets};
+use crate::logs::readers::position::{kept_since, skipped_offsets};
 use crate::logs::registry::open_failed::OpenFailed;
 use crate::logs::registry::spec::Spec;
 use crate::logs::stream::shard::StreamActor;
@@ -105,8 +105,8 @@ impl Streams {
             tracing::error!(stream = %spec.id, shard = shard.0, %error, "failed to open a shard's consumer groups");
             actor.lock().owes_groups = error.may_pass();
             if self.role(spec, shard).ok() != Some(Role::Alone) {
-                // There is no need to save `end`. A replicated log marks its recovered end with a start record, which
-                // any broker that opens the groups later will find.
+                // There is no need to save `end`. A replicated log's history has it, where any broker that opens the
+                // groups later will find it.
                 return Ok(());
             }
             let path = cut_path(&group_log);
@@ -216,9 +216,10 @@ impl Streams {
         if spec.sync == SyncMode::None {
             options.fire = CommitWhen::Written;
         }
-        let replicated = (data.role() != Role::Alone).then(|| data.reader());
+        let reader = data.reader();
+        let replicated = data.is_replicated().then(|| (&reader, data.history()));
         let range = opened.start..opened.end;
-        let mut replay = replay_groups(&group_log.reader(), range, options, replicated.as_ref())?;
+        let mut replay = replay_groups(&group_log.reader(), range, options, replicated)?;
 
         let doubts = replay.in_doubt();
         if !doubts.is_empty() {
@@ -236,7 +237,7 @@ impl Streams {
         if is_added {
             core.mark_added(shard.0);
         }
-        core.set_skipped(skipped_offsets(&data.reader()));
+        core.set_skipped(skipped_offsets(&reader));
         actor.adopt(core.retained(), state_options);
         // Flush if the groups were rewound to the log's recovered end. Otherwise a second power cut could undo the
         // rewind but keep the stream's new records, and the groups would skip them.
@@ -254,7 +255,7 @@ impl Streams {
         actor.lock().groups = Some(Arc::clone(&groups));
         actor.lock().owes_groups = false;
         // Recovery may have rewound group positions that pointed into a lost tail of the data log. Wait for that rewind
-        // to commit, because retention may later remove the start record that reveals the loss.
+        // to commit, because the history may later forget the generation that reveals the loss.
         group_log.wait_for_majority();
         if needs_flush {
             forget_cut(store, &group_log, &cut_path);
@@ -284,15 +285,16 @@ impl Streams {
     }
 }
 
-/// Replays a group log. `replicated` is the stream's log, if it has replicas. The stream's log may
+/// Replays a group log. `replicated` is the stream's log and its history, if it has replicas. That log may
 /// have lost records in a take-over since the groups last wrote. The groups then forget those
 /// offsets, even if new records have reused them.
 fn replay_groups(
     group_log: &LogReader,
     range: Range<Offset>,
     options: GroupOptions,
-    replicated: Option<&LogReader>,
+    replicated: Option<(&LogReader, &History)>,
 ) -> Result<Replay, RecoveryError> {
+    let current = options.generation;
     let mut replay = Replay::new(options);
     let mut last = None;
     let range = newest_checkpoint(group_log, &range)?..range.end;
@@ -301,14 +303,15 @@ fn replay_groups(
         last = header.generation().zip(Some(header.next_offset()));
         Ok(replay.batch(batch)?)
     })?;
-    if let Some((data, (generation, next))) = replicated.zip(last) {
-        let end = data.generation_end(generation, data.start()..data.end())?;
+    if let Some(((data, history), (generation, next))) = replicated.zip(last) {
         if ends_single_copy(group_log, next)? {
             // The group log was last written while the shard was unreplicated, so its generations do not match those of
             // the stream's log.
-            replay.cut(end);
-        } else if let Some(kept) = kept_by_takeover(data, generation, data.start()..end)? {
-            replay.cut(kept);
+            replay.cut(data.generation_end(generation, data.start()..data.end())?);
+        } else if generation < current {
+            // No take-over changes the records of a former single copy, whatever their generations.
+            let unchanged = data.start().max(history.unreplicated_end());
+            replay.cut(kept_since(data, history, generation)?.max(unchanged));
         }
     }
     Ok(replay)
@@ -461,7 +464,12 @@ mod tests {
         assert_eq!(position(&[(2, Some(&[0]), 9), (3, Some(&[2]), 20)]), 10);
         for single in [1, 5] {
             let grown = [(0, None, 2), (single, None, 8), (6, Some(&[0][..]), 20)];
-            assert_eq!(position(&grown), 10);
+            let history = [
+                (Generation::ZERO, Offset::ZERO),
+                (Generation(6), Offset(10)),
+            ];
+            let history = History::from(history.to_vec());
+            assert_eq!(position_in(Generation(2), &grown, &history), 10);
         }
     }
 
@@ -472,6 +480,20 @@ mod tests {
         assert_eq!(position(&grown), 0, "a replicated generation was lost");
     }
 
+    #[test]
+    fn a_group_gets_the_records_that_replaced_a_lost_tail_without_a_start_record() {
+        let position = |first: (u32, usize)| {
+            let (generation, end) = (Generation(first.0), Offset(first.1 as u64));
+            let history = History {
+                starts: vec![(generation, Offset::ZERO), (Generation(3), end)],
+                bare: vec![generation, Generation(3)],
+            };
+            let data = [(first.0, None, first.1), (3, None, 20)];
+            position_in(Generation(2), &data, &history)
+        };
+        assert_eq!([(2, 4), (2, 10), (1, 20)].map(position), [4, 10, 0]);
+    }
+
     /// Opens a group that reached offset 10 in generation 2 on this log, and returns its position.
     fn position(data: &[Written<'_>]) -> u64 {
         position_after(Generation(2), data)
@@ -479,9 +501,13 @@ mod tests {
 
     /// Like `position`, but the group log's next start record names `continued`.
     fn position_after(continued: Generation, data: &[Written<'_>]) -> u64 {
-        let options = || {
+        position_in(continued, data, &History::default())
+    }
+
+    fn position_in(continued: Generation, data: &[Written<'_>], history: &History) -> u64 {
+        let options = |generation| {
             let mut options = GroupOptions::new(CommitWhen::Written);
-            options.generation = Generation(2);
+            options.generation = Generation(generation);
             options
         };
         let moment = |tail| Moment {
@@ -498,7 +524,7 @@ mod tests {
             shares: false,
         };
         let (ticket, mut effects, mut group_log) = (Ticket(0), Vec::new(), log_of(&[]));
-        let mut groups = Replay::new(options()).finish(moment(Offset(10)), Offset::ZERO, &[]);
+        let mut groups = Replay::new(options(2)).finish(moment(Offset(10)), Offset::ZERO, &[]);
         groups.handle(
             moment(Offset(10)),
             Input::Ask { ticket, request },
@@ -518,7 +544,12 @@ mod tests {
 
         let (data, end) = (log_of(data), group_log.end());
         let range = Offset::ZERO..end;
-        let replay = replay_groups(&group_log.reader(), range, options(), Some(&data.reader()));
+        let replay = replay_groups(
+            &group_log.reader(),
+            range,
+            options(3),
+            Some((&data.reader(), history)),
+        );
         let groups = replay.unwrap().finish(moment(data.end()), end, &[]);
         let group = groups.descriptions().next().unwrap();
         group.next.0

@@ -202,7 +202,7 @@ impl Job {
                 builder.push(batch, lookup.is_aborted(&header)?)?;
                 if let Some(next) = header.generation().filter(|it| Some(*it) > generation) {
                     generation = Some(next);
-                    // A single copy has no start records. An empty list continues every generation.
+                    // A generation without a start record gets an empty list.
                     let record = StartRecord::parse(batch).map(|it| it.generations);
                     generations.push(GenerationStart {
                         generation: next,
