@@ -46,9 +46,12 @@ def carried(into: pathlib.Path, lines: list[str], output: pathlib.Path) -> None:
 
 def add_connectors(url: str, name: str, topic: str, read: pathlib.Path, write: pathlib.Path) -> None:
     for what, settings in (("in", source(topic, read)), ("out", sink(topic, write))):
-        config = {key.replace("_", "."): str(value) for key, value in settings.items()}
-        body = {"name": f"lines-{what}-{name}", "config": config}
-        until(lambda body=body: posted(url, body), "the worker to take the connector")
+        add_connector(url, f"lines-{what}-{name}", settings)
+
+
+def add_connector(url: str, name: str, settings: dict) -> None:
+    config = {key.replace("_", "."): str(value) for key, value in settings.items()}
+    until(lambda: posted(url, {"name": name, "config": config}), "the worker to take the connector")
 
 
 def address(output: pathlib.Path) -> str | None:
