@@ -5,7 +5,7 @@
 # shellcheck shell=bash
 
 bin=${FELIX_PROGRAMS:?}
-python_tools='programs python faketime promtool helm kafka cluster hosts guides bindings typescript identity chromium docker'
+python_tools='programs python faketime promtool helm kafka go_suites cluster hosts guides bindings typescript identity chromium docker'
 
 #    NAME             SUITE      LANE   MIN TOOLS and COMMAND
 step format           quick      first    5 rustfmt with_pinned_rust cargo fmt --all --check
@@ -71,7 +71,8 @@ step long-kafka-fuzz    long  first    90 cc env FELIX_FUZZ_SECONDS=3600 \
 
 step long-campaign       long  first   490 'programs cluster kafka identity chromium' long_tests cluster/campaign -k 50-rounds
 step long-cluster        long  first   780 'programs cluster kafka identity chromium faketime seaweedfs' long_tests cluster --ignore cluster/campaign
-step long-kafka          long  first   180 'programs kafka flink spring' long_tests adapters/kafka
+step long-kafka          long  first   180 'programs kafka flink spring' long_tests adapters/kafka --ignore adapters/kafka/suites
+step long-kafka-suites   long  first    90 'programs python go_suites librdkafka_suite' long_tests adapters/kafka/suites
 step long-pipeline       long  first   150 'programs kafka apicurio' long_tests adapters/pipeline
 step long-clients        long  first    90 'programs bindings' long_tests clients
 step long-upgrade        long  first   180 'cc programs python hosts faketime' long_tests compat

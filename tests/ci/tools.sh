@@ -86,6 +86,15 @@ tool_kafka() {
 tool_flink() { tool_kafka && tests/adapters/kafka/install "$FELIX_KAFKA_CLIENTS" flink && [ -d "$FELIX_KAFKA_CLIENTS/flink" ]; }
 tool_spring() { tool_kafka && tests/adapters/kafka/install "$FELIX_KAFKA_CLIENTS" spring && [ -d "$FELIX_KAFKA_CLIENTS/spring" ]; }
 
+# The test suites of Kafka clients. librdkafka's skips some tests without RapidJSON.
+tool_go_suites() {
+  debian ip iproute2 && tool_go && tests/adapters/kafka/suites/install "$FELIX_KAFKA_CLIENTS" kafka-go franz-go
+}
+tool_librdkafka_suite() {
+  tool_kafka && tool_cc && { pkg-config --exists RapidJSON libzstd || apt_install rapidjson-dev libzstd-dev; } &&
+    tests/adapters/kafka/suites/install "$FELIX_KAFKA_CLIENTS" librdkafka
+}
+
 # A schema registry for the pipelines' tests.
 tool_apicurio() {
   [ ! -d "$FELIX_APICURIO" ] || return 0
