@@ -85,18 +85,21 @@ class GoSuite(Suite):
 class Librdkafka(Suite):
     """A test is named by its number, as in 0012, or by its number and a subtest, as in 0081-do_test_DeleteTopics."""
 
-    # These run one subtest at a time, because the first failure would hide the rest. The others run in quick mode.
-    SPLIT = "0011", "0081", "0103", "0113"
+    # These run one subtest at a time, because they are long or because the first failure would hide the rest.
+    SPLIT = "0011", "0081", "0103", "0113", "0174", "0177"
 
     def tests(self):
         """The tests that need a broker, except those that librdkafka knows to fail."""
         table = re.findall(r"_TEST\((\d{4})_\w+,\s*([^,)]+)", (self.source / "test.c").read_text())
         tests = {number for number, flags in table if not re.search(r"LOCAL|MANUAL|KNOWN_ISSUE\b", flags)}
         for number in self.SPLIT:
-            [file] = self.source.glob(f"{number}-*.c*")
-            functions = re.findall(r"^(?:static )?void\s+(\w+)\((.*?)^}", file.read_text(), re.DOTALL | re.MULTILINE)
+            functions = re.findall(r"^(?:static )?void\s+(\w+)\((.*?)^}", self.code(number), re.DOTALL | re.MULTILINE)
             tests |= {f"{number}-{name}" for name, body in functions if "SUB_TEST" in body}
         return tests - set(self.SPLIT)
+
+    def code(self, number):
+        [file] = self.source.glob(f"{number}-*.c*")
+        return file.read_text()
 
     def check(self, broker, tests, home):
         (home / "test.conf").write_text(f"bootstrap.servers={broker.kafka_bootstrap}\ntest.timeout.multiplier=3\n")
@@ -124,7 +127,8 @@ class Librdkafka(Suite):
         command = ["timeout", str(TEST_SECONDS), self.program, "-L", "-K"]
         if subtest:
             variables["SUBTESTS"] = f"{subtest}:"
-        else:
+        # Quick mode uses less data, but it also skips each subtest that is not declared with SUB_TEST_QUICK.
+        elif "SUB_TEST(" not in self.code(number):
             command.append("-Q")
         return {"args": command, "cwd": self.source, "env": self.variables | variables}
 

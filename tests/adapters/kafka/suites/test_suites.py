@@ -50,7 +50,7 @@ def test_franz_go_passes_except_as_listed(tmp_path):
 
 
 @pytest.mark.long
-@pytest.mark.timeout(3600)
+@pytest.mark.timeout(5400)
 def test_librdkafka_passes_except_as_listed(tmp_path):
     with UsualPort(tmp_path, variables={"FELIX_KAFKA_NUM_PARTITIONS": "4"}) as cluster:
         Librdkafka("librdkafka").check_all(cluster, tmp_path)
