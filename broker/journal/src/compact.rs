@@ -8,30 +8,54 @@ use std::collections::{BTreeSet, HashMap};
 use std::hash::{BuildHasher, BuildHasherDefault, Hasher, RandomState};
 use std::ops::ControlFlow;
 
+use bytes::Bytes;
 use felix_model::forms::schedule_id;
+use felix_model::transaction::is_stub;
 use felix_model::{BatchHeader, BatchRefused, Offset, Record, Records, TimeMs};
 
 use self::key_filter::KeyFilter;
 pub use self::passes::Passes;
 pub use self::transactions::{Decisions, EmptyTransactions, WithTransactions};
 use crate::limits;
-use crate::log::{CompactOptions, Damage, DamageKind, Keep, Pace};
+use crate::log::{BatchFate, CompactOptions, Damage, DamageKind, Keep, Pace};
 use crate::reader::{LogReader, ReadRefused};
 
-/// Whether the uncompacted part is more than half of the log and large enough to be worth compacting. With this
-/// threshold, each byte is rewritten about twice.
-#[must_use]
-pub fn is_due(log: &LogReader) -> bool {
-    let dirty = log.dirty_bytes();
-    dirty > limits::COMPACT_FROM_BYTES && dirty > log.bytes().saturating_sub(dirty)
+/// How much of a log must be uncompacted for a pass. Both numbers must be exceeded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Threshold {
+    /// The uncompacted bytes.
+    pub bytes: u64,
+    /// Their share of the log. With the default of 50, each byte is rewritten about twice.
+    pub percent: u8,
 }
 
-/// Like [`is_due`], for a log with transactions. Only the bytes below `stable` count, even if that offset is in the
-/// middle of a segment. Transactions from `stable` on may be undecided, so they cannot be compacted yet.
+impl Default for Threshold {
+    fn default() -> Self {
+        Self {
+            bytes: limits::COMPACT_FROM_BYTES,
+            percent: 50,
+        }
+    }
+}
+
+impl Threshold {
+    fn is_passed(self, log: &LogReader, dirty: u64) -> bool {
+        dirty > self.bytes
+            && dirty.saturating_mul(100) > log.bytes().saturating_mul(self.percent.into())
+    }
+}
+
+/// Whether enough of a log is uncompacted for a pass.
 #[must_use]
-pub fn is_due_below(log: &LogReader, stable: Offset) -> bool {
-    let dirty = dirty_bytes_below(log, stable);
-    dirty > limits::COMPACT_FROM_BYTES && dirty > log.bytes().saturating_sub(dirty)
+pub fn is_due(log: &LogReader, threshold: Threshold) -> bool {
+    threshold.is_passed(log, log.dirty_bytes())
+}
+
+/// Like [`is_due`], for a log that cannot be compacted from `end` on, as when a transaction is open there. Only the bytes
+/// below `end` count, even if that offset is in the middle of a segment.
+#[must_use]
+pub fn is_due_below(log: &LogReader, end: Offset, threshold: Threshold) -> bool {
+    threshold.is_passed(log, dirty_bytes_below(log, end))
 }
 
 /// About how many uncompacted bytes lie below an offset.
@@ -54,6 +78,7 @@ pub struct NewestByKey {
     newest: HashMap<[u64; 2], u64, BuildHasherDefault<Folded>>,
     covered: Offset,
     remembered: ProducerBatches,
+    leaves_stubs: bool,
     /// A Bloom filter of the keys for which this pass has kept a value. A deleted value can survive, for example in a
     /// batch that `remembered` keeps whole. Its tombstone must then outlast the grace period, or the value would
     /// reappear. A false positive only delays a tombstone's removal, because each pass hashes differently.
@@ -63,8 +88,8 @@ pub struct NewestByKey {
     deletions_below: Offset,
 }
 
-/// The first offsets of idempotent producers' batches. Compaction keeps these batches whole, because a batch that has
-/// lost records no longer shows which sequence numbers it held.
+/// The first offsets of idempotent producers' batches. Compaction keeps a native producer's whole, because its
+/// sequence number is in the records. For a Kafka producer's, see [`NewestByKey::with_stubs`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ProducerBatches {
     /// Each producer's last committed batch, which determines its next sequence number.
@@ -136,6 +161,7 @@ impl NewestByKey {
             newest: HashMap::default(),
             covered: log.cleaned_to().max(log.start()),
             remembered: ProducerBatches::default(),
+            leaves_stubs: false,
             kept_values: KeyFilter::new(log.bytes()),
             recent_since: 0,
             expired_below: Offset::ZERO,
@@ -201,6 +227,14 @@ impl NewestByKey {
         let since = now.0.saturating_sub(limits::PRODUCER_GRACE_MS);
         self.recent_since = i64::try_from(since).unwrap_or(i64::MAX);
         self.remembered = remembered;
+        self
+    }
+
+    /// Makes compaction thin the remembered batches of Kafka's producers too. Their sequence numbers are in the header,
+    /// which stays as a stub if no record does.
+    #[must_use]
+    pub fn with_stubs(mut self, leaves_stubs: bool) -> Self {
+        self.leaves_stubs = leaves_stubs;
         self
     }
 
@@ -282,12 +316,27 @@ impl Keep for NewestByKey {
     fn keep(&mut self, batch: &BatchHeader, records: &[Record], stay: &mut Vec<bool>) {
         let base = batch.base();
         let is_recent = batch.max_timestamp >= self.recent_since;
-        if self.remembered.last.contains(&base)
-            || (is_recent && self.remembered.earlier.contains(&base))
-        {
+        let is_remembered = self.remembered.last.contains(&base)
+            || (is_recent && self.remembered.earlier.contains(&base));
+        if is_remembered && !self.needs_stub(batch) {
             return self.note_whole(records);
         }
         stay.extend(records.iter().map(|record| self.stays(record)));
+    }
+
+    fn judge(&mut self, header: &BatchHeader, _batch: &Bytes) -> BatchFate {
+        match self.leaves_stubs && is_stub(header) && !self.needs_stub(header) {
+            true => BatchFate::Dropped,
+            false => BatchFate::ByRecord,
+        }
+    }
+
+    fn needs_stub(&self, batch: &BatchHeader) -> bool {
+        let ProducerBatches { last, earlier } = &self.remembered;
+        let is_kafkas = !batch.is_internal() && batch.base_sequence >= 0;
+        self.leaves_stubs
+            && is_kafkas
+            && (last.contains(&batch.base()) || earlier.contains(&batch.base()))
     }
 
     fn deletions_below(&self) -> Offset {

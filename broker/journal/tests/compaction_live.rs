@@ -9,7 +9,7 @@ use std::sync::mpsc::{Sender, channel};
 use std::sync::{Arc, Mutex};
 
 use crate::common::keyed::{Written, upto};
-use felix_journal::compact::{NewestByKey, is_due};
+use felix_journal::compact::{NewestByKey, Threshold, is_due};
 use felix_journal::disk::{CallKind, Fault};
 use felix_journal::{
     CompactOptions, Compacted, Completions, Journal, JournalOptions, Keep, LogHandle, LogOptions,
@@ -104,7 +104,7 @@ fn a_log_is_due_when_its_dirty_part_is_over_a_mebibyte_and_over_half_of_it() {
     let mut end = 0;
     let mut until_due = |log: &LogHandle, written: &mut Written| {
         let before = log.reader().bytes();
-        while !is_due(&log.reader()) {
+        while !is_due(&log.reader(), Threshold::default()) {
             end += 500;
             // All keys are distinct, so every record stays.
             write(log, written, end, u64::MAX);
@@ -113,7 +113,7 @@ fn a_log_is_due_when_its_dirty_part_is_over_a_mebibyte_and_over_half_of_it() {
     };
     let first = until_due(&log, &mut written);
     assert!((1 << 20..5 << 18).contains(&first), "{first}");
-    while is_due(&log.reader()) {
+    while is_due(&log.reader(), Threshold::default()) {
         compact(&log);
     }
     let second = until_due(&log, &mut written);

@@ -7,8 +7,8 @@ use std::ops::ControlFlow;
 
 use bytes::{Bytes, BytesMut};
 use felix_journal::compact::{
-    Decisions, EmptyTransactions, NewestByKey, ProducerBatches, WithTransactions, is_due,
-    is_due_below,
+    Decisions, EmptyTransactions, NewestByKey, ProducerBatches, Threshold, WithTransactions,
+    is_due, is_due_below,
 };
 use felix_journal::replica::Survivors;
 use felix_journal::{Compacted, Log, LogOptions, SimDisk};
@@ -52,6 +52,7 @@ struct Leader {
     log: Log,
     history: History,
     emptied: EmptyTransactions,
+    leaves_stubs: bool,
 }
 
 impl Leader {
@@ -60,6 +61,7 @@ impl Leader {
             log: open(&SimDisk::new(1), small()).0,
             history: History::default(),
             emptied: EmptyTransactions::default(),
+            leaves_stubs: true,
         }
     }
 
@@ -166,6 +168,7 @@ impl Leader {
         )
         .unwrap()
         .with_remembered(remembered, TimeMs(0))
+        .with_stubs(self.leaves_stubs)
         .with_tombstones_expired_below(if now < GRACE_MS { Offset::ZERO } else { stable });
         let (earlier, time) = (std::mem::take(&mut self.emptied), TimeMs(now));
         let mut keep = WithTransactions::new(&mut newest, history, &last, earlier, time, GRACE_MS);
@@ -313,6 +316,28 @@ fn a_producers_aborted_last_batch_leaves_only_its_sequences_until_the_next_one()
 }
 
 #[test]
+fn a_deleted_value_leaves_its_producers_last_batch() {
+    let mut leader = Leader::new();
+    let mut follower = open(&SimDisk::new(2), small()).0;
+    leader.begin(1);
+    leader.write(1, "a=secret b=secret");
+    leader.remember(1);
+    leader.end(1, Outcome::Commit);
+    for (deleted, left) in [
+        ("a=null", "begin1 b=secret commit1 a=null"),
+        ("b=null", "begin1 stub1 commit1 a=null b=null"),
+    ] {
+        leader.write(0, deleted);
+        leader.compact(0);
+        assert_eq!(leader.words(), left);
+        leader.replicate(&mut follower);
+        assert_eq!(batches(&follower), batches(&leader.log));
+        let last = verify(batches(&follower).get(1).unwrap()).unwrap();
+        assert_eq!((last.base_sequence, last.offsets()), (40, 2));
+    }
+}
+
+#[test]
 fn control_records_go_a_grace_period_after_their_records_but_the_fence_stays() {
     let mut leader = Leader::new();
     leader.transaction(1, "a=old", Outcome::Commit);
@@ -359,6 +384,7 @@ fn a_pass_stops_at_a_batch_whose_outcome_is_unknown() {
 #[test]
 fn a_deleted_key_does_not_return_because_a_remembered_batch_kept_its_value() {
     let mut leader = Leader::new();
+    leader.leaves_stubs = false;
     leader.write(0, "b=old");
     leader.begin(1);
     leader.write(1, "a=old");
@@ -380,14 +406,18 @@ fn an_open_transaction_does_not_keep_a_log_due() {
     }
     log.close_segment().unwrap();
     let (reader, stable) = (log.reader(), Offset(1));
-    assert!(is_due(&reader) && is_due_below(&reader, log.end()));
-    assert!(!is_due_below(&reader, stable));
+    assert!(
+        is_due(&reader, Threshold::default())
+            && is_due_below(&reader, log.end(), Threshold::default())
+    );
+    assert!(!is_due_below(&reader, stable, Threshold::default()));
 }
 
 #[test]
 fn followers_and_new_replicas_reach_the_leaders_state() {
     for seed in 0..20 {
         let (mut dice, mut leader) = (Dice::new(seed), Leader::new());
+        leader.leaves_stubs = seed % 4 > 0;
         let mut followers = [2, 3].map(|disk| open(&SimDisk::new(disk), small()).0);
         for step in 1..=400 {
             let producer = dice.below(4);

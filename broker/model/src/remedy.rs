@@ -94,6 +94,7 @@ remedies! {
     InspectCopy { broker } => "check the disk and the log of {broker}; restart it if its files were changed while it ran",
     WatchLag { broker } => "wait; if the lag in `felixctl shard ls` does not fall, check the disk and the network of {broker}",
     AddBroker => "add a broker",
+    ChangeCopies => "to change that, run `felixctl stream set STREAM --replication COPIES`",
     ReduceCopies { name, namespace, copies } => "add a broker, or run `felixctl stream set {name} --namespace {namespace} --replication {copies}`",
     ReduceCacheCopies { name, namespace, copies } => "add a broker, or run `felixctl cache set {name} --namespace {namespace} --replication {copies}`",
     AddDestination => "start or add a broker, or run `felixctl broker restore` on a drained one",

@@ -1,8 +1,8 @@
 //! The routes of the API, one method each.
 
 use felix_meta::http::{
-    CatalogueChanges, CatalogueSnapshot, ExchangeSpec, HistoryReport, Page, ResourcesAnswer,
-    ResourcesSpec, SigningKeys, TokenAnswer,
+    CatalogueChanges, CatalogueSnapshot, ExchangeSpec, HistoryReport, Page, ReassignmentSpec,
+    ResourcesAnswer, ResourcesSpec, SigningKeys, TokenAnswer,
 };
 use felix_meta::{
     CachePatch, CacheRecord, CacheSpec, Grouping, NamespaceRecord, NamespaceSpec, Policy, Revision,
@@ -185,6 +185,30 @@ impl Api {
     ) -> Result<Made<StreamRecord>, CallFailed> {
         let route = below(tenant, namespace).create_stream(spec);
         self.make(route).await
+    }
+
+    /// Moves a shard to other brokers. Needs `node.manage` over the cluster.
+    pub async fn reassign(&self, spec: &ReassignmentSpec) -> Result<(), CallFailed> {
+        self.caller
+            .read(routes::cluster::reassign(spec))
+            .await
+            .map(drop)
+    }
+
+    /// Cancels the move or reassignment of a stream's shard. Needs `node.manage` over the cluster.
+    pub async fn cancel_reassignment(
+        &self,
+        stream: &StreamRecord,
+        shard: u32,
+    ) -> Result<(), CallFailed> {
+        let route = routes::cluster::cancel_move(
+            "stream",
+            &stream.tenant_id,
+            &stream.namespace,
+            &stream.stream,
+            &shard,
+        );
+        self.caller.read(route).await.map(drop)
     }
 
     /// Changes a stream.

@@ -112,8 +112,8 @@ pub mod cluster {
     use felix_meta::http::{
         AssignmentItem, BrokerItem, BrokerLogs, BrokerPatch, CertificateChange, CertificateStatus,
         Finalized, HostStatus, InvitationAnswer, LedgerCopied, MemberList, MemberSpec,
-        MoveCancelled, MoveList, MovePlan, MoveSpec, MoveStarted, Page, Promotion, ShardsAnswer,
-        ShardsCopied, StopCheck, SystemInfo,
+        MoveCancelled, MoveList, MovePlan, MoveSpec, MoveStarted, Page, Promotion,
+        ReassignmentSpec, ShardsAnswer, ShardsCopied, StopCheck, SystemInfo,
     };
     use reqwest::Method;
     use serde::Serialize;
@@ -140,6 +140,7 @@ pub mod cluster {
         start_move(): POST "/v1/shard-moves" with spec: MoveSpec => MoveStarted;
         cancel_move(kind, tenant, namespace, name, shard):
             DELETE "/v1/shard-moves/{tenant}/{namespace}/{name}/{shard}?kind={kind}" => MoveCancelled;
+        reassign(): POST "/v1/shard-reassignments" with spec: ReassignmentSpec => AssignmentItem;
         placement_plan(): GET "/v1/placement/plan" => MovePlan;
         promote(): POST "/v1/placement/promote" with promotion: Promotion => ShardsAnswer;
 

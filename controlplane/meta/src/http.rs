@@ -38,6 +38,7 @@ pub use hosts::{
 };
 pub use moves::{
     MoveCancelled, MoveItem, MoveList, MovePlan, MoveSpec, MoveStarted, MoveStep, PlannedMove,
+    ReassignmentSpec,
 };
 pub use scram::{
     ScramChallenge, ScramChallengeSpec, ScramItem, ScramLogin, ScramLoginSpec, ScramSpec,

@@ -44,11 +44,11 @@ pub use certificates::{
 pub use change::{Change, Changed, Op, changes};
 pub use check::Invalid;
 pub use cluster::{
-    Assigned, Assignment, BrokerId, BrokerMode, BrokerRecord, BrokerSpec, BrokerState, Cluster,
-    ClusterCommand, ClusterConflict, DENSE_OFFSETS, DISK_RECOVERY, FEATURES, HOST_KEYS,
-    INSTALLATION_TENANT, Impairment, JOB_CONTROL, Load, Move, MoveReason, Observed, Placement,
-    PlacementStatus, Position, ProposedMove, Registration, ResourceId, ShardChange, ShardRequest,
-    Share, Shares, TRANSACTIONS, WRITE_SERIES,
+    Assigned, Assignment, BrokerId, BrokerMode, BrokerRecord, BrokerSpec, BrokerState,
+    COMPACTION_STUBS, Cluster, ClusterCommand, ClusterConflict, DENSE_OFFSETS, DISK_RECOVERY,
+    FEATURES, HOST_KEYS, INSTALLATION_TENANT, Impairment, JOB_CONTROL, Load, Move, MoveReason,
+    Observed, Placement, PlacementStatus, Position, ProposedMove, REASSIGNMENTS, Registration,
+    ResourceId, SHARE_GROUPS, ShardChange, ShardRequest, Share, Shares, TRANSACTIONS, WRITE_SERIES,
 };
 pub use command::Command;
 pub use decide::{Conflict, Decision, Refused};
@@ -61,9 +61,10 @@ pub use identity::{
 };
 pub use lookup::{Kind, Missing};
 pub use record::{
-    CACHE_MEMORY_BYTES_DEFAULT, CachePatch, CacheRecord, CacheSpec, Cleanup, Consistency, Delivery,
-    Grouping, NamespaceRecord, NamespaceSpec, Overflow, Policy, Retention, StreamKind, StreamPatch,
-    StreamRecord, StreamSpec, SyncMode, TenantRecord, Timestamps, VerifyingKey,
+    CACHE_MEMORY_BYTES_DEFAULT, COMPACTION_SETTINGS, CachePatch, CacheRecord, CacheSpec, Cleanup,
+    CompactionSettings, Consistency, Delivery, Grouping, NamespaceRecord, NamespaceSpec, Overflow,
+    Policy, Retention, StreamKind, StreamPatch, StreamRecord, StreamSpec, SyncMode, TenantRecord,
+    Timestamps, VerifyingKey,
 };
 pub use shared::{SharedMap, SharedSet};
 pub use shelf::Shelf;

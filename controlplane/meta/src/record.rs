@@ -11,7 +11,9 @@ use felix_model::{CacheName, Incarnation, Namespace, TenantId};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-pub use self::stream::{StreamPatch, StreamRecord, StreamSpec};
+pub use self::stream::{
+    COMPACTION_SETTINGS, CompactionSettings, StreamPatch, StreamRecord, StreamSpec,
+};
 
 /// A tenant.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

@@ -182,7 +182,7 @@ impl Keep for WithTransactions<'_> {
         if header.is_control() {
             let is_dropped = match Control::parse(batch) {
                 Some(control) => self.control(control, header.base()),
-                None => is_stub(header) && !is_last,
+                None => is_stub(header) && !is_last && !self.records.needs_stub(header),
             };
             return if is_dropped {
                 BatchFate::Dropped
@@ -210,6 +210,10 @@ impl Keep for WithTransactions<'_> {
         if let Some(seen) = self.seen(batch).filter(|_| is_gone) {
             seen.kept_batches = seen.kept_batches.saturating_sub(1);
         }
+    }
+
+    fn needs_stub(&self, batch: &BatchHeader) -> bool {
+        self.records.needs_stub(batch)
     }
 
     fn deletions_below(&self) -> Offset {

@@ -47,6 +47,12 @@ pub trait Keep {
         BatchFate::ByRecord
     }
 
+    /// Whether a batch that [`Keep::keep`] has just emptied leaves a [stub](felix_model::transaction::stub), because its
+    /// producer's sequence numbers are still needed.
+    fn needs_stub(&self, _batch: &BatchHeader) -> bool {
+        false
+    }
+
     /// Returns the offset below which the log may no longer show that a key was deleted. It lies above every tombstone
     /// that this rule has dropped, except for tombstones that a newer record had superseded.
     fn deletions_below(&self) -> Offset {

@@ -104,12 +104,15 @@ impl Keep for Survivors {
         if !header.is_transactional() && !is_stub(header) || self.contains(header.base().0) {
             return BatchFate::ByRecord;
         }
-        let has_stub = self.run.is_empty() && self.run.end == header.next_offset().0;
-        match (header.is_control(), has_stub) {
+        match (header.is_control(), self.needs_stub(header)) {
             (false, true) => BatchFate::Stub,
             (true, false) => BatchFate::Dropped,
             (false, false) | (true, true) => BatchFate::ByRecord,
         }
+    }
+
+    fn needs_stub(&self, batch: &BatchHeader) -> bool {
+        self.run.is_empty() && self.run.end == batch.next_offset().0
     }
 
     fn deletions_below(&self) -> Offset {

@@ -129,9 +129,10 @@ pub(crate) fn spec(record: &StreamRecord, catalogue: &Catalogue, config: &Config
             .min(crate::limits::STREAM_RECORD_BYTES_MAX),
         timestamps: record.timestamps,
         retention_covers_commits: record.retention_covers_commits,
-        tombstone_grace_ms: record
-            .delete_retention_ms()
-            .unwrap_or(felix_journal::limits::DELETION_GRACE_MS),
+        compaction: record.compaction(),
+        may_leave_stubs: !catalogue
+            .cluster()
+            .awaits_finalize(felix_meta::COMPACTION_STUBS),
         retention_held_until: catalogue.retention_held_until(),
         quota_bytes: quota.stream_retention_bytes,
         local_retention: record.history.then(|| RetentionPolicy {

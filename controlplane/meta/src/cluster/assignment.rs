@@ -94,6 +94,9 @@ pub struct Assignment {
     /// The move in progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub moving: Option<Move>,
+    /// The replica set that an operator asked for, leader first, until moves have reached it. Otherwise empty.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub target: Vec<BrokerId>,
     /// The approximate size of one copy in MiB, as the shard's leader last reported it.
     #[serde(default, skip_serializing_if = "super::is_default")]
     pub mib: u32,
@@ -113,6 +116,7 @@ impl Assignment {
             losses: 0,
             loss_at_ms: None,
             moving: None,
+            target: Vec::new(),
             mib: 0,
         }
     }
@@ -200,7 +204,7 @@ pub enum ShardChange {
         above: Generation,
     },
     /// Makes `joining` the replica set. The leader sends this once majorities of both the old and the new set hold this
-    /// generation's start record.
+    /// generation's start.
     Seated,
     /// The leader cannot serve. The next live replica leads, if there is one.
     Resign,

@@ -36,7 +36,9 @@ pub enum ClusterCommand {
     Repair,
     /// Make a broker the leader of a shard, copying the shard to it if needed.
     Move(ResourceId, ShardIndex, NodeId),
-    /// Cancel a move.
+    /// Move a shard to these brokers. The first is to lead it.
+    Reassign(ResourceId, ShardIndex, Vec<NodeId>),
+    /// Cancel a move, and the rest of a reassignment.
     CancelMove(ResourceId, ShardIndex),
     /// Start the moves that drains, lost brokers and a rebalance call for.
     StartMoves {
@@ -235,6 +237,9 @@ impl Catalogue {
             ClusterCommand::Repair => listing(plan(cluster, self.demands(cluster))),
             ClusterCommand::Move(resource, shard, to) => {
                 listing(self.move_shard(resource, *shard, to)?)
+            }
+            ClusterCommand::Reassign(resource, shard, to) => {
+                listing(self.reassign(resource, *shard, to)?)
             }
             ClusterCommand::CancelMove(resource, shard) => {
                 listing(cluster.cancel_move(resource, *shard)?)

@@ -31,14 +31,26 @@ pub const JOB_CONTROL: &str = "job_control";
 /// The leader of a stream starts its generation in the replicas' histories, without a record that takes an offset.
 pub const DENSE_OFFSETS: &str = "dense_offsets";
 
+/// The coordinators of groups store Kafka's share groups.
+pub const SHARE_GROUPS: &str = "share_groups";
+
+/// Compaction thins the last batches of Kafka's producers too, and leaves a stub for one that loses all its records.
+pub const COMPACTION_STUBS: &str = "compaction_stubs";
+
+/// An assignment holds the replica set that an operator asked for.
+pub const REASSIGNMENTS: &str = "reassignments";
+
 /// The features of this release. A name is never removed.
-pub const FEATURES: [&str; 8] = [
+pub const FEATURES: [&str; 11] = [
+    COMPACTION_STUBS,
     DENSE_OFFSETS,
     DISK_RECOVERY,
     HOST_KEYS,
     INSTALLATION_TENANT,
     JOB_CONTROL,
+    REASSIGNMENTS,
     SHARD_MOVES,
+    SHARE_GROUPS,
     TRANSACTIONS,
     WRITE_SERIES,
 ];

@@ -14,6 +14,7 @@ mod grant;
 mod moves;
 mod observed;
 mod planner;
+mod reassign;
 mod register;
 mod shares;
 
@@ -33,8 +34,8 @@ pub use self::broker::{
 pub use self::decide::{ClusterCommand, ClusterConflict};
 use self::deleted::Deleted;
 pub use self::features::{
-    DENSE_OFFSETS, DISK_RECOVERY, FEATURES, HOST_KEYS, INSTALLATION_TENANT, JOB_CONTROL,
-    TRANSACTIONS, WRITE_SERIES,
+    COMPACTION_STUBS, DENSE_OFFSETS, DISK_RECOVERY, FEATURES, HOST_KEYS, INSTALLATION_TENANT,
+    JOB_CONTROL, REASSIGNMENTS, SHARE_GROUPS, TRANSACTIONS, WRITE_SERIES,
 };
 pub use self::moves::{Move, MoveReason};
 use self::observed::HeartbeatView;

@@ -211,16 +211,17 @@ impl Cluster {
         let has_arrived = |step: &Move| {
             step.to == shard.leader || (!step.hands_over && shard.replicas.contains(&step.to))
         };
-        let step = shard
-            .moving
-            .filter(|step| !has_arrived(step))
-            .ok_or(ClusterConflict::NotMoving)?;
         let mut next = Assignment {
-            joining: Vec::new(),
-            successor: None,
-            moving: None,
+            target: Vec::new(),
             ..shard.clone()
         };
+        let Some(step) = shard.moving.filter(|step| !has_arrived(step)) else {
+            let next = next.after(shard).ok_or(ClusterConflict::NotMoving)?;
+            return Ok(self.list(resource, [(index, next)]));
+        };
+        next.joining.clear();
+        next.successor = None;
+        next.moving = None;
         // Drop the destination's copy only if all other members are healthy. Otherwise the planner drops the copy of
         // the dead or removed member.
         let others = shard.replicas.iter().filter(|id| **id != step.to);

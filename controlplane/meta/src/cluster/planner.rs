@@ -227,6 +227,7 @@ impl Planner<'_> {
             };
         }
         self.cluster.advance(&mut shard);
+        self.cluster.approach_target(&mut shard);
         if shard.moving.is_some() {
             return shard;
         }

@@ -72,6 +72,18 @@ pub struct MoveSpec {
     pub dry_run: bool,
 }
 
+/// The body of a request to move a shard of a stream to other brokers.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ReassignmentSpec {
+    pub tenant_id: String,
+    pub namespace: String,
+    pub stream: String,
+    pub shard: u32,
+    /// One broker for each copy. The first is to lead the shard.
+    pub replicas: Vec<String>,
+}
+
 /// The first step of a move.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct MoveStarted {

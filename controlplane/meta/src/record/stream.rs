@@ -298,9 +298,50 @@ impl StreamRecord {
         }
     }
 
-    /// How long compaction keeps a tombstone, if the topic setting `delete.retention.ms` says so.
+    /// What Kafka's topic settings say about compaction.
     #[must_use]
-    pub fn delete_retention_ms(&self) -> Option<u64> {
-        self.kafka_configs.get("delete.retention.ms")?.parse().ok()
+    pub fn compaction(&self) -> CompactionSettings {
+        let [tombstones, min_lag, max_lag, segment, ratio] =
+            COMPACTION_SETTINGS.map(|name| self.kafka_configs.get(name));
+        let number = |text: Option<&String>| text?.parse().ok();
+        let ratio = ratio
+            .and_then(|it| it.parse::<f64>().ok())
+            .filter(|it| (0.0..=1.0).contains(it));
+        CompactionSettings {
+            delete_retention_ms: number(tombstones),
+            min_lag_ms: number(min_lag).filter(|it| *it > 0),
+            max_lag_ms: number(max_lag),
+            segment_ms: number(segment),
+            #[expect(
+                clippy::cast_possible_truncation,
+                clippy::cast_sign_loss,
+                reason = "it is from 0 to 100"
+            )]
+            dirty_percent: ratio.map(|it| (it * 100.0).round() as u8),
+        }
     }
+}
+
+/// The topic settings that brokers read from [`StreamRecord::kafka_configs`], because no stream setting matches them.
+pub const COMPACTION_SETTINGS: [&str; 5] = [
+    "delete.retention.ms",
+    "min.compaction.lag.ms",
+    "max.compaction.lag.ms",
+    "segment.ms",
+    "min.cleanable.dirty.ratio",
+];
+
+/// The values of [`COMPACTION_SETTINGS`]. `None` means the default.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct CompactionSettings {
+    /// How long compaction keeps a tombstone, from the pass that first meets it.
+    pub delete_retention_ms: Option<u64>,
+    /// Younger records are not compacted.
+    pub min_lag_ms: Option<u64>,
+    /// An uncompacted record of this age causes a pass.
+    pub max_lag_ms: Option<u64>,
+    /// With an uncompacted record of this age, no log is too small for a pass.
+    pub segment_ms: Option<u64>,
+    /// How much of a log must be uncompacted for a pass.
+    pub dirty_percent: Option<u8>,
 }

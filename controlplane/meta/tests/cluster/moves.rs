@@ -84,6 +84,62 @@ fn a_cancelled_move_leaves_the_shard_where_it_was() {
     }
 }
 
+fn reassign(world: &mut World, to: &[u32]) -> Result<(), Refused> {
+    let to = to.iter().map(|n| broker(*n).node_id).collect();
+    world.cluster(ClusterCommand::Reassign(resource("s"), ShardIndex(0), to))
+}
+
+fn with_three_spares() -> World {
+    let mut world = with_spare(3);
+    world.register(broker(5)).unwrap();
+    world.register(broker(6)).unwrap();
+    world
+}
+
+#[test]
+fn a_reassignment_reaches_every_replica_set_and_leader() {
+    for code in 0..6 * 6 * 6 {
+        let target = [code / 36 + 1, code / 6 % 6 + 1, code % 6 + 1];
+        let mut world = with_three_spares();
+        let before = world.shard();
+        let mut sorted = target.to_vec();
+        sorted.sort_unstable();
+        sorted.dedup();
+        let started = reassign(&mut world, &target);
+        world.settle();
+        if sorted.len() < 3 {
+            assert!(matches!(started, Err(Refused::Invalid(_))), "{target:?}");
+            assert_eq!(world.shard(), before);
+        } else {
+            let generation = world.shard().generation.0;
+            assert_eq!(
+                world.shard(),
+                assignment(generation, target[0], &sorted, &[])
+            );
+        }
+    }
+}
+
+#[test]
+fn a_reassignment_waits_for_a_broker_that_is_down_unless_it_is_cancelled() {
+    for is_cancelled in [false, true] {
+        let mut world = with_three_spares();
+        reassign(&mut world, &[4, 5, 6]).unwrap();
+        world.down(5);
+        world.settle();
+        assert_eq!(world.shard().replicas, ids(&[2, 3, 6]));
+        if is_cancelled {
+            let cancel = ClusterCommand::CancelMove(resource("s"), ShardIndex(0));
+            world.cluster(cancel).unwrap();
+        }
+        world.register(broker(5)).unwrap();
+        world.settle();
+        let expected = if is_cancelled { [2, 3, 6] } else { [4, 5, 6] };
+        assert_eq!(world.shard().replicas, ids(&expected));
+        assert_eq!(world.shard().target, []);
+    }
+}
+
 #[test]
 fn a_drain_is_paced_can_be_paused_and_outlasts_a_restart() {
     let mut world = with_spare(3);
@@ -243,7 +299,7 @@ fn moves_need_the_feature_on_every_broker_and_then_older_brokers_are_refused() {
     world.set_mode(1, BrokerMode::Draining).unwrap();
     assert_eq!(
         world.cluster(old(3)),
-        Err(ClusterConflict::BrokerTooOld("disk_recovery".into()).into())
+        Err(ClusterConflict::BrokerTooOld("compaction_stubs".into()).into())
     );
 }
 

@@ -5,7 +5,8 @@ use axum::extract::rejection::QueryRejection;
 use axum::extract::{Path, Query, State};
 use felix_auth::{Action, Resource};
 use felix_meta::http::{
-    AssignmentItem, MoveCancelled, MoveItem, MoveList, MoveSpec, MoveStarted, MoveStep, ShardKey,
+    AssignmentItem, MoveCancelled, MoveItem, MoveList, MoveSpec, MoveStarted, MoveStep,
+    ReassignmentSpec, ShardKey,
 };
 use felix_meta::{
     Assignment, ClusterCommand, Command, Decision, Event, Move, MoveReason, ResourceId,
@@ -101,6 +102,32 @@ pub(crate) async fn start(
         assignment,
         dry_run: spec.dry_run,
     }))
+}
+
+/// Moves a shard to the given brokers, one copy at a time, and answers with its assignment after the first step.
+/// Cancelling the current move also cancels the later ones. Needs `node.manage` over the cluster.
+#[utoipa::path(post, path = "/v1/shard-reassignments", tag = "nodes", operation_id = "reassign",
+    request_body = ReassignmentSpec, responses((status = 200, body = AssignmentItem)))]
+pub(crate) async fn reassign(
+    State(app): State<App>,
+    credentials: Credentials,
+    body: Raw,
+) -> Result<Json<AssignmentItem>, Refusal> {
+    app.caller(&credentials)?
+        .must(Action::NodeManage, &Resource::Cluster)?;
+    let spec: ReassignmentSpec = body.read()?;
+    let resource = resource(None, [&spec.tenant_id, &spec.namespace, &spec.stream])?;
+    let index = ShardIndex(spec.shard);
+    let replicas = spec.replicas.iter().map(|it| name("replicas", it));
+    let command =
+        ClusterCommand::Reassign(resource.clone(), index, replicas.collect::<Result<_, _>>()?);
+    submit(&app, command.observing(app.observed())).await?;
+    let catalogue = app.authority.catalogue();
+    let cluster = catalogue.cluster();
+    let shard = cluster
+        .assignment(&resource, index)
+        .ok_or_else(Refusal::internal)?;
+    Ok(Json(item(cluster, &resource, index, shard)))
 }
 
 #[derive(Debug, Deserialize)]

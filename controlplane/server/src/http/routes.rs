@@ -38,7 +38,7 @@ const HANDLERS: &[fn() -> UtoipaMethodRouter<App>] = handlers! {
     issuers: list, set, remove;
     keys: replace, jwks, list, stage, activate, retire;
     members: list, add, remove;
-    moves: list, start, cancel;
+    moves: list, start, reassign, cancel;
     namespaces: list, create, delete;
     nodes: credential;
     placement: plan, replication, pause, resume, rebalance;

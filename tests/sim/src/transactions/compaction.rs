@@ -84,7 +84,8 @@ impl Leader {
             &is_aborted,
             &mut |_| ControlFlow::Continue(()),
         )?
-        .with_remembered(remembered, world.now);
+        .with_remembered(remembered, world.now)
+        .with_stubs(true);
         let (earlier, grace_ms) = (
             std::mem::take(&mut self.emptied),
             world.random.pick([0, 100]),

@@ -11,8 +11,7 @@ use super::{BatchFate, Keep};
 pub(super) enum Sifted {
     /// The batch is kept unchanged.
     Whole,
-    /// Some records were dropped. Holds a new batch with the remaining records, or a stub that replaces an aborted
-    /// batch.
+    /// Some records were dropped. Holds a new batch with the remaining records, or a stub if none remains.
     Thin(BatchHeader, Bytes),
     /// All records were dropped.
     Gone,
@@ -55,15 +54,11 @@ impl<'a> Sifter<'a> {
         if !header.is_control() && !header.is_transactional() {
             return Some(self.by_record(header, batch));
         }
-        let stubbed = || {
-            let stub = stub(header).ok()?.freeze();
-            Some(Sifted::Thin(BatchHeader::parse(&stub).ok()?, stub))
-        };
         let remains = match self.keep.judge(header, batch) {
             BatchFate::Unknown => return None,
             BatchFate::ByRecord => return Some(self.by_record(header, batch)),
             BatchFate::Dropped => Sifted::Gone,
-            BatchFate::Stub => stubbed().unwrap_or(Sifted::Gone),
+            BatchFate::Stub => stubbed(header).unwrap_or(Sifted::Gone),
         };
         self.dropped += u64::from(header.records());
         Some(remains)
@@ -82,6 +77,9 @@ impl<'a> Sifter<'a> {
         let going = self.stay.iter().filter(|stays| !**stays).count();
         let sifted = match going {
             0 if !self.stay.is_empty() => return Sifted::Whole,
+            all if all == self.stay.len() && self.keep.needs_stub(header) => {
+                stubbed(header).unwrap_or(Sifted::Whole)
+            }
             all if all == self.stay.len() => Sifted::Gone,
             _ => self.thinned(header, batch),
         };
@@ -126,4 +124,9 @@ impl<'a> Sifter<'a> {
             }
         }
     }
+}
+
+fn stubbed(header: &BatchHeader) -> Option<Sifted> {
+    let stub = stub(header).ok()?.freeze();
+    Some(Sifted::Thin(BatchHeader::parse(&stub).ok()?, stub))
 }

@@ -31,7 +31,8 @@ pub(crate) fn internal_spec(id: StreamId) -> StreamSpec {
         retention_covers_commits: false,
         local_retention: None,
         may_have_history: false,
-        tombstone_grace_ms: felix_journal::limits::DELETION_GRACE_MS,
+        compaction: felix_meta::CompactionSettings::default(),
+        may_leave_stubs: false,
         retention_held_until: None,
         quota_bytes: None,
         kind: Kind::Durable {

@@ -43,8 +43,9 @@ pub(crate) struct StreamSpec {
     pub(crate) local_retention: Option<RetentionPolicy>,
     /// Whether history is on or ever was.
     pub(crate) may_have_history: bool,
-    /// How long compaction keeps a tombstone, from the pass that first meets it.
-    pub(crate) tombstone_grace_ms: u64,
+    pub(crate) compaction: felix_meta::CompactionSettings,
+    /// Whether every replica can repeat a compaction that leaves stubs for Kafka's producers.
+    pub(crate) may_leave_stubs: bool,
     /// Until this time, no record is removed for its age.
     pub(crate) retention_held_until: Option<TimeMs>,
     /// The quota on the bytes of one shard. The size limit in `kind` is no larger.

@@ -1,30 +1,33 @@
 //! Compacts streams with `cleanup: compact` in the background, one log at a time.
 
+mod due;
 mod notes;
 
 use std::cell::{OnceCell, RefCell};
 use std::ops::ControlFlow;
 use std::time::Instant;
 
+use bytes::Bytes;
 use felix_journal::compact::{
     Decisions, EmptyTransactions, NewestByKey, Passes, ProducerBatches, WithTransactions,
-    dirty_bytes_below, is_due, is_due_below,
 };
 use felix_journal::{
-    CompactFailed, CompactOptions, Compacted, Keep, ReadRefused, RollFailed, limits,
+    BatchFate, CompactFailed, CompactOptions, Compacted, DiskError, Keep, ReadRefused, RollFailed,
+    limits,
 };
 use felix_meta::Cleanup;
 use felix_model::forms::Commit;
 use felix_model::transaction::Control;
 use felix_model::{BatchHeader, Offset, ProducerId, Record, StreamId};
 
+use self::due::{cleanable_end, is_worth};
 use self::notes::NotesFile;
 use super::retention::sift::NeededByState;
 use super::shard::StreamActor;
 use super::transactions::aborts::{AbortLookup, OutcomeUnknown};
 use super::{Kind, StreamSpec, Streams};
 use crate::clock::{self, compaction_now, now};
-use crate::limits::{COMPACT_WHEN_FULL_BYTES, COMPACTION_RETRY};
+use crate::limits::COMPACTION_RETRY;
 use crate::logs::log::Log;
 use crate::logs::registry::OpenShard;
 
@@ -36,6 +39,8 @@ const INTERNAL_MARKER_GRACE_MS: u64 = 60_000;
 /// Why a log was not compacted. It is tried again later.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum NotCompacted {
+    #[error(transparent)]
+    Disk(#[from] DiskError),
     #[error(transparent)]
     Roll(#[from] RollFailed),
     #[error(transparent)]
@@ -67,10 +72,15 @@ impl Streams {
             let shard = shard.0;
             let Some(log) = actor.log() else { return };
             let name = (spec.id.clone(), shard);
-            if log.is_held() || !is_worth(actor, &log) || self.failed_lately(&name) {
+            if log.is_held() || self.failed_lately(&name) {
                 return;
             }
-            match self.compact_stream(&spec, actor, &log) {
+            let done = match is_worth(&spec.compaction, actor, &log) {
+                Ok(false) => return,
+                Ok(true) => self.compact_stream(&spec, actor, &log),
+                Err(error) => Err(error.into()),
+            };
+            match done {
                 Ok(done) => tracing::info!(
                     stream = %spec.id, shard, bytes_before = done.bytes_before, bytes_after = done.bytes_after,
                     records = done.records_dropped, cleaned_to = done.cleaned_to.0, "compacted"
@@ -104,7 +114,7 @@ impl Streams {
         log.roll()?;
         let reader = log.reader();
         let options = CompactOptions {
-            below: actor.marks().stable.min(reader.closed_end()),
+            below: cleanable_end(&spec.compaction, actor, log)?.min(reader.closed_end()),
             bytes_per_second: Some(limits::COMPACT_BYTES_PER_SECOND),
         };
         let outcomes = Outcomes::new(actor, log);
@@ -122,9 +132,10 @@ impl Streams {
             .map(|it| NotesFile::passes(it.disk.as_ref(), &it.log_directory));
         let notes = file.as_ref().and_then(|file| file.load(&reader));
         let mut passes = Passes::read(&notes.unwrap_or_default(), compaction_now());
-        let grace_ms = spec.tombstone_grace_ms;
+        let grace_ms = tombstone_grace_ms(spec);
         let mut keep = gathered?
             .with_remembered(remembered(actor.produced()), now())
+            .with_stubs(spec.may_leave_stubs)
             .with_tombstones_expired_below(passes.expired_below(compaction_now(), grace_ms));
         let options = CompactOptions {
             below: keep.covered(),
@@ -140,6 +151,7 @@ impl Streams {
         } else {
             self.compact_log(spec, actor, log, options, &mut keep)?
         };
+        actor.evict_before(done.cleaned_to);
         if let Some(file) = file {
             passes.note(done.cleaned_to, compaction_now(), grace_ms);
             file.save(&reader, actor.generation(), |to| passes.put(to));
@@ -168,7 +180,7 @@ impl Streams {
             let (grace_ms, files) = match spec.id.is_internal() {
                 true => (INTERNAL_MARKER_GRACE_MS, None),
                 false => (
-                    limits::MARKER_GRACE_MS.max(spec.tombstone_grace_ms),
+                    limits::MARKER_GRACE_MS.max(tombstone_grace_ms(spec)),
                     actor.abort_files(),
                 ),
             };
@@ -252,18 +264,10 @@ impl Decisions for Outcomes<'_> {
     }
 }
 
-/// Whether a compaction pass would free enough space. Records held back by an open transaction do not count, because
-/// they would trigger one useless pass after another.
-fn is_worth(actor: &StreamActor, log: &Log) -> bool {
-    let reader = log.reader();
-    let is_urgent = log.space.is_any_full() && reader.dirty_bytes() > COMPACT_WHEN_FULL_BYTES;
-    if !is_urgent && !is_due(&reader) {
-        return false;
-    }
-    let stable = actor.marks().stable;
-    !actor.has_transactions()
-        || is_due_below(&reader, stable)
-        || is_urgent && dirty_bytes_below(&reader, stable) > COMPACT_WHEN_FULL_BYTES
+fn tombstone_grace_ms(spec: &StreamSpec) -> u64 {
+    spec.compaction
+        .delete_retention_ms
+        .unwrap_or(limits::DELETION_GRACE_MS)
 }
 
 /// A compaction rule that keeps each key's newest record. It also drops a superseded commit if the entity state no
@@ -291,6 +295,14 @@ impl Keep for CommitsToo<'_> {
                 *stays = self.actor.state_keeps(record.offset, &commit);
             }
         }
+    }
+
+    fn judge(&mut self, header: &BatchHeader, batch: &Bytes) -> BatchFate {
+        self.newest.judge(header, batch)
+    }
+
+    fn needs_stub(&self, batch: &BatchHeader) -> bool {
+        self.newest.needs_stub(batch)
     }
 
     fn deletions_below(&self) -> Offset {
