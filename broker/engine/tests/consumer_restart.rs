@@ -11,7 +11,7 @@ use felix_engine::coordinator::{
 use felix_engine::membership::{ClassicOptions, MemberIdentity};
 use felix_model::TimeMs;
 
-const OPTIONS: GroupOptions = GroupOptions {
+pub(crate) const OPTIONS: GroupOptions = GroupOptions {
     classic: ClassicOptions {
         session_ms_min: 1,
         session_ms_max: 100_000,

@@ -22,6 +22,7 @@ mod remote;
 #[cfg(test)]
 mod script;
 mod scripts;
+mod share_groups;
 mod state;
 mod transaction_aborts;
 mod transaction_formats;

@@ -260,6 +260,13 @@ impl RawStream {
         self.ask(request).await
     }
 
+    /// Sends a call about one of the stream's native groups. `wait` is added to the request timeout. The call is not
+    /// retried after a lost answer.
+    pub async fn group<A: Asks>(&self, request: A, wait: Duration) -> Result<A::Reply, CallFailed> {
+        let how = self.raw.how(Repeat::Unapplied, wait);
+        self.raw.send(&self.names, request, how).await
+    }
+
     async fn ask<A: Asks>(&self, request: A) -> Result<A::Reply, CallFailed> {
         let how = self.raw.how(Repeat::Always, Duration::ZERO);
         self.raw.send(&self.names, request, how).await

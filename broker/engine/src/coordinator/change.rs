@@ -1,13 +1,15 @@
-//! Encodes the records of the `_groups` log: one for each committed offset, each group, and each member of a KIP-848 or
-//! native group.
+//! Encodes the records of the `_groups` log: one for each committed offset, each group, each member of a KIP-848 or
+//! native group, and each share group.
 //!
 //! ```text
 //! key:   tenant_len u16, tenant, group_len u16, group, then nothing for the group itself,
-//!        or number u64, shard u32 for a position, or 12 bytes 0xff and the member's id for a member
+//!        or number u64, shard u32 for a position, or 12 bytes 0xff and the member's id for a member,
+//!        or one byte 1 for a share group
 //! value: group:    version u8 (1), kind u8 (0 classic, 1 consumer), generation u32, type_len u16, protocol type,
 //!                  then nothing, or the members (see `classic_record.rs`)
 //!        position: version u8 (1), offset u64, generation i64, committed_at_ms u64, metadata to the end
 //!        member:   version u8 (1), then the fields in `member_record.rs`
+//!        share:    version u8 (1), exists u8, settings u32 times: name, value, streams u32 times: number u64, shards u32
 //! ```
 //!
 //! The newest record of a key wins. A record without a value deletes its key.
@@ -18,6 +20,7 @@ use felix_model::codec::{self, Cursor, Field, Rest, Trailing, layout};
 use super::assign::Partition;
 use super::consumer::MemberRecord;
 use super::group::{GroupId, Kind, Position};
+use super::share::ShareRecord;
 use crate::membership::{ClassicSnapshot, MemberId};
 
 const VERSION: u8 = 1;
@@ -25,6 +28,9 @@ const VERSION: u8 = 1;
 /// Precedes a member's id in a record key. These bytes name no real partition, so a member's key cannot clash with the
 /// key of a committed offset.
 const MEMBER: [u8; 12] = [0xff; 12];
+
+/// Ends the key of a share group.
+const SHARE: [u8; 1] = [1];
 
 /// The stored state of a group, apart from its committed offsets (positions).
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -62,6 +68,12 @@ pub enum Change {
         /// The new record, or `None` if the member has left.
         kept: Option<MemberRecord>,
     },
+    /// Writes or deletes a share group's record.
+    Share {
+        group_id: GroupId,
+        /// The new record, or `None` to delete it.
+        kept: Option<ShareRecord>,
+    },
 }
 
 /// A record that cannot be decoded as a [`Change`].
@@ -87,7 +99,8 @@ impl Change {
         match self {
             Self::Group { group_id, .. }
             | Self::Position { group_id, .. }
-            | Self::Member { group_id, .. } => group_id,
+            | Self::Member { group_id, .. }
+            | Self::Share { group_id, .. } => group_id,
         }
     }
 
@@ -97,6 +110,7 @@ impl Change {
         self.group_id().put(&mut key);
         match self {
             Self::Group { .. } => {}
+            Self::Share { .. } => key.put_slice(&SHARE),
             Self::Position { partition, .. } => partition.put(&mut key),
             Self::Member { member, .. } => {
                 key.put_slice(&MEMBER);
@@ -114,6 +128,7 @@ impl Change {
             Self::Group { kept, .. } => kept.as_ref()?.put(&mut value),
             Self::Position { position, .. } => position.as_ref()?.put(&mut value),
             Self::Member { kept, .. } => kept.as_ref()?.put(&mut value),
+            Self::Share { kept, .. } => kept.as_ref()?.put(&mut value),
         }
         Some(value.freeze())
     }
@@ -129,6 +144,10 @@ impl Change {
         if key.is_empty() {
             let kept = read_value(value, "a group")?;
             return Ok(Self::Group { group_id, kept });
+        }
+        if key == SHARE {
+            let kept = read_value(value, "a share group")?;
+            return Ok(Self::Share { group_id, kept });
         }
         if let Some(partition) = codec::decode(key) {
             let position = read_value(value, "a position")?;
@@ -228,6 +247,24 @@ mod tests {
                 Change::read(key, None).ok()
             });
         }
+    }
+
+    #[test]
+    fn a_share_group_keeps_its_bytes() {
+        let change = |kept| Change::Share {
+            group_id: group_id(),
+            kept,
+        };
+        let deleted = change(None);
+        golden::check("groups-key-share", &deleted, &deleted.key(), |key| {
+            Change::read(key, None).ok()
+        });
+        let record = ShareRecord {
+            exists: true,
+            settings: [("name".to_owned(), "value".to_owned())].into(),
+            streams: [(7, 3)].into(),
+        };
+        check_value("groups-share-group", &change(Some(record)));
     }
 
     #[test]

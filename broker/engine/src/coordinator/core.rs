@@ -15,6 +15,7 @@ use super::group::{
     Group, GroupEffect, GroupId, GroupOptions, GroupView, Kind, Members, Position, Version,
 };
 use super::pending::Pending;
+use super::share::ShareGroup;
 use crate::input::Ticket;
 use crate::membership::{
     CONSUMERS, ClassicAnswer, ClassicEffect, ClassicGroup, ClassicInput, MemberId,
@@ -31,6 +32,7 @@ pub struct Coordinator {
     /// Each group's next deadline.
     deadlines: BTreeSet<(TimeMs, GroupId)>,
     pub(super) pending: Pending,
+    pub(super) shares: BTreeMap<GroupId, ShareGroup>,
 }
 
 /// A group in a listing.
@@ -50,6 +52,7 @@ impl Coordinator {
             tenants: BTreeMap::new(),
             deadlines: BTreeSet::new(),
             pending: Pending::default(),
+            shares: BTreeMap::new(),
         }
     }
 
@@ -123,6 +126,7 @@ impl Coordinator {
                     known.member_written(&member, kept.as_ref());
                 }
             }
+            Change::Share { group_id, kept } => self.share_written(group_id, kept),
         }
     }
 
@@ -176,17 +180,13 @@ impl Coordinator {
         })
     }
 
-    /// Checks that a tenant may create another group. The limit per tenant keeps one tenant from filling the shard.
-    pub(super) fn has_room(&self, tenant: &str) -> Result<(), MembershipRefused> {
-        let limit = self.options.groups_of_tenant_max;
-        if self.tenants.get(tenant).is_some_and(|has| *has >= limit) {
-            return Err(MembershipRefused::Full { limit });
+    /// Checks that a group with this id may be created.
+    pub(super) fn may_create(&self, id: &GroupId) -> Result<(), MembershipRefused> {
+        if self.is_share_group(id) {
+            return Err(MembershipRefused::ShareGroup);
         }
-        let limit = self.options.groups_max;
-        if self.groups.len() >= limit {
-            return Err(MembershipRefused::Full { limit });
-        }
-        Ok(())
+        let of_tenant = self.tenants.get(&id.tenant).copied().unwrap_or(0);
+        self.options.check_room(of_tenant, self.groups.len())
     }
 
     fn forget(&mut self, id: &GroupId) {
@@ -224,10 +224,12 @@ impl Coordinator {
         };
         let joins = matches!(input, ClassicInput::Join { .. });
         if !self.groups.contains_key(id) {
-            let allowed = if joins {
-                self.has_room(&id.tenant)
-            } else {
+            let allowed = if !joins {
                 Err(MembershipRefused::UnknownMember)
+            } else if self.is_share_group(id) {
+                Err(MembershipRefused::InconsistentProtocol)
+            } else {
+                self.may_create(id)
             };
             if let Err(refused) = allowed {
                 return refuse(refused, effects);
@@ -354,7 +356,7 @@ impl Coordinator {
             if !joins {
                 return Err(MembershipRefused::UnknownMember);
             }
-            self.has_room(&id.tenant)?;
+            self.may_create(id)?;
         }
         let options = self.options;
         let known = self.group(id);

@@ -69,6 +69,20 @@ pub struct GroupOptions {
     pub groups_of_tenant_max: usize,
 }
 
+impl GroupOptions {
+    /// Checks that there is room for one more group. The limit per tenant keeps one tenant from filling the shard.
+    pub(super) fn check_room(&self, of_tenant: usize, all: usize) -> Result<(), MembershipRefused> {
+        let limits = [
+            (of_tenant, self.groups_of_tenant_max),
+            (all, self.groups_max),
+        ];
+        match limits.into_iter().find(|(count, limit)| count >= limit) {
+            Some((_, limit)) => Err(MembershipRefused::Full { limit }),
+            None => Ok(()),
+        }
+    }
+}
+
 /// The state of a group of either kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum GroupState {

@@ -59,7 +59,7 @@ impl Coordinator {
         request: &OffsetCommit,
     ) -> Result<(), NotCommitted> {
         match self.groups.get(id).map(|group| &group.members) {
-            None if request.generation < 0 => self.has_room(&id.tenant)?,
+            None if request.generation < 0 => self.may_create(id)?,
             None => {
                 let named = u32::try_from(request.generation).unwrap_or(u32::MAX);
                 return Err(MembershipRefused::IllegalGeneration { current: 0, named }.into());

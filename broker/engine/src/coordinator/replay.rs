@@ -54,6 +54,7 @@ impl Replay {
                     kept: None,
                 });
             }
+            Change::Share { group_id, kept } => self.core.restore_share(group_id, kept),
             change @ Change::Position { .. } => self.core.apply(change),
         }
     }

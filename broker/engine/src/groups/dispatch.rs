@@ -1,6 +1,6 @@
 //! Passes each request to its group, and creates, moves, deletes and lists groups.
 
-use felix_model::{Offset, TimeMs};
+use felix_model::{Offset, RetryPolicy, TimeMs};
 
 use super::core::{Core, GroupId, Mode, WaitingPoll};
 use super::fold::Fold;
@@ -11,7 +11,7 @@ use super::request::{
     DeadLetterSelection, GroupName, GroupRefused, GroupReply, GroupRequest, Poll, SeekTo, Ticket,
     Verb,
 };
-use super::{Groups, Retained, limits};
+use super::{Groups, Retained, ShardSettings, limits};
 
 impl Groups {
     pub(super) fn ask(&mut self, ticket: Ticket, request: GroupRequest) {
@@ -26,6 +26,11 @@ impl Groups {
                 };
                 self.poll(ticket, poll, mode);
             }
+            GroupRequest::Acquire {
+                poll,
+                start,
+                policy,
+            } => self.acquire(ticket, poll, start, policy),
             GroupRequest::Settings { group } => {
                 let settings = self
                     .find(&group)
@@ -249,6 +254,34 @@ impl Groups {
             deadline,
         };
         self.with_group(ticket, &name, |group, core| group.poll(core, waiting));
+    }
+
+    fn acquire(&mut self, ticket: Ticket, poll: Poll, from: SeekTo, policy: Option<RetryPolicy>) {
+        if let Some(Err(bad)) = policy.as_ref().map(RetryPolicy::check) {
+            return self.refuse(ticket, GroupRefused::BadPolicy(bad));
+        }
+        let Moment { start, tail, .. } = self.core.moment;
+        let to = match from {
+            SeekTo::Earliest => start,
+            SeekTo::Latest => tail,
+            SeekTo::Offset(offset) => offset.min(tail).max(start),
+        };
+        let mut mode = None;
+        self.with_group(ticket, &poll.group, |group, core| {
+            if !group.fold.persisted && group.fold.open.is_empty() {
+                group.void(core);
+                group.commit(core, &Change::Moved { to: to.0 });
+                group.commit(core, &Change::Settings(ShardSettings::default()));
+                if policy.is_some() {
+                    group.commit(core, &Change::Policy(policy));
+                }
+            }
+            let is_shared = group.settings().shared;
+            mode = Some(if is_shared { Mode::Claim } else { Mode::Poll });
+        });
+        if let Some(mode) = mode {
+            self.poll(ticket, poll, mode);
+        }
     }
 
     fn seek(&mut self, ticket: Ticket, name: &GroupName, to: SeekTo, if_new: bool, shares: bool) {

@@ -100,6 +100,16 @@ pub enum GroupRequest {
         /// Whether the worker processes the records in order. If so, it may hold several records with the same key.
         sequential: bool,
     },
+    /// Claims records for a Kafka share consumer: like [`Self::Claim`] in a shared group, and like [`Self::Poll`] in any
+    /// other. A group that it creates is not shared.
+    Acquire {
+        /// The poll's parameters.
+        poll: Poll,
+        /// Where a new group starts. An offset outside the retained records stands for the nearest one.
+        start: SeekTo,
+        /// The retry policy of a new group.
+        policy: Option<RetryPolicy>,
+    },
     /// Reads the settings. Answered by [`GroupReply::Settings`].
     Settings { group: GroupName },
     /// Changes the settings. Answered by [`GroupReply::Settings`].

@@ -69,6 +69,9 @@ pub enum MembershipRefused {
     /// `FENCED_INSTANCE_ID`.
     #[error("another process joined as this member and took its place")]
     Fenced,
+    /// The name belongs to a share group. Kafka's `GROUP_ID_NOT_FOUND`.
+    #[error("a share group has this name; use another name, or delete that group")]
+    ShareGroup,
     /// The caller's generation is out of date. Kafka's `ILLEGAL_GENERATION`.
     #[error("the request is for generation {named}, but the group is in generation {current}")]
     IllegalGeneration {

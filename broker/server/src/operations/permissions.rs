@@ -2,7 +2,7 @@
 
 use felix_auth::{Action, Principal, Resource};
 use felix_engine::cache::CacheOp;
-use felix_engine::groups::{GroupRequest, JobAction};
+use felix_engine::groups::{GroupName, GroupRequest, JobAction};
 use felix_model::{CacheId, StreamId};
 use felix_wire::error::{Code, Failure};
 
@@ -75,9 +75,10 @@ pub(crate) fn check_group(
         stream,
     };
     let (action, group) = match request {
-        GroupRequest::Poll(poll) | GroupRequest::Wait(poll) | GroupRequest::Claim { poll, .. } => {
-            (Action::GroupConsume, Some(&poll.group))
-        }
+        GroupRequest::Poll(poll)
+        | GroupRequest::Wait(poll)
+        | GroupRequest::Claim { poll, .. }
+        | GroupRequest::Acquire { poll, .. } => (Action::GroupConsume, Some(&poll.group)),
         GroupRequest::Settle(settle) => (Action::GroupConsume, Some(&settle.group)),
         GroupRequest::Letters { group, .. }
         | GroupRequest::Describe { group }
@@ -125,7 +126,15 @@ pub(crate) fn check_group(
         stream,
         group: group.as_str(),
     });
-    if principal.allows(action, &resource) {
+    let is_allowed_by_acls = |group: &GroupName| {
+        let group = group.as_str();
+        share_operation(request).is_some_and(|operation| {
+            principal.allows(operation, &Resource::KafkaGroup { tenant, group })
+                && (operation != Action::KafkaRead
+                    || principal.allows(Action::StreamSubscribe, &on_stream))
+        })
+    };
+    if principal.allows(action, &resource) || group.is_some_and(is_allowed_by_acls) {
         return Ok(());
     }
     let object = group.map_or_else(
@@ -134,6 +143,27 @@ pub(crate) fn check_group(
     );
     let message = format!("the token does not allow {action} on {object}");
     Err(Failure::new(Code::Forbidden, message))
+}
+
+/// The Kafka operation on a group that allows a request, if share groups need the request. `KafkaRead` also needs the
+/// right to read the stream.
+#[expect(
+    clippy::wildcard_enum_match_arm,
+    reason = "no ACL allows other requests"
+)]
+fn share_operation(request: &GroupRequest) -> Option<Action> {
+    match request {
+        GroupRequest::Acquire { .. }
+        | GroupRequest::Wait(_)
+        | GroupRequest::Settle(_)
+        | GroupRequest::Seek { .. } => Some(Action::KafkaRead),
+        GroupRequest::Describe { .. } => Some(Action::KafkaDescribe),
+        GroupRequest::Delete { .. } => Some(Action::KafkaDelete),
+        GroupRequest::Policy { .. } | GroupRequest::SetPolicy { .. } => {
+            Some(Action::KafkaAlterConfigs)
+        }
+        _ => None,
+    }
 }
 
 /// Whether a principal may carry out an op.

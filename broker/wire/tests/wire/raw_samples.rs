@@ -10,13 +10,17 @@ use felix_wire::extension::raw::{
     KafkaOffsets, KafkaSync, KafkaSynced, Leaving, Left, Member, OffsetAsk, OffsetFound, OffsetOf,
     OffsetsOf, PatternHeartbeat, Protocol, RawAppend, RawAppended, RawDeleteRecords, RawDescribe,
     RawDescribed, RawEpochEnd, RawEpochEnded, RawFetch, RawFetched, RawOffsets, RawOffsetsFound,
-    RawProducerGiven, RawProducerId, RawRecordsDeleted, ShardsOf, Share, StreamName,
+    RawProducerGiven, RawProducerId, RawRecordsDeleted, ShardsOf, Share, ShareAcquire, ShareAttach,
+    ShareConfigure, ShareDescribe, ShareDetach, ShareGet, ShareHeartbeat, ShareSetting, ShareState,
+    ShareStream, StreamName,
 };
-use felix_wire::extension::requests::{Ask, List, Reply};
+use felix_wire::extension::requests::{Ask, GroupPolled, List, Reply};
 
 use crate::samples::{Parts, Repeats as _, repeats};
 
 repeats!(
+    ShareSetting,
+    ShareStream,
     FetchShard,
     FetchStream,
     FetchedShard,
@@ -278,7 +282,56 @@ fn consumer_asks(p: &Parts) -> Vec<Ask> {
             heartbeat: Box::new(heartbeat),
         }
         .into(),
+        ShareHeartbeat {
+            group: p.text(),
+            member: p.text(),
+            epoch: p.signed,
+            rack: p.maybe(p.text()),
+            streams: p.maybe(p.list(name(p))),
+            client: p.text(),
+            host: p.text(),
+        }
+        .into(),
+        ShareDescribe {
+            groups: p.list(p.text()),
+        }
+        .into(),
+        ShareGet { group: p.text() }.into(),
+        ShareConfigure {
+            group: p.text(),
+            settings: share_settings(p),
+        }
+        .into(),
+        ShareAttach {
+            group: p.text(),
+            stream: name(p),
+            is_new: p.set,
+        }
+        .into(),
+        ShareDetach {
+            group: p.text(),
+            streams: p.maybe(p.list(p.wide)),
+        }
+        .into(),
+        ShareAcquire {
+            shard: p.narrow,
+            group: p.text(),
+            consumer: p.text(),
+            max_records: p.narrow,
+            max_bytes: p.narrow,
+            visibility_ms: p.narrow,
+            start: p.start(),
+            policy: p.maybe(felix_model::RetryPolicy::default()),
+        }
+        .into(),
     ]
+}
+
+fn share_settings(p: &Parts) -> List<ShareSetting> {
+    p.list(ShareSetting {
+        name: p.text(),
+        value: p.maybe(p.text()),
+    })
 }
 
 /// One of every reply, in the order of the numbers of their calls.
@@ -491,11 +544,33 @@ fn consumer_replies(p: &Parts) -> Vec<Reply> {
         heartbeat_ms: p.narrow,
         assigned: p.maybe(p.list(topic(p))),
     };
+    let described = ConsumerDescribed {
+        groups: p.list(group),
+    };
+    let share = ShareState {
+        error,
+        message: p.maybe(p.text()),
+        exists: p.set,
+        members: p.narrow,
+        settings: share_settings(p),
+        streams: p.list(ShareStream {
+            number: p.wide,
+            new_shards: p.narrow,
+        }),
+    };
     vec![
         Reply::ConsumerHeartbeat(held.clone()),
-        Reply::ConsumerDescribe(ConsumerDescribed {
-            groups: p.list(group),
+        Reply::ConsumerDescribe(described.clone()),
+        Reply::PatternHeartbeat(held.clone()),
+        Reply::ShareHeartbeat(held),
+        Reply::ShareDescribe(described),
+        Reply::ShareGet(share.clone()),
+        Reply::ShareConfigure(share.clone()),
+        Reply::ShareAttach(share.clone()),
+        Reply::ShareDetach(share),
+        Reply::ShareAcquire(GroupPolled {
+            records: List::default(),
+            incarnation: p.number(),
         }),
-        Reply::PatternHeartbeat(held),
     ]
 }

@@ -109,6 +109,9 @@ pub enum HeartbeatRefused {
         "the group's members are not consumers or use a custom assignor; use another group or stop them first"
     )]
     OtherKind,
+    /// A share consumer named a consumer group.
+    #[error("a consumer group has this name; use another name, or delete that group")]
+    NotShared,
 }
 
 /// Why a commit of offsets was refused. Nothing changed.

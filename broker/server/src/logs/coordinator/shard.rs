@@ -266,6 +266,10 @@ impl CoordinatorShard {
             |(), _| {},
             |core| (core.sweep(now().min(steady()), exists), ()),
         );
+        self.decide(
+            |now, core, effects| core.sweep_shares(now, exists, effects),
+            |(), _| {},
+        );
     }
 }
 

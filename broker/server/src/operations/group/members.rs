@@ -143,10 +143,11 @@ fn refusal(refused: &MembershipRefused) -> Failure {
         MembershipRefused::InvalidSession { .. } => coded(Code::InvalidRequest, "session"),
         MembershipRefused::Full { .. } => coded(Code::LimitExceeded, "members"),
         MembershipRefused::NotCoordinator => coded(Code::ShardUnavailable, "not_ready"),
-        // Only classic Kafka groups produce these errors.
+        // Only Kafka groups produce these errors.
         MembershipRefused::IllegalGeneration { .. }
         | MembershipRefused::RebalanceInProgress
         | MembershipRefused::InconsistentProtocol
+        | MembershipRefused::ShareGroup
         | MembershipRefused::IdRequired { .. } => Failure::new(Code::Internal, refused.to_string()),
     }
 }

@@ -85,7 +85,7 @@ families! {
         CommitCall by identity: Commit, StateGet, StateList;
     }
     Groups(GroupCall) {
-        ClaimCall by GroupCall::Claim: GroupPoll, GroupClaim, GroupWait;
+        ClaimCall by GroupCall::Claim: GroupPoll, GroupClaim, GroupWait, ShareAcquire;
         SettleCall by GroupCall::Settle: GroupAck, GroupNack, GroupExtend, GroupSetAside, GroupRelease, GroupFail;
         ManageCall by GroupCall::Manage: GroupSettingsGet, GroupSettingsSet, GroupPolicyGet, GroupPolicySet,
             GroupDeadLetters, GroupRedrive, GroupDiscard, GroupSeek, GroupDescribe, GroupDelete, GroupList;
@@ -110,8 +110,10 @@ families! {
     }
     KafkaGroups(KafkaGroupCall) {
         OneGroupCall by KafkaGroupCall::One: KafkaJoin, KafkaSync, KafkaHeartbeat, KafkaLeave, KafkaCommit,
-            TransactionOffsets, KafkaOffsets, KafkaForget, ConsumerHeartbeat, PatternHeartbeat;
-        ManyGroupsCall by KafkaGroupCall::Many: KafkaDescribe, KafkaList, KafkaDelete, ConsumerDescribe;
+            TransactionOffsets, KafkaOffsets, KafkaForget, ConsumerHeartbeat, PatternHeartbeat, ShareHeartbeat,
+            ShareGet, ShareConfigure, ShareAttach, ShareDetach;
+        ManyGroupsCall by KafkaGroupCall::Many: KafkaDescribe, KafkaList, KafkaDelete, ConsumerDescribe,
+            ShareDescribe;
     }
 }
 

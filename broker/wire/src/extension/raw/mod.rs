@@ -14,6 +14,7 @@ mod fetch;
 mod history;
 mod log;
 mod offsets;
+mod share;
 
 pub use self::append::{RawAppend, RawAppended};
 pub use self::catalogue::{
@@ -49,4 +50,8 @@ pub use self::log::{
 pub use self::offsets::{
     CommittedShard, CommittedStream, KafkaCommit, KafkaCommits, KafkaCommitted, KafkaForget,
     KafkaForgotten, KafkaOffsets, OffsetOf, OffsetsOf, ShardsOf,
+};
+pub use self::share::{
+    ShareAcquire, ShareAttach, ShareConfigure, ShareDescribe, ShareDetach, ShareGet,
+    ShareHeartbeat, ShareSetting, ShareState, ShareStream,
 };

@@ -76,7 +76,8 @@ use super::raw::{
     KafkaLeft, KafkaList, KafkaListed, KafkaOffsets, KafkaSync, KafkaSynced, PatternHeartbeat,
     RawAppend, RawAppended, RawDeleteRecords, RawDescribe, RawDescribed, RawEpochEnd,
     RawEpochEnded, RawFetch, RawFetched, RawOffsets, RawOffsetsFound, RawProducerGiven,
-    RawProducerId, RawRecordsDeleted,
+    RawProducerId, RawRecordsDeleted, ShareAcquire, ShareAttach, ShareConfigure, ShareDescribe,
+    ShareDetach, ShareGet, ShareHeartbeat, ShareState,
 };
 use super::transactions::{
     KafkaFetch, KafkaFetched, KafkaListOffsets, ParticipantAnswer, ParticipantControl,
@@ -392,6 +393,20 @@ calls! {
     0x0352 ConsumerDescribe => ConsumerDescribed,
     /// Sends the heartbeat of a member of a KIP-848 group, with a new pattern.
     0x0353 PatternHeartbeat => ConsumerHeld,
+    /// Sends the heartbeat of a member of a share group.
+    0x0354 ShareHeartbeat => ConsumerHeld,
+    /// Describes share groups.
+    0x0355 ShareDescribe => ConsumerDescribed,
+    /// Reads a share group's settings and streams.
+    0x0356 ShareGet => ShareState,
+    /// Changes a share group's settings.
+    0x0357 ShareConfigure => ShareState,
+    /// Adds a stream to a share group.
+    0x0358 ShareAttach => ShareState,
+    /// Removes streams from a share group, or deletes it.
+    0x0359 ShareDetach => ShareState,
+    /// Claims records for a share consumer.
+    0x035a ShareAcquire => GroupPolled,
     /// Acquires a transactional id.
     0x0361 TransactionInit => TransactionAnswer,
     /// Opens a transaction, and adds shards to it.

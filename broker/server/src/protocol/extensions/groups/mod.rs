@@ -196,7 +196,11 @@ fn read_claim(
                 bytes_max: poll.max_bytes as usize,
                 record_bytes_max: RECORD_BYTES_MAX,
             });
-            Ok(question(poll.shard, request, Form::Polled(incarnation)))
+            Ok(question(
+                poll.shard,
+                request,
+                Form::Polled(incarnation, Reply::GroupPoll),
+            ))
         }
         ClaimCall::GroupClaim(claim) => {
             let poll = Poll {
@@ -213,7 +217,29 @@ fn read_claim(
             Ok(question(
                 claim.shard,
                 GroupRequest::Claim { poll, sequential },
-                Form::Claimed(incarnation),
+                Form::Polled(incarnation, Reply::GroupClaim),
+            ))
+        }
+        ClaimCall::ShareAcquire(acquire) => {
+            let poll = Poll {
+                group: name(&acquire.group)?,
+                holder: holder_of(state, Some(&acquire.consumer))?,
+                max_records: acquire.max_records,
+                wait_ms: 0,
+                visibility_ms: acquire.visibility_ms.into(),
+                reclaim: false,
+                bytes_max: acquire.max_bytes as usize,
+                record_bytes_max: RECORD_BYTES_MAX,
+            };
+            let request = GroupRequest::Acquire {
+                poll,
+                start: seek_to(acquire.start),
+                policy: acquire.policy,
+            };
+            Ok(question(
+                acquire.shard,
+                request,
+                Form::Polled(incarnation, Reply::ShareAcquire),
             ))
         }
         ClaimCall::GroupWait(wait) => {
@@ -391,11 +417,7 @@ fn read_management(spec: &StreamSpec, request: ManageCall) -> Result<Question, F
         ManageCall::GroupSeek(seek) => {
             let group = name(&seek.group)?;
             let if_new = seek.if_new;
-            let to = match seek.start {
-                Start::Earliest => SeekTo::Earliest,
-                Start::Latest => SeekTo::Latest,
-                Start::Offset(offset) => SeekTo::Offset(Offset(offset)),
-            };
+            let to = seek_to(seek.start);
             Ok(question(
                 seek.shard,
                 GroupRequest::Seek {
@@ -532,6 +554,14 @@ fn holder_of(state: &StreamState, consumer: Option<&Text>) -> Result<Holder, Fai
         state.connection.id,
         &state.client.principal,
     )
+}
+
+fn seek_to(start: Start) -> SeekTo {
+    match start {
+        Start::Earliest => SeekTo::Earliest,
+        Start::Latest => SeekTo::Latest,
+        Start::Offset(offset) => SeekTo::Offset(Offset(offset)),
+    }
 }
 
 fn which(offsets: Option<&List<u64>>) -> DeadLetterSelection {

@@ -21,8 +21,7 @@ use crate::protocol::group_errors::{refused, unsettled};
 /// The kind of reply that a call gets, with the request fields that the reply repeats.
 pub(crate) enum Form {
     /// A poll's reply. It carries the stream's incarnation if the client supports that extension.
-    Polled(Option<u64>),
-    Claimed(Option<u64>),
+    Polled(Option<u64>, fn(GroupPolled) -> Reply),
     Settings {
         shards: u32,
         reply: fn(GroupConfigured) -> Reply,
@@ -97,11 +96,8 @@ pub(crate) fn reply(answer: GroupReply, form: Form) -> Result<Reply, Failure> {
             let schedules = List::build(schedules).map_err(too_long)?;
             Reply::RecurringList(RecurringListed { schedules })
         }
-        (GroupReply::Records(deliveries), Form::Polled(incarnation)) => {
-            Reply::GroupPoll(polled(deliveries, incarnation).map_err(too_long)?)
-        }
-        (GroupReply::Records(deliveries), Form::Claimed(incarnation)) => {
-            Reply::GroupClaim(polled(deliveries, incarnation).map_err(too_long)?)
+        (GroupReply::Records(deliveries), Form::Polled(incarnation, reply)) => {
+            reply(polled(deliveries, incarnation).map_err(too_long)?)
         }
         (GroupReply::Settled(results), Form::Settled(by, items)) => {
             return settled(&results, by, &items);

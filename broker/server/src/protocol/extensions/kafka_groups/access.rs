@@ -92,14 +92,20 @@ struct Alternatives {
     on_group: Action,
 }
 
-/// Returns the actions that allow `using`, which is `GroupConsume`, `GroupManage` or `KafkaDescribe`.
+/// Returns the actions that allow `using`, which is `GroupConsume`, `GroupManage`, `KafkaDescribe`,
+/// `KafkaDescribeConfigs` or `KafkaAlterConfigs`.
 fn actions(using: Action) -> Alternatives {
     if using == Action::GroupManage {
         Alternatives {
             on_stream: using,
             on_group: Action::KafkaDelete,
         }
-    } else if using == Action::KafkaDescribe {
+    } else if using == Action::KafkaAlterConfigs {
+        Alternatives {
+            on_stream: Action::GroupManage,
+            on_group: using,
+        }
+    } else if using == Action::KafkaDescribe || using == Action::KafkaDescribeConfigs {
         Alternatives {
             on_stream: Action::GroupConsume,
             on_group: using,

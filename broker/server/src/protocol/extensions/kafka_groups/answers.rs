@@ -71,6 +71,7 @@ pub(super) fn refused(refused: &MembershipRefused) -> RawError {
         MembershipRefused::InvalidSession { .. } => RawError::InvalidSessionTimeout,
         MembershipRefused::Full { .. } => RawError::GroupMaxSizeReached,
         MembershipRefused::IdRequired { .. } => RawError::MemberIdRequired,
+        MembershipRefused::ShareGroup => RawError::GroupIdNotFound,
         MembershipRefused::NotCoordinator => RawError::NotCoordinator,
     }
 }
@@ -221,7 +222,9 @@ pub(super) fn held(
                 HeartbeatRefused::FencedEpoch { .. } => RawError::FencedMemberEpoch,
                 HeartbeatRefused::Unreleased => RawError::UnreleasedInstanceId,
                 HeartbeatRefused::Incomplete => RawError::InvalidRequest,
-                HeartbeatRefused::OtherKind => RawError::GroupIdNotFound,
+                HeartbeatRefused::OtherKind | HeartbeatRefused::NotShared => {
+                    RawError::GroupIdNotFound
+                }
             };
             not_held(error, &why.to_string())
         }

@@ -10,14 +10,16 @@ use felix_engine::membership::{
 };
 use felix_model::Remedy;
 use felix_wire::error::{Code, Failure};
-use felix_wire::extension::raw::{ConsumerHeartbeat, KafkaJoin, KafkaSync, RawError};
+use felix_wire::extension::raw::{
+    ConsumerHeartbeat, KafkaJoin, KafkaSync, RawError, ShareGet, StreamName,
+};
 use felix_wire::extension::requests::{List, Reply as WireReply, Text};
 
-use super::access::{Group, NAME_BYTES_MAX, allow, no_coordinator};
+use super::access::{Group, NAME_BYTES_MAX, allow, may, no_coordinator};
 use super::answers::{Parked, held, not_held, refuse_join};
 use super::pattern::{READS_MAX, resolve};
 use super::topics::Topics;
-use super::{describe, offsets};
+use super::{describe, offsets, share};
 use crate::logs::coordinator::{CoordinatorShard, OPTIONS, shard_of};
 use crate::operations::client::Client;
 use crate::operations::group::coordinators::{self, CoordinatorCall};
@@ -37,7 +39,7 @@ pub(crate) async fn calls(client: &Arc<Client>, turn: Turn<KafkaGroupCall>) {
         }
         match call {
             KafkaGroupCall::One(request) => {
-                let (group, action) = group_of(&request);
+                let (group, action) = group_of(client, &request);
                 match allow(client, group, action) {
                     Ok(id) => {
                         coordinators::submit(
@@ -64,10 +66,23 @@ pub(crate) async fn calls(client: &Arc<Client>, turn: Turn<KafkaGroupCall>) {
 }
 
 /// Returns the group that a call names, and the permission that the call needs.
-fn group_of(request: &OneGroupCall) -> (&Text, Action) {
+fn group_of<'a>(client: &Client, request: &'a OneGroupCall) -> (&'a Text, Action) {
     let group = match request {
         OneGroupCall::KafkaForget(request) => return (&request.group, Action::GroupManage),
         OneGroupCall::KafkaOffsets(request) => return (&request.group, Action::KafkaDescribe),
+        OneGroupCall::ShareDetach(request) => return (&request.group, Action::GroupManage),
+        OneGroupCall::ShareConfigure(request) => {
+            return (&request.group, Action::KafkaAlterConfigs);
+        }
+        // Consumers need the settings too.
+        OneGroupCall::ShareGet(ShareGet { group }) => {
+            return match may(client, group.as_str(), Action::KafkaDescribe) {
+                true => (group, Action::KafkaDescribe),
+                false => (group, Action::KafkaDescribeConfigs),
+            };
+        }
+        OneGroupCall::ShareHeartbeat(request) => &request.group,
+        OneGroupCall::ShareAttach(request) => &request.group,
         OneGroupCall::PatternHeartbeat(request) => &request.heartbeat.group,
         OneGroupCall::KafkaJoin(request) => &request.group,
         OneGroupCall::KafkaSync(request) => &request.group,
@@ -92,7 +107,14 @@ async fn across_groups(client: Arc<Client>, request: ManyGroupsCall, caller: Cal
             describe::list_groups(&client, &request, caller).await
         }
         ManyGroupsCall::ConsumerDescribe(request) => {
-            describe::describe_consumers(&client, &request.groups, caller).await
+            let described =
+                describe::describe_each(&client, &request.groups, describe::consumer).await;
+            caller.answer(Ok(WireReply::ConsumerDescribe(described)));
+        }
+        ManyGroupsCall::ShareDescribe(request) => {
+            let described =
+                describe::describe_each(&client, &request.groups, describe::share).await;
+            caller.answer(Ok(WireReply::ShareDescribe(described)));
         }
     }
 }
@@ -146,6 +168,15 @@ impl CoordinatorCall for Call {
             OneGroupCall::ConsumerHeartbeat(request) => {
                 heartbeat(client, group, &request, None, caller)
             }
+            OneGroupCall::ShareHeartbeat(request) => {
+                share::heartbeat(client, group, request, caller)
+            }
+            OneGroupCall::ShareGet(_) => share::get(client, group, caller),
+            OneGroupCall::ShareConfigure(request) => {
+                share::configure(client, group, &request, caller)
+            }
+            OneGroupCall::ShareAttach(request) => share::attach(client, group, &request, caller),
+            OneGroupCall::ShareDetach(request) => share::detach(client, group, &request, caller),
             OneGroupCall::PatternHeartbeat(request) => {
                 // Older brokers cannot read the record of a member with a pattern.
                 if client
@@ -286,7 +317,7 @@ fn sync(client: &Client, group: &Group, request: &KafkaSync, caller: Caller) {
 }
 
 /// Returns an error message if the member's names or list of streams are too long to store.
-fn over_limit(request: &ConsumerHeartbeat) -> Option<String> {
+pub(super) fn over_limit(request: &ConsumerHeartbeat) -> Option<String> {
     let names = [
         Some(&request.member),
         request.instance.as_ref(),
@@ -312,6 +343,39 @@ fn truncate(text: &Text) -> String {
     let text = text.as_str();
     let end = text.floor_char_boundary(NAME_BYTES_MAX);
     text.get(..end).unwrap_or_default().to_owned()
+}
+
+pub(super) fn topic_name(name: &StreamName) -> TopicName {
+    TopicName {
+        namespace: name.namespace.to_string(),
+        stream: name.stream.to_string(),
+    }
+}
+
+/// Decodes a heartbeat, apart from its pattern and assignor.
+pub(super) fn to_beat(request: &ConsumerHeartbeat) -> Beat {
+    Beat {
+        pattern: None,
+        who: who(&request.member, request.instance.as_ref()),
+        epoch: request.epoch,
+        rack: request.rack.as_ref().map(ToString::to_string),
+        rebalance_ms: request.rebalance_ms.map(u64::from),
+        reads: request
+            .streams
+            .as_ref()
+            .map(|names| names.iter().map(|name| topic_name(&name)).collect()),
+        assignor: None,
+        held: request.held.as_ref().map(|held| {
+            let held = held.iter().flat_map(|topic| {
+                let number = topic.number;
+                let shards = topic.shards.iter();
+                shards.map(move |shard| Partition { number, shard })
+            });
+            held.collect()
+        }),
+        client: truncate(&request.client),
+        host: truncate(&request.host),
+    }
 }
 
 fn heartbeat(
@@ -347,28 +411,8 @@ fn heartbeat(
     };
     let beat = Beat {
         pattern,
-        who: who(&request.member, request.instance.as_ref()),
-        epoch: request.epoch,
-        rack: request.rack.as_ref().map(ToString::to_string),
-        rebalance_ms: request.rebalance_ms.map(u64::from),
-        reads: request.streams.as_ref().map(|names| {
-            let names = names.iter().map(|name| TopicName {
-                namespace: name.namespace.to_string(),
-                stream: name.stream.to_string(),
-            });
-            names.collect()
-        }),
         assignor,
-        held: request.held.as_ref().map(|held| {
-            let held = held.iter().flat_map(|topic| {
-                let number = topic.number;
-                let shards = topic.shards.iter();
-                shards.map(move |shard| Partition { number, shard })
-            });
-            held.collect()
-        }),
-        client: truncate(&request.client),
-        host: truncate(&request.host),
+        ..to_beat(request)
     };
     let Group {
         id: group_id,

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
 use felix_auth::Action;
-use felix_engine::coordinator::ListedGroup;
 use felix_engine::coordinator::{
-    ConsumerState, GroupId, GroupState, GroupView, Pattern, TopicName,
+    ConsumerMemberView, ConsumerState, Coordinator, GroupId, GroupState, GroupView, Pattern,
+    ShareGroup, TopicName,
 };
 use felix_engine::membership::ClassicState;
 use felix_model::ShardIndex;
@@ -19,6 +19,7 @@ use felix_wire::extension::requests::{List, Reply as WireReply, Text};
 
 use super::access::{Group, PositionUse, coordinator, may, may_in};
 use super::answers::{instance, list, text, topics};
+use crate::clock::steady;
 use crate::operations::client::Client;
 use crate::operations::group::coordinators;
 use crate::protocol::extensions::calls::Caller;
@@ -100,7 +101,15 @@ fn classic(group_id: &GroupId, view: Option<&(&str, GroupView<'_>)>) -> KafkaGro
     }
 }
 
-pub(super) async fn describe_consumers(client: &Arc<Client>, groups: &List<Text>, caller: Caller) {
+/// Whether the caller may see that a group reads a stream.
+type MaySee<'a> = &'a dyn Fn(&TopicName) -> bool;
+
+/// Describes KIP-848 groups or share groups.
+pub(super) async fn describe_each(
+    client: &Arc<Client>,
+    groups: &List<Text>,
+    describe: fn(&Coordinator, &GroupId, MaySee<'_>) -> ConsumerGroup,
+) -> ConsumerDescribed {
     let mut described = Vec::with_capacity(groups.len());
     let mut asked = HashSet::new();
     for group in groups.iter() {
@@ -120,16 +129,14 @@ pub(super) async fn describe_consumers(client: &Arc<Client>, groups: &List<Text>
                     let stream = name.stream.as_str();
                     may_in(client, &group_id, namespace, stream, PositionUse::Describe)
                 };
-                coordinator
-                    .with_state(|core| consumer(&group_id, core.view(&group_id).as_ref(), &may_see))
+                coordinator.with_state(|core| describe(core, &group_id, &may_see))
             }
             Err(failure) => no_consumers(group, RawError::of(&failure.into())),
         });
     }
-    let groups = list(described);
-    caller.answer(Ok(WireReply::ConsumerDescribe(ConsumerDescribed {
-        groups,
-    })));
+    ConsumerDescribed {
+        groups: list(described),
+    }
 }
 
 fn no_consumers(group: Text, error: RawError) -> ConsumerGroup {
@@ -144,16 +151,8 @@ fn no_consumers(group: Text, error: RawError) -> ConsumerGroup {
     }
 }
 
-fn consumer(
-    group_id: &GroupId,
-    view: Option<&(&str, GroupView<'_>)>,
-    may_see: &dyn Fn(&TopicName) -> bool,
-) -> ConsumerGroup {
-    let group = text(&group_id.group);
-    let Some((_, GroupView::Consumer(consumer))) = view else {
-        return no_consumers(group, RawError::GroupIdNotFound);
-    };
-    let members = consumer.members().map(|member| ConsumerMember {
+fn member(member: ConsumerMemberView, may_see: MaySee<'_>) -> ConsumerMember {
+    ConsumerMember {
         member: text(member.who.member.as_str()),
         instance: instance(&member.who),
         rack: member.rack.map(Text::from),
@@ -163,7 +162,46 @@ fn consumer(
         streams: subscription(member.reads, member.pattern.as_ref(), may_see),
         assigned: topics(member.assigned),
         target: topics(member.target),
-    });
+    }
+}
+
+fn share_state(group: &ShareGroup) -> &'static str {
+    match group.members(steady()).next() {
+        Some(_) => "Stable",
+        None => "Empty",
+    }
+}
+
+pub(super) fn share(core: &Coordinator, group_id: &GroupId, may_see: MaySee<'_>) -> ConsumerGroup {
+    let group = text(&group_id.group);
+    let Some(share) = core.share(group_id).filter(|it| it.record().exists) else {
+        return no_consumers(group, RawError::GroupIdNotFound);
+    };
+    ConsumerGroup {
+        group,
+        error: 0,
+        state: text(share_state(share)),
+        epoch: share.epoch().into(),
+        target_epoch: share.epoch().into(),
+        assignor: text("simple"),
+        members: list(
+            share
+                .members(steady())
+                .map(|it| member(it.clone(), may_see)),
+        ),
+    }
+}
+
+pub(super) fn consumer(
+    core: &Coordinator,
+    group_id: &GroupId,
+    may_see: MaySee<'_>,
+) -> ConsumerGroup {
+    let group = text(&group_id.group);
+    let Some((_, GroupView::Consumer(consumer))) = core.view(group_id) else {
+        return no_consumers(group, RawError::GroupIdNotFound);
+    };
+    let members = consumer.members().map(|it| member(it, may_see));
     ConsumerGroup {
         group,
         error: 0,
@@ -179,7 +217,7 @@ fn consumer(
 fn subscription(
     reads: Vec<TopicName>,
     pattern: Option<&Pattern>,
-    may_see: &dyn Fn(&TopicName) -> bool,
+    may_see: MaySee<'_>,
 ) -> List<StreamName> {
     let is_named = |name: &TopicName| pattern.is_none_or(|it| !it.matches.contains(name));
     let names = reads
@@ -210,17 +248,16 @@ pub(super) async fn list_groups(client: &Arc<Client>, request: &KafkaList, calle
             Err(failure) => return caller.fail(failure),
         };
         coordinator.with_state(|core| {
-            for ListedGroup {
-                name: group,
-                protocol_type,
-                view,
-            } in core.groups(&tenant)
-            {
-                let kind = match view {
+            let groups = core.groups(&tenant).map(|it| {
+                let kind = match it.view {
                     GroupView::Classic(_) => "classic",
                     GroupView::Consumer(_) => "consumer",
                 };
-                let name = state_name(view.state());
+                (it.name, it.protocol_type, state_name(it.view.state()), kind)
+            });
+            let shares = core.shares(&tenant).filter(|(_, it)| it.record().exists);
+            let shares = shares.map(|(group, it)| (group, "share", share_state(it), "share"));
+            for (group, protocol_type, name, kind) in groups.chain(shares) {
                 if asked(&request.states, name) && asked(&request.types, kind) {
                     let listing = KafkaListing {
                         group: text(group),

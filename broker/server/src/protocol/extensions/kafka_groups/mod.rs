@@ -6,6 +6,7 @@ mod calls;
 mod describe;
 mod offsets;
 mod pattern;
+mod share;
 mod topics;
 
 pub(super) use self::access::allow;

@@ -498,7 +498,7 @@ fn answer(caller: Caller) -> impl FnOnce(Reply, bool) {
 
 /// Returns the numbers of the tenant's streams on which the caller may not manage the group. The caller must not delete
 /// positions in them.
-fn foreign(client: &Client, group_id: &GroupId) -> HashSet<u64> {
+pub(super) fn foreign(client: &Client, group_id: &GroupId) -> HashSet<u64> {
     let catalogue = client.shared.names.catalogue();
     let Some(entry) = catalogue.tenant(&group_id.tenant) else {
         return HashSet::new();

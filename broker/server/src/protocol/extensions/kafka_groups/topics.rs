@@ -92,7 +92,7 @@ impl Topics {
         })
     }
 
-    fn stream(&self, namespace: &str, stream: &str) -> Option<Topic> {
+    pub(super) fn stream(&self, namespace: &str, stream: &str) -> Option<Topic> {
         let record = self
             .catalogue
             .stream(self.principal.tenant.as_str(), namespace, stream)?;
