@@ -138,3 +138,27 @@ pub(crate) const REFRESH_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// Most stream handles, with their encoded names, that one login caches.
 pub(crate) const STREAMS_KEPT_MAX: usize = 4096;
+
+/// The longest name of a share group or of its member. It is the limit of native groups.
+pub(crate) const SHARE_GROUP_NAME_BYTES_MAX: usize = 128;
+
+/// The most share sessions of a listener.
+pub(crate) const SHARE_SESSIONS_MAX: usize = 4_000;
+
+/// The most share sessions of one tenant. It is Kafka's default for a broker.
+pub(crate) const SHARE_SESSIONS_PER_TENANT_MAX: usize = 2_000;
+
+/// How long a share session uses its copy of the group's settings.
+pub(crate) const SHARE_SETTINGS_AGE_MAX: Duration = Duration::from_secs(5);
+
+/// How long a share session waits on an empty partition before it asks for records again.
+pub(crate) const SHARE_WAIT: Duration = Duration::from_secs(5);
+
+/// How long a share fetch is held before it reports an error.
+pub(crate) const SHARE_RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+/// How long a request that creates partitions waits for them to reach the brokers that it names.
+pub(crate) const PLACEMENT_WAIT_MAX: Duration = Duration::from_secs(10);
+
+/// The most records that the refusal of one batch names.
+pub(crate) const RECORD_ERRORS_MAX: usize = 1_000;

@@ -19,6 +19,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::anonymous::{Anonymous, AnonymousLogin};
 use crate::api::fetch::FetchSessions;
+use crate::api::share::ShareSessions;
 use crate::config::{Config, ConfigRefused};
 use crate::connection::{self, Budgets};
 use crate::lagging::Lagging;
@@ -55,6 +56,7 @@ pub(crate) struct ListenerContext {
     pub(crate) upstream: Upstream,
     pub(crate) logins: Logins,
     pub(crate) fetch_sessions: FetchSessions,
+    pub(crate) share_sessions: Arc<ShareSessions>,
     /// The memory budget for requests.
     pub(crate) budgets: Budgets,
     /// The id and address that the listener advertises.
@@ -189,6 +191,7 @@ async fn launch(config: Config, embedding: Embedding) -> Result<Running, StartRe
         node: Node::at(&advertised).ok_or(StartRefused::Advertise(advertised))?,
         metrics,
         fetch_sessions: FetchSessions::default(),
+        share_sessions: Arc::default(),
         budgets: Budgets::new(config.inflight_bytes),
         draining: CancellationToken::new(),
         secure: tls.is_some(),

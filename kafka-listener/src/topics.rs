@@ -10,6 +10,8 @@ use felix_meta::{ResourceId, StreamRecord, TenantEntry};
 use felix_model::{Namespace, StreamId, StreamName};
 use sha2::{Digest, Sha256};
 
+use crate::wire::codes::UNKNOWN_TOPIC_OR_PARTITION;
+
 /// The namespace whose streams have plain names.
 pub(crate) const DEFAULT_NAMESPACE: &str = "default";
 
@@ -31,6 +33,25 @@ pub(crate) struct Topic {
     /// The stream's key in the cluster's shard assignments.
     pub(crate) resource: ResourceId,
     pub(crate) stream: Arc<StreamRecord>,
+}
+
+impl Topic {
+    /// The shard that a partition number names.
+    pub(crate) fn shard(&self, partition: i32) -> Result<u32, i16> {
+        let shard = u32::try_from(partition)
+            .ok()
+            .filter(|it| *it < self.stream.shards);
+        shard.ok_or(UNKNOWN_TOPIC_OR_PARTITION)
+    }
+
+    /// How many brokers hold each partition.
+    pub(crate) fn copies(&self) -> usize {
+        if self.stream.durable {
+            self.stream.replication_factor as usize
+        } else {
+            1
+        }
+    }
 }
 
 /// The topics of one tenant at one revision of the catalogue.

@@ -85,6 +85,8 @@ tool_kafka() {
 
 tool_flink() { tool_kafka && tests/adapters/kafka/install "$FELIX_KAFKA_CLIENTS" flink && [ -d "$FELIX_KAFKA_CLIENTS/flink" ]; }
 tool_spring() { tool_kafka && tests/adapters/kafka/install "$FELIX_KAFKA_CLIENTS" spring && [ -d "$FELIX_KAFKA_CLIENTS/spring" ]; }
+tool_spark() { tool_kafka && tests/adapters/kafka/install "$FELIX_KAFKA_CLIENTS" spark && [ -d "$FELIX_KAFKA_CLIENTS/spark" ]; }
+tool_debezium() { tool_kafka && tests/adapters/kafka/install "$FELIX_KAFKA_CLIENTS" debezium && [ -d "$FELIX_KAFKA_CLIENTS/debezium" ]; }
 
 # The test suites of Kafka clients. librdkafka's skips some tests without RapidJSON.
 tool_go_suites() {

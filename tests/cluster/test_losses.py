@@ -191,8 +191,7 @@ def test_counts_and_lags_leave_out_the_offsets_that_an_accepted_loss_skips(clust
     cluster.publish("ledger", NEW, *cluster.via(survivor))
     assert cluster.json("stream", "info", "ledger", *cluster.via(survivor))["records"] == len(OLD + NEW)
     (group,) = cluster.json("group", "describe", "ledger", "workers", *cluster.via(survivor))["items"]
-    # Each later change of generation adds one start record.
-    assert 0 <= group["lag"] - (len(OLD + NEW) - 1) < 10
+    assert group["lag"] == len(OLD + NEW) - 1
 
 
 def test_a_new_leader_does_not_take_a_copy_that_is_down_for_empty(cluster):

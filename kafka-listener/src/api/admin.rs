@@ -30,6 +30,16 @@ impl Refused {
             message: message.into(),
         }
     }
+
+    pub(super) fn parts(&self) -> (i16, &str) {
+        (self.code, &self.message)
+    }
+}
+
+impl From<i16> for Refused {
+    fn from(code: i16) -> Self {
+        Self::new(code, crate::wire::codes::name(code))
+    }
 }
 
 /// The options of a new topic. `None` means the default.
@@ -104,6 +114,26 @@ impl Settings {
             return Ok(());
         };
         Err(Refused::new(INVALID_CONFIG, why))
+    }
+
+    /// Refuses a `min.insync.replicas` that promises more copies of a write than the topic waits for. As in Kafka, it
+    /// counts as at most `replicas`.
+    pub(super) fn check_in_sync(&self, replicas: u32) -> Result<(), Refused> {
+        let majority = super::settings::majority(replicas);
+        let written = self
+            .written
+            .get("min.insync.replicas")
+            .and_then(Option::as_ref);
+        match written.and_then(|it| it.parse::<u32>().ok()) {
+            Some(wanted) if wanted.min(replicas) > majority => {
+                let message = format!(
+                    "min.insync.replicas cannot be {wanted}: Felix acknowledges a write once {majority} of the \
+                     {replicas} replicas have it; use at most {majority}, or more replicas"
+                );
+                Err(Refused::new(INVALID_CONFIG, message))
+            }
+            Some(_) | None => Ok(()),
+        }
     }
 
     /// The unit in which these changes make the local retention larger than the whole.

@@ -1,4 +1,5 @@
-//! DescribeConfigs for topics and for this listener, and AlterConfigs and IncrementalAlterConfigs for topics.
+//! DescribeConfigs, AlterConfigs and IncrementalAlterConfigs for topics and share groups, and DescribeConfigs for this
+//! listener.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -20,18 +21,20 @@ use super::admin::{self, Refused, Settings};
 use super::once::once;
 use super::settings::{self, Setting};
 use super::settings_table::{Type, broker_synonym};
-use super::{Head, RequestContext, metadata, text};
+use super::{Head, RequestContext, metadata, share, text};
 use crate::limits::BATCH_BYTES_MAX;
 use crate::topics::Topic;
-use crate::wire::codes::{INVALID_CONFIG, INVALID_REQUEST, TOPIC_AUTHORIZATION_FAILED, name};
+use crate::wire::codes::{INVALID_CONFIG, INVALID_REQUEST, TOPIC_AUTHORIZATION_FAILED};
 
 /// Kafka's resource types.
 const TOPIC: i8 = 2;
 const BROKER: i8 = 4;
+const GROUP: i8 = 32;
 
-/// Kafka's codes for where a setting's value comes from: the topic's own configuration, or a default.
+/// Kafka's codes for where a setting's value comes from: the topic's or the group's own configuration, or a default.
 const SET: i8 = 1;
 const DEFAULT: i8 = 5;
+const SET_FOR_GROUP: i8 = 8;
 
 /// Operations of an incremental change.
 const OPERATION_SET: i8 = 0;
@@ -49,12 +52,13 @@ pub(super) async fn answer(
     });
     // Refresh the catalogue first, because another listener may just have changed a setting.
     context.shared.names.refresh_briefly().await;
-    let results = asked.iter().map(|asked| {
+    let mut results = Vec::with_capacity(asked.len());
+    for asked in &asked {
         let result = DescribeConfigsResult::default()
             .with_error_message(None)
             .with_resource_type(asked.resource_type)
             .with_resource_name(asked.resource_name.clone());
-        match list(&context, asked) {
+        results.push(match list(&context, asked).await {
             Ok(all) => {
                 let wanted = |setting: &Setting| {
                     let keys = asked.configuration_keys.as_deref().unwrap_or_default();
@@ -62,28 +66,27 @@ pub(super) async fn answer(
                 };
                 let listed = all.into_iter().filter(wanted);
                 let configs = listed.map(|setting| match request.include_synonyms {
-                    true => shown(&head, &setting).with_synonyms(synonyms(asked, &setting)),
-                    false => shown(&head, &setting),
+                    true => shown(&head, asked, &setting).with_synonyms(synonyms(asked, &setting)),
+                    false => shown(&head, asked, &setting),
                 });
                 result.with_configs(configs.collect())
             }
             Err(refused) => result
                 .with_error_code(refused.code)
                 .with_error_message(Some(text(&refused.message))),
-        }
-    });
-    DescribeConfigsResponse::default().with_results(results.collect())
+        });
+    }
+    DescribeConfigsResponse::default().with_results(results)
 }
 
-fn list(
+async fn list(
     context: &RequestContext,
     asked: &DescribeConfigsResource,
 ) -> Result<Vec<Setting>, Refused> {
     let wanted = asked.resource_name.as_str();
     match asked.resource_type {
         TOPIC => {
-            let topic = metadata::named(context, &context.topics(), wanted)
-                .map_err(|code| Refused::new(code, name(code)))?;
+            let topic = metadata::named(context, &context.topics(), wanted)?;
             if !context.login.may_see_settings(&topic.stream) {
                 let message = "this needs an ACL that allows DescribeConfigs on the topic";
                 return Err(Refused::new(TOPIC_AUTHORIZATION_FAILED, message));
@@ -93,6 +96,7 @@ fn list(
                 admin::retention_default(context, &topic.stream.namespace),
             ))
         }
+        GROUP => Box::pin(share::list_settings(context, wanted)).await,
         BROKER if wanted.is_empty() || wanted == context.shared.node.id.to_string() => {
             Ok(of_listener(context))
         }
@@ -102,7 +106,7 @@ fn list(
         )),
         kind => Err(Refused::new(
             INVALID_REQUEST,
-            format!("resource type {kind} has no settings; ask for a topic or a broker"),
+            format!("resource type {kind} has no settings; ask for a topic, a group or a broker"),
         )),
     }
 }
@@ -145,16 +149,33 @@ fn of_listener(context: &RequestContext) -> Vec<Setting> {
     ]
 }
 
-fn shown(head: &Head, setting: &Setting) -> DescribeConfigsResourceResult {
+fn own_source(of: &DescribeConfigsResource) -> i8 {
+    if of.resource_type == GROUP {
+        SET_FOR_GROUP
+    } else {
+        SET
+    }
+}
+
+fn shown(
+    head: &Head,
+    of: &DescribeConfigsResource,
+    setting: &Setting,
+) -> DescribeConfigsResourceResult {
     let mut shown = DescribeConfigsResourceResult::default()
         .with_documentation(None)
         .with_name(text(setting.name))
         .with_value(Some(text(&setting.value)))
         .with_read_only(setting.read_only)
-        .with_config_source(if setting.own { SET } else { DEFAULT });
+        .with_config_source(if setting.own { own_source(of) } else { DEFAULT });
     if head.version >= 3 {
         shown.config_type = setting.kind as i8;
-        let is_inert = setting.own && !settings::has_effect(setting.name);
+        let has_effect = if of.resource_type == GROUP {
+            share::has_effect
+        } else {
+            settings::has_effect
+        };
+        let is_inert = setting.own && !has_effect(setting.name);
         shown.documentation =
             is_inert.then(|| text("Felix stores this setting, but it has no effect."));
     }
@@ -175,7 +196,7 @@ fn synonyms(of: &DescribeConfigsResource, setting: &Setting) -> Vec<DescribeConf
     };
     let own = setting
         .own
-        .then(|| synonym(setting.name, &setting.value, SET));
+        .then(|| synonym(setting.name, &setting.value, own_source(of)));
     let default = at_broker.map(|(name, value)| synonym(&name, &value, DEFAULT));
     own.into_iter().chain(default).collect()
 }
@@ -227,7 +248,20 @@ pub(super) async fn replace(
             .with_resource_name(asked.resource_name.clone());
         let named = asked.configs.iter();
         let named = named.map(|one| (&one.name, one.value.as_ref()));
-        let done = match settings::read(settings::defaults(), named) {
+        let done = match settings::read(settings::defaults(), named.clone()) {
+            _ if asked.resource_type == GROUP => {
+                let given = named.map(|(name, value)| (name.as_str(), value.map(|it| it.as_str())));
+                let changes = share::setting_names().map(|name| (name, None)).chain(given);
+                let group = asked.resource_name.as_str();
+                Box::pin(share::change_settings(
+                    &context,
+                    group,
+                    changes.collect(),
+                    request.validate_only,
+                ))
+                .await
+            }
+            _ if asked.resource_type != TOPIC => Err(not_changeable()),
             Ok(changes) => {
                 let validate_only = request.validate_only;
                 let kind = asked.resource_type;
@@ -246,15 +280,17 @@ pub(super) async fn replace(
     AlterConfigsResponse::default().with_responses(responses)
 }
 
+fn not_changeable() -> Refused {
+    let message = "only the settings of topics and groups can be changed; set the listener's in its configuration file";
+    Refused::new(INVALID_REQUEST, message)
+}
+
 /// Finds the topic to change. The caller must already have called `RequestContext::topics_with` for its name.
 fn changed(context: &RequestContext, kind: i8, wanted: &str) -> Result<Arc<Topic>, Refused> {
     if kind != TOPIC {
-        let message =
-            "only topic settings can be changed; set the listener's in its configuration file";
-        return Err(Refused::new(INVALID_REQUEST, message));
+        return Err(not_changeable());
     }
-    metadata::named(context, &context.topics(), wanted)
-        .map_err(|code| Refused::new(code, name(code)))
+    metadata::named(context, &context.topics(), wanted).map_err(Refused::from)
 }
 
 async fn change(
@@ -264,6 +300,30 @@ async fn change(
 ) -> Result<(), Refused> {
     let kind = asked.resource_type;
     let name = asked.resource_name.as_str();
+    if kind == GROUP {
+        let changes = asked
+            .configs
+            .iter()
+            .map(|config| match config.config_operation {
+                OPERATION_SET => Ok((
+                    config.name.as_str(),
+                    config.value.as_ref().map(|it| it.as_str()),
+                )),
+                OPERATION_DELETE => Ok((config.name.as_str(), None)),
+                _ => Err(Refused::new(
+                    INVALID_CONFIG,
+                    "a group's settings can only be set or deleted",
+                )),
+            });
+        let changes = changes.collect::<Result<_, _>>()?;
+        return Box::pin(share::change_settings(
+            context,
+            name,
+            changes,
+            validate_only,
+        ))
+        .await;
+    }
     let topic = changed(context, kind, name)?;
     let mut changes = Settings::default();
     for config in &asked.configs {
@@ -322,6 +382,7 @@ async fn apply(
 ) -> Result<(), Refused> {
     let topic = changed(context, kind, name)?;
     changes.check_history(context, Some(&topic.stream))?;
+    changes.check_in_sync(topic.stream.replication_factor)?;
     if validate_only || *changes == Settings::default() {
         return Ok(());
     }

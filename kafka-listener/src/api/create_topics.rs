@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use kafka_protocol::messages::create_topics_request::CreatableTopic;
+use kafka_protocol::messages::create_topics_request::{CreatableReplicaAssignment, CreatableTopic};
 use kafka_protocol::messages::create_topics_response::{
     CreatableTopicConfigs, CreatableTopicResult,
 };
@@ -11,6 +11,7 @@ use kafka_protocol::messages::{CreateTopicsRequest, CreateTopicsResponse};
 use uuid::Uuid;
 
 use super::admin::{self, NewTopic, Refused, Settings};
+use super::placement::{self, Replicas};
 use super::{Head, RequestContext, settings, text};
 use crate::wire::codes::{
     INVALID_PARTITIONS, INVALID_REPLICA_ASSIGNMENT, INVALID_REPLICATION_FACTOR, INVALID_REQUEST,
@@ -66,20 +67,59 @@ async fn make(
     if context.topics().named(name).is_some() {
         return Err(Refused::new(TOPIC_ALREADY_EXISTS, "the topic exists"));
     }
+    let assigned = assigned(context, topic)?;
     let new = wanted(context, topic)?;
     new.settings.check_history(context, None)?;
+    let replicas = new
+        .replicas
+        .unwrap_or_else(|| admin::replicas_default(context));
+    new.settings.check_in_sync(replicas)?;
     if validate_only {
         return Ok(());
     }
-    admin::create(context, &place, &new).await.map(drop)
+    admin::create(context, &place, &new).await?;
+    Box::pin(placement::place_new(context, name, 0, assigned)).await
+}
+
+/// The brokers that the client chose, by partition. Empty if it chose none.
+fn assigned(context: &RequestContext, topic: &CreatableTopic) -> Result<Vec<Replicas>, Refused> {
+    let Some(first) = topic.assignments.first() else {
+        return Ok(Vec::new());
+    };
+    if (topic.num_partitions, topic.replication_factor) != (-1, -1) {
+        let message = "give either a replica assignment, or the numbers of partitions and replicas";
+        return Err(Refused::new(INVALID_REQUEST, message));
+    }
+    let mut sorted = Vec::from_iter(&topic.assignments);
+    sorted.sort_by_key(|it| it.partition_index);
+    if !sorted
+        .iter()
+        .zip(0..)
+        .all(|(it, index)| it.partition_index == index)
+    {
+        let message = "a replica assignment must name each partition once, from 0 on";
+        return Err(Refused::new(INVALID_REPLICA_ASSIGNMENT, message));
+    }
+    let resolve = |it: &CreatableReplicaAssignment| {
+        placement::resolve(context, &it.broker_ids, first.broker_ids.len())
+    };
+    sorted.into_iter().map(resolve).collect()
+}
+
+/// The numbers of partitions and replicas that the client asks for. -1 is the default.
+fn counts(topic: &CreatableTopic) -> (i32, i16) {
+    match topic.assignments.first() {
+        Some(first) => (
+            topic.assignments.len().try_into().unwrap_or(i32::MAX),
+            first.broker_ids.len().try_into().unwrap_or(i16::MAX),
+        ),
+        None => (topic.num_partitions, topic.replication_factor),
+    }
 }
 
 fn wanted(context: &RequestContext, topic: &CreatableTopic) -> Result<NewTopic, Refused> {
-    if !topic.assignments.is_empty() {
-        let message = "Felix places replicas itself; omit the replica assignment";
-        return Err(Refused::new(INVALID_REPLICA_ASSIGNMENT, message));
-    }
-    let partitions = match topic.num_partitions {
+    let (partitions, factor) = counts(topic);
+    let partitions = match partitions {
         -1 => None,
         count => Some(
             u32::try_from(count)
@@ -100,14 +140,12 @@ fn wanted(context: &RequestContext, topic: &CreatableTopic) -> Result<NewTopic, 
         .catalogue()
         .cluster()
         .replication_factor_max();
-    let replicas = u32::try_from(topic.replication_factor)
+    let replicas = u32::try_from(factor)
         .ok()
         .filter(|count| (1..=most).contains(count));
-    if replicas.is_none() && topic.replication_factor != -1 {
-        let message = format!(
-            "a replication factor of {} is not possible with {most} broker(s)",
-            topic.replication_factor
-        );
+    if replicas.is_none() && factor != -1 {
+        let message =
+            format!("a replication factor of {factor} is not possible with {most} broker(s)");
         return Err(Refused::new(INVALID_REPLICATION_FACTOR, message));
     }
     let pairs = topic
@@ -150,12 +188,13 @@ fn described(
     let topics = context.topics();
     let Some(topic) = topics.named(asked.name.as_str()) else {
         // The request had `validate_only`, so no topic was created.
+        let (partitions, factor) = counts(asked);
         return result
-            .with_num_partitions(match asked.num_partitions {
+            .with_num_partitions(match partitions {
                 -1 => context.shared.config.num_partitions.cast_signed(),
                 named => named,
             })
-            .with_replication_factor(match asked.replication_factor {
+            .with_replication_factor(match factor {
                 -1 => admin::replicas_default(context).try_into().unwrap_or(-1),
                 named => named,
             });

@@ -11,7 +11,7 @@ use kafka_protocol::messages::{DeleteRecordsRequest, DeleteRecordsResponse};
 
 use super::{Head, RequestContext, gather, metadata};
 use crate::topics::Topic;
-use crate::wire::codes::{OFFSET_OUT_OF_RANGE, UNKNOWN_TOPIC_OR_PARTITION};
+use crate::wire::codes::OFFSET_OUT_OF_RANGE;
 
 /// The offset that asks to delete everything up to the high watermark.
 const TO_THE_END: i64 = -1;
@@ -56,10 +56,7 @@ async fn delete(
     partition: i32,
     offset: i64,
 ) -> Result<i64, i16> {
-    let shard = u32::try_from(partition)
-        .ok()
-        .filter(|shard| *shard < topic.stream.shards)
-        .ok_or(UNKNOWN_TOPIC_OR_PARTITION)?;
+    let shard = topic.shard(partition)?;
     let before = match u64::try_from(offset) {
         Ok(offset) => Some(offset),
         Err(_) if offset == TO_THE_END => None,

@@ -21,7 +21,7 @@ use crate::routes::{Routes, Target};
 use crate::topics::{Topic, Topics};
 use crate::wire::codes::{
     CLUSTER_AUTHORIZATION_FAILED, INVALID_TOPIC_EXCEPTION, LEADER_NOT_AVAILABLE, POLICY_VIOLATION,
-    TOPIC_AUTHORIZATION_FAILED, UNKNOWN_TOPIC_ID, UNKNOWN_TOPIC_OR_PARTITION,
+    TOPIC_ALREADY_EXISTS, TOPIC_AUTHORIZATION_FAILED, UNKNOWN_TOPIC_ID, UNKNOWN_TOPIC_OR_PARTITION,
 };
 
 /// Kafka's topic operation codes, and the Felix actions that allow each one, except DescribeConfigs.
@@ -205,6 +205,10 @@ async fn make(context: &RequestContext, name: &str) -> Option<Arc<Topics>> {
     let place = context.shared.names.place(context.login.tenant(), name)?;
     match admin::create(context, &place, &NewTopic::default()).await {
         Ok(_) => Some(context.topics()),
+        // Another client was faster.
+        Err(refused) if refused.code == TOPIC_ALREADY_EXISTS => {
+            Some(context.topics_with([name].into_iter()).await)
+        }
         Err(refused) => {
             tracing::info!(
                 topic = name,

@@ -18,6 +18,7 @@ mod log_dirs;
 mod metadata;
 mod once;
 mod partitions;
+mod placement;
 mod produce;
 mod producer_id;
 mod quotas;
@@ -27,6 +28,7 @@ mod scram;
 pub(crate) mod settings;
 mod settings_table;
 mod shards;
+pub(crate) mod share;
 mod transactions;
 
 pub use self::readable::readable;
@@ -46,9 +48,10 @@ use crate::listener::ListenerContext;
 use crate::login::SharedLogin;
 use crate::sasl::SaslOutcome;
 use crate::topics::Topics;
-use crate::wire::api::{Api, flexible_answer_header};
+use crate::wire::api::{Api, flexible_answer_header, flexible_request};
 use crate::wire::guard;
 use crate::wire::read::Malformed;
+use crate::wire::write::Writer;
 
 /// The fields of a request's header.
 #[derive(Clone, Debug)]
@@ -78,6 +81,7 @@ pub(crate) struct RequestContext {
     /// The connection's transaction state. Each transaction request takes this lock first, so these requests run one at
     /// a time and in order.
     transactions: Arc<tokio::sync::Mutex<transactions::Session>>,
+    share_sessions: Arc<share::SessionOwner>,
     /// Whether the listener must rewind this client's committed offsets after a log truncation. See
     /// `groups/lost_tail.rs`.
     pub(crate) needs_rewind: AtomicBool,
@@ -107,7 +111,7 @@ pub(crate) enum Unreadable {
 
 impl RequestContext {
     /// Creates the context for a login. `before` is the context of the connection's previous login. If the tenant is
-    /// the same, the new context keeps its transaction state.
+    /// the same, the new context keeps its transaction state and share sessions.
     pub(crate) fn new(
         shared: &Arc<ListenerContext>,
         login: Arc<SharedLogin>,
@@ -122,6 +126,10 @@ impl RequestContext {
             turn: tokio::sync::Mutex::new(()),
             gaps: produce::Gaps::default(),
             transactions: before.map_or_else(Arc::default, |it| Arc::clone(&it.transactions)),
+            share_sessions: before.map_or_else(
+                || Arc::new(share::SessionOwner::new(&shared.share_sessions)),
+                |it| Arc::clone(&it.share_sessions),
+            ),
             needs_rewind: AtomicBool::new(false),
         })
     }
@@ -186,6 +194,8 @@ pub(crate) fn begin(
         Api::DescribeUserScramCredentials => run(context, call, scram::describe),
         Api::AlterUserScramCredentials => run(context, call, scram::alter),
         Api::ListPartitionReassignments => run(context, call, reassignments::answer),
+        Api::AlterPartitionReassignments => run(context, call, placement::alter),
+        Api::ElectLeaders => run(context, call, placement::elect),
         Api::JoinGroup => run(context, call, groups::join_group),
         Api::SyncGroup => run(context, call, groups::sync_group),
         Api::Heartbeat => run(context, call, groups::heartbeat),
@@ -198,6 +208,12 @@ pub(crate) fn begin(
         Api::DeleteGroups => run(context, call, groups::delete_groups),
         Api::ConsumerGroupHeartbeat => run(context, call, groups::consumer_heartbeat),
         Api::ConsumerGroupDescribe => run(context, call, groups::consumer_describe),
+        Api::ShareGroupHeartbeat => run(context, call, share::heartbeat),
+        Api::ShareGroupDescribe => run(context, call, share::describe),
+        Api::ShareFetch | Api::ShareAcknowledge => share::begin(context, call),
+        Api::DescribeShareGroupOffsets => share::describe_offsets(context, call),
+        Api::AlterShareGroupOffsets => run(context, call, share::alter_offsets),
+        Api::DeleteShareGroupOffsets => run(context, call, share::delete_offsets),
         Api::AddPartitionsToTxn => run(context, call, transactions::add_partitions),
         Api::AddOffsetsToTxn => run(context, call, transactions::add_offsets),
         Api::EndTxn => run_throttled(context, call, transactions::end, |it| it.throttle_time_ms),
@@ -296,6 +312,20 @@ pub(crate) fn answer_head(head: &Head, room: usize) -> BytesMut {
         out.put_u8(0);
     }
     out
+}
+
+/// Starts a response that is encoded by hand.
+fn start(head: &Head) -> Writer {
+    let mut writer = Writer::new(flexible_request(head.api, head.version), 0);
+    writer.out = answer_head(head, 0);
+    writer
+}
+
+/// Ends a response that [`start`] began.
+fn finish(Writer { mut out, .. }: Writer) -> EncodedResponse {
+    let length = out.len() - 4;
+    set_length(&mut out, length);
+    EncodedResponse::of(out.freeze())
 }
 
 /// Fills in the length placeholder at the start of a response.

@@ -12,9 +12,9 @@ use kafka_protocol::messages::{CreatePartitionsRequest, CreatePartitionsResponse
 
 use super::admin::{self, Refused};
 use super::once::once;
-use super::{Head, RequestContext, metadata, shards, text};
+use super::{Head, RequestContext, metadata, placement, shards, text};
 use crate::wire::codes::{
-    INVALID_PARTITIONS, INVALID_REPLICA_ASSIGNMENT, TOPIC_AUTHORIZATION_FAILED, name,
+    INVALID_PARTITIONS, INVALID_REPLICA_ASSIGNMENT, TOPIC_AUTHORIZATION_FAILED,
 };
 
 pub(super) async fn answer(
@@ -41,25 +41,13 @@ async fn grow(
     asked: &CreatePartitionsTopic,
     validate_only: bool,
 ) -> Result<(), Refused> {
-    let by_code = |code| Refused::new(code, name(code));
-    let topic =
-        metadata::named(context, &context.topics(), asked.name.as_str()).map_err(by_code)?;
+    let topic = metadata::named(context, &context.topics(), asked.name.as_str())?;
     let actions = [Action::StreamManage, Action::KafkaAlter];
     if !actions
         .into_iter()
         .any(|action| context.login.may(action, &topic.stream))
     {
-        return Err(by_code(TOPIC_AUTHORIZATION_FAILED));
-    }
-    if asked
-        .assignments
-        .as_ref()
-        .is_some_and(|list| !list.is_empty())
-    {
-        return Err(Refused::new(
-            INVALID_REPLICA_ASSIGNMENT,
-            "Felix places replicas itself; omit the replica assignment",
-        ));
+        return Err(TOPIC_AUTHORIZATION_FAILED.into());
     }
     let invalid = |message: &str| Err(Refused::new(INVALID_PARTITIONS, message));
     let current = topic.stream.shards;
@@ -69,10 +57,18 @@ async fn grow(
             "the topic has {current} partitions; ask for more than that, up to {SHARDS_MAX}"
         ));
     }
+    let assigned = asked.assignments.iter().flatten();
+    let assigned = assigned.map(|it| placement::resolve(context, &it.broker_ids, topic.copies()));
+    let assigned = assigned.collect::<Result<Vec<_>, _>>()?;
+    let added = (count - current) as usize;
+    if !assigned.is_empty() && assigned.len() != added {
+        let message = format!("the replica assignment must cover the {added} new partition(s)");
+        return Err(Refused::new(INVALID_REPLICA_ASSIGNMENT, message));
+    }
     if topic.stream.cleanup != Cleanup::Delete {
         return invalid("a compacted topic cannot gain partitions; copy it to a new topic");
     }
-    if !shards::can_grow(context, &topic).await.map_err(by_code)? {
+    if !shards::can_grow(context, &topic).await? {
         return invalid(
             "the stream holds commits, or its broker is too old to add partitions; copy it to a new topic",
         );
@@ -84,5 +80,12 @@ async fn grow(
         grow_shards_to: Some(count),
         ..StreamPatch::default()
     };
-    admin::update(context, &topic.stream, &patch).await
+    admin::update(context, &topic.stream, &patch).await?;
+    Box::pin(placement::place_new(
+        context,
+        &topic.name,
+        current,
+        assigned,
+    ))
+    .await
 }

@@ -83,6 +83,10 @@ fn decodes(call: Call) -> Result<(), Unreadable> {
         Api::ListPartitionReassignments => {
             decode::<messages::ListPartitionReassignmentsRequest>(&call).map(drop)
         }
+        Api::AlterPartitionReassignments => {
+            decode::<messages::AlterPartitionReassignmentsRequest>(&call).map(drop)
+        }
+        Api::ElectLeaders => decode::<messages::ElectLeadersRequest>(&call).map(drop),
         Api::OffsetDelete => decode::<messages::OffsetDeleteRequest>(&call).map(drop),
         Api::DescribeCluster => decode::<messages::DescribeClusterRequest>(&call).map(drop),
         Api::ConsumerGroupHeartbeat => {
@@ -90,6 +94,16 @@ fn decodes(call: Call) -> Result<(), Unreadable> {
         }
         Api::ConsumerGroupDescribe => {
             decode::<messages::ConsumerGroupDescribeRequest>(&call).map(drop)
+        }
+        Api::ShareGroupHeartbeat => decode::<messages::ShareGroupHeartbeatRequest>(&call).map(drop),
+        Api::ShareGroupDescribe => decode::<messages::ShareGroupDescribeRequest>(&call).map(drop),
+        Api::ShareFetch | Api::ShareAcknowledge => super::share::readable(call),
+        Api::DescribeShareGroupOffsets => super::share::decode_describe(call).map(drop),
+        Api::AlterShareGroupOffsets => {
+            decode::<messages::AlterShareGroupOffsetsRequest>(&call).map(drop)
+        }
+        Api::DeleteShareGroupOffsets => {
+            decode::<messages::DeleteShareGroupOffsetsRequest>(&call).map(drop)
         }
         Api::AddPartitionsToTxn => decode::<messages::AddPartitionsToTxnRequest>(&call).map(drop),
         Api::AddOffsetsToTxn => decode::<messages::AddOffsetsToTxnRequest>(&call).map(drop),

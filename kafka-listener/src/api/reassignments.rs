@@ -58,16 +58,15 @@ fn reassignment(
     // `joining` is the next replica set. A departing leader stays in it until it has handed over, so also check which
     // replica the move replaces.
     let replaced = shard.moving.and_then(|moving| moving.replaces);
-    let leaves =
-        |id| replaced == Some(id) || !(shard.joining.is_empty() || shard.joining.contains(&id));
-    let adding = shard.joining.iter().copied();
+    let next = if shard.target.is_empty() {
+        &shard.joining
+    } else {
+        &shard.target
+    };
+    let leaves = |id: &_| replaced == Some(*id) || !(next.is_empty() || next.contains(id));
+    let adding = next.iter().copied();
     let adding = adding.filter(|id| !shard.replicas.contains(id)).map(Some);
-    let removing = shard
-        .replicas
-        .iter()
-        .copied()
-        .filter(|id| leaves(*id))
-        .map(Some);
+    let removing = shard.replicas.iter().copied().filter(leaves).map(Some);
     if adding.clone().chain(removing.clone()).count() == 0 {
         return None;
     }

@@ -1,11 +1,11 @@
 //! Maps Kafka's topic settings to and from stream settings.
 
-use felix_meta::{Cleanup, Consistency, Retention, StreamRecord, Timestamps};
+use felix_meta::{Cleanup, Retention, StreamRecord, Timestamps};
 use felix_model::limits::{RECORD_BYTES_DEFAULT, RECORD_BYTES_MIN};
 use kafka_protocol::protocol::StrBytes;
 
 use super::admin::{Refused, Settings};
-use super::settings_table::{DELETE_RETENTION, KEPT_AS_TEXT, TextSetting, Type};
+use super::settings_table::{KEPT_AS_TEXT, TextSetting, Type};
 use crate::limits::{BATCH_BYTES_CEILING, BATCH_BYTES_MAX};
 use crate::wire::codes::INVALID_CONFIG;
 
@@ -46,7 +46,8 @@ const COMPRESSION_TYPES: [&str; 6] = ["producer", "uncompressed", "gzip", "snapp
 
 /// Whether a topic setting changes what brokers do.
 pub(super) fn has_effect(name: &str) -> bool {
-    name == DELETE_RETENTION || WITH_EFFECT.iter().any(|(known, _)| *known == name)
+    felix_meta::COMPACTION_SETTINGS.contains(&name)
+        || WITH_EFFECT.iter().any(|(known, _)| *known == name)
 }
 
 /// Every setting of a topic, by name. `default` is the retention of its namespace.
@@ -97,7 +98,7 @@ pub(super) fn of_topic(stream: &StreamRecord, default: Retention) -> Vec<Setting
     } in KEPT_AS_TEXT
     {
         let value = match name {
-            "min.insync.replicas" => acknowledging_replicas(stream).to_string(),
+            "min.insync.replicas" => majority(stream.replication_factor).to_string(),
             _ => default.to_owned(),
         };
         all.push(setting(name, kind, written(name), value));
@@ -144,12 +145,9 @@ fn texts(settings: &Settings) -> [String; 8] {
     ]
 }
 
-fn acknowledging_replicas(stream: &StreamRecord) -> u32 {
-    if stream.consistency == Consistency::Quorum {
-        stream.replication_factor / 2 + 1
-    } else {
-        1
-    }
+/// How many replicas store a write before it is acknowledged.
+pub(super) const fn majority(replicas: u32) -> u32 {
+    replicas / 2 + 1
 }
 
 /// A topic's `max.message.bytes`. This is the stream's record size limit, or Kafka's default if the stream uses Felix's

@@ -88,16 +88,13 @@ fn is_replica_or_empty(item: &str) -> bool {
 
 const UNLIMITED: &str = "9223372036854775807";
 
-/// How long compaction keeps a tombstone. No stream setting matches it, so brokers read its text.
-pub(super) const DELETE_RETENTION: &str = "delete.retention.ms";
-
-/// Only [`DELETE_RETENTION`] has an effect.
+/// Only [`felix_meta::COMPACTION_SETTINGS`] have an effect.
 pub(super) const KEPT_AS_TEXT: [TextSetting; 29] = [
     TextSetting::within("compression.gzip.level", "-1", Type::Int, 1..=9),
     TextSetting::within("compression.lz4.level", "9", Type::Int, 1..=17),
     TextSetting::new("compression.type", "producer", Type::Text),
     TextSetting::within("compression.zstd.level", "3", Type::Int, -131_072..=22),
-    TextSetting::long(DELETE_RETENTION, "86400000", 0),
+    TextSetting::long("delete.retention.ms", "86400000", 0),
     TextSetting::new(
         "errors.deadletterqueue.group.enable",
         "false",
@@ -153,7 +150,7 @@ pub(super) fn broker_synonym(name: &str, default: &str) -> Option<(String, Strin
         "flush.messages" => ("log.", "flush.interval.messages"),
         "segment.index.bytes" => ("log.", "index.size.max.bytes"),
         "min.cleanable.dirty.ratio" => ("log.cleaner.", "min.cleanable.ratio"),
-        DELETE_RETENTION | "max.compaction.lag.ms" | "min.compaction.lag.ms" => {
+        "delete.retention.ms" | "max.compaction.lag.ms" | "min.compaction.lag.ms" => {
             ("log.cleaner.", name)
         }
         "max.decompressed.message.bytes"

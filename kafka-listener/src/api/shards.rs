@@ -118,7 +118,7 @@ pub(super) async fn can_grow(context: &RequestContext, topic: &Topic) -> Result<
     )
 }
 
-fn stream_name(topic: &Topic) -> StreamName {
+pub(super) fn stream_name(topic: &Topic) -> StreamName {
     StreamName {
         namespace: topic.stream.namespace.as_str().into(),
         stream: topic.stream.stream.as_str().into(),

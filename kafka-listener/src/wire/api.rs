@@ -84,7 +84,9 @@ apis! {
     SaslAuthenticate = 36, 0..=2, flexible 2;
     CreatePartitions = 37, 0..=3, flexible 2;
     DeleteGroups = 42, 0..=2, flexible 2;
+    ElectLeaders = 43, 0..=2, flexible 2;
     IncrementalAlterConfigs = 44, 0..=1, flexible 1;
+    AlterPartitionReassignments = 45, 0..=1, flexible 0;
     ListPartitionReassignments = 46, 0..=0, flexible 0;
     OffsetDelete = 47, 0..=0, flexible 99;
     DescribeClientQuotas = 48, 0..=1, flexible 1;
@@ -96,6 +98,13 @@ apis! {
     ListTransactions = 66, 0..=1, flexible 0;
     ConsumerGroupHeartbeat = 68, 0..=1, flexible 0;
     ConsumerGroupDescribe = 69, 0..=1, flexible 0;
+    ShareGroupHeartbeat = 76, 1..=1, flexible 0;
+    ShareGroupDescribe = 77, 1..=1, flexible 0;
+    ShareFetch = 78, 1..=2, flexible 0;
+    ShareAcknowledge = 79, 1..=2, flexible 0;
+    DescribeShareGroupOffsets = 90, 0..=1, flexible 0;
+    AlterShareGroupOffsets = 91, 0..=0, flexible 0;
+    DeleteShareGroupOffsets = 92, 0..=0, flexible 0;
 }
 
 impl Api {
@@ -128,6 +137,10 @@ impl Api {
             | Self::DescribeProducers
             | Self::DescribeTransactions
             | Self::ListTransactions
+            | Self::ShareGroupDescribe
+            | Self::ElectLeaders
+            | Self::ShareFetch
+            | Self::DescribeShareGroupOffsets
             | Self::ConsumerGroupDescribe => Weight::Heavy,
             Self::Produce
             | Self::ListOffsets
@@ -154,8 +167,13 @@ impl Api {
             | Self::DeleteGroups
             | Self::IncrementalAlterConfigs
             | Self::ListPartitionReassignments
+            | Self::AlterPartitionReassignments
             | Self::OffsetDelete
             | Self::DescribeCluster
+            | Self::ShareGroupHeartbeat
+            | Self::ShareAcknowledge
+            | Self::AlterShareGroupOffsets
+            | Self::DeleteShareGroupOffsets
             | Self::ConsumerGroupHeartbeat => Weight::Light,
         }
     }
@@ -200,7 +218,14 @@ mod tests {
                     );
                 }
             }
-            assert!(theirs.valid_versions().max >= max, "{api:?}");
+            let is_coded_by_hand = matches!(
+                api,
+                Api::ShareFetch | Api::ShareAcknowledge | Api::DescribeShareGroupOffsets
+            );
+            assert!(
+                theirs.valid_versions().max >= max || is_coded_by_hand,
+                "{api:?}"
+            );
         }
     }
 
@@ -212,11 +237,7 @@ mod tests {
         assert!(Api::JoinGroup.versions().1 >= 5);
         assert_eq!(Api::SaslHandshake.versions().0, 0);
         assert_eq!(Api::from_key(10), Some(Api::FindCoordinator));
-        // Announcing telemetry or share groups would change how clients behave.
-        assert!(
-            [71, 72, 76, 78, 88]
-                .iter()
-                .all(|key| Api::from_key(*key).is_none())
-        );
+        // Announcing telemetry or streams groups would change how clients behave.
+        assert!([71, 72, 88].iter().all(|key| Api::from_key(*key).is_none()));
     }
 }

@@ -1,6 +1,7 @@
 //! The field types of every request that the library decodes, from Kafka's message definitions.
 //!
-//! Produce and Fetch are decoded by hand, so they have no schema here.
+//! Produce and Fetch are decoded by hand, so they have no schema here. The schemas of ShareFetch and ShareAcknowledge
+//! serve only to make samples.
 
 use super::api::Api;
 use super::guard::Kind::{Blob, Fixed, Items, List, Text};
@@ -41,10 +42,18 @@ pub(super) const fn of(api: Api) -> &'static [Field] {
         Api::AlterConfigs => ALTER_CONFIGS,
         Api::IncrementalAlterConfigs => INCREMENTAL_ALTER_CONFIGS,
         Api::ListPartitionReassignments => LIST_PARTITION_REASSIGNMENTS,
+        Api::AlterPartitionReassignments => ALTER_PARTITION_REASSIGNMENTS,
+        Api::ElectLeaders => ELECT_LEADERS,
         Api::OffsetDelete => OFFSET_DELETE,
         Api::DescribeCluster => DESCRIBE_CLUSTER,
         Api::ConsumerGroupHeartbeat => CONSUMER_GROUP_HEARTBEAT,
-        Api::ConsumerGroupDescribe => CONSUMER_GROUP_DESCRIBE,
+        Api::ConsumerGroupDescribe | Api::ShareGroupDescribe => CONSUMER_GROUP_DESCRIBE,
+        Api::ShareGroupHeartbeat => SHARE_GROUP_HEARTBEAT,
+        Api::ShareFetch => SHARE_FETCH,
+        Api::ShareAcknowledge => SHARE_ACKNOWLEDGE,
+        Api::DescribeShareGroupOffsets => DESCRIBE_SHARE_GROUP_OFFSETS,
+        Api::AlterShareGroupOffsets => ALTER_SHARE_GROUP_OFFSETS,
+        Api::DeleteShareGroupOffsets => DELETE_SHARE_GROUP_OFFSETS,
         Api::AddPartitionsToTxn => ADD_PARTITIONS_TO_TXN,
         Api::AddOffsetsToTxn => ADD_OFFSETS_TO_TXN,
         Api::EndTxn => END_TXN,
@@ -432,6 +441,30 @@ const INCREMENTAL_ALTER_CONFIGS: &[Field] = &[
     field(ALL, Fixed(1)), // validate_only
 ];
 
+const ELECT_LEADERS: &[Field] = &[
+    field(from(1), Fixed(1)), // election_type
+    field(ALL, PARTITIONS),   // topic_partitions
+    field(ALL, Fixed(4)),     // timeout_ms
+];
+
+const ALTER_PARTITION_REASSIGNMENTS: &[Field] = &[
+    field(ALL, Fixed(4)),     // timeout_ms
+    field(from(1), Fixed(1)), // allow_replication_factor_change
+    field(
+        ALL,
+        List(&[
+            field(ALL, Text), // name
+            field(
+                ALL,
+                List(&[
+                    field(ALL, Fixed(4)),         // partition_index
+                    field(ALL, Items(&Fixed(4))), // replicas
+                ]),
+            ), // partitions
+        ]),
+    ), // topics
+];
+
 const LIST_PARTITION_REASSIGNMENTS: &[Field] = &[
     field(ALL, Fixed(4)), // timeout_ms
     field(
@@ -487,6 +520,93 @@ const CONSUMER_GROUP_HEARTBEAT: &[Field] = &[
 const CONSUMER_GROUP_DESCRIBE: &[Field] = &[
     field(ALL, Items(&Text)), // group_ids
     field(ALL, Fixed(1)),     // include_authorized_operations
+];
+
+const SHARE_GROUP_HEARTBEAT: &[Field] = &[
+    field(ALL, Text),         // group_id
+    field(ALL, Text),         // member_id
+    field(ALL, Fixed(4)),     // member_epoch
+    field(ALL, Text),         // rack_id
+    field(ALL, Items(&Text)), // subscribed_topic_names
+];
+
+const SHARE_FETCH: &[Field] = &[
+    field(ALL, Text),                // group_id
+    field(ALL, Text),                // member_id
+    field(ALL, Fixed(4)),            // share_session_epoch
+    field(ALL, Fixed(4)),            // max_wait_ms
+    field(ALL, Fixed(4)),            // min_bytes
+    field(ALL, Fixed(4)),            // max_bytes
+    field(ALL, Fixed(4)),            // max_records
+    field(ALL, Fixed(4)),            // batch_size
+    field(from(2), Fixed(1)),        // share_acquire_mode
+    field(from(2), Fixed(1)),        // is_renew_ack
+    field(ALL, ACKNOWLEDGED_TOPICS), // topics
+    field(
+        ALL,
+        List(&[
+            field(ALL, Fixed(16)),        // topic_id
+            field(ALL, Items(&Fixed(4))), // partitions
+        ]),
+    ), // forgotten_topics_data
+];
+
+const SHARE_ACKNOWLEDGE: &[Field] = &[
+    field(ALL, Text),                // group_id
+    field(ALL, Text),                // member_id
+    field(ALL, Fixed(4)),            // share_session_epoch
+    field(from(2), Fixed(1)),        // is_renew_ack
+    field(ALL, ACKNOWLEDGED_TOPICS), // topics
+];
+
+const ACKNOWLEDGED_TOPICS: Kind = List(&[
+    field(ALL, Fixed(16)), // topic_id
+    field(
+        ALL,
+        List(&[
+            field(ALL, Fixed(4)), // partition_index
+            field(
+                ALL,
+                List(&[
+                    field(ALL, Fixed(8)),         // first_offset
+                    field(ALL, Fixed(8)),         // last_offset
+                    field(ALL, Items(&Fixed(1))), // acknowledge_types
+                ]),
+            ), // acknowledgement_batches
+        ]),
+    ), // partitions
+]);
+
+const DESCRIBE_SHARE_GROUP_OFFSETS: &[Field] = &[
+    field(
+        ALL,
+        List(&[
+            field(ALL, Text),       // group_id
+            field(ALL, PARTITIONS), // topics
+        ]),
+    ), // groups
+];
+
+const ALTER_SHARE_GROUP_OFFSETS: &[Field] = &[
+    field(ALL, Text), // group_id
+    field(
+        ALL,
+        List(&[
+            field(ALL, Text), // topic_name
+            field(
+                ALL,
+                List(&[
+                    field(ALL, Fixed(4)), // partition_index
+                    field(ALL, Fixed(8)), // start_offset
+                ]),
+            ), // partitions
+        ]),
+    ), // topics
+];
+
+const DELETE_SHARE_GROUP_OFFSETS: &[Field] = &[
+    field(ALL, Text),                      // group_id
+    field(ALL, List(&[field(ALL, Text)])), // topics
 ];
 
 const ADD_PARTITIONS_TO_TXN: &[Field] = &[

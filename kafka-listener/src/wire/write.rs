@@ -81,6 +81,15 @@ impl Writer {
         }
     }
 
+    /// Writes an error code and its message, or 0 and null.
+    pub(crate) fn error(&mut self, error: Option<(i16, &str)>) {
+        self.i16(error.map_or(0, |(code, _)| code));
+        match error {
+            Some((_, message)) => self.text(message.as_bytes()),
+            None => self.null_text(),
+        }
+    }
+
     /// Writes the length of a byte field.
     pub(crate) fn blob_length(&mut self, length: usize) {
         self.count(length);

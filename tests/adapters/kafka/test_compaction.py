@@ -70,7 +70,7 @@ class Topic:
         until(lambda: passes() > before, "a pass of compaction")
 
     def oldest(self):
-        """The offset of the oldest record in the leader's log. A fetch may still get removed ones from memory."""
+        """The offset of the oldest record in the leader's log."""
         return self.end - self.cluster.json("stream", "info", self.stream)["records"]
 
     def move_leader(self):

@@ -53,7 +53,6 @@ def test_a_reader_gets_only_what_was_produced_through_changes_of_leader(shared, 
     with subprocess.Popen([*READERS[reader], shared.kafka_bootstrap, log.topic], stdout=subprocess.PIPE) as program:
         try:
             values = [json.loads(program.stdout.readline()) for _ in "ab"]
-            # The log now ends in an internal record, and the next leader adds another.
             change_leader(shared, log)
             append(log, b"end")
             values += map(json.loads, program.communicate(timeout=PATIENCE)[0].splitlines())

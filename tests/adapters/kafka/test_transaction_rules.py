@@ -7,6 +7,7 @@ import dataclasses
 import struct
 from collections.abc import Iterator
 
+import confluent_kafka
 import pytest
 
 from adapters.kafka.brokers import views
@@ -26,7 +27,7 @@ from rig.kafka.wire import (
     text,
     whole_batches,
 )
-from rig.waiting import until
+from rig.waiting import PATIENCE, until
 
 pytestmark = pytest.mark.quick
 
@@ -188,7 +189,6 @@ def test_a_refused_partition_adds_none(nodes):
         log_in(limited, node, node.mint(rights))
         assert dataclasses.replace(producer, wire=limited).add(topic, 0) == [29]
         assert producer.add(topic, 0, 1) == [55, 3]
-        assert producer.add(node.create_topic(durable=False), 0) == [44]
         assert producer.describe()["state"] == "Empty"
         assert Producer(wire, "x" * 513).init() == 42
 
@@ -213,3 +213,15 @@ def test_a_transaction_commits_after_its_coordinator_is_killed(start):
         until(lambda: errors.append(producer.end(COMMIT)) or errors[-1] != RETRY)
         assert errors[-1] == 0, errors
         until(lambda: values(log) == [b"first"])
+
+
+def test_a_write_to_a_topic_in_memory_fails_with_its_cause_and_the_transaction_can_abort(shared):
+    topic, errors = shared.create_topic(durable=False), []
+    producer = confluent_kafka.Producer({"bootstrap.servers": shared.kafka_bootstrap, "transactional.id": fresh("id")})
+    producer.init_transactions(PATIENCE)
+    producer.begin_transaction()
+    producer.produce(topic, b"value", on_delivery=lambda error, _: errors.append(error.name()))
+    with pytest.raises(confluent_kafka.KafkaException) as refused:
+        producer.commit_transaction(PATIENCE)
+    assert errors == ["POLICY_VIOLATION"] and refused.value.args[0].txn_requires_abort()
+    producer.abort_transaction(PATIENCE)

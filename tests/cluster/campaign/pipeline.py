@@ -59,7 +59,7 @@ class EffectivelyOnce(Workload):
         until(lambda: nothing(max(0, self.sent - len(self.kafka.read(self.copy)))), "every record of the pipeline")
 
     def check(self):
-        # Each new leader appends a control record, which is neither a loss nor a reason to start again.
+        # A change of leader is neither a loss nor a reason to start again.
         assert self.instance.metric("records_lost_total") == self.instance.metric("source_resets_total") == 0
         self.instance.stop()
         result = tally(self.kafka.read(self.copy), set(range(self.sent)))

@@ -326,7 +326,7 @@ async fn all_brokers_killed_at_once_come_back_with_everything() -> Outcome {
     }
     cluster.in_sync("s").await?;
     assert_eq!(cluster.home.payloads("s").await?, ["kept"]);
-    // The log now ends in a generation-start record, which a reader must not wait for.
+    // The newest generation has no records, so a reader must not wait for one.
     let mut history = cluster
         .client(0)
         .await?

@@ -22,6 +22,7 @@ use kafka_protocol::messages::{
 };
 use uuid::Uuid;
 
+use super::super::admin::Refused;
 use super::super::once::once;
 use super::super::{Head, RequestContext, metadata, text, utf8};
 use super::{call, call_each, millis, narrow, to_kafka, to_text};
@@ -34,6 +35,9 @@ use crate::wire::codes::{
 /// The error message for a subscription by pattern, while some brokers cannot store it.
 static NO_PATTERNS: LazyLock<String> =
     LazyLock::new(|| format!("topic patterns are not enabled; {}", Remedy::Finalize));
+
+pub(in super::super) const HIDDEN_TOPIC: &str =
+    "a member of the group reads a topic that you may not see";
 
 pub(in super::super) async fn heartbeat(
     context: Arc<RequestContext>,
@@ -175,7 +179,11 @@ fn to_heartbeat(
 
 /// Returns the name of a topic's stream. A topic that does not exist yet gets a name too, so that its partitions are
 /// assigned once it is created.
-fn place(context: &RequestContext, topics: &Topics, name: &str) -> Option<StreamName> {
+pub(in super::super) fn place(
+    context: &RequestContext,
+    topics: &Topics,
+    name: &str,
+) -> Option<StreamName> {
     let (namespace, stream) = match metadata::named(context, topics, name) {
         Ok(topic) => (topic.stream.namespace.clone(), topic.stream.stream.clone()),
         Err(_) => {
@@ -232,23 +240,28 @@ async fn answer(
     let Some(assigned) = &held.assigned else {
         return response;
     };
-    let mut partitions = shares(&context.topics(), assigned);
-    if partitions.is_none() {
-        // The broker may know of a stream before this listener does.
-        context.shared.names.lookups.refresh().await;
-        partitions = shares(&context.topics(), assigned);
+    match assignment(context, assigned).await {
+        Ok(partitions) => response.with_assignment(Some(
+            Assignment::default().with_topic_partitions(partitions),
+        )),
+        Err(why) => refused(why.code, Some(&why.message)),
     }
-    let Some(partitions) = partitions else {
-        // Use `COORDINATOR_NOT_AVAILABLE`, because clients treat unexpected codes as fatal. It makes the client send a
-        // full heartbeat and receive its assignment again.
-        return refused(
-            COORDINATOR_NOT_AVAILABLE,
-            Some("this listener does not know one of the assigned topics yet"),
-        );
-    };
-    response.with_assignment(Some(
-        Assignment::default().with_topic_partitions(partitions),
-    ))
+}
+
+pub(in super::super) async fn assignment(
+    context: &RequestContext,
+    assigned: &List<ConsumerTopic>,
+) -> Result<Vec<TopicPartitions>, Refused> {
+    if let Some(partitions) = shares(&context.topics(), assigned) {
+        return Ok(partitions);
+    }
+    // The broker may know of a stream before this listener does.
+    context.shared.names.lookups.refresh().await;
+    // Use `COORDINATOR_NOT_AVAILABLE`, because clients treat unexpected codes as fatal. It makes the client send a full
+    // heartbeat and receive its assignment again.
+    let message = "this listener does not know one of the assigned topics yet";
+    shares(&context.topics(), assigned)
+        .ok_or_else(|| Refused::new(COORDINATOR_NOT_AVAILABLE, message))
 }
 
 /// Converts an assignment to Kafka's form. Returns `None` if one of its topics is still unknown.
@@ -296,7 +309,11 @@ pub(in super::super) async fn describe(
 }
 
 /// Whether any member has a `hidden` topic in its subscription, its assignment or its target assignment.
-fn names_any(topics: &Topics, group: &ConsumerGroup, hidden: &dyn Fn(&Topic) -> bool) -> bool {
+pub(in super::super) fn names_any(
+    topics: &Topics,
+    group: &ConsumerGroup,
+    hidden: &dyn Fn(&Topic) -> bool,
+) -> bool {
     let is_hidden = |topic: Option<&Arc<Topic>>| topic.is_some_and(|topic| hidden(topic));
     let shares = |shares: &List<ConsumerTopic>| {
         let mut shares = shares.iter();
@@ -316,9 +333,7 @@ fn withheld(group: &ConsumerGroup) -> DescribedGroup {
     DescribedGroup::default()
         .with_group_id(GroupId(to_kafka(&group.group)))
         .with_error_code(TOPIC_AUTHORIZATION_FAILED)
-        .with_error_message(Some(text(
-            "a member of the group reads a topic that you may not see",
-        )))
+        .with_error_message(Some(text(HIDDEN_TOPIC)))
 }
 
 fn shown(head: &Head, topics: &Topics, group: &ConsumerGroup) -> DescribedGroup {
@@ -337,11 +352,18 @@ fn shown(head: &Head, topics: &Topics, group: &ConsumerGroup) -> DescribedGroup 
         )
 }
 
-fn shown_member(head: &Head, topics: &Topics, member: &ConsumerMember) -> Member {
+pub(in super::super) fn subscribed_names(
+    topics: &Topics,
+    member: &ConsumerMember,
+) -> Vec<TopicName> {
     let names = member.streams.iter().filter_map(|stream| {
         let topic = topics.of_stream(stream.namespace.as_str(), stream.stream.as_str())?;
         Some(TopicName(text(&topic.name)))
     });
+    names.collect()
+}
+
+fn shown_member(head: &Head, topics: &Topics, member: &ConsumerMember) -> Member {
     let pattern = member
         .streams
         .iter()
@@ -354,7 +376,7 @@ fn shown_member(head: &Head, topics: &Topics, member: &ConsumerMember) -> Member
         .with_member_epoch(narrow(member.epoch))
         .with_client_id(to_kafka(&member.client))
         .with_client_host(to_kafka(&member.host))
-        .with_subscribed_topic_names(names.collect())
+        .with_subscribed_topic_names(subscribed_names(topics, member))
         .with_assignment(shown_share(topics, &member.assigned))
         .with_target_assignment(shown_share(topics, &member.target));
     if head.version >= 1 {
@@ -365,7 +387,7 @@ fn shown_member(head: &Head, topics: &Topics, member: &ConsumerMember) -> Member
     shown
 }
 
-fn shown_share(topics: &Topics, share: &List<ConsumerTopic>) -> Shown {
+pub(in super::super) fn shown_share(topics: &Topics, share: &List<ConsumerTopic>) -> Shown {
     let partitions = share.iter().filter_map(|share| {
         let topic = topics.numbered(share.number)?;
         let shards = share.shards.iter();

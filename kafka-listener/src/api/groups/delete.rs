@@ -7,8 +7,9 @@ use kafka_protocol::messages::delete_groups_response::DeletableGroupResult;
 use kafka_protocol::messages::{DeleteGroupsRequest, DeleteGroupsResponse, GroupId};
 
 use super::super::once::once;
-use super::super::{Head, RequestContext};
+use super::super::{Head, RequestContext, share};
 use super::call_each;
+use crate::wire::codes::{GROUP_ID_NOT_FOUND, NONE};
 
 pub(in super::super) async fn answer(
     context: Arc<RequestContext>,
@@ -23,13 +24,17 @@ pub(in super::super) async fn answer(
         |reply| reply.errors.iter().collect(),
     )
     .await;
-    let results = asked
-        .into_iter()
-        .zip(errors)
-        .map(|(group, Ok(error) | Err(error))| {
+    let mut results = Vec::with_capacity(asked.len());
+    for (group, Ok(mut error) | Err(mut error)) in asked.into_iter().zip(errors) {
+        if error == GROUP_ID_NOT_FOUND {
+            let deleted = Box::pin(share::delete_group(&context, group.as_str())).await;
+            error = deleted.map_or_else(|refused| refused.code, |()| NONE);
+        }
+        results.push(
             DeletableGroupResult::default()
                 .with_group_id(group)
-                .with_error_code(error)
-        });
-    DeleteGroupsResponse::default().with_results(results.collect())
+                .with_error_code(error),
+        );
+    }
+    DeleteGroupsResponse::default().with_results(results)
 }

@@ -1,7 +1,7 @@
 //! Consumer group APIs. Every listener can forward a request to the broker that coordinates the group.
 
 mod commit;
-mod consumer;
+pub(super) mod consumer;
 mod delete;
 mod describe;
 mod fetch_offsets;
@@ -40,7 +40,7 @@ use crate::wire::codes::{
 };
 
 /// Sends a call to the coordinator of a group.
-async fn call<A: Asks>(
+pub(super) async fn call<A: Asks>(
     context: &RequestContext,
     group: &Text,
     request: A,
@@ -53,7 +53,7 @@ async fn call<A: Asks>(
 }
 
 /// Asks the coordinators of several groups, and returns a result for each group in order.
-async fn call_each<A: Asks, O>(
+pub(super) async fn call_each<A: Asks, O>(
     context: &RequestContext,
     groups: &[GroupId],
     request_for: fn(List<Text>) -> A,
@@ -121,12 +121,12 @@ fn code(error: i16) -> i16 {
 }
 
 /// Converts a Kafka string for a broker call.
-fn to_text(text: &StrBytes) -> Text {
+pub(super) fn to_text(text: &StrBytes) -> Text {
     Text::from(text.as_str())
 }
 
 /// Converts a string from a broker's reply for a Kafka response.
-fn to_kafka(text: &Text) -> StrBytes {
+pub(super) fn to_kafka(text: &Text) -> StrBytes {
     // Copy the string, because a slice would keep the reply's whole frame in memory.
     StrBytes::from_string(text.as_str().to_owned())
 }
@@ -137,6 +137,6 @@ fn millis(number: i32) -> u32 {
 }
 
 /// Narrows a generation or epoch to Kafka's `i32`. A value that does not fit becomes -1.
-fn narrow(number: i64) -> i32 {
+pub(super) fn narrow(number: i64) -> i32 {
     i32::try_from(number).unwrap_or(-1)
 }

@@ -13,7 +13,8 @@ use std::time::Duration;
 use felix_client::CallFailed;
 use felix_client::raw::transactions::TransactionAppend;
 use felix_client::raw::{Appending, RawAppend, RawAppended, RawError, Text};
-use felix_model::BatchHeader;
+use felix_meta::Cleanup;
+use felix_model::{BatchHeader, Records};
 use tokio::time::{Instant, timeout_at};
 
 pub(super) use self::gaps::Gaps;
@@ -25,15 +26,15 @@ use super::{
 };
 use crate::api::settings::batch_bytes_max;
 use crate::connection::Work;
-use crate::limits::THROTTLE_MAX;
+use crate::limits::{RECORD_ERRORS_MAX, THROTTLE_MAX};
 use crate::routes::{Routes, Target};
 use crate::topics::{Topic, Topics};
 use crate::wire::api::{Api, flexible_request};
 use crate::wire::codes::{
     CORRUPT_MESSAGE, INVALID_PRODUCER_EPOCH, INVALID_RECORD, INVALID_REQUIRED_ACKS,
-    KAFKA_STORAGE_ERROR, MESSAGE_TOO_LARGE, NONE, NOT_LEADER_OR_FOLLOWER, REQUEST_TIMED_OUT,
-    TRANSACTIONAL_ID_AUTHORIZATION_FAILED, UNKNOWN_TOPIC_ID, UNKNOWN_TOPIC_OR_PARTITION,
-    UNSUPPORTED_COMPRESSION_TYPE, UNSUPPORTED_VERSION, name,
+    KAFKA_STORAGE_ERROR, MESSAGE_TOO_LARGE, NONE, NOT_LEADER_OR_FOLLOWER, POLICY_VIOLATION,
+    REQUEST_TIMED_OUT, TRANSACTIONAL_ID_AUTHORIZATION_FAILED, UNKNOWN_TOPIC_ID,
+    UNKNOWN_TOPIC_OR_PARTITION, UNSUPPORTED_COMPRESSION_TYPE, UNSUPPORTED_VERSION, name,
 };
 use crate::wire::write::Writer;
 
@@ -49,6 +50,9 @@ const TIMEOUT_MIN: Duration = Duration::from_millis(100);
 /// Its upper bound.
 const TIMEOUT_MAX: Duration = Duration::from_secs(120);
 
+const IN_MEMORY: &str = "the topic is in memory; a transaction needs a durable topic";
+const NO_KEY: &str = "every record of a compacted topic needs a key";
+
 /// The outcome of one partition's batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct PartitionOutcome {
@@ -58,6 +62,8 @@ struct PartitionOutcome {
     log_start: i64,
     /// How long the broker asks the client to wait.
     throttle_ms: u64,
+    /// Whether the topic refuses records without a key. Set only for a refused batch.
+    needs_keys: bool,
 }
 
 impl PartitionOutcome {
@@ -68,6 +74,7 @@ impl PartitionOutcome {
             append_time_ms: -1,
             log_start: -1,
             throttle_ms: 0,
+            needs_keys: false,
         }
     }
 }
@@ -242,7 +249,12 @@ fn check(
     }
     let id = request.transactional_id.as_ref();
     let id = id.ok_or(TRANSACTIONAL_ID_AUTHORIZATION_FAILED)?;
-    transactions::check_id(context, super::utf8(id)).map(Mode::Transactional)
+    let id = transactions::check_id(context, super::utf8(id))?;
+    if !topic.stream.durable {
+        tracing::warn!(topic = topic.name, "{IN_MEMORY}");
+        return Err(POLICY_VIOLATION);
+    }
+    Ok(Mode::Transactional(id))
 }
 
 /// The fields of a batch header that the listener checks.
@@ -347,7 +359,10 @@ async fn finish(
     let answer = context.while_served(sent.leader, &sent.topic, sent.shard, answer);
     match timeout_at(deadline, answer).await {
         Ok(Ok(appended)) => appended_at(&appended),
-        Ok(Err(failed)) => refusal(&failed),
+        Ok(Err(failed)) => PartitionOutcome {
+            needs_keys: sent.topic.stream.cleanup != Cleanup::Delete,
+            ..refusal(&failed)
+        },
         Err(_) => PartitionOutcome::refused(REQUEST_TIMED_OUT),
     }
 }
@@ -360,6 +375,7 @@ fn appended_at(appended: &RawAppended) -> PartitionOutcome {
         append_time_ms: appended.append_time_ms,
         log_start: offset(appended.start),
         throttle_ms: appended.throttle_ms,
+        needs_keys: false,
     }
 }
 
@@ -483,14 +499,47 @@ fn put_partition(
         writer.i64(done.log_start);
     }
     if version >= 8 {
-        // A batch is accepted or refused as a whole, so there are no per-record errors.
-        writer.count(0);
-        match why(done.error) {
+        let lacks_keys = done.needs_keys && done.error == INVALID_RECORD;
+        let keyless = partition
+            .records
+            .as_ref()
+            .filter(|_| lacks_keys)
+            .map(keyless)
+            .unwrap_or_default();
+        writer.count(keyless.len());
+        for index in &keyless {
+            writer.i32(*index);
+            writer.text(NO_KEY.as_bytes());
+            writer.no_tags();
+        }
+        let is_transactional = || {
+            let header = partition.records.as_deref().map(BatchHeader::parse);
+            header.is_some_and(|it| it.is_ok_and(|it| it.is_transactional()))
+        };
+        let why = match done.error {
+            _ if !keyless.is_empty() => Some(NO_KEY),
+            POLICY_VIOLATION if is_transactional() => Some(IN_MEMORY),
+            error => why(error),
+        };
+        match why {
             Some(why) => writer.text(why.as_bytes()),
             None => writer.null_text(),
         }
     }
     writer.no_tags();
+}
+
+/// The places in a batch of the first records without a key.
+fn keyless(batch: &bytes::Bytes) -> Vec<i32> {
+    let records = Records::new(batch)
+        .into_iter()
+        .flatten()
+        .map_while(Result::ok);
+    let keyless = records.zip(0..).filter(|(record, _)| record.key.is_none());
+    keyless
+        .map(|(_, index)| index)
+        .take(RECORD_ERRORS_MAX)
+        .collect()
 }
 
 /// The error message for codes that need an explanation.

@@ -65,7 +65,8 @@ async fn add(
             Ok(_) | Err(INVALID_TOPIC_EXCEPTION) => UNKNOWN_TOPIC_OR_PARTITION,
             Err(error) => *error,
         }));
-        if let Ok(topic) = topic {
+        // Leave an in-memory topic to Produce, whose refusal can carry a message.
+        if let Some(topic) = topic.ok().filter(|it| it.stream.durable) {
             streams.push(ShardsOf {
                 namespace: topic.stream.namespace.as_str().into(),
                 stream: topic.stream.stream.as_str().into(),

@@ -36,6 +36,7 @@ public final class Driver {
     private static final ObjectMapper JSON = new ObjectMapper();
     private static final long PATIENCE_MS = 60_000;
     private final Map<String, Member> members = new HashMap<>();
+    private final Map<String, ShareMember> shareMembers = new HashMap<>();
     private final Map<String, KafkaProducer<String, String>> senders = new HashMap<>();
     private final List<String> failures = new CopyOnWriteArrayList<>();
 
@@ -64,6 +65,10 @@ public final class Driver {
             case "look" -> members.get(text(ask, "member")).look();
             case "commit" -> members.get(text(ask, "member")).commit(partition(ask), ask.get("offset").asLong());
             case "leave" -> members.remove(text(ask, "member")).leave();
+            case "share_join" -> shareMembers.put(text(ask, "member"), new ShareMember(ask));
+            case "share_poll" -> shareMembers.get(text(ask, "member")).poll();
+            case "share_acknowledge" -> shareMembers.get(text(ask, "member")).acknowledge(ask.get("types"));
+            case "share_leave" -> shareMembers.remove(text(ask, "member")).leave();
             case "open" -> {
                 senders.put(text(ask, "sender"), producer(ask.get("at"), Map.of()));
                 yield null;

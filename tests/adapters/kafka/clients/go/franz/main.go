@@ -232,6 +232,15 @@ func do(ask *line.Request) (any, error) {
 		it.client.Close()
 		it.done.Wait()
 		return nil, err
+	case "share_join":
+		return shareJoin(ask)
+	case "share_poll":
+		return shareMembers[ask.Member].poll(ctx)
+	case "share_acknowledge":
+		return shareMembers[ask.Member].acknowledge(ctx, ask.Types)
+	case "share_leave":
+		shareMembers[ask.Member].client.Close()
+		return nil, nil
 	case "open":
 		client, err := connect(&ask.At)
 		senders[ask.Sender] = client

@@ -89,6 +89,7 @@ type Request struct {
 	Idempotent                                                    bool
 	SessionMs                                                     int64 `json:"session_ms"`
 	Records                                                       []Record
+	Types                                                         []int8
 	Configs                                                       map[string]string
 }
 
