@@ -154,7 +154,7 @@ pub(crate) const SHARE_SETTINGS_AGE_MAX: Duration = Duration::from_secs(5);
 /// How long a share session waits on an empty partition before it asks for records again.
 pub(crate) const SHARE_WAIT: Duration = Duration::from_secs(5);
 
-/// How long a share fetch is held before it reports an error.
+/// How long a share fetch is held before it reports an error, or that it can return nothing.
 pub(crate) const SHARE_RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// How long a request that creates partitions waits for them to reach the brokers that it names.

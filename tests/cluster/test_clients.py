@@ -14,6 +14,8 @@ import felix
 import pytest
 from confluent_kafka.admin import AdminClient
 
+from adapters.kafka.brokers import create, set_history_store
+from adapters.kafka.test_history import HISTORY, upload
 from cluster.liveness import await_down
 from rig.cluster import USUAL, Cluster
 from rig.kafka import protocol
@@ -89,49 +91,53 @@ def test_a_reader_that_has_read_everything_has_no_lag_after_a_change_of_leader(s
     for _ in range(2):
         change_leader(shared, ledger)
     assert ledger.list_offsets(LATEST)["offset"] == end
-    # Consumers step over the control records, and commit up to the true end.
-    assert [ledger.fetch(end + past)["error"] for past in range(4)] == [0, 0, 0, kafka.KafkaError.OFFSET_OUT_OF_RANGE]
-    assert ledger.produce(protocol.batch([(IN_2020, b"second")]))["offset"] == end + 2
+    assert [ledger.fetch(end + past)["error"] for past in range(2)] == [0, kafka.KafkaError.OFFSET_OUT_OF_RANGE]
+    assert ledger.produce(protocol.batch([(IN_2020, b"second")]))["offset"] == end
     assert b"second" in ledger.fetch(end)["batches"][-1]
 
 
-def test_a_group_that_has_committed_past_the_listed_end_can_be_cut_over(shared, tmp_path):
-    source, copy = topic(shared, "ledger"), topic(shared, "copy")
-    end = source.produce(protocol.batch([(IN_2020, b"value")]))["offset"] + 1
-    file, name, group = tmp_path / "mirror.yaml", f"mirror-{shared.namespace}", f"billing-{shared.namespace}"
-    mirror = {"name": name, "kafka": {"main": {"brokers": shared.ready["kafka_bootstrap"]}}}
+def ending_in_an_internal_record(cluster):
+    """The topic `ledger`, with one record that was uploaded. Consumers step over the upload's own record."""
+    set_history_store(cluster)
+    ledger = create(cluster, HISTORY, "ledger")
+    offset = upload(served(ledger), b"value", IN_2020)
+    assert ledger.list_offsets(LATEST)["offset"] == offset + 1 and ledger.fetch(offset + 2)["error"] == 0
+    return ledger
+
+
+def test_a_group_that_has_committed_past_the_listed_end_can_be_cut_over(cluster, tmp_path):
+    source, copy = ending_in_an_internal_record(cluster), topic(cluster, "copy")
+    end = source.list_offsets(LATEST)["offset"]
+    file, name, group = tmp_path / "mirror.yaml", f"mirror-{cluster.namespace}", f"billing-{cluster.namespace}"
+    mirror = {"name": name, "kafka": {"main": {"brokers": cluster.ready["kafka_bootstrap"]}}}
     destination = {"topic": copy.topic, "partition": "preserve", "cutover": True}
     file.write_text(json.dumps({**mirror, "source": {"topic": source.topic}, "destinations": [destination]}))
-    pipeline = shared.spawn(name, ["felix-pipeline", "run", file])
-    shared.started(name, pipeline, lambda: copy.list_offsets(LATEST)["offset"])
-    change_leader(shared, source)
+    pipeline = cluster.spawn(name, ["felix-pipeline", "run", file])
+    cluster.started(name, pipeline, lambda: copy.list_offsets(LATEST)["offset"])
 
     def cut_over(offset):
         until(lambda: nothing(source.commit(Member(group), offset)["error"]), "the commit")
         command = [PROGRAMS / "felix-pipeline", "cutover", file, group]
-        return subprocess.run(command, env=shared.environment, capture_output=True, text=True, check=False)
+        return subprocess.run(command, env=cluster.environment, capture_output=True, text=True, check=False)
 
-    assert "offset_out_of_range" in cut_over(end + 2).stderr
+    assert "offset_out_of_range" in cut_over(end + 100).stderr
     moved = cut_over(end + 1)
     assert moved.returncode == 0, moved.stderr
     assert copy.committed(group)["offset"] == copy.list_offsets(LATEST)["offset"]
 
 
-def test_a_conditional_write_may_expect_the_end_that_clients_see(shared):
-    ledger = topic(shared, "ledger")
+def test_a_conditional_write_may_expect_the_end_that_clients_see(cluster):
+    ledger = ending_in_an_internal_record(cluster)
 
     def commit(expected):
-        return shared.attempt("commit", "ledger", "order", "event", "--put", "a=b", f"--expected-offset={expected}")
+        return cluster.attempt("commit", "ledger", "order", "event", "--put", "a=b", f"--expected-offset={expected}")
 
-    assert commit(0).returncode == 0
-    assert "offset_mismatch" in commit(0).stderr
-    for hidden in range(3):
-        end = ledger.list_offsets(LATEST)["offset"]
-        for _ in range(2):
-            change_leader(shared, ledger)
-        assert "offset_mismatch" in commit(end - 1).stderr
-        assert "offset_mismatch" in commit(end + 3).stderr
-        assert commit(end + hidden).returncode == 0
+    end = ledger.list_offsets(LATEST)["offset"]
+    change_leader(cluster, ledger)
+    assert "offset_mismatch" in commit(end - 1).stderr
+    assert "offset_mismatch" in commit(end + 100).stderr
+    assert commit(end).returncode == 0
+    assert "offset_mismatch" in commit(end).stderr
 
 
 def test_shard_moved_names_the_new_leader(shared):

@@ -198,10 +198,12 @@ class Sweep:
         """A leader saves its snapshots when it stops and has no successor."""
         self.each(lambda shard: shard.move(VICTIM))
         dated = [shard for shard, flipped in zip(self.shards, self.flips, strict=True) if "append.times" in flipped[1]]
-        until(
-            lambda: nothing([shard.name for shard in dated if not shard.files("data/append.times")]),
-            "a retention sweep",
-        )
+
+        def is_dated(shard):
+            # An earlier round's damage leaves the file empty.
+            return any(file.stat().st_size for file in shard.files("data/append.times"))
+
+        until(lambda: nothing([shard.name for shard in dated if not is_dated(shard)]), "a retention sweep")
         self.cluster.kill(*self.cluster.others(VICTIM))
         self.cluster.stop(VICTIM)
         for name in self.cluster.brokers:

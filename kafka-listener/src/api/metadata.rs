@@ -52,6 +52,8 @@ pub(super) async fn answer(
         .topics
         .filter(|asked| head.version > 0 || !asked.is_empty());
     let operations = request.include_topic_authorized_operations;
+    // A leader may go down while the topics are described. Some clients fail on a leader that is not listed.
+    let mut listeners = context.routes().listeners();
     let topics = match asked {
         None => {
             context.shared.names.refresh_briefly().await;
@@ -62,7 +64,8 @@ pub(super) async fn answer(
             some(&context, &head, distinct(asked), makes, operations).await
         }
     };
-    let brokers = context.routes().listeners().into_iter().map(|node| {
+    listeners.extend(context.routes().listeners());
+    let brokers = listeners.into_iter().map(|node| {
         MetadataResponseBroker::default()
             .with_node_id(BrokerId(node.id))
             .with_host(text(&node.host))

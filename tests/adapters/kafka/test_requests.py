@@ -86,7 +86,7 @@ def test_what_clients_derive_abilities_from_is_announced(node):
     assert ranges[PRODUCE][0] == 0 and ranges[PRODUCE][1] >= 7
     assert ranges[FETCH][1] >= 12 and FIND_COORDINATOR in ranges
     assert ranges[11][0] == 0 and ranges[SASL_HANDSHAKE][0] == 0
-    assert not {71, 72, 76, 88} & ranges.keys()
+    assert not {71, 72, 88} & ranges.keys()
 
 
 def test_a_topic_is_found_by_its_id_with_a_null_name_and_with_an_empty_one(node):

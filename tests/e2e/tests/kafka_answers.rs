@@ -131,6 +131,10 @@ fn read(key: i16, version: i16, mut answer: Bytes, request: &[u8]) {
     }
     let header = ResponseHeader::decode(&mut answer, api.response_header_version(version));
     assert_eq!(header.unwrap().correlation_id, 77, "{whole}");
+    if version > api.valid_versions().max {
+        // The library lacks the newest versions of some share requests. Real clients read those in the Kafka tests.
+        return;
+    }
     ResponseKind::decode(api, &mut answer, version).unwrap_or_else(|why| panic!("{why}: {whole}"));
     assert!(answer.is_empty(), "the answer has trailing bytes: {whole}");
 }

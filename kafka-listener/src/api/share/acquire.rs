@@ -108,14 +108,12 @@ impl Fetch<'_> {
         let asked = self.left;
         let mut deadline =
             Instant::now() + Duration::from_millis(asked.wait_ms.into()).min(FETCH_WAIT_MAX);
-        if asked.bytes == 0 {
-            return sleep_until(deadline).await;
+        if asked.bytes == 0 || self.session.sources.is_empty() {
+            return sleep_until(deadline.min(Instant::now() + SHARE_RETRY_PAUSE)).await;
         }
+        self.wake(None);
         // Ask again only while the response is less than half full, because each round waits for a write.
         while self.left.records > asked.records / 2 && self.left.bytes > asked.bytes / 2 {
-            while let Some(ended) = self.session.waits.try_join_next() {
-                self.wake(ended.ok());
-            }
             let ready = self.ready();
             if !ready.is_empty() {
                 self.round(ready).await;
@@ -143,15 +141,21 @@ impl Fetch<'_> {
                 self.wake(ended.ok());
                 return true;
             }
-            Some(Ok(None)) => drop(draining.run_until_cancelled(sleep_until(deadline)).await),
+            // Every partition has an error.
+            Some(Ok(None)) => sleep_until(deadline).await,
             Some(Err(_)) | None => {}
         }
         false
     }
 
-    fn wake(&mut self, partition: Option<Partition>) {
-        if let Some(source) = partition.and_then(|it| self.session.sources.get_mut(&it)) {
-            source.waits_at = None;
+    /// Ends the wait of `woken`, and of the other partitions whose tasks have ended.
+    fn wake(&mut self, woken: Option<Partition>) {
+        let Session { waits, sources, .. } = &mut *self.session;
+        let others = std::iter::from_fn(|| waits.try_join_next()).flatten();
+        for partition in woken.into_iter().chain(others) {
+            if let Some(source) = sources.get_mut(&partition) {
+                source.waits_at = None;
+            }
         }
     }
 
