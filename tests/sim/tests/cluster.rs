@@ -52,6 +52,11 @@ fn a_shard_recovers_when_a_restore_undoes_a_request_or_a_handover() {
 }
 
 #[test]
+fn a_power_cut_may_take_a_bare_start_and_leave_every_record() {
+    assert_eq!(run(Plan::of(4_111)).violations, []);
+}
+
+#[test]
 fn every_check_catches_a_broken_twin() {
     for (twin, check) in [
         (Twin::AcksAlone, Check::Durable),

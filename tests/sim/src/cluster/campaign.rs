@@ -295,10 +295,14 @@ impl Cluster {
                 .replicas
                 .iter()
                 .filter_map(|id| self.brokers.get(id));
-            let kept = replicas
-                .map(|broker| self.world.checker.committed_prefix(&broker.disk.log))
-                .max();
-            self.world.checker.lose_all_but(kept.unwrap_or(0));
+            let disks: Vec<_> = replicas.map(|broker| &broker.disk).collect();
+            let checker = &mut self.world.checker;
+            let kept = disks.iter().map(|disk| checker.committed_prefix(&disk.log));
+            checker.lose_all_but(kept.max().unwrap_or(0));
+            let tips = disks
+                .iter()
+                .map(|disk| disk.promise.history.tip(disk.offset(disk.log.len())));
+            checker.lose_starts_after(tips.max().unwrap_or_default().generation);
         }
     }
 

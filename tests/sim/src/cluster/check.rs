@@ -127,6 +127,8 @@ pub(super) struct Served {
     /// How many losses had happened. It is an index into [`Checker::before_losses`] if another followed.
     pub(super) losses: usize,
     pub(super) batches: usize,
+    /// Whether every replica lost the generation's start in a power cut.
+    pub(super) has_lost_start: bool,
 }
 
 #[derive(Debug, Default)]
@@ -177,7 +179,21 @@ impl Checker {
 
     pub(super) fn serve(&mut self, generation: Generation, batches: usize) {
         let losses = self.before_losses.len();
-        self.served.insert(generation, Served { losses, batches });
+        self.served.insert(
+            generation,
+            Served {
+                losses,
+                batches,
+                has_lost_start: false,
+            },
+        );
+    }
+
+    /// Allows the loss of later generations' starts. A bare start can be lost although every committed batch survives.
+    pub(super) fn lose_starts_after(&mut self, held: Generation) {
+        for (generation, served) in &mut self.served {
+            served.has_lost_start |= *generation > held;
+        }
     }
 
     /// Allows the loss of all committed batches but the first `kept`. Readers may have seen them.

@@ -40,7 +40,15 @@ impl Cluster {
         let checker = &mut self.world.checker;
         let log = checker.committed.clone();
         let has_lost = checker.may_have_lost || self.world.assignment.loss.is_some();
-        for (reader, Served { losses, batches }) in checker.served.clone() {
+        for (
+            reader,
+            Served {
+                losses,
+                batches,
+                has_lost_start,
+            },
+        ) in checker.served.clone()
+        {
             let later = later_batch(&log, reader);
             let is_unchecked = later.record.is_none() && is_forgotten(&history, reader);
             let Ok(kept) = match misses_fork {
@@ -54,7 +62,7 @@ impl Cluster {
             let has_written = log.iter().any(|(it, _)| generation_of(it) == Some(reader));
             let detail = if same < batches.min(kept) && !is_unchecked {
                 format!("a reader of generation {reader} keeps lost batch {same}")
-            } else if kept < same && (has_written || !has_lost) {
+            } else if kept < same && (has_written || !(has_lost || has_lost_start)) {
                 format!("a reader of generation {reader} is reset without a reason")
             } else {
                 continue;
