@@ -273,7 +273,8 @@ pub fn placeholder(aborted: &BatchHeader) -> Result<BytesMut, BuildRefused> {
 }
 
 /// A [`placeholder`] that keeps the aborted batch's producer and sequences. If a producer's last batch was aborted
-/// or loses all its records, compaction replaces it with a stub, so that replaying the log still finds the producer's next sequence.
+/// or loses all its records, compaction replaces it with a stub, so that replaying the log still finds the producer's
+/// next sequence.
 ///
 /// # Errors
 /// If the batch cannot be built.

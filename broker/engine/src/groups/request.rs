@@ -105,7 +105,7 @@ pub enum GroupRequest {
     Acquire {
         /// The poll's parameters.
         poll: Poll,
-        /// Where a new group starts. An offset outside the retained records stands for the nearest one.
+        /// The start position of a new group. An offset is clamped to the retained records.
         start: SeekTo,
         /// The retry policy of a new group.
         policy: Option<RetryPolicy>,

@@ -112,7 +112,7 @@ impl History {
         ends.next().unwrap_or(Offset::ZERO)
     }
 
-    /// Where a replicated generation ends, if the history has it. The newest one ends at [`Offset::MAX`].
+    /// The end offset of a replicated generation, if the history has it. The newest one ends at [`Offset::MAX`].
     #[must_use]
     pub fn end_of(&self, generation: Generation) -> Option<Offset> {
         let index = self.starts.iter().position(|(it, _)| *it == generation)?;

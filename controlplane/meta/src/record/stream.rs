@@ -298,7 +298,7 @@ impl StreamRecord {
         }
     }
 
-    /// What Kafka's topic settings say about compaction.
+    /// Reads the compaction settings from the topic's Kafka settings.
     #[must_use]
     pub fn compaction(&self) -> CompactionSettings {
         let [tombstones, min_lag, max_lag, segment, ratio] =

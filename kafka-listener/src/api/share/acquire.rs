@@ -315,7 +315,7 @@ impl Fetch<'_> {
         });
     }
 
-    /// Where the group starts in a partition, if it is new there.
+    /// Finds the start position to use if the partition does not have the group yet.
     async fn start(&mut self, ready: &Ready) -> Result<Start, Refused> {
         let session = &mut *self.session;
         let source = session.sources.entry(ready.partition).or_default();

@@ -90,7 +90,7 @@ impl Acquired {
     }
 }
 
-/// What a request did in one partition.
+/// The result of a request for one partition.
 #[derive(Debug)]
 pub(super) struct Outcome {
     pub(super) acknowledged: Result<(), Refused>,

@@ -78,7 +78,7 @@ pub(super) struct Session {
 /// A partition that the member fetches.
 #[derive(Debug, Default)]
 pub(super) struct Source {
-    /// Where the group starts if it is new in this partition.
+    /// The start position to use if the partition does not have the group yet.
     pub(super) start: Option<Start>,
     /// The broker at which a task waits for records.
     pub(super) waits_at: Option<Target>,

@@ -81,7 +81,7 @@ const HARMLESS: [&str; 3] = [
     "share.partition.max.record.locks",
 ];
 
-/// Where a new group starts.
+/// The start position of a new group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Reset {
     Earliest,

@@ -129,7 +129,7 @@ layout! {
         max_bytes: u32,
         /// How long the claims last, in milliseconds.
         visibility_ms: u32,
-        /// Where a new group starts.
+        /// The start position of a new group.
         start: Start,
         /// The retry policy of a new group.
         policy: Option<RetryPolicy> = 0x0001,
