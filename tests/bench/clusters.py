@@ -4,7 +4,9 @@ import contextlib
 import json
 import os
 import subprocess
+import tempfile
 from pathlib import Path
+from statistics import median
 
 from rig import processes
 from rig.cluster import USUAL, Cluster
@@ -15,6 +17,8 @@ CACHE = Path(os.environ.get("XDG_CACHE_HOME", Path.home() / ".cache")) / "felix"
 NATS_VERSION = "v2.15.3"
 REDIS_VERSION = "8.8.0"
 GENERATOR = CACHE / "replicated"
+# Each run of a Java load deletes its topic, which must free the disk at once.
+KAFKA_SETTINGS = {"min.insync.replicas": 2, "log.segment.delete.delay.ms": 0}
 
 
 def felix_programs() -> Path:
@@ -152,3 +156,34 @@ class Kafka(Peer):
         """Gives their addresses once a topic with three copies has a leader."""
         self.leader("written")
         return self.addresses
+
+
+class JavaLoad:
+    """A Java program of this folder that prints a rate, and the clusters of Felix and Kafka that it runs against."""
+
+    def __init__(self, program: str, peers: dict[str, dict], cleanup: contextlib.ExitStack) -> None:
+        home = Path(cleanup.enter_context(tempfile.TemporaryDirectory()))
+        jars = (CACHE / "kafka-clients/java/classpath").read_text().strip()
+        subprocess.run(["javac", "-proc:none", "-cp", jars, "-d", home, HERE / f"{program}.java"], check=True)
+        self.java = ["java", "-Xmx512m", "-Dorg.slf4j.simpleLogger.defaultLogLevel=error", "-cp", f"{home}:{jars}", program]
+        self.felix = Felix(home / "felix", cleanup)
+        self.systems = {"Felix": [broker.kafka_bootstrap for broker in self.felix.brokers.values()]}
+        for number, (name, config) in enumerate(peers.items()):
+            self.systems[name] = Kafka(home / f"kafka-{number}", cleanup, config).wait_for_brokers()
+
+    def rates(self, *arguments: object) -> dict[str, float]:
+        """Runs the program against each system in turn."""
+        return {
+            name: float(self.felix.output(*self.java, ",".join(addresses), *arguments))
+            for name, addresses in self.systems.items()
+        }
+
+    def compare(self, title: str, rounds: int, *arguments: object) -> None:
+        """Prints each system's median, its range, and the ratio of Felix's median to it."""
+        results = [self.rates(*arguments) for _ in range(rounds)]
+        print(title)
+        ours = median(one["Felix"] for one in results)
+        for system in self.systems:
+            rates = [one[system] for one in results]
+            spread = f"[{min(rates):,.0f}-{max(rates):,.0f}]"
+            print(f"  {system:<16} {median(rates):>10,.0f} {spread} {ours / median(rates):.2f}x", flush=True)

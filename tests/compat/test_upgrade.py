@@ -102,6 +102,17 @@ def finalize(host: Host) -> dict[str, list]:
     return json.loads(host.run("felixctl cluster finalize --json"))
 
 
+def check_that_moves_leave_no_gap(hosts: list[Host]) -> None:
+    """`receipts` was written by the release, so it has leaders of both kinds."""
+    for host in hosts:
+        if json.loads(host.run("felixctl shard info receipts --json"))["leader"] != host.name:
+            host.run(f"felixctl shard move receipts --to {host.name} --wait --timeout 180s")
+        host.run(f"felixctl pub receipts {host.name} --idempotent --timeout 180s")
+    rows = hosts[0].run("felixctl read receipts --json --timeout 180s").splitlines()
+    offsets = [json.loads(row)["offset"] for row in rows[-len(hosts) :]]
+    assert offsets == list(range(offsets[0], offsets[0] + len(hosts)))
+
+
 def transaction_shards(host: Host) -> list[dict]:
     return [row for row in host.items("felixctl shard ls") if row["stream"] == "_felix/_system/_transactions"]
 
@@ -164,6 +175,7 @@ def test_a_cluster_is_upgraded_taken_back_and_finalized_under_load_and_loses_not
         for host in hosts:
             await_health(host)
         check("a restart of all hosts")
+        check_that_moves_leave_no_gap(hosts)
         load.finish()
 
 

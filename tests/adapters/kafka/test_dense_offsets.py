@@ -1,6 +1,7 @@
 """Changes of leader leave no gaps in a topic's offsets."""
 
 import contextlib
+import shutil
 
 import pytest
 from confluent_kafka import Producer, TopicPartition
@@ -41,3 +42,25 @@ def test_offsets_are_consecutive_through_failovers_and_moves_under_load(cluster,
         assert consumer.get_watermark_offsets(TopicPartition(topic, 0), PATIENCE) == (0, len(written))
     assert [one.offset() for one in client.read(topic, len(written))] == acknowledged
     assert cluster.json("stream", "info", stream)["records"] == len(written)
+
+
+def test_a_restored_shard_goes_on_without_a_gap_and_above_the_generations_that_wrote_nothing(cluster):
+    stream, backup = cluster.create_stream(), cluster.home / "backup"
+
+    def publish_and_locate(value):
+        cluster.publish(stream, [value])
+        [*_, one] = confluent.Client(cluster).read(cluster.topic(stream), len(cluster.read(stream)))
+        return one.offset(), one.leader_epoch()
+
+    _, written = publish_and_locate("before")
+    for _ in range(3):
+        cluster.make_leader(cluster.others(cluster.leader(stream))[0], stream)
+    idle = cluster.assignments(stream)[0]["generation"]
+    cluster.run("cluster", "backup", backup)
+    cluster.stop_all()
+    shutil.rmtree(cluster.data)
+    cluster.run("cluster", "restore", backup, "--data-dir", cluster.data)
+    cluster.start_all()
+    cluster.await_shards()
+    offset, restored = publish_and_locate("after")
+    assert offset == 1 and written < idle < restored

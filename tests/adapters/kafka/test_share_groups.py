@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import contextlib
+import shlex
+import sys
 import threading
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
@@ -16,9 +18,11 @@ from adapters.kafka.clients.rows import fresh
 from adapters.kafka.java_tools import at
 from adapters.kafka.test_access import Admin, logged_in
 from adapters.kafka.test_exactly_once import WORDS, bootstrap, feeding
+from ci.docs.pages import blocks_of
 from rig.kafka import jvm, protocol, share
 from rig.kafka.share import ACCEPT, REJECT, RELEASE, ShareMember
 from rig.kafka.wire import Wire
+from rig.processes import ROOT
 from rig.waiting import until
 
 INVALID_GROUP_ID, TOPIC_REFUSED, GROUP_REFUSED, INVALID_CONFIG, INVALID_REQUEST = 24, 29, 30, 40, 42
@@ -139,6 +143,20 @@ def test_kafkas_tool_describes_resets_and_deletes_a_share_group(shared):
     member.heartbeat(-1)
     tool("--delete")
     assert shared.json("group", "ls", queue.stream)["items"] == []
+
+
+def test_the_guides_consumer_starts_where_its_setting_says_and_gets_a_released_job_again(shared):
+    queue = Queue(shared)
+    queue.add(b"early")
+    own = {"127.0.0.1:9092": shared.kafka_bootstrap, "billing": queue.group, "orders": queue.log.topic, "\\\n": ""}
+    consumer, setting = blocks_of(ROOT / "docs/guides/share-groups.md")
+    for printed, replacement in own.items():
+        consumer, setting = consumer.replace(printed, replacement), setting.replace(printed, replacement)
+    jvm.tool("kafka.admin.ConfigCommand", *shlex.split(setting)[1:])
+    bill = "seen = []\ndef bill(value):\n    print(value.decode())\n    seen.append(value)\n    return len(seen) > 1\n"
+    shared.spawn(queue.group, [sys.executable, "-u", "-c", bill + consumer])
+    until(lambda: shared.output(queue.group) == ["early", "early"], "two deliveries")
+    until(lambda: queue.felixctl("info")["lag"] == 0, "the job to be finished")
 
 
 @pytest.mark.parametrize(

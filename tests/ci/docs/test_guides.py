@@ -249,9 +249,7 @@ PAGES: dict[str, list[Step]] = {
         Run("revoke principal", {"node:node-1": "node:node-1 --yes"}),
         NotRun(FRAGMENT, "raft_node_id", "postgres://"),
     ],
-    "guides/share-groups.md": [
-        NotRun("needs Kafka's tools, or the reader's own function", "ShareConsumer", "kafka-configs"),
-    ],
+    "guides/share-groups.md": [RunBy("tests/adapters/kafka/test_share_groups.py", "ShareConsumer", "kafka-configs")],
     "guides/sign-in.md": [
         DEV,
         Run("--out billing.key"),
