@@ -90,6 +90,7 @@ struct Shard {
 pub(crate) struct Created {
     pub(crate) location: String,
     pub(crate) shards: usize,
+    pub(crate) uploaded_bytes: u64,
     pub(crate) summary: Summary,
 }
 
@@ -118,26 +119,34 @@ pub(crate) async fn run(
     if let Some(source) = history_source(&catalogue) {
         source.check_outside(to)?;
     }
-    if options.keep.is_some() {
+    if options.is_dated() {
         retrying(|| cluster.adopt_time()).await?;
     }
     let mut backup = Writer::begin(to, Kind::Cluster, options, cluster.events.clone()).await?;
     backup.set_cluster(catalogue.cluster().id());
     let mut attempts = 1;
-    let parts = loop {
-        match Box::pin(cluster.copy_all(&mut backup, &catalogue)).await {
+    let (shards, checked) = loop {
+        let attempt = async {
+            let parts = cluster.copy_all(&mut backup, &catalogue).await?;
+            Ok((parts.len().saturating_sub(1), backup.check(parts).await?))
+        };
+        let outcome = Box::pin(attempt).await;
+        let why = match outcome {
             // A leader whose hold has ended may have replaced a missing object.
             Err(Failure::StartOver(why) | Failure::HistoryMissing(why)) if attempts < ATTEMPTS => {
-                eprintln!("starting over: {why}");
-                attempts += 1;
+                why
             }
-            copied => break copied?,
-        }
+            Err(Failure::CheckFailed(why)) if attempts < ATTEMPTS && backup.has_bad_chunks() => why,
+            outcome => break outcome?,
+        };
+        eprintln!("starting over: {why}");
+        attempts += 1;
     };
     Ok(Created {
         location: backup.location().to_owned(),
-        shards: parts.len().saturating_sub(1),
-        summary: backup.finish(parts).await?,
+        shards,
+        uploaded_bytes: backup.uploaded_bytes(),
+        summary: backup.commit(checked).await?,
     })
 }
 

@@ -125,6 +125,13 @@ pub enum Notice<'a> {
     KeptForHistory { location: &'a str },
     /// `--keep` spared a backup whose copy of a piece differs from the new one.
     KeptForPiece { location: &'a str, piece: &'a str },
+    /// The store refused to delete something that is no longer needed.
+    NotDeleted {
+        location: &'a str,
+        error: &'a StoreError,
+    },
+    /// `--keep` left the unused chunks, because this backup may need them.
+    ChunksKept { location: &'a str },
     /// `--keep` deleted an older backup.
     Deleted { location: &'a str },
     /// The backup at this location is complete, but deleting the older ones failed.
@@ -193,6 +200,13 @@ impl fmt::Display for Notice<'_> {
                 out,
                 "warning: {location} is kept, because its copy of {piece} differs from the new one, so one of them is damaged; {}",
                 Remedy::VerifyHistory
+            ),
+            Self::NotDeleted { location, error } => {
+                write!(out, "warning: {location} cannot be deleted: {error}")
+            }
+            Self::ChunksKept { location } => write!(
+                out,
+                "warning: unused chunks stay until a later backup, because {location} may still be running or cannot be read"
             ),
             Self::Deleted { location } => write!(out, "deleted the older backup {location}"),
             Self::NotPruned { location } => {

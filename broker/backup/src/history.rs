@@ -16,7 +16,7 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use crate::archive::ListFile;
 use crate::location::resolved;
 use crate::manifest::{CHUNKED_PARTS, History, Objects, Part, Source};
-use crate::parts::{CHUNK_BYTES, Parts};
+use crate::parts::{CHUNK_BYTES, Cut, Parts};
 use crate::{Backup, Events, Failure, Notice, Phase, ShareOf, Writer, location};
 
 pub(crate) const OBJECTS_AT_ONCE: usize = 4;
@@ -53,7 +53,7 @@ impl Source {
 
     /// Whether this store is still at its location.
     async fn is_present(&self, events: &Events) -> bool {
-        match location::open(&self.url, events) {
+        match location::open_history(&self.url, events) {
             Ok(store) => store.check_owner(&self.owner).await.is_ok(),
             Err(_) => false,
         }
@@ -65,7 +65,7 @@ impl Source {
     /// # Errors
     /// [`Failure::Store`], if the outage lasts longer than a transfer waits.
     pub async fn wait_until_available(&self, events: &Events) -> Result<(), Failure> {
-        let Ok(store) = location::open(&self.url, events) else {
+        let Ok(store) = location::open_history(&self.url, events) else {
             return Ok(());
         };
         match store.owner().await {
@@ -96,13 +96,14 @@ impl Writer {
         self.parts.begin(Phase::CopyingHistory {
             objects: needed.len(),
         });
-        let store = &location::open(&source.url, &self.parts.events)?;
+        let store = &location::open_history(&source.url, &self.parts.events)?;
         if !needed.is_empty() {
             store.check_owner(&source.owner).await.map_err(|error| {
                 let why = format!("cannot read the history store {}: {error}", source.url);
                 StoreError::new(error.kind(), why)
             })?;
         }
+        let earlier = &Box::pin(self.earlier_with_history(&source)).await?;
         // Copy the manifests and the newest pieces first. If a full disk ends the brokers' hold, their next rounds
         // replace those objects.
         needed.sort_by_key(|object| object.remote_end.is_some());
@@ -110,6 +111,9 @@ impl Writer {
             let name = object.name;
             if leave_out && object.remote_end.is_some() {
                 return Ok::<_, Failure>((name, None));
+            }
+            if let Some(part) = earlier.as_ref().and_then(|it| self.reuse(it, &name)) {
+                return Ok((name, Some(part)));
             }
             let fetched = fetch(store, &name, &self.parts.keys).await;
             let Some(bytes) = fetched.map_err(with_advice)? else {
@@ -119,7 +123,9 @@ impl Writer {
             self.parts.name_history_key(&name, &bytes);
             let object = format!("history-{:06}", self.next_number());
             let holds = "history".to_owned();
-            let part = self.write(object, holds, stream::iter([Ok(bytes)])).await?;
+            let part = self
+                .write(object, holds, Cut::BySize, stream::iter([Ok(bytes)]))
+                .await?;
             Ok((name, Some(part)))
         });
         let objects = copies.buffer_unordered(OBJECTS_AT_ONCE);
@@ -129,7 +135,7 @@ impl Writer {
         let object = format!("history-{:06}", self.next_number());
         let holds = "the list of history".to_owned();
         let list = self
-            .write(object, holds, stream::iter(chunks.map(Ok)))
+            .write(object, holds, Cut::BySize, stream::iter(chunks.map(Ok)))
             .await?;
         Ok(History {
             source,
@@ -137,6 +143,40 @@ impl Writer {
             bytes: objects.values().flatten().map(|part| part.bytes).sum(),
             pieces_left_out: objects.values().filter(|part| part.is_none()).count() as u64,
             objects,
+        })
+    }
+
+    /// For an incremental backup, the newest one before it that has this store's history under the same key.
+    async fn earlier_with_history(&self, source: &Source) -> Result<Option<Backup>, Failure> {
+        let Some(pool) = self.parts.pool.as_ref().filter(|it| !it.is_suspect()) else {
+            return Ok(None);
+        };
+        let keys = &self.parts.keys;
+        for name in location::dated_names(&pool.parent).await?.iter().rev() {
+            let store = pool.parent.child(name);
+            if let Some(Ok(summary)) = location::describe(&store).await?
+                && summary.chunk_list.is_some()
+                && summary.key == keys.current()
+                // A backup that cannot be opened has nothing to offer, and the pieces are copied again.
+                && let Ok(earlier) = Backup::at(store, keys.clone()).await
+                && earlier.manifest.history.as_ref().map(|it| &it.source) == Some(source)
+            {
+                return Ok(Some(earlier));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Takes a piece from an earlier backup without reading it. A piece is never rewritten.
+    fn reuse(&self, earlier: &Backup, name: &str) -> Option<Part> {
+        let objects = &earlier.manifest.history.as_ref()?.objects;
+        let part = objects.get(name)?.as_ref()?;
+        let ids = earlier.parts.pool.as_ref()?.ids_of(part)?;
+        let pool = self.parts.pool.as_ref()?;
+        (name.ends_with(".piece") && pool.has_all(&ids)).then(|| Part {
+            chunks: Some(pool.append(&ids)),
+            is_checked: true,
+            ..part.clone()
         })
     }
 }
@@ -244,7 +284,7 @@ impl<'a> NewStore<'a> {
             return Err(Failure::Invalid(why));
         }
         // The shares of a restore must agree on the store's name.
-        let url = location::for_writing(url)?.trim_end_matches('/').to_owned();
+        let url = location::absolute(url)?.trim_end_matches('/').to_owned();
         felix_meta::HistoryStore::check_url(&url)
             .map_err(|invalid| Failure::Invalid(invalid.to_string()))?;
         // The old store's own place will do once it is empty.
@@ -257,7 +297,7 @@ impl<'a> NewStore<'a> {
             )));
         }
         backup.parts.begin(Phase::CheckingNewStore);
-        let store = location::open(&url, &backup.parts.events)?;
+        let store = location::open_history(&url, &backup.parts.events)?;
         let (listed, owner) = match location::directory(&url).is_some_and(|it| !it.exists()) {
             true => (Vec::new(), None),
             false => (store.list("").await?, store.owner().await?),
@@ -301,7 +341,7 @@ impl<'a> NewStore<'a> {
             .into_iter()
             .flat_map(Path::ancestors);
         let topmost = ancestors.take_while(|it| !it.exists()).last();
-        location::create(&self.url, &self.backup.parts.events)?;
+        Store::create(&self.url)?;
         Ok(topmost)
     }
 
@@ -361,7 +401,7 @@ impl<'a> NewStore<'a> {
                 Bytes::from(bytes)
             }
             Some(None) if object.remote_end.is_some() => {
-                let old = location::open(&self.history.source.url, &parts.events)?;
+                let old = location::open_history(&self.history.source.url, &parts.events)?;
                 match old.get(name, OBJECT_BYTES_MAX).await {
                     Ok(bytes) => bytes,
                     Err(error)

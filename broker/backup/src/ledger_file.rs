@@ -50,6 +50,7 @@ pub(crate) fn describe(path: &Path) -> io::Result<Option<Result<Summary, Undescr
             bytes,
             key: None,
             pieces_left_out: 0,
+            chunk_list: None,
         }),
         Err(error) => Err(Undescribed::LedgerHeader(error)),
     }))

@@ -16,10 +16,12 @@ mod archive;
 mod dry_run;
 mod events;
 mod history;
+mod lease;
 mod ledger_file;
 mod location;
 mod manifest;
 mod parts;
+mod pool;
 mod progress;
 mod prune;
 mod read;
@@ -44,7 +46,7 @@ pub use manifest::{Kind, MANIFEST, Part, Source, Summary, TREE_MANIFEST};
 pub use read::Backup;
 pub use restore::{BadShare, Layout, NODE_SCRATCH, ShareOf, write_plan};
 pub use scratch::Scratch;
-pub use write::Writer;
+pub use write::{Checked, Writer};
 
 /// Why a backup was not written, checked or restored.
 #[derive(Debug, thiserror::Error)]
@@ -162,5 +164,11 @@ impl From<StoreError> for Failure {
         } else {
             Self::Store(error)
         }
+    }
+}
+
+impl From<felix_model::BadLocation> for Failure {
+    fn from(why: felix_model::BadLocation) -> Self {
+        Self::Invalid(why.to_string())
     }
 }

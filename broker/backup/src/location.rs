@@ -6,8 +6,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytes::Bytes;
+use felix_model::Location;
 use felix_store::{BACKUP_PATIENCE, ErrorKind, Keys, Store};
-use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use futures_util::{StreamExt as _, stream};
 use serde::Deserialize;
 
 use crate::manifest::{Kind, MANIFEST, MANIFEST_BYTES_MAX, Summary, TREE_MANIFEST, is_part};
@@ -22,7 +23,11 @@ const DELETED: &[u8] = b"deleted";
 pub(crate) const SCRATCH: &str = "scratch";
 /// The subdirectories that a backup may have.
 const FOLDERS: [&str; 3] = [SCRATCH, "broker", "controlplane"];
-const DELETIONS_AT_ONCE: usize = 16;
+/// The first word of a self-contained backup's dated name.
+const FULL: &str = "felix";
+/// The first word of an incremental backup's name. Older releases' `--keep` leaves such names alone.
+pub(crate) const INCREMENTAL: &str = "incremental";
+pub(crate) const DELETIONS_AT_ONCE: usize = 16;
 /// How long a listing retries. Unlike a transfer, it has no work to lose.
 const LIST_PATIENCE: Duration = Duration::from_secs(10);
 
@@ -48,6 +53,9 @@ pub struct Options {
     /// Write a dated backup below the location, and once it is verified delete all but the newest N there
     #[arg(long, value_name = "N", value_parser = number_to_keep)]
     pub keep: Option<NonZeroUsize>,
+    /// Write a dated backup that shares its data with the other incremental backups there, and upload only what they lack
+    #[arg(long)]
+    pub incremental: bool,
 }
 
 fn number_to_keep(text: &str) -> Result<NonZeroUsize, &'static str> {
@@ -66,7 +74,20 @@ impl Options {
     /// Whether a backup to this location is an unencrypted local copy that is never deleted.
     #[must_use]
     pub fn is_plain(&self, location: &str) -> bool {
-        self.encryption.key_file.is_none() && self.keep.is_none() && directory(location).is_some()
+        self.encryption.key_file.is_none() && !self.is_dated() && directory(location).is_some()
+    }
+
+    /// Whether the backup gets a dated name below its location.
+    #[must_use]
+    pub const fn is_dated(&self) -> bool {
+        self.keep.is_some() || self.incremental
+    }
+
+    /// The name of a dated backup. The names of one series sort by time.
+    pub(crate) fn dated_name(&self, unix_ms: u64) -> String {
+        let series = if self.incremental { INCREMENTAL } else { FULL };
+        let time = felix_process::show_time(unix_ms.cast_signed());
+        format!("{series}-{}", time.replace(':', "-"))
     }
 }
 
@@ -85,7 +106,7 @@ pub enum Undescribed {
     Unfinished,
     #[error("it is not a backup")]
     NotABackup,
-    /// The manifest is damaged, or a newer release wrote it.
+    /// The manifest is damaged or archived, or a newer release wrote it.
     #[error("{}", .0.cause())]
     Manifest(Failure),
     /// The manifest of a data directory's plain copy is damaged.
@@ -199,7 +220,13 @@ pub(crate) async fn describe(
         #[serde(default)]
         contents: felix_journal::backup::tree::Contents,
     }
-    let summary = if let Some(text) = find(store, MANIFEST).await? {
+    let manifest = match find(store, MANIFEST).await {
+        Err(Failure::Store(error)) if error.kind() == ErrorKind::Archived => {
+            return Ok(Some(Err(Undescribed::Manifest(error.into()))));
+        }
+        found => found?,
+    };
+    let summary = if let Some(text) = manifest {
         Summary::decode(&text).map_err(Undescribed::Manifest)
     } else if let Some(text) = find(store, TREE_MANIFEST).await? {
         let tree = serde_json::from_slice::<Tree>(&text);
@@ -211,6 +238,7 @@ pub(crate) async fn describe(
             bytes: tree.contents.bytes,
             key: None,
             pieces_left_out: 0,
+            chunk_list: None,
         })
     } else if find(store, UNFINISHED).await?.is_some() {
         Err(Undescribed::Unfinished)
@@ -229,6 +257,11 @@ pub(crate) async fn find(store: &Store, name: &str) -> Result<Option<Bytes>, Fai
 }
 
 pub(crate) fn open(location: &str, events: &Events) -> Result<Store, Failure> {
+    Ok(patient(Store::open_backup(&absolute(location)?)?, events))
+}
+
+/// Like [`open`], for a history store. The settings that are only for backups do not apply to it.
+pub(crate) fn open_history(location: &str, events: &Events) -> Result<Store, Failure> {
     Ok(patient(Store::open(&absolute(location)?)?, events))
 }
 
@@ -273,7 +306,7 @@ pub(crate) fn escaped(location: &str) -> String {
 
 /// Like [`open`], but makes a missing directory, which only this user can read.
 pub(crate) fn create(location: &str, events: &Events) -> Result<Store, Failure> {
-    Ok(patient(Store::create(&absolute(location)?)?, events))
+    Ok(patient(Store::create_backup(&absolute(location)?)?, events))
 }
 
 /// The directories that [`create`] would make for an absolute location, each before its parent.
@@ -284,30 +317,17 @@ pub(crate) fn missing_directories(location: &str) -> Vec<PathBuf> {
 }
 
 pub(crate) fn absolute(location: &str) -> Result<String, Failure> {
-    let has_scheme = matches!(location.split_once(':'), Some(("s3" | "gs" | "az", _)));
-    match directory(location) {
-        Some(_) if location.is_empty() => Err(Failure::Invalid(
-            "the location is empty; name a directory, or a URL such as s3://BUCKET/PREFIX".into(),
-        )),
-        Some(_) if has_scheme => Err(Failure::Invalid(format!(
-            "{location} is not a URL such as s3://BUCKET/PREFIX; for a directory of that name, write ./{location}"
-        ))),
+    match Location::parse(location)?.directory() {
         Some(path) => Ok(std::path::absolute(path)?.display().to_string()),
-        None if location.starts_with("file://") => Err(Failure::Invalid(format!(
-            "name a directory by its path, not as {location}"
-        ))),
         None => Ok(location.to_owned()),
     }
 }
 
-/// Like [`absolute`], but refuses a name that would create a directory by mistake.
-pub(crate) fn for_writing(location: &str) -> Result<String, Failure> {
-    if location.starts_with("~/") || location.contains(char::is_control) {
-        return Err(Failure::Invalid(format!(
-            "{location:?} has a control character, or a ~ that no shell expanded; give the full path"
-        )));
-    }
-    absolute(location)
+/// The location that directly holds this one.
+pub(crate) fn parent(location: &str) -> Result<String, Failure> {
+    let place = resolved(absolute(location)?).display().to_string();
+    let parent = place.trim_end_matches('/').rsplit_once('/');
+    Ok(format!("{}/", parent.map_or("", |(parent, _)| parent)))
 }
 
 /// Follows the symbolic links in an absolute path, so that locations can be compared. A URL stays as it is.
@@ -320,17 +340,11 @@ pub(crate) fn resolved(location: impl AsRef<Path>) -> PathBuf {
 }
 
 pub(crate) fn directory(location: &str) -> Option<&Path> {
-    (!location.contains("://")).then(|| Path::new(location))
+    Location::parse(location).ok()?.directory()
 }
 
 pub(crate) fn below(location: &str, name: &str) -> String {
     format!("{}/{name}", location.trim_end_matches('/'))
-}
-
-/// The name of a backup that `--keep` writes. Such names sort by time.
-pub(crate) fn dated_name(unix_ms: u64) -> String {
-    let time = felix_process::show_time(unix_ms.cast_signed());
-    format!("felix-{}", time.replace(':', "-"))
 }
 
 /// The prefix of a run's id, which names the kind of backup.
@@ -339,7 +353,30 @@ pub(crate) fn id_prefix(kind: Kind) -> String {
 }
 
 pub(crate) fn is_dated(name: &str) -> bool {
-    name.replace(|it: char| it.is_ascii_digit(), "0") == "felix-0000-00-00T00-00-00.000Z"
+    series_of(name).is_some()
+}
+
+/// [`FULL`] or [`INCREMENTAL`], if this is a dated name.
+pub(crate) fn series_of(name: &str) -> Option<&str> {
+    let (series, date) = name.split_once('-')?;
+    let is_date = date.replace(|it: char| it.is_ascii_digit(), "0") == "0000-00-00T00-00-00.000Z";
+    (is_date && [FULL, INCREMENTAL].contains(&series)).then_some(series)
+}
+
+/// The dated names below a location, oldest first.
+pub(crate) async fn dated_names(parent: &Store) -> Result<Vec<String>, Failure> {
+    let mut names = parent.folders("").await?;
+    names.retain(|name| is_dated(name));
+    names.sort_by_cached_key(|name| name.split_once('-').map(|(_, date)| date.to_owned()));
+    Ok(names)
+}
+
+/// Whether this is a directory in which no backup runs, because a running backup locks its directory.
+pub(crate) fn is_unlocked(location: &str) -> bool {
+    directory(location).is_some_and(|path| match std::fs::File::open(path) {
+        Ok(lock) => lock.try_lock().is_ok(),
+        Err(error) => error.kind() == std::io::ErrorKind::NotFound,
+    })
 }
 
 /// Claims a location for the run `id`, and empties it. The location must be empty or hold an unfinished backup. Returns
@@ -387,8 +424,12 @@ pub(crate) async fn clear(store: &Store, location: &str) -> Result<usize, Failur
         .map(|it| number(&it.name).unwrap_or(0) as usize + 1);
     let next = numbers.max().unwrap_or(0);
     let deletions = stream::iter(objects).map(|it| async move { store.delete(&it.name).await });
-    let deletions = deletions.buffer_unordered(DELETIONS_AT_ONCE);
-    deletions.try_collect::<()>().await?;
+    // One locked object must not keep the others there.
+    let outcomes: Vec<_> = deletions
+        .buffer_unordered(DELETIONS_AT_ONCE)
+        .collect()
+        .await;
+    outcomes.into_iter().collect::<Result<(), _>>()?;
     Ok(next)
 }
 

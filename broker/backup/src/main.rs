@@ -76,6 +76,8 @@ struct Report {
     location: String,
     shards: usize,
     summary: Summary,
+    /// What a new backup has uploaded.
+    uploaded_bytes: Option<u64>,
     restored_in: Option<PathBuf>,
     /// The warnings that have been printed.
     warnings: Vec<String>,
@@ -119,6 +121,7 @@ async fn execute(cli: Cli) -> Result<(), Failure> {
                 location: created.location,
                 shards: created.shards,
                 summary: created.summary,
+                uploaded_bytes: Some(created.uploaded_bytes),
                 restored_in: None,
                 warnings: Vec::new(),
             }
@@ -193,6 +196,7 @@ impl Report {
             location,
             shards: backup.shards(),
             summary: backup.summary(),
+            uploaded_bytes: None,
             restored_in: None,
             warnings: Vec::new(),
         }
@@ -204,6 +208,7 @@ impl Report {
             location,
             shards,
             summary,
+            uploaded_bytes,
             restored_in,
             mut warnings,
         } = self;
@@ -215,13 +220,18 @@ impl Report {
             let report = serde_json::json!({
                 "schema": "felixctl.cluster.backup/1", "location": location, "shards": shards, "bytes": summary.bytes,
                 "began_at_ms": summary.began_at_ms, "key": summary.key, "pieces_left_out": summary.pieces_left_out,
-                "warnings": warnings,
+                "uploaded_bytes": uploaded_bytes, "warnings": warnings,
             });
             println!("{report}");
         } else {
             let megabytes = summary.bytes as f64 / 1e6;
             let place = restored_in.map_or(location, |directory| directory.display().to_string());
-            println!("{outcome}: {shards} shards and the catalogue, {megabytes:.1} MB in {place}");
+            let new = uploaded_bytes.filter(|_| summary.chunk_list.is_some());
+            let new = new.map(|bytes| format!(" ({:.1} MB new)", bytes as f64 / 1e6));
+            let new = new.unwrap_or_default();
+            println!(
+                "{outcome}: {shards} shards and the catalogue, {megabytes:.1} MB{new} in {place}"
+            );
         }
     }
 }

@@ -1,6 +1,7 @@
 //! The list of a backup's parts. It is written last, so a backup without it is incomplete.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -22,6 +23,8 @@ pub(crate) const MANIFEST_BYTES_MAX: u64 = felix_store::OBJECT_BYTES_MAX;
 pub(crate) const WHOLE_PARTS: u64 = 1;
 /// Parts are split into chunks and may be encrypted. The logs may hold transactions and history.
 pub(crate) const CHUNKED_PARTS: u64 = 2;
+/// Parts consist of chunks that the incremental backups of a location share.
+pub(crate) const SHARED_CHUNKS: u64 = 3;
 /// The size limit of a part: 64 TiB.
 const PART_BYTES_MAX: u64 = 1 << 46;
 
@@ -60,6 +63,9 @@ pub(crate) struct Manifest {
     pub(crate) parts: Vec<Part>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) history: Option<History>,
+    /// The list of an incremental backup's chunks.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) chunk_list: Option<Part>,
     /// The checksum of the list of parts, which detects a missing entry.
     pub(crate) sha256: String,
 }
@@ -72,7 +78,10 @@ pub struct Part {
     pub(crate) holds: String,
     pub(crate) bytes: u64,
     pub(crate) sha256: String,
-    /// Whether this process has read the part back.
+    /// In an incremental backup, the positions of its chunks in the backup's list.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) chunks: Option<Range<usize>>,
+    /// Whether this process has read the part back, or has taken it from a backup that did.
     #[serde(skip)]
     pub(crate) is_checked: bool,
 }
@@ -117,6 +126,9 @@ pub struct Summary {
     pub key: Option<String>,
     /// The number of pieces of history that it leaves in their store.
     pub pieces_left_out: u64,
+    /// The list of its chunks, if it is incremental. That list is not encrypted, so that pruning needs no key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub chunk_list: Option<Part>,
 }
 
 /// The stored form of an encrypted manifest.
@@ -136,10 +148,10 @@ struct Head {
 }
 
 impl Manifest {
-    /// The archives, and the list of history.
+    /// The archives, and the lists of history and of chunks.
     pub(crate) fn all_parts(&self) -> impl Iterator<Item = &Part> {
         let list = self.history.iter().map(|it| &it.list);
-        self.parts.iter().chain(list)
+        self.parts.iter().chain(list).chain(&self.chunk_list)
     }
 
     pub(crate) fn summary(&self, key: Option<String>) -> Summary {
@@ -152,6 +164,7 @@ impl Manifest {
             bytes: sizes.fold(history.map_or(0, |it| it.bytes), u64::saturating_add),
             key,
             pieces_left_out: history.map_or(0, |it| it.pieces_left_out),
+            chunk_list: self.chunk_list.clone(),
         }
     }
 
@@ -246,7 +259,7 @@ pub(crate) fn is_part(name: &str) -> bool {
     let pattern = pattern.trim_end_matches('.').replace("-.", ".");
     matches!(
         &*pattern,
-        "shard.tar" | "ledger.tar" | "files.tar" | "history-"
+        "shard.tar" | "ledger.tar" | "files.tar" | "history-" | "chunks-"
     )
 }
 
@@ -260,7 +273,7 @@ fn head(text: &[u8]) -> Result<Head, Failure> {
     struct Format {
         format: u64,
     }
-    if parse::<Format>(text)?.format > CHUNKED_PARTS {
+    if parse::<Format>(text)?.format > SHARED_CHUNKS {
         let why = "a newer release wrote this backup; restore it with that release";
         return Err(Failure::Invalid(why.into()));
     }

@@ -4,6 +4,7 @@ use std::io::{self, BufReader, Seek as _};
 use std::path::Path;
 
 use felix_journal::backup::{CopyRefused, tree};
+use felix_store::{Keys, Store};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
 use crate::archive::ListFile;
@@ -11,6 +12,7 @@ use crate::history::{OBJECTS_AT_ONCE, read_objects, verify_copy};
 use crate::location::{self, Encryption};
 use crate::manifest::{Kind, MANIFEST, MANIFEST_BYTES_MAX, Manifest, Part, Summary, TREE_MANIFEST};
 use crate::parts::{Parts, unreadable};
+use crate::pool::Pool;
 use crate::{Event, Events, Failure, Phase, Scratch, archive};
 
 /// A finished backup whose manifest has been read.
@@ -56,7 +58,23 @@ impl Backup {
                 });
             }
         }
-        let mut manifest = found?;
+        Self::load(parts, found?).await
+    }
+
+    /// Reads the manifest of a backup that is known to be at this place.
+    pub(crate) async fn at(store: Store, keys: Keys) -> Result<Self, Failure> {
+        let parts = Parts::new(store, keys, Events::default());
+        let manifest = manifest(&parts).await?;
+        Self::load(parts, manifest).await
+    }
+
+    /// Reads the lists that a manifest names.
+    async fn load(mut parts: Parts, mut manifest: Manifest) -> Result<Self, Failure> {
+        if let Some(list) = &mut manifest.chunk_list {
+            let pool = Pool::open(&parts.store, list, &parts.events).await?;
+            parts = parts.sharing(pool);
+            list.is_checked = true;
+        }
         if let Some(history) = &mut manifest.history {
             parts.begin(Phase::Reading {
                 bytes: history.list.bytes,
@@ -148,11 +166,16 @@ pub(crate) async fn verify(
     room: &Path,
 ) -> Result<usize, Failure> {
     let history = manifest.history.as_ref();
-    let unchecked = manifest.all_parts().filter(|part| !part.is_checked);
-    let sizes = unchecked.map(|part| part.bytes);
-    let bytes = sizes.fold(history.map_or(0, |it| it.bytes), u64::saturating_add);
-    parts.begin(Phase::Reading { bytes });
     let objects = history.map(|history| &history.objects);
+    let copies = objects.into_iter().flat_map(|it| it.values().flatten());
+    let unchecked = manifest
+        .all_parts()
+        .chain(copies)
+        .filter(|it| !it.is_checked);
+    let bytes = unchecked
+        .map(|part| part.bytes)
+        .fold(0, u64::saturating_add);
+    parts.begin(Phase::Reading { bytes });
     for part in manifest.parts.iter().filter(|part| !part.is_checked) {
         let unpacked = check_part(parts, part, manifest.format, manifest.kind, room).await?;
         for object in unpacked.lists.iter().flat_map(|file| &file.list.objects) {
@@ -166,7 +189,7 @@ pub(crate) async fn verify(
         Box::pin(parts.read(list, manifest.format, &mut io::sink())).await?;
     }
     let reads = stream::iter(objects.into_iter().flatten()).map(|(name, part)| async move {
-        match part {
+        match part.as_ref().filter(|part| !part.is_checked) {
             Some(part) => verify_copy(parts, manifest.format, name, part).await,
             None => Ok(true),
         }

@@ -1,6 +1,7 @@
 //! Writes and reads backups in directories, and fuzzes the parsers of manifests, parts and archives.
 
 mod entry;
+mod incremental;
 mod keep;
 mod restore;
 
@@ -71,6 +72,7 @@ fn part(holds: &str, bytes: u64) -> Part {
         holds: holds.into(),
         bytes,
         sha256: "0".repeat(64),
+        chunks: None,
         is_checked: false,
     }
 }
@@ -82,6 +84,7 @@ async fn an_encrypted_backup_has_no_plaintext_and_opens_only_with_its_key() {
     let options = Options {
         encryption: encryption.clone(),
         keep: None,
+        incremental: false,
     };
     let location = write(&to, &options, SECRET).await;
     for file in fs::read_dir(&to).unwrap() {
@@ -149,6 +152,7 @@ async fn write_with_history(home: &Path, leave_out: bool) -> String {
     let options = Options {
         encryption: key(home, "1"),
         keep: NonZeroUsize::new(1),
+        incremental: false,
     };
     let to = home.join("backups").display().to_string();
     let mut writer = Writer::begin(&to, Kind::Cluster, &options, Events::default())
@@ -378,6 +382,7 @@ proptest! {
     ) {
         let keys = if is_encrypted { Keys::parse(&"1".repeat(64)).unwrap() } else { Keys::default() };
         let mut manifest = Manifest {
+            chunk_list: None,
             format: CHUNKED_PARTS,
             began_at_ms: 1,
             kind: Kind::Cluster,

@@ -7,13 +7,18 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
+use felix_store::ErrorKind;
 use futures_util::{Stream, stream};
+use tokio::task::JoinSet;
 
+use crate::lease::{Lease, Work};
 use crate::location::{self, Options, SCRATCH, UNFINISHED};
 use crate::manifest::{
-    CHUNKED_PARTS, History, Kind, MANIFEST, Manifest, Part, Source, Summary, WHOLE_PARTS,
+    CHUNKED_PARTS, History, Kind, MANIFEST, Manifest, Part, SHARED_CHUNKS, Source, Summary,
+    WHOLE_PARTS,
 };
-use crate::parts::{CHUNK_BYTES, Parts};
+use crate::parts::{CHUNK_BYTES, Cut, Parts};
+use crate::pool::Pool;
 use crate::prune::{Newest, delete_abandoned, prune, require_last_key};
 use crate::read::check_part;
 use crate::{Event, Events, Failure, Notice, Phase, Scratch};
@@ -37,6 +42,16 @@ pub struct Writer {
     created: Vec<PathBuf>,
     /// A shared lock on the backup's directory, which tells a later run that this one is alive.
     _lock: Option<File>,
+    /// An incremental backup's lease, and the task that renews it.
+    lease: Option<(Lease, JoinSet<()>)>,
+}
+
+/// A backup that has been read back, and lacks only its manifest.
+#[derive(Debug)]
+pub struct Checked {
+    manifest: Manifest,
+    /// Whether some history could not be checked without the brokers' key.
+    has_unchecked: bool,
 }
 
 /// The dated backups that `--keep` maintains.
@@ -60,28 +75,30 @@ impl Writer {
         options: &Options,
         events: Events,
     ) -> Result<Self, Failure> {
-        let to = location::for_writing(to)?;
+        let to = location::absolute(to)?;
         let keys = options.encryption.keys()?;
         events.send(Event::Began(Phase::PreparingLocation));
         let parents = location::missing_directories(&to);
-        if options.keep.is_some()
+        if options.is_dated()
             && location::describe(&location::create(&to, &events)?)
                 .await?
                 .is_some()
         {
             return Err(Failure::NotEmpty(format!(
-                "{to} is itself a backup; give --keep a location of its own"
+                "{to} is itself a backup; give --keep or --incremental a location of its own"
             )));
         }
         if options.keep.is_some() {
             Box::pin(require_last_key(&to, kind, &keys, &events)).await?;
+        }
+        if options.is_dated() {
             Box::pin(delete_abandoned(&to, kind, &events)).await?;
         }
         let began_at_ms = felix_process::unix_ms();
-        let name = location::dated_name(began_at_ms);
-        let location = match options.keep {
-            Some(_) => location::below(&to, &name),
-            None => to.clone(),
+        let name = options.dated_name(began_at_ms);
+        let location = match options.is_dated() {
+            true => location::below(&to, &name),
+            false => to.clone(),
         };
         let mut created = location::missing_directories(&location);
         created.extend(parents);
@@ -91,10 +108,22 @@ impl Writer {
         let lock = lock.filter(|lock| lock.lock_shared().is_ok());
         let id = format!("{}{}", location::id_prefix(kind), felix_store::random_id()?);
         let next_part = location::claim(&store, &location, &id).await?;
-        events.send(Event::Opened);
+        let mut parts = Parts::new(store, keys, events);
+        let mut lease = None;
+        if options.incremental {
+            let pool = Pool::new(location::open(&to, &parts.events)?, Vec::new());
+            let writing = Lease::new(&pool.parent, Work::Writing, &name);
+            writing.await_removals().await?;
+            let renewing = writing.keep_renewing();
+            lease = Some((writing, renewing));
+            pool.survey().await?;
+            parts = parts.sharing(pool);
+        }
+        parts.events.send(Event::Opened);
         Ok(Self {
-            needs_new_format: kind != Kind::Cluster || keys.current().is_some(),
-            parts: Parts::new(store, keys, events),
+            needs_new_format: kind != Kind::Cluster || parts.keys.current().is_some(),
+            parts,
+            lease,
             kind,
             cluster: None,
             location,
@@ -152,6 +181,9 @@ impl Writer {
     pub async fn restart(&mut self, phase: Phase) -> Result<(), Failure> {
         self.check_claim().await?;
         self.history = None;
+        if let Some(pool) = &self.parts.pool {
+            pool.forget_parts();
+        }
         self.parts.begin(phase);
         self.is_reused |= location::clear(&self.parts.store, &self.location).await? > 0;
         Ok(())
@@ -170,7 +202,7 @@ impl Writer {
             Some(shard) => (format!("shard-{:06}.tar", self.next_number()), shard),
             None => (self.name_of_only("ledger"), "ledger".to_owned()),
         };
-        self.write(object, holds, archive).await
+        self.write(object, holds, Cut::ByContent, archive).await
     }
 
     /// Stores the contents of a local directory as one archive.
@@ -197,7 +229,7 @@ impl Writer {
         }));
         let object = self.name_of_only("files");
         let holds = "the files".to_owned();
-        let part = self.write(object, holds, chunks).await?;
+        let part = self.write(object, holds, Cut::ByContent, chunks).await?;
         packing.await.map_err(io::Error::from)??;
         Ok(part)
     }
@@ -206,11 +238,12 @@ impl Writer {
         &self,
         object: String,
         holds: String,
+        cut: Cut,
         source: impl Stream<Item = Result<Bytes, Failure>>,
     ) -> Result<Part, Failure> {
         // A backup holds every tenant's keys, so only this user may read its files.
         rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
-        Box::pin(self.parts.write(object, holds, source)).await
+        Box::pin(self.parts.write(object, holds, cut, source)).await
     }
 
     /// The object name for an archive that occurs only once in a backup, such as the ledger's.
@@ -260,11 +293,32 @@ impl Writer {
         self.history.as_ref().map(|history| &history.source)
     }
 
-    /// Reads the parts back as a restore would, and writes the manifest. Only then does it delete older backups.
+    /// The bytes that this run has uploaded, without those that it found in an incremental backup's location.
+    #[must_use]
+    pub fn uploaded_bytes(&self) -> u64 {
+        self.parts.uploaded_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Whether a shared chunk was found missing or damaged. After [`Self::restart`], such chunks are uploaded again.
+    #[must_use]
+    pub fn has_bad_chunks(&self) -> bool {
+        self.parts.pool.as_ref().is_some_and(|it| it.is_suspect())
+    }
+
+    /// Calls [`Self::check`] and [`Self::commit`].
+    ///
+    /// # Errors
+    /// Those of both.
+    pub async fn finish(mut self, parts: Vec<Part>) -> Result<Summary, Failure> {
+        let checked = Box::pin(self.check(parts)).await?;
+        Box::pin(self.commit(checked)).await
+    }
+
+    /// Reads the parts back as a restore would.
     ///
     /// # Errors
     /// [`Failure::CheckFailed`] if the backup does not read back, or the store fails.
-    pub async fn finish(mut self, parts: Vec<Part>) -> Result<Summary, Failure> {
+    pub async fn check(&mut self, parts: Vec<Part>) -> Result<Checked, Failure> {
         let is_new = self.needs_new_format
             || self.history.is_some()
             || parts.iter().any(|part| part.bytes > CHUNK_BYTES as u64);
@@ -272,23 +326,52 @@ impl Writer {
             format: if is_new { CHUNKED_PARTS } else { WHOLE_PARTS },
             began_at_ms: self.began_at_ms,
             kind: self.kind,
-            cluster: self.cluster.take(),
+            cluster: self.cluster.clone(),
             parts,
             history: self.history.take(),
+            chunk_list: None,
             sha256: String::new(),
         };
+        if let Some(pool) = &self.parts.pool {
+            let object = format!("chunks-{:06}", self.next_number());
+            manifest.chunk_list = Some(pool.write_list(&self.parts.store, object).await?);
+            manifest.format = SHARED_CHUNKS;
+        }
         manifest.sha256 = manifest.checksum();
         let scratch = self.scratch()?;
         let checked = crate::read::verify(&self.parts, &manifest, scratch.path()).await;
         drop(scratch);
         self.check_claim().await?;
         let has_unchecked = checked.map_err(check_failed)? > 0;
+        if let (Some(pool), Some((lease, _))) = (&self.parts.pool, &self.lease) {
+            lease.await_removals().await?;
+            pool.check_complete().await?;
+        }
+        Ok(Checked {
+            manifest,
+            has_unchecked,
+        })
+    }
+
+    /// Writes the manifest. Only then does it delete older backups.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub async fn commit(mut self, checked: Checked) -> Result<Summary, Failure> {
+        let Checked {
+            manifest,
+            has_unchecked,
+        } = checked;
         let store = &self.parts.store;
         let keys = &self.parts.keys;
         store.put(MANIFEST, manifest.encode(keys)?.into()).await?;
         let written = crate::read::manifest(&self.parts).await;
         let summary = written.map_err(check_failed)?.summary(keys.current());
         self.release().await?;
+        if let Some((lease, mut renewing)) = self.lease.take() {
+            renewing.shutdown().await;
+            lease.end().await?;
+        }
         if let Some(Series { parent, name, keep }) = &self.series {
             let objects = manifest.history.as_ref().map(|history| &history.objects);
             let newest = Newest {
@@ -349,7 +432,18 @@ impl Writer {
             // Most backups have no such directory.
             let _ = std::fs::remove_dir(root.join(SCRATCH));
         }
-        Ok(self.parts.store.delete(UNFINISHED).await?)
+        match self.parts.store.delete(UNFINISHED).await {
+            // A manifest makes a backup complete, with or without the mark.
+            Err(error) if error.kind() == ErrorKind::Denied => {
+                let location = &location::below(&self.location, UNFINISHED);
+                let error = &error;
+                self.parts
+                    .events
+                    .notify(Notice::NotDeleted { location, error });
+                Ok(())
+            }
+            deleted => Ok(deleted?),
+        }
     }
 }
 

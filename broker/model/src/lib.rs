@@ -17,6 +17,7 @@ pub mod forms;
 mod group_settings;
 mod ids;
 pub mod limits;
+mod location;
 mod names;
 pub mod native;
 mod recurrence;
@@ -36,6 +37,7 @@ pub use batch::{
 };
 pub use group_settings::{BadGroupSettings, GroupSettings, Rate};
 pub use ids::{Generation, Incarnation, Offset, ProducerId, ShardIndex, TimeMs};
+pub use location::{BadLocation, Location, Provider};
 pub use names::{
     BadName, CacheId, CacheName, ClusterId, Namespace, NodeId, StreamId, StreamName, TenantId,
 };

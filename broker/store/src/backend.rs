@@ -3,6 +3,9 @@
 mod cloud;
 mod connector;
 mod directory;
+mod failure;
+mod listing;
+mod settings;
 mod signing;
 mod uploads;
 
@@ -10,10 +13,12 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use felix_model::Location;
 use futures_util::stream::BoxStream;
 
-use crate::error::Result;
+use crate::error::{Result, StoreError};
 use crate::pace::Pace;
+use crate::progress::Progress;
 
 /// An object in a listing.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -35,13 +40,14 @@ pub(crate) enum Listing {
     Folders,
 }
 
-/// How S3 checks an upload, unless the `AWS_*` settings choose.
+/// What a store is opened for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum UploadCheck {
-    /// Every store accepts this.
-    Sha256,
-    /// A CRC64 takes far less CPU time. It detects damage but not tampering, so SHA-256 is still used without TLS.
-    CrcOverTls,
+pub(crate) enum Purpose {
+    /// A broker's history. Over TLS, S3 checks its uploads with a CRC64, which takes far less CPU time than SHA-256.
+    History,
+    /// A backup, which may have settings of its own.
+    Backup,
+    Other,
 }
 
 #[derive(Debug, Default)]
@@ -63,7 +69,7 @@ pub(crate) struct Body {
 #[async_trait::async_trait]
 pub(crate) trait Backend: Send + Sync + 'static {
     /// Stores a whole object atomically and durably.
-    async fn put(&self, key: &str, bytes: Bytes) -> Result<()>;
+    async fn put(&self, key: &str, bytes: Bytes, progress: &Progress) -> Result<()>;
 
     async fn get(&self, key: &str, range: Option<Range<u64>>) -> Result<Body>;
 
@@ -77,17 +83,20 @@ pub(crate) trait Backend: Send + Sync + 'static {
 pub(crate) fn open<'a>(
     location: &'a str,
     pace: &Pace,
-    check: UploadCheck,
+    purpose: Purpose,
 ) -> Result<(Arc<dyn Backend>, &'a str)> {
-    let Some((scheme, path)) = location.split_once("://") else {
-        return Ok((Arc::new(directory::Directory::new(location)?), ""));
-    };
-    let (bucket, prefix) = path.split_once('/').unwrap_or((path, ""));
-    Ok((cloud::open(scheme, bucket, pace, check)?, prefix))
+    match Location::parse(location).map_err(|why| StoreError::invalid(why.to_string()))? {
+        Location::Directory(_) => Ok((Arc::new(directory::Directory::new(location)?), "")),
+        Location::Bucket {
+            provider,
+            name,
+            prefix,
+        } => Ok((cloud::open(provider, name, pace, purpose)?, prefix)),
+    }
 }
 
 pub(crate) fn is_directory(location: &str) -> bool {
-    !location.contains("://")
+    matches!(Location::parse(location), Ok(Location::Directory(_)))
 }
 
 pub(crate) fn create_if_directory(location: &str) -> Result<()> {

@@ -26,6 +26,8 @@ pub enum ErrorKind {
     Unavailable,
     /// The store refuses the access key, or a directory cannot be used.
     Denied,
+    /// The object is in an archive tier, and cannot be read until it is brought back.
+    Archived,
     /// The bucket or directory does not exist.
     NoLocation,
     /// The object is encrypted with a key that is not in the key file.
@@ -63,6 +65,7 @@ impl StoreError {
             ErrorKind::Damaged => "object_damaged",
             ErrorKind::Unavailable => "store_unavailable",
             ErrorKind::Denied => "store_denied",
+            ErrorKind::Archived => "object_archived",
             ErrorKind::NoLocation => "store_not_found",
             ErrorKind::WrongKey => "wrong_encryption_key",
             ErrorKind::Invalid => "store_invalid",

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use ring::aead::{AES_256_GCM, LessSafeKey, UnboundKey};
-use ring::{hkdf, hmac};
+use ring::{digest, hkdf, hmac};
 
 use crate::error::{Result, StoreError};
 
@@ -76,6 +76,16 @@ impl Keys {
     /// The ids of all keys. An id does not reveal its key.
     pub fn ids(&self) -> Vec<String> {
         self.0.iter().map(|(id, _)| hex(id)).collect()
+    }
+
+    /// A hash that names content. With a key, it reveals nothing about the content to anyone who lacks that key.
+    pub fn fingerprint(&self, content: &[u8]) -> [u8; 32] {
+        let first = |bytes: &[u8]| bytes.first_chunk().copied().unwrap_or_default();
+        let Some((_, master)) = self.0.first() else {
+            return first(digest::digest(&digest::SHA256, content).as_ref());
+        };
+        let sign = |key: &[u8], text| hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key), text);
+        first(sign(sign(master, b"felix fingerprint").as_ref(), content).as_ref())
     }
 
     pub(crate) fn current_id(&self) -> KeyId {

@@ -21,6 +21,7 @@ mod keys;
 mod pace;
 mod piece;
 mod prefetch;
+mod progress;
 mod reader;
 mod retry;
 mod store;

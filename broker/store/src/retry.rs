@@ -9,6 +9,7 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep_until};
 
 use crate::error::{ErrorKind, Result, StoreError};
+use crate::progress::Progress;
 
 const FIRST_PAUSE: Duration = Duration::from_millis(50);
 const LONGEST_PAUSE: Duration = Duration::from_secs(5);
@@ -28,6 +29,8 @@ pub(crate) struct Limits<'a> {
     pub(crate) patience: Duration,
     /// The requests that still run then get this much longer.
     pub(crate) grace: Duration,
+    /// The progress of an upload. While it moves, the times above do not run.
+    pub(crate) progress: Option<&'a Progress>,
     /// Is told why a slow call is being repeated, and gets this location.
     pub(crate) report: Option<(&'a Report, &'a str)>,
 }
@@ -41,7 +44,7 @@ pub(crate) async fn persist<T, F: Future<Output = Result<T>>>(
     mut attempt: impl FnMut() -> F,
 ) -> Result<T> {
     let began = Instant::now();
-    let last_start = began + limits.patience;
+    let waits_since = || limits.progress.map_or(began, Progress::waits_since);
     let mut running = FuturesUnordered::new();
     running.push(attempt());
     let mut next_start = began + limits.resend;
@@ -49,6 +52,11 @@ pub(crate) async fn persist<T, F: Future<Output = Result<T>>>(
     let mut last_error = None;
     let mut permits = Vec::new();
     loop {
+        let since = waits_since();
+        let last_start = since + limits.patience;
+        if !running.is_empty() {
+            next_start = next_start.max(since + limits.resend);
+        }
         let may_start = next_start < last_start;
         let wake = match (may_start, running.is_empty()) {
             (true, _) => next_start,
@@ -73,6 +81,9 @@ pub(crate) async fn persist<T, F: Future<Output = Result<T>>>(
                 done => return done,
             },
             () = sleep_until(wake) => {
+                if !running.is_empty() && waits_since() > since {
+                    continue;
+                }
                 if !may_start {
                     failures.fetch_add(1, Ordering::Relaxed);
                     break;

@@ -7,13 +7,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::Semaphore;
+use tokio::time::Instant;
 
-use crate::backend::{self, Backend, ListedObject, Listing, Page, UploadCheck};
+use crate::backend::{self, Backend, ListedObject, Listing, Page, Purpose};
 use crate::envelope::{OVERHEAD, key_of};
 use crate::error::{ErrorKind, Result, StoreError};
 use crate::keys::Keys;
 use crate::pace::Pace;
 use crate::piece::{Footer, PieceRef};
+use crate::progress::LinkSpeed;
 use crate::retry::{self, Limits, Report};
 
 /// The largest object that is written. Each takes one request, so no multipart upload can be left unfinished.
@@ -43,6 +45,7 @@ pub struct Store {
     /// Limits the requests that repeat one that still runs.
     resends: Option<Arc<Semaphore>>,
     counters: Arc<Counters>,
+    link: Arc<LinkSpeed>,
 }
 
 #[derive(Debug, Default)]
@@ -63,18 +66,24 @@ pub struct StoreStats {
 impl Store {
     /// Opens a directory, `s3://BUCKET/PREFIX`, `gs://BUCKET/PREFIX` or `az://CONTAINER/PREFIX`. It sends no request.
     pub fn open(location: &str) -> Result<Self> {
-        Self::open_with(location, UploadCheck::Sha256)
+        Self::open_with(location, Purpose::Other)
     }
 
     /// Like [`Self::open`], for a broker's history. Over TLS, S3 then checks uploads with a CRC64 instead of SHA-256, whose
     /// CPU time would delay publishes.
     pub fn open_history(location: &str) -> Result<Self> {
-        Self::open_with(location, UploadCheck::CrcOverTls)
+        Self::open_with(location, Purpose::History)
     }
 
-    fn open_with(location: &str, check: UploadCheck) -> Result<Self> {
+    /// Like [`Self::open`], for a backup. If any variable of its provider is set with the prefix `FELIX_BACKUP_`, only
+    /// those with that prefix apply.
+    pub fn open_backup(location: &str) -> Result<Self> {
+        Self::open_with(location, Purpose::Backup)
+    }
+
+    fn open_with(location: &str, purpose: Purpose) -> Result<Self> {
         let pace = Pace::default();
-        let (backend, prefix) = backend::open(location, &pace, check)?;
+        let (backend, prefix) = backend::open(location, &pace, purpose)?;
         let store = Self::over(backend, location);
         let prefix = store.folder(prefix)?.into();
         Ok(Self {
@@ -96,6 +105,12 @@ impl Store {
         Self::open_history(location)
     }
 
+    /// Like [`Self::open_backup`], but first creates a missing directory as [`Self::create`] does.
+    pub fn create_backup(location: &str) -> Result<Self> {
+        backend::create_if_directory(location)?;
+        Self::open_backup(location)
+    }
+
     pub(crate) fn over(backend: Arc<dyn Backend>, location: &str) -> Self {
         Self {
             backend,
@@ -107,6 +122,7 @@ impl Store {
             report: None,
             resends: None,
             counters: Arc::default(),
+            link: Arc::default(),
         }
     }
 
@@ -181,19 +197,30 @@ impl Store {
             return Err(StoreError::invalid(format!("{name} is larger than 64 MiB")));
         }
         let key = self.key(name)?;
-        // An upload shows no progress, so its size decides how long it may take.
         let mebibytes = (bytes.len() >> 20) as u64;
+        let progress = self.link.begin(mebibytes);
         let limits = Limits {
             resend: Duration::from_secs(4 + mebibytes),
             patience: self.patience.max(Duration::from_secs(5 + mebibytes)),
             grace: Duration::from_secs(4 * mebibytes),
-            report: self
-                .report
-                .as_deref()
-                .map(|report| (report, self.location())),
+            progress: Some(&progress),
+            ..self.read_limits()
         };
-        self.persist(limits, || self.request().put(&key, bytes.clone()))
-            .await
+        // When each attempt that has no answer yet began.
+        let unanswered = parking_lot::Mutex::new(Vec::new());
+        let attempt = || async {
+            let began = Instant::now();
+            unanswered.lock().push(began);
+            let stored = self.request().put(&key, bytes.clone(), &progress).await;
+            unanswered.lock().retain(|it| *it != began);
+            stored.map(|()| began)
+        };
+        let stored = self.persist(limits, attempt).await;
+        let oldest = unanswered.lock().first().copied();
+        if let Some(began) = stored.as_ref().ok().copied().or(oldest) {
+            self.link.note(mebibytes, began.elapsed());
+        }
+        stored.map(drop)
     }
 
     /// Reads an object as it is. One that is larger than `max_bytes` counts as damaged.
@@ -375,6 +402,7 @@ impl Store {
             resend: Duration::from_secs(1),
             patience: self.patience,
             grace: Duration::ZERO,
+            progress: None,
             report: self
                 .report
                 .as_deref()

@@ -157,7 +157,8 @@ fn restore(
     encryption: &Encryption,
 ) -> Result<Transferred, Box<dyn Error>> {
     let location = from.to_string_lossy();
-    if !from.is_dir() && !location.contains("://") && encryption.key_file.is_none() {
+    let is_local = felix_model::Location::parse(&location).is_ok_and(|it| it.directory().is_some());
+    if !from.is_dir() && is_local && encryption.key_file.is_none() {
         return Ok(transfer::restore(config, from)?);
     }
     let runtime = tokio::runtime::Runtime::new()?;

@@ -65,7 +65,10 @@ backup:
   keySecretName: ""
   # How many backups to keep. 0 deletes none.
   keep: 0
+  incremental: false
   withoutHistory: false
+  # A backup that hangs is ended after this time, so that it does not block the next one.
+  deadlineSeconds: 82800
   resources: {}
 
 # Serves metrics on ports 8080 to 8082 of each pod. They have no authentication.

@@ -1,7 +1,9 @@
 //! Makes `object_store` use our HTTP client. Its own client would add a second cryptography library to the build.
 
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::error::Error;
-use std::time::Duration;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::{TryStreamExt as _, stream};
@@ -12,31 +14,53 @@ use object_store::client::{
     HttpResponse, HttpResponseBody, HttpService,
 };
 use object_store::{ClientConfigKey as Key, ClientOptions};
+use parking_lot::Mutex;
 
+use super::failure::{CODE_HEADER, Misconfigured, Refusal};
+use super::listing::without_odd_names;
 use crate::pace::{Pace, STEP_BYTES};
+use crate::progress::{Attempt, Progress};
 
 type Failure = Box<dyn Error + Send + Sync>;
 
-/// Replaces the default of 30 s, in which a slow link cannot upload a piece. `Store` gives up on its own.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(300);
+/// The most bytes that are read of an answer that is not a success. Its code comes first.
+const REFUSAL_BYTES_MAX: usize = 64 << 10;
 
-/// A request that cannot be sent with these settings.
-#[derive(Debug, thiserror::Error)]
-#[error("cannot use the store's endpoint; check it, and set AWS_ALLOW_HTTP=true if it is http://")]
-pub(super) struct Misconfigured;
+/// The size limit of an answer that is held in memory, such as a page of 5,000 blobs.
+const ANSWER_BYTES_MAX: usize = 64 << 20;
 
-#[derive(Debug)]
-pub(super) struct Connector(pub(super) Pace);
+/// Makes the clients of one store. Those with equal settings share their connections, until [`Self::begin_pool`].
+#[derive(Clone, Debug)]
+pub(super) struct Connector {
+    pace: Pace,
+    /// Each client by its settings. Making one reads the system's certificates, which is slow.
+    clients: Arc<Mutex<BTreeMap<String, reqwest::Client>>>,
+}
+
+impl Connector {
+    pub(super) fn new(pace: &Pace) -> Self {
+        Self {
+            pace: pace.clone(),
+            clients: Arc::default(),
+        }
+    }
+
+    /// Gives later clients connections of their own.
+    pub(super) fn begin_pool(&self) {
+        self.clients.lock().clear();
+    }
+}
 
 impl HttpConnector for Connector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
         let store = "HTTP";
-        let client =
-            client(options).map_err(|source| object_store::Error::Generic { store, source })?;
-        Ok(HttpClient::new(Service {
-            client,
-            pace: self.0.clone(),
-        }))
+        let failed = |source| object_store::Error::Generic { store, source };
+        let client = match self.clients.lock().entry(format!("{options:?}")) {
+            Entry::Occupied(known) => known.get().clone(),
+            Entry::Vacant(new) => new.insert(client(options).map_err(failed)?).clone(),
+        };
+        let pace = self.pace.clone();
+        Ok(HttpClient::new(Service { client, pace }))
     }
 }
 
@@ -67,8 +91,8 @@ fn client(options: &ClientOptions) -> Result<reqwest::Client, Failure> {
         .user_agent(agent)
         .http1_only()
         .https_only(!flag(Key::AllowHttp)?)
-        .tls_danger_accept_invalid_certs(flag(Key::AllowInvalidCertificates)?)
-        .timeout(REQUEST_TIMEOUT);
+        .tls_danger_accept_invalid_certs(flag(Key::AllowInvalidCertificates)?);
+    // In the default of 30 s, a slow link cannot upload a piece. `Store` gives up on its own.
     if text(Key::Timeout) != ClientOptions::default().get_config_value(&Key::Timeout)
         && let Some(timeout) = duration(Key::Timeout)?
     {
@@ -115,19 +139,56 @@ struct Service {
 #[async_trait::async_trait]
 impl HttpService for Service {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        let query = request.uri().query().unwrap_or_default();
+        let asks = |parameter: &str| query.split('&').any(|it| it == parameter);
+        let is_listing = asks("list-type=2") || asks("comp=list");
+        let is_batch = asks("comp=batch");
+        let attempt = request.extensions().get().map(Progress::attempt);
         let request = request
-            .map(|body| paced(body, self.pace.clone()))
+            .map(|body| in_steps(body, self.pace.clone(), attempt))
             .try_into()
             .map_err(classify)?;
-        let response = self.client.execute(request).await.map_err(classify)?;
-        let response = http::Response::<reqwest::Body>::from(response);
-        Ok(response.map(|body| HttpResponseBody::new(body.map_err(classify))))
+        let mut response = self.client.execute(request).await.map_err(classify)?;
+        let refused = |refusal| HttpError::new(HttpErrorKind::Unknown, refusal);
+        if !response.status().is_success() {
+            let body = read(&mut response, REFUSAL_BYTES_MAX).await?;
+            let code = response.headers().get(CODE_HEADER);
+            let code = code.and_then(|code| code.to_str().ok());
+            return Err(refused(Refusal::new(
+                response.status().as_u16(),
+                code,
+                &body,
+            )));
+        }
+        if !is_listing && !is_batch {
+            let response = http::Response::<reqwest::Body>::from(response);
+            return Ok(response.map(|body| HttpResponseBody::new(body.map_err(classify))));
+        }
+        let mut body = read(&mut response, ANSWER_BYTES_MAX).await?;
+        if is_listing {
+            body = without_odd_names(&body);
+        } else if let Some(refusal) = Refusal::in_batch(&body) {
+            return Err(refused(refusal));
+        }
+        Ok(http::Response::<reqwest::Body>::from(response).map(|_| body.into()))
     }
 }
 
-/// Sends a large body in steps. `object_store` has already put its length into the request's headers.
-fn paced(body: HttpRequestBody, pace: Pace) -> reqwest::Body {
-    if !pace.applies_to(body.content_length()) {
+/// Reads a body as text, and stops after about `bytes_max`.
+async fn read(response: &mut reqwest::Response, bytes_max: usize) -> Result<String, HttpError> {
+    let mut body = Vec::new();
+    while body.len() < bytes_max
+        && let Some(chunk) = response.chunk().await.map_err(classify)?
+    {
+        body.extend_from_slice(&chunk);
+    }
+    Ok(String::from_utf8_lossy(&body).into_owned())
+}
+
+/// Sends a large body in steps, which are paced and counted. `object_store` has already put its length into the
+/// request's headers.
+fn in_steps(body: HttpRequestBody, pace: Pace, mut attempt: Option<Attempt>) -> reqwest::Body {
+    if body.content_length() <= STEP_BYTES {
         return reqwest::Body::wrap(body);
     }
     let split = move |part: Bytes| {
@@ -137,10 +198,16 @@ fn paced(body: HttpRequestBody, pace: Pace) -> reqwest::Body {
             }
             let step = rest.split_to(rest.len().min(STEP_BYTES));
             pace.wait(step.len()).await;
-            Some((Ok::<_, HttpError>(Frame::data(step)), (rest, pace)))
+            Some((Ok::<_, HttpError>(step), (rest, pace)))
         })
     };
-    let frames = body.into_data_stream().map_ok(split).try_flatten();
+    let steps = body.into_data_stream().map_ok(split).try_flatten();
+    let frames = steps.map_ok(move |step: Bytes| {
+        if let Some(attempt) = &mut attempt {
+            attempt.sent(step.len());
+        }
+        Frame::data(step)
+    });
     reqwest::Body::wrap(StreamBody::new(frames))
 }
 
@@ -160,7 +227,7 @@ mod tests {
         let sent: Vec<u8> = (0..=250).cycle().take(2 * STEP_BYTES + 7).collect();
         let pace = Pace::default();
         pace.set(Some(1 << 20));
-        let steps = paced(sent.clone().into(), pace).into_data_stream();
+        let steps = in_steps(sent.clone().into(), pace, None).into_data_stream();
         let steps: Vec<Bytes> = steps.try_collect().await.unwrap();
         let sizes: Vec<_> = steps.iter().map(Bytes::len).collect();
         assert_eq!(sizes, [STEP_BYTES, STEP_BYTES, 7]);

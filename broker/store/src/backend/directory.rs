@@ -16,6 +16,7 @@ use futures_util::{StreamExt as _, stream};
 use super::{Backend, Body, ListedObject, Listing, Page};
 use crate::error::{ErrorKind, Result, StoreError};
 use crate::keys::random_id;
+use crate::progress::Progress;
 
 const CHUNK_BYTES: u64 = 1 << 20;
 
@@ -82,7 +83,7 @@ impl Directory {
 
 #[async_trait::async_trait]
 impl Backend for Directory {
-    async fn put(&self, key: &str, bytes: Bytes) -> Result<()> {
+    async fn put(&self, key: &str, bytes: Bytes, _: &Progress) -> Result<()> {
         if key.rsplit('/').next().unwrap_or(key).len() > UNFINISHED_NAME_MAX {
             return Err(StoreError::invalid(format!("the name {key} is too long")));
         }

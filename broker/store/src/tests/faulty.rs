@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::backend::{Backend, Body, Listing, Page};
 use crate::error::Result;
+use crate::progress::Progress;
 use crate::{ListedObject, Store, StoreError};
 
 pub(super) const ROUND_TRIP: Duration = Duration::from_millis(30);
@@ -34,6 +35,8 @@ pub(super) struct Faulty {
     pub(super) faults: Mutex<VecDeque<Fault>>,
     /// The position at which each download began.
     pub(super) starts: Mutex<Vec<u64>>,
+    /// How long an upload takes for each 64 KiB.
+    pub(super) upload_chunk_time: Mutex<Duration>,
     /// Requests for names with this prefix hang.
     pub(super) hanging: Mutex<Option<&'static str>>,
 }
@@ -65,8 +68,14 @@ impl Faulty {
 
 #[async_trait::async_trait]
 impl Backend for Faulty {
-    async fn put(&self, key: &str, bytes: Bytes) -> Result<()> {
+    async fn put(&self, key: &str, bytes: Bytes, progress: &Progress) -> Result<()> {
         self.begin(key).await?;
+        let mut attempt = progress.attempt();
+        let chunk_time = *self.upload_chunk_time.lock();
+        for chunk in bytes.chunks(CHUNK_BYTES).filter(|_| !chunk_time.is_zero()) {
+            attempt.sent(chunk.len());
+            sleep(chunk_time).await;
+        }
         self.objects.lock().insert(key.to_owned(), bytes);
         Ok(())
     }

@@ -26,6 +26,17 @@ async fn a_backups_upload_outlasts_minutes_of_errors_and_hangs() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_upload_that_keeps_moving_is_sent_once_however_long_it_takes() {
+    let (backend, store) = faulty();
+    *backend.upload_chunk_time.lock() = Duration::from_secs(3);
+    store.put("piece", pattern(16 << 20)).await.unwrap();
+    assert_eq!(store.stats().requests, 1);
+    backend.fail(Fault::Hang, 1);
+    store.put("next", pattern(1 << 20)).await.unwrap();
+    assert_eq!(store.stats().requests, 3);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_store_that_keeps_hanging_is_reported_while_the_call_waits() {
     static IS_REPORTED: AtomicBool = AtomicBool::new(false);
     let (backend, store) = faulty();

@@ -27,7 +27,7 @@ pub struct Dev {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=7))]
     pub nodes: Option<u16>,
     /// Keep the history of streams in this directory
-    #[arg(long, value_name = "DIR", conflicts_with = "ephemeral")]
+    #[arg(long, value_name = "DIR", conflicts_with = "ephemeral", value_parser = history_directory)]
     pub history: Option<PathBuf>,
     /// Publish a few records a second and show them arriving
     #[arg(long)]
@@ -285,4 +285,10 @@ give `-` to read a token from standard input.")]
         #[arg(value_names = ["TOKEN", "ACTION", "OBJECT"], num_args = 2..=3, required = true)]
         question: Vec<String>,
     },
+}
+
+fn history_directory(text: &str) -> Result<PathBuf, String> {
+    let location = felix_model::Location::parse(text).map_err(|why| why.to_string())?;
+    let why = "give a directory; `felixctl history set URL` names a bucket once the node runs";
+    Ok(location.directory().ok_or(why)?.to_owned())
 }

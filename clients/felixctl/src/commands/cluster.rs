@@ -87,6 +87,7 @@ pub(super) async fn run(app: &App, command: ClusterCommand) -> Result<(), Failur
                 .args(json)
                 .arg("create")
                 .args(options.keep.map(|keep| format!("--keep={keep}")))
+                .args(options.incremental.then_some("--incremental"))
                 .args(without_history.then_some("--without-history"))
                 .envs(options.encryption.key_file.map(|file| (BACKUP_KEY, file)));
             Err(launch::replace_process(program.args(["--", &to])))

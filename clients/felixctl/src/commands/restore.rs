@@ -147,13 +147,16 @@ pub(super) async fn verify(from: &str, encryption: &Encryption) -> Result<Summar
         bytes: read(Path::new(from), &manifest, None)?.bytes,
         key: None,
         pieces_left_out: 0,
+        chunk_list: None,
     })
 }
 
 /// Opens a backup, unless it is the plain copy of a data directory or a ledger's file.
 async fn open_packed(from: &str, encryption: &Encryption) -> Result<Option<Backup>, Failure> {
     felix_backup::refuse_part(from)?;
-    if from.contains("://") || Path::new(from).join(felix_backup::MANIFEST).exists() {
+    let location = felix_model::Location::parse(from).map_err(felix_backup::Failure::from)?;
+    let directory = location.directory();
+    if directory.is_none_or(|it| it.join(felix_backup::MANIFEST).exists()) {
         return Ok(Some(Backup::open(from, encryption, events()).await?));
     }
     let is_plain = Path::new(from).is_file() || Path::new(from).join(MANIFEST).exists();

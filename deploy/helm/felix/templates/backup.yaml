@@ -14,6 +14,7 @@ spec:
   jobTemplate:
     spec:
       backoffLimit: 2
+      activeDeadlineSeconds: {{ $backup.deadlineSeconds | default 82800 | int }}
       template:
         metadata:
           # Other labels than the hosts', which keeps it out of their Services and budget.
@@ -32,12 +33,17 @@ spec:
                 - felixctl
                 - cluster
                 - backup
-                {{- if $backup.keep }}
+                {{- if or $backup.keep $backup.incremental }}
                 - {{ $to | quote }}
-                - --keep={{ int $backup.keep }}
                 {{- else }}
                 # Each attempt is a new pod, and the pod's name gives it a new location.
                 - {{ printf "%s/$(POD_NAME)" $to | quote }}
+                {{- end }}
+                {{- if $backup.keep }}
+                - --keep={{ int $backup.keep }}
+                {{- end }}
+                {{- if $backup.incremental }}
+                - --incremental
                 {{- end }}
                 {{- if $backup.keySecretName }}
                 - --key-file=/run/felix/backup/keys

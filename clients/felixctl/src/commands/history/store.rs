@@ -141,6 +141,7 @@ async fn describe_move(api: &Api, client: &Client, url: &str) -> Result<Option<S
 fn checked(url: &str) -> Result<&str, Failure> {
     let url = url.trim_end_matches('/');
     HistoryStore::check_url(url).map_err(|error| Failure::usage(error.to_string()))?;
+    felix_model::Location::parse(url).map_err(|why| Failure::usage(why.to_string()))?;
     Ok(url)
 }
 
