@@ -90,6 +90,20 @@ groups:
         annotations:
           summary: "{{ $value }} shards delete nothing from the history store after a loss or a repair"
           action: "Find them with `felixctl doctor`, copy what you need, and run `felixctl history resume STREAM`."
+      - alert: FelixHistoryNotDeleted
+        expr: felix_history_deletion_refused == 1
+        for: 5m
+        labels: { severity: warn }
+        annotations:
+          summary: "the history store keeps records that were deleted, because it refuses the deletions of {{ $labels.instance }}"
+          action: "Run `felixctl doctor`, which gives the store's answer. Let the brokers delete objects, or remove the lock."
+      - alert: FelixStorageQuotaNearlyUsed
+        expr: max by (tenant, namespace) (felix_tenant_storage_quota_used_ratio) > 0.9
+        for: 5m
+        labels: { severity: warn }
+        annotations:
+          summary: "{{ $labels.tenant }}/{{ $labels.namespace }} uses {{ $value | humanizePercentage }} of its storage quota"
+          action: "See `felixctl quota usage`. Lower a retention, delete something, or raise the quota; new records are refused at 100 %."
       - alert: FelixLedgerTakesNoWrites
         expr: max(felix_controlplane_ledger_ready) == 0
         for: 30s

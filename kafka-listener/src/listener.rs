@@ -10,8 +10,8 @@ use felix_controlplane_client::{
     CallFailed, Credential, Follower, FollowerState, Given, Held, NoCredential,
 };
 use felix_model::TimeMs;
-use felix_process::Slots;
 use felix_process::tls::{Reloading, TlsRefused, reloading_server_config};
+use felix_process::{Admitted, ConnectionLimits, Connections, WAITING_MAX};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
@@ -364,7 +364,12 @@ async fn accept(
     shared: Arc<ListenerContext>,
     connections: TaskTracker,
 ) {
-    let slots = Arc::new(Slots::default());
+    let open = Arc::new(Connections::default());
+    let limits = ConnectionLimits {
+        total: CONNECTIONS_MAX,
+        per_address: shared.config.connections_per_ip,
+        waiting: WAITING_MAX,
+    };
     loop {
         let (stream, peer) = tokio::select! {
             () = shared.draining.cancelled() => return,
@@ -379,9 +384,7 @@ async fn accept(
                 }
             },
         };
-        let config = &shared.config;
-        let ip = peer.ip().to_canonical();
-        let Some(slot) = slots.take(ip, CONNECTIONS_MAX, config.connections_per_ip) else {
+        let Some(admitted) = open.admit(peer.ip().to_canonical(), limits) else {
             shared.metrics.connections_refused.increment(1);
             continue;
         };
@@ -390,14 +393,15 @@ async fn accept(
         let shared = Arc::clone(&shared);
         let tls = tls.clone();
         connections.spawn(async move {
-            if felix_process::http::is_port_check(&stream).await {
+            let checking = felix_process::http::is_port_check(&stream);
+            if admitted.unless_evicted(checking).await != Some(false) {
                 return;
             }
             shared.metrics.connections_total.increment(1);
             shared.metrics.connections.increment(1.0);
-            serve(stream, peer, tls, Arc::clone(&shared)).await;
+            let serving = serve(stream, peer, &admitted, tls, Arc::clone(&shared));
+            admitted.unless_evicted(Box::pin(serving)).await;
             shared.metrics.connections.decrement(1.0);
-            drop(slot);
         });
     }
 }
@@ -405,6 +409,7 @@ async fn accept(
 async fn serve(
     stream: TcpStream,
     peer: SocketAddr,
+    admitted: &Admitted,
     tls: Option<Arc<Tls>>,
     shared: Arc<ListenerContext>,
 ) {
@@ -417,7 +422,7 @@ async fn serve(
             tracing::warn!(%peer, "a client speaks TLS to a listener without tls_cert");
             return;
         }
-        connection::serve(stream, peer, shared).await;
+        connection::serve(stream, peer, admitted, shared).await;
         return;
     };
     let shaken = tokio::time::timeout(
@@ -428,7 +433,7 @@ async fn serve(
         return;
     };
     match shaken {
-        Ok(Ok(stream)) => connection::serve(stream, peer, shared).await,
+        Ok(Ok(stream)) => connection::serve(stream, peer, admitted, shared).await,
         Ok(Err(error)) => {
             shared.metrics.handshake_failures.increment(1);
             tracing::debug!(%peer, %error, "a TLS handshake failed");

@@ -70,7 +70,7 @@ step long-kafka-fuzz    long  first    90 cc env FELIX_FUZZ_SECONDS=3600 \
   cargo test "${optimised[@]}" -p felix-kafka --test fuzz_replay drawn -- --nocapture
 
 step long-campaign       long  first   490 'programs cluster kafka identity chromium' long_tests cluster/campaign -k 50-rounds
-step long-cluster        long  first   780 'programs cluster kafka identity chromium faketime seaweedfs' long_tests cluster --ignore cluster/campaign
+step long-cluster        long  first   780 'programs cluster kafka identity chromium faketime seaweedfs azurite' long_tests cluster --ignore cluster/campaign
 step long-kafka          long  first   270 'programs kafka flink spring spark debezium postgresql' long_tests adapters/kafka --ignore adapters/kafka/suites
 step long-kafka-suites   long  first   140 'programs python go_suites librdkafka_suite' long_tests adapters/kafka/suites
 step long-pipeline       long  first   150 'programs kafka apicurio' long_tests adapters/pipeline

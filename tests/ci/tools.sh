@@ -122,6 +122,7 @@ tool_kubernetes() {
     ln -sf "$cache/kube-apiserver-1.34.3/bin/kube-controller-manager" "$cache/bin/"
 }
 tool_seaweedfs() { debian curl curl && debian openssl openssl && conda_forge weed 4.18 seaweedfs; }
+tool_azurite() { npm_cached cluster/azurite; }
 
 # Identity providers and browser drivers.
 tool_identity() {

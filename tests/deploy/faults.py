@@ -6,6 +6,7 @@ import subprocess
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
+from rig import processes
 from rig.faketime import Clock
 from rig.hosts import shell
 from rig.namespaces import mounted
@@ -117,17 +118,8 @@ def fill_disk(host):
     filler.unlink()
 
 
-@contextlib.contextmanager
 def slow_flushes(host):
-    log = host.log.with_suffix(".strace")
-    command = f"strace -f -o {os.devnull} -e fsync,fdatasync -e inject=fsync,fdatasync:delay_enter=1500ms"
-    with open(log, "w") as errors:
-        tracer = subprocess.Popen([*command.split(), "-p", str(host.service.pid)], stderr=errors)
-    try:
-        assert "attached" in until(lambda: "\n" in log.read_text() and log.read_text(), "strace to attach")
-        yield
-    finally:
-        end(tracer)
+    return processes.slow_flushes(host.service, 1500, host.log.with_suffix(".strace"))
 
 
 def give_clock(host):

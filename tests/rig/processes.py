@@ -120,6 +120,19 @@ def pause(process):
     os.waitid(os.P_PID, process.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
 
 
+@contextlib.contextmanager
+def slow_flushes(process, delay_ms, log):
+    """Delays each of the process's flushes to disk. strace writes to `log`."""
+    command = f"strace -f -o {os.devnull} -e fsync,fdatasync -e inject=fsync,fdatasync:delay_enter={delay_ms}ms"
+    with open(log, "w") as errors:
+        tracer = subprocess.Popen([*command.split(), "-p", str(process.pid)], stderr=errors)
+    try:
+        assert "attached" in until(lambda: "\n" in log.read_text() and log.read_text(), "strace to attach")
+        yield
+    finally:
+        end(tracer)
+
+
 def is_ready(admin_url):
     with contextlib.suppress(OSError), urllib.request.urlopen(f"{admin_url}/ready", timeout=5):
         return True

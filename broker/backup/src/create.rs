@@ -7,7 +7,7 @@
 mod copy;
 mod ends;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -70,6 +70,8 @@ struct Cluster<'a> {
     without_history: bool,
     events: Events,
     token: Mutex<Option<CachedToken>>,
+    /// The client for each broker's own port. Keeping its connection saves a handshake while transactions wait.
+    broker_clients: Mutex<BTreeMap<String, reqwest::Client>>,
 }
 
 #[derive(Debug)]
@@ -207,6 +209,7 @@ impl<'a> Cluster<'a> {
             without_history,
             events: crate::events(),
             token: Mutex::default(),
+            broker_clients: Mutex::default(),
         })
     }
 
@@ -276,28 +279,52 @@ impl<'a> Cluster<'a> {
         kind: &str,
         body: &Value,
     ) -> Result<reqwest::RequestBuilder, Failure> {
-        let spec = &to.spec;
+        let request = self.request_without_token(to, kind, body).await?;
+        Ok(request.bearer_auth(self.token().await?))
+    }
+
+    async fn request_without_token(
+        &self,
+        to: &BrokerRecord,
+        kind: &str,
+        body: &Value,
+    ) -> Result<reqwest::RequestBuilder, Failure> {
         let address = to.spec.client_addr.as_str();
-        let host = host_url(address, spec.kafka_addr.as_deref());
-        let client;
-        let url;
-        if let Some(host) = host.filter(|_| self.has_hosts) {
-            client = self.http.clone();
-            url = host;
-        } else if let Some(name) = &self.connection.server_name {
+        let host = host_url(address, to.spec.kafka_addr.as_deref());
+        let (client, url) = match (
+            host.filter(|_| self.has_hosts),
+            &self.connection.server_name,
+        ) {
+            (Some(host), _) => (self.http.clone(), host),
+            (None, Some(name)) => {
+                let port = address.rsplit(':').next().unwrap_or_default();
+                (
+                    self.broker_client(address).await?,
+                    format!("https://{name}:{port}"),
+                )
+            }
+            (None, None) => (
+                self.broker_client(address).await?,
+                format!("https://{address}"),
+            ),
+        };
+        Ok(client.post(format!("{url}/v1/backup/{kind}")).json(body))
+    }
+
+    async fn broker_client(&self, address: &str) -> Result<reqwest::Client, Failure> {
+        let mut clients = self.broker_clients.lock().await;
+        if let Some(client) = clients.get(address) {
+            return Ok(client.clone());
+        }
+        let mut builder = self.connection.client(true)?;
+        if let Some(name) = &self.connection.server_name {
             let found = tokio::net::lookup_host(address).await;
             let found = found.map_err(|error| Failure::Unavailable(error.to_string()))?;
-            let builder = self.connection.client(true)?;
-            let builder = builder.resolve_to_addrs(name, &Vec::from_iter(found));
-            let port = address.rsplit(':').next().unwrap_or_default();
-            client = builder.build().map_err(invalid)?;
-            url = format!("https://{name}:{port}");
-        } else {
-            client = self.connection.client(true)?.build().map_err(invalid)?;
-            url = format!("https://{address}");
+            builder = builder.resolve_to_addrs(name, &Vec::from_iter(found));
         }
-        let request = client.post(format!("{url}/v1/backup/{kind}"));
-        Ok(request.bearer_auth(self.token().await?).json(body))
+        let client = builder.build().map_err(invalid)?;
+        clients.insert(address.to_owned(), client.clone());
+        Ok(client)
     }
 
     async fn catalogue(&self) -> Result<Catalogue, Failure> {

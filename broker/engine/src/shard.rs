@@ -232,6 +232,12 @@ impl Shard {
         self.in_flight_bytes
     }
 
+    /// Bytes of the newest batches, which are kept in memory.
+    #[must_use]
+    pub fn window_bytes(&self) -> u64 {
+        self.window.bytes()
+    }
+
     /// Why the shard is closing or closed, if it is.
     pub fn close_reason(&self) -> Option<CloseReason> {
         match self.status {

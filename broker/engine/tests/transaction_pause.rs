@@ -6,12 +6,13 @@ use std::collections::BTreeSet;
 
 use felix_engine::Ticket;
 use felix_engine::transactions::{
-    Call, Coordinator, Delivery, Effect, Input, Options, PAUSE_MS_MAX, Participant,
-    ParticipantKind, Record, Refused, State, TransactionalId,
+    Call, Coordinator, Delivery, Effect, Input, Options, Participant, ParticipantKind, Record,
+    Refused, State, TransactionalId,
 };
 use felix_model::transaction::{Outcome, ProducerEpoch, Stamp};
 use felix_model::{Generation, Incarnation, Offset, ProducerId, ShardIndex, TimeMs};
 
+const LIMIT_MS: u64 = 2_000;
 const BACKUP: u64 = 7;
 const TIMEOUT_MS: u32 = 10_000;
 const OPTIONS: Options = Options {
@@ -142,7 +143,10 @@ fn every_kind_of_decision_waits_until_its_backup_resumes() {
     for (decide, outcome) in decisions {
         let mut world = World::new();
         world.wait_until(u64::from(TIMEOUT_MS) - 1);
-        world.input(Input::Pause { backup: BACKUP });
+        world.input(Input::Pause {
+            backup: BACKUP,
+            limit_ms: LIMIT_MS,
+        });
         decide(&mut world);
         world.input(Input::Resume { backup: BACKUP + 1 });
         assert_eq!(world.settle(), State::Open);
@@ -155,13 +159,19 @@ fn every_kind_of_decision_waits_until_its_backup_resumes() {
 #[test]
 fn a_pause_ends_by_itself_and_no_other_backup_extends_it() {
     let mut world = World::new();
-    world.input(Input::Pause { backup: BACKUP });
+    world.input(Input::Pause {
+        backup: BACKUP,
+        limit_ms: LIMIT_MS,
+    });
     world.commit();
-    world.wait_until(PAUSE_MS_MAX - 1);
-    world.input(Input::Pause { backup: BACKUP + 1 });
+    world.wait_until(LIMIT_MS - 1);
+    world.input(Input::Pause {
+        backup: BACKUP + 1,
+        limit_ms: LIMIT_MS,
+    });
     assert_eq!(world.core.is_quiet(BACKUP + 1), None);
     assert_eq!(world.settle(), State::Open);
-    world.wait_until(PAUSE_MS_MAX);
+    world.wait_until(LIMIT_MS);
     assert_eq!(world.settle(), State::Finished(Outcome::Commit));
     assert_eq!(world.core.is_quiet(BACKUP), None);
 }
@@ -170,7 +180,10 @@ fn a_pause_ends_by_itself_and_no_other_backup_extends_it() {
 fn a_coordinator_is_not_quiet_until_an_earlier_decision_has_its_markers() {
     let mut world = World::new();
     world.commit();
-    world.input(Input::Pause { backup: BACKUP });
+    world.input(Input::Pause {
+        backup: BACKUP,
+        limit_ms: LIMIT_MS,
+    });
     for is_quiet in [false, false, true] {
         assert_eq!(world.core.is_quiet(BACKUP), Some(is_quiet));
         world.step();
@@ -180,7 +193,10 @@ fn a_coordinator_is_not_quiet_until_an_earlier_decision_has_its_markers() {
 #[test]
 fn a_transaction_adds_participants_during_a_pause() {
     let mut world = World::new();
-    world.input(Input::Pause { backup: BACKUP });
+    world.input(Input::Pause {
+        backup: BACKUP,
+        limit_ms: LIMIT_MS,
+    });
     world.add(1);
     world.settle();
     let transaction = world.record().transaction.as_ref().unwrap();

@@ -28,9 +28,9 @@ pub const RESTORED_SHARE: &str = "restored-share.json";
 
 const LOCK: &str = "lock";
 const IDENTITY: &str = "identity.json";
-const STREAMS: &str = "streams";
+pub(crate) const STREAMS: &str = "streams";
 const GROUP_LOG: &str = "group";
-const CACHES: &str = "caches";
+pub(crate) const CACHES: &str = "caches";
 
 /// The longest stream name that fits in a directory name together with its `@<incarnation>` suffix. A longer name is
 /// split over two directories: `<first part>+/<rest>@<incarnation>`.

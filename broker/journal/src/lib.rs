@@ -25,6 +25,7 @@ mod reader;
 pub mod repair;
 pub mod replica;
 pub mod spare;
+pub mod usage;
 
 pub use data_dir::{DataDir, DataDirRefused, Identity, LogLocation};
 pub use disk::{Disk, DiskError, DiskFile, Entry, RealDisk, SimDisk, Space};

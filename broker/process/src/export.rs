@@ -104,7 +104,7 @@ impl Export {
 
 /// Declares a program's `CATALOGUE` and its `Metrics` struct, from one entry for each metric.
 ///
-/// `@listed` adds an entry that the program renders itself, and `@field` a field with a default value.
+/// `@listed` adds entries that the program renders itself, and `@field` a field with a default value.
 #[macro_export]
 macro_rules! metrics {
     (@type "counter") => { ::metrics::Counter };
@@ -115,11 +115,11 @@ macro_rules! metrics {
     (@new "histogram") => { $crate::Export::histogram };
     (
         $($field:ident = $kind:tt $name:literal $help:literal;)*
-        $(@listed $listed:expr;)?
+        $(@listed $($listed:expr),+;)?
         $(@field $own:ident: $own_type:ty;)?
     ) => {
         /// The kind, name and help of every metric. `docs/reference/configuration.md` is compared with it.
-        pub const CATALOGUE: &[(&str, &str, &str)] = &[$(($kind, $name, $help),)* $($listed)?];
+        pub const CATALOGUE: &[(&str, &str, &str)] = &[$(($kind, $name, $help),)* $($($listed),+)?];
 
         /// The handles of one server's metrics.
         #[derive(Debug)]

@@ -7,6 +7,7 @@
 #![warn(clippy::print_stdout, clippy::print_stderr)]
 
 pub mod clock;
+mod connections;
 mod duration;
 mod export;
 pub mod http;
@@ -22,6 +23,7 @@ pub mod units;
 pub mod variables;
 
 pub use clock::{unix_ms, unix_time};
+pub use connections::{Admitted, ConnectionLimits, Connections, WAITING_MAX};
 pub use duration::{BadDuration, duration, show_duration};
 pub use export::Export;
 pub use lifecycle::{LogFormat, log_filter, log_to_stderr, log_to_stderr_as, serve, stop_signal};

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use felix_meta::SyncMode;
+use felix_model::transaction::TIMEOUT_MS_MAX;
 use felix_process::units::{bytes, millis};
 use felix_process::{LoadRefused, flag};
 use serde::{Deserialize, Serialize};
@@ -110,6 +111,10 @@ pub struct Config {
     pub connections: usize,
     /// The most client connections from one remote address. Raise it when many clients sit behind one NAT.
     pub connections_per_ip: usize,
+    /// The longest timeout that a transactional producer may ask for, at most an hour. Lower it if silent producers hold
+    /// readers back for too long. Give every broker the same value.
+    #[serde(deserialize_with = "millis")]
+    pub transaction_timeout_max_ms: u64,
 }
 
 /// Publish rates; 0 means no limit.
@@ -177,6 +182,7 @@ impl Default for Config {
             quorum_reads: None,
             connections: crate::limits::CONNECTIONS_MAX,
             connections_per_ip: crate::limits::CONNECTIONS_PER_IP_MAX,
+            transaction_timeout_max_ms: TIMEOUT_MS_MAX.into(),
         }
     }
 }
@@ -222,6 +228,10 @@ pub const ENVIRONMENT: &[(&str, &str)] = &[
     ("FELIX_QUORUM_READS", "quorum_reads"),
     ("FELIX_MAX_CLIENT_CONNECTIONS", "connections"),
     ("FELIX_MAX_CONNECTIONS_PER_IP", "connections_per_ip"),
+    (
+        "FELIX_TRANSACTION_TIMEOUT_MAX_MS",
+        "transaction_timeout_max_ms",
+    ),
 ];
 
 /// Sets the publish rates of tenants. Its value has its own syntax, so it is not in [`ENVIRONMENT`].
@@ -285,6 +295,11 @@ impl Config {
         if self.inflight_bytes == 0 || self.connections == 0 || self.connections_per_ip == 0 {
             return Err(ConfigRefused::Conflict(
                 "inflight_bytes, connections and connections_per_ip must be at least 1",
+            ));
+        }
+        if !(1..=TIMEOUT_MS_MAX.into()).contains(&self.transaction_timeout_max_ms) {
+            return Err(ConfigRefused::Conflict(
+                "transaction_timeout_max_ms must be from 1 ms to an hour",
             ));
         }
         if self.subscriber_queue_max_bytes == 0 || self.subscriber_egress_max_bytes == 0 {

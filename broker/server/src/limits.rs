@@ -13,7 +13,16 @@ pub(crate) const CLIENT_HELLO_BYTES_MAX: usize = 64 * 1024;
 /// The most unauthenticated streams of one connection that the broker reads at once.
 pub(crate) const UNAUTHENTICATED_STREAMS_MAX: usize = 16;
 
-/// A connection on which no stream authenticated is closed after this long.
+/// The same before the connection's first login. Each may buffer a frame of 64 KiB.
+pub(crate) const STREAMS_READ_BEFORE_LOGIN: usize = 4;
+
+/// The most unread bytes of a connection before its first login. It fits a token of 16 KiB on each of the first streams.
+pub(crate) const WINDOW_BYTES_BEFORE_LOGIN: u32 = 256 * 1024;
+
+/// The most HTTP/2 frames that are read from a TCP connection before its first login. Each can open a stream.
+pub(crate) const FRAMES_BEFORE_LOGIN: usize = 128;
+
+/// A connection on which no stream authenticated is closed after this long. So is one whose tokens were all revoked.
 pub(crate) const AUTHENTICATION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The most streams of each kind (bidirectional, unidirectional) that a client may have open. The published Felix
@@ -143,6 +152,12 @@ pub(crate) const TRANSACTION_RECORD_BYTES: u64 = 128;
 
 /// The retry delay, in milliseconds, for a quota that does not refill with time, such as connections.
 pub(crate) const QUOTA_RETRY_MS: u64 = 1_000;
+
+/// How long an accepted write may take to reach the files of all its copies.
+pub(crate) const WRITE_SETTLES: Duration = Duration::from_millis(500);
+
+/// The bytes that the storage quota counts for each record besides its payload, until the files are measured.
+pub(crate) const RECORD_OVERHEAD_BYTES: u64 = 16;
 
 /// The most principals that the usage listing shows for one tenant.
 pub(crate) const PRINCIPALS_LISTED_MAX: usize = 1_000;

@@ -7,11 +7,24 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use felix_controlplane_client::CredentialEvent;
+use felix_meta::{StorageItem, StorageReport};
 
 const TOP_LAG: (&str, &str, &str) = (
     "gauge",
     "felix_group_top_lag_records",
     "Records that workers have not finished, by stream and group, for the 100 groups that lag most.",
+);
+
+const TENANT_STORAGE: (&str, &str, &str) = (
+    "gauge",
+    "felix_tenant_storage_bytes",
+    "What this broker holds, by tenant and namespace. The sum over all brokers counts towards storage quotas.",
+);
+
+const STORAGE_QUOTA_USED: (&str, &str, &str) = (
+    "gauge",
+    "felix_tenant_storage_quota_used_ratio",
+    "The share of each storage quota that the cluster uses, by tenant and namespace. A tenant's own has an empty namespace.",
 );
 const TOP_LAG_GROUPS: usize = 100;
 
@@ -128,6 +141,8 @@ felix_process::metrics! {
         "Bytes that wait for an upload to the history store, in the shards that this broker leads.";
     history_failing = "gauge" "felix_history_shards_failing"
         "Shards whose last upload, deletion or read in the history store failed.";
+    history_deletion_refused = "gauge" "felix_history_deletion_refused"
+        "1 while the history store refuses to delete objects that are no longer needed.";
     history_damaged = "gauge" "felix_history_shards_damaged"
         "Shards with an object that is missing from the history store or damaged. Their readers stop there.";
     history_paused = "gauge" "felix_history_shards_paused"
@@ -218,7 +233,7 @@ felix_process::metrics! {
         "Scheduled records that are waiting for their time.";
     ready = "gauge" "felix_ready_state"
         "1 while the broker takes new clients.";
-    @listed TOP_LAG;
+    @listed TOP_LAG, TENANT_STORAGE, STORAGE_QUOTA_USED;
 }
 
 impl Metrics {
@@ -255,6 +270,29 @@ impl Metrics {
         }
         text
     }
+}
+
+/// Renders the metrics of tenants' storage. Names of tenants and namespaces need no escaping.
+pub(crate) fn render_storage(own: &StorageReport, quotas: &[(String, StorageItem)]) -> String {
+    let head = |(kind, name, help)| format!("# HELP {name} {help}\n# TYPE {name} {kind}\n");
+    let line = |name: &str, tenant: &str, namespace: &str, value: f64| {
+        format!("{name}{{tenant=\"{tenant}\",namespace=\"{namespace}\"}} {value}\n")
+    };
+    let mut text = head(TENANT_STORAGE);
+    for (tenant, namespace, usage) in own.entries() {
+        text += &line(TENANT_STORAGE.1, tenant, namespace, as_gauge(usage.total()));
+    }
+    text += &head(STORAGE_QUOTA_USED);
+    for (tenant, item) in quotas {
+        let namespace = if item.scope == "tenant" {
+            ""
+        } else {
+            &item.name
+        };
+        let ratio = as_gauge(item.bytes) / as_gauge(item.limit_bytes.unwrap_or(u64::MAX));
+        text += &line(STORAGE_QUOTA_USED.1, tenant, namespace, ratio);
+    }
+    text
 }
 
 #[expect(
@@ -301,7 +339,8 @@ mod tests {
         ] {
             gauge.set(0.0);
         }
-        let text = metrics.render(BTreeMap::new());
+        let text =
+            metrics.render(BTreeMap::new()) + &render_storage(&StorageReport::default(), &[]);
         let shown: Vec<&str> = text
             .lines()
             .filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next())

@@ -5,6 +5,8 @@ use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard};
 
+use crate::limits::RECEIVE_WINDOW_BYTES;
+
 /// A client's connection.
 #[derive(Clone, Debug)]
 pub(crate) enum Connection {
@@ -18,6 +20,14 @@ impl Connection {
         match self {
             Self::Quic(quic) => quic.close(code.into(), reason),
             Self::Tcp(tcp) => tcp.close(),
+        }
+    }
+
+    /// Lifts the limits that apply until the first login.
+    pub(crate) fn open_window(&self) {
+        match self {
+            Self::Quic(quic) => quic.set_receive_window((RECEIVE_WINDOW_BYTES * 2).into()),
+            Self::Tcp(tcp) => tcp.end_ration(),
         }
     }
 

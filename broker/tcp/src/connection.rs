@@ -98,6 +98,13 @@ impl Connection {
         self.state.closing.cancel();
     }
 
+    /// Lets a server read without limit from now on, because its client has logged in.
+    pub fn end_ration(&self) {
+        let meter = self.state.activity.meter.lock().take();
+        // Wake the reader only after the lock is released.
+        drop(meter);
+    }
+
     /// Resolves when either end has closed the connection.
     pub async fn closed(&self) {
         self.state.closed.cancelled().await;

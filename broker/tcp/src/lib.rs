@@ -10,6 +10,7 @@
 
 mod client;
 mod connection;
+mod ration;
 mod read_ahead;
 mod relay;
 mod server;
@@ -19,6 +20,7 @@ mod stream;
 
 pub use self::client::Client;
 pub use self::connection::{Connection, Driver, Liveness, Traffic};
+pub use self::ration::Ration;
 pub use self::read_ahead::ReadAhead;
 pub use self::relay::Relay;
 pub use self::server::{Accepted, Server, ServerLimits};

@@ -10,6 +10,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{Semaphore, mpsc};
 
 use crate::connection::{Connection, Driver, Liveness};
+use crate::ration::{Meter, Ration};
 use crate::relay::Relay;
 use crate::socket::Socket;
 use crate::stream::{RecvStream, SendStream, StreamLost};
@@ -24,6 +25,8 @@ pub struct ServerLimits {
     pub stream_window: u32,
     /// The most unread bytes on all streams together. With small frames, bookkeeping may double the memory used.
     pub connection_window: u32,
+    /// How much is read until [`Connection::end_ration`].
+    pub ration: Option<Ration>,
 }
 
 /// A stream or relay that the client opened.
@@ -55,6 +58,7 @@ impl Server {
     ) -> Result<Self, StreamLost> {
         let socket = Socket::new(socket);
         let activity = Arc::clone(&socket.activity);
+        *activity.meter.lock() = limits.ration.map(Meter::new);
         let handshake = h2::server::Builder::new()
             .initial_window_size(limits.stream_window)
             .initial_connection_window_size(limits.connection_window)

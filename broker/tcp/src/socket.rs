@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Instant;
 
+use crate::ration::Meter;
 use crate::spare;
 
 /// While each flush has only one write of at least this size, that write is not copied into the buffer. Once several
@@ -23,6 +24,8 @@ pub(crate) struct Activity {
     pub(crate) totals: Mutex<Totals>,
     /// The first read error. `h2` keeps only an error's text, but a client needs the TLS alert from the original error.
     pub(crate) read_error: OnceLock<io::Error>,
+    /// Limits a server's reads until its client has logged in.
+    pub(crate) meter: Mutex<Option<Meter>>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -90,6 +93,7 @@ impl<T: AsyncWrite + Unpin> Socket<T> {
         let activity = Arc::new(Activity {
             totals: Mutex::new(totals),
             read_error: OnceLock::new(),
+            meter: Mutex::default(),
         });
         let writer = Arc::new(Mutex::new(Writer {
             inner,
@@ -180,7 +184,14 @@ impl<T: AsyncRead + Unpin> AsyncRead for Socket<T> {
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        if let Err(error) = ready!(Pin::new(&mut self.writer.lock().inner).poll_read(cx, buffer)) {
+        let read = match (
+            &mut *self.activity.meter.lock(),
+            &mut self.writer.lock().inner,
+        ) {
+            (Some(meter), socket) => meter.poll_read(socket, cx, buffer),
+            (None, socket) => Pin::new(socket).poll_read(cx, buffer),
+        };
+        if let Err(error) = ready!(read) {
             let copy = match error.kind() == io::ErrorKind::UnexpectedEof {
                 true => io::Error::other("the connection was closed"),
                 false => io::Error::new(error.kind(), error.to_string()),

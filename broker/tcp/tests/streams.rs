@@ -21,6 +21,7 @@ const LIMITS: ServerLimits = ServerLimits {
     streams: 8,
     stream_window: WINDOW,
     connection_window: 2 * WINDOW,
+    ration: None,
 };
 const SPAWN: fn(felix_tcp::Driver) = |driver| drop(tokio::spawn(driver));
 const LIVENESS: Liveness = Liveness {

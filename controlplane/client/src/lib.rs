@@ -33,6 +33,7 @@ mod route;
 pub mod routes;
 mod scram;
 mod self_check;
+mod storage;
 mod templates;
 mod token;
 mod trust;

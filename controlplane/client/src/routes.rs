@@ -17,7 +17,8 @@ use felix_meta::http::{
 };
 use felix_meta::{
     CacheRecord, Grouping, IssuerRecord, NamespaceRecord, PlacementStatus, Policy, Registration,
-    RevocationRecord, StreamRecord, TemplateRecord, TemplateSpec, TenantRecord,
+    RevocationRecord, StorageItem, StorageReport, StreamRecord, TemplateRecord, TemplateSpec,
+    TenantRecord,
 };
 use reqwest::Method;
 use serde::Serialize;
@@ -76,6 +77,7 @@ table! {
     node_credential(node): POST "/v1/nodes/{node}/credential" => TokenAnswer;
     heartbeat(node): POST "/v1/nodes/{node}/heartbeat" with beat: Heartbeat => HeartbeatAnswer;
     report_shards(node): POST "/v1/nodes/{node}/report" with report: BrokerReport => ();
+    storage_elsewhere(node): GET "/v1/nodes/{node}/storage-elsewhere" => StorageReport;
     report_history(node): POST "/v1/nodes/{node}/history" with report: HistoryReport => ();
     can_stop(node): GET "/v1/nodes/{node}/can-stop" => Value;
     change_shards(node): POST "/v1/nodes/{node}/shards" with requests: ShardRequests => ShardsAnswer;
@@ -211,6 +213,7 @@ impl TenantRoutes {
         remove_scram(&self, name, mechanism): DELETE "/service-accounts/{name}/scram/{mechanism}" => ();
 
         quotas(&self): GET "/quotas" => Page<QuotaItem>;
+        storage(&self): GET "/storage" => Page<StorageItem>;
         set_quota(&self): PUT "/quotas" with limits: impl Serialize => QuotaItem;
         set_namespace_quota(&self, name): PUT "/quotas/namespaces/{name}" with limits: impl Serialize => QuotaItem;
         set_principal_quota(&self, name): PUT "/quotas/principals/{name}" with limits: impl Serialize => QuotaItem;

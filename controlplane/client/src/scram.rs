@@ -39,4 +39,14 @@ impl Api {
     pub async fn scram_login(&self, spec: &ScramLoginSpec) -> Result<ScramLogin, CallFailed> {
         self.caller.read(routes::scram_login(spec)).await
     }
+
+    /// Like [`Self::scram_login`], and names the client's address, so that only its own failures delay it.
+    pub async fn scram_login_from(
+        &self,
+        spec: &ScramLoginSpec,
+        client: std::net::IpAddr,
+    ) -> Result<ScramLogin, CallFailed> {
+        let route = routes::scram_login(spec).query("from", &client.to_string());
+        self.caller.read(route).await
+    }
 }

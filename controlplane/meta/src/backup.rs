@@ -28,6 +28,13 @@ pub const HOLD_MS: u64 = 60_000;
 /// The interval of [`Step::Renew`], in milliseconds.
 pub const RENEW_MS: u64 = HOLD_MS / 4;
 
+/// How long [`Step::Pause`] may hold back decisions, in milliseconds. A backup that needs longer doubles it with each
+/// attempt, up to [`PAUSE_MS_MAX`].
+pub const PAUSE_MS_FIRST: u64 = 2_000;
+
+/// The longest pause that a backup may ask for.
+pub const PAUSE_MS_MAX: u64 = 16_000;
+
 /// The steps between [`Step::Hold`] and [`Step::Confirm`], in order. The log of Kafka's committed offsets is handled
 /// before the logs that those offsets point into. The transaction coordinators' logs come last, so that they know of
 /// every `Begin` in the backup.
@@ -160,6 +167,9 @@ pub struct ShardWanted {
 pub struct StepWanted {
     pub backup: BackupId,
     pub step: Step,
+    /// The limit of a pause, if it is not [`PAUSE_MS_FIRST`]. Older releases refuse this field.
+    #[serde(default)]
+    pub pause_ms: Option<u64>,
 }
 
 /// The objects that a copied log needs from the history store. A broker writes this into the copy of the shard's

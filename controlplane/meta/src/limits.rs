@@ -48,6 +48,12 @@ pub const ASSIGNMENTS_PER_EVENT: usize = 16_384;
 /// Shard requests in one call. Even with the longest names, this many fit in a request body.
 pub const SHARD_REQUESTS_MAX: usize = 1_500;
 
+/// Namespaces in one broker's report of its storage, and tenants in it.
+pub const NAMESPACES_REPORTED_MAX: usize = 1_000;
+
+/// Stuck transactions in one broker report.
+pub const TRANSACTIONS_REPORTED_MAX: usize = 20;
+
 /// Shards in one broker report. Even with the longest names and details, this many fit in a request body.
 pub const SHARDS_REPORTED_MAX: usize = 1_000;
 

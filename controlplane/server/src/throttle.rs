@@ -5,6 +5,7 @@
 //! never blocked outright, because a thousand users and one broken program may share an address.
 
 use std::collections::BTreeMap;
+use std::hash::{BuildHasher as _, RandomState};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -15,12 +16,17 @@ use crate::limits::{
     AUTH_FAILURES_AT_ONCE, AUTH_FAILURES_PER_SECOND, AUTH_PLACES_MAX, AUTH_WAITING_MAX,
 };
 
+/// The number of budgets among which the accounts of one address are divided.
+const ACCOUNT_BUDGETS: u64 = 4096;
+
 /// The source that failures are counted against: an IPv4 address or an IPv6 /64 prefix. IPv6 uses the prefix because
 /// one host usually owns all of it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Source {
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) enum Source {
     V4([u8; 4]),
     V6([u16; 4]),
+    /// The hash of an address and an account's name.
+    Login(u64),
     /// Stands for all sources that do not fit in the table. They share one failure budget.
     Overflow,
 }
@@ -69,11 +75,28 @@ pub(crate) struct TurnedAway;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Throttle {
     sources: Arc<Mutex<BTreeMap<Source, Account>>>,
+    hasher: RandomState,
 }
 
 impl Throttle {
+    /// The source for logins to one account from one address. Guessing names gives an address only a fixed number of
+    /// budgets. While the table is half full, it gets only its own, so that it cannot push others into the overflow.
+    pub(crate) fn source_of_login(&self, from: IpAddr, account: &str) -> Source {
+        let budget = self.hasher.hash_one(account) % ACCOUNT_BUDGETS;
+        let source = Source::Login(self.hasher.hash_one((Source::from(from), budget)));
+        let mut sources = self.sources.lock();
+        let is_crowded = |sources: &BTreeMap<_, _>| sources.len() >= AUTH_PLACES_MAX / 2;
+        if is_crowded(&sources) {
+            forget_recovered(&mut sources, Instant::now());
+        }
+        match is_crowded(&sources) && !sources.contains_key(&source) {
+            true => from.into(),
+            false => source,
+        }
+    }
+
     /// Admits a request from this address, after a delay if its source has failed too often.
-    pub(crate) async fn pass(&self, from: IpAddr) -> Result<(), TurnedAway> {
+    pub(crate) async fn pass(&self, from: impl Into<Source>) -> Result<(), TurnedAway> {
         let Some((wait, source)) = self.reserve(from, Instant::now())? else {
             return Ok(());
         };
@@ -86,7 +109,7 @@ impl Throttle {
     }
 
     /// Counts a failure.
-    pub(crate) fn failed(&self, from: IpAddr) {
+    pub(crate) fn failed(&self, from: impl Into<Source>) {
         let now = Instant::now();
         self.with(from, now, |_, account| account.left -= 1.0);
     }
@@ -95,7 +118,7 @@ impl Throttle {
     /// after the delay.
     fn reserve(
         &self,
-        from: IpAddr,
+        from: impl Into<Source>,
         now: Instant,
     ) -> Result<Option<(Duration, Source)>, TurnedAway> {
         self.with(from, now, |source, account| {
@@ -113,17 +136,14 @@ impl Throttle {
 
     fn with<T>(
         &self,
-        from: IpAddr,
+        from: impl Into<Source>,
         now: Instant,
         act: impl FnOnce(Source, &mut Account) -> T,
     ) -> T {
         let mut sources = self.sources.lock();
-        let mut source = Source::from(from);
+        let mut source = from.into();
         if sources.len() >= AUTH_PLACES_MAX && !sources.contains_key(&source) {
-            sources.retain(|_, account| {
-                account.refill(now);
-                account.waiting > 0 || account.left < AUTH_FAILURES_AT_ONCE
-            });
+            forget_recovered(&mut sources, now);
             if sources.len() >= AUTH_PLACES_MAX {
                 source = Source::Overflow;
             }
@@ -141,6 +161,13 @@ impl Throttle {
             account.waiting = account.waiting.saturating_sub(1);
         }
     }
+}
+
+fn forget_recovered(sources: &mut BTreeMap<Source, Account>, now: Instant) {
+    sources.retain(|_, account| {
+        account.refill(now);
+        account.waiting > 0 || account.left < AUTH_FAILURES_AT_ONCE
+    });
 }
 
 /// Counts a request as waiting until it is dropped.
@@ -178,6 +205,15 @@ mod tests {
         );
         let later = now + Duration::from_secs(1);
         assert_eq!(throttle.reserve(here, later), Ok(None));
+    }
+
+    #[test]
+    fn an_address_that_guesses_names_fills_only_a_part_of_the_table() {
+        let throttle = Throttle::default();
+        for name in 0..20 * ACCOUNT_BUDGETS {
+            throttle.failed(throttle.source_of_login(ip("192.0.2.1"), &name.to_string()));
+        }
+        assert!(throttle.sources.lock().len() as u64 <= ACCOUNT_BUDGETS);
     }
 
     #[test]

@@ -121,6 +121,7 @@ function answer(method, path, query, body) {
   if (a === "accounts") return { accounts: [{ principal_id: "sa:billing", disabled: false, keys: [{ key_id: "7f31c2" }] }], groupings: [{ user: "sa:billing", role: "role:writers" }], policies: [{ subject: "role:writers", action: "stream.publish", object: "stream:acme/default/*" }] };
   if (a === "kafka") return { items: [{ group: "warehouse", kind: "classic", state: "Stable", protocol: "range", members: [{ member: "c-1", client: "rdkafka", host: "10.0.0.7" }], offsets: [{ namespace: "default", stream: "orders", shard: 0, offset: 3800, end: STREAMS[4].ends[0] }] }], next: null };
   const empty = space !== "default";
+  if (kind === "storage") return { items: [{ scope: "namespace", bytes: empty ? 0 : 3 << 20, limit_bytes: 1 << 30 }], next: null };
   if (kind === "streams" && name === undefined) return { items: empty ? [] : STREAMS.map(streamItem), next: null };
   if (kind === "streams") {
     const s = known(empty ? [] : STREAMS, (one) => one.stream === name, `stream ${name} in ${space}`);

@@ -34,6 +34,7 @@ mod scheduled;
 mod search;
 mod shown;
 mod start_position;
+mod storage;
 mod stream_settings;
 mod streams;
 mod tail;
@@ -70,6 +71,7 @@ fn api(app: &App) -> Router<App> {
         .route("/accounts", get(accounts::list))
         .route("/explain", get(me::explain))
         .route("/brokers", get(brokers::list))
+        .route("/ns/{ns}/storage", get(storage::list))
         .route("/cluster", get(cluster::show))
         .route("/health", get(cluster::health))
         .route("/outage", get(cluster::outage))

@@ -136,6 +136,29 @@ impl Settings {
         }
     }
 
+    /// Refuses changes that leave the least compaction lag above the greatest. `before` is `None` for a new topic.
+    pub(super) fn check_compaction_lags(
+        &self,
+        before: Option<&StreamRecord>,
+    ) -> Result<(), Refused> {
+        let names = ["min.compaction.lag.ms", "max.compaction.lag.ms"];
+        let is_changed = names.iter().any(|name| self.written.contains_key(*name));
+        let [least, greatest] = names.map(|name| {
+            let text = match self.written.get(name) {
+                Some(written) => written.as_ref(),
+                None => before?.kafka_configs.get(name),
+            };
+            text?.parse::<u64>().ok()
+        });
+        match least.zip(greatest) {
+            Some((least, greatest)) if is_changed && least > greatest => Err(Refused::new(
+                INVALID_CONFIG,
+                "min.compaction.lag.ms must not be more than max.compaction.lag.ms",
+            )),
+            Some(_) | None => Ok(()),
+        }
+    }
+
     /// The unit in which these changes make the local retention larger than the whole.
     fn excess_local_retention(&self, before: Option<&StreamRecord>) -> Option<&'static str> {
         let (whole, local) =

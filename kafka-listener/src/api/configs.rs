@@ -324,6 +324,9 @@ async fn change(
         ))
         .await;
     }
+    if kind == BROKER {
+        return change_broker(asked);
+    }
     let topic = changed(context, kind, name)?;
     let mut changes = Settings::default();
     for config in &asked.configs {
@@ -344,6 +347,20 @@ async fn change(
         settings::set(&mut changes, setting, value.as_deref())?;
     }
     apply(context, kind, name, &changes, validate_only).await
+}
+
+/// A broker has no dynamic settings, so deleting one succeeds and setting one fails. `kafka-reassign-partitions` deletes
+/// the throttles whenever it verifies or cancels.
+fn change_broker(asked: &AlterConfigsResource) -> Result<(), Refused> {
+    let mut configs = asked.configs.iter();
+    match configs.find(|config| config.config_operation != OPERATION_DELETE) {
+        None => Ok(()),
+        Some(config) if config.name.ends_with(".replication.throttled.rate") => Err(Refused::new(
+            INVALID_REQUEST,
+            "Felix does not throttle a reassignment; leave out --throttle",
+        )),
+        Some(_) => Err(not_changeable()),
+    }
 }
 
 /// The value of a setting that is a list.
@@ -382,6 +399,7 @@ async fn apply(
 ) -> Result<(), Refused> {
     let topic = changed(context, kind, name)?;
     changes.check_history(context, Some(&topic.stream))?;
+    changes.check_compaction_lags(Some(&topic.stream))?;
     changes.check_in_sync(topic.stream.replication_factor)?;
     if validate_only || *changes == Settings::default() {
         return Ok(());

@@ -73,6 +73,7 @@ async fn make(
     let replicas = new
         .replicas
         .unwrap_or_else(|| admin::replicas_default(context));
+    new.settings.check_compaction_lags(None)?;
     new.settings.check_in_sync(replicas)?;
     if validate_only {
         return Ok(());

@@ -12,6 +12,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
+use felix_process::Admitted;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, sleep_until};
 
@@ -86,14 +87,21 @@ struct ClientConnection {
 }
 
 /// Serves a connection until either side ends it.
-pub(crate) async fn serve<S>(stream: S, peer: SocketAddr, shared: Arc<ListenerContext>)
-where
+pub(crate) async fn serve<S>(
+    stream: S,
+    peer: SocketAddr,
+    admitted: &Admitted,
+    shared: Arc<ListenerContext>,
+) where
     S: AsyncRead + AsyncWrite + Unpin + Send,
 {
     let (mut reader, mut writer) = tokio::io::split(stream);
     let mut connection = ClientConnection::new(peer, shared);
     let mut frames = Frames::new(connection.budget());
-    match connection.run(&mut frames, &mut reader, &mut writer).await {
+    match connection
+        .run(admitted, &mut frames, &mut reader, &mut writer)
+        .await
+    {
         Ok(()) | Err(Closed::Gone(_)) => {}
         Err(why) => connection.log_close(&why),
     }
@@ -121,6 +129,7 @@ impl ClientConnection {
 
     async fn run<R, W>(
         &mut self,
+        admitted: &Admitted,
         frames: &mut Frames,
         reader: &mut R,
         writer: &mut W,
@@ -130,7 +139,11 @@ impl ClientConnection {
         W: AsyncWrite + Unpin,
     {
         let draining = self.shared.draining.clone();
+        let mut stranger = Some(admitted);
         loop {
+            if let Some(admitted) = stranger.take_if(|_| self.context.is_some()) {
+                admitted.note_login();
+            }
             while self.takes_more() {
                 let Some((frame, reservation)) = frames.next(self.frame_limit())? else {
                     break;

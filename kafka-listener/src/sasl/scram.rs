@@ -60,7 +60,7 @@ impl Step {
         };
         // The tokens will reflect at least these rules.
         let before = shared.names.catalogue();
-        let granted = match shared.control.scram_login(&spec).await {
+        let granted = match shared.control.scram_login_from(&spec, self.peer.ip()).await {
             Ok(granted) => granted,
             Err(failed) => return self.fail(shared, &failed).await,
         };

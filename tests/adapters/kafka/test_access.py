@@ -460,11 +460,11 @@ def test_users_acls_quotas_and_groups_outlive_a_broker(start):
         assert Partition(wire, topic).produce(RECORD)["error"] == TOPIC_REFUSED
 
 
-def test_many_wrong_passwords_are_turned_away_and_the_right_one_still_works(cluster):
+def test_many_wrong_passwords_are_turned_away_and_slow_no_other_account(cluster):
     node = cluster.through("dev")
-    user = Admin(node).new_user()
+    user, bystander = Admin(node).new_user(), Admin(node).new_user()
 
-    def error_for(password: str) -> int | None:
+    def error_for(password: str, user: str = user) -> int | None:
         """`None` if the listener closes the connection without an answer."""
         with Wire(node) as wire:
             login = scram.Login(user, password)
@@ -476,5 +476,8 @@ def test_many_wrong_passwords_are_turned_away_and_the_right_one_still_works(clus
     errors = []
     with ThreadPoolExecutor(64) as pool:
         until(lambda: errors.extend(pool.map(error_for, ["wrong"] * 64)) or None in errors)
+        flood = pool.map(error_for, ["wrong"] * 128)
+        assert [error_for(PASSWORD, bystander) for _ in range(10)] == [0] * 10
+        assert None in list(flood)
     assert set(errors) == {LOGIN_FAILED, None} and errors.count(LOGIN_FAILED) > 150
     assert error_for(PASSWORD) == 0

@@ -135,3 +135,12 @@ def test_a_negative_retention_of_tombstones_is_refused(brokers):
     assert log.alter("delete.retention.ms", "-1") == INVALID_CONFIG
     assert shown(log, "delete.retention.ms")[0] == str(DAY_MS)
     assert log.alter("delete.retention.ms", "0") == OK
+
+
+def test_a_least_lag_above_the_greatest_is_refused(brokers):
+    lags = {"min.compaction.lag.ms": "2000", "max.compaction.lag.ms": "1000"}
+    assert connect(brokers, "lags").create(replicas=-1, configs=lags) == INVALID_CONFIG
+    log = Topic(brokers, DAY_MS).log()
+    assert log.alter("max.compaction.lag.ms", "1000") == OK
+    assert log.alter("min.compaction.lag.ms", "1001") == INVALID_CONFIG
+    assert log.alter("min.compaction.lag.ms", "1000") == OK

@@ -75,7 +75,7 @@ def test_kafkas_tool_moves_every_replica_of_a_partition_with_its_records(four):
     tool = f"{jvm.TOOLS}.reassign.ReassignPartitionsCommand", *at(four), "--reassignment-json-file", plan
     jvm.tool(*tool, "--execute")
     until(lambda: placed(admin, topic) == [(d, {c, d})], "the reassignment")
-    assert "is completed" in jvm.tool(*tool, "--verify", "--preserve-throttles")
+    assert "is completed" in jvm.tool(*tool, "--verify")
     assert [one.value() for one in client.read(topic, len(VALUES))] == VALUES
     (result,) = admin.elect_leaders(ElectionType.PREFERRED, [TopicPartition(topic, 0)]).result(PATIENCE).values()
     assert result.code() == ELECTION_NOT_NEEDED

@@ -134,6 +134,7 @@ def settings(_, wire: Wire) -> Iterator[object]:
         ("share.auto.offset.reset", "none"),
         ("share.auto.offset.reset", "by_duration:-PT1H"),
         ("share.auto.offset.reset", "by_duration:P1M"),
+        ("share.auto.offset.reset", "by_duration:1h"),
         ("share.delivery.count.limit", 1),
         ("share.record.lock.duration.ms", 999),
         ("share.record.lock.duration.ms", "soon"),

@@ -70,13 +70,14 @@ PAGES: dict[str, list[Step]] = {
           GATEWAY_FELIX_CONTROL_PLANE=http://127.0.0.1:8443 felix-gateway --config gateway.toml &
           await_ready http://127.0.0.1:8099/live"""),
     ],
-    "operating.md": [NotRun("needs systemd and a spare disk", "mount /dev/DISK")],
+    "operating.md": [NotRun("needs systemd and a spare disk", "mount /dev/DISK"), DEV, Run("quota usage")],
     "guides/backup.md": [
         # The line for S3 is left out, because it needs an object store.
         RunBy("tests/deploy/test_first_day.py", "cluster backup", "cluster restore"),
         DEV,
         ORDER,
         Run("felixctl backup"),
+        Run("--incremental", {"s3://backups/felix": "incremental"}),
     ],
     "guides/browser-client.md": [
         NotRun("needs the npm registry; newcomer.test.mjs installs the packed client offline", "npm init"),

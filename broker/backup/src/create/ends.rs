@@ -7,11 +7,13 @@ use std::hash::{BuildHasher as _, RandomState};
 use std::time::{Duration, Instant};
 
 use felix_backup::{Failure, Part, Source, Writer};
-use felix_meta::backup::{BackupId, Ends, NOTING, RENEW_MS, ShardEnd, Step, confirmed};
-use felix_meta::{BrokerRecord, Catalogue, TRANSACTIONS};
+use felix_meta::backup::{
+    BackupId, Ends, NOTING, PAUSE_MS_FIRST, PAUSE_MS_MAX, RENEW_MS, ShardEnd, Step, confirmed,
+};
+use felix_meta::{BrokerRecord, Catalogue, STORAGE_QUOTAS, TRANSACTIONS};
 use felix_model::Remedy;
 use futures_util::future::{join_all, try_join_all};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::{Cluster, RETRY_TIME, Shard, durable_shards, send, unavailable, warn_of_retry};
 
@@ -45,12 +47,14 @@ impl Cluster<'_> {
     ) -> Result<Vec<Part>, Failure> {
         let deadline = Instant::now() + RETRY_TIME;
         let mut has_warned = false;
+        let mut pause_ms = PAUSE_MS_FIRST;
         loop {
             let backup = BackupId(RandomState::new().hash_one(0));
             let catalogue = self.catalogue().await?;
             let hosts = live(&catalogue);
             let copying = async {
-                let NotedEnds { catalogue, shards } = self.note_ends(&catalogue, backup).await?;
+                let NotedEnds { catalogue, shards } =
+                    self.note_ends(&catalogue, backup, &mut pause_ms).await?;
                 let mut copied = self.copy_shards(&catalogue, shards, writer).await;
                 if let (Ok(parts), Some(source)) = (&mut copied, history.clone()) {
                     let added = writer
@@ -92,11 +96,12 @@ impl Cluster<'_> {
         }
     }
 
-    /// Records where each durable shard ends.
+    /// Records where each durable shard ends. If transactions resumed too soon, it doubles `pause_ms` for the next attempt.
     async fn note_ends(
         &self,
         catalogue: &Catalogue,
         backup: BackupId,
+        pause_ms: &mut u64,
     ) -> Result<NotedEnds, Failure> {
         let all = live(catalogue);
         let mut hosts = Vec::new();
@@ -114,16 +119,42 @@ impl Cluster<'_> {
         // The next steps pause transactions, so fail now if any shard cannot be copied.
         let ready = confirmed(ready.clone(), &ready);
         with_ends(catalogue, ready).map_err(|missing| silent.unwrap_or(missing))?;
+        let token = &self.token().await?;
+        let limit_ms = *pause_ms;
         let everywhere = async |step| {
-            let answers = try_join_all(hosts.iter().map(|host| self.step(host, backup, step)));
-            answers.await.map(|answers| answers.concat())
+            let mut body = json!({ "backup": backup, "step": step });
+            if let Some(fields) = body.as_object_mut().filter(|_| limit_ms > PAUSE_MS_FIRST) {
+                fields.insert("pause_ms".into(), limit_ms.into());
+            }
+            let limit = time_for(step) + Duration::from_millis(limit_ms - PAUSE_MS_FIRST);
+            let answers = hosts
+                .iter()
+                .map(|host| self.send_step(host, &body, token, limit));
+            try_join_all(answers).await.map(|answers| answers.concat())
         };
-        let mut noted = Vec::new();
-        for step in NOTING {
-            noted.extend(everywhere(step).await?);
+        // This has the token checked, so that the hosts need not ask the control plane during the pause.
+        everywhere(Step::Renew).await?;
+        let began = Instant::now();
+        let noting = async {
+            let mut noted = Vec::new();
+            for step in NOTING {
+                noted.extend(everywhere(step).await?);
+            }
+            Ok::<_, Failure>(noted)
+        };
+        let noted = noting.await;
+        // Hosts of older releases know only the first limit.
+        if began.elapsed() >= Duration::from_millis(limit_ms)
+            && hosts.iter().all(|it| it.features.contains(STORAGE_QUOTAS))
+        {
+            *pause_ms = PAUSE_MS_MAX.min(2 * limit_ms);
         }
+        let noted = noted?;
         let later = self.try_catalogue().await?;
-        let ends = confirmed(noted, &everywhere(Step::Confirm).await?);
+        let confirmations = hosts
+            .iter()
+            .map(|host| self.step(host, backup, Step::Confirm));
+        let ends = confirmed(noted, &try_join_all(confirmations).await?.concat());
         with_ends(&later, ends).map(|shards| NotedEnds {
             catalogue: later,
             shards,
@@ -145,13 +176,21 @@ impl Cluster<'_> {
         backup: BackupId,
         step: Step,
     ) -> Result<Vec<ShardEnd>, Failure> {
-        let limit = match matches!(step, Step::Hold | Step::Confirm) {
-            true => SURVEY_TIME,
-            false => STEP_TIME,
-        };
         let body = json!({ "backup": backup, "step": step });
+        let token = self.token().await?;
+        self.send_step(host, &body, &token, time_for(step)).await
+    }
+
+    async fn send_step(
+        &self,
+        host: &BrokerRecord,
+        body: &Value,
+        token: &str,
+        limit: Duration,
+    ) -> Result<Vec<ShardEnd>, Failure> {
         let asking = async {
-            let request = self.request(host, "step", &body).await?;
+            let request = self.request_without_token(host, "step", body).await?;
+            let request = request.bearer_auth(token);
             let response = send(request.timeout(limit)).await?;
             response.json().await.map_err(unavailable)
         };
@@ -163,6 +202,13 @@ impl Cluster<'_> {
             let name = &host.spec.node_id;
             Failure::Unavailable(format!("{name} cannot record where its logs end: {why}"))
         })
+    }
+}
+
+const fn time_for(step: Step) -> Duration {
+    match matches!(step, Step::Hold | Step::Confirm) {
+        true => SURVEY_TIME,
+        false => STEP_TIME,
     }
 }
 

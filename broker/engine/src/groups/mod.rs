@@ -72,7 +72,7 @@ pub use request::{
 };
 pub use reservations::{Acks, ControlRefused};
 pub use retained::{RETAINED_KEYS_MAX, Retained};
-pub use schedule::{InDoubt, NewSchedule, SCHEDULE_HEADER, schedule_of};
+pub use schedule::{InDoubt, NewSchedule, RecurringRun, SCHEDULE_HEADER, owner_of, schedule_of};
 pub use serve::carried_bytes;
 pub use settings::ShardSettings;
 pub use sharing::{ShareKind, ShareMessage};
@@ -197,6 +197,12 @@ impl Groups {
             return None;
         }
         self.schedules.next_due()
+    }
+
+    /// The run that an [`Effect::Append`] carries, if its schedule recurs.
+    #[must_use]
+    pub fn recurring_run(&self, id: &ScheduleId) -> Option<&RecurringRun> {
+        self.schedules.recurring_run(id)
     }
 
     /// Pauses or resumes the appending of scheduled records. Pause it while the stream is full, because each failed

@@ -23,6 +23,7 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use felix_model::batch::BuildRefused;
+use felix_model::forms::users_headers;
 use felix_model::{BatchBuilder, BatchOptions, Offset, Record, TimeMs};
 
 pub(super) use self::list::Listing;
@@ -123,6 +124,16 @@ struct Progress {
     /// The scheduled record, if it was read when it left its shelf.
     record: Option<Box<Record>>,
     batch: Option<BytesMut>,
+    run: Option<RecurringRun>,
+}
+
+/// A run of a recurring schedule that is being appended.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RecurringRun {
+    /// The principal that added the schedule, if that is known.
+    pub owner: Option<String>,
+    /// The size of the record's value.
+    pub payload_bytes: u64,
 }
 
 /// A schedule that was being appended when the broker stopped.
@@ -363,6 +374,10 @@ impl Schedules {
             return;
         };
         let recurring = schedule.recurring.as_ref();
+        schedule.progress.run = recurring.and(record).map(|record| RecurringRun {
+            owner: owner_of(record),
+            payload_bytes: record.value.as_ref().map_or(0, |it| it.len() as u64),
+        });
         match record.and_then(|record| dated(record, id, core.wall(), recurring).ok()) {
             Some(batch) => schedule.progress.batch = Some(batch),
             // Later records pass it, because it may be damaged for good.
@@ -371,6 +386,10 @@ impl Schedules {
                 self.wait_until(id, core.wall().plus(limits::FIRE_AGAIN_MS));
             }
         }
+    }
+
+    pub(super) fn recurring_run(&self, id: &ScheduleId) -> Option<&RecurringRun> {
+        self.by_id.get(id)?.progress.run.as_ref()
     }
 
     /// Appends the records that are ready, earliest first. A record that is not ready blocks all later records.
@@ -656,7 +675,7 @@ fn dated(
     recurring: Option<&Recurring>,
 ) -> Result<BytesMut, BuildRefused> {
     let run = recurring.map(|recurring| recurring.run.0.to_string());
-    let own: Vec<(Bytes, Option<Bytes>)> = record.headers.iter().collect();
+    let own: Vec<(Bytes, Option<Bytes>)> = users_headers(record).collect();
     let mut headers: Vec<(&[u8], Option<&[u8]>)> = vec![(SCHEDULE_HEADER, Some(id.as_bytes()))];
     headers.extend(
         own.iter()
@@ -680,4 +699,9 @@ fn dated(
 pub fn schedule_of(record: &Record) -> Option<Bytes> {
     let (key, value) = record.internal.iter().next()?;
     (key == SCHEDULE_HEADER).then_some(value).flatten()
+}
+
+/// The principal that added a record which still waits. It stands where the appended record has the schedule's id.
+pub fn owner_of(waiting: &Record) -> Option<String> {
+    String::from_utf8(schedule_of(waiting)?.into()).ok()
 }

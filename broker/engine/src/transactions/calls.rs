@@ -83,11 +83,13 @@ pub enum Input {
         /// Its result.
         delivery: Delivery,
     },
-    /// Holds back commit and abort decisions during a backup, for at most [`PAUSE_MS_MAX`](super::PAUSE_MS_MAX). Other
-    /// calls are still handled. This input is ignored if a pause is already in progress.
+    /// Holds back commit and abort decisions during a backup. Other calls are still handled. This input is ignored if a
+    /// pause is already in progress.
     Pause {
         /// Identifies the backup.
         backup: u64,
+        /// The pause ends by itself after this time.
+        limit_ms: u64,
     },
     /// Ends the pause of the given backup.
     Resume {

@@ -89,8 +89,9 @@ impl Coordinator {
                 let id = message.id.clone();
                 self.update(now, &id, effects, |it, cx| it.sent(message, delivery, cx));
             }
-            Input::Pause { backup } => {
-                self.pause.get_or_insert_with(|| Pause::new(backup, now));
+            Input::Pause { backup, limit_ms } => {
+                self.pause
+                    .get_or_insert_with(|| Pause::new(backup, now.plus(limit_ms)));
             }
             Input::Resume { backup } => self.resume_if(|pause| pause.backup == backup, effects),
             Input::Timeout => {

@@ -24,7 +24,6 @@ pub use self::calls::{
 };
 pub use self::coordinator::Coordinator;
 pub use self::gate::{Gate, OpenTransaction, Ruling, Writer};
-pub use self::pause::PAUSE_MS_MAX;
 pub use self::record::{
     BadRecord, Participant, ParticipantKind, Record, State, Transaction, TransactionalId,
 };

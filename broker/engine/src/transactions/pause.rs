@@ -9,9 +9,6 @@ use super::calls::Effect;
 use super::plan::decided;
 use super::record::{Record, State, TransactionalId};
 
-/// The longest that decisions wait for a backup, in milliseconds.
-pub const PAUSE_MS_MAX: u64 = 2_000;
-
 /// One backup's pause.
 #[derive(Debug)]
 pub(super) struct Pause {
@@ -22,10 +19,10 @@ pub(super) struct Pause {
 }
 
 impl Pause {
-    pub(super) fn new(backup: u64, now: TimeMs) -> Self {
+    pub(super) fn new(backup: u64, until: TimeMs) -> Self {
         Self {
             backup,
-            until: now.plus(PAUSE_MS_MAX),
+            until,
             held: BTreeMap::new(),
         }
     }

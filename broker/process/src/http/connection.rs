@@ -1,7 +1,7 @@
 //! Tells request handlers about their connection: the client's certificate and the number of bytes transferred.
 
 use std::io::{self, IoSlice};
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -10,7 +10,7 @@ use std::task::{Context, Poll};
 use rustls::pki_types::CertificateDer;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use crate::Slot;
+use crate::Admitted;
 
 /// A byte stream that HTTP can be served on.
 pub trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
@@ -24,13 +24,13 @@ pub struct Connection {
     pub(super) certificate: Option<CertificateDer<'static>>,
     read: AtomicU64,
     written: AtomicU64,
-    _slot: Option<Slot<IpAddr>>,
+    pub(super) admitted: Option<Arc<Admitted>>,
 }
 
 impl Connection {
-    pub(super) fn new(peer: SocketAddr, slot: Slot<IpAddr>) -> Self {
+    pub(super) fn new(peer: SocketAddr, admitted: Arc<Admitted>) -> Self {
         Self {
-            _slot: Some(slot),
+            admitted: Some(admitted),
             ..Self::from_peer(peer)
         }
     }
@@ -52,7 +52,7 @@ impl Connection {
             certificate: None,
             read: AtomicU64::new(0),
             written: AtomicU64::new(0),
-            _slot: None,
+            admitted: None,
         }
     }
 

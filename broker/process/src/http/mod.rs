@@ -26,7 +26,7 @@ pub use self::archive::send_archive;
 use self::connection::CountedStream;
 pub use self::connection::{Connection, Stream};
 use crate::tls::Reloading;
-use crate::{Slot, Slots, client_network};
+use crate::{Admitted, ConnectionLimits, Connections, WAITING_MAX, client_network};
 
 /// The ALPN names for a listener's TLS configuration.
 pub const ALPN: &[&[u8]] = &[b"http/1.1"];
@@ -70,18 +70,22 @@ impl Limits {
         headers: 64,
     };
 
-    fn admit(&self, slots: &Arc<Slots<IpAddr>>, ip: IpAddr) -> Result<Slot<IpAddr>, &'static str> {
+    fn admit(&self, open: &Arc<Connections>, ip: IpAddr) -> Result<Admitted, &'static str> {
         let network = client_network(ip);
         let per_address = match network.is_loopback() {
             true => self.per_loopback_address,
             false => self.per_address,
         };
-        let reason = match slots.taken() < self.connections {
+        let reason = match open.total() < self.connections {
             true => "too_many_from_address",
             false => "too_many",
         };
-        let slot = slots.take(network, self.connections, per_address);
-        slot.ok_or(reason)
+        let limits = ConnectionLimits {
+            total: self.connections,
+            per_address,
+            waiting: WAITING_MAX.max(self.connections / 8),
+        };
+        open.admit(network, limits).ok_or(reason)
     }
 }
 
@@ -92,7 +96,7 @@ pub enum Event {
     Accepted,
     /// The connection would have exceeded a limit: `too_many` or `too_many_from_address`.
     Refused(&'static str),
-    /// The connection ended early: `handshake`, `slow_handshake`, `slow_request`, `idle`, `malformed` or `broken`.
+    /// The connection ended early: `handshake`, `slow_handshake`, `slow_request`, `evicted`, `idle`, `malformed` or `broken`.
     Closed(&'static str),
 }
 
@@ -139,11 +143,11 @@ impl Listener {
         observe: Arc<dyn Fn(Event) + Send + Sync>,
     ) -> Serving {
         Box::pin(async move {
-            let slots = Arc::default();
+            let open = Arc::default();
             let connections = TaskTracker::new();
             while let Some((stream, peer)) = stop.run_until_cancelled(next(&self.tcp)).await {
-                let connection = match self.limits.admit(&slots, peer.ip()) {
-                    Ok(slot) => Connection::new(peer, slot),
+                let admitted = match self.limits.admit(&open, peer.ip()) {
+                    Ok(admitted) => Arc::new(admitted),
                     Err(reason) => {
                         observe(Event::Refused(reason));
                         continue;
@@ -160,10 +164,12 @@ impl Listener {
                         if tls.is_some() && is_port_check(&stream).await {
                             return Ok(());
                         }
+                        let connection = Connection::new(peer, Arc::clone(&admitted));
                         let (stream, connection) = handshake(stream, connection, tls).await?;
                         serve_connection(stream, connection, limits, router, stop).await
                     };
-                    if let Err(reason) = served.await {
+                    let served = admitted.unless_evicted(served).await;
+                    if let Err(reason) = served.unwrap_or(Err("evicted")) {
                         tracing::debug!(%peer, reason, "an HTTP connection ended early");
                         observe(Event::Closed(reason));
                     }
@@ -233,6 +239,14 @@ pub async fn serve_connection(
     let requested = CancellationToken::new();
     let first_request = timeout(FIRST_REQUEST_TIME, requested.clone().cancelled_owned());
     let service = service_fn(move |mut request: hyper::Request<Incoming>| {
+        // HTTP has no login of the connection, so its first request stands in for one.
+        if let Some(admitted) = connection
+            .admitted
+            .as_ref()
+            .filter(|_| !requested.is_cancelled())
+        {
+            admitted.note_login();
+        }
         requested.cancel();
         let extensions = request.extensions_mut();
         extensions.insert(ConnectInfo(connection.peer));

@@ -6,6 +6,7 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use felix_auth::{Action, Principal};
+use felix_meta::ResourceId;
 use felix_model::{CacheId, StreamId};
 use felix_wire::error::{Code, Failure};
 use felix_wire::publish::Names;
@@ -13,10 +14,10 @@ use parking_lot::Mutex;
 
 use super::group::polls::Polls;
 use super::permissions::{check_stream, may};
-use super::quotas::{TenantUse, User};
+use super::quotas::{Exceeded, TenantUse, User};
 use super::shared::BrokerContext;
 use super::submit::Router;
-use crate::limits::{FETCHED_REMEMBERED_MAX, ROUTES_REMEMBERED_MAX};
+use crate::limits::{FETCHED_REMEMBERED_MAX, RECORD_OVERHEAD_BYTES, ROUTES_REMEMBERED_MAX};
 use crate::logs::cache::CacheHandle;
 use crate::logs::stream::StreamHandle;
 
@@ -91,9 +92,17 @@ impl Client {
         }
     }
 
-    /// Counts a write against the quotas, or refuses it with `tenant_quota` or `quota_exceeded`.
-    pub(crate) fn charge(&self, namespace: &str, bytes: u64, records: u64) -> Result<(), Failure> {
-        let charged = self.used.write(self.user(namespace), bytes, records);
+    /// Counts a write to a stream against the quotas, or refuses it with `tenant_quota` or `quota_exceeded`.
+    pub(crate) fn charge(
+        &self,
+        stream: &StreamId,
+        bytes: u64,
+        records: u64,
+    ) -> Result<(), Failure> {
+        let by = self.user(stream.namespace.as_str());
+        let charged = self.used.write(by, bytes, records);
+        let charged =
+            charged.and_then(|()| self.store(stream, bytes + records * RECORD_OVERHEAD_BYTES));
         charged.map_err(|exceeded| self.shared.exceeded(exceeded))
     }
 
@@ -101,12 +110,19 @@ impl Client {
     /// pause.
     pub(crate) fn charge_ahead(
         &self,
-        namespace: &str,
+        stream: &StreamId,
         bytes: u64,
         records: u64,
     ) -> Result<u64, Failure> {
-        let charged = self.used.write_ahead(self.user(namespace), bytes, records);
+        let by = self.user(stream.namespace.as_str());
+        let charged = self.used.write_ahead(by, bytes, records);
+        let charged = charged.and_then(|pause_ms| self.store(stream, bytes).map(|()| pause_ms));
         charged.map_err(|exceeded| self.shared.exceeded(exceeded))
+    }
+
+    fn store(&self, stream: &StreamId, bytes: u64) -> Result<(), Exceeded> {
+        let all_copies = || bytes * self.shared.copies(&ResourceId::Stream(stream.clone()));
+        self.used.store(stream.namespace.as_str(), all_copies)
     }
 
     /// Looks up the stream that a publish names, and checks that the principal may publish to it.

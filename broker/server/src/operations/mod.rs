@@ -17,6 +17,7 @@ pub(crate) mod quotas;
 pub(crate) mod raw;
 pub(crate) mod read;
 pub(crate) mod shared;
+pub(crate) mod storage;
 pub(crate) mod submit;
 pub(crate) mod subscribe;
 pub(crate) mod transactions;

@@ -7,9 +7,9 @@ use std::sync::{Arc, OnceLock};
 use felix_auth::{Action, Principal, Resource};
 use felix_controlplane_client::FollowerState;
 use felix_engine::groups::Totals;
-use felix_meta::health::DiskSpeed;
+use felix_meta::health::{DiskSpeed, StuckTransaction, StuckWork};
 use felix_meta::{ResourceId, WRITE_SERIES};
-use felix_model::{CacheId, StreamId, TenantId};
+use felix_model::{CacheId, ShardIndex, StreamId, TenantId};
 use felix_wire::error::{Code, Failure};
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
@@ -18,6 +18,7 @@ use super::catalogue::Names;
 use super::fair_queue::FairQueue;
 use super::forward::Tunnels;
 use super::quotas::{Exceeded, Quotas, TenantUse};
+use super::storage::Storage;
 use super::subscribe::subscriptions::Subscriptions;
 use crate::config::Config;
 use crate::logs::cache::{CacheHandle, CacheSpec, Caches};
@@ -47,6 +48,8 @@ pub(crate) struct BrokerContext {
     pub(crate) peers: OnceLock<Box<dyn Tunnels>>,
     pub(crate) connections: Arc<OpenConnections>,
     pub(crate) quotas: Quotas,
+    pub(crate) storage: Mutex<Storage>,
+    pub(crate) stuck_transactions: Mutex<Vec<StuckTransaction>>,
     pub(crate) disk: Mutex<DiskMonitor>,
     pub(crate) port: u16,
     /// Cancelled when the broker asks its clients to leave. The broker still serves the clients that remain connected.
@@ -64,6 +67,22 @@ impl BrokerContext {
     /// A tenant's usage of this broker.
     pub(crate) fn used(&self, tenant: &TenantId) -> Arc<TenantUse> {
         self.quotas.of(tenant, &self.names.catalogue())
+    }
+
+    /// The number of copies of a stream or a cache.
+    pub(crate) fn copies(&self, resource: &ResourceId) -> u64 {
+        let catalogue = self.names.catalogue();
+        let first = catalogue.cluster().assignment(resource, ShardIndex(0));
+        first.map_or(1, |shard| shard.replicas.len() as u64)
+    }
+
+    /// What keeps this broker from freeing space.
+    pub(crate) fn stuck_work(&self) -> StuckWork {
+        let store = self.shards.store.as_ref();
+        StuckWork {
+            transactions: self.stuck_transactions.lock().clone(),
+            deletion_error: store.and_then(|store| store.remote.deletion_error()),
+        }
     }
 
     /// Counts an exceeded quota and converts it into an error.
@@ -273,6 +292,8 @@ impl BrokerContext {
                 + self.shards.damaged()
                 + self.caches.damaged(),
         ));
+        let is_refused = self.stuck_work().deletion_error.is_some();
+        metrics.history_deletion_refused.set(u8::from(is_refused));
         metrics.losses.set(as_gauge(self.losses().len() as u64));
         metrics
             .catalogue_revision

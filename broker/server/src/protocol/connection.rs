@@ -6,12 +6,13 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 
 use felix_auth::{CertificateNames, Principal};
-use felix_model::TimeMs;
+use felix_model::{TenantId, TimeMs};
 use felix_wire::error::{Code, Failure};
 use felix_wire::extension::Expiring;
 use felix_wire::message::Message;
 use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::Semaphore;
+use tokio::sync::{Notify, Semaphore};
+use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::answers::AnswerQueue;
@@ -19,7 +20,8 @@ use super::link::{Link, SendStream};
 use super::login::{Login, is_same};
 use super::service::Service;
 use crate::limits::{
-    SUBSCRIPTIONS_PER_CONNECTION_MAX, TOKENS_REMEMBERED_MAX, UNAUTHENTICATED_STREAMS_MAX,
+    STREAMS_READ_BEFORE_LOGIN, SUBSCRIPTIONS_PER_CONNECTION_MAX, TOKENS_REMEMBERED_MAX,
+    UNAUTHENTICATED_STREAMS_MAX,
 };
 use crate::operations::quotas::{Exceeded, OpenReader, Present, TenantUse, User};
 use crate::operations::shared::BrokerContext;
@@ -42,7 +44,10 @@ pub(crate) struct ClientConnection {
     /// The names in the client's certificate, if the broker binds tokens to certificates.
     pub(crate) certificate: Option<CertificateNames>,
     pub(crate) tasks: TaskTracker,
-    authenticated: AtomicBool,
+    /// Cancelled by the first login.
+    authenticated: CancellationToken,
+    /// Is notified when one of the logins is revoked.
+    pub(crate) revocations: Notify,
     /// Whether a task is waiting to send this client the shutdown warning (the `goaway` extension).
     will_warn: AtomicBool,
     /// Limits how many unauthenticated streams are read at once.
@@ -89,9 +94,10 @@ impl ClientConnection {
             service,
             certificate,
             tasks: TaskTracker::new(),
-            authenticated: AtomicBool::new(false),
+            authenticated: CancellationToken::new(),
+            revocations: Notify::new(),
             will_warn: AtomicBool::new(false),
-            unknown: Arc::new(Semaphore::new(UNAUTHENTICATED_STREAMS_MAX)),
+            unknown: Arc::new(Semaphore::new(STREAMS_READ_BEFORE_LOGIN)),
             subscriptions: AtomicUsize::new(0),
             identities: Mutex::default(),
         })
@@ -147,7 +153,20 @@ impl ClientConnection {
     }
 
     pub(crate) fn is_authenticated(&self) -> bool {
-        self.authenticated.load(Ordering::Relaxed)
+        self.authenticated.is_cancelled()
+    }
+
+    /// Resolves once any stream has logged in.
+    pub(crate) async fn first_login(&self) {
+        self.authenticated.cancelled().await;
+    }
+
+    /// The tenant of the newest login that is not revoked.
+    pub(crate) fn tenant(&self) -> Option<TenantId> {
+        let logins = Vec::from_iter(self.identities().logins.iter().filter_map(Weak::upgrade));
+        let mut holders = logins.iter().rev().map(|login| login.holder());
+        let valid = holders.find(|holder| self.shared.names.revoked(holder).is_none());
+        valid.map(|holder| holder.principal.tenant.clone())
     }
 
     /// Counts the connection against the quotas of the principal and its tenant, and returns the tenant's usage.
@@ -176,8 +195,12 @@ impl ClientConnection {
 
     /// Remembers the login of a verified token, and marks the connection as authenticated.
     pub(crate) fn remember(&self, token: [u8; 32], login: &Arc<Login>) {
-        self.authenticated.store(true, Ordering::Relaxed);
         let mut identities = self.identities();
+        if !self.is_authenticated() {
+            self.unknown
+                .add_permits(UNAUTHENTICATED_STREAMS_MAX - STREAMS_READ_BEFORE_LOGIN);
+            self.authenticated.cancel();
+        }
         if identities.tokens.len() >= TOKENS_REMEMBERED_MAX {
             identities.tokens.clear();
         }

@@ -144,6 +144,9 @@ impl Login {
         state.over = Some(over);
         drop(state);
         self.notify();
+        if let (LoginEnded::Revoked(_), Some(connection)) = (over, self.connection.upgrade()) {
+            connection.revocations.notify_one();
+        }
         true
     }
 

@@ -17,6 +17,7 @@ use serde::Deserialize;
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
+use crate::metrics::render_storage;
 use crate::operations::shared::BrokerContext;
 
 /// Serves the listener until `stop` is cancelled.
@@ -48,13 +49,15 @@ async fn ready(State(shared): State<Arc<BrokerContext>>) -> Response {
 async fn metrics(State(shared): State<Arc<BrokerContext>>) -> Response {
     shared.refresh_gauges();
     super::resources::measure(&shared.metrics, shared.config.tls_cert.as_deref());
-    (
-        [("content-type", "text/plain; version=0.0.4")],
-        shared
-            .metrics
-            .render(crate::operations::group::lags(&shared)),
-    )
-        .into_response()
+    let own = shared.storage.lock().own().unwrap_or_default();
+    let text = shared
+        .metrics
+        .render(crate::operations::group::lags(&shared))
+        + &render_storage(
+            &own.shortened(&shared.names.catalogue()),
+            &shared.storage_quotas(),
+        );
+    ([("content-type", "text/plain; version=0.0.4")], text).into_response()
 }
 
 /// Lists the shards on disk with their state.
@@ -69,6 +72,7 @@ async fn shards(State(shared): State<Arc<BrokerContext>>) -> Response {
         disk_full: shared.is_disk_full(),
         losses: shared.losses(),
         problems: problems.into_iter().flatten().collect(),
+        stuck: shared.stuck_work(),
     })
     .into_response()
 }
@@ -128,7 +132,7 @@ async fn backup(
 async fn backup_step(
     State(shared): State<Arc<BrokerContext>>,
     ConnectInfo(peer): ConnectInfo<SocketAddr>,
-    Query(StepWanted { backup, step }): Query<StepWanted>,
+    Query(StepWanted { backup, step, .. }): Query<StepWanted>,
 ) -> Response {
     let is_hold = matches!(step, Step::Hold | Step::Renew | Step::Release);
     if !(is_hold && peer.ip().to_canonical().is_loopback()) {

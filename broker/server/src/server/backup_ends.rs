@@ -5,7 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use felix_meta::ResourceId;
-use felix_meta::backup::{BackupId, LogEnd, ShardEnd, Step};
+use felix_meta::backup::{
+    BackupId, LogEnd, PAUSE_MS_FIRST, PAUSE_MS_MAX, ShardEnd, Step, StepWanted,
+};
 use felix_model::{Offset, ShardIndex, StreamId};
 use tokio::task::JoinSet;
 
@@ -40,6 +42,22 @@ pub(super) async fn take(
     backup: BackupId,
     step: Step,
 ) -> Result<Vec<ShardEnd>, CopyFailed> {
+    let wanted = StepWanted {
+        backup,
+        step,
+        pause_ms: None,
+    };
+    take_wanted(shared, wanted).await
+}
+
+pub(super) async fn take_wanted(
+    shared: &Arc<BrokerContext>,
+    StepWanted {
+        backup,
+        step,
+        pause_ms,
+    }: StepWanted,
+) -> Result<Vec<ShardEnd>, CopyFailed> {
     let store = shared.shards.store.as_ref();
     let store = store.ok_or_else(|| failed("this broker has no data directory"))?;
     let holds = Arc::clone(&store.holds);
@@ -64,7 +82,7 @@ pub(super) async fn take(
             taking.await.map_err(failed)?;
             ends = survey(shared, backup).await;
         }
-        Step::Pause => pause(shared, backup).await?,
+        Step::Pause => pause(shared, backup, pause_ms.unwrap_or(PAUSE_MS_FIRST)).await?,
         Step::NoteGroups => {
             let shards = shards_of(shared, &StreamId::kafka_groups());
             ends.extend(shards.iter().filter_map(|it| note(backup, it)));
@@ -126,9 +144,15 @@ async fn coordinators(
     Ok(found)
 }
 
-async fn pause(shared: &Arc<BrokerContext>, backup: BackupId) -> Result<(), CopyFailed> {
+async fn pause(
+    shared: &Arc<BrokerContext>,
+    backup: BackupId,
+    limit_ms: u64,
+) -> Result<(), CopyFailed> {
     let coordinators = coordinators(shared).await?;
-    coordinators.iter().for_each(|(_, it)| it.pause(backup));
+    coordinators
+        .iter()
+        .for_each(|(_, it)| it.pause(backup, limit_ms.min(PAUSE_MS_MAX)));
     for (_, coordinator) in coordinators {
         let late = "a transaction could not finish in time, or another backup is starting";
         let is_quiet = || coordinator.with_state(|core| core.is_quiet(backup.0));

@@ -1,28 +1,57 @@
 //! The routes through which a cluster's backup copies a broker.
 //!
 //! A broker mounts them on its TCP port for clients, and `felix-host` mounts them on its own port. Either asks the
-//! control plane to check and audit every request.
+//! control plane to check and audit every request, except the steps during which transactions wait.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use axum::extract::{ConnectInfo, DefaultBodyLimit, FromRequestParts, State};
 use axum::http::request::Parts;
-use axum::http::{StatusCode, header};
+use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::post;
 use axum::{Json, Router};
 use felix_controlplane_client::{Api, CallFailed, TokenSource};
-use felix_meta::backup::{ShardWanted, StepWanted};
+use felix_meta::backup::{BackupId, NOTING, ShardWanted, StepWanted};
+use felix_process::Admitted;
+use parking_lot::Mutex;
+use sha2::{Digest as _, Sha256};
 
 use super::admin::failed;
+use super::backup_ends::take_wanted;
 use super::shard_copy::{CopyFailed, ShardCopier};
 use crate::operations::shared::BrokerContext;
 
 const BODY_BYTES_MAX: usize = 16 * 1024;
 /// The directory that holds each shard while it is sent. It is inside the data directory.
 const STAGING: &str = "staging";
+
+/// How long an allowed step also allows its backup's [`NOTING`] steps. It is longer than the longest pause.
+const ALLOWED_FOR: Duration = Duration::from_secs(30);
+
+/// The backups of which a step was just allowed, each with the digest of its token. Asking the control plane takes a
+/// write to the audit log, for which paused transactions must not wait.
+#[derive(Clone, Default)]
+struct AllowedBackups(Arc<Mutex<Vec<(BackupId, TokenDigest, Instant)>>>);
+
+type TokenDigest = [u8; 32];
+
+impl AllowedBackups {
+    fn insert(&self, backup: BackupId, token: TokenDigest) {
+        let mut allowed = self.0.lock();
+        allowed.retain(|(.., at)| at.elapsed() < ALLOWED_FOR);
+        allowed.push((backup, token, Instant::now()));
+    }
+
+    fn contains(&self, backup: BackupId, token: TokenDigest) -> bool {
+        let allowed = self.0.lock();
+        let mut current = allowed.iter().filter(|(.., at)| at.elapsed() < ALLOWED_FOR);
+        current.any(|known| (known.0, known.1) == (backup, token))
+    }
+}
 
 /// Decides which callers may copy a broker.
 pub trait BackupAccess: Clone + Send + Sync + 'static {
@@ -47,14 +76,21 @@ pub fn backup_router<Access: BackupAccess>(
     access: Access,
 ) -> Router {
     let step_copier = copier.clone();
+    let allowed = AllowedBackups::default();
     let step = move |State(access): State<Access>,
                      caller: Access::Caller,
+                     headers: HeaderMap,
                      Json(wanted): Json<StepWanted>| async move {
-        let target = format!("the ends of the logs, step {:?}", wanted.step);
-        if let Err(refusal) = access.authorize_download(&caller, &target).await {
-            return refusal.into_response();
+        let token = headers.get(header::AUTHORIZATION).map(|it| it.as_bytes());
+        let token = Sha256::digest(token.unwrap_or_default()).into();
+        if !(NOTING.contains(&wanted.step) && allowed.contains(wanted.backup, token)) {
+            let target = format!("the ends of the logs, step {:?}", wanted.step);
+            if let Err(refusal) = access.authorize_download(&caller, &target).await {
+                return refusal.into_response();
+            }
+            allowed.insert(wanted.backup, token);
         }
-        match Box::pin(step_copier.step(wanted.backup, wanted.step)).await {
+        match Box::pin(take_wanted(&step_copier.0, wanted)).await {
             Ok(ends) => Json(ends).into_response(),
             Err(error) => not_copied(&error),
         }
@@ -106,6 +142,7 @@ struct ControlPlaneAccess {
 struct Requester {
     token: Option<String>,
     address: IpAddr,
+    connection: Option<Arc<Admitted>>,
 }
 
 impl<S: Send + Sync> FromRequestParts<S> for Requester {
@@ -118,6 +155,7 @@ impl<S: Send + Sync> FromRequestParts<S> for Requester {
         Ok(Self {
             token: token.map(str::to_owned),
             address: peer.ip().to_canonical(),
+            connection: parts.extensions.get().cloned(),
         })
     }
 }
@@ -133,6 +171,7 @@ impl BackupAccess for ControlPlaneAccess {
         };
         let api = self.api.with_token(TokenSource::fixed(token));
         let Err(error) = Box::pin(api.authorize_download(target, caller.address)).await else {
+            caller.connection.iter().for_each(|it| it.note_login());
             return Ok(());
         };
         let why = error.to_string();

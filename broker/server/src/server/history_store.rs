@@ -9,7 +9,6 @@ use felix_meta::http::HistoryReport;
 use felix_meta::{Catalogue, HistoryStore};
 use felix_model::Remedy;
 use felix_store::{Keys, Reader, Store};
-use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use crate::logs::stream::history::object_store::{ObjectStore, OpenStore, stream_prefix};
@@ -168,17 +167,15 @@ fn is_first_broker(shared: &BrokerContext, catalogue: &Catalogue) -> bool {
 async fn remove(remote: &ObjectStore, prefix: &str) -> Result<usize, String> {
     let listed = remote.writer()?.store.list(prefix).await;
     let objects = listed.map_err(|error| error.to_string())?;
+    let mut refusal = None;
     for batch in objects.chunks(DELETES_IN_FLIGHT) {
-        let open = remote.writer()?;
-        let mut deletes = JoinSet::new();
-        for object in batch {
-            let open = Arc::clone(&open);
-            let name = object.name.clone();
-            deletes.spawn(async move { open.store.delete(&name).await });
-        }
-        for deleted in deletes.join_all().await {
-            deleted.map_err(|error| error.to_string())?;
-        }
+        let names = batch.iter().map(|object| object.name.clone());
+        let deleted = remote.writer()?.delete_all(names).await;
+        refusal = deleted
+            .map_err(|error| error.to_string())?
+            .refusal
+            .or(refusal);
     }
+    remote.note_deletion(prefix, refusal);
     Ok(objects.len())
 }

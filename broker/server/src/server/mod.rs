@@ -14,6 +14,7 @@ mod periodic;
 mod refused;
 mod resources;
 pub(crate) mod shard_copy;
+mod storage;
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -46,7 +47,7 @@ use crate::metrics::Metrics;
 use crate::operations::catalogue::Names;
 use crate::operations::fair_queue::FairQueue;
 use crate::operations::group::limits;
-use crate::operations::quotas::Quotas;
+use crate::operations::quotas::{self, Quotas};
 use crate::operations::shared::BrokerContext;
 use crate::operations::subscribe::subscriptions::Subscriptions;
 use crate::protocol::service::Service;
@@ -174,6 +175,8 @@ async fn launch(config: Config, embedding: Embedding) -> Result<Running, StartRe
         subscriptions: Subscriptions::default(),
         connections: Arc::default(),
         quotas: Quotas::new(config.publish_quota.clone()),
+        storage: Mutex::default(),
+        stuck_transactions: Mutex::default(),
         disk: Mutex::default(),
         port: address.port(),
         leaving: CancellationToken::new(),
@@ -182,6 +185,7 @@ async fn launch(config: Config, embedding: Embedding) -> Result<Running, StartRe
         metrics,
         names,
     });
+    quotas::apply_to_streams(&shared);
     let backups = backup_routes::router(&shared, api.clone());
     let member = cluster::join::join(&shared, api.clone(), credential.as_ref(), node).await?;
     let dialer = shared.shards.cluster().map(tunnel::dialer);
@@ -202,6 +206,7 @@ async fn launch(config: Config, embedding: Embedding) -> Result<Running, StartRe
         shared,
         data_dir,
     };
+    running.until_stopped(storage::run(Arc::clone(&running.shared), api.clone()));
     let shared = Arc::clone(&running.shared);
     running.until_stopped(async move {
         Box::pin(history_store::run(

@@ -126,6 +126,7 @@ impl Running {
             loop {
                 tokio::time::sleep(REPAIR_INTERVAL).await;
                 hanging::check(&shared).await;
+                pinning::list_stuck(&shared).await;
             }
         });
         let shared = Arc::clone(&self.shared);

@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
+use felix_process::Admitted;
 use quinn::VarInt;
+use tokio::time::{sleep, timeout};
 
 use super::frames::RecvStream;
 use super::quic::presented;
@@ -19,7 +21,7 @@ const CLOSE_AUTHENTICATION_TIMEOUT: u32 = 1;
 
 /// Runs `accept_streams` until either side closes the connection, and then waits for its streams.
 pub(super) async fn serve_until_closed(
-    id: u64,
+    admitted: &Admitted,
     client_connection: &ClientConnection,
     connection: Connection,
     accept_streams: impl Future<Output = ()>,
@@ -27,11 +29,15 @@ pub(super) async fn serve_until_closed(
     let shared = &client_connection.shared;
     shared.metrics.connections_total.increment(1);
     shared.metrics.connections.increment(1.0);
-    let _listed = shared.connections.enter(id, connection.clone());
+    let _listed = shared.connections.enter(admitted.id(), connection.clone());
     let unauthenticated = async {
-        tokio::time::sleep(AUTHENTICATION_TIMEOUT).await;
-        if client_connection.is_authenticated() {
-            std::future::pending::<()>().await;
+        let login = timeout(AUTHENTICATION_TIMEOUT, client_connection.first_login());
+        if let Some(Ok(())) = admitted.unless_evicted(login).await {
+            admitted.note_login();
+            connection.open_window();
+            admitted
+                .unless_evicted(all_revoked(client_connection))
+                .await;
         }
     };
     tokio::select! {
@@ -47,7 +53,22 @@ pub(super) async fn serve_until_closed(
     shared.metrics.connections.decrement(1.0);
 }
 
-pub(super) async fn serve_quic(quic: quinn::Connection, id: u64, service: Arc<Service>) {
+/// Resolves once every token of a connection is revoked, and the client has had time to present another.
+async fn all_revoked(connection: &ClientConnection) {
+    loop {
+        connection.revocations.notified().await;
+        sleep(AUTHENTICATION_TIMEOUT).await;
+        if connection.tenant().is_none() {
+            return;
+        }
+    }
+}
+
+pub(super) async fn serve_quic(
+    quic: quinn::Connection,
+    admitted: &Admitted,
+    service: Arc<Service>,
+) {
     let certificate = service
         .shared
         .config
@@ -56,7 +77,7 @@ pub(super) async fn serve_quic(quic: quinn::Connection, id: u64, service: Arc<Se
         .flatten();
     let remote = quic.remote_address();
     let client_connection = ClientConnection::new(
-        id,
+        admitted.id(),
         remote,
         Transport::Direct(Arc::new(quic.clone())),
         certificate,
@@ -64,7 +85,7 @@ pub(super) async fn serve_quic(quic: quinn::Connection, id: u64, service: Arc<Se
     );
     let connection = Connection::Quic(quic.clone());
     serve_until_closed(
-        id,
+        admitted,
         &client_connection,
         connection,
         accept_streams(&client_connection, &quic),
@@ -75,28 +96,36 @@ pub(super) async fn serve_quic(quic: quinn::Connection, id: u64, service: Arc<Se
 async fn accept_streams(client_connection: &Arc<ClientConnection>, quic: &quinn::Connection) {
     let mut bidirectional = Allowance(CLIENT_STREAMS_FIRST);
     let mut unidirectional = Allowance(CLIENT_UNI_STREAMS_FIRST);
+    let mut has_logged_in = false;
+    let tasks = &client_connection.tasks;
     loop {
         tokio::select! {
-            accepted = quic.accept_bi() => {
-                let Ok((send, recv)) = accepted else { return };
-                if let Some(more) = bidirectional.grow(client_connection.tasks.len()) {
+            () = client_connection.first_login(), if !has_logged_in => {
+                has_logged_in = true;
+                while let Some(more) = bidirectional.grow(tasks.len()) {
                     quic.set_max_concurrent_bi_streams(more);
                 }
-                client_connection.tasks.spawn(stream::serve(Arc::clone(client_connection), Some(Box::new(send)), RecvStream::Quic(recv)));
+            }
+            accepted = quic.accept_bi() => {
+                let Ok((send, recv)) = accepted else { return };
+                if has_logged_in && let Some(more) = bidirectional.grow(tasks.len()) {
+                    quic.set_max_concurrent_bi_streams(more);
+                }
+                tasks.spawn(stream::serve(Arc::clone(client_connection), Some(Box::new(send)), RecvStream::Quic(recv)));
             }
             accepted = quic.accept_uni() => {
                 let Ok(recv) = accepted else { return };
-                if let Some(more) = unidirectional.grow(client_connection.tasks.len()) {
+                if client_connection.is_authenticated() && let Some(more) = unidirectional.grow(tasks.len()) {
                     quic.set_max_concurrent_uni_streams(more);
                 }
-                client_connection.tasks.spawn(stream::serve(Arc::clone(client_connection), None, RecvStream::Quic(recv)));
+                tasks.spawn(stream::serve(Arc::clone(client_connection), None, RecvStream::Quic(recv)));
             }
         }
     }
 }
 
 /// How many streams of one kind the client may have open. The transport reserves memory for each allowed stream, so the
-/// allowance starts low and doubles.
+/// allowance starts low, and doubles only after a login.
 #[derive(Debug)]
 pub(crate) struct Allowance(u32);
 

@@ -1,11 +1,10 @@
 //! Accepts client connections, within the limits on how many there may be.
 
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
-use felix_process::{Slot, Slots};
+use felix_process::{Admitted, ConnectionLimits, Connections, WAITING_MAX};
 use quinn::{Endpoint, Incoming};
 use tokio::net::TcpListener;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -29,10 +28,9 @@ pub(crate) struct Admission {
     pub(super) configs: ServerConfigs,
     pub(super) service: Arc<Service>,
     pub(super) tasks: TaskTracker,
-    slots: Arc<Slots<IpAddr>>,
+    open: Arc<Connections>,
     /// Limits the QUIC handshakes with peers whose address may be forged.
     unvalidated: Arc<Semaphore>,
-    next_id: AtomicU64,
 }
 
 impl Admission {
@@ -48,26 +46,28 @@ impl Admission {
             configs,
             service,
             tasks,
-            slots: Arc::default(),
-            next_id: AtomicU64::new(1),
+            open: Arc::default(),
         })
     }
 
-    /// Admits a new connection, and returns its id and slot. If a limit is reached, counts the refusal and returns
-    /// `None`.
-    pub(super) fn admit(&self, remote: SocketAddr) -> Option<(u64, Slot<IpAddr>)> {
+    /// Admits a new connection, of which `waiting_max` may wait for a login. If a limit is reached, counts the refusal
+    /// and returns `None`.
+    pub(super) fn admit(&self, remote: SocketAddr, waiting_max: usize) -> Option<Admitted> {
         let shared = &self.service.shared;
         let config = &self.service.shared.config;
         // An IPv4-mapped IPv6 address counts as its IPv4 address.
         let ip = remote.ip().to_canonical();
-        let slot = self
-            .slots
-            .take(ip, config.connections, config.connections_per_ip);
-        let Some(slot) = slot.filter(|_| !shared.leaving.is_cancelled()) else {
-            shared.metrics.connections_refused.increment(1);
-            return None;
+        let limits = ConnectionLimits {
+            total: config.connections,
+            per_address: config.connections_per_ip,
+            waiting: waiting_max,
         };
-        Some((self.next_id.fetch_add(1, Ordering::Relaxed), slot))
+        let admitted = self.open.admit(ip, limits);
+        let admitted = admitted.filter(|_| !shared.leaving.is_cancelled());
+        if admitted.is_none() {
+            shared.metrics.connections_refused.increment(1);
+        }
+        admitted
     }
 }
 
@@ -114,15 +114,14 @@ pub(crate) async fn accept(endpoint: Endpoint, admission: Arc<Admission>) {
             continue;
         }
         let remote = incoming.remote_address();
-        let Some((id, slot)) = admission.admit(remote) else {
+        let Some(admitted) = admission.admit(remote, WAITING_MAX) else {
             incoming.refuse();
             continue;
         };
         let config = admission.configs.for_peer(remote.ip());
         let service = Arc::clone(&admission.service);
         admission.tasks.spawn(async move {
-            run_handshake(incoming, config, id, service, permit).await;
-            drop(slot);
+            run_handshake(incoming, config, &admitted, service, permit).await;
         });
     }
 }
@@ -130,16 +129,19 @@ pub(crate) async fn accept(endpoint: Endpoint, admission: Arc<Admission>) {
 async fn run_handshake(
     incoming: Incoming,
     config: Arc<quinn::ServerConfig>,
-    id: u64,
+    admitted: &Admitted,
     service: Arc<Service>,
     permit: Option<OwnedSemaphorePermit>,
 ) {
     let shared = &service.shared;
     let handshake = async { incoming.accept_with(config)?.await };
-    let outcome = tokio::time::timeout(AUTHENTICATION_TIMEOUT, handshake).await;
+    let handshake = tokio::time::timeout(AUTHENTICATION_TIMEOUT, handshake);
+    let Some(outcome) = admitted.unless_evicted(handshake).await else {
+        return;
+    };
     drop(permit);
     match outcome {
-        Ok(Ok(quic)) => connection::serve_quic(quic, id, Arc::clone(&service)).await,
+        Ok(Ok(quic)) => connection::serve_quic(quic, admitted, Arc::clone(&service)).await,
         Ok(Err(error)) => {
             shared.metrics.handshake_failures.increment(1);
             tracing::debug!(%error, "a handshake failed");

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use axum::Router;
+use axum::{Extension, Router};
 use bytes::Bytes;
 use felix_auth::CertificateNames;
-use felix_process::http;
-use felix_tcp::{Accepted, Liveness, ReadAhead, Server, ServerLimits};
+use felix_process::{Admitted, WAITING_MAX, http};
+use felix_tcp::{Accepted, Liveness, Ration, ReadAhead, Server, ServerLimits};
 use socket2::{Domain, Socket, Type};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
@@ -21,9 +21,11 @@ use tokio_rustls::TlsAcceptor;
 use super::connection::serve_until_closed;
 use super::frames::RecvStream;
 use super::listen::Admission;
+use super::relay::Relays;
 use super::{inline, relay, stream};
 use crate::limits::{
-    AUTHENTICATION_TIMEOUT, CLIENT_STREAMS_MAX, IDLE_TIMEOUT, KEEP_ALIVE, RECEIVE_WINDOW_BYTES,
+    AUTHENTICATION_TIMEOUT, CLIENT_STREAMS_MAX, FRAMES_BEFORE_LOGIN, IDLE_TIMEOUT, KEEP_ALIVE,
+    RECEIVE_WINDOW_BYTES, WINDOW_BYTES_BEFORE_LOGIN,
 };
 use crate::open_connections::Connection;
 use crate::protocol::connection::{ClientConnection, Transport};
@@ -42,6 +44,10 @@ const LIMITS: ServerLimits = ServerLimits {
     // `h2`'s budget for small data frames.
     stream_window: RECEIVE_WINDOW_BYTES / 4,
     connection_window: RECEIVE_WINDOW_BYTES * 2,
+    ration: Some(Ration {
+        bytes: WINDOW_BYTES_BEFORE_LOGIN as usize,
+        frames: FRAMES_BEFORE_LOGIN,
+    }),
 };
 
 const LIVENESS: Liveness = Liveness {
@@ -71,7 +77,8 @@ pub(crate) async fn accept(
     // The target broker counts relayed connections against its per-address limit for this machine.
     // Any adapters on this machine share that limit, so relays may use only half of it.
     let relays = admission.service.shared.config.connections_per_ip / 2;
-    let relays = Arc::new(Semaphore::new(relays.min(sockets / 4)));
+    let relays = Arc::new(Relays::new(relays.min(sockets / 4)));
+    let waiting_max = WAITING_MAX.min(sockets.div_ceil(2));
     let sockets = Arc::new(Semaphore::new(sockets));
     loop {
         let (socket, remote) = match listener.accept().await {
@@ -86,19 +93,19 @@ pub(crate) async fn accept(
         let metrics = &admission.service.shared.metrics;
         let permit = permit.inspect_err(|_| metrics.connections_refused.increment(1));
         if let Ok(permit) = permit
-            && let Some((id, slot)) = admission.admit(remote)
+            && let Some(admitted) = admission.admit(remote, waiting_max)
         {
             let serving = serve(
                 socket,
                 remote,
-                id,
+                Arc::new(admitted),
                 Arc::clone(&admission),
                 Arc::clone(&relays),
                 backups.clone(),
             );
             admission.tasks.spawn(async move {
                 Box::pin(serving).await;
-                drop((permit, slot));
+                drop(permit);
             });
         }
     }
@@ -107,27 +114,39 @@ pub(crate) async fn accept(
 async fn serve(
     socket: TcpStream,
     remote: SocketAddr,
-    id: u64,
+    admitted: Arc<Admitted>,
     admission: Arc<Admission>,
-    relays: Arc<Semaphore>,
+    relays: Arc<Relays>,
     backups: Router,
 ) {
     let service = &admission.service;
     let shared = &admission.service.shared;
-    if Box::pin(http::is_port_check(&socket)).await {
+    let checking = Box::pin(http::is_port_check(&socket));
+    if admitted.unless_evicted(checking).await != Some(false) {
         return;
     }
     let handshake = Box::pin(run_handshake(socket, admission.configs.for_tcp()));
-    let handshake = timeout(AUTHENTICATION_TIMEOUT, handshake);
-    let (link, certificate) = match shared.leaving.run_until_cancelled(handshake).await {
+    let handshake = admitted.unless_evicted(timeout(AUTHENTICATION_TIMEOUT, handshake));
+    let (link, certificate) = match shared
+        .leaving
+        .run_until_cancelled(handshake)
+        .await
+        .flatten()
+    {
         Some(Ok(Ok(Peer::Client(link, certificate)))) => (link, certificate),
         Some(Ok(Ok(Peer::Backup(stream)))) => {
             let connection = http::Connection::from_peer(remote);
             let leaving = &shared.leaving;
             let limits = http::Limits::API;
+            // The routes note the login, once they have allowed a request.
+            let routes = backups.layer(Extension(Arc::clone(&admitted)));
             let serving =
-                http::serve_connection(stream, connection, limits, backups, leaving.clone());
-            let _ = leaving.run_until_cancelled(Box::pin(serving)).await;
+                http::serve_connection(stream, connection, limits, routes, leaving.clone());
+            let serving = admitted.unless_evicted(Box::pin(serving));
+            tokio::select! {
+                _ = leaving.run_until_cancelled(serving) => {}
+                () = stays_unknown(&admitted) => shared.metrics.auth_timeouts.increment(1),
+            }
             return;
         }
         Some(Ok(Err(error))) => {
@@ -140,8 +159,13 @@ async fn serve(
     shared.metrics.tcp_connections_total.increment(1);
     let certificate = certificate.filter(|_| shared.config.tls_client_cert_bind_subject);
     let transport = Transport::Direct(Arc::clone(&link) as _);
-    let client_connection =
-        ClientConnection::new(id, remote, transport, certificate, Arc::clone(service));
+    let client_connection = ClientConnection::new(
+        admitted.id(),
+        remote,
+        transport,
+        certificate,
+        Arc::clone(service),
+    );
     let accept_streams = async {
         while let Some(accepted) = link.server.accept().await {
             let tasks = &client_connection.tasks;
@@ -162,7 +186,15 @@ async fn serve(
         }
     };
     let connection = Connection::Tcp(link.server.connection.clone());
-    serve_until_closed(id, &client_connection, connection, accept_streams).await;
+    serve_until_closed(&admitted, &client_connection, connection, accept_streams).await;
+}
+
+/// Resolves if a connection has not logged in on time.
+async fn stays_unknown(admitted: &Admitted) {
+    sleep(AUTHENTICATION_TIMEOUT).await;
+    if !admitted.is_waiting() {
+        std::future::pending::<()>().await;
+    }
 }
 
 /// The other end of a connection, as its ALPN name says.

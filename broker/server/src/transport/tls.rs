@@ -12,6 +12,7 @@ use quinn_proto::{EndpointConfig, MtuDiscoveryConfig, ServerConfig, TransportCon
 use super::alpn::{CLIENT_PROTOCOL, EitherAlpn};
 use crate::limits::{
     CLIENT_STREAMS_FIRST, CLIENT_UNI_STREAMS_FIRST, IDLE_TIMEOUT, KEEP_ALIVE, RECEIVE_WINDOW_BYTES,
+    WINDOW_BYTES_BEFORE_LOGIN,
 };
 
 /// The certificate authorities that are trusted for client certificates, and whether a client must present one.
@@ -127,7 +128,7 @@ fn transport(loopback: bool, send_window: u64) -> TransportConfig {
     config
         .max_concurrent_bidi_streams(VarInt::from_u32(CLIENT_STREAMS_FIRST))
         .max_concurrent_uni_streams(VarInt::from_u32(CLIENT_UNI_STREAMS_FIRST))
-        .receive_window(VarInt::from_u32(RECEIVE_WINDOW_BYTES * 2))
+        .receive_window(VarInt::from_u32(WINDOW_BYTES_BEFORE_LOGIN))
         .stream_receive_window(VarInt::from_u32(RECEIVE_WINDOW_BYTES))
         .send_window(send_window)
         .keep_alive_interval(Some(KEEP_ALIVE))

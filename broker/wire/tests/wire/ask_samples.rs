@@ -8,7 +8,7 @@ use felix_wire::extension::requests::{
     GroupNack, GroupPolicyGet, GroupPolicySet, GroupPoll, GroupRedrive, GroupRelease, GroupSeek,
     GroupSetAside, GroupSettingsGet, GroupSettingsSet, GroupWait, List, MemberHeartbeat,
     MemberJoin, MemberLeave, MemberList, Precondition, RecurringAdd, RecurringList, ScheduleAdd,
-    ScheduleCancel, ScheduleList, StateGet, StateList, WriteNumber,
+    ScheduleCancel, ScheduleList, ScheduleOwnerList, StateGet, StateList, WriteNumber,
 };
 
 use crate::samples::{Parts, Repeats as _, recurrence, settings};
@@ -337,5 +337,10 @@ fn worker_asks(p: &Parts) -> Vec<Ask> {
         }
         .into(),
         RecurringList { shard }.into(),
+        ScheduleOwnerList {
+            limit: p.narrow,
+            cursor: p.maybe(p.key()),
+        }
+        .into(),
     ]
 }

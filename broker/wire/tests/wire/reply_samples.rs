@@ -7,8 +7,8 @@ use felix_wire::extension::requests::{
     GroupDeleted, GroupDescribed, GroupExtended, GroupFailed, GroupListed, GroupListing,
     GroupPolicy, GroupPolled, GroupSought, GroupWaited, LettersMoved, List, Listed, MemberAssigned,
     MemberLeft, MemberListed, MemberListing, RecurringListed, RecurringListing, Reply,
-    ScheduleCancelled, ScheduleListed, Scheduled, Settled, Slot, StateEntry, StateGot, StateListed,
-    Versioned, Waiting,
+    ScheduleCancelled, ScheduleListed, ScheduleOwnersListed, Scheduled, Settled, Slot, StateEntry,
+    StateGot, StateListed, Versioned, Waiting,
 };
 
 use crate::samples::{Parts, Repeats as _, recurrence, settings};
@@ -222,6 +222,11 @@ fn worker_replies(p: &Parts) -> Vec<Reply> {
         }),
         Reply::RecurringList(RecurringListed {
             schedules: List::build(p.maybe(schedule)).unwrap(),
+        }),
+        Reply::ScheduleOwnerList(ScheduleOwnersListed {
+            records: List::default(),
+            owners: List::build(p.maybe(p.text())).unwrap(),
+            cursor: p.maybe(p.key()),
         }),
     ]
 }

@@ -116,7 +116,7 @@ pub struct StreamCreate {
     /// Spread records without a key over all shards; otherwise they stay in order on shard 0 [default: false]
     #[arg(long, num_args = 0..=1, default_missing_value = "true", value_name = "BOOL")]
     pub spread_keyless: Option<bool>,
-    /// Region the stream lives in
+    /// A label for the stream; it has no effect on where the records are kept
     #[arg(long, value_name = "REGION")]
     pub region: Option<String>,
 }

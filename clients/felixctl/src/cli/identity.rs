@@ -476,6 +476,9 @@ pub struct QuotaSet {
     /// Counters in caches; adds to existing counters are never refused
     #[arg(long, value_name = "N|none")]
     pub counters: Option<String>,
+    /// All copies of all streams and caches in the cluster, with their history; beyond it, new records are refused
+    #[arg(long, value_name = "SIZE")]
+    pub storage_bytes: Option<String>,
     /// The most bytes that one stream may keep, as in 100GiB
     #[arg(long, value_name = "SIZE|none")]
     pub stream_retention_bytes: Option<String>,
@@ -490,8 +493,10 @@ pub enum QuotaCommand {
     /// List the limits that are set
     #[command(visible_alias = "list")]
     Ls,
+    /// Show the storage that the tenant and each namespace use
+    Usage,
     /// Set limits
-    Set(QuotaSet),
+    Set(Box<QuotaSet>),
     /// Remove all limits of a tenant, namespace or principal
     Rm {
         /// The owner of the quota.

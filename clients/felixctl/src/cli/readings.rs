@@ -247,6 +247,10 @@ pub enum ScheduleCommand {
         /// The stream
         stream: String,
         /// The record's id, as `pub` and `ls` print it
-        id: String,
+        #[arg(required_unless_present = "added_by")]
+        id: Option<String>,
+        /// Cancel everything that this principal added, as `ls` names it
+        #[arg(long, value_name = "PRINCIPAL", conflicts_with = "id")]
+        added_by: Option<String>,
     },
 }

@@ -6,6 +6,7 @@ mod hosts;
 mod instances;
 mod retention;
 mod shards;
+mod stuck;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -188,6 +189,9 @@ async fn check_cluster(
         return instances::check(settings, findings).await;
     }
     retention::check_brokers(&brokers, findings);
+    for broker in &brokers {
+        stuck::check(broker.name(), &broker.node.status.stuck, findings);
+    }
     let has_hosts = has_hosts(settings)?;
     let healthy = brokers
         .iter()

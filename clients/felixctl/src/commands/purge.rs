@@ -37,6 +37,20 @@ pub(super) async fn run(app: &App, stream: &str, asking: Confirmation) -> Result
             return Err(failure);
         }
     }
+    // The purge has succeeded, so a token that may not list transactions only misses the warning.
+    for open in raw
+        .open_transactions(width.shards)
+        .await
+        .unwrap_or_default()
+    {
+        let id = open
+            .id
+            .unwrap_or_else(|| format!("of producer {}", open.producer));
+        app.output.warn(&format!(
+            "the open transaction {id} keeps the space of shard {} from offset {} on; it is freed when that ends, or after `felixctl transaction abort`",
+            open.shard, open.offset
+        ));
+    }
     client.close().await;
     Ok(app.output.say(&format!("purged stream {stream}"))?)
 }

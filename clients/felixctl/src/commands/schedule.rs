@@ -2,9 +2,10 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use felix_client::{Record, Recurrence, ScheduledRecord, Waiting};
+use felix_client::{CallFailed, Record, Recurrence, Schedule, ScheduledRecord, Waiting};
 use felix_engine::groups::{Cron, limits};
 use felix_model::TimeMs;
+use futures_util::future::try_join_all;
 use serde_json::{Value, json};
 
 use super::App;
@@ -12,7 +13,7 @@ use super::connect::connect;
 use super::sub::reading::existing;
 use crate::cli::{Pub, ScheduleCommand};
 use crate::exit::{Exit, Failure};
-use crate::output::{Field, Listing, Report, json_text};
+use crate::output::{Field, Listing, Report, counted, json_text};
 use crate::parse::{show_duration, show_time};
 
 /// How far ahead a broker accepts a scheduled record.
@@ -20,6 +21,8 @@ const AHEAD_MAX: Duration = Duration::from_millis(limits::SHELVED_MS_MAX);
 
 /// How many runs `schedule add` prints.
 const RUNS_SHOWN: usize = 3;
+
+const CANCELLED_AT_ONCE: usize = 1000;
 
 const SCHEDULED_FIELDS: &[Field] = &[
     Field::plain("id"),
@@ -127,7 +130,14 @@ pub(super) async fn run(app: &App, command: &ScheduleCommand) -> Result<(), Fail
                 true => ScheduleOutcome::Started(id.clone()),
                 false => ScheduleOutcome::Missing(id.clone()),
             }),
-            ScheduleCommand::Cancel { id, .. } => Ok(match schedule.cancel(id).await? {
+            ScheduleCommand::Cancel {
+                id: None, added_by, ..
+            } => {
+                let owner = added_by.clone().unwrap_or_default();
+                let count = cancel_all_of(&schedule, &owner).await?;
+                Ok(ScheduleOutcome::CancelledAll(owner, count))
+            }
+            ScheduleCommand::Cancel { id: Some(id), .. } => Ok(match schedule.cancel(id).await? {
                 true => ScheduleOutcome::Cancelled(id.clone()),
                 false => ScheduleOutcome::Missing(id.clone()),
             }),
@@ -168,11 +178,47 @@ pub(super) async fn run(app: &App, command: &ScheduleCommand) -> Result<(), Fail
             }
             Ok(app.output.say(&format!("cancelled {id}"))?)
         }
+        ScheduleOutcome::CancelledAll(owner, 0) => {
+            let message = format!("no scheduled record was added by {owner:?}");
+            let hint = "`felixctl schedule ls` shows who added each; a service account is sa:NAME";
+            Err(Failure::new(Exit::NotFound, message)
+                .with_code("not_scheduled")
+                .with_hint(hint))
+        }
+        ScheduleOutcome::CancelledAll(owner, count) => {
+            const FIELDS: &[Field] = &[Field::plain("added_by"), Field::plain("count")];
+            if app.output.is_json() {
+                let report = json!({"added_by": owner, "count": count});
+                let report = Report::one("felixctl.schedule.cancel.added_by/1", FIELDS, &report);
+                return Ok(app.output.report(&report)?);
+            }
+            let count = counted(count, "scheduled record");
+            Ok(app.output.say(&format!("cancelled {count} of {owner}"))?)
+        }
         ScheduleOutcome::Missing(id) => {
             let message = format!(
                 "no scheduled record has the id {id:?}; it may have been delivered or cancelled"
             );
             Err(Failure::new(Exit::NotFound, message).with_code("not_scheduled"))
+        }
+    }
+}
+
+/// Cancels every record that a principal added, and returns their number.
+async fn cancel_all_of(schedule: &Schedule, owner: &str) -> Result<u64, CallFailed> {
+    let mut count = 0;
+    let mut after = None;
+    loop {
+        let page = schedule.page(after.as_deref(), CANCELLED_AT_ONCE).await?;
+        let owned = page
+            .records
+            .iter()
+            .filter(|it| it.added_by.as_deref() == Some(owner));
+        let outcomes = try_join_all(owned.map(|record| schedule.cancel(&record.id))).await?;
+        count += outcomes.into_iter().map(u64::from).sum::<u64>();
+        after = page.next;
+        if after.is_none() {
+            return Ok(count);
         }
     }
 }
@@ -184,6 +230,8 @@ enum ScheduleOutcome {
     Listed(Vec<Waiting>, Option<String>),
     Started(String),
     Cancelled(String),
+    /// A principal, and how many of its records were cancelled.
+    CancelledAll(String, u64),
     /// No record has this id.
     Missing(String),
 }
@@ -264,6 +312,7 @@ fn list(app: &App, waiting: &[Waiting], next: Option<&str>) -> Result<(), Failur
         Field::plain("cron"),
         Field::plain("time_zone"),
         Field::plain("missed"),
+        Field::plain("added_by"),
     ];
     let rows = waiting.iter().map(|record| {
         let recurrence = record.recurrence.as_ref();
@@ -281,6 +330,7 @@ fn list(app: &App, waiting: &[Waiting], next: Option<&str>) -> Result<(), Failur
             "cron": recurrence.map(|it| &it.cron),
             "time_zone": recurrence.map(|it| &it.time_zone),
             "missed": recurrence.map(|it| it.missed.to_string()),
+            "added_by": record.added_by,
         })
     });
     let report = Report::list("felixctl.schedule.ls/1", FIELDS, rows);

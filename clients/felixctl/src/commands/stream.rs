@@ -165,6 +165,9 @@ impl Streams<'_> {
                 "records without a key all go to shard 0; to use every shard, run `felixctl stream set {name} --spread-keyless`"
             ));
         }
+        if stream.region.is_some() {
+            self.app.output.warn("the region is only a label; it has no effect on where the stream's records are kept");
+        }
         self.warn_of_odd_retention(&stream);
         self.show(&stream, Contents::default(), self.app.output.is_brief())
     }

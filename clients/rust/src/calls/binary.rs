@@ -178,6 +178,7 @@ impl Request for BinaryCall<'_> {
                 | Ask::ScheduleGet(_)
                 | Ask::MemberList(_)
                 | Ask::ScheduleList(_)
+                | Ask::ScheduleOwnerList(_)
                 | Ask::RecurringList(_)
                 | Ask::TransactionList(_)
                 | Ask::TransactionDescribe(_)

@@ -9,7 +9,8 @@ use bytes::Bytes;
 use felix_model::Recurrence;
 use felix_wire::extension::requests::{
     Asks, Header, List, RecurringAdd, RecurringList, ScheduleAdd, ScheduleCancel, ScheduleFound,
-    ScheduleGet, ScheduleList, ScheduleRun, Scheduled, Text,
+    ScheduleGet, ScheduleList, ScheduleOwnerList, ScheduleOwnersListed, ScheduleRun, Scheduled,
+    Text,
 };
 use felix_wire::publish::Names;
 use felix_wire::{Code, Failure};
@@ -105,6 +106,8 @@ pub struct Waiting {
     pub value: Option<Bytes>,
     /// The recurrence, if the record recurs. `due_ms` is then its next run.
     pub recurrence: Option<Recurrence>,
+    /// The principal that added it. `None` if a transaction or an older release did.
+    pub added_by: Option<String>,
 }
 
 impl Client {
@@ -328,13 +331,9 @@ impl Schedule {
         let mut cursor = after.map(parse_cursor).transpose()?;
         while records.len() < most {
             let left = most - records.len();
-            let request = ScheduleList {
-                limit: u32::try_from(left).unwrap_or(u32::MAX),
-                shard: None,
-                cursor: cursor.take(),
-                want_values: true,
-            };
-            let listed = self.ask(request, Repeat::Always).await?;
+            let limit = u32::try_from(left).unwrap_or(u32::MAX);
+            let listed = self.list_with_owners(limit, cursor.take()).await?;
+            let mut owners = listed.owners.iter().map(|owner| owner.to_string());
             records.extend(listed.records.iter().take(left).map(|record| Waiting {
                 id: record.id.to_string(),
                 shard: record.shard,
@@ -343,6 +342,7 @@ impl Schedule {
                 headers: headers(&record.headers),
                 value: record.value,
                 recurrence: None,
+                added_by: owners.next().filter(|owner| !owner.is_empty()),
             }));
             cursor = listed.cursor;
             if cursor.is_none() {
@@ -355,6 +355,34 @@ impl Schedule {
         let hex = |cursor: Bytes| cursor.iter().map(|byte| format!("{byte:02x}")).collect();
         let next = cursor.map(hex);
         Ok(SchedulePage { records, next })
+    }
+
+    /// A broker of an older release knows no owners.
+    async fn list_with_owners(
+        &self,
+        limit: u32,
+        cursor: Option<Bytes>,
+    ) -> Result<ScheduleOwnersListed, CallFailed> {
+        let request = ScheduleOwnerList {
+            limit,
+            cursor: cursor.clone(),
+        };
+        match self.ask(request, Repeat::Always).await {
+            Err(failed) if is_unsupported(&failed) => {}
+            listed => return listed,
+        }
+        let request = ScheduleList {
+            limit,
+            shard: None,
+            cursor,
+            want_values: true,
+        };
+        let listed = self.ask(request, Repeat::Always).await?;
+        Ok(ScheduleOwnersListed {
+            records: listed.records,
+            owners: List::default(),
+            cursor: listed.cursor,
+        })
     }
 
     /// Fills in the `recurrence` field of `records`, which must all belong to the same shard.

@@ -40,8 +40,12 @@ pub const COMPACTION_STUBS: &str = "compaction_stubs";
 /// An assignment holds the replica set that an operator asked for.
 pub const REASSIGNMENTS: &str = "reassignments";
 
+/// The catalogue holds storage quotas, and a scheduled record names the principal that added it. Brokers with this
+/// feature also let a backup ask for a longer pause.
+pub const STORAGE_QUOTAS: &str = "storage_quotas";
+
 /// The features of this release. A name is never removed.
-pub const FEATURES: [&str; 11] = [
+pub const FEATURES: [&str; 12] = [
     COMPACTION_STUBS,
     DENSE_OFFSETS,
     DISK_RECOVERY,
@@ -51,6 +55,7 @@ pub const FEATURES: [&str; 11] = [
     REASSIGNMENTS,
     SHARD_MOVES,
     SHARE_GROUPS,
+    STORAGE_QUOTAS,
     TRANSACTIONS,
     WRITE_SERIES,
 ];

@@ -24,7 +24,7 @@ pub use self::problem::Problem;
 pub use self::reason::{Names, Reason};
 pub use self::report::{
     BrokerReport, CopyReport, CopyState, DiskSpeed, Fault, LaggingCopies, LaggingShard, LinkReport,
-    ShardReport,
+    ShardReport, StuckTransaction, StuckWork,
 };
 pub use self::shard::{ShardHealth, ShardState};
 pub use self::shard_problem::ShardProblem;

@@ -7,9 +7,13 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::HostProblem;
+use crate::StorageReport;
 use crate::cluster::{BrokerId, Position, ResourceId, is_default};
 use crate::installation::TCP_PORTS;
-use crate::limits::{BROKERS_MAX, REPLICATION_FACTOR_MAX, SHARDS_REPORTED_MAX};
+use crate::limits::{
+    BROKERS_MAX, NAMESPACES_REPORTED_MAX, REPLICATION_FACTOR_MAX, SHARDS_REPORTED_MAX,
+    TRANSACTIONS_REPORTED_MAX,
+};
 
 /// A broker's report on the shards it leads. It lists only shards with problems. Every other shard that the broker led
 /// at the position `seen` is being served, and its reachable copies are up to date.
@@ -72,6 +76,36 @@ pub struct BrokerReport {
     /// The broker's release. Older releases do not send it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<String>,
+    /// What it holds for each tenant. This is all that a standalone broker reports.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub storage: Option<StorageReport>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub stuck: StuckWork,
+}
+
+/// What keeps a broker from freeing space.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+pub struct StuckWork {
+    /// The transactions that have long been open on streams of which it is the confirmed leader, oldest first.
+    pub transactions: Vec<StuckTransaction>,
+    /// Why it cannot delete objects from the history store.
+    pub deletion_error: Option<String>,
+}
+
+/// A transaction that holds back a shard's readers and its retention.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct StuckTransaction {
+    /// `TENANT/NAMESPACE/STREAM`.
+    pub stream: String,
+    pub shard: u32,
+    /// The producer's id, as text because JSON parsers round integers this large.
+    pub producer: String,
+    pub open_seconds: u64,
+    /// The size of the records from its beginning on, none of which can be removed.
+    pub pinned_bytes: u64,
+    /// Whether no coordinator will end it.
+    pub is_hanging: bool,
 }
 
 impl BrokerReport {
@@ -87,6 +121,8 @@ impl BrokerReport {
                 it.open.len() + it.closed.len() <= TCP_PORTS.len() && it.unused.is_subset(&it.open)
             })
             && self.version.as_ref().is_none_or(|it| it.len() <= 64)
+            && self.stuck.transactions.len() <= TRANSACTIONS_REPORTED_MAX
+            && (self.storage.iter()).all(|it| it.entries().count() <= 2 * NAMESPACES_REPORTED_MAX)
             && self.set_aside.len() <= SHARDS_REPORTED_MAX
             && self.losses.len() <= SHARDS_REPORTED_MAX
             && self.shards.len() <= SHARDS_REPORTED_MAX

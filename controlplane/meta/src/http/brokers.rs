@@ -7,7 +7,7 @@ use utoipa::ToSchema;
 
 use super::{DiskSpace, ObstacleItem};
 use crate::cluster::{BrokerId, BrokerSpec, Load};
-use crate::health::HostProblem;
+use crate::health::{HostProblem, StuckWork};
 
 /// A registered broker.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -60,6 +60,9 @@ pub struct BrokerStatus {
     pub losses: Option<Vec<String>>,
     /// Streams whose retention limits are not applied.
     pub retention_suspended: Option<Vec<String>>,
+    /// What keeps it from freeing space.
+    #[serde(default)]
+    pub stuck: StuckWork,
 }
 
 /// Whether a broker runs, and whether it is being emptied.

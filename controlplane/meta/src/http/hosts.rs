@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use serde::{Deserialize, Serialize};
 
 use crate::RotationStep;
-use crate::health::HostProblem;
+use crate::health::{HostProblem, StuckWork};
 use crate::history::HistoryStore;
 
 /// The state of a `felix-host`.
@@ -132,6 +132,9 @@ pub struct BrokerLogs {
     pub losses: Vec<String>,
     #[serde(default)]
     pub problems: Vec<HostProblem>,
+    /// What keeps it from freeing space.
+    #[serde(default)]
+    pub stuck: StuckWork,
 }
 
 /// One broker's log of a shard.

@@ -57,6 +57,10 @@ pub struct QuotaLimits {
     /// Counters that the caches may hold together, on one broker. Not allowed for a principal.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub counters: Option<u64>,
+    /// Bytes that all copies of all streams and caches may hold, across the cluster and with their history. Not allowed
+    /// for a principal.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub storage_bytes: Option<u64>,
 }
 
 impl QuotaLimits {
@@ -78,6 +82,7 @@ impl QuotaLimits {
                 self.topic_retention_seconds,
                 other.topic_retention_seconds,
             ),
+            storage_bytes: smaller(self.storage_bytes, other.storage_bytes),
             counters: smaller(self.counters, other.counters),
             cache_bytes: smaller(self.cache_bytes, other.cache_bytes),
             stream_retention_bytes: smaller(
@@ -95,7 +100,7 @@ impl QuotaLimits {
 
     /// Each limit with its name.
     #[must_use]
-    pub const fn named(&self) -> [(&'static str, Option<u64>); 8] {
+    pub const fn named(&self) -> [(&'static str, Option<u64>); 9] {
         [
             ("publish_bytes_per_second", self.publish_bytes_per_second),
             (
@@ -108,6 +113,7 @@ impl QuotaLimits {
             ("stream_retention_bytes", self.stream_retention_bytes),
             ("topic_retention_seconds", self.topic_retention_seconds),
             ("counters", self.counters),
+            ("storage_bytes", self.storage_bytes),
         ]
     }
 }

@@ -256,6 +256,9 @@ fn status(app: &App, health: &ClusterHealth, broker: &BrokerRecord) -> BrokerSta
         set_aside: report.map(|report| report.set_aside.clone()),
         losses: report.map(|report| report.losses.clone()),
         retention_suspended: report.map(|report| report.retention_suspended.clone()),
+        stuck: report
+            .map(|report| report.stuck.clone())
+            .unwrap_or_default(),
     }
 }
 

@@ -36,6 +36,7 @@ mod routes;
 mod service_accounts;
 mod sessions;
 mod status;
+mod storage;
 mod streams;
 mod streams_and_caches;
 mod system;

@@ -179,6 +179,9 @@ async fn set(
     if limits.counters.is_some() {
         super::fleet::check_enabled(app, felix_meta::TRANSACTIONS)?;
     }
+    if limits.storage_bytes.is_some() {
+        super::fleet::check_enabled(app, felix_meta::STORAGE_QUOTAS)?;
+    }
     let scope = scope(())?;
     let tenant_id: TenantId = name("tenant_id", tenant)?;
     let only_tightens = scope == QuotaScope::Tenant && reach != Reach::Installation;

@@ -49,6 +49,7 @@ const HANDLERS: &[fn() -> UtoipaMethodRouter<App>] = handlers! {
     revocations: list, create, of_principal;
     service_accounts: list, create, get, update, delete, keys, add_key, remove_key;
     sessions: list, end, principals;
+    storage: list, elsewhere;
     streams: list, create, get, update, delete;
     system: info, live, ready, health, backup, backup_archive, regions, region;
     templates: list, get, set, remove, open_room;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use felix_meta::health::{BrokerReport, ClusterHealth};
-use felix_meta::{BrokerId, BrokerRecord};
+use felix_meta::{BrokerId, BrokerMode, BrokerRecord, Cluster, StorageReport, StorageUsage};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::{Instant, sleep};
 
@@ -28,6 +28,9 @@ struct State {
     progress: BTreeMap<String, u64>,
     /// The agreed time in each broker's latest report, and when that arrived.
     times: BTreeMap<BrokerId, (Duration, Instant)>,
+    /// Each broker's last report of its storage, and when that arrived. A standalone broker has no id. Entries outlast
+    /// the reports, because a broker that is down keeps its files.
+    storage: BTreeMap<Option<BrokerId>, (StorageReport, Instant)>,
 }
 
 impl Reports {
@@ -40,6 +43,38 @@ impl Reports {
         let mut state = self.lock();
         state.unshared.insert(broker, pooled);
         state.insert(broker, report);
+    }
+
+    pub(crate) fn insert_standalone(&self, storage: StorageReport) {
+        self.lock().storage.insert(None, (storage, Instant::now()));
+    }
+
+    /// Adds up what the brokers hold, without the one named `except`.
+    pub(crate) fn storage(&self, cluster: &Cluster, except: Option<&str>) -> StorageReport {
+        let mut sum = StorageReport::default();
+        for (id, (report, at)) in &self.lock().storage {
+            let counts = match id {
+                Some(id) => cluster.broker(*id).is_some_and(|broker| {
+                    broker.mode != BrokerMode::Removed
+                        && Some(broker.spec.node_id.as_str()) != except
+                }),
+                None => !cluster.is_formed() && except.is_none(),
+            };
+            if counts && (id.is_none() || at.elapsed() <= REPORT_AGE_MAX) {
+                sum.add(report);
+                let age_ms = report
+                    .age_ms
+                    .saturating_add(at.elapsed().as_millis() as u64);
+                sum.age_ms = sum.age_ms.max(age_ms);
+            } else if counts {
+                // Other brokers have taken over its shards, and report their history.
+                for (tenant, namespace, StorageUsage { disk_bytes, .. }) in report.entries() {
+                    let usage = sum.entry(tenant, namespace);
+                    usage.disk_bytes = usage.disk_bytes.saturating_add(disk_bytes);
+                }
+            }
+        }
+        sum
     }
 
     pub(crate) fn note_progress(&self, broker: &BrokerRecord, progress: u64) {
@@ -127,7 +162,10 @@ impl Reports {
 }
 
 impl State {
-    fn insert(&mut self, broker: BrokerId, report: BrokerReport) {
+    fn insert(&mut self, broker: BrokerId, mut report: BrokerReport) {
+        if let Some(storage) = report.storage.take() {
+            self.storage.insert(Some(broker), (storage, Instant::now()));
+        }
         self.note_progress(&report.disk_id, report.progress);
         let before = self
             .latest

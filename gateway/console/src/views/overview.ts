@@ -9,7 +9,7 @@ import { badge, card, poll, skeleton, stat } from "../parts.js";
 import { link, path, type Context, type View } from "../router.js";
 import { ifServed } from "../shards.js";
 import { lagSeries, rates } from "../state.js";
-import type { Broker, Cache, Group, Page, Stream } from "../types.js";
+import type { Broker, Cache, Group, Page, Storage, Stream } from "../types.js";
 
 const EVERY_MS = 2000;
 const SHOWN = 8;
@@ -39,6 +39,7 @@ async function show(space: string, { root, signal }: Context): Promise<void> {
   );
   let caches: Cache[] | null = null;
   let groups: Group[] | null = null;
+  let storage: Storage[] = [];
   let turn = 0;
   await poll(signal, EVERY_MS, root, async () => {
     const slow = turn % 3 === 0;
@@ -48,12 +49,13 @@ async function show(space: string, { root, signal }: Context): Promise<void> {
       slow ? rest(space, signal) : null,
     ]);
     if (more !== null) {
-      [caches, groups] = [more.caches, more.groups];
+      [caches, groups, storage] = [more.caches, more.groups, more.storage];
       drawBrokers(brokers, more.brokers);
       drawLag(lag, space, groups);
     }
     rates.take(space, streams.items, Date.now());
     drawNumbers(numbers, space, streams, caches, groups);
+    numbers.append(...storage.filter((one) => one.scope === "namespace" || one.limit_bytes !== null).map(storageStat));
     fill(throughput, chart(rates.total(space), `records a second in ${space}`, "records/s"));
     drawBusiest(busiest, space, streams.items);
     drawSizes(sizes, space, streams.items);
@@ -62,12 +64,19 @@ async function show(space: string, { root, signal }: Context): Promise<void> {
 
 /** A list that cannot be read is `null`, so that its figures show as unknown and not as 0. */
 async function rest(space: string, signal: AbortSignal) {
-  const [caches, groups, brokers] = await Promise.all([
+  const [caches, groups, storage, brokers] = await Promise.all([
     get<Page<Cache>>(["ns", space, "caches"], { limit: 200 }, signal).catch(() => null),
     get<Page<Group>>(["ns", space, "groups"], {}, signal).catch(() => null),
+    get<Page<Storage>>(["ns", space, "storage"], {}, signal).catch(() => null),
     get<Page<Broker>>(["brokers"], {}, signal),
   ]);
-  return { caches: caches?.items ?? null, groups: groups?.items ?? null, brokers: brokers.items };
+  return { caches: caches?.items ?? null, groups: groups?.items ?? null, storage: storage?.items ?? [], brokers: brokers.items };
+}
+
+function storageStat({ scope, bytes: used, limit_bytes: limit }: Storage): HTMLElement {
+  const name = scope === "tenant" ? "Tenant's storage" : "Storage";
+  if (limit === null) return stat(name, bytes(used), "in all copies");
+  return stat(name, bytes(used), used < limit ? `of ${bytes(limit)}` : badge(`quota of ${bytes(limit)} used up`, "warn"));
 }
 
 function drawNumbers(where: HTMLElement, space: string, streams: Page<Stream>, caches: Cache[] | null, groups: Group[] | null): void {

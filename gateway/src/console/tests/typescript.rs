@@ -8,7 +8,7 @@ use utoipa::ToSchema;
 use super::{
     accounts, brokers, cache_watch, caches, cluster, dead_letters, entries, group_offsets,
     group_settings, groups, jobs, kafka, live, local, manage, me, publish, records, refusal,
-    retry_policy, scheduled, search, shown, stream_settings, streams, transactions,
+    retry_policy, scheduled, search, shown, storage, stream_settings, streams, transactions,
 };
 
 const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/console/src/types.ts");
@@ -43,6 +43,7 @@ fn schemas() -> BTreeMap<String, Value> {
     all.add::<jobs::GroupJob>();
     all.add::<jobs::Pause>();
     all.add::<kafka::Group>();
+    all.add::<storage::Storage>();
     all.add::<live::Dropped>();
     all.add::<live::Notice<'_>>();
     all.add::<local::AccessKey>();

@@ -95,7 +95,10 @@ impl Reset {
             "earliest" => Some(Self::Earliest),
             "latest" => Some(Self::Latest),
             _ => {
-                let span: Span = text.strip_prefix("by_duration:")?.parse().ok()?;
+                // `Span` also parses spellings such as `1h`, which Kafka refuses.
+                let duration = text.strip_prefix("by_duration:");
+                let iso = duration.filter(|it| it.starts_with(['P', 'p']))?;
+                let span: Span = iso.parse().ok()?;
                 let ago = span.to_duration(SpanRelativeTo::days_are_24_hours()).ok()?;
                 ago.try_into().ok().map(Self::Ago)
             }

@@ -74,7 +74,13 @@ impl Simulation {
         let trusts =
             self.world.is(Twin::BackupSkipsPause) || self.world.is(Twin::BackupNeverRestarts);
         match (stage, is_quiet) {
-            (Stage::Pause, _) => self.tell(leader, Input::Pause { backup: backup.id }),
+            (Stage::Pause, _) => self.tell(
+                leader,
+                Input::Pause {
+                    backup: backup.id,
+                    limit_ms: felix_meta::backup::PAUSE_MS_FIRST,
+                },
+            ),
             (Stage::AwaitQuiet, Some(false)) => backup.stages.push_front((stage, log)),
             (Stage::AwaitQuiet, Some(true)) | (Stage::Note, _) => {}
             (Stage::Resume, _) if is_quiet == Some(true) || trusts => {

@@ -7,6 +7,7 @@ mod lookup;
 pub(crate) mod marker;
 mod open;
 pub(crate) mod producers;
+pub(crate) mod quota;
 pub(crate) mod read;
 pub(crate) mod retention;
 pub(crate) mod shard;

@@ -410,6 +410,11 @@ impl StreamActor {
         (Marks::of(&stream.core), stream.core.recent(from, max_bytes))
     }
 
+    /// The bytes of the batches in memory.
+    pub(crate) fn window_bytes(&self) -> u64 {
+        self.lock().core.window_bytes()
+    }
+
     /// Notifies `waker` on every commit, until the returned guard is dropped.
     pub(crate) fn watch(self: &Arc<Self>, waker: &Arc<Notify>) -> CommitWatch {
         let key = self.lock().watchers.insert(Arc::clone(waker));

@@ -150,6 +150,7 @@ pub(crate) struct Background {
     pub(super) drops: drops::Drops,
     pub(super) uploads: super::history::Uploads,
     pub(crate) share_post: SharePost,
+    pub(crate) quotas: super::quota::StreamQuotas,
     /// Streams whose compaction failed, and when.
     pub(super) not_compacted: Mutex<HashMap<(StreamId, u32), Instant>>,
 }

@@ -17,8 +17,8 @@ use crate::clock::steady;
 use crate::logs::log::RecoveryError;
 
 impl TransactionShard {
-    pub(crate) fn pause(self: &Arc<Self>, BackupId(backup): BackupId) {
-        self.request(engine::Input::Pause { backup });
+    pub(crate) fn pause(self: &Arc<Self>, BackupId(backup): BackupId, limit_ms: u64) {
+        self.request(engine::Input::Pause { backup, limit_ms });
         self.catch_up();
     }
 

@@ -200,6 +200,7 @@ impl Streams {
             .is_some_and(|first| shard.0 >= first);
         let post = self.common.share_post.clone();
         let stream_spec = handle.spec();
+        let quota = self.common.quotas.of(&stream_spec);
         let streams = Arc::downgrade(self);
         let handle = Arc::downgrade(handle);
         let data = actor.log().ok_or(OpenFailed::Interrupted)?;
@@ -250,6 +251,7 @@ impl Streams {
             self.cluster(),
             post,
             stream_spec,
+            quota,
         );
         let groups = QueueActor::start(machine, Some(group_log.clone()), &self.timers);
         actor.lock().groups = Some(Arc::clone(&groups));

@@ -7,10 +7,10 @@ use std::sync::{Arc, Weak};
 
 use felix_engine::groups::{
     Acks, Description, Effect, FeedEnd, FeedId, GroupReply, GroupRequest, Groups, Input,
-    LiveRecords, Moment, NewSchedule, Retained, ShareMessage, Ticket, Totals, limits,
+    LiveRecords, Moment, NewSchedule, Retained, ScheduleId, ShareMessage, Ticket, Totals, limits,
 };
 use felix_engine::transactions::OpenTransaction;
-use felix_engine::{Draft, ReaderEnd, SubscribeRefused};
+use felix_engine::{AppendRefused, Draft, ReaderEnd, SubscribeRefused};
 use felix_meta::{JOB_CONTROL, TRANSACTIONS};
 use felix_model::Offset;
 use felix_model::transaction::Control;
@@ -24,6 +24,7 @@ use crate::logs::driver::{self, Driver, Io, StateMachine};
 use crate::logs::log::{Log, WriteReport};
 use crate::logs::readers::mailbox::ReaderEvent;
 use crate::logs::stream::StreamSpec;
+use crate::logs::stream::quota::StreamQuota;
 use crate::logs::stream::shard::{self as stream, StreamActor};
 
 /// How often to check for free disk space while a full disk holds back scheduled records that are due.
@@ -52,6 +53,7 @@ pub(crate) struct WorkQueue {
     post: SharePost,
     /// The stream that messages to other shards name.
     spec: Arc<StreamSpec>,
+    quota: Option<Box<dyn StreamQuota>>,
 }
 
 impl StateMachine for WorkQueue {
@@ -101,7 +103,12 @@ impl StateMachine for WorkQueue {
         }
         let is_full = !space.has_room(0);
         self.core.pause_schedules(is_full);
-        self.core.pause_dead_letters(space.is_nearly_exhausted());
+        let is_over_quota = self
+            .quota
+            .as_ref()
+            .is_some_and(|it| it.storage_percent() >= 100);
+        self.core
+            .pause_dead_letters(space.is_nearly_exhausted() || is_over_quota);
         let mut effects = std::mem::take(&mut self.effects);
         for input in self.inputs.drain(..) {
             self.core.handle(moment, input, &mut effects);
@@ -166,6 +173,7 @@ impl WorkQueue {
         cluster: Option<&Arc<Cluster>>,
         post: SharePost,
         spec: Arc<StreamSpec>,
+        quota: Option<Box<dyn StreamQuota>>,
     ) -> Self {
         Self {
             core,
@@ -180,7 +188,16 @@ impl WorkQueue {
             without_job_control: cluster.map(Arc::downgrade),
             post,
             spec,
+            quota,
         }
+    }
+
+    /// Charges the run of a recurring schedule to the quotas. Any other scheduled record was charged when it was added.
+    fn may_append(&self, id: &ScheduleId) -> bool {
+        let Some((run, quota)) = self.core.recurring_run(id).zip(self.quota.as_ref()) else {
+            return true;
+        };
+        quota.charge_run(run.owner.as_deref(), run.payload_bytes)
     }
 
     fn perform(&mut self, effect: Effect, stream: &Arc<StreamActor>, io: &mut Io<Self>) {
@@ -218,6 +235,13 @@ impl WorkQueue {
                         let found = find_in_store(&stream, found, max_bytes).await;
                         driver.request((Input::Read { read, found }, None));
                     });
+                });
+            }
+            // The core tries again in a second, as it does when the stream is full.
+            Effect::Append { id, .. } if !self.may_append(&id) => {
+                let outcome = Err(AppendRefused::StorageFull);
+                io.spawn_blocking(move |driver| {
+                    driver.request((Input::Appended { id, outcome }, None))
                 });
             }
             Effect::Append { id, batch } => match Draft::from_log(batch) {

@@ -26,6 +26,7 @@ use super::client::Client;
 use super::permissions::check_cache;
 use super::quotas::Cost;
 use super::submit::{Request, Target, submit};
+use crate::limits::RECORD_OVERHEAD_BYTES;
 use crate::logs::cache::run::{OnOutcome, Single};
 use crate::logs::cache::shard::CacheActor;
 use crate::logs::cache::{CacheHandle, CacheSpec};
@@ -169,7 +170,7 @@ pub(crate) fn shard_of_key(key: &[u8], shards: u32) -> ShardIndex {
     Routing::Modulo.shard(Some(key), shards)
 }
 
-/// Charges an operation to the client's quotas. Reads are free, and deletes do not count against `cache_bytes`.
+/// Charges an operation to the client's quotas. Reads are free, and deletes count only against rates.
 ///
 /// # Errors
 /// `tenant_quota` or `quota_exceeded`, with a retry delay.
@@ -179,6 +180,16 @@ fn charge(client: &Client, id: &CacheId, op: &CacheOp) -> Result<(), Failure> {
     };
     let by = client.user(id.namespace.as_str());
     let charged = client.used.write_to_cache(by, cost.bytes, cost.cache_bytes);
+    let all_copies = || {
+        let copies = client
+            .shared
+            .copies(&felix_meta::ResourceId::Cache(id.clone()));
+        (cost.bytes + RECORD_OVERHEAD_BYTES) * copies
+    };
+    let charged = charged.and_then(|()| match cost.cache_bytes {
+        0 => Ok(()),
+        _ => client.used.store(by.namespace, all_copies),
+    });
     charged.map_err(|exceeded| client.shared.exceeded(exceeded))
 }
 

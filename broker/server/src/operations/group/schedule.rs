@@ -2,12 +2,15 @@
 
 use bytes::Bytes;
 use felix_engine::groups::ScheduleId;
+use felix_meta::STORAGE_QUOTAS;
+use felix_model::forms::schedule_record;
 use felix_model::{BatchBuilder, BatchOptions};
 use felix_wire::error::{Code, Failure};
 use felix_wire::extension::requests::{Header, List, Text};
 
 use crate::clock::now;
 use crate::logs::stream::StreamSpec;
+use crate::operations::client::Client;
 use crate::operations::publish::records::{Content, measure};
 
 pub(crate) fn schedule_id(id: &Text) -> Result<ScheduleId, Failure> {
@@ -17,8 +20,15 @@ pub(crate) fn schedule_id(id: &Text) -> Result<ScheduleId, Failure> {
     })
 }
 
+/// The principal to store with a client's schedules. Brokers of older releases would lose the record's headers to it.
+pub(crate) fn owner(client: &Client) -> Option<&str> {
+    let catalogue = client.shared.names.catalogue();
+    (!catalogue.cluster().awaits_finalize(STORAGE_QUOTAS)).then_some(&client.principal.subject)
+}
+
 pub(crate) fn scheduled_batch(
     spec: &StreamSpec,
+    owner: Option<&str>,
     key: Option<&[u8]>,
     headers: &List<Header>,
     value: &[u8],
@@ -37,5 +47,20 @@ pub(crate) fn scheduled_batch(
         .map_err(|error| invalid(&error))?;
     let batch = builder.finish().map_err(|error| invalid(&error))?.freeze();
     measure(&Content::Records(batch.clone()), spec)?;
-    Ok(batch)
+    let Some(owner) = owner else {
+        return Ok(batch);
+    };
+    let mut builder = BatchBuilder::new(BatchOptions {
+        internal: true,
+        ..BatchOptions::default()
+    });
+    schedule_record(
+        &mut builder,
+        time,
+        owner.as_bytes(),
+        (key, Some(value)),
+        &pairs,
+    )
+    .map_err(|error| invalid(&error))?;
+    Ok(builder.finish().map_err(|error| invalid(&error))?.freeze())
 }

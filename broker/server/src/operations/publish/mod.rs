@@ -144,11 +144,7 @@ fn admit(
         None => spec.routing.shard(key, spec.shards),
     };
     let size = measure(&publish.content, spec)?;
-    client.charge(
-        spec.id.namespace.as_str(),
-        size.payload_bytes,
-        size.records.into(),
-    )?;
+    client.charge(&spec.id, size.payload_bytes, size.records.into())?;
     Ok((shard, size))
 }
 

@@ -4,7 +4,9 @@
 //! tenant's rate. Each quota is counted separately, and a request is refused if it exceeds any. Without quotas, a
 //! request costs one atomic load.
 
+mod scheduled;
 mod scope;
+mod storage;
 mod tenant;
 #[cfg(test)]
 mod tests;
@@ -13,8 +15,8 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Instant;
 
-use felix_meta::{Catalogue, QuotaScope};
-use felix_model::TenantId;
+use felix_meta::{Catalogue, QuotaScope, StorageReport};
+use felix_model::{Remedy, TenantId};
 use felix_wire::error::{Code, Failure};
 use parking_lot::{Mutex, MutexGuard};
 use serde::Serialize;
@@ -22,7 +24,10 @@ use serde::Serialize;
 use crate::config::PublishQuota;
 use crate::logs::cache::upkeep::CacheUsage;
 
+pub(crate) use self::scheduled::apply_to_streams;
 pub(crate) use self::tenant::{Cost, Costs, OpenReader, Present, TenantUse, User};
+
+const STORAGE_BYTES: &str = "storage_bytes";
 
 /// The usage of every tenant on this broker.
 #[derive(Debug)]
@@ -68,7 +73,7 @@ impl Exceeded {
         match self {
             Self::Quota { limit: 0, .. }
             | Self::Quota {
-                bound: "cache_bytes" | "counters",
+                bound: "cache_bytes" | "counters" | STORAGE_BYTES,
                 ..
             } => None,
             Self::Configured { wait_ms } | Self::Quota { wait_ms, .. } => Some(*wait_ms),
@@ -88,7 +93,15 @@ impl From<Exceeded> for Failure {
             Exceeded::Configured { wait_ms } => ("tenant_quota", *wait_ms),
             Exceeded::Quota { wait_ms, .. } => ("quota_exceeded", *wait_ms),
         };
-        Self::new(Code::Overloaded, exceeded.to_string())
+        let mut message = exceeded.to_string();
+        if let Exceeded::Quota {
+            bound: STORAGE_BYTES,
+            ..
+        } = exceeded
+        {
+            message += &format!("; {}", Remedy::FreeQuota);
+        }
+        Self::new(Code::Overloaded, message)
             .with_reason(reason)
             .with_retry_after_ms(wait_ms)
     }
@@ -147,6 +160,16 @@ impl Quotas {
         for (tenant, used) in self.lock().iter() {
             let of_tenant = held.iter().filter(|((owner, _), _)| owner == tenant);
             used.measured(of_tenant.map(|((_, namespace), sizes)| (namespace.clone(), *sizes)));
+        }
+    }
+
+    /// Stores what the whole cluster holds.
+    pub(crate) fn measured_storage(&self, report: &StorageReport, catalogue: &Catalogue) {
+        for (tenant, _) in catalogue.tenants() {
+            // A tenant that has not connected yet must not start with an estimate of zero.
+            if catalogue.limits_storage(tenant.as_str()) || self.lock().contains_key(tenant) {
+                self.of(tenant, catalogue).measured_storage(report);
+            }
         }
     }
 

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use felix_meta::{QuotaLimits, QuotaScope};
 
-use super::{Exceeded, ListedScope};
+use super::storage::StorageEstimate;
+use super::{Exceeded, ListedScope, STORAGE_BYTES};
 use crate::limits::QUOTA_RETRY_MS;
 use crate::operations::fair_queue::{RateLimit, Waits};
 
@@ -21,6 +22,8 @@ pub(super) struct Scope {
     pub(super) cache_bytes: u64,
     /// The number of counters at the last measurement, plus those created since.
     pub(super) counters: u64,
+    /// Its storage across the cluster.
+    pub(super) storage: StorageEstimate,
 }
 
 impl Scope {
@@ -32,6 +35,7 @@ impl Scope {
             connections: 0,
             cache_bytes: 0,
             counters: 0,
+            storage: StorageEstimate::default(),
         }
     }
 
@@ -133,6 +137,25 @@ impl Scope {
 
     pub(super) fn room_for_counters(&self, scope: &QuotaScope, more: u64) -> Result<(), Exceeded> {
         room(scope, "counters", self.limits.counters, self.counters, more)
+    }
+
+    /// Fails once the storage quota is used up. The write that passes it is still accepted.
+    pub(super) fn room_in_storage(
+        &self,
+        scope: impl FnOnce() -> QuotaScope,
+    ) -> Result<(), Exceeded> {
+        match self.limits.storage_bytes {
+            Some(limit) if self.storage.bytes() >= limit => {
+                Err(exceeded(&scope(), STORAGE_BYTES, limit, QUOTA_RETRY_MS))
+            }
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    /// How many percent of the storage quota are used.
+    pub(super) fn storage_percent(&self) -> Option<u64> {
+        let hundredfold = self.storage.bytes().saturating_mul(100);
+        hundredfold.checked_div(self.limits.storage_bytes?)
     }
 
     pub(super) fn listing(&self, name: Option<&str>) -> ListedScope {

@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use felix_meta::{QuotaLimits, QuotaScope};
+use felix_meta::{QuotaLimits, QuotaScope, StorageReport};
 use felix_model::TenantId;
 use parking_lot::{Mutex, MutexGuard};
 
 use super::scope::Scope;
 use super::{Exceeded, ListedTenant};
-use crate::limits::{AHEAD_MS_MAX, PRINCIPALS_LISTED_MAX};
+use crate::limits::{AHEAD_MS_MAX, PRINCIPALS_LISTED_MAX, WRITE_SETTLES};
 use crate::logs::cache::upkeep::CacheUsage;
 use crate::operations::fair_queue::RateLimit;
 
@@ -26,6 +26,8 @@ pub(crate) struct TenantUse {
     caches_bounded: AtomicBool,
     /// Whether any scope has a `counters` quota.
     counters_bounded: AtomicBool,
+    /// Whether any scope has a `storage_bytes` quota.
+    storage_bounded: AtomicBool,
     refused: AtomicU64,
     inner: Mutex<Inner>,
 }
@@ -77,6 +79,7 @@ impl TenantUse {
             rated: AtomicBool::new(configured.is_some()),
             caches_bounded: AtomicBool::new(false),
             counters_bounded: AtomicBool::new(false),
+            storage_bounded: AtomicBool::new(false),
             refused: AtomicU64::new(0),
             inner: Mutex::new(Inner {
                 configured,
@@ -124,6 +127,8 @@ impl TenantUse {
             .any(|scope| scope.limits().cache_bytes.is_some());
         let counted = inner.scopes().any(|it| it.limits().counters.is_some());
         self.counters_bounded.store(counted, Ordering::Relaxed);
+        let stored = inner.scopes().any(|it| it.limits().storage_bytes.is_some());
+        self.storage_bounded.store(stored, Ordering::Relaxed);
         self.rated.store(rated, Ordering::Relaxed);
         self.caches_bounded.store(bounded, Ordering::Relaxed);
     }
@@ -228,6 +233,56 @@ impl TenantUse {
             self.lock().grow_caches(by, adds, self.now());
         }
         Ok(())
+    }
+
+    /// Counts a write towards the `storage_bytes` quotas, unless one of them is used up. `bytes` gives the size of all its
+    /// copies, and is called only if there is such a quota.
+    #[inline]
+    pub(crate) fn store(
+        &self,
+        namespace: &str,
+        bytes: impl FnOnce() -> u64,
+    ) -> Result<(), Exceeded> {
+        if !self.storage_bounded.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        let bytes = bytes();
+        let now = self.now();
+        self.judge(|inner| {
+            inner.all.room_in_storage(|| QuotaScope::Tenant)?;
+            if let Some(scope) = inner.namespaces.get_mut(namespace) {
+                scope.room_in_storage(|| scope_of_namespace(namespace))?;
+                scope.storage.add(bytes, now);
+            }
+            inner.all.storage.add(bytes, now);
+            Ok(())
+        })
+    }
+
+    /// How many percent are used of the fullest storage quota that applies to a namespace.
+    pub(crate) fn storage_percent(&self, namespace: &str) -> u64 {
+        if !self.storage_bounded.load(Ordering::Relaxed) {
+            return 0;
+        }
+        let inner = self.lock();
+        let of_namespace = inner
+            .namespaces
+            .get(namespace)
+            .and_then(Scope::storage_percent);
+        inner.all.storage_percent().max(of_namespace).unwrap_or(0)
+    }
+
+    pub(super) fn measured_storage(&self, report: &StorageReport) {
+        let now = self.now();
+        let age = Duration::from_millis(report.age_ms) + WRITE_SETTLES;
+        let bytes = |namespace| report.usage(self.tenant.as_str(), namespace).total();
+        let Inner {
+            all, namespaces, ..
+        } = &mut *self.lock();
+        all.storage.measured(bytes(None), age, now);
+        for (name, scope) in namespaces {
+            scope.storage.measured(bytes(Some(name)), age, now);
+        }
     }
 
     /// Whether any scope has a `counters` quota.

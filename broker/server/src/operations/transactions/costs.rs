@@ -9,7 +9,8 @@ use std::sync::Arc;
 
 use felix_engine::AppendRefused;
 use felix_engine::transactions::{
-    Call, Coordinator, Participant, Rejection, RejectionKind, State, TransactionalId,
+    Call, Coordinator, Participant, ParticipantKind, Rejection, RejectionKind, State,
+    TransactionalId,
 };
 use felix_meta::QuotaScope;
 use felix_model::transaction::Stamp;
@@ -19,7 +20,7 @@ use felix_wire::extension::requests::List;
 
 use super::{caches, schedules};
 use crate::errors::append_failure;
-use crate::limits::TRANSACTION_RECORD_BYTES;
+use crate::limits::{RECORD_OVERHEAD_BYTES, TRANSACTION_RECORD_BYTES};
 use crate::logs::stream::shard::StreamActor;
 use crate::logs::transactions::upkeep::resource;
 use crate::logs::transactions::{TransactionShard, Writes};
@@ -65,6 +66,14 @@ pub(crate) fn charge(
         || participants.iter().any(|it| is_full(client, id, it))
     {
         return Err(append_failure(AppendRefused::StorageFull));
+    }
+    // Only a stream keeps a transaction's `Begin` and marker for good.
+    for stream in participants
+        .iter()
+        .filter(|it| it.kind == ParticipantKind::Stream)
+    {
+        let stored = store(client, id, stream, own_records(2).bytes);
+        stored.map_err(|exceeded| client.shared.exceeded(exceeded))?;
     }
     let costs = || {
         let mut costs = Costs::from([("", own_records(records))]);
@@ -148,10 +157,23 @@ fn charge_commit(
     // checked when the transaction added its shards. If they were checked again, a transaction that had exhausted them
     // with its own records could never commit.
     let is_new = |rate: &Exceeded| matches!(rate, Exceeded::Quota { scope: QuotaScope::Namespace(name), .. } if !added.contains(name.as_str()));
-    match client
-        .used
-        .write_together(&client.principal.subject, costs, is_new)
-    {
+    let stored = writes.iter().try_for_each(|(participant, writes)| {
+        let cached = writes
+            .caches
+            .iter()
+            .filter_map(caches::cost)
+            .map(|it| it.cache_bytes);
+        let scheduled = writes
+            .schedules
+            .iter()
+            .map(|it| schedules::cost(it).bytes + RECORD_OVERHEAD_BYTES);
+        match cached.chain(scheduled).sum() {
+            0 => Ok(()),
+            bytes => store(client, id, participant, bytes),
+        }
+    });
+    let subject = &client.principal.subject;
+    match stored.and_then(|()| client.used.write_together(subject, costs, is_new)) {
         Ok(throttle_ms) => Charged {
             throttle_ms,
             rejection: None,
@@ -174,6 +196,19 @@ fn rejected(kind: RejectionKind, message: String, throttle_ms: u64) -> Charged {
         throttle_ms,
         rejection: Some(Rejection { kind, message }),
     }
+}
+
+/// Counts a write to a participant towards the storage quotas.
+fn store(
+    client: &Client,
+    id: &TransactionalId,
+    participant: &Participant,
+    bytes: u64,
+) -> Result<(), Exceeded> {
+    let copies = || resource(&id.tenant, participant).map_or(1, |it| client.shared.copies(&it));
+    client
+        .used
+        .store(&participant.namespace, || bytes * copies())
 }
 
 fn is_full(client: &Client, id: &TransactionalId, participant: &Participant) -> bool {

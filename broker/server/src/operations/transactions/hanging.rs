@@ -41,13 +41,18 @@ pub(crate) async fn is_forgotten(
     Ok(courier::call_coordinator(shared, request).await?.error != 0)
 }
 
-/// Whether a transaction hangs on a stream's shard.
+/// Whether a transaction hangs on a stream's shard. Only a confirmed leader can tell, because a deposed one has not seen
+/// the marker.
 pub(crate) async fn hangs(
     shared: &Arc<BrokerContext>,
     actor: &StreamActor,
     begun: &OpenTransaction,
 ) -> Result<bool, Failure> {
-    Ok(is_forgotten(shared, begun).await? && actor.open_transactions().contains(begun))
+    if !is_forgotten(shared, begun).await? {
+        return Ok(false);
+    }
+    actor.leadership().confirm().await?;
+    Ok(actor.open_transactions().contains(begun))
 }
 
 /// Builds the marker that aborts a hanging transaction. No coordinator decided this abort, so the marker does not fence

@@ -57,6 +57,6 @@ pub(super) fn decode(spec: &StreamSpec, sent: &ScheduleWrite) -> Result<NewSched
     Ok(NewSchedule {
         id: schedule_id(&sent.id)?,
         due: TimeMs(sent.due_ms),
-        batch: scheduled_batch(spec, sent.key.as_deref(), &sent.headers, &sent.value)?,
+        batch: scheduled_batch(spec, None, sent.key.as_deref(), &sent.headers, &sent.value)?,
     })
 }

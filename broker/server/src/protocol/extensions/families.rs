@@ -89,7 +89,8 @@ families! {
         SettleCall by GroupCall::Settle: GroupAck, GroupNack, GroupExtend, GroupSetAside, GroupRelease, GroupFail;
         ManageCall by GroupCall::Manage: GroupSettingsGet, GroupSettingsSet, GroupPolicyGet, GroupPolicySet,
             GroupDeadLetters, GroupRedrive, GroupDiscard, GroupSeek, GroupDescribe, GroupDelete, GroupList;
-        ScheduleCall by GroupCall::Schedule: RecurringAdd, RecurringList, ScheduleAdd, ScheduleCancel, ScheduleList;
+        ScheduleCall by GroupCall::Schedule: RecurringAdd, RecurringList, ScheduleAdd, ScheduleCancel, ScheduleList,
+            ScheduleOwnerList;
         JobCall by GroupCall::Job: ScheduleGet, ScheduleRun, GroupPauseGet, GroupPauseSet, JobList, JobGet, JobRetry,
             JobCancel, JobFinish, JobCount;
     }

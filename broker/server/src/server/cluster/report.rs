@@ -115,7 +115,10 @@ fn report(cluster: &Cluster, shared: &BrokerContext) -> BrokerReport {
         loss.truncate(loss.floor_char_boundary(DETAIL_BYTES_MAX - more.len()));
         loss.push_str(more);
     }
+    let storage = shared.storage.lock().own();
     BrokerReport {
+        storage: storage.map(|own| own.shortened(&shared.names.catalogue())),
+        stuck: shared.stuck_work(),
         seen: survey.seen,
         progress: cluster.replicas.progress(),
         unreachable: survey.unreachable,

@@ -53,7 +53,8 @@ pub use self::member::{
 };
 pub use self::schedule::{
     RecurringAdd, RecurringList, RecurringListed, RecurringListing, ScheduleAdd, ScheduleCancel,
-    ScheduleCancelled, ScheduleList, ScheduleListed, Scheduled, Waiting,
+    ScheduleCancelled, ScheduleList, ScheduleListed, ScheduleOwnerList, ScheduleOwnersListed,
+    Scheduled, Waiting,
 };
 pub use self::series::{SERIES_UNKNOWN, WriteNumber};
 pub use self::state::{StateEntry, StateGet, StateGot, StateList, StateListed, Versioned};
@@ -329,6 +330,8 @@ calls! {
     0x027a RecurringAdd => Scheduled,
     /// Lists recurring schedules.
     0x027b RecurringList => RecurringListed,
+    /// Lists scheduled records with their owners.
+    0x027c ScheduleOwnerList => ScheduleOwnersListed,
     /// Appends a record batch without re-encoding it.
     0x0301 RawAppend => RawAppended,
     /// Fetches record batches exactly as they are stored.

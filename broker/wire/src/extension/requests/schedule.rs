@@ -102,6 +102,28 @@ layout! {
 }
 
 layout! {
+    /// Lists the pending scheduled records of all shards, with their values and the principals that added them.
+    ScheduleOwnerList {
+        /// The most items to return; 0 for a full page.
+        limit: u32,
+        /// The cursor from the previous page.
+        cursor: Option<Bytes> = 0x0001,
+    }
+}
+
+layout! {
+    /// One page of scheduled records, with their owners.
+    ScheduleOwnersListed {
+        /// Sorted by shard, then by due time.
+        records: List<Waiting>,
+        /// The principal that added each record; empty if it is not known.
+        owners: List<Text>,
+        /// The cursor for the next page; absent on the last.
+        cursor: Option<Bytes> = 0x0001,
+    }
+}
+
+layout! {
     /// Creates a recurring schedule. It replaces any schedule with the same name on the same shard.
     RecurringAdd {
         /// The schedule's name.

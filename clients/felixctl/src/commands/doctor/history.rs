@@ -38,7 +38,6 @@ pub(super) async fn check(api: &Api, client: &Client, findings: &mut Findings) {
     let Some(diagnoses) = findings.expect(CHECK, diagnoses.map_err(Into::into), advice) else {
         return;
     };
-    let before = findings.0.len();
     for (broker, diagnosis) in brokers.iter().zip(&diagnoses) {
         check_broker(broker, diagnosis, findings);
     }
@@ -54,7 +53,8 @@ pub(super) async fn check(api: &Api, client: &Client, findings: &mut Findings) {
         }
     }
     // The sizes come from the shards' leaders, and there are none while a share is missing.
-    if findings.0.len() == before && !awaits_shares(findings) {
+    let has_finding = findings.0.iter().any(|it| it.check == CHECK);
+    if !has_finding && !awaits_shares(findings) {
         let sum = |bytes: fn(&HistoryChecked) -> u64| show_size(brokers.iter().map(bytes).sum());
         let remote = sum(|it| it.remote_bytes);
         let waiting = sum(|it| it.waiting_bytes);
@@ -108,7 +108,9 @@ fn check_broker(broker: &HistoryChecked, diagnosis: &HistoryDiagnosed, findings:
         } else if broker.fault.is_some() {
             findings.add_known(Status::Problem, CHECK, detail, Reason::StoreFailing);
         } else {
-            findings.add(Status::Problem, CHECK, detail, REPAIR_OBJECT);
+            // With a backlog it can be why disks fill, and is then listed before them.
+            let reason = (broker.waiting_bytes > 0).then_some(Reason::StoreFailing);
+            findings.add_with_reason(Status::Problem, CHECK, detail, REPAIR_OBJECT, reason);
         }
     } else if is_behind(broker) {
         let detail = format!("{name} uploads too slowly: {backlog}");

@@ -318,6 +318,7 @@ pub(super) async fn check_single_node(app: &App, settings: &Settings, findings: 
         findings.add(Status::Ok, SHARDS, "all are served", "");
     }
     super::hosts::report(&listing.node_id, listing.problems, findings);
+    super::stuck::check(&listing.node_id, &listing.stuck, findings);
     check_losses("losses", &listing.losses, findings);
     super::retention::check_logs(&listing.shards, findings);
 }

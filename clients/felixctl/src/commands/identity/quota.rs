@@ -1,4 +1,4 @@
-//! `quota ls | set | rm`.
+//! `quota ls | usage | set | rm`.
 
 use felix_controlplane_client::routes::TenantRoutes;
 use felix_meta::QuotaLimits;
@@ -26,6 +26,16 @@ const FIELDS: &[Field] = &[
     Field::shown("stream_retention_bytes", size),
     optional_field!(QuotaLimits.topic_retention_seconds),
     optional_field!(QuotaLimits.counters),
+    Field::shown("storage_bytes", size),
+];
+const USAGE_FIELDS: &[Field] = &[
+    Field::plain("scope"),
+    Field::plain("name"),
+    Field::shown("bytes", size),
+    Field::shown("limit_bytes", size),
+    Field::shown("disk_bytes", size),
+    Field::shown("history_bytes", size),
+    Field::shown("memory_bytes", size),
 ];
 /// The value that removes a limit.
 const NONE: &str = "none";
@@ -42,6 +52,11 @@ pub(in crate::commands) async fn run(app: &App, command: QuotaCommand) -> Result
             Ok(app
                 .output
                 .report(&Report::list("felixctl.quota.ls/1", FIELDS, items))?)
+        }
+        QuotaCommand::Usage => {
+            let items = api.fetch_all(routes.storage()).await?;
+            let report = Report::list("felixctl.quota.usage/1", USAGE_FIELDS, items);
+            Ok(app.output.report(&report)?)
         }
         QuotaCommand::Set(set) => {
             let given = given(&set)?;
@@ -125,6 +140,7 @@ fn given(set: &QuotaSet) -> Result<Map<String, Value>, Failure> {
         ("publish_bytes_per_second", &set.publish_bytes_per_second),
         ("cache_bytes", &set.cache_bytes),
         ("stream_retention_bytes", &set.stream_retention_bytes),
+        ("storage_bytes", &set.storage_bytes),
     ];
     let counts = [
         (
@@ -232,6 +248,7 @@ mod tests {
             connections: None,
             cache_bytes: None,
             counters: None,
+            storage_bytes: None,
             stream_retention_bytes: None,
             topic_retention: None,
         }

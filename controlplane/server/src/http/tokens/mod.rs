@@ -22,7 +22,7 @@ use crate::audit::Note;
 use crate::authority::WriteFailed;
 use crate::http::error::Refusal;
 use crate::request;
-use crate::throttle::TurnedAway;
+use crate::throttle::{Source, TurnedAway};
 
 // `routes!` needs each handler's generated `__path_` type next to it.
 pub(crate) use delegate::{__path_delegate, delegate};
@@ -71,7 +71,11 @@ pub(super) async fn may_pass(app: &App) -> Result<(), Refusal> {
     let Some(from) = request::current().and_then(|current| current.ip()) else {
         return Ok(());
     };
-    app.throttle.pass(from).await.map_err(|TurnedAway| {
+    pass(app, from.into()).await
+}
+
+async fn pass(app: &App, source: Source) -> Result<(), Refusal> {
+    app.throttle.pass(source).await.map_err(|TurnedAway| {
         app.stats.auth_rejected("turned_away");
         Refusal::too_many_attempts()
     })

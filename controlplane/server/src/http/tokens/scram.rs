@@ -3,10 +3,12 @@
 //! A listener only relays the messages. The control plane chooses the nonce, checks the proof, and records the nonce in
 //! the ledger, so a listener gets a user's tokens only once for each proof, at any instance.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use axum::Json;
-use axum::extract::{Path, State};
+use axum::extract::rejection::QueryRejection;
+use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -23,9 +25,10 @@ use felix_meta::{
     Catalogue, Command, ServiceAccountRecord, TRANSACTIONS, TenantEntry, service_principal,
 };
 use felix_model::TenantId;
+use serde::Deserialize;
 
 use super::mint::{Holder, held, sign, token_life};
-use super::{failed, may_pass, not_accepted, submitted};
+use super::{not_accepted, pass, submitted};
 use crate::app::App;
 use crate::clock::now;
 use crate::http::body::{NoStore, Raw};
@@ -116,25 +119,41 @@ pub(crate) async fn scram_challenge(
     Ok(Json(ScramChallenge { server_first }))
 }
 
+/// The client for which a listener asks.
+#[derive(Debug, Deserialize)]
+pub(crate) struct Relayed {
+    from: Option<IpAddr>,
+}
+
 /// Checks a client's SCRAM proof, and returns the user's tokens. Each proof is accepted once.
 #[utoipa::path(post, path = "/v1/scram/login", tag = "tokens", request_body = ScramLoginSpec,
+    params(("from" = Option<String>, Query, description = "The client's IP address, by which failures are throttled")),
     responses((status = 200, body = ScramLogin)))]
 pub(crate) async fn scram_login(
     State(app): State<App>,
     credentials: Credentials,
+    relayed: Result<Query<Relayed>, QueryRejection>,
     body: Raw,
 ) -> Result<NoStore<ScramLogin>, Refusal> {
     app.caller(&credentials)?
         .must(Action::NodeView, &Resource::Cluster)?;
     let spec: ScramLoginSpec = body.read_secret()?;
-    may_pass(&app).await?;
+    let Query(relayed) = relayed.map_err(|error| Refusal::invalid(error.body_text()))?;
+    let account = ClientFirst::parse(&spec.client_first)
+        .map_err(malformed)?
+        .user;
+    let from = relayed.from.or_else(|| request::current()?.ip());
+    let source = from.map(|from| app.throttle.source_of_login(from, account));
+    if let Some(source) = source {
+        pass(&app, source).await?;
+    }
     let outcome = log_in(&app, &spec).await;
     if outcome
         .as_ref()
         .is_err_and(|refusal| refusal.status == StatusCode::FORBIDDEN)
     {
         app.stats.auth_rejected("scram");
-        failed(&app);
+        source.into_iter().for_each(|it| app.throttle.failed(it));
     }
     outcome.map(NoStore)
 }

@@ -1,11 +1,9 @@
 //! Deletes the objects that a committed manifest does not need, and lists a shard's prefix to find more.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use felix_engine::remote::{Garbage, ObjectName};
-use tokio::task::JoinSet;
 
 use super::worker::{Job, StoreIdentity, Worker};
 use crate::logs::log::RecoveryError;
@@ -65,18 +63,17 @@ impl Job {
             return Ok(());
         }
         let open = self.remote.store.remote.writer()?;
-        let mut deletes = JoinSet::new();
-        for name in worker.garbage.iter().take(DELETES_AT_ONCE) {
-            let open = Arc::clone(&open);
-            let name = name.clone();
-            deletes.spawn(async move {
-                let deleted = open.store.delete(&name).await;
-                deleted.map(|()| name)
-            });
-        }
-        while let Some(deleted) = deletes.join_next().await {
-            worker.garbage.remove(&deleted??);
-            self.remote.metrics.history_deleted_objects.increment(1);
+        let names = Vec::from_iter(worker.garbage.iter().take(DELETES_AT_ONCE).cloned());
+        let deleted = open.delete_all(names.iter().cloned()).await?;
+        worker.garbage.retain(|name| !names.contains(name));
+        self.remote
+            .metrics
+            .history_deleted_objects
+            .increment(deleted.count);
+        if deleted.refusal.is_some() {
+            // The next listing finds those objects again.
+            worker.list_at = worker.list_at.min(Some(now + LIST_RETRY));
+            (self.remote.store.remote).note_deletion(&self.remote.prefix, deleted.refusal);
         }
         Ok(())
     }

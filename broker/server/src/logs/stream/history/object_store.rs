@@ -1,16 +1,20 @@
 //! Holds the broker's connection to the history store, and says whether the broker may change the store.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use felix_model::{Incarnation, Remedy, StreamId};
-use felix_store::{Reader, Store, StoreError};
+use felix_store::{ErrorKind, Reader, Store, StoreError};
 use parking_lot::Mutex;
 use sha2::{Digest as _, Sha256};
+use tokio::task::JoinSet;
 
 /// How long the disk's free space is watched to estimate when it will be full.
 const SPACE_WINDOW: Duration = Duration::from_secs(600);
+
+/// A refused deletion is tried again within a minute. If it is not, its shard has moved to another broker.
+const REFUSAL_LASTS: Duration = Duration::from_secs(180);
 
 /// The longest stream name that fits into a directory's name together with any incarnation.
 const NAME_BYTES_MAX: usize = 234;
@@ -29,12 +33,43 @@ impl OpenStore {
     pub(crate) async fn check_owner(&self) -> Result<(), StoreError> {
         Box::pin(self.store.check_owner(&self.owner)).await
     }
+
+    /// Deletes objects side by side. One that the store refuses to delete does not stop the others.
+    pub(crate) async fn delete_all(
+        self: &Arc<Self>,
+        names: impl Iterator<Item = String>,
+    ) -> Result<Deleted, StoreError> {
+        let mut deletes = JoinSet::new();
+        for name in names {
+            let open = Arc::clone(self);
+            deletes.spawn(async move { open.store.delete(&name).await });
+        }
+        let mut deleted = Deleted::default();
+        for outcome in deletes.join_all().await {
+            match outcome {
+                Ok(()) => deleted.count += 1,
+                Err(error) if error.kind() == ErrorKind::Denied => deleted.refusal = Some(error),
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(deleted)
+    }
+}
+
+/// The outcome of [`OpenStore::delete_all`].
+#[derive(Debug, Default)]
+pub(crate) struct Deleted {
+    pub(crate) count: u64,
+    /// Why some of the objects stay.
+    pub(crate) refusal: Option<StoreError>,
 }
 
 /// The history store as this broker last found it. Each error says why the store cannot be used.
 pub(crate) struct ObjectStore {
     access: Mutex<Access>,
     free_bytes: Mutex<VecDeque<(Instant, u64)>>,
+    /// The last refused deletion below each prefix.
+    refusals: Mutex<BTreeMap<String, (StoreError, Instant)>>,
 }
 
 struct Access {
@@ -65,6 +100,26 @@ impl ObjectStore {
         self.access.lock().writable = writable;
     }
 
+    /// Notes whether the store has just refused to delete objects below a prefix.
+    pub(crate) fn note_deletion(&self, prefix: &str, refusal: Option<StoreError>) {
+        let mut refusals = self.refusals.lock();
+        let Some(error) = refusal else {
+            return drop(refusals.remove(prefix));
+        };
+        if !refusals.contains_key(prefix) {
+            tracing::warn!(prefix, %error, "the history store refuses to delete objects that are no longer needed");
+        }
+        refusals.insert(prefix.to_owned(), (error, Instant::now()));
+    }
+
+    /// Describes one prefix whose unneeded objects cannot be deleted.
+    pub(crate) fn deletion_error(&self) -> Option<String> {
+        let mut refusals = self.refusals.lock();
+        refusals.retain(|_, (_, at)| at.elapsed() < REFUSAL_LASTS);
+        let (prefix, (error, _)) = refusals.first_key_value()?;
+        Some(format!("{prefix}: {error}"))
+    }
+
     /// Records the disk's free space.
     pub(crate) fn note_free_bytes(&self, now: Instant, bytes: u64) {
         let mut samples = self.free_bytes.lock();
@@ -92,6 +147,7 @@ impl Default for ObjectStore {
                 writable: Ok(()),
             }),
             free_bytes: Mutex::default(),
+            refusals: Mutex::default(),
         }
     }
 }

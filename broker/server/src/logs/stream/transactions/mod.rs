@@ -1,4 +1,4 @@
 //! Keeps track of a stream shard's aborted and open transactions on disk.
 
 pub(crate) mod aborts;
-mod pinned;
+pub(crate) mod pinned;

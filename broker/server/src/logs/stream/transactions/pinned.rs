@@ -1,4 +1,4 @@
-//! Finds the open transactions that must be aborted to free disk space.
+//! Measures what open transactions keep on disk, and finds those that must be aborted to free it.
 //!
 //! A transaction *pins* every record from its `Begin` on: retention, purges, compaction and uploads all stop there.
 
@@ -15,17 +15,34 @@ const FREE_SPACE_DIVISOR: u64 = 4;
 /// Compacting or uploading less than this is not worth an abort, even on a full disk.
 const SMALL_BYTES: u64 = 1 << 20;
 
+/// From this share of a storage quota on, a transaction that blocks the removal of records is aborted.
+const QUOTA_PERCENT_MAX: u64 = 75;
+
+/// A transaction that is open on a shard.
+pub(crate) struct Pinning {
+    pub(crate) served: OpenShard<StreamSpec>,
+    pub(crate) begun: OpenTransaction,
+    pub(crate) bytes: u64,
+    /// Whether retention or a purge would remove some of those bytes.
+    pub(crate) blocks_removal: bool,
+    /// Whether it keeps a quota from being met, or a filling disk from being freed.
+    pub(crate) is_too_much: bool,
+}
+
 impl Streams {
-    /// The transactions that keep a shard above its quota, or keep a filling disk from being freed. Blocking.
-    pub(crate) fn transactions_pinning_too_much(&self) -> Vec<OpenTransaction> {
+    /// The transactions that are open on this broker's durable shards. Blocking.
+    pub(crate) fn pinning_transactions(&self) -> Vec<Pinning> {
         let mut found = Vec::new();
-        for OpenShard { handle, actor, .. } in self.open_shards() {
+        for served in self.open_shards() {
+            let OpenShard { handle, actor, .. } = &served;
             let open = actor.open_transactions();
             let Some(log) = actor.log().filter(|_| !open.is_empty()) else {
                 continue;
             };
             let spec = handle.spec();
-            let limits = self.limits_of(&spec, &actor);
+            let limits = self.limits_of(&spec, actor);
+            let quota = self.common.quotas.of(&spec);
+            let is_near_quota = quota.is_some_and(|it| it.storage_percent() >= QUOTA_PERCENT_MAX);
             let reader = log.reader();
             for begun in open {
                 // In this order, a retention pass in between can only make the result smaller.
@@ -40,12 +57,16 @@ impl Streams {
                         .is_some_and(|age| now().since(begun.at) > age)
                     || begun.offset < actor.marks().start;
                 let fills_disk = match blocks_removal {
-                    true => is_large || log.space.is_low(),
+                    true => is_large || is_near_quota || log.space.is_low(),
                     false => is_large && pinned > SMALL_BYTES && shrinks_otherwise(&spec),
                 };
-                if is_over_quota || fills_disk {
-                    found.push(begun);
-                }
+                found.push(Pinning {
+                    served: served.clone(),
+                    begun,
+                    bytes: pinned,
+                    blocks_removal,
+                    is_too_much: is_over_quota || fills_disk,
+                });
             }
         }
         found

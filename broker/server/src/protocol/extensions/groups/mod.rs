@@ -14,7 +14,8 @@ use felix_engine::groups::{
 use felix_model::{Offset, ShardIndex, TimeMs};
 use felix_wire::error::{Code, Failure, Retry};
 use felix_wire::extension::requests::{
-    Claim, List, RecurringAdd, Reply, ScheduleAdd, ScheduleCancelled, Text,
+    Claim, List, RecurringAdd, Reply, ScheduleAdd, ScheduleCancelled, ScheduleList, ScheduleListed,
+    ScheduleOwnerList, ScheduleOwnersListed, Text,
 };
 use felix_wire::extension::{Extension, Refused};
 use felix_wire::limits::PAYLOAD_BYTES_MAX;
@@ -28,7 +29,7 @@ use crate::clock::now;
 use crate::logs::cluster::leadership::Leadership;
 use crate::logs::stream::{StreamHandle, StreamSpec};
 use crate::operations::client::Client;
-use crate::operations::group::schedule::{schedule_id, scheduled_batch};
+use crate::operations::group::schedule::{owner, schedule_id, scheduled_batch};
 use crate::operations::group::{self, holder, name};
 use crate::operations::permissions::check_group;
 use crate::protocol::group_errors::refused;
@@ -96,7 +97,7 @@ async fn one(state: &StreamState, handle: &Arc<StreamHandle>, request: GroupCall
                 read_settlement(state, request)
             }
             GroupCall::Manage(request) => read_management(&spec, request),
-            GroupCall::Schedule(request) => read_schedule(&spec, request),
+            GroupCall::Schedule(request) => read_schedule(&spec, owner(&state.client), request),
             GroupCall::Job(request) => {
                 claimed_from = jobs::incarnation(&request);
                 jobs::read(state, &spec, request)
@@ -458,15 +459,19 @@ fn read_management(spec: &StreamSpec, request: ManageCall) -> Result<Question, F
 }
 
 /// Decodes a call about schedules.
-fn read_schedule(spec: &StreamSpec, request: ScheduleCall) -> Result<Question, Failure> {
+fn read_schedule(
+    spec: &StreamSpec,
+    owner: Option<&str>,
+    request: ScheduleCall,
+) -> Result<Question, Failure> {
     match request {
-        ScheduleCall::RecurringAdd(add) => recurring(spec, add),
+        ScheduleCall::RecurringAdd(add) => recurring(spec, owner, add),
         ScheduleCall::RecurringList(list) => Ok(question(
             list.shard,
             GroupRequest::Recurrences,
             Form::Recurrences,
         )),
-        ScheduleCall::ScheduleAdd(add) => schedule(spec, &add),
+        ScheduleCall::ScheduleAdd(add) => schedule(spec, owner, &add),
         ScheduleCall::ScheduleCancel(cancel) => {
             let id = schedule_id(&cancel.id)?;
             let shard = cancel.shard.unwrap_or(0);
@@ -476,20 +481,44 @@ fn read_schedule(spec: &StreamSpec, request: ScheduleCall) -> Result<Question, F
                 Form::Cancelled,
             ))
         }
-        ScheduleCall::ScheduleList(list) => {
-            let (shard, after) = match &list.cursor {
-                Some(cursor) => decode_cursor(cursor)?,
-                None => (list.shard.unwrap_or(0), None),
+        ScheduleCall::ScheduleList(list) => list_schedules(spec, &list, |page| {
+            Reply::ScheduleList(ScheduleListed {
+                records: page.records,
+                cursor: page.cursor,
+            })
+        }),
+        ScheduleCall::ScheduleOwnerList(ScheduleOwnerList { limit, cursor }) => {
+            let list = ScheduleList {
+                limit,
+                shard: None,
+                cursor,
+                want_values: true,
             };
-            let next = (list.shard.is_none() && shard + 1 < spec.shards).then_some(shard + 1);
-            let request = GroupRequest::Schedules {
-                after,
-                limit: page(list.limit),
-                records: list.want_values,
-            };
-            Ok(question(shard, request, Form::Schedules { shard, next }))
+            list_schedules(spec, &list, Reply::ScheduleOwnerList)
         }
     }
+}
+
+fn list_schedules(
+    spec: &StreamSpec,
+    list: &ScheduleList,
+    reply: fn(ScheduleOwnersListed) -> Reply,
+) -> Result<Question, Failure> {
+    let (shard, after) = match &list.cursor {
+        Some(cursor) => decode_cursor(cursor)?,
+        None => (list.shard.unwrap_or(0), None),
+    };
+    let next = (list.shard.is_none() && shard + 1 < spec.shards).then_some(shard + 1);
+    let request = GroupRequest::Schedules {
+        after,
+        limit: page(list.limit),
+        records: list.want_values,
+    };
+    Ok(question(
+        shard,
+        request,
+        Form::Schedules { shard, next, reply },
+    ))
 }
 
 fn question(shard: u32, request: GroupRequest, form: Form) -> Question {
@@ -576,7 +605,11 @@ fn page(limit: u32) -> u32 {
     if limit == 0 { u32::MAX } else { limit }
 }
 
-fn schedule(spec: &StreamSpec, add: &ScheduleAdd) -> Result<Question, Failure> {
+fn schedule(
+    spec: &StreamSpec,
+    owner: Option<&str>,
+    add: &ScheduleAdd,
+) -> Result<Question, Failure> {
     let id = match &add.id {
         Some(id) => id.clone(),
         None => random_id()?,
@@ -591,7 +624,7 @@ fn schedule(spec: &StreamSpec, add: &ScheduleAdd) -> Result<Question, Failure> {
     let request = GroupRequest::Schedule {
         id: schedule_id(&id)?,
         due: TimeMs(add.due_ms),
-        batch: scheduled_batch(spec, add.key.as_deref(), &add.headers, &add.value)?,
+        batch: scheduled_batch(spec, owner, add.key.as_deref(), &add.headers, &add.value)?,
     };
     let form = Form::Scheduled {
         id,
@@ -605,7 +638,11 @@ fn schedule(spec: &StreamSpec, add: &ScheduleAdd) -> Result<Question, Failure> {
     })
 }
 
-fn recurring(spec: &StreamSpec, add: RecurringAdd) -> Result<Question, Failure> {
+fn recurring(
+    spec: &StreamSpec,
+    owner: Option<&str>,
+    add: RecurringAdd,
+) -> Result<Question, Failure> {
     let cron = Cron::new(add.recurrence).map_err(|bad| {
         Failure::new(Code::InvalidRequest, bad.to_string()).with_reason("bad_recurrence")
     })?;
@@ -617,7 +654,7 @@ fn recurring(spec: &StreamSpec, add: RecurringAdd) -> Result<Question, Failure> 
     let request = GroupRequest::Recur {
         id: schedule_id(&add.id)?,
         cron: Arc::new(cron),
-        batch: scheduled_batch(spec, add.key.as_deref(), &add.headers, &add.value)?,
+        batch: scheduled_batch(spec, owner, add.key.as_deref(), &add.headers, &add.value)?,
     };
     let form = Form::Scheduled {
         id: add.id,

@@ -3,6 +3,7 @@
 use bytes::{BufMut as _, Bytes, BytesMut};
 use felix_engine::groups::{
     DeadLetterView, Delivery, Description, GroupReply, Item, Outcome, ScheduleView, SettleRefused,
+    owner_of,
 };
 use felix_model::forms::users_headers;
 use felix_model::{Record, TimeMs};
@@ -11,7 +12,7 @@ use felix_wire::extension::requests::{
     Claimed, DeadLetter, DeadLetters, GroupConfigured, GroupDeleted, GroupDescribed, GroupExtended,
     GroupFailed, GroupListed, GroupListing, GroupPolicy, GroupPolled, GroupSought, GroupStanding,
     GroupWaited, Header, LettersMoved, List, RecurringListed, RecurringListing, Reply,
-    ScheduleCancelled, ScheduleListed, Scheduled, Settled, Text, Unsettled, Waiting,
+    ScheduleCancelled, ScheduleOwnersListed, Scheduled, Settled, Text, Unsettled, Waiting,
 };
 use felix_wire::publish::PublishTooLong;
 
@@ -48,6 +49,7 @@ pub(crate) enum Form {
     Schedules {
         shard: u32,
         next: Option<u32>,
+        reply: fn(ScheduleOwnersListed) -> Reply,
     },
     Job {
         shards: u32,
@@ -142,8 +144,13 @@ pub(crate) fn reply(answer: GroupReply, form: Form) -> Result<Reply, Failure> {
         (GroupReply::Cancelled { existed }, _) => {
             Reply::ScheduleCancel(ScheduleCancelled { existed })
         }
-        (GroupReply::Schedules { schedules, more }, Form::Schedules { shard, next }) => {
+        (GroupReply::Schedules { schedules, more }, Form::Schedules { shard, next, reply }) => {
             let last = schedules.last().map(|view| (view.due, view.order));
+            let owners = schedules
+                .iter()
+                .map(|view| view.record.as_ref().and_then(owner_of));
+            let owners = List::build(owners.map(|it| Text::from(it.unwrap_or_default())))
+                .map_err(too_long)?;
             let records = schedules.into_iter().map(|view| waiting(view, shard));
             let records = List::build(records).map_err(too_long)?;
             let cursor = match (more, next) {
@@ -151,7 +158,11 @@ pub(crate) fn reply(answer: GroupReply, form: Form) -> Result<Reply, Failure> {
                 (false, Some(next)) => Some(cursor(next, None)),
                 (false, None) => None,
             };
-            Reply::ScheduleList(ScheduleListed { records, cursor })
+            reply(ScheduleOwnersListed {
+                records,
+                owners,
+                cursor,
+            })
         }
         (
             GroupReply::Records(_)

@@ -28,6 +28,14 @@ use crate::protocol::extensions::calls::Caller;
 use crate::protocol::extensions::kafka_groups;
 
 pub(super) async fn init(client: &Arc<Client>, request: &TransactionInit, caller: Caller) {
+    let limit_ms = client.shared.config.transaction_timeout_max_ms;
+    if u64::from(request.timeout_ms) > limit_ms {
+        return caller.answer(Ok(Reply::TransactionInit(TransactionAnswer {
+            error: TransactionError::InvalidTimeout.number(),
+            message: format!("a transaction's timeout must be from 1 to {limit_ms} ms").into(),
+            ..empty()
+        })));
+    }
     let admitted = allow(client, request.id.as_str()).and_then(|id| {
         let call = Call::Init {
             timeout_ms: request.timeout_ms,

@@ -1,0 +1,46 @@
+//! Applies quotas to the work that a stream does without a client, such as the runs of recurring schedules.
+
+use std::sync::Arc;
+
+use felix_model::Namespace;
+
+use super::{TenantUse, User};
+use crate::logs::registry::spec::Spec as _;
+use crate::logs::stream::quota::StreamQuota;
+use crate::operations::shared::BrokerContext;
+
+/// Lets the broker's streams find their quotas.
+pub(crate) fn apply_to_streams(shared: &Arc<BrokerContext>) {
+    let broker = Arc::downgrade(shared);
+    shared.shards.common.quotas.set(Box::new(move |spec| {
+        let shared = broker.upgrade()?;
+        Some(Box::new(OfStream {
+            used: shared.used(&spec.id.tenant),
+            namespace: spec.id.namespace.clone(),
+            copies: shared.copies(&spec.resource()),
+        }))
+    }));
+}
+
+struct OfStream {
+    used: Arc<TenantUse>,
+    namespace: Namespace,
+    copies: u64,
+}
+
+impl StreamQuota for OfStream {
+    fn storage_percent(&self) -> u64 {
+        self.used.storage_percent(self.namespace.as_str())
+    }
+
+    fn charge_run(&self, owner: Option<&str>, bytes: u64) -> bool {
+        let namespace = self.namespace.as_str();
+        let by = User {
+            namespace,
+            principal: &owner.unwrap_or_default().into(),
+        };
+        self.storage_percent() < 100
+            && self.used.write(by, bytes, 1).is_ok()
+            && self.used.store(namespace, || bytes * self.copies).is_ok()
+    }
+}
