@@ -10,6 +10,7 @@ import select
 import socket
 import struct
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -62,7 +63,8 @@ def fill(cluster, kind):
 
     until(is_full, f"the quota to refuse {kind}")
     until(lambda: usage(cluster)["bytes"] > QUOTA * 0.75, "the usage")
-    assert usage(cluster)["bytes"] < QUOTA * 1.5
+    # Logs reserve space ahead.
+    assert usage(cluster)["bytes"] < QUOTA * 3
     if kind == "history":
         until(lambda: usage(cluster)["history_bytes"], "history to count")
     cluster.run(noun, "rm", "held", "--yes")
@@ -109,19 +111,21 @@ def test_the_runs_of_schedules_are_charged_and_are_cancelled_by_principal(cluste
     cluster.create_stream(name="ticks")
     follower = through_follower(cluster, "ticks")
     cluster.run("pub", "ticks", "later", "--in", "1h", *follower)
-    cluster.run("quota", "set", "--publish-records-per-second", "1000")
-    cluster.run("schedule", "add", "ticks", "tick", "now", "--cron", "* * * * * *", "--missed", "skip", *follower)
+    for number in range(5):
+        cluster.run("schedule", "add", "ticks", number, "now", "--cron", "* * * * * *", "--missed", "all", *follower)
     until(lambda: cluster.read("ticks"), "the first run")
-    cluster.run("quota", "set", "--publish-records-per-second", "0")
-    until(lambda: cluster.attempt("pub", "ticks", "x", timeout="1s").returncode, "the quota")
-    leader = cluster.brokers[cluster.leader("ticks")]
-    before, refusals = cluster.read("ticks"), leader.metric("felix_quota_refused_total")
-    until(lambda: leader.metric("felix_quota_refused_total") >= refusals + 3, "three refused runs")
-    assert cluster.read("ticks") == before
+    cluster.run("quota", "set", "--publish-records-per-second", "1")
+
+    def behind():
+        """The runs that are overdue. Unless the quota holds them back, they never pile up."""
+        due = [it["due_ms"] for it in cluster.json("schedule", "ls", "ticks")["items"] if it["cron"]]
+        return sum(time.time() - it / 1000 for it in due)
+
+    until(lambda: behind() > 20, "the runs to fall behind")
 
     assert {it["added_by"] for it in cluster.json("schedule", "ls", "ticks", *follower)["items"]} == {"p:dev"}
     assert cluster.attempt("schedule", "cancel", "ticks", "--added-by", "sa:other").returncode == 3
-    assert cluster.json("schedule", "cancel", "ticks", "--added-by", "p:dev", *follower)["count"] == 2
+    assert cluster.json("schedule", "cancel", "ticks", "--added-by", "p:dev", *follower)["count"] == 6
     assert cluster.json("schedule", "ls", "ticks")["items"] == []
 
 

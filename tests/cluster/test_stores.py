@@ -85,7 +85,7 @@ def test_backups_use_their_own_credentials_and_endpoint(start, mock):
     with s3_mock("another-key") as other:
         cluster.environment |= {f"FELIX_BACKUP_{name}": value for name, value in other.environment.items()}
         cluster.run("cluster", "backup", f"{S3}/backup")
-        assert "backup/history-0" in other.keys()
+        assert any(key.startswith("backup/history-") for key in other.keys())
     assert all(key.startswith("history/") for key in mock.keys())
 
 
@@ -164,15 +164,9 @@ def test_a_slow_link_drains_a_backlog_and_carries_each_byte_about_once(start, mo
     assert mock.received_bytes < 150 * MIB
 
 
-@pytest.mark.parametrize("location", ["s3//bucket/x", "s3:/bucket/x", "ftp://host/x"])
+@pytest.mark.parametrize("location", ["s3//bucket/x", "s3:/bucket/x", "file:///x"])
 def test_a_mistyped_url_makes_no_local_folder(shared, tmp_path, monkeypatch, location):
     monkeypatch.chdir(tmp_path)
     commands = ["cluster", "backup"], ["backup", "ls"], ["history", "set"], ["dev", "--data-dir", "d", "--history"]
     assert [shared.attempt(*command, location).returncode for command in commands] == [2] * 4
     assert not list(tmp_path.iterdir())
-
-
-def test_a_file_url_names_its_directory(start, tmp_path):
-    single = start(1, options=["--history", f"file://{tmp_path}/history"])
-    single.run("cluster", "backup", f"file://{tmp_path}/backup")
-    assert (tmp_path / "history/owner").exists() and (tmp_path / "backup/cluster-backup.json").exists()

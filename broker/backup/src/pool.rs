@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use felix_store::{Keys, Store};
+use felix_store::{ErrorKind, Keys, Store};
 use futures_util::stream;
 
 use crate::manifest::{CHUNKED_PARTS, Part};
@@ -34,7 +34,7 @@ pub(crate) struct Pool {
     list: Mutex<Vec<ChunkId>>,
     /// The chunks that the location has. Only a backup that is being written knows them.
     stored: Mutex<HashSet<ChunkId>>,
-    /// Whether a chunk was found missing or damaged. From then on, each is read before it is reused.
+    /// Whether a chunk was found missing, damaged or archived. From then on, each is read before it is reused.
     is_suspect: AtomicBool,
 }
 
@@ -98,7 +98,9 @@ impl Pool {
                     false => Err(Failure::Damaged(format!("{name} is damaged"))),
                 }
             });
-        if matches!(read, Err(Failure::Damaged(_))) {
+        let is_archived =
+            matches!(&read, Err(Failure::Store(it)) if it.kind() == ErrorKind::Archived);
+        if is_archived || matches!(read, Err(Failure::Damaged(_))) {
             self.is_suspect.store(true, Ordering::Relaxed);
         }
         read

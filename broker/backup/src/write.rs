@@ -299,7 +299,7 @@ impl Writer {
         self.parts.uploaded_bytes.load(Ordering::Relaxed)
     }
 
-    /// Whether a shared chunk was found missing or damaged. After [`Self::restart`], such chunks are uploaded again.
+    /// Whether a shared chunk was found missing, damaged or archived. After [`Self::restart`], such chunks are uploaded again.
     #[must_use]
     pub fn has_bad_chunks(&self) -> bool {
         self.parts.pool.as_ref().is_some_and(|it| it.is_suspect())

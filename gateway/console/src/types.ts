@@ -123,6 +123,8 @@ export type BrokerStatus = {
   retention_suspended?: string[] | null;
   /** Directories in which it saved records that it truncated from a log. */
   set_aside?: string[] | null;
+  /** What keeps it from freeing space. */
+  stuck?: StuckWork;
   /** Its release. */
   version?: string | null;
 };
@@ -920,6 +922,14 @@ export type Standing = {
   tail: number;
 };
 
+/** The storage of a tenant or a namespace, in all copies and with history. */
+export type Storage = {
+  bytes: number;
+  limit_bytes: number | null;
+  /** `tenant` or `namespace`. */
+  scope: string;
+};
+
 /** The version that was written. */
 export type Stored = {
   version: number | null;
@@ -975,6 +985,28 @@ export type StreamSettingsChange = {
   retention_size?: string | null;
   spread_keyless?: boolean | null;
   sync?: SyncMode | null;
+};
+
+/** A transaction that holds back a shard's readers and its retention. */
+export type StuckTransaction = {
+  /** Whether no coordinator will end it. */
+  is_hanging: boolean;
+  open_seconds: number;
+  /** The size of the records from its beginning on, none of which can be removed. */
+  pinned_bytes: number;
+  /** The producer's id, as text because JSON parsers round integers this large. */
+  producer: string;
+  shard: number;
+  /** `TENANT/NAMESPACE/STREAM`. */
+  stream: string;
+};
+
+/** What keeps a broker from freeing space. */
+export type StuckWork = {
+  /** Why it cannot delete objects from the history store. */
+  deletion_error?: string | null;
+  /** The transactions that have long been open on streams of which it is the confirmed leader, oldest first. */
+  transactions?: StuckTransaction[];
 };
 
 /** A counter's sum as text, because JavaScript numbers cannot hold every `i64`. */

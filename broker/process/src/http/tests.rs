@@ -59,8 +59,8 @@ fn connections_are_limited_per_address_with_a_separate_limit_for_loopback() {
         per_address: 1,
         ..Limits::API
     };
-    let slots = Arc::default();
-    let admit = |ip: &str| limits.admit(&slots, ip.parse().unwrap());
+    let open = Arc::default();
+    let admit = |ip: &str| (limits.admit(&open, ip.parse().unwrap())).inspect(Admitted::note_login);
     let first = admit("2001:db8::1").unwrap();
     assert_eq!(admit("2001:db8::2").err(), Some("too_many_from_address"));
     let _local = [admit("127.0.0.1").unwrap(), admit("127.0.0.1").unwrap()];

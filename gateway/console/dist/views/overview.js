@@ -25,6 +25,7 @@ async function show(space, { root, signal }) {
     root.append(h("header", { class: "heading" }, h("div", { class: "kind" }, "Namespace"), h("h1", {}, space)), health, numbers, h("div", { class: "grid wide-first" }, card("Records per second", throughput), h("div", { class: "view" }, card("Brokers", brokers, h("a", { href: path(space, "cluster") }, "Cluster health")), card("Group lag", lag))), h("div", { class: "grid" }, card("Busiest streams", busiest), card("Bytes by stream", sizes)), commandLine(() => felixctl(space, "stream", "ls")));
     let caches = null;
     let groups = null;
+    let storage = [];
     let turn = 0;
     await poll(signal, EVERY_MS, root, async () => {
         const slow = turn % 3 === 0;
@@ -34,24 +35,32 @@ async function show(space, { root, signal }) {
             slow ? rest(space, signal) : null,
         ]);
         if (more !== null) {
-            [caches, groups] = [more.caches, more.groups];
+            [caches, groups, storage] = [more.caches, more.groups, more.storage];
             drawBrokers(brokers, more.brokers);
             drawLag(lag, space, groups);
         }
         rates.take(space, streams.items, Date.now());
         drawNumbers(numbers, space, streams, caches, groups);
+        numbers.append(...storage.filter((one) => one.scope === "namespace" || one.limit_bytes !== null).map(storageStat));
         fill(throughput, chart(rates.total(space), `records a second in ${space}`, "records/s"));
         drawBusiest(busiest, space, streams.items);
         drawSizes(sizes, space, streams.items);
     });
 }
 async function rest(space, signal) {
-    const [caches, groups, brokers] = await Promise.all([
+    const [caches, groups, storage, brokers] = await Promise.all([
         get(["ns", space, "caches"], { limit: 200 }, signal).catch(() => null),
         get(["ns", space, "groups"], {}, signal).catch(() => null),
+        get(["ns", space, "storage"], {}, signal).catch(() => null),
         get(["brokers"], {}, signal),
     ]);
-    return { caches: caches?.items ?? null, groups: groups?.items ?? null, brokers: brokers.items };
+    return { caches: caches?.items ?? null, groups: groups?.items ?? null, storage: storage?.items ?? [], brokers: brokers.items };
+}
+function storageStat({ scope, bytes: used, limit_bytes: limit }) {
+    const name = scope === "tenant" ? "Tenant's storage" : "Storage";
+    if (limit === null)
+        return stat(name, bytes(used), "in all copies");
+    return stat(name, bytes(used), used < limit ? `of ${bytes(limit)}` : badge(`quota of ${bytes(limit)} used up`, "warn"));
 }
 function drawNumbers(where, space, streams, caches, groups) {
     const all = streams.items.flatMap((stream) => stream.shards);
