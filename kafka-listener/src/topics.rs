@@ -75,13 +75,13 @@ pub(crate) struct NewStream {
 pub(crate) struct BadTopic(pub(crate) String);
 
 impl Topics {
-    /// Finds names and ids for every stream of a tenant.
+    /// Finds names and ids for every stream of a tenant, except those that are being restored.
     pub(crate) fn of(tenant: &TenantEntry) -> Self {
         let default = tenant.namespaces.get(DEFAULT_NAMESPACE);
         let taken = |name: &str| default.is_some_and(|space| space.streams.contains_key(name));
         let mut topics = Self::default();
         for (namespace, space) in &tenant.namespaces {
-            for (name, stream) in &space.streams {
+            for (name, stream) in space.streams.iter().filter(|(_, it)| !it.restoring) {
                 let topic = if namespace.as_str() == DEFAULT_NAMESPACE {
                     name.as_str().to_owned()
                 } else {

@@ -1,48 +1,17 @@
-//! Unpacks a tar archive within limits, and finds its lists of history objects.
+//! Unpacks a tar archive, and finds its lists of history objects.
 
-use std::cell::Cell;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use felix_meta::backup::{HISTORY_LIST, HistoryList};
+pub(crate) use felix_process::archive::is_damage;
 
-const ENTRIES_MAX: usize = 1_000_000;
-/// The size limit of the headers before one file. They hold its long name, and are read into memory.
-const HEADER_BYTES_MAX: u64 = 1 << 20;
-/// The most bytes of files for each byte of an archive. Only sparse files are larger than their archive.
-const GROWTH_MAX: u64 = 1 << 16;
-const DEPTH_MAX: usize = 16;
 const LIST_BYTES_MAX: u64 = 256 << 20;
 
 /// Unpacks an archive of `bytes` bytes into a directory, and returns the relative path of each list of history.
-/// Blocking. A bad archive fails with the kind `InvalidData`, unless `tar` chooses another.
+/// Blocking.
 pub(crate) fn unpack(archive: impl Read, bytes: u64, into: &Path) -> io::Result<Vec<PathBuf>> {
-    let budget = Cell::new(HEADER_BYTES_MAX);
-    let mut archive = tar::Archive::new(Limited {
-        reader: archive,
-        budget: &budget,
-    });
-    let mut lists = Vec::new();
-    let mut room = bytes.saturating_mul(GROWTH_MAX);
-    for (count, entry) in archive.entries()?.enumerate() {
-        let mut entry = entry?;
-        let kind = entry.header().entry_type();
-        let path = entry.path()?.into_owned();
-        if count >= ENTRIES_MAX || path.components().count() > DEPTH_MAX || entry.size() > room {
-            return Err(invalid("it unpacks to more than a backup can hold"));
-        }
-        room -= entry.size();
-        budget.set(u64::MAX);
-        let is_plain = kind.is_file() || kind.is_dir() || kind.is_gnu_sparse();
-        if !is_plain || path.has_root() || !entry.unpack_in(into)? {
-            return Err(invalid("it holds a link, or a path outside the backup"));
-        }
-        budget.set(HEADER_BYTES_MAX);
-        if !kind.is_dir() && path.ends_with(HISTORY_LIST) {
-            lists.push(path);
-        }
-    }
-    Ok(lists)
+    felix_process::archive::unpack(archive, bytes, into, HISTORY_LIST)
 }
 
 /// A list of history that an archive holds.
@@ -55,35 +24,10 @@ pub(crate) struct ListFile {
 /// Reads the list of a shard's objects in the history store.
 pub(crate) fn read_list(file: &Path) -> io::Result<HistoryList> {
     let text = std::fs::File::open(file)?.take(LIST_BYTES_MAX);
-    serde_json::from_reader(io::BufReader::new(text))
-        .map_err(|error| invalid(&format!("{HISTORY_LIST}: {error}")))
-}
-
-/// Whether an error of [`unpack`] is the archive's fault, and not that of the disk.
-pub(crate) fn is_damage(error: &io::Error) -> bool {
-    use io::ErrorKind::{PermissionDenied, QuotaExceeded, ReadOnlyFilesystem, StorageFull};
-    !matches!(
-        error.kind(),
-        StorageFull | QuotaExceeded | ReadOnlyFilesystem | PermissionDenied
-    )
-}
-
-fn invalid(why: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, why)
-}
-
-/// A reader that fails once it has used up its budget of bytes.
-struct Limited<'a, R> {
-    reader: R,
-    budget: &'a Cell<u64>,
-}
-
-impl<R: Read> Read for Limited<'_, R> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let read = self.reader.read(buffer)?;
-        let left = self.budget.get().checked_sub(read as u64);
-        self.budget
-            .set(left.ok_or_else(|| invalid("a header is too long"))?);
-        Ok(read)
-    }
+    serde_json::from_reader(io::BufReader::new(text)).map_err(|error| {
+        io::Error::new(
+            io::ErrorKind::InvalidData,
+            format!("{HISTORY_LIST}: {error}"),
+        )
+    })
 }

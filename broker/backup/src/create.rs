@@ -26,7 +26,7 @@ use tokio::sync::Mutex;
 /// The most attempts at copying the shards before the backup fails.
 const ATTEMPTS: u32 = 3;
 /// How long to keep retrying a shard or the control plane, for example while a leader changes.
-const RETRY_TIME: Duration = Duration::from_secs(60);
+pub(crate) const RETRY_TIME: Duration = Duration::from_secs(60);
 const TOKEN_CACHE_TIME: Duration = Duration::from_secs(20);
 const CONNECT_TIME: Duration = Duration::from_secs(5);
 
@@ -59,9 +59,9 @@ pub(crate) struct Connection {
 }
 
 #[derive(Debug)]
-struct Cluster<'a> {
+pub(crate) struct Cluster<'a> {
     connection: &'a Connection,
-    api: Api,
+    pub(crate) api: Api,
     /// The client for hosts and the control plane.
     http: reqwest::Client,
     /// Whether the brokers run in `felix-host`, which serves backups on a port of its own. Other brokers serve them on
@@ -115,7 +115,7 @@ pub(crate) async fn run(
             Remedy::BackUpNode
         )));
     }
-    cluster.has_hosts = catalogue.certificates().is_some() || cluster.finds_host(&catalogue).await;
+    cluster.look_for_hosts(&catalogue).await;
     if let Some(source) = history_source(&catalogue) {
         source.check_outside(to)?;
     }
@@ -193,7 +193,7 @@ impl Connection {
 }
 
 impl<'a> Cluster<'a> {
-    fn new(connection: &'a Connection, without_history: bool) -> Result<Self, Failure> {
+    pub(crate) fn new(connection: &'a Connection, without_history: bool) -> Result<Self, Failure> {
         let mut trust = Trust::roots(Some(&connection.authority(false)?));
         if let Some(IdentityFiles { cert, key }) = connection.identity() {
             trust = trust.presenting(read_pem(cert)?, std::fs::read(key)?);
@@ -220,6 +220,11 @@ impl<'a> Cluster<'a> {
         CLUSTER_TIME
             .set_origin(time_ms.map(|it| Duration::from_millis(it).saturating_sub(uptime())));
         Ok(())
+    }
+
+    /// Finds out on which port the brokers serve backups.
+    pub(crate) async fn look_for_hosts(&mut self, catalogue: &Catalogue) {
+        self.has_hosts = catalogue.certificates().is_some() || self.finds_host(catalogue).await;
     }
 
     /// Whether any broker has a host's port open. Hosts of older releases leave no sign in the catalogue.
@@ -276,6 +281,15 @@ impl<'a> Cluster<'a> {
         kind: &str,
         body: &Value,
     ) -> Result<reqwest::RequestBuilder, Failure> {
+        Ok(self.post(to, kind).await?.json(body))
+    }
+
+    /// Starts a request to one of a broker's routes for backups.
+    pub(crate) async fn post(
+        &self,
+        to: &BrokerRecord,
+        kind: &str,
+    ) -> Result<reqwest::RequestBuilder, Failure> {
         let spec = &to.spec;
         let address = to.spec.client_addr.as_str();
         let host = host_url(address, spec.kafka_addr.as_deref());
@@ -297,14 +311,14 @@ impl<'a> Cluster<'a> {
             url = format!("https://{address}");
         }
         let request = client.post(format!("{url}/v1/backup/{kind}"));
-        Ok(request.bearer_auth(self.token().await?).json(body))
+        Ok(request.bearer_auth(self.token().await?))
     }
 
-    async fn catalogue(&self) -> Result<Catalogue, Failure> {
+    pub(crate) async fn catalogue(&self) -> Result<Catalogue, Failure> {
         retrying(|| self.try_catalogue()).await
     }
 
-    async fn try_catalogue(&self) -> Result<Catalogue, Failure> {
+    pub(crate) async fn try_catalogue(&self) -> Result<Catalogue, Failure> {
         match self
             .api
             .with_token(TokenSource::fixed(&self.token().await?))
@@ -323,7 +337,7 @@ impl<'a> Cluster<'a> {
 
     /// Gets a token from `felixctl`, and caches it briefly. A backup can outlast a token, and `felixctl` can renew
     /// every kind of token.
-    async fn token(&self) -> Result<String, Failure> {
+    pub(crate) async fn token(&self) -> Result<String, Failure> {
         let mut cached = self.token.lock().await;
         if let Some(CachedToken { token, fetched }) = &*cached
             && fetched.elapsed() < TOKEN_CACHE_TIME
@@ -359,7 +373,7 @@ impl<'a> Cluster<'a> {
 }
 
 /// Repeats a call while the control plane is unavailable, so that its restart does not waste hours of copying.
-async fn retrying<T, F: Future<Output = Result<T, Failure>>>(
+pub(crate) async fn retrying<T, F: Future<Output = Result<T, Failure>>>(
     call: impl Fn() -> F,
 ) -> Result<T, Failure> {
     let mut deadline: Option<Instant> = None;
@@ -377,7 +391,7 @@ async fn retrying<T, F: Future<Output = Result<T, Failure>>>(
 }
 
 /// Prints only the cause of a failure. The advice after it is for a caller that does not retry.
-fn warn_of_retry(why: &str) {
+pub(crate) fn warn_of_retry(why: &str) {
     let cause = why.split([';', '\n']).next().unwrap_or(why);
     eprintln!("warning: {cause}; retrying");
 }
@@ -424,7 +438,7 @@ fn durable_shards(catalogue: &Catalogue) -> impl Iterator<Item = Shard> {
     let durable = catalogue
         .cluster()
         .placements()
-        .filter(move |(resource, _)| !in_memory(resource));
+        .filter(move |(resource, _)| !in_memory(resource) && !catalogue.is_restoring(resource));
     durable.flat_map(|(resource, placement)| {
         (0..placement.shards.len() as u32).map(|index| Shard {
             resource: resource.clone(),
@@ -434,7 +448,7 @@ fn durable_shards(catalogue: &Catalogue) -> impl Iterator<Item = Shard> {
     })
 }
 
-async fn send(request: reqwest::RequestBuilder) -> Result<reqwest::Response, Failure> {
+pub(crate) async fn send(request: reqwest::RequestBuilder) -> Result<reqwest::Response, Failure> {
     let response = request.send().await.map_err(unavailable)?;
     match response.status().is_success() {
         true => Ok(response),
@@ -457,8 +471,26 @@ async fn refusal(response: reqwest::Response) -> Failure {
         (403, _) => Failure::Refused(message),
         (409, Some("start_over")) => Failure::StartOver(message),
         (409, Some("history_missing")) => Failure::HistoryMissing(message),
+        (400, Some("damaged_backup")) => Failure::Damaged(message),
+        (409, Some(code @ ("no_room" | "restore_overtaken"))) => conflict(code, message),
         _ => Failure::Unavailable(message),
     }
+}
+
+/// A refusal that the cluster's state causes. It keeps the cluster's code if a restore can meet that code.
+pub(crate) fn conflict(code: &str, message: String) -> Failure {
+    const CODES: [&str; 5] = [
+        "already_exists",
+        "feature_not_enabled",
+        "no_room",
+        "restore_overtaken",
+        "restoring",
+    ];
+    let code = CODES
+        .into_iter()
+        .find(|it| *it == code)
+        .unwrap_or("conflict");
+    Failure::Conflict { code, message }
 }
 
 #[expect(

@@ -13,8 +13,10 @@
 extern crate self as felix_backup;
 
 mod archive;
+mod catalogue;
 mod dry_run;
 mod events;
+mod expiry;
 mod history;
 mod lease;
 mod ledger_file;
@@ -27,6 +29,7 @@ mod prune;
 mod read;
 mod restore;
 mod scratch;
+mod select;
 #[cfg(test)]
 mod tests;
 mod write;
@@ -35,6 +38,7 @@ use felix_model::Remedy;
 use felix_store::{ErrorKind, StoreError};
 
 pub use events::{Event, Events, Notice, Phase};
+pub use expiry::{Expiry, node_expiries};
 pub use felix_store::BACKUP_PATIENCE;
 pub use history::HistoryTarget;
 pub use indicatif::ProgressDrawTarget;
@@ -44,8 +48,9 @@ pub use location::{
 };
 pub use manifest::{Kind, MANIFEST, Part, Source, Summary, TREE_MANIFEST};
 pub use read::Backup;
-pub use restore::{BadShare, Layout, NODE_SCRATCH, ShareOf, write_plan};
+pub use restore::{BadShare, Layout, NODE_SCRATCH, Schedules, ShareOf, write_plan};
 pub use scratch::Scratch;
+pub use select::{Selection, ShardArchive};
 pub use write::{Checked, Writer};
 
 /// Why a backup was not written, checked or restored.
@@ -75,6 +80,17 @@ pub enum Failure {
     /// The target holds something else.
     #[error("{0}")]
     NotEmpty(String),
+    /// The backup or the cluster lacks the named stream, cache or namespace.
+    #[error("{0}")]
+    NotFound(String),
+    /// The cluster's state does not allow the restore of a stream or cache.
+    #[error("{message}")]
+    Conflict {
+        /// The cluster's code for the refusal.
+        code: &'static str,
+        /// The reason.
+        message: String,
+    },
     /// A finished backup is damaged or incomplete.
     #[error("{0}; this backup cannot be restored")]
     Damaged(String),
@@ -104,6 +120,8 @@ impl Failure {
     #[must_use]
     pub fn code(&self) -> &'static str {
         match self {
+            Self::NotFound(_) => "not_found",
+            Self::Conflict { code, .. } => code,
             Self::Invalid(_) | Self::NothingAt { .. } | Self::OtherKind(_) => "invalid_request",
             Self::Refused(_) => "refused",
             Self::Unavailable(_) | Self::StartOver(_) => "unavailable",
@@ -152,7 +170,8 @@ impl Failure {
             Self::Invalid(_) | Self::NothingAt { .. } | Self::OtherKind(_) => 2,
             Self::Refused(_) => 4,
             Self::Unavailable(_) | Self::StartOver(_) => 5,
-            Self::NotEmpty(_) => 7,
+            Self::NotFound(_) => 3,
+            Self::NotEmpty(_) | Self::Conflict { .. } => 7,
         }
     }
 }

@@ -1,14 +1,15 @@
 //! Backs up a running cluster, and restores it. `felixctl cluster backup` and `restore` start it.
 
 mod create;
+mod restore_one;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 use felix_backup::{
-    Backup, Encryption, Events, Failure, HistoryTarget, Kind, Layout, Options, ProgressDrawTarget,
-    ShareOf, Summary,
+    Backup, Encryption, Events, Expiry, Failure, HistoryTarget, Kind, Layout, Options,
+    ProgressDrawTarget, Schedules, ShareOf, Summary,
 };
 use felix_model::Remedy;
 
@@ -66,7 +67,12 @@ enum Command {
         encryption: Encryption,
         #[command(flatten)]
         history: HistoryTarget,
+        /// Append no scheduled record until an operator resumes the schedules
+        #[arg(long)]
+        pause_schedules: bool,
     },
+    /// Restore one stream or cache into a running cluster, with tokens from `felixctl token show`
+    RestoreOne(restore_one::Arguments),
 }
 
 /// The result of a command.
@@ -79,6 +85,8 @@ struct Report {
     /// What a new backup has uploaded.
     uploaded_bytes: Option<u64>,
     restored_in: Option<PathBuf>,
+    /// A dry run's prediction for each stream with a retention age.
+    expiries: Vec<Expiry>,
     /// The warnings that have been printed.
     warnings: Vec<String>,
 }
@@ -123,8 +131,17 @@ async fn execute(cli: Cli) -> Result<(), Failure> {
                 summary: created.summary,
                 uploaded_bytes: Some(created.uploaded_bytes),
                 restored_in: None,
+                expiries: Vec::new(),
                 warnings: Vec::new(),
             }
+        }
+        Command::RestoreOne(arguments) => {
+            let report = Box::pin(restore_one::run(&arguments)).await?;
+            match cli.json {
+                true => report.print_json(),
+                false => report.print(),
+            }
+            return Ok(());
         }
         Command::Verify { from, encryption } => {
             let backup = Backup::open(&from, &encryption, events()).await?;
@@ -140,9 +157,11 @@ async fn execute(cli: Cli) -> Result<(), Failure> {
             history,
             ..
         } => {
-            let backup = Backup::open(&from, &encryption, events()).await?;
+            let mut backup = Backup::open(&from, &encryption, events()).await?;
+            let expiries = backup.expiries().await?;
             let obstacles = backup.dry_run(Kind::Cluster, &dir, share, &history).await?;
             Report {
+                expiries,
                 warnings: obstacles.iter().map(Failure::to_string).collect(),
                 ..Report::of(&backup, from, SOUND)
             }
@@ -155,7 +174,12 @@ async fn execute(cli: Cli) -> Result<(), Failure> {
             share,
             encryption,
             history,
+            pause_schedules,
         } => {
+            let schedules = match pause_schedules {
+                true => Schedules::Paused,
+                false => Schedules::Running,
+            };
             let layout = if separate_programs {
                 Layout::Programs
             } else {
@@ -170,7 +194,7 @@ async fn execute(cli: Cli) -> Result<(), Failure> {
             };
             let backup = Backup::open(&from, &encryption, events()).await?;
             backup
-                .restore_cluster(&dir, layout, share, &history)
+                .restore_cluster(&dir, layout, share, &history, schedules)
                 .await?;
             if share.count > 1 {
                 let ShareOf { number, count } = share;
@@ -198,6 +222,7 @@ impl Report {
             summary: backup.summary(),
             uploaded_bytes: None,
             restored_in: None,
+            expiries: Vec::new(),
             warnings: Vec::new(),
         }
     }
@@ -210,6 +235,7 @@ impl Report {
             summary,
             uploaded_bytes,
             restored_in,
+            expiries,
             mut warnings,
         } = self;
         if let Some(warning) = summary.warning() {
@@ -220,7 +246,7 @@ impl Report {
             let report = serde_json::json!({
                 "schema": "felixctl.cluster.backup/1", "location": location, "shards": shards, "bytes": summary.bytes,
                 "began_at_ms": summary.began_at_ms, "key": summary.key, "pieces_left_out": summary.pieces_left_out,
-                "uploaded_bytes": uploaded_bytes, "warnings": warnings,
+                "uploaded_bytes": uploaded_bytes, "retention": expiries, "warnings": warnings,
             });
             println!("{report}");
         } else {
@@ -232,6 +258,7 @@ impl Report {
             println!(
                 "{outcome}: {shards} shards and the catalogue, {megabytes:.1} MB{new} in {place}"
             );
+            expiries.iter().for_each(|expiry| println!("{expiry}"));
         }
     }
 }

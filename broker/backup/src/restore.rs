@@ -32,8 +32,8 @@ const RESTORED: &str = "restored";
 const SCRATCH: &str = "restoring";
 /// The directory into which a node's backup is unpacked first.
 pub const NODE_SCRATCH: &str = ".restoring";
-const BROKER: &str = "broker";
-const CONTROL_PLANE: &str = "controlplane";
+pub(crate) const BROKER: &str = "broker";
+pub(crate) const CONTROL_PLANE: &str = "controlplane";
 /// A directory with any of these is in use, or belongs to an earlier restore.
 const IN_USE: [&str; 4] = ["host.json", BROKER, CONTROL_PLANE, RESTORED];
 const SHARES_MAX: u32 = 1000;
@@ -47,6 +47,15 @@ pub enum Layout {
     Host,
     /// `felix-broker` and `felix-controlplane`, each with a subdirectory.
     Programs,
+}
+
+/// The state in which a restore leaves the schedules of its streams.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Schedules {
+    /// Scheduled records are appended when they are due.
+    Running,
+    /// Scheduled records wait for an operator.
+    Paused,
 }
 
 /// One of several machines' shares of a backup, written `NUMBER/COUNT`. The first has the catalogue.
@@ -118,6 +127,7 @@ impl Backup {
         layout: Layout,
         share: ShareOf,
         history: &HistoryTarget,
+        schedules: Schedules,
     ) -> Result<(), Failure> {
         self.must_be(Kind::Cluster)?;
         must_be_unused(directory)?;
@@ -154,6 +164,7 @@ impl Backup {
                     is_cluster: true,
                     shares,
                     history: claim(store).await?,
+                    pauses_schedules: schedules == Schedules::Paused,
                 };
                 write_plan(&restored, &plan)?;
                 let mark = store_directory.map(|it| it.join(OWNER));
@@ -235,6 +246,7 @@ impl Backup {
             is_cluster: false,
             shares: None,
             history: claim(Some(&store)).await?,
+            pauses_schedules: false,
         }))
     }
 }
@@ -335,7 +347,7 @@ pub(crate) fn share_out(parts: &[Part], count: u32) -> Division<'_> {
     division
 }
 
-fn shard_of(part: &Part) -> Option<(ResourceId, usize)> {
+pub(crate) fn shard_of(part: &Part) -> Option<(ResourceId, usize)> {
     let (resource, index) = part.holds.rsplit_once('/')?;
     let index = index.parse().ok().filter(|it| *it < SHARD_INDEX_MAX)?;
     Some((resource.to_owned().try_into().ok()?, index))

@@ -146,8 +146,11 @@ pub fn raise_generation(
     }
 }
 
-/// Opens a copy for reading, and checks every batch.
-fn open_copy(disk: &Arc<dyn Disk>, dir: &Path) -> Result<LogReader, CopyRefused> {
+/// Opens a copy for reading, and checks every batch. It changes no file.
+///
+/// # Errors
+/// There is no log, it is damaged, or the disk fails.
+pub fn open_copy(disk: &Arc<dyn Disk>, dir: &Path) -> Result<LogReader, CopyRefused> {
     let files = OpenFiles::new(Arc::clone(disk), 1);
     let options = LogOptions {
         verify_bytes: u64::MAX,

@@ -132,6 +132,10 @@ remedies! {
     ListBackups => "`felixctl backup ls LOCATION` prints the full name of each backup",
     NameDirectory { name } => "the commands are `felixctl backup ls` and `felixctl backup verify`; to write a backup into a directory named {name}, give ./{name}",
     CheckEncryptedHistory => "`felixctl history verify` checks them in a running cluster",
+    CreateNamespace { namespace } => "run `felixctl namespace create {namespace}` first",
+    HoldStream { name } => "`felixctl cluster hold-retention --stream {name}` extends or ends the hold",
+    ResumeSchedules { name } => "`felixctl schedule resume {name}` resumes them",
+    AwaitCopies => "`felixctl doctor --wait` returns once they are complete",
     RestoreShares => "run `felixctl cluster restore --share` on the remaining machines; then join them, or start their brokers",
 
     // Applications

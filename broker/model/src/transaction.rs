@@ -58,6 +58,12 @@ pub struct Stamp {
 }
 
 impl Stamp {
+    /// The position of the marker that [`Control::fence_reset`] builds. No coordinator's log reaches it.
+    pub const RESET: Self = Self {
+        generation: Generation(u32::MAX),
+        end: Offset::MAX,
+    };
+
     /// Appends the stamp's twelve bytes.
     pub fn put(self, to: &mut impl BufMut) {
         Field::put(&self, to);
@@ -145,6 +151,22 @@ layout! {
 }
 
 impl Control {
+    /// The marker that makes a restored log forget the positions of its former coordinators. It ends no transaction.
+    /// Without it, the log would refuse as late every `Begin` from a coordinator whose own log is shorter.
+    #[must_use]
+    pub fn fence_reset() -> Self {
+        Self {
+            producer: ProducerEpoch {
+                id: ProducerId(0),
+                epoch: 0,
+            },
+            coordinator: ShardIndex::ZERO,
+            number: Stamp::default(),
+            position: Stamp::RESET,
+            step: Step::Marker(Outcome::Abort),
+        }
+    }
+
     /// Encodes the message as a control batch at offset 0.
     ///
     /// # Errors

@@ -2,11 +2,11 @@
 
 use felix_meta::http::{
     CatalogueChanges, CatalogueSnapshot, ExchangeSpec, HistoryReport, Page, ReassignmentSpec,
-    ResourcesAnswer, ResourcesSpec, SigningKeys, TokenAnswer,
+    ResourcesAnswer, ResourcesSpec, RestoreEnd, SigningKeys, TokenAnswer,
 };
 use felix_meta::{
-    CachePatch, CacheRecord, CacheSpec, Grouping, NamespaceRecord, NamespaceSpec, Policy, Revision,
-    StreamPatch, StreamRecord, StreamSpec, TenantRecord,
+    CachePatch, CacheRecord, CacheSpec, Grouping, NamespaceRecord, NamespaceSpec, Policy,
+    ResourceRecord, Revision, StreamPatch, StreamRecord, StreamSpec, TenantRecord,
 };
 use felix_model::{CacheName, Namespace, StreamName, TenantId};
 use reqwest::StatusCode;
@@ -101,6 +101,36 @@ impl Api {
         self.caller
             .send_only(routes::authorize_host(&request))
             .await
+    }
+
+    /// Succeeds if this token may upload `target` for a restore. The control plane audits the upload.
+    pub async fn authorize_upload(
+        &self,
+        target: &str,
+        from: std::net::IpAddr,
+    ) -> Result<(), CallFailed> {
+        let request = serde_json::json!({ "operation": "upload", "target": target, "from": from });
+        self.caller
+            .send_only(routes::authorize_host(&request))
+            .await
+    }
+
+    /// Creates the target of a restore, in place of any unfinished one, and returns its record.
+    pub async fn begin_restore(
+        &self,
+        wanted: &ResourceRecord,
+    ) -> Result<ResourceRecord, CallFailed> {
+        self.caller.read(routes::begin_restore(wanted)).await
+    }
+
+    /// Lets clients use a target whose shards are all uploaded, and returns its record.
+    pub async fn finish_restore(&self, end: &RestoreEnd) -> Result<ResourceRecord, CallFailed> {
+        self.caller.read(routes::finish_restore(end)).await
+    }
+
+    /// Deletes a target, unless its restore has finished.
+    pub async fn abandon_restore(&self, end: &RestoreEnd) -> Result<(), CallFailed> {
+        self.caller.send_only(routes::abandon_restore(end)).await
     }
 
     /// Sends a broker's report about the history store.

@@ -10,14 +10,15 @@ use felix_meta::http::{
     AuditPage, CatalogueSnapshot, ClusterAddresses, DelegateAnswer, DelegateSpec, DevTokenSpec,
     ExchangeSpec, Heartbeat, HeartbeatAnswer, HistoryOverview, HistoryReport, HistoryStoreSpec,
     InitializeAnswer, InitializeSpec, Issuers, Page, QuotaItem, RefreshSpec, Registered,
-    ResourcesAnswer, ResourcesSpec, RetentionHold, RetentionHoldSpec, RevocationSpec,
-    RevokeTokenSpec, ScramChallenge, ScramChallengeSpec, ScramLogin, ScramLoginSpec, ScramSpec,
-    ServiceAccountItem, ServiceAccountPatch, ServiceAccountSpec, ServiceKeyAnswer, ServiceKeySpec,
-    SessionItem, ShardRequests, ShardsAnswer, SigningKeys, TokenAnswer,
+    ResourcesAnswer, ResourcesSpec, RestoreEnd, RestoreItem, RestoreList, RestorePatch,
+    RetentionHold, RetentionHoldSpec, RevocationSpec, RevokeTokenSpec, ScramChallenge,
+    ScramChallengeSpec, ScramLogin, ScramLoginSpec, ScramSpec, ServiceAccountItem,
+    ServiceAccountPatch, ServiceAccountSpec, ServiceKeyAnswer, ServiceKeySpec, SessionItem,
+    ShardRequests, ShardsAnswer, SigningKeys, TokenAnswer,
 };
 use felix_meta::{
     CacheRecord, Grouping, IssuerRecord, NamespaceRecord, PlacementStatus, Policy, Registration,
-    RevocationRecord, StreamRecord, TemplateRecord, TemplateSpec, TenantRecord,
+    ResourceRecord, RevocationRecord, StreamRecord, TemplateRecord, TemplateSpec, TenantRecord,
 };
 use reqwest::Method;
 use serde::Serialize;
@@ -62,6 +63,11 @@ table! {
     finalize(dry_run): POST "/v1/fleet/finalize?dry_run={dry_run}" => Value;
     retention_hold(): GET "/v1/retention-hold" => RetentionHold;
     set_retention_hold(): PUT "/v1/retention-hold" with spec: RetentionHoldSpec => RetentionHold;
+    restores(): GET "/v1/restores" => RestoreList;
+    begin_restore(): POST "/v1/restores" with wanted: ResourceRecord => ResourceRecord;
+    finish_restore(): POST "/v1/restores/finish" with end: RestoreEnd => ResourceRecord;
+    abandon_restore(): POST "/v1/restores/abandon" with end: RestoreEnd => ();
+    update_restore(): PATCH "/v1/restores" with patch: RestorePatch => RestoreItem;
     history(): GET "/v1/history" => HistoryOverview;
     set_history(): PUT "/v1/history" with spec: HistoryStoreSpec => HistoryOverview;
     forget_history_key(key): DELETE "/v1/history/keys/{key}" => ();

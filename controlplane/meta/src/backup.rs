@@ -11,7 +11,10 @@ use std::collections::BTreeMap;
 use felix_model::{Generation, Incarnation, Offset, ShardIndex, StreamId};
 use serde::{Deserialize, Serialize};
 
-use crate::{Catalogue, ClusterCommand, Command, HistoryCommand, HistoryStore, ResourceId, Shares};
+use crate::{
+    Catalogue, ClusterCommand, Command, HistoryCommand, HistoryStore, ResourceId, RestoreCommand,
+    Shares,
+};
 
 /// The ALPN name with which a backup connects to a broker's TCP port for clients. The broker then speaks HTTP/1.1.
 pub const ALPN: &[u8] = b"felix-backup/1";
@@ -154,6 +157,22 @@ pub struct ShardWanted {
     pub until: Option<ShardEnd>,
 }
 
+/// The query of a request whose body is the archive of one shard, for a stream or cache that is being restored.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ShardUpload {
+    /// The stream or cache to fill.
+    pub resource: ResourceId,
+    pub incarnation: Incarnation,
+    pub shard: ShardIndex,
+    /// Its name in the archive.
+    pub source: ResourceId,
+    /// Its incarnation in the archive.
+    pub source_incarnation: Incarnation,
+    /// The size of the archive.
+    pub bytes: u64,
+}
+
 /// A request to take one step.
 #[derive(Clone, Copy, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -191,6 +210,9 @@ pub struct RestorePlan {
     pub shares: Option<Shares>,
     /// The URL and the owner of the new history store.
     pub history: Option<(String, String)>,
+    /// Whether this is a rehearsal, in which every stream's schedules wait for an operator.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub pauses_schedules: bool,
 }
 
 impl RestorePlan {
@@ -210,6 +232,9 @@ impl RestorePlan {
             Command::History(HistoryCommand::Replace(HistoryStore { url, owner, keys }))
         });
         let cluster = restore.into_iter().chain(shares).map(Command::Cluster);
-        cluster.chain(history).collect()
+        let streams = catalogue.streams();
+        let paused = streams.filter(|stream| self.pauses_schedules && stream.durable);
+        let pauses = paused.map(|it| Command::Restore(RestoreCommand::PauseSchedules(it.id())));
+        cluster.chain(history).chain(pauses).collect()
     }
 }

@@ -13,6 +13,7 @@ use crate::record::{
     CachePatch, CacheSpec, Grouping, NamespaceSpec, Policy, StreamPatch, StreamSpec, TenantRecord,
     VerifyingKey,
 };
+use crate::stream_restore::RestoreCommand;
 use crate::template::TemplateRecord;
 
 /// A requested change that is already authorised. [`crate::Catalogue::decide`] turns it into an event.
@@ -243,6 +244,8 @@ pub enum Command {
     History(HistoryCommand),
     /// Hold retention by age until a time, or end the hold.
     HoldRetention(Option<TimeMs>),
+    /// Restore one stream or cache, or change what a restore left on a stream.
+    Restore(RestoreCommand),
     /// Record audited actions that did not change the catalogue.
     Audited {
         /// The tenant, or `None` for the whole cluster.

@@ -8,7 +8,7 @@ use felix_model::{
 
 use crate::catalogue::{Catalogue, TenantEntry};
 use crate::check::{self, Invalid};
-use crate::cluster::{ClusterCommand, ClusterConflict, DISK_RECOVERY, TRANSACTIONS};
+use crate::cluster::{ClusterCommand, ClusterConflict, DISK_RECOVERY, ResourceId, TRANSACTIONS};
 use crate::command::Command;
 use crate::event::Event;
 use crate::limits::{BATCH_ITEMS_MAX, KEYS_PER_TENANT_MAX, RULES_PER_TENANT_MAX, SHARDS_MAX};
@@ -287,6 +287,7 @@ impl Catalogue {
             }),
             Command::History(command) => self.decide_history(command),
             Command::HoldRetention(until) => self.hold_retention(*until),
+            Command::Restore(command) => self.decide_restore(command),
             other => self.decide_identity(other),
         }
     }
@@ -384,7 +385,7 @@ impl Catalogue {
     }
 
     /// Refuses settings that need `features` while the cluster may have brokers that do not know them.
-    fn check_finalized(
+    pub(crate) fn check_finalized(
         &self,
         mut features: impl Iterator<Item = &'static str>,
     ) -> Result<(), Refused> {
@@ -403,6 +404,7 @@ impl Catalogue {
     ) -> Result<Decision, Refused> {
         check::patch(patch)?;
         let held = self.find_stream(tenant.as_ref(), namespace.as_ref(), stream.as_ref())?;
+        self.check_not_restoring(&ResourceId::Stream(held.id()))?;
         let mut now = StreamRecord::clone(held);
         set(&mut now.replication_factor, patch.replication_factor);
         set(&mut now.retention, patch.retention);
@@ -474,6 +476,7 @@ impl Catalogue {
             .as_deref()
             .map_or(Ok(()), check::display_name)?;
         let held = self.find_cache(tenant.as_ref(), namespace.as_ref(), cache.as_ref())?;
+        self.check_not_restoring(&ResourceId::Cache(held.id()))?;
         let mut now = CacheRecord::clone(held);
         set(&mut now.replication_factor, patch.replication_factor);
         set(&mut now.consistency, patch.consistency);

@@ -6,6 +6,7 @@ mod feeds;
 mod history;
 mod hosts;
 mod moves;
+mod restores;
 mod scram;
 mod shards;
 mod system;
@@ -40,6 +41,7 @@ pub use moves::{
     MoveCancelled, MoveItem, MoveList, MovePlan, MoveSpec, MoveStarted, MoveStep, PlannedMove,
     ReassignmentSpec,
 };
+pub use restores::{RestoreEnd, RestoreItem, RestoreList, RestorePatch};
 pub use scram::{
     ScramChallenge, ScramChallengeSpec, ScramItem, ScramLogin, ScramLoginSpec, ScramSpec,
 };

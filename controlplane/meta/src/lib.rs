@@ -34,6 +34,7 @@ pub mod record;
 mod retention_hold;
 mod shared;
 mod shelf;
+mod stream_restore;
 mod template;
 
 pub use audit::{Audit, AuditRecord, AuditRow, By};
@@ -48,7 +49,8 @@ pub use cluster::{
     COMPACTION_STUBS, Cluster, ClusterCommand, ClusterConflict, DENSE_OFFSETS, DISK_RECOVERY,
     FEATURES, HOST_KEYS, INSTALLATION_TENANT, Impairment, JOB_CONTROL, Load, Move, MoveReason,
     Observed, Placement, PlacementStatus, Position, ProposedMove, REASSIGNMENTS, Registration,
-    ResourceId, SHARE_GROUPS, ShardChange, ShardRequest, Share, Shares, TRANSACTIONS, WRITE_SERIES,
+    ResourceId, SHARE_GROUPS, STREAM_RESTORE, ShardChange, ShardRequest, Share, Shares,
+    TRANSACTIONS, WRITE_SERIES,
 };
 pub use command::Command;
 pub use decide::{Conflict, Decision, Refused};
@@ -66,6 +68,8 @@ pub use record::{
     Policy, Retention, StreamKind, StreamPatch, StreamRecord, StreamSpec, SyncMode, TenantRecord,
     Timestamps, VerifyingKey,
 };
+pub use retention_hold::HOLD_AFTER_RESTORE_MS;
 pub use shared::{SharedMap, SharedSet};
 pub use shelf::Shelf;
+pub use stream_restore::{ResourceRecord, RestoreCommand};
 pub use template::{TemplateEntry, TemplateRecord, TemplateSpec, Templates};

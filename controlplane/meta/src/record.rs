@@ -7,7 +7,7 @@
 mod stream;
 
 use felix_model::limits::RECORD_BYTES_DEFAULT;
-use felix_model::{CacheName, Incarnation, Namespace, TenantId};
+use felix_model::{CacheId, CacheName, Incarnation, Namespace, TenantId};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -177,9 +177,24 @@ pub struct CacheRecord {
     /// Largest key and value together, in bytes. Fixed at creation.
     #[serde(default = "record_bytes")]
     pub max_record_bytes: u32,
+    /// Whether a restore is still filling it. Until that ends, brokers treat it as missing.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub restoring: bool,
     /// Distinguishes this cache from earlier ones of the same name.
     #[schema(value_type = u64)]
     pub incarnation: Incarnation,
+}
+
+impl CacheRecord {
+    /// The cache's full name.
+    #[must_use]
+    pub fn id(&self) -> CacheId {
+        CacheId {
+            tenant: self.tenant_id.clone(),
+            namespace: self.namespace.clone(),
+            cache: self.cache.clone(),
+        }
+    }
 }
 
 /// The body that creates a cache.

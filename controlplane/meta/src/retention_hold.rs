@@ -9,13 +9,14 @@ use crate::command::Command;
 use crate::decide::{Decision, Refused};
 use crate::event::Event;
 
-const AFTER_RESTORE_MS: u64 = 7 * 24 * 3600 * 1000;
+/// How long a restore holds retention by age, in milliseconds.
+pub const HOLD_AFTER_RESTORE_MS: u64 = 7 * 24 * 3600 * 1000;
 
 impl Command {
     /// The hold that a restored catalogue needs before any broker follows it.
     #[must_use]
     pub fn hold_after_restore(now: TimeMs) -> Self {
-        Self::HoldRetention(Some(now.plus(AFTER_RESTORE_MS)))
+        Self::HoldRetention(Some(now.plus(HOLD_AFTER_RESTORE_MS)))
     }
 }
 

@@ -13,6 +13,7 @@ mod impaired;
 mod moves;
 mod recent;
 mod restore;
+mod stream_restore;
 mod transactions;
 
 use felix_meta::{

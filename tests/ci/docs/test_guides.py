@@ -78,6 +78,14 @@ PAGES: dict[str, list[Step]] = {
         ORDER,
         Run("felixctl backup"),
     ],
+    "guides/restore-stream.md": [
+        CLUSTER,
+        Shell("""felixctl cache create sessions && felixctl pub orders hello
+          felixctl cluster backup /backup/monday && felixctl cache rm sessions --yes"""),
+        Run("--dry-run"),
+        Run("hold-retention"),
+        Run("schedule resume"),
+    ],
     "guides/browser-client.md": [
         NotRun("needs the npm registry; newcomer.test.mjs installs the packed client offline", "npm init"),
         RunBy("tests/adapters/browser/newcomer.test.mjs", "<!-- index.html", "// app.js", "// vite.config.mjs"),

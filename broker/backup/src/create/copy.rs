@@ -62,7 +62,8 @@ impl Cluster<'_> {
         loop {
             let catalogue = newest.lock().await.clone();
             let cluster = catalogue.cluster();
-            let Some(assignment) = cluster.assignment(&resource, index) else {
+            let assignment = cluster.assignment(&resource, index);
+            let Some(assignment) = assignment.filter(|_| !catalogue.is_restoring(&resource)) else {
                 return Ok(None);
             };
             let leader = cluster.broker(assignment.leader).ok_or_else(|| {
@@ -144,7 +145,7 @@ impl Cluster<'_> {
     }
 
     /// Gives up a request once the control plane finds its broker down. A frozen process keeps its connections open.
-    pub(super) async fn unless_down<T>(
+    pub(crate) async fn unless_down<T>(
         &self,
         broker: &BrokerRecord,
         request: impl Future<Output = Result<T, Failure>>,

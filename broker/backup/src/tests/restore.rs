@@ -11,7 +11,14 @@ use crate::{Backup, Events, Failure, HistoryTarget, Layout, ShareOf};
 async fn restore(home: &Path, location: &str) -> Result<(), Failure> {
     let (backup, history) = (open(home, location).await, target(&home.join("new")));
     let host = home.join("host");
-    Box::pin(backup.restore_cluster(&host, Layout::Host, ShareOf::ALL, &history)).await
+    Box::pin(backup.restore_cluster(
+        &host,
+        Layout::Host,
+        ShareOf::ALL,
+        &history,
+        crate::Schedules::Running,
+    ))
+    .await
 }
 
 fn target(store: &Path) -> HistoryTarget {
@@ -123,7 +130,13 @@ async fn a_store_that_overlaps_other_data_is_refused_before_anything_is_written(
         &format!("{location}/new"),
     ] {
         let history = target(&home.path().join(store));
-        let restoring = backup.restore_cluster(&host, Layout::Programs, ShareOf::ALL, &history);
+        let restoring = backup.restore_cluster(
+            &host,
+            Layout::Programs,
+            ShareOf::ALL,
+            &history,
+            crate::Schedules::Running,
+        );
         let refused = Box::pin(restoring).await;
         assert!(
             matches!(refused, Err(Failure::Invalid(_))),

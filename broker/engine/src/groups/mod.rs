@@ -205,6 +205,11 @@ impl Groups {
         self.schedules.is_paused = is_paused;
     }
 
+    /// Sets whether scheduled records wait for an operator. Unlike a pause, it lets transactions add schedules.
+    pub fn hold_schedules(&mut self, is_held: bool) {
+        self.schedules.is_held = is_held;
+    }
+
     /// Sets whether new dead letters are postponed. Postponing them leaves the remaining disk space for acks.
     pub fn pause_dead_letters(&mut self, is_paused: bool) {
         self.core.are_dead_letters_paused = is_paused;

@@ -162,6 +162,11 @@ impl Groups {
         self.reservations.gate.iter()
     }
 
+    /// The open transactions and the fences.
+    pub fn gate(&self) -> &Gate {
+        &self.reservations.gate
+    }
+
     pub(super) fn control(
         &mut self,
         ticket: Ticket,

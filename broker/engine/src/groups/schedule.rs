@@ -49,6 +49,8 @@ pub const SCHEDULE_HEADER: &[u8] = b"s";
 pub(super) struct Schedules {
     /// Whether appends are paused because the stream is full.
     pub(super) is_paused: bool,
+    /// Whether due records wait for an operator.
+    pub(super) is_held: bool,
     /// Whether appends wait for `Timer::Schedules`, because the stream has refused one.
     pub(super) is_backing_off: bool,
     by_id: BTreeMap<ScheduleId, Schedule>,
@@ -283,7 +285,7 @@ impl Schedules {
         self.shelved.expire(core);
         let shelved = self.shelved.waiting.first(&self.shelved.unreadable);
         let mut unread = Vec::new();
-        while !self.is_paused && !self.is_backing_off && !self.firing.is_full() {
+        while !self.is_paused && !self.is_held && !self.is_backing_off && !self.firing.is_full() {
             if let Some((due, _)) = self.if_first(shelved) {
                 if due <= core.wall() {
                     self.fetch(core);

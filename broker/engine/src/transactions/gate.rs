@@ -106,6 +106,11 @@ impl Gate {
         }
         let fence = self.fences.entry(control.coordinator).or_default();
         *fence = control.position.max(*fence);
+        if control.position == Stamp::RESET {
+            self.fences
+                .values_mut()
+                .for_each(|it| *it = Stamp::default());
+        }
         let ends = self.open(producer).is_none_or(|it| it.is_for(&control));
         if ends {
             self.open.remove(&producer);
@@ -126,6 +131,11 @@ impl Gate {
     /// The position of the newest decision from this coordinator that has reached this participant.
     pub fn fence(&self, coordinator: ShardIndex) -> Stamp {
         self.fences.get(&coordinator).copied().unwrap_or_default()
+    }
+
+    /// Whether the `Begin` of any coordinator could be refused as late.
+    pub fn has_fences(&self) -> bool {
+        self.fences.values().any(|fence| *fence != Stamp::default())
     }
 
     /// Whether no control record has been applied.
@@ -192,6 +202,36 @@ mod tests {
 
     use super::*;
     use crate::golden;
+
+    #[test]
+    fn a_reset_admits_a_coordinator_that_is_behind_the_former_one() {
+        let at = |end, step| Control {
+            producer: ProducerEpoch {
+                id: ProducerId(7),
+                epoch: 0,
+            },
+            coordinator: ShardIndex(3),
+            number: Stamp::default(),
+            position: Stamp {
+                generation: Generation(1),
+                end: Offset(end),
+            },
+            step,
+        };
+        let id = IdHash([9; 16]);
+        let begin = at(2, Step::Begin { id, timeout_ms: 1 });
+        let mut gate = Gate::default();
+        gate.apply(at(90, Step::Marker(Outcome::Commit)), Offset(0), TimeMs(0));
+        assert_eq!(gate.judge(&begin), Ruling::Refuse(AppendRefused::LateBegin));
+
+        let stored = Control::fence_reset().batch(0).unwrap().freeze();
+        let reset = Control::parse(&stored).unwrap();
+        assert_eq!(gate.judge(&reset), Ruling::Append);
+        gate.apply(reset, Offset(1), TimeMs(0));
+
+        assert!(!gate.has_fences());
+        assert_eq!(gate.judge(&begin), Ruling::Append);
+    }
 
     #[test]
     fn a_gate_keeps_its_bytes() {

@@ -2,6 +2,7 @@
 
 mod archive;
 mod connection;
+mod upload;
 
 use std::net::{IpAddr, SocketAddr};
 use std::pin::{Pin, pin};
@@ -25,6 +26,7 @@ use tokio_util::task::TaskTracker;
 pub use self::archive::send_archive;
 use self::connection::CountedStream;
 pub use self::connection::{Connection, Stream};
+pub use self::upload::Upload;
 use crate::tls::Reloading;
 use crate::{Slot, Slots, client_network};
 

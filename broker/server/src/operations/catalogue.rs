@@ -7,13 +7,13 @@ use felix_controlplane_client::{Follower, Lookups};
 use felix_engine::Overflow;
 use felix_journal::RetentionPolicy;
 use felix_meta::{CacheRecord, Catalogue, StreamRecord};
-use felix_model::StreamId;
+use felix_model::{StreamId, TimeMs};
 
 use crate::config::Config;
 use crate::logs::stream::{Kind, StreamSpec};
 use crate::logs::sync_mode;
 
-/// Looks up names in the catalogue that this broker follows.
+/// Looks up names in the catalogue that this broker follows. A stream or cache that is being restored counts as missing.
 #[derive(Debug)]
 pub(crate) struct Names {
     pub(crate) lookups: Lookups,
@@ -59,6 +59,7 @@ impl Names {
                     id.namespace.as_str(),
                     id.stream.as_str(),
                 )
+                .filter(|record| !record.restoring)
                 .map(|record| spec(record, catalogue, config))
         })
         .await
@@ -71,8 +72,11 @@ impl Names {
         namespace: &str,
         cache: &str,
     ) -> Option<Arc<CacheRecord>> {
-        self.find(|catalogue| catalogue.cache(tenant, namespace, cache).cloned())
-            .await
+        self.find(|catalogue| {
+            let record = catalogue.cache(tenant, namespace, cache);
+            record.filter(|record| !record.restoring).cloned()
+        })
+        .await
     }
 
     async fn find<T>(&self, look: impl Fn(&Catalogue) -> Option<T>) -> Option<T> {
@@ -133,7 +137,13 @@ pub(crate) fn spec(record: &StreamRecord, catalogue: &Catalogue, config: &Config
         may_leave_stubs: !catalogue
             .cluster()
             .awaits_finalize(felix_meta::COMPACTION_STUBS),
-        retention_held_until: catalogue.retention_held_until(),
+        retention_held_until: match record.restoring {
+            true => Some(TimeMs(u64::MAX)),
+            false => catalogue
+                .retention_held_until()
+                .max(record.retention_held_until_ms),
+        },
+        holds_schedules: record.restoring || record.schedules_paused,
         quota_bytes: quota.stream_retention_bytes,
         local_retention: record.history.then(|| RetentionPolicy {
             max_bytes: record.local_retention.max_size_bytes,

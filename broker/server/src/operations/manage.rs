@@ -77,14 +77,14 @@ pub(crate) async fn list(
             && all.is_visible(NamePattern::Exact(name.into()))
     };
     let mut records: Vec<Value> = if request.is_cache {
-        let caches = space.caches.values();
+        let caches = space.caches.values().filter(|record| !record.restoring);
         let listed = caches.filter(|record| is_listed(record.cache.as_str()));
         listed
             .take(PAGE_RECORDS + 1)
             .map(|it| json!(**it))
             .collect()
     } else {
-        let streams = space.streams.values();
+        let streams = space.streams.values().filter(|record| !record.restoring);
         let listed = streams.filter(|record| {
             is_listed(record.stream.as_str())
                 && (!request.only_readable
@@ -211,8 +211,16 @@ impl<'a> Collection<'a> {
         let namespace = self.names.namespace();
         let name = self.names.stream();
         Some(match self.is_cache {
-            true => json!(**catalogue.cache(tenant, namespace, name)?),
-            false => json!(**catalogue.stream(tenant, namespace, name)?),
+            true => json!(
+                **catalogue
+                    .cache(tenant, namespace, name)
+                    .filter(|it| !it.restoring)?
+            ),
+            false => json!(
+                **catalogue
+                    .stream(tenant, namespace, name)
+                    .filter(|it| !it.restoring)?
+            ),
         })
     }
 

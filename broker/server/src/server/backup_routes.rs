@@ -22,7 +22,7 @@ use crate::operations::shared::BrokerContext;
 
 const BODY_BYTES_MAX: usize = 16 * 1024;
 /// The directory that holds each shard while it is sent. It is inside the data directory.
-const STAGING: &str = "staging";
+pub(super) const STAGING: &str = "staging";
 
 /// Decides which callers may copy a broker.
 pub trait BackupAccess: Clone + Send + Sync + 'static {
@@ -37,6 +37,13 @@ pub trait BackupAccess: Clone + Send + Sync + 'static {
         caller: &Self::Caller,
         target: &str,
     ) -> impl Future<Output = Result<(), Self::Refusal>> + Send;
+
+    /// Succeeds once the upload of `target` is allowed and audited.
+    fn authorize_upload(
+        &self,
+        caller: &Self::Caller,
+        target: &str,
+    ) -> impl Future<Output = Result<(), Self::Refusal>> + Send;
 }
 
 /// Builds the routes of a backup. Each shard is copied into `staging` while it is sent. A broker without a data
@@ -46,6 +53,7 @@ pub fn backup_router<Access: BackupAccess>(
     staging: Option<PathBuf>,
     access: Access,
 ) -> Router {
+    let upload = super::shard_upload::route(&copier);
     let step_copier = copier.clone();
     let step = move |State(access): State<Access>,
                      caller: Access::Caller,
@@ -78,6 +86,7 @@ pub fn backup_router<Access: BackupAccess>(
     Router::new()
         .route("/v1/backup/step", post(step))
         .route("/v1/backup/shard", post(shard))
+        .route("/v1/backup/upload", upload)
         .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
         .with_state(access)
 }
@@ -127,22 +136,38 @@ impl BackupAccess for ControlPlaneAccess {
     type Refusal = Response;
 
     async fn authorize_download(&self, caller: &Requester, target: &str) -> Result<(), Response> {
-        let Some(token) = &caller.token else {
-            let why = "send a token for the control plane";
-            return Err(failed(StatusCode::UNAUTHORIZED, "unauthorized", why));
-        };
-        let api = self.api.with_token(TokenSource::fixed(token));
-        let Err(error) = Box::pin(api.authorize_download(target, caller.address)).await else {
-            return Ok(());
-        };
-        let why = error.to_string();
-        Err(if let CallFailed::Refused { status: 403, .. } = error {
-            failed(StatusCode::FORBIDDEN, "forbidden", &why)
-        } else if let CallFailed::Refused { status: 401, .. } = error {
-            failed(StatusCode::UNAUTHORIZED, "unauthorized", &why)
-        } else {
-            failed(StatusCode::SERVICE_UNAVAILABLE, "unavailable", &why)
-        })
+        let api = self.api_of(caller).ok_or_else(no_token)?;
+        let asked = Box::pin(api.authorize_download(target, caller.address)).await;
+        asked.map_err(|error| not_authorized(&error))
+    }
+
+    async fn authorize_upload(&self, caller: &Requester, target: &str) -> Result<(), Response> {
+        let api = self.api_of(caller).ok_or_else(no_token)?;
+        let asked = Box::pin(api.authorize_upload(target, caller.address)).await;
+        asked.map_err(|error| not_authorized(&error))
+    }
+}
+
+impl ControlPlaneAccess {
+    fn api_of(&self, caller: &Requester) -> Option<Api> {
+        let token = caller.token.as_ref()?;
+        Some(self.api.with_token(TokenSource::fixed(token)))
+    }
+}
+
+fn no_token() -> Response {
+    let why = "send a token for the control plane";
+    failed(StatusCode::UNAUTHORIZED, "unauthorized", why)
+}
+
+fn not_authorized(error: &CallFailed) -> Response {
+    let why = error.to_string();
+    if let CallFailed::Refused { status: 403, .. } = error {
+        failed(StatusCode::FORBIDDEN, "forbidden", &why)
+    } else if let CallFailed::Refused { status: 401, .. } = error {
+        failed(StatusCode::UNAUTHORIZED, "unauthorized", &why)
+    } else {
+        failed(StatusCode::SERVICE_UNAVAILABLE, "unavailable", &why)
     }
 }
 

@@ -143,7 +143,7 @@ impl BrokerContext {
             .shards
             .verify_all(
                 &catalogue,
-                |it, id| stream_spec(it, id, &self.config),
+                |it, id| any_stream_spec(it, id, &self.config),
                 ResourceId::Stream,
             )
             .await;
@@ -151,7 +151,7 @@ impl BrokerContext {
         self.caches
             .verify_all(
                 &catalogue,
-                |it, id| cache_spec(it, id, &self.config),
+                |it, id| any_cache_spec(it, id, &self.config),
                 ResourceId::Cache,
             )
             .await;
@@ -160,11 +160,11 @@ impl BrokerContext {
             let catalogue = self.names.catalogue();
             match &key.resource {
                 ResourceId::Stream(id) => {
-                    let spec = stream_spec(&catalogue, id, &self.config);
+                    let spec = any_stream_spec(&catalogue, id, &self.config);
                     self.shards.open_single_copy(&log, &key, spec).await;
                 }
                 ResourceId::Cache(id) => {
-                    let spec = cache_spec(&catalogue, id, &self.config);
+                    let spec = any_cache_spec(&catalogue, id, &self.config);
                     self.caches.open_single_copy(&log, &key, spec).await;
                 }
             }
@@ -213,7 +213,29 @@ fn reconcile<S: Spec>(registry: &Arc<Registry<S>>, spec: Option<S>, shards: Vec<
     }
 }
 
+/// A stream that is being restored has no spec, because opening one of its shards before its upload would create an
+/// empty log.
 pub(super) fn stream_spec(
+    catalogue: &Catalogue,
+    id: &StreamId,
+    config: &Config,
+) -> Option<StreamSpec> {
+    let spec = any_stream_spec(catalogue, id, config);
+    spec.filter(|spec| !catalogue.is_restoring(&spec.resource()))
+}
+
+/// Like [`stream_spec`], for a cache.
+pub(super) fn cache_spec(
+    catalogue: &Catalogue,
+    id: &CacheId,
+    config: &Config,
+) -> Option<CacheSpec> {
+    let spec = any_cache_spec(catalogue, id, config);
+    spec.filter(|spec| !catalogue.is_restoring(&spec.resource()))
+}
+
+/// Like [`stream_spec`], but includes a stream that is being restored.
+pub(super) fn any_stream_spec(
     catalogue: &Catalogue,
     id: &StreamId,
     config: &Config,
@@ -229,7 +251,8 @@ pub(super) fn stream_spec(
     record.map(|record| spec(record, catalogue, config))
 }
 
-pub(super) fn cache_spec(
+/// Like [`cache_spec`], but includes a cache that is being restored.
+pub(super) fn any_cache_spec(
     catalogue: &Catalogue,
     id: &CacheId,
     config: &Config,

@@ -14,6 +14,7 @@ mod periodic;
 mod refused;
 mod resources;
 pub(crate) mod shard_copy;
+mod shard_upload;
 
 use std::net::SocketAddr;
 use std::path::Path;

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::cluster::Replication;
 use super::readings::{CacheKeys, CachePut, CacheWatch};
+use super::restore::RestoreSource;
 use super::template::TemplateCommand;
 use clap::{Args, Subcommand};
 use serde::Serialize;
@@ -31,6 +32,20 @@ pub enum StreamCommand {
         /// Do not ask for confirmation
         #[arg(short = 'y', long)]
         yes: bool,
+    },
+    /// Bring a stream back from a cluster's backup, with its groups and schedules
+    #[command(
+        after_help = "Examples:\n  felixctl stream restore orders --from /backup/monday\n  felixctl stream restore orders --from /backup/monday --as orders-monday --pause-schedules"
+    )]
+    Restore {
+        /// The stream's name in the backup
+        stream: String,
+        /// The backup, and the new name.
+        #[command(flatten)]
+        source: RestoreSource,
+        /// Append no scheduled record until `schedule resume`
+        #[arg(long)]
+        pause_schedules: bool,
     },
     /// Remove a stream and all its records
     Rm {
@@ -286,6 +301,17 @@ pub enum CacheCommand {
         /// Consistency level recorded with the cache; at either level, a majority of the copies stores each write
         #[arg(long, value_parser = ["leader", "quorum"], value_name = "LEVEL")]
         consistency: Option<String>,
+    },
+    /// Bring a cache back from a cluster's backup
+    #[command(
+        after_help = "Examples:\n  felixctl cache restore sessions --from /backup/monday --as sessions-monday"
+    )]
+    Restore {
+        /// The cache's name in the backup
+        cache: String,
+        /// The backup, and the new name.
+        #[command(flatten)]
+        source: RestoreSource,
     },
     /// Remove a key, or a cache and everything in it
     Rm {

@@ -103,6 +103,9 @@ every credentials file and every copy of ca.pem.")]
         /// End the hold; records that are older than their stream's retention are then deleted
         #[arg(long, conflicts_with = "duration")]
         end: bool,
+        /// Show or change only this stream's own hold, which `stream restore` starts
+        #[arg(long, value_name = "STREAM")]
+        stream: Option<String>,
     },
     /// Copy a running cluster to a directory or an S3-compatible store
     #[command(
@@ -128,6 +131,9 @@ every credentials file and every copy of ca.pem.")]
         /// Only check the backup
         #[arg(long)]
         dry_run: bool,
+        /// For a rehearsal: append no scheduled record until `schedule resume`; give it with share 1
+        #[arg(long)]
+        pause_schedules: bool,
         /// Unpack only this share of the shards; share 1 founds the cluster, and the others join it
         #[arg(long, value_name = "N/COUNT")]
         share: Option<String>,

@@ -14,6 +14,7 @@ mod identity;
 mod jobs;
 mod operate;
 mod readings;
+mod restore;
 mod spelling;
 mod template;
 mod transaction;
@@ -52,6 +53,7 @@ pub use readings::{
     CacheKeys, CachePut, CacheWatch, Commit, CounterCommand, KeyRange, ScheduleCommand,
     StateCommand, ValueSource,
 };
+pub use restore::RestoreSource;
 pub(crate) use spelling::{same_word, suggest_option};
 pub use template::{TemplateCommand, TemplateSet};
 pub use transaction::TransactionCommand;

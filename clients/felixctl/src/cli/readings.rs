@@ -242,6 +242,18 @@ pub enum ScheduleCommand {
         /// The record's id, as `pub` and `ls` print it
         id: String,
     },
+    /// Resume the schedules that a restore with --pause-schedules has paused
+    #[command(
+        after_help = "Examples:\n  felixctl schedule resume reminders\n  felixctl schedule resume --all"
+    )]
+    Resume {
+        /// The stream
+        #[arg(required_unless_present = "all")]
+        stream: Option<String>,
+        /// Resume every stream of every tenant
+        #[arg(long, conflicts_with = "stream")]
+        all: bool,
+    },
     /// Cancel a scheduled record or a recurring schedule
     Cancel {
         /// The stream

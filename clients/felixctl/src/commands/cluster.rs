@@ -31,7 +31,7 @@ use crate::settings::{SettingOrigins, Settings};
 
 /// The file in a host's directory that holds the administrator key. Only members of the control plane have it.
 const ADMIN_KEY: &str = "admin.key";
-const BACKUP_KEY: &str = "FELIX_BACKUP_KEY_FILE";
+pub(super) const BACKUP_KEY: &str = "FELIX_BACKUP_KEY_FILE";
 const FILE_BYTES_MAX: u64 = 64 * 1024;
 
 pub(super) async fn run(app: &App, command: ClusterCommand) -> Result<(), Failure> {
@@ -74,9 +74,11 @@ pub(super) async fn run(app: &App, command: ClusterCommand) -> Result<(), Failur
             Box::pin(save_context(app, &host.dir, flags.tenant)).await
         }
         ClusterCommand::Finalize { dry_run } => finalize::run(app, dry_run).await,
-        ClusterCommand::HoldRetention { duration, end } => {
-            retention::hold(app, duration, end).await
-        }
+        ClusterCommand::HoldRetention {
+            duration,
+            end,
+            stream,
+        } => retention::hold(app, duration, end, stream.as_deref()).await,
         ClusterCommand::Backup {
             to,
             options,
@@ -95,6 +97,7 @@ pub(super) async fn run(app: &App, command: ClusterCommand) -> Result<(), Failur
         ClusterCommand::Restore {
             from,
             dry_run,
+            pause_schedules,
             share,
             data_dir,
             encryption,
@@ -105,6 +108,7 @@ pub(super) async fn run(app: &App, command: ClusterCommand) -> Result<(), Failur
             program
                 .arg("restore")
                 .args(dry_run.then_some("--dry-run"))
+                .args(pause_schedules.then_some("--pause-schedules"))
                 .args(data_dir.is_some().then_some("--separate-programs"))
                 .args(share.map(|share| format!("--share={share}")))
                 .args(

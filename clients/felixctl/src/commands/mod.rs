@@ -27,6 +27,7 @@ mod publish;
 mod purge;
 mod replication;
 mod restore;
+mod restore_one;
 mod schedule;
 mod shard;
 mod stream;

@@ -59,6 +59,7 @@ pub(super) async fn run(app: &App, restore: &Restore) -> Result<(), Failure> {
     // If the file system cannot lock it, no other restore can lock and remove it either.
     let _ = lock.try_lock();
     let done = Box::pin(restore_into(&scratch, restore, packed.as_ref())).await;
+    let expiries = (restore.dry_run && done.is_ok()).then(|| felix_backup::node_expiries(&scratch));
     if restore.dry_run || done.is_err() {
         remove(&scratch)?;
     }
@@ -68,6 +69,15 @@ pub(super) async fn run(app: &App, restore: &Restore) -> Result<(), Failure> {
         warnings,
     } = done?;
     show(app, restore, &manifest, &contents, &warnings)?;
+    match expiries {
+        Some(Ok(all)) => all
+            .iter()
+            .try_for_each(|it| app.output.say(&it.to_string()))?,
+        Some(Err(error)) => app
+            .output
+            .warn(&format!("cannot tell what retention would remove: {error}")),
+        None => {}
+    }
     if let Some(line) = packed.and_then(|backup| describe_history(restore, &backup)) {
         app.output.say(&line)?;
     }

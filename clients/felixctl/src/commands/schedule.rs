@@ -79,14 +79,17 @@ fn time(ms: u64) -> Value {
 }
 
 pub(super) async fn run(app: &App, command: &ScheduleCommand) -> Result<(), Failure> {
-    let settings = app.settings()?;
-    let client = connect(app, &settings).await?;
     let stream = match command {
+        ScheduleCommand::Resume { stream, .. } => {
+            return super::restore_one::resume_schedules(app, stream.as_deref()).await;
+        }
         ScheduleCommand::Add { stream, .. }
         | ScheduleCommand::Ls { stream, .. }
         | ScheduleCommand::Run { stream, .. }
         | ScheduleCommand::Cancel { stream, .. } => stream,
     };
+    let settings = app.settings()?;
+    let client = connect(app, &settings).await?;
     let attempt = || async {
         let schedule = client.schedule(stream)?;
         match command {
@@ -127,6 +130,7 @@ pub(super) async fn run(app: &App, command: &ScheduleCommand) -> Result<(), Fail
                 true => ScheduleOutcome::Started(id.clone()),
                 false => ScheduleOutcome::Missing(id.clone()),
             }),
+            ScheduleCommand::Resume { .. } => unreachable!("it needs no broker"),
             ScheduleCommand::Cancel { id, .. } => Ok(match schedule.cancel(id).await? {
                 true => ScheduleOutcome::Cancelled(id.clone()),
                 false => ScheduleOutcome::Missing(id.clone()),

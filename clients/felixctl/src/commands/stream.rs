@@ -1,4 +1,4 @@
-//! `stream ls | info | create | set | rm`.
+//! `stream ls | info | create | set | restore | rm`.
 
 mod body;
 mod row;
@@ -12,7 +12,7 @@ use self::body::{create_body, set_body};
 use self::row::{INFO_FIELDS, LIST_FIELDS, Row, acknowledged_means};
 use super::replication::warn_of_unused_copies;
 use super::stream_stats::{Contents, add_contents};
-use super::{App, Collection};
+use super::{App, Collection, launch, restore_one};
 use crate::cli::{StreamCommand, StreamCreate, StreamSet};
 use crate::confirm;
 use crate::exit::{Exit, Failure};
@@ -31,6 +31,15 @@ pub(super) async fn run(app: &App, command: StreamCommand) -> Result<(), Failure
         StreamCommand::Create(create) => streams.create(&create).await,
         StreamCommand::Set(set) => streams.set(&set).await,
         StreamCommand::Purge { stream, yes } => super::purge::run(app, &stream, yes.into()).await,
+        StreamCommand::Restore {
+            stream,
+            source,
+            pause_schedules,
+        } => {
+            let mut program = restore_one::program(app, "stream", &stream, source)?;
+            program.args(pause_schedules.then_some("--pause-schedules"));
+            Err(launch::replace_process(&mut program))
+        }
         StreamCommand::Rm { stream, yes } => {
             let found = streams.find(&stream).await?;
             let shards = counted(found.shards.into(), "shard");

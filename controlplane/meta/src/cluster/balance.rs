@@ -135,13 +135,14 @@ impl<'a> Balancer<'a> {
         rule: fn(&Self, &Assignment) -> Option<Move>,
     ) {
         let cluster = self.cluster;
+        let catalogue = self.catalogue;
         let planned = self.moves.iter();
         let planned: BTreeMap<_, _> = planned
             .map(|planned| ((planned.resource, planned.index), planned.step))
             .collect();
         for (resource, placement) in cluster
             .placements()
-            .filter(|(resource, _)| wanted(resource))
+            .filter(|(resource, _)| wanted(resource) && !catalogue.is_restoring(resource))
         {
             let shards = || (0..).map(ShardIndex).zip(&placement.shards);
             let mut busy = BTreeSet::new();

@@ -155,6 +155,21 @@ pub enum ClusterConflict {
         "broker `{0}` holds records from its time as a standalone broker, but another broker founded this cluster; move its data directory away and keep it, then start the broker with an empty one"
     )]
     ForeignData(NodeId),
+    /// The target of a restore exists.
+    #[error(
+        "{0} exists, and a restore replaces nothing; give another name with --as, or remove it first"
+    )]
+    TargetExists(ResourceId),
+    /// The stream or cache cannot change or move until its restore ends.
+    #[error(
+        "{0} is being restored; wait for that to end. If the restore was interrupted, repeat it"
+    )]
+    Restoring(ResourceId),
+    /// The uploaded shards of a restore can no longer be used.
+    #[error(
+        "{0} was removed, lost a shard or was taken over by another restore; repeat the restore if it is still missing"
+    )]
+    RestoreOvertaken(ResourceId),
 }
 
 fn drain(broker: &NodeId) -> Remedy<'_> {
@@ -179,6 +194,9 @@ impl ClusterConflict {
             Self::Recovering => "recovering",
             Self::WrongShare(_) | Self::AwaitsShares(_) => "wrong_share",
             Self::ForeignData(_) => "foreign_data",
+            Self::TargetExists(_) => "already_exists",
+            Self::Restoring(_) => "restoring",
+            Self::RestoreOvertaken(_) => "restore_overtaken",
             Self::NotRestored => "not_restored",
             Self::NotFinalized(_) => "feature_not_enabled",
             Self::BrokerTooOld(_) => "feature_missing",

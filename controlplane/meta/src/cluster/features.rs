@@ -40,8 +40,12 @@ pub const COMPACTION_STUBS: &str = "compaction_stubs";
 /// An assignment holds the replica set that an operator asked for.
 pub const REASSIGNMENTS: &str = "reassignments";
 
+/// Streams and caches can be marked as being restored, a stream has its own hold on retention, and a transaction's marker
+/// can reset the fences of a restored log.
+pub const STREAM_RESTORE: &str = "stream_restore";
+
 /// The features of this release. A name is never removed.
-pub const FEATURES: [&str; 11] = [
+pub const FEATURES: [&str; 12] = [
     COMPACTION_STUBS,
     DENSE_OFFSETS,
     DISK_RECOVERY,
@@ -51,6 +55,7 @@ pub const FEATURES: [&str; 11] = [
     REASSIGNMENTS,
     SHARD_MOVES,
     SHARE_GROUPS,
+    STREAM_RESTORE,
     TRANSACTIONS,
     WRITE_SERIES,
 ];

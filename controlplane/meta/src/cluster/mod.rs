@@ -35,7 +35,7 @@ pub use self::decide::{ClusterCommand, ClusterConflict};
 use self::deleted::Deleted;
 pub use self::features::{
     COMPACTION_STUBS, DENSE_OFFSETS, DISK_RECOVERY, FEATURES, HOST_KEYS, INSTALLATION_TENANT,
-    JOB_CONTROL, REASSIGNMENTS, SHARE_GROUPS, TRANSACTIONS, WRITE_SERIES,
+    JOB_CONTROL, REASSIGNMENTS, SHARE_GROUPS, STREAM_RESTORE, TRANSACTIONS, WRITE_SERIES,
 };
 pub use self::moves::{Move, MoveReason};
 use self::observed::HeartbeatView;

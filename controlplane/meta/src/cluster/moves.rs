@@ -75,6 +75,7 @@ impl Catalogue {
         let shard = cluster.find_shard(resource, index)?;
         let to = cluster.find_broker(name)?;
         cluster.check_may_move()?;
+        self.check_not_restoring(resource)?;
         if shard.moving.is_some() || !shard.joining.is_empty() {
             return Err(ClusterConflict::AlreadyMoving.into());
         }

@@ -22,6 +22,7 @@ impl Catalogue {
         let cluster = &self.cluster;
         let shard = cluster.find_shard(resource, index)?;
         cluster.check_may_move()?;
+        self.check_not_restoring(resource)?;
         if !cluster.features.contains(REASSIGNMENTS) {
             return Err(ClusterConflict::NotFinalized(REASSIGNMENTS).into());
         }

@@ -80,6 +80,7 @@ impl Creation<'_> {
             sync: spec.sync.unwrap_or_default(),
             memory_bytes: spec.memory_bytes.unwrap_or(CACHE_MEMORY_BYTES_DEFAULT),
             max_record_bytes: spec.max_record_bytes.unwrap_or(RECORD_BYTES_DEFAULT as u32),
+            restoring: false,
             incarnation: self.incarnation,
         }
     }
@@ -113,5 +114,7 @@ fn matches_request(held: &StreamRecord, wanted: &StreamRecord, spec: &StreamSpec
     wanted.history = spec.history.unwrap_or(held.history);
     wanted.local_retention = spec.local_retention.unwrap_or(held.local_retention);
     wanted.may_have_history = held.may_have_history;
+    wanted.retention_held_until_ms = held.retention_held_until_ms;
+    wanted.schedules_paused = held.schedules_paused;
     wanted == *held
 }

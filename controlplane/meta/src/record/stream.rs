@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use felix_model::limits::RECORD_BYTES_DEFAULT;
-use felix_model::{Incarnation, Namespace, Routing, StreamId, StreamName, TenantId};
+use felix_model::{Incarnation, Namespace, Routing, StreamId, StreamName, TenantId, TimeMs};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -82,6 +82,16 @@ macro_rules! stream_settings {
             /// Whether `history` was ever on, so that the store may hold records of this stream.
             #[serde(default, skip_serializing_if = "std::ops::Not::not")]
             pub may_have_history: bool,
+            /// Whether a restore is still filling it. Until that ends, brokers treat it as missing.
+            #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+            pub restoring: bool,
+            /// Until this Unix time in milliseconds, none of its records is removed for its age. It may have passed.
+            #[serde(default, skip_serializing_if = "Option::is_none")]
+            #[schema(value_type = Option<u64>)]
+            pub retention_held_until_ms: Option<TimeMs>,
+            /// Whether its scheduled records wait for an operator, because it was restored for a rehearsal.
+            #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+            pub schedules_paused: bool,
             /// Distinguishes this stream from earlier ones of the same name. It derives from the revision that created
             /// the stream.
             #[schema(value_type = u64)]
@@ -116,6 +126,9 @@ macro_rules! stream_settings {
                     history: spec.history.unwrap_or_default(),
                     local_retention: spec.local_retention.unwrap_or_default(),
                     may_have_history: spec.history.unwrap_or_default(),
+                    restoring: false,
+                    retention_held_until_ms: None,
+                    schedules_paused: false,
                     incarnation,
                 }
             }

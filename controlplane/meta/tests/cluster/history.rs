@@ -83,6 +83,7 @@ fn keys_stay_in_use_until_they_are_forgotten() {
 fn a_cluster_restored_without_a_new_store_does_not_own_the_old_one() {
     let mut world = with_history();
     let plan = felix_meta::backup::RestorePlan {
+        pauses_schedules: false,
         is_cluster: true,
         shares: None,
         history: None,

@@ -146,6 +146,7 @@ pub(crate) fn mark_restored(ledger: &dyn Ledger) -> Result<Vec<Bytes>, StartFail
         is_cluster: false,
         shares: None,
         history: None,
+        pauses_schedules: false,
     };
     commands.extend(plan.commands(&catalogue));
     let mut records = Vec::new();

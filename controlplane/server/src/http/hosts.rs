@@ -27,6 +27,8 @@ pub enum HostOperation {
     View,
     /// Download a shard or the ledger. Needs `backup.create`.
     Download,
+    /// Upload a shard of a stream or cache that is being restored. Needs `tenant.manage`.
+    Upload,
     /// Invite a host that will run a broker but no control plane member. Needs `node.manage`.
     InviteBroker,
     /// Invite a control plane member, which gets the certificate authority's key. Needs `tenant.manage`.
@@ -78,6 +80,7 @@ pub(crate) async fn authorize(
             (Action::NodeManage, "downloaded")
         }
         HostOperation::Download => (Action::BackupCreate, "downloaded"),
+        HostOperation::Upload => (Action::TenantManage, "uploaded"),
         HostOperation::InviteBroker => (Action::NodeManage, "broker_invited"),
         HostOperation::InviteMember => (Action::TenantManage, "member_invited"),
         HostOperation::ManageCertificates => (Action::TenantManage, "certificates_managed"),

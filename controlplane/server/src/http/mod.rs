@@ -30,6 +30,7 @@ mod placement;
 mod quotas;
 mod rbac;
 mod resources;
+mod restores;
 mod retention;
 mod revocations;
 mod routes;

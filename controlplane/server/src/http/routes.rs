@@ -34,6 +34,7 @@ const HANDLERS: &[fn() -> UtoipaMethodRouter<App>] = handlers! {
     health: report, can_stop, lagging;
     history: get, set, forget_key, report;
     retention: get, set;
+    restores: list, begin, finish, abandon, update;
     hosts: authorize;
     issuers: list, set, remove;
     keys: replace, jwks, list, stage, activate, retire;

@@ -201,7 +201,10 @@ impl Caller {
             }
             // Members of older releases lack this route, so check the token on another route instead. For an audited
             // operation, list the members, which needs `node.manage`.
-            Err(failure) if failure.status == StatusCode::NOT_FOUND => {
+            Err(failure)
+                if failure.status == StatusCode::NOT_FOUND
+                    && operation != HostOperation::Upload =>
+            {
                 let path = match is_audited {
                     true => "/v1/controlplane/members",
                     false => "/v1/nodes?limit=1",

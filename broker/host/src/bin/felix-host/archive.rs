@@ -46,6 +46,12 @@ impl BackupAccess for HostAccess {
             .authorize(&self.0, HostOperation::Download, target)
             .await
     }
+
+    async fn authorize_upload(&self, caller: &Caller, target: &str) -> Result<(), Failure> {
+        caller
+            .authorize(&self.0, HostOperation::Upload, target)
+            .await
+    }
 }
 
 async fn ledger(State(host): State<Arc<Host>>, caller: Caller) -> Result<Response, Failure> {

@@ -454,6 +454,7 @@ async fn found(
                 is_cluster: true,
                 shares: None,
                 history: None,
+                pauses_schedules: false,
             },
             text => serde_json::from_slice(&text?).map_err(Failure::failed)?,
         };

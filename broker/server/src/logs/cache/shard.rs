@@ -300,6 +300,11 @@ impl CacheActor {
         cache.core.intents().committed().iter().copied().collect()
     }
 
+    /// A copy of the open transactions and the fences.
+    pub(crate) fn gate(&self) -> felix_engine::transactions::Gate {
+        self.lock().core.intents().committed().clone()
+    }
+
     /// The parts of an index that must be saved exactly as they are at the committed mark.
     pub(super) fn committed_state(&self) -> CommittedState {
         let core = &self.lock().core;

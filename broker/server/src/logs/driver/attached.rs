@@ -34,6 +34,7 @@ pub(crate) fn internal_spec(id: StreamId) -> StreamSpec {
         compaction: felix_meta::CompactionSettings::default(),
         may_leave_stubs: false,
         retention_held_until: None,
+        holds_schedules: false,
         quota_bytes: None,
         kind: Kind::Durable {
             sync: SyncMode::OnCommit,

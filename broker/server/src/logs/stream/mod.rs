@@ -48,6 +48,8 @@ pub(crate) struct StreamSpec {
     pub(crate) may_leave_stubs: bool,
     /// Until this time, no record is removed for its age.
     pub(crate) retention_held_until: Option<TimeMs>,
+    /// Whether scheduled records wait. A change to `true` does not reach open shards.
+    pub(crate) holds_schedules: bool,
     /// The quota on the bytes of one shard. The size limit in `kind` is no larger.
     pub(crate) quota_bytes: Option<u64>,
     pub(crate) kind: Kind,

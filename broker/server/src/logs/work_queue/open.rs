@@ -201,6 +201,7 @@ impl Streams {
         let post = self.common.share_post.clone();
         let stream_spec = handle.spec();
         let streams = Arc::downgrade(self);
+        let stream = Arc::downgrade(handle);
         let handle = Arc::downgrade(handle);
         let data = actor.log().ok_or(OpenFailed::Interrupted)?;
         let opened = store.open(&spec, data.role(), move || {
@@ -250,7 +251,8 @@ impl Streams {
             self.cluster(),
             post,
             stream_spec,
-        );
+        )
+        .held_by(stream);
         let groups = QueueActor::start(machine, Some(group_log.clone()), &self.timers);
         actor.lock().groups = Some(Arc::clone(&groups));
         actor.lock().owes_groups = false;

@@ -9,7 +9,7 @@ use felix_engine::groups::{
     Acks, Description, Effect, FeedEnd, FeedId, GroupReply, GroupRequest, Groups, Input,
     LiveRecords, Moment, NewSchedule, Retained, ShareMessage, Ticket, Totals, limits,
 };
-use felix_engine::transactions::OpenTransaction;
+use felix_engine::transactions::{Gate, OpenTransaction};
 use felix_engine::{Draft, ReaderEnd, SubscribeRefused};
 use felix_meta::{JOB_CONTROL, TRANSACTIONS};
 use felix_model::Offset;
@@ -23,10 +23,10 @@ use crate::logs::driver::timers::Deadlines;
 use crate::logs::driver::{self, Driver, Io, StateMachine};
 use crate::logs::log::{Log, WriteReport};
 use crate::logs::readers::mailbox::ReaderEvent;
-use crate::logs::stream::StreamSpec;
 use crate::logs::stream::shard::{self as stream, StreamActor};
+use crate::logs::stream::{StreamHandle, StreamSpec};
 
-/// How often to check for free disk space while a full disk holds back scheduled records that are due.
+/// How often to check again while a full disk or an operator holds back scheduled records that are due.
 const FULL_RECHECK_MS: u64 = 1_000;
 
 /// The groups of one shard in service.
@@ -49,6 +49,8 @@ pub(crate) struct WorkQueue {
     unfinalized: Option<Weak<Cluster>>,
     /// The broker's cluster, until it has enabled the operations on jobs.
     without_job_control: Option<Weak<Cluster>>,
+    /// The stream, for as long as it holds its schedules.
+    held_by: Option<Weak<StreamHandle>>,
     post: SharePost,
     /// The stream that messages to other shards name.
     spec: Arc<StreamSpec>,
@@ -87,6 +89,7 @@ impl StateMachine for WorkQueue {
             return;
         }
         let (moment, committed) = moment(&stream);
+        let is_held = self.follow_hold();
         let space = &self.group_log.space;
         self.core.set_stream_committed(committed);
         self.unfinalized
@@ -112,7 +115,7 @@ impl StateMachine for WorkQueue {
         }
         self.effects = effects;
         self.post.collect(&mut self.core, &self.spec);
-        let earliest = is_full.then(|| moment.wall.plus(FULL_RECHECK_MS));
+        let earliest = (is_full || is_held).then(|| moment.wall.plus(FULL_RECHECK_MS));
         let schedule = self.core.next_schedule();
         self.due = Deadlines {
             steady: self.core.next_timeout(),
@@ -178,9 +181,27 @@ impl WorkQueue {
             due: Deadlines::default(),
             unfinalized: cluster.map(Arc::downgrade),
             without_job_control: cluster.map(Arc::downgrade),
+            held_by: None,
             post,
             spec,
         }
+    }
+
+    /// Appends no scheduled record until the stream's settings allow it.
+    pub(super) fn held_by(mut self, stream: Weak<StreamHandle>) -> Self {
+        self.held_by = Some(stream);
+        self
+    }
+
+    /// Tells the core whether the stream still holds its schedules, and returns that.
+    fn follow_hold(&mut self) -> bool {
+        self.held_by.take_if(|stream| {
+            stream
+                .upgrade()
+                .is_some_and(|it| !it.spec().holds_schedules)
+        });
+        self.core.hold_schedules(self.held_by.is_some());
+        self.held_by.is_some()
     }
 
     fn perform(&mut self, effect: Effect, stream: &Arc<StreamActor>, io: &mut Io<Self>) {
@@ -285,6 +306,11 @@ impl QueueActor {
     /// The transactions that have begun here and have no marker yet.
     pub(crate) fn open_transactions(&self) -> Vec<OpenTransaction> {
         self.lock().core.open_transactions().copied().collect()
+    }
+
+    /// A copy of the open transactions and the fences.
+    pub(crate) fn gate(&self) -> Gate {
+        self.lock().core.gate().clone()
     }
 
     /// Passes in another shard's message about a group's limits.

@@ -109,6 +109,7 @@ fn visible(client: &Client) -> Vec<(Name, Result<StreamSpec, RawError>)> {
         .values()
         .flat_map(|namespace| namespace.streams.values());
     streams
+        .filter(|record| !record.restoring)
         .map(|record| crate::operations::catalogue::spec(record, &catalogue, &client.shared.config))
         .filter(|spec| is_visible(&client.principal, &spec.id))
         .take(DESCRIBED_MAX)

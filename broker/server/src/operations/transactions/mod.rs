@@ -10,6 +10,7 @@ pub(crate) mod listings;
 pub(crate) mod participant;
 pub(crate) mod pinning;
 pub(crate) mod producers;
+pub(crate) mod restored;
 pub(crate) mod schedules;
 
 use std::sync::Arc;

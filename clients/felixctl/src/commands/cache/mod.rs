@@ -7,7 +7,7 @@ use serde_json::json;
 
 use super::replication::warn_of_unused_copies;
 use super::stream::{pascal, put};
-use super::{App, Collection};
+use super::{App, Collection, launch, restore_one};
 use crate::cli::CacheCommand;
 use crate::confirm;
 use crate::exit::Failure;
@@ -33,6 +33,10 @@ pub(super) async fn run(app: &App, command: CacheCommand) -> Result<(), Failure>
         CacheCommand::Put(args) => keys::put(app, &args).await,
         CacheCommand::LsKeys(args) => keys::keys(app, &args).await,
         CacheCommand::Watch(args) => keys::watch(app, &args).await,
+        CacheCommand::Restore { cache, source } => {
+            let mut program = restore_one::program(app, "cache", &cache, source)?;
+            Err(launch::replace_process(&mut program))
+        }
         CacheCommand::Rm {
             cache,
             key: Some(key),
@@ -114,6 +118,7 @@ async fn catalogue(app: &App, command: CacheCommand) -> Result<(), Failure> {
         CacheCommand::Get { .. }
         | CacheCommand::Put(_)
         | CacheCommand::LsKeys(_)
+        | CacheCommand::Restore { .. }
         | CacheCommand::Watch(_) => Ok(()),
     }
 }

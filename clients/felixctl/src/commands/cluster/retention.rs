@@ -3,13 +3,18 @@
 use std::time::Duration;
 
 use felix_controlplane_client::routes;
-use felix_meta::http::RetentionHoldSpec;
+use felix_meta::http::{RestorePatch, RetentionHold, RetentionHoldSpec};
 
-use crate::commands::App;
+use crate::commands::{App, restore_one};
 use crate::exit::Failure;
 use crate::output::{Field, Report};
 
-pub(super) async fn hold(app: &App, duration: Option<Duration>, end: bool) -> Result<(), Failure> {
+pub(super) async fn hold(
+    app: &App,
+    duration: Option<Duration>,
+    end: bool,
+    stream: Option<&str>,
+) -> Result<(), Failure> {
     const FIELDS: &[Field] = &[Field::plain("until_ms")];
     let seconds = match duration.map(|it| u32::try_from(it.as_secs())) {
         None => end.then_some(0),
@@ -21,11 +26,24 @@ pub(super) async fn hold(app: &App, duration: Option<Duration>, end: bool) -> Re
         }
     };
     let api = app.controlplane(&app.settings()?).await?;
-    let route = match seconds {
-        Some(seconds) => routes::set_retention_hold(&RetentionHoldSpec { seconds }),
-        None => routes::retention_hold(),
+    let hold = match (stream, seconds) {
+        (Some(name), _) => {
+            let patch = RestorePatch {
+                resource: restore_one::resource(app, "stream", name)?,
+                hold_seconds: seconds,
+                resume_schedules: false,
+            };
+            let item = api.fetch(routes::update_restore(&patch)).await?;
+            RetentionHold {
+                until_ms: item.retention_held_until_ms,
+            }
+        }
+        (None, Some(seconds)) => {
+            api.fetch(routes::set_retention_hold(&RetentionHoldSpec { seconds }))
+                .await?
+        }
+        (None, None) => api.fetch(routes::retention_hold()).await?,
     };
-    let hold = api.fetch(route).await?;
     if app.output.is_json() {
         return Ok(app.output.report(&Report::one(
             "felixctl.cluster.hold-retention/1",
@@ -38,6 +56,7 @@ pub(super) async fn hold(app: &App, duration: Option<Duration>, end: bool) -> Re
             "Retention by age is held until {}.\n",
             felix_process::show_time(until.cast_signed())
         ),
+        None if stream.is_some() => "The stream has no hold of its own.\n".to_owned(),
         None => "Retention by age is not held.\n".to_owned(),
     })?)
 }

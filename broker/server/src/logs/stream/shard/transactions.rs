@@ -62,6 +62,11 @@ impl StreamActor {
         core.transactions().committed().iter().copied().collect()
     }
 
+    /// A copy of the open transactions and the fences.
+    pub(crate) fn gate(&self) -> felix_engine::transactions::Gate {
+        self.lock().core.transactions().committed().clone()
+    }
+
     /// Lists the Kafka producers, plus any other producers that have an open transaction.
     pub(crate) fn producers(&self) -> BTreeMap<ProducerId, ProducerView> {
         let core = &self.lock().core;

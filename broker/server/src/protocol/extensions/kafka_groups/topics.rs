@@ -95,7 +95,8 @@ impl Topics {
     pub(super) fn stream(&self, namespace: &str, stream: &str) -> Option<Topic> {
         let record = self
             .catalogue
-            .stream(self.principal.tenant.as_str(), namespace, stream)?;
+            .stream(self.principal.tenant.as_str(), namespace, stream)
+            .filter(|record| !record.restoring)?;
         Some(Topic {
             number: number(record),
             width: record.shards,
