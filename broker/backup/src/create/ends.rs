@@ -189,7 +189,7 @@ impl Cluster<'_> {
         limit: Duration,
     ) -> Result<Vec<ShardEnd>, Failure> {
         let asking = async {
-            let request = self.request_without_token(host, "step", body).await?;
+            let request = self.post_without_token(host, "step").await?.json(body);
             let request = request.bearer_auth(token);
             let response = send(request.timeout(limit)).await?;
             response.json().await.map_err(unavailable)

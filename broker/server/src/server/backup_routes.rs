@@ -27,7 +27,7 @@ use crate::operations::shared::BrokerContext;
 
 const BODY_BYTES_MAX: usize = 16 * 1024;
 /// The directory that holds each shard while it is sent. It is inside the data directory.
-const STAGING: &str = "staging";
+pub(super) const STAGING: &str = "staging";
 
 /// How long an allowed step also allows its backup's [`NOTING`] steps. It is longer than the longest pause.
 const ALLOWED_FOR: Duration = Duration::from_secs(30);
@@ -66,6 +66,13 @@ pub trait BackupAccess: Clone + Send + Sync + 'static {
         caller: &Self::Caller,
         target: &str,
     ) -> impl Future<Output = Result<(), Self::Refusal>> + Send;
+
+    /// Succeeds once the upload of `target` is allowed and audited.
+    fn authorize_upload(
+        &self,
+        caller: &Self::Caller,
+        target: &str,
+    ) -> impl Future<Output = Result<(), Self::Refusal>> + Send;
 }
 
 /// Builds the routes of a backup. Each shard is copied into `staging` while it is sent. A broker without a data
@@ -75,6 +82,7 @@ pub fn backup_router<Access: BackupAccess>(
     staging: Option<PathBuf>,
     access: Access,
 ) -> Router {
+    let upload = super::shard_upload::route(&copier);
     let step_copier = copier.clone();
     let allowed = AllowedBackups::default();
     let step = move |State(access): State<Access>,
@@ -114,6 +122,7 @@ pub fn backup_router<Access: BackupAccess>(
     Router::new()
         .route("/v1/backup/step", post(step))
         .route("/v1/backup/shard", post(shard))
+        .route("/v1/backup/upload", upload)
         .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
         .with_state(access)
 }
@@ -165,23 +174,46 @@ impl BackupAccess for ControlPlaneAccess {
     type Refusal = Response;
 
     async fn authorize_download(&self, caller: &Requester, target: &str) -> Result<(), Response> {
-        let Some(token) = &caller.token else {
-            let why = "send a token for the control plane";
-            return Err(failed(StatusCode::UNAUTHORIZED, "unauthorized", why));
-        };
-        let api = self.api.with_token(TokenSource::fixed(token));
-        let Err(error) = Box::pin(api.authorize_download(target, caller.address)).await else {
-            caller.connection.iter().for_each(|it| it.note_login());
-            return Ok(());
-        };
-        let why = error.to_string();
-        Err(if let CallFailed::Refused { status: 403, .. } = error {
-            failed(StatusCode::FORBIDDEN, "forbidden", &why)
-        } else if let CallFailed::Refused { status: 401, .. } = error {
-            failed(StatusCode::UNAUTHORIZED, "unauthorized", &why)
-        } else {
-            failed(StatusCode::SERVICE_UNAVAILABLE, "unavailable", &why)
-        })
+        let api = self.api_of(caller).ok_or_else(no_token)?;
+        let asked = Box::pin(api.authorize_download(target, caller.address)).await;
+        let asked = asked.inspect(|()| caller.note_login());
+        asked.map_err(|error| not_authorized(&error))
+    }
+
+    async fn authorize_upload(&self, caller: &Requester, target: &str) -> Result<(), Response> {
+        let api = self.api_of(caller).ok_or_else(no_token)?;
+        let asked = Box::pin(api.authorize_upload(target, caller.address)).await;
+        let asked = asked.inspect(|()| caller.note_login());
+        asked.map_err(|error| not_authorized(&error))
+    }
+}
+
+impl ControlPlaneAccess {
+    fn api_of(&self, caller: &Requester) -> Option<Api> {
+        let token = caller.token.as_ref()?;
+        Some(self.api.with_token(TokenSource::fixed(token)))
+    }
+}
+
+impl Requester {
+    fn note_login(&self) {
+        self.connection.iter().for_each(|it| it.note_login());
+    }
+}
+
+fn no_token() -> Response {
+    let why = "send a token for the control plane";
+    failed(StatusCode::UNAUTHORIZED, "unauthorized", why)
+}
+
+fn not_authorized(error: &CallFailed) -> Response {
+    let why = error.to_string();
+    if let CallFailed::Refused { status: 403, .. } = error {
+        failed(StatusCode::FORBIDDEN, "forbidden", &why)
+    } else if let CallFailed::Refused { status: 401, .. } = error {
+        failed(StatusCode::UNAUTHORIZED, "unauthorized", &why)
+    } else {
+        failed(StatusCode::SERVICE_UNAVAILABLE, "unavailable", &why)
     }
 }
 

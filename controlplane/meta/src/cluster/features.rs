@@ -44,8 +44,12 @@ pub const REASSIGNMENTS: &str = "reassignments";
 /// feature also let a backup ask for a longer pause.
 pub const STORAGE_QUOTAS: &str = "storage_quotas";
 
+/// Streams and caches can be marked as being restored, a stream has its own hold on retention, and a transaction's marker
+/// can reset the fences of a restored log.
+pub const STREAM_RESTORE: &str = "stream_restore";
+
 /// The features of this release. A name is never removed.
-pub const FEATURES: [&str; 12] = [
+pub const FEATURES: [&str; 13] = [
     COMPACTION_STUBS,
     DENSE_OFFSETS,
     DISK_RECOVERY,
@@ -56,6 +60,7 @@ pub const FEATURES: [&str; 12] = [
     SHARD_MOVES,
     SHARE_GROUPS,
     STORAGE_QUOTAS,
+    STREAM_RESTORE,
     TRANSACTIONS,
     WRITE_SERIES,
 ];

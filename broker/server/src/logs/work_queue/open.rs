@@ -202,6 +202,7 @@ impl Streams {
         let stream_spec = handle.spec();
         let quota = self.common.quotas.of(&stream_spec);
         let streams = Arc::downgrade(self);
+        let stream = Arc::downgrade(handle);
         let handle = Arc::downgrade(handle);
         let data = actor.log().ok_or(OpenFailed::Interrupted)?;
         let opened = store.open(&spec, data.role(), move || {
@@ -252,7 +253,8 @@ impl Streams {
             post,
             stream_spec,
             quota,
-        );
+        )
+        .held_by(stream);
         let groups = QueueActor::start(machine, Some(group_log.clone()), &self.timers);
         actor.lock().groups = Some(Arc::clone(&groups));
         actor.lock().owes_groups = false;
