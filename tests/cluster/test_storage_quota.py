@@ -59,10 +59,10 @@ def fill(cluster, kind):
 
     def is_full():
         key = [next(keys)] if kind == "cache" else []
-        return is_refused(cluster, *WRITES[kind], *key, stdin="\n".join(records(90)))
+        was_refused = is_refused(cluster, *WRITES[kind], *key, stdin="\n".join(records(90)))
+        return was_refused and usage(cluster)["bytes"] > QUOTA * 0.75
 
     until(is_full, f"the quota to refuse {kind}")
-    until(lambda: usage(cluster)["bytes"] > QUOTA * 0.75, "the usage")
     # Logs reserve space ahead.
     assert usage(cluster)["bytes"] < QUOTA * 3
     if kind == "history":
@@ -179,9 +179,7 @@ def keep_strangers_waiting(cluster, count, done):
 
 
 def keep_writing(cluster, done):
-    """Another tenant logs in anew for each record, over each transport in turn."""
-    cluster.create_tenant("modest")
-    cluster.create_stream(name="orders", tenant="modest")
+    """The tenant `modest` logs in anew for each record, over each transport in turn."""
     command = ["felixctl", "pub", "orders", "x", "--tenant", "modest", "--timeout", "60s"]
     login = {"FELIX_TOKEN": cluster.mint([], tenant="modest", seconds=3600)}
     for count, transport in enumerate(itertools.cycle(["quic", "tcp"])):
@@ -219,6 +217,8 @@ def pin_with_a_transaction(cluster):
 def test_a_greedy_tenant_and_5000_strangers_leave_another_tenant_unharmed(start):
     resource.setrlimit(resource.RLIMIT_NOFILE, (16_384, resource.getrlimit(resource.RLIMIT_NOFILE)[1]))
     cluster, done = start(3, disk_mib=64), threading.Event()
+    cluster.create_tenant("modest")
+    cluster.create_stream(name="orders", tenant="modest")
     cluster.run("history", "set", cluster.home / "history")
     cluster.run("quota", "set", "--storage-bytes", QUOTA)
     with ThreadPoolExecutor() as pool:

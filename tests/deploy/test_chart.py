@@ -53,6 +53,16 @@ def test_backups_can_be_encrypted_and_limited_in_number():
         assert words in job
 
 
+def test_a_scheduled_backup_is_ended_before_the_next_days_begins():
+    assert "activeDeadlineSeconds: 82800" in render({"backup": EVERYTHING["backup"]})
+    assert "TimeoutStartSec=23h" in (ROOT / "deploy/packages/systemd/felix-backup.service").read_text()
+
+
+def test_an_incremental_backup_always_goes_to_the_same_location():
+    job = render({"backup": EVERYTHING["backup"] | {"incremental": True}})
+    assert '- "s3://backups/felix"\n' in job and "- --incremental" in job
+
+
 def test_numbers_keep_their_digits():
     env = {"A": 134217728, "B": 2**53 - 1, "C": 0.25, "D": 0, "E": False, "F": str(2**64)}
     rendered = render({"env": env, "image": {"tag": 20260101}})
