@@ -1,7 +1,6 @@
 """The faults of one host's network, disk and clock, each with the problem that `doctor` must find."""
 
 import contextlib
-import os
 import subprocess
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -10,7 +9,6 @@ from rig import processes
 from rig.faketime import Clock
 from rig.hosts import shell
 from rig.namespaces import mounted
-from rig.processes import end
 from rig.waiting import until
 
 PORTS = [5000, 5001, 8443, 8444, 8445, 9092]
