@@ -67,6 +67,10 @@ def fill(cluster, kind):
     assert usage(cluster)["bytes"] < QUOTA * 3
     if kind == "history":
         until(lambda: usage(cluster)["history_bytes"], "history to count")
+    if kind == "cache":
+        for key in cluster.json("cache", "ls-keys", "held")["items"]:
+            cluster.run("cache", "rm", "held", key["key"])
+        eventually(cluster, "cache", "put", "held", "small", "value")
     cluster.run(noun, "rm", "held", "--yes")
     until(lambda: usage(cluster)["bytes"] < MIB, "the usage to fall")
 
@@ -89,6 +93,9 @@ def test_past_the_quota_records_are_refused_and_everything_that_frees_space_goes
     for broker in cluster.brokers.values():
         until(lambda broker=broker: broker.metric("felix_tenant_storage_quota_used_ratio") >= 1, "the metric")
     assert is_refused(cluster, "pub", "small", "more", *follower)
+    assert "so its new records are refused" in cluster.attempt("doctor", "--json").stdout
+    cluster.run("quota", "set", "--of-principal", "p:other", "--connections", "1")
+    assert {it["storage_bytes"] for it in cluster.json("quota", "ls")["items"]} == {QUOTA, None}
 
     producer.commit_transaction(PATIENCE)
     until(lambda: cluster.read("small", *follower) == ["job", "committed"], "the commit")
@@ -113,15 +120,12 @@ def test_the_runs_of_schedules_are_charged_and_are_cancelled_by_principal(cluste
     cluster.run("pub", "ticks", "later", "--in", "1h", *follower)
     for number in range(5):
         cluster.run("schedule", "add", "ticks", number, "now", "--cron", "* * * * * *", "--missed", "all", *follower)
-    until(lambda: cluster.read("ticks"), "the first run")
     cluster.run("quota", "set", "--publish-records-per-second", "1")
-
-    def behind():
-        """The runs that are overdue. Unless the quota holds them back, they never pile up."""
-        due = [it["due_ms"] for it in cluster.json("schedule", "ls", "ticks")["items"] if it["cron"]]
-        return sum(time.time() - it / 1000 for it in due)
-
-    until(lambda: behind() > 20, "the runs to fall behind")
+    until(lambda: cluster.attempt("pub", "ticks", "x", timeout="100ms").returncode, "the quota")
+    began, before = time.monotonic(), len(cluster.read("ticks"))
+    until(lambda: len(cluster.read("ticks")) >= before + 5, "more runs")
+    # The quota bounds this on a machine of any speed. Without it, there would be five runs a second.
+    assert len(cluster.read("ticks")) - before <= time.monotonic() - began + 2
 
     assert {it["added_by"] for it in cluster.json("schedule", "ls", "ticks", *follower)["items"]} == {"p:dev"}
     assert cluster.attempt("schedule", "cancel", "ticks", "--added-by", "sa:other").returncode == 3
@@ -181,7 +185,7 @@ def keep_strangers_waiting(cluster, count, done):
 def keep_writing(cluster, done):
     """The tenant `modest` logs in anew for each record, over each transport in turn."""
     command = ["felixctl", "pub", "orders", "x", "--tenant", "modest", "--timeout", "60s"]
-    login = {"FELIX_TOKEN": cluster.mint([], tenant="modest", seconds=3600)}
+    login = {"FELIX_AUTH_TOKEN": cluster.mint([], tenant="modest", seconds=3600)}
     for count, transport in enumerate(itertools.cycle(["quic", "tcp"])):
         if done.wait(0.2):
             return count

@@ -51,6 +51,11 @@ impl Pool {
     /// Opens the chunks of the finished backup in `own`.
     pub(crate) async fn open(own: &Store, list: &Part, events: &Events) -> Result<Self, Failure> {
         let parent = location::open(&location::parent(own.location())?, events)?;
+        if parent.folders(FOLDER).await?.is_empty() {
+            return Err(Failure::Damaged(format!(
+                "it is incremental, and the folder {FOLDER} beside it is missing or empty; copy the whole location"
+            )));
+        }
         Ok(Self::new(parent, read_list(own, list).await?))
     }
 

@@ -178,16 +178,15 @@ async fn remove_unused_chunks(
         return Ok(Some(running));
     }
     let mut used = HashSet::new();
-    for name in &names {
+    // An operator may have renamed a backup in order to keep it, so every folder is looked at.
+    for name in &all.folders("").await? {
         let store = all.child(name);
         let list = match location::describe(&store).await? {
             Some(Ok(summary)) => summary.chunk_list,
-            Some(Err(Undescribed::Unfinished)) | None => continue,
-            Some(Err(_)) => None,
+            Some(Err(Undescribed::Unfinished)) | None => None,
+            Some(Err(_)) => return Ok(Some(name.clone())),
         };
-        let Some(list) = list else {
-            return Ok(Some(name.clone()));
-        };
+        let Some(list) = list else { continue };
         match read_list(&store, &list).await {
             Ok(ids) => used.extend(ids),
             Err(_) => return Ok(Some(name.clone())),

@@ -88,10 +88,8 @@ impl Writer {
                 "{to} is itself a backup; give --keep or --incremental a location of its own"
             )));
         }
-        if options.keep.is_some() {
-            Box::pin(require_last_key(&to, kind, &keys, &events)).await?;
-        }
         if options.is_dated() {
+            Box::pin(require_last_key(&to, kind, &keys, &events)).await?;
             Box::pin(delete_abandoned(&to, kind, &events)).await?;
         }
         let began_at_ms = felix_process::unix_ms();

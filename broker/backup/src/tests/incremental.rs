@@ -94,6 +94,16 @@ async fn pruning_frees_only_the_chunks_that_no_backup_lists() {
 }
 
 #[tokio::test]
+async fn pruning_leaves_the_chunks_of_a_renamed_backup() {
+    let home = tempfile::tempdir().unwrap();
+    let kept = home.path().join("before-upgrade");
+    let (first, _) = write(home.path(), &options(1), &noise(1, MIB)).await;
+    fs::rename(first, &kept).unwrap();
+    write(home.path(), &options(1), &noise(2, MIB)).await;
+    assert!(is_sound(kept.to_str().unwrap()).await);
+}
+
+#[tokio::test]
 async fn pruning_leaves_what_a_running_backup_reuses() {
     let (home, old) = (tempfile::tempdir().unwrap(), noise(1, MIB));
     write(home.path(), &options(1), &old).await;

@@ -107,7 +107,12 @@ impl Running {
             shared.caches.tend();
             shared.quotas.measured(&shared.caches.held());
         });
-        self.every(CACHES_INTERVAL, |shared| shared.caches.compact_all());
+        self.every(CACHES_INTERVAL, |shared| {
+            shared.caches.compact_all(|id| {
+                let used = shared.used(&id.tenant);
+                used.storage_percent(id.namespace.as_str()) >= 100
+            });
+        });
         self.every(RETENTION_INTERVAL, |shared| {
             shared.shards.compact_group_logs()
         });

@@ -477,7 +477,7 @@ pub struct QuotaSet {
     #[arg(long, value_name = "N|none")]
     pub counters: Option<String>,
     /// All copies of all streams and caches in the cluster, with their history; beyond it, new records are refused
-    #[arg(long, value_name = "SIZE")]
+    #[arg(long, value_name = "SIZE|none")]
     pub storage_bytes: Option<String>,
     /// The most bytes that one stream may keep, as in 100GiB
     #[arg(long, value_name = "SIZE|none")]

@@ -4,6 +4,7 @@ mod findings;
 mod history;
 mod hosts;
 mod instances;
+mod quotas;
 mod restores;
 mod retention;
 mod shards;
@@ -185,6 +186,7 @@ async fn check_cluster(
     let brokers = api.fetch_all(routes::cluster::brokers()).await?;
     retention::check_hold(api, findings).await?;
     restores::check(api, findings).await?;
+    quotas::check(app, findings).await;
     if brokers.is_empty() {
         findings.add(Status::Ok, "cluster", "this is a single node", "");
         shards::check_single_node(app, settings, findings).await;

@@ -154,7 +154,8 @@ pub(super) async fn run(app: &App, command: &ScheduleCommand) -> Result<(), Fail
         ScheduleCommand::Add { .. } | ScheduleCommand::Cancel { .. }
     );
     let done = done.map_err(|failure| {
-        if changes_every_shard && failure.exit == Exit::Unavailable {
+        let is_overloaded = failure.code.as_deref() == Some("overloaded");
+        if changes_every_shard && failure.exit == Exit::Unavailable && !is_overloaded {
             failure.with_hint(
                 "the change may have been made on the shards that answered; repeat it when `felixctl shard ls` shows all of them up",
             )

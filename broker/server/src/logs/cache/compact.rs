@@ -41,14 +41,16 @@ impl Caches {
         handle: &Arc<CacheHandle>,
         shard: ShardIndex,
         actor: &Arc<CacheActor>,
+        is_over_quota: bool,
     ) {
         let Some(log) = actor.log() else { return };
+        let is_urgent = is_over_quota || log.space.is_any_full();
         let bytes = log.reader().bytes();
         let stats = actor.stats();
         let live = stats.live_bytes + stats.series_slots * REMEMBERED_WRITE_BYTES_MAX as u64;
         let dirty = log.reader().dirty_bytes();
-        let is_worth = if log.space.is_any_full() {
-            // A disk is full, so do not wait for much new data to be written. Even a few small deletions can make much
+        let is_worth = if is_urgent {
+            // Writes are refused, so do not wait for much new data to be written. Even a few small deletions can make much
             // of the log obsolete.
             dirty > 0 && bytes >= live.saturating_add(LOG_BYTES_MIN)
         } else {
@@ -63,7 +65,7 @@ impl Caches {
         if !is_worth || is_idle || log.is_held() {
             return;
         }
-        match self.compact(handle, shard, actor, &log) {
+        match self.compact(handle, shard, actor, &log, is_urgent) {
             Ok(Some(end)) => state.compacted_at.store(end.0, Ordering::Relaxed),
             Ok(None) => {}
             Err(why) => {
@@ -79,6 +81,7 @@ impl Caches {
         shard: ShardIndex,
         actor: &Arc<CacheActor>,
         log: &Log,
+        is_urgent: bool,
     ) -> Result<Option<Offset>, String> {
         if actor.stats().counters * CHECKPOINT_BYTES > log.space.free() / 2 {
             return Err("the disk has no room for the checkpoints of the cache's counters".into());
@@ -113,8 +116,8 @@ impl Caches {
         }
         let mut keeper = Keeper {
             actor,
-            // On a full disk, a delete must free its value's space at once.
-            pass: match log.space.is_any_full() {
+            // On a full disk or past a quota, a delete must free its value's space at once.
+            pass: match is_urgent {
                 true => Compaction::default(),
                 false => Compaction::keeping_removed_values(expiry_now()),
             },

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
 use felix_engine::cache::CacheStats;
-use felix_model::{ShardIndex, TenantId};
+use felix_model::{CacheId, ShardIndex, TenantId};
 
 use super::open::index_file;
 use super::shard::CacheActor;
@@ -54,7 +54,7 @@ impl Caches {
 
     /// Compacts every cache log with enough obsolete data. Runs every other second. It may block for a long time, so no
     /// other work may wait for it.
-    pub(crate) fn compact_all(&self) {
+    pub(crate) fn compact_all(&self, is_over_quota: impl Fn(&CacheId) -> bool + Sync) {
         self.compact_each(
             &self.open_shards(),
             |OpenShard {
@@ -62,7 +62,7 @@ impl Caches {
                  shard,
                  actor,
              }| {
-                self.compact_if_worth(handle, *shard, actor);
+                self.compact_if_worth(handle, *shard, actor, is_over_quota(&handle.spec().id));
             },
         );
     }

@@ -29,7 +29,7 @@ use crate::exit::Failure;
 use crate::parse::show_time;
 
 /// Returns a control plane client and the current tenant's routes.
-async fn tenant(app: &App) -> Result<(Api, TenantRoutes), Failure> {
+pub(super) async fn tenant(app: &App) -> Result<(Api, TenantRoutes), Failure> {
     let settings = app.settings()?;
     let tenant = routes::tenant(settings.tenant()?);
     Ok((app.controlplane(&settings).await?, tenant))

@@ -26,7 +26,7 @@ const FIELDS: &[Field] = &[
     Field::shown("stream_retention_bytes", size),
     optional_field!(QuotaLimits.topic_retention_seconds),
     optional_field!(QuotaLimits.counters),
-    Field::shown("storage_bytes", size),
+    optional_field!(QuotaLimits.storage_bytes, shown(size)),
 ];
 const USAGE_FIELDS: &[Field] = &[
     Field::plain("scope"),
