@@ -71,7 +71,12 @@ async fn an_open_socket_counts_against_the_connection_limit() {
     assert!(ask(&gateway).await.contains("200 OK"));
     let mut others = Vec::new();
     for _ in 1..CONNECTIONS_PER_SESSION {
-        others.push(TcpStream::connect(gateway.address()).await.unwrap());
+        // A connection that has sent no request would give way to a new one.
+        let mut other = TcpStream::connect(gateway.address()).await.unwrap();
+        let request = b"GET /live HTTP/1.1\r\nhost: x\r\n\r\n";
+        other.write_all(request).await.unwrap();
+        other.read_u8().await.unwrap();
+        others.push(other);
     }
     assert_eq!(ask(&gateway).await, "");
     drop((socket, others));

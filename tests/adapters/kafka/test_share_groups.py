@@ -156,7 +156,12 @@ def test_the_guides_consumer_starts_where_its_setting_says_and_gets_a_released_j
     bill = "seen = []\ndef bill(value):\n    print(value.decode())\n    seen.append(value)\n    return len(seen) > 1\n"
     shared.spawn(queue.group, [sys.executable, "-u", "-c", bill + consumer])
     until(lambda: shared.output(queue.group) == ["early", "early"], "two deliveries")
-    until(lambda: queue.felixctl("info")["lag"] == 0, "the job to be finished")
+
+    def unfinished():
+        (shard,) = queue.felixctl("info")["items"]
+        return shard["lag"] + shard["owed"] + shard["in_flight"]
+
+    until(lambda: unfinished() == 0, "the job to be finished")
 
 
 @pytest.mark.parametrize(

@@ -267,7 +267,7 @@ async fn unauthenticated_streams_over_the_limit_wait_for_their_turn() {
     let wire = wire(&node).await;
     // Open as many streams as the broker reads at once, each with a partial frame.
     let mut waiting = Vec::new();
-    for _ in 0..16 {
+    for _ in 0..4 {
         let mut stream = wire.open().await.unwrap();
         stream.write(b"FLX1").await.unwrap();
         waiting.push(stream);

@@ -10,7 +10,7 @@ use futures_util::stream;
 use sha2::{Digest as _, Sha256};
 
 use super::{SECRET, archive, begin, key, verify};
-use crate::{Encryption, Options, Part, Phase, Writer};
+use crate::{Encryption, Events, Failure, Kind, Options, Part, Phase, Writer};
 
 const MIB: usize = 1 << 20;
 
@@ -165,7 +165,14 @@ async fn encrypted_chunks_are_shared_only_under_one_key_and_show_nothing() {
     };
     write(&to, &under("1"), SECRET).await;
     assert_eq!(write(&to, &under("1"), SECRET).await.1, 0);
-    let (location, uploaded) = write(&to, &under("2"), SECRET).await;
+    let (rotated, place) = (under("2"), to.to_str().unwrap());
+    for lacking in [&options(0), &rotated] {
+        let refused = Writer::begin(place, Kind::Cluster, lacking, Events::default()).await;
+        assert!(matches!(refused, Err(Failure::Invalid(_))));
+    }
+    let both = ["2", "1"].map(|digit| digit.repeat(64)).join("\n");
+    fs::write(rotated.encryption.key_file.as_ref().unwrap(), both).unwrap();
+    let (location, uploaded) = write(&to, &rotated, SECRET).await;
     assert!(uploaded > 0);
     assert_eq!(verify(&location, &under("2").encryption).await, Ok(()));
     for chunk in chunks(&to) {
