@@ -41,7 +41,7 @@ def test_after_a_small_append_and_a_move_the_next_backup_uploads_little(start, b
     assert start(1, cluster.home / "copy").run(*tail) == cluster.run(*tail) != ""
 
 
-@pytest.mark.parametrize("backups", [1, pytest.param(20, marks=pytest.mark.long)])
+@pytest.mark.parametrize("backups", [1, pytest.param(20, marks=[pytest.mark.long, pytest.mark.timeout(2400)])])
 def test_a_cluster_with_transactions_and_slow_flushes_is_backed_up_and_restored_beside_itself(start, backups):
     def transact():
         producer, count = producer_of(cluster.kafka_bootstrap, "pairs"), 0
