@@ -77,6 +77,8 @@ PAGES: dict[str, list[Step]] = {
         DEV,
         ORDER,
         Run("felixctl backup"),
+        Shell("kill $!; wait; rm -f node.json"),
+        CLUSTER,
         Run("--incremental", {"s3://backups/felix": "incremental"}),
     ],
     "guides/restore-stream.md": [
