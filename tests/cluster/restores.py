@@ -7,15 +7,17 @@ from rig.waiting import nothing, until
 
 OLD = [f"old-{number}" for number in range(10)]
 NEW = [f"new-{number}" for number in range(100)]
+# By default rsync skips a file that kept its size and was rewritten within the same second.
+RSYNC = ["rsync", "-a", "--delete", "--modify-window=-1"]
 
 
 def restore_with_rsync(backup, directory):
-    subprocess.run(["rsync", "-a", "--delete", f"{backup}/", directory], check=True)
+    subprocess.run([*RSYNC, f"{backup}/", directory], check=True)
 
 
 def restore_in_place(backup, directory):
     """Like the rollback of a volume, this keeps every inode and its times."""
-    subprocess.run(["rsync", "-a", "--delete", "--inplace", f"{backup}/", directory], check=True)
+    subprocess.run([*RSYNC, "--inplace", f"{backup}/", directory], check=True)
 
 
 def restore_one_stream(backup, directory):

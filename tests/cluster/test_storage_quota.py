@@ -115,17 +115,16 @@ def test_what_is_not_a_record_counts_too(start, kind):
 
 
 def test_the_runs_of_schedules_are_charged_and_are_cancelled_by_principal(cluster):
+    cluster.run("quota", "set", "--publish-records-per-second", "2")
     cluster.create_stream(name="ticks")
     follower = through_follower(cluster, "ticks")
     cluster.run("pub", "ticks", "later", "--in", "1h", *follower)
     for number in range(5):
         cluster.run("schedule", "add", "ticks", number, "now", "--cron", "* * * * * *", "--missed", "all", *follower)
-    cluster.run("quota", "set", "--publish-records-per-second", "1")
-    until(lambda: cluster.attempt("pub", "ticks", "x", timeout="100ms").returncode, "the quota")
     began, before = time.monotonic(), len(cluster.read("ticks"))
-    until(lambda: len(cluster.read("ticks")) >= before + 5, "more runs")
+    until(lambda: len(cluster.read("ticks")) >= before + 12, "more runs")
     # The quota bounds this on a machine of any speed. Without it, there would be five runs a second.
-    assert len(cluster.read("ticks")) - before <= time.monotonic() - began + 2
+    assert len(cluster.read("ticks")) - before <= 2 * (time.monotonic() - began) + 4
 
     assert {it["added_by"] for it in cluster.json("schedule", "ls", "ticks", *follower)["items"]} == {"p:dev"}
     assert cluster.attempt("schedule", "cancel", "ticks", "--added-by", "sa:other").returncode == 3
@@ -133,10 +132,12 @@ def test_the_runs_of_schedules_are_charged_and_are_cancelled_by_principal(cluste
     assert cluster.json("schedule", "ls", "ticks")["items"] == []
 
 
-def test_doctor_and_purge_name_a_silent_transaction_and_the_storage_quota_ends_it(cluster):
+def test_doctor_and_purge_name_a_silent_transaction_and_the_storage_quota_ends_it(start):
     def is_reported():
         return "transaction ls --stream ledger" in cluster.attempt("doctor", "--json").stdout
 
+    # On a machine whose own disk is low, the transaction would be aborted at once.
+    cluster = start(3, disk_mib=1024)
     cluster.create_stream(name="ledger")
     producer = producer_of(cluster.kafka_bootstrap, "silent")
     begin(producer, "ledger", [("key", "value")])

@@ -19,6 +19,7 @@ VIEW = {"broker", "viewer", "operator", "backup", "admin"}
 SHARD = {"resource": "stream:default/default/orders", "shard": 0}
 REPORT = {"public_key": [4] * 65, "saved": 0, "served": 0, "renew": False}
 # Path, body, and who gets in. None stands for everybody.
+UPLOAD = "resource=stream:a/b/c&incarnation=1&shard=0&source=stream:a/b/c&source_incarnation=1&bytes=2"
 HOST_ROUTES = [
     ("/v1/ca", None, None),
     ("/v1/join", JOIN, set()),
@@ -38,6 +39,7 @@ HOST_ROUTES = [
     ("/v1/backup/step", {"backup": 1, "step": "release"}, {"backup", "admin"}),
     ("/v1/backup/shard", SHARD, {"backup", "admin"}),
     ("/v1/backup/ledger", {}, {"backup", "admin"}),
+    (f"/v1/backup/upload?{UPLOAD}", {}, {"admin"}),
 ]
 # A pod's probes, and what they answer before it has joined.
 PROBES = {"/live": 200, "/ready": 503}
@@ -50,7 +52,7 @@ STREAM_PARTS = ["", "/records", "/records/{offset}", "/scheduled", "/search", "/
 STREAM_PARTS += ["/scheduled/run", "/scheduled/cancel"]
 CACHE_PARTS = ["", "/keys", "/entry", "/history", "/watch", "/counter", "/counters"]
 # These call the control plane, so they need a sign-in and take no token.
-SESSION_ROUTES = ["/accounts", "/cluster", "/health", "/outage", "/ns/{ns}/streams/{stream}/copies"]
+SESSION_ROUTES = ["/accounts", "/cluster", "/health", "/outage", "/ns/{ns}/storage", "/ns/{ns}/streams/{stream}/copies"]
 CONSOLE_ROUTES = [
     *("/me", "/explain", "/brokers", "/kafka/groups", *SESSION_ROUTES),
     *(f"/ns/{{ns}}/{kind}" for kind in ("streams", "caches", "groups")),
@@ -139,7 +141,8 @@ def test_each_credential_has_only_its_own_rights(network):
         "broker": (two.dir / "node.token").read_text(),
         "invitation": one.run("felixctl cluster invite").split()[-1],
     }
-    assert routes_in("broker/host/src", "broker/server/src/server/backup_routes.rs") == {*PROBES, *(path for path, _, _ in HOST_ROUTES)}
+    tested = {*PROBES, *(path.partition("?")[0] for path, _, _ in HOST_ROUTES)}
+    assert routes_in("broker/host/src", "broker/server/src/server/backup_routes.rs") == tested
     for path, body, admitted in HOST_ROUTES:
         url = f"https://{one.address}:8445{path}"
         codes = statuses(one, url, tokens, body)
