@@ -5,7 +5,7 @@
 # shellcheck shell=bash
 
 bin=${FELIX_PROGRAMS:?}
-python_tools='programs python faketime promtool helm kafka go_suites cluster hosts guides bindings typescript identity chromium docker'
+python_tools='programs python faketime promtool helm kafka go_suites librdkafka_suite cluster hosts guides bindings typescript identity chromium docker'
 
 #    NAME             SUITE      LANE   MIN TOOLS and COMMAND
 step format           quick      first    5 rustfmt with_pinned_rust cargo fmt --all --check

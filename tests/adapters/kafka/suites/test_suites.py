@@ -16,6 +16,7 @@ from rig.namespaces import private_network
 # kafka-go's own CI leaves out nettest too.
 KAFKA_GO = {"KAFKA_VERSION": "4.3.1", "KAFKA_SKIP_NETTEST": "1"}
 FRANZ_GO = {"KGO_TEST_RECORDS": "10000"}
+LIBRDKAFKA_BROKER = {"FELIX_KAFKA_NUM_PARTITIONS": "4"}
 SAMPLES = {
     "kafka-go": [
         "TestClientDeleteGroups",
@@ -25,6 +26,7 @@ SAMPLES = {
         "TestClientSyncGroup",
     ],
     "franz-go": ["TestAddRemovePartitions", "TestGroupSimple", "TestPauseIssue489"],
+    "librdkafka": ["0012", "0017", "0054", "0073", "0081-do_test_CreatePartitions", "0177-do_test_committed_transaction"],
 }
 
 
@@ -32,6 +34,11 @@ def test_a_sample_of_kafka_go_and_franz_go_passes(tmp_path):
     with UsualPort(tmp_path) as cluster:
         GoSuite("kafka-go", **KAFKA_GO).check(cluster, SAMPLES["kafka-go"], tmp_path)
         GoSuite("franz-go", **FRANZ_GO).check(cluster, SAMPLES["franz-go"], tmp_path)
+
+
+def test_a_sample_of_librdkafka_passes(tmp_path):
+    with UsualPort(tmp_path, variables=LIBRDKAFKA_BROKER) as cluster:
+        Librdkafka("librdkafka").check(cluster, SAMPLES["librdkafka"], tmp_path)
 
 
 @pytest.mark.long
@@ -52,7 +59,7 @@ def test_franz_go_passes_except_as_listed(tmp_path):
 @pytest.mark.long
 @pytest.mark.timeout(5400)
 def test_librdkafka_passes_except_as_listed(tmp_path):
-    with UsualPort(tmp_path, variables={"FELIX_KAFKA_NUM_PARTITIONS": "4"}) as cluster:
+    with UsualPort(tmp_path, variables=LIBRDKAFKA_BROKER) as cluster:
         Librdkafka("librdkafka").check_all(cluster, tmp_path)
 
 
