@@ -16,7 +16,7 @@ use crate::{Failure, location};
 const FOLDER: &str = "leases";
 const RENEW_EVERY: Duration = Duration::from_secs(60);
 
-/// What the holder of a lease does.
+/// The kind of work that a lease protects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Work {
     Writing,

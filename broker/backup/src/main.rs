@@ -82,7 +82,7 @@ struct Report {
     location: String,
     shards: usize,
     summary: Summary,
-    /// What a new backup has uploaded.
+    /// The bytes that a new backup uploaded.
     uploaded_bytes: Option<u64>,
     restored_in: Option<PathBuf>,
     /// A dry run's prediction for each stream with a retention age.

@@ -34,7 +34,7 @@ const SHARED_BYTES_USUAL: usize = 512 << 10;
 const SHARED_BYTES_MAX: usize = 2 << 20;
 const SHARED_AT_ONCE: usize = 16;
 
-/// Where a part of an incremental backup is cut into chunks. Other backups always cut by size.
+/// The rule for cutting a part of an incremental backup into chunks. Other backups always cut by size.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Cut {
     /// For contents that never change.
@@ -243,7 +243,7 @@ impl Parts {
     }
 }
 
-/// Where one chunk is stored.
+/// The destination of one chunk.
 enum Target {
     /// In the backup's own location, under this name.
     Own(Store, String),

@@ -40,7 +40,7 @@ pub(crate) enum Listing {
     Folders,
 }
 
-/// What a store is opened for.
+/// The use of a store, which selects its credentials and checksums.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Purpose {
     /// A broker's history. Over TLS, S3 checks its uploads with a CRC64, which takes far less CPU time than SHA-256.

@@ -76,7 +76,7 @@ impl BrokerContext {
         first.map_or(1, |shard| shard.replicas.len() as u64)
     }
 
-    /// What keeps this broker from freeing space.
+    /// The transactions and refused deletions that keep this broker from freeing space.
     pub(crate) fn stuck_work(&self) -> StuckWork {
         let store = self.shards.store.as_ref();
         StuckWork {

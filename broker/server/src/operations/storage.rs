@@ -18,7 +18,7 @@ pub(crate) struct Storage {
 }
 
 impl Storage {
-    /// What this broker holds, once that has been measured.
+    /// This broker's usage. It is `None` until the first measurement.
     pub(crate) fn own(&self) -> Option<StorageReport> {
         let (report, began) = self.own.as_ref()?;
         Some(StorageReport {

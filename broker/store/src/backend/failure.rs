@@ -48,7 +48,7 @@ pub(super) fn may_be_about_checksum(error: &object_store::Error) -> bool {
     find::<Refusal>(error).is_some_and(|it| codes.contains(&it.code.as_str()))
 }
 
-/// What a message needs to know of a bucket.
+/// The details of a bucket that error messages name.
 #[derive(Clone, Debug)]
 pub(super) struct Bucket {
     pub(super) name: Arc<str>,
