@@ -88,7 +88,7 @@ def opening_blocked(path):
 def test_a_shard_that_opens_slowly_does_not_wait_for_copies_that_left_meanwhile(cluster):
     cluster.run("stream", "create", "ledger", "--replication", "2")
     cluster.publish("ledger", RECORDS)
-    cluster.run("group", "consume", "ledger", "workers", "--count", "1")
+    cluster.run("group", "consume", "ledger", "workers", "--count", "1", "--ack", "auto")
     cluster.run("stream", "set", "ledger", "--replication", "3")
     until(lambda: len(cluster.json("shard", "info", "ledger")["replicas"]) >= 3, "three copies")
     leader = cluster.leader("ledger")

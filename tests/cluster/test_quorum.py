@@ -61,7 +61,7 @@ def test_every_request_that_waits_in_vain_for_a_majority_gets_quorum_timeout(sta
         requests = [
             pool.submit(felixctl, "pub publish second"),
             pool.submit(felixctl, "commit commit order paid --put status=paid"),
-            pool.submit(felixctl, "group seek seek workers --to latest"),
+            pool.submit(felixctl, "group seek seek workers --to latest --yes"),
             # The client repeats these until its time is up, and still reports the first answer.
             pool.submit(felixctl, "cache put put key new"),
             pool.submit(felixctl, "stream purge purge --yes"),

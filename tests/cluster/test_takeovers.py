@@ -82,7 +82,7 @@ def test_records_after_an_accepted_loss_get_offsets_that_were_never_used(start):
         cluster.run("pub", "lossy", "new", "--idempotent", *cluster.via(survivor))
     lines = cluster.run("read", "lossy", "--from", "earliest", "--json").splitlines()
     assert [json.loads(line)["offset"] // 10**9 for line in lines] == [0, 1]
-    assert cluster.run("group", "consume", "lossy", "workers", "--count", "2").split() == ["kept", "new"]
+    assert cluster.run("group", "consume", "lossy", "workers", "--count", "2", "--ack", "auto").split() == ["kept", "new"]
     consumer = kafka.Consumer({"bootstrap.servers": cluster.kafka_bootstrap, "group.id": "lossy"})
     consumer.assign([kafka.TopicPartition("lossy", 0, kafka.OFFSET_BEGINNING)])
     assert [message.value() for message in consumer.consume(2, PATIENCE)] == [b"kept", b"new"]

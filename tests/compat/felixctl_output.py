@@ -133,6 +133,9 @@ shard cancel sales
 cluster finalize --dry-run
 """
 
+# An intended break: these did not ask before they repeated jobs, and released versions have no `--yes` for them.
+ASK_SINCE_RELEASE = {"group seek jobs mailer --to earliest"}
+
 
 def felixctl_output() -> Iterator[str]:
     yield from run_script(1, ON_ONE_BROKER)
@@ -149,6 +152,8 @@ def run_script(brokers: int, script: str) -> Iterator[str]:
         home.started("dev", dev, ready.exists)
         for command in filter(None, script.splitlines()):
             done = home.attempt(*shlex.split(command), "--json", timeout="60s")
+            if command in ASK_SINCE_RELEASE and "--yes" in done.stderr:
+                done = home.attempt(*shlex.split(command), "--json", "--yes", timeout="60s")
             at = f"[{brokers}] {command}:"
             yield f"{at} exits with {done.returncode}"
             # Warnings depend on the machine, so standard error counts only for a failure.

@@ -30,7 +30,7 @@ def commands(tmp_path_factory: pytest.TempPathFactory) -> dict[str, str]:
         text = (ROOT / f"docs/guides/{guide}.md").read_text()
         file.write_text(re.findall(rf"```{language}\n(.*?)```", text, re.DOTALL)[-1].replace("billing", guide))
     return {
-        "felixctl": "felixctl group consume orders felixctl --timeout 3s",
+        "felixctl": "felixctl group consume orders felixctl --timeout 3s --ack auto",
         "python": f"{python} {work}/worker.py",
         "node": f"node {project}/worker.mjs",
     }
@@ -191,7 +191,7 @@ def test_one_forwarded_broker_port_and_one_of_the_control_plane_are_enough(netwo
             assert moved.returncode == 0 or "already_leader" in moved.stderr, moved
             laptop.run(f"felixctl pub orders for-{leader.name}")
             assert laptop.run("felixctl read orders --last 1").split() == [f"for-{leader.name}"]
-            assert f"for-{leader.name}" in laptop.run("felixctl group consume orders billing --count 1")
+            assert f"for-{leader.name}" in laptop.run("felixctl group consume orders billing --count 1 --ack auto")
         assert laptop.run("felixctl sub orders --from earliest --count 2").split() == ["for-two", "for-three"]
         for key in "abcdef":
             laptop.run(f"felixctl cache put config {key} dark --ttl 1h")

@@ -145,6 +145,7 @@ async fn on_shards(group: &Group, name: &str, mut args: Args) -> Outcome {
     let offsets: Option<Vec<u64>> = args.optional("offsets")?;
     let limit = args.optional("limit")?.unwrap_or(usize::MAX);
     let start = args.or_default("start")?;
+    let is_forced: bool = args.or_default("force")?;
     let policy = retry_policy(&mut args)?;
     let mut results = Vec::new();
     for shard in shards {
@@ -168,6 +169,7 @@ async fn on_shards(group: &Group, name: &str, mut args: Args) -> Outcome {
                 results.push(Value::int(moved.count));
             }
             "seek" => drop(group.seek(shard, start).await?),
+            "delete" if is_forced => drop(group.force_delete(shard).await?),
             "delete" => drop(group.delete(shard).await?),
             "set_retry_policy" => group.set_retry_policy(shard, Some(policy)).await?,
             "describe" => {

@@ -1,4 +1,4 @@
-//! Asks for confirmation before something is destroyed.
+//! Asks for confirmation before something is destroyed, or finished work is repeated.
 
 use std::io::{self, BufRead, IsTerminal as _, Write};
 
@@ -29,13 +29,16 @@ impl From<bool> for Confirmation {
 /// # Errors
 /// When the answer is wrong, there is no terminal, or the terminal fails.
 pub fn destroy(what: &str, name: &str, asking: Confirmation) -> Result<(), Failure> {
+    accept(&format!("removes {what}"), name, asking)
+}
+
+/// Like [`destroy`], for any consequence. `what` completes a sentence that begins with "This".
+pub(crate) fn accept(what: &str, name: &str, asking: Confirmation) -> Result<(), Failure> {
     if asking == Confirmation::Never {
         return Ok(());
     }
     if !io::stdin().is_terminal() {
-        return Err(
-            Failure::usage(format!("This removes {what}.")).with_hint("Add --yes to confirm.")
-        );
+        return Err(Failure::usage(format!("This {what}.")).with_hint("Add --yes to confirm."));
     }
     ask(what, name, &mut io::stdin().lock(), &mut io::stderr())
 }
@@ -46,7 +49,7 @@ fn ask(
     from: &mut impl BufRead,
     to: &mut impl Write,
 ) -> Result<(), Failure> {
-    write!(to, "This removes {what}. Type {name} to confirm: ")?;
+    write!(to, "This {what}. Type {name} to confirm: ")?;
     to.flush()?;
     let mut answer = String::new();
     from.read_line(&mut answer)?;
@@ -65,7 +68,7 @@ mod tests {
 
     fn answer(typed: &str) -> Result<(), Failure> {
         ask(
-            "stream orders",
+            "removes stream orders",
             "orders",
             &mut typed.as_bytes(),
             &mut Vec::new(),

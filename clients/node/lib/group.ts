@@ -184,9 +184,13 @@ export class Group {
     await this.#call("seek", { start: startOf(to), shard: options?.shard }, options);
   }
 
-  /** Deletes the group with its position, dead letters and retry policy. The stream's records stay. */
-  async delete(options?: CallOptions): Promise<void> {
-    await this.#call("delete", {}, options);
+  /**
+   * Deletes the group with its position, dead letters and retry policy. The stream's records stay.
+   *
+   * A group that has workers is deleted only with `force`. They then stop with an error.
+   */
+  async delete(options?: CallOptions & { readonly force?: boolean }): Promise<void> {
+    await this.#call("delete", { force: options?.force }, options);
   }
 
   /** Stops delivering jobs to all workers until `resume` is called. Running jobs can still finish. */

@@ -208,7 +208,7 @@ checkMethods(Group.prototype, "rejects", {
   discard: { letter: optional(OBJECT), options: CALL },
   describe: { options: CALL },
   seek: { to: FROM, options: CALL_ON_SHARD },
-  delete: { options: CALL },
+  delete: { options: optionsOf({ force: FLAG, ...CALL_FIELDS }, TIMEOUT) },
   pause: { options: CALL },
   resume: { options: CALL },
   configure: {

@@ -135,9 +135,12 @@ class _Group(Generic[H, W]):
         return self._call("seek", nothing, start=start_of(start), shard=shard)
 
     @operation
-    def delete(self) -> None:
-        """Deletes the group with its position, dead letters and retry policy. The stream's records stay."""
-        return self._call("delete", nothing)
+    def delete(self, *, force: bool = False) -> None:
+        """Deletes the group with its position, dead letters and retry policy. The stream's records stay.
+
+        A group that has workers is deleted only with `force`. They then stop with an error.
+        """
+        return self._call("delete", nothing, force=force)
 
     @operation
     def pause(self) -> None:

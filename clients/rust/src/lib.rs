@@ -6,7 +6,7 @@
 //! metrics, and does not manage tenants or permissions: use the control plane's HTTP API for that.
 //!
 //! Begin with [`connect`] or [`Client::builder`], then [`Client::publish`] and [`Client::subscribe`]. In the source,
-//! read `publish/pipe.rs` for publishing, `calls/mod.rs` for calls, `frames.rs` and `subscribe/subscription.rs` for
+//! read `publish/pipe.rs` for publishing, `calls/mod.rs` for calls, `frames.rs` and `subscribe/shard.rs` for
 //! receiving, and `brokers.rs` for reconnection.
 //!
 //! ```no_run
@@ -78,7 +78,7 @@ pub use self::error::{
     Attempt, CacheFailed, CallFailed, CertificateRefused, CommitFailed, ConnectFailed, Error,
     PublishFailed, ReadFailed, Refused, Retry, SettleFailed, TransactionFailed,
 };
-pub use self::error::{LockFailed, ResultFailed};
+pub use self::error::{BoundPassed, LockFailed, ResultFailed};
 pub use self::groups::{ActiveJob, FailedAttempt, JobFailed, JobFate, JobRunner, JobSlot};
 pub use self::groups::{
     AfterFailure, Claim, Consumer, ConsumerOptions, DeadLetter, Delivery, Group, GroupMember,
@@ -86,7 +86,9 @@ pub use self::groups::{
     Settled, Unsettled, Worker, WorkerOptions,
 };
 pub use self::groups::{BadJobAddress, DayOfJobs, JobAddress, JobCounts, JobPage, JobStatus};
-pub use self::groups::{FoundLetter, LetterCursor, LetterPage, LetterSearch, SkippedShard};
+pub use self::groups::{
+    FoundLetter, LetterCursor, LetterPage, LetterSearch, SeekPlan, SkippedShard,
+};
 pub use self::in_process::{Near, NearCall, Opening};
 pub use self::keyed::{
     Added, Cache, CachePage, Change, Commit, Committed, Condition, Counter, CounterPage, Delayed,

@@ -2,7 +2,7 @@
 
 use axum::Json;
 use axum::extract::{Path, Query};
-use felix_client::{Client, Start};
+use felix_client::{CallFailed, Client, Group, Start};
 use felix_meta::limits::SHARDS_MAX;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -23,6 +23,27 @@ pub(super) struct Move {
     end: u64,
     target: u64,
     moved: bool,
+    #[schema(required)]
+    effect: Option<MoveEffect>,
+}
+
+/// What a move does to a shard's jobs. An older broker does not report it.
+#[derive(Debug, Serialize, ToSchema)]
+struct MoveEffect {
+    /// The finished jobs that run again.
+    repeated: u64,
+    /// The running and retrying jobs that start again.
+    restarted: u64,
+    /// The unfinished jobs that never run.
+    dropped: u64,
+    dropped_offsets: Vec<MoveGap>,
+}
+
+/// Consecutive offsets that a move drops.
+#[derive(Debug, Serialize, ToSchema)]
+struct MoveGap {
+    first: u64,
+    last: u64,
 }
 
 /// The planned or applied change to a group's position on each shard.
@@ -62,6 +83,7 @@ pub(super) async fn plan(
 ) -> Result<Json<Moves>, Refusal> {
     let client = caller.client(&namespace).await?;
     let found = GroupShards::fetch(&client, &namespace, &stream, &group).await?;
+    let handle = client.group(&stream, &group)?;
     let mut moves = Vec::new();
     for (standing, shard) in found.pairs(wanted.shard)? {
         let log = Log {
@@ -71,7 +93,7 @@ pub(super) async fn plan(
             shard: shard.shard,
         };
         let target = log.start_position(&wanted.to, shard).await?;
-        moves.push(Move::of(standing, shard, target));
+        moves.push(Move::plan(&handle, standing, shard, target).await?);
     }
     Ok(Json(Moves { moves }))
 }
@@ -89,6 +111,7 @@ pub(super) async fn seek(
     }
     let client = caller.client(&namespace).await?;
     let found = GroupShards::fetch(&client, &namespace, &stream, &group).await?;
+    let handle = client.group(&stream, &group)?;
     // Check every target before moving anything.
     let mut moves = Vec::new();
     for target in &agreed.offsets {
@@ -101,10 +124,9 @@ pub(super) async fn seek(
                 );
                 return Err(Refusal::invalid(message));
             }
-            moves.push(Move::of(standing, shard, target.offset));
+            moves.push(Move::plan(&handle, standing, shard, target.offset).await?);
         }
     }
-    let handle = client.group(&stream, &group)?;
     for one in &mut moves {
         let position = handle.seek(one.shard, Start::Offset(one.target)).await?;
         one.target = position.offset;
@@ -155,14 +177,36 @@ impl GroupShards {
 }
 
 impl Move {
-    fn of(standing: &ShardProgress, shard: &Shard, target: u64) -> Self {
-        Self {
+    async fn plan(
+        group: &Group,
+        standing: &ShardProgress,
+        shard: &Shard,
+        target: u64,
+    ) -> Result<Self, Refusal> {
+        let plan = match group.plan_seek(shard.shard, Start::Offset(target)).await {
+            Err(CallFailed::Unsupported { .. }) => None,
+            plan => Some(plan?),
+        };
+        let effect = plan.map(|plan| {
+            let gaps = plan.dropped_offsets.iter().map(|range| MoveGap {
+                first: range.start,
+                last: range.end.saturating_sub(1),
+            });
+            MoveEffect {
+                repeated: plan.repeated,
+                restarted: plan.restarted,
+                dropped: plan.dropped,
+                dropped_offsets: gaps.collect(),
+            }
+        });
+        Ok(Self {
             shard: shard.shard,
             current: standing.committed,
             start: shard.start,
             end: shard.end,
             target,
             moved: false,
-        }
+            effect,
+        })
     }
 }

@@ -50,6 +50,10 @@ async fn a_plan_changes_nothing_and_a_seek_applies_it() {
         ),
         (Some(10), Some(57), Some(100))
     );
+    assert_eq!(
+        plan["moves"][0]["effect"]["dropped_offsets"],
+        json!([{"first": 10, "last": 56}])
+    );
     assert_eq!(ann.get(GROUP).await.ok()["shards"][0]["committed"], 10);
     for (to, target) in [("earliest", 0), ("latest", 100), ("-1h", 0)] {
         let plan = ann.get(&format!("{GROUP}/plan?to={to}&shard=0")).await.ok();

@@ -66,6 +66,30 @@ def test_an_existing_group_keeps_its_position_and_its_order_by_key(shared):
     assert member.take(1) == [(1, b"second", 1)]
 
 
+def test_native_workers_keep_the_order_by_key_in_a_group_that_a_share_consumer_created(shared):
+    queue = Queue(shared)
+    member = queue.member()
+    member.fetch()
+    queue.add(b"first", b"second", key=b"same")
+    queue.add(b"other", key=b"other")
+    consume = "group", "consume", queue.stream, queue.group, "--count", 1
+    shared.run(*consume, "--delay", "1h", "--exec", "false")
+    assert shared.run(*consume, "--exec", "cat") == "other"
+    queue.add(b"third", key=b"same")
+    assert member.fetch()["records"] == []
+
+
+def test_a_group_with_a_share_consumer_is_not_deleted_even_by_force(shared):
+    queue = Queue(shared)
+    member = queue.member()
+    member.fetch()
+    delete = "group", "delete", queue.stream, queue.group, "--yes", "--force"
+    for broker in shared.brokers:
+        assert "share consumers" in shared.attempt(*delete, *shared.via(broker)).stderr
+    member.heartbeat(-1)
+    shared.run(*delete)
+
+
 def test_rejected_and_exhausted_records_are_dead_letters_that_can_be_redriven(shared):
     queue = Queue(shared)
     member = queue.member()

@@ -3,10 +3,12 @@
 import contextlib
 import json
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime
 from zoneinfo import ZoneInfo
 
 import felix
+import pytest
 
 from rig import faketime
 from rig.cluster import Cluster
@@ -87,6 +89,32 @@ def test_a_group_that_a_named_consumer_polled_first_is_not_shared(dev):
         client.publish_batch(stream, ["a", "b"], key="k")
     dev.felixctl("group", "poll", stream, "g", "--consumer", "first", "--wait", "30s")
     assert json.loads(dev.felixctl("group", "settings", stream, "g"))["shared"] is False
+
+
+def test_a_busy_worker_stops_with_an_error_when_its_group_is_deleted_by_force(dev):
+    stream, ran, is_deleted = dev.stream(shards=1), [], threading.Event()
+
+    def handle(job):
+        ran.append(job.payload)
+        assert job.payload == b"finished" or is_deleted.wait(PATIENCE)
+
+    with felix.connect() as client, ThreadPoolExecutor() as pool:
+        client.publish_batch(stream, ["finished", "running"], key="k")
+        group = client.group(stream, "g")
+        worker = group.worker(handle)
+        running = pool.submit(worker.run)
+        try:
+            until(lambda: len(ran) == 2, "the second job")
+            with pytest.raises(felix.FelixError, match="has workers"):
+                group.delete()
+            group.delete(force=True)
+            is_deleted.set()
+            with pytest.raises(felix.FelixError, match="the group was deleted"):
+                running.result(PATIENCE)
+        finally:
+            is_deleted.set()
+            worker.stop()
+    assert ran == [b"finished", b"running"]
 
 
 def test_no_more_jobs_run_at_once_than_the_limit(dev):

@@ -139,6 +139,7 @@ async fn work(asks: &mut Stream, shards: &[u32], done: &mut BTreeSet<String>) {
             visibility_ms: 60_000,
             consumer: None,
             reclaim: false,
+            worker_age_ms: None,
         };
         let records = match asks.call("jobs", poll).await.unwrap() {
             ExtensionReply::Reply(Reply::GroupPoll(polled)) => polled.records,

@@ -55,6 +55,7 @@ fn poll(wait_ms: u32) -> GroupPoll {
         visibility_ms: 0,
         consumer: None,
         reclaim: false,
+        worker_age_ms: None,
     }
 }
 

@@ -19,7 +19,7 @@ const PATIENCE: Duration = Duration::from_secs(90);
 async fn nothing_is_acknowledged_into_a_closed_pipe() {
     let queue = Queue::with_jobs(20).await;
     for line in [
-        "consume --count 20",
+        "consume --count 20 --ack auto",
         "poll --max 5 --ack",
         "consume --count 20 --exec cat",
     ] {
@@ -42,7 +42,7 @@ async fn jobs_that_a_worker_never_began_cost_no_attempt() {
     let queue = Queue::with_jobs(10).await;
     for job in 0..5 {
         assert_eq!(
-            queue.run("consume --count 1", 0).await.0,
+            queue.run("consume --count 1 --ack auto", 0).await.0,
             format!("{job}\n")
         );
     }
@@ -63,7 +63,10 @@ async fn a_job_that_hangs_keeps_its_claim_and_holds_up_no_other_job() {
         .start("--visibility 4s", "echo started; sleep 100")
         .await;
     // The second worker gets the only shard once the first job has outlasted a claim.
-    assert_eq!(queue.run("consume --count 2", 0).await.0, "1\n2\n");
+    assert_eq!(
+        queue.run("consume --count 2 --ack auto", 0).await.0,
+        "1\n2\n"
+    );
     assert_eq!(queue.group.describe(0).await.unwrap().in_flight, 1);
 }
 

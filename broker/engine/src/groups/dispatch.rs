@@ -94,6 +94,14 @@ impl Groups {
                 if_new,
                 shares,
             } => self.seek(ticket, &group, to, if_new, shares),
+            GroupRequest::PlanSeek { group, to } => {
+                let plan = self.seek_target(to).map(|to| match self.find(&group) {
+                    Some((group, core)) => group.plan_seek(core, to),
+                    None => self.unused(group).plan_seek(&self.core, to),
+                });
+                let answer = plan.map_or_else(GroupReply::Refused, GroupReply::SeekPlan);
+                self.core.answer(ticket, answer);
+            }
             GroupRequest::Describe { group } => {
                 let description = match self.find(&group) {
                     Some((group, core)) => group.describe(core),
@@ -102,7 +110,7 @@ impl Groups {
                 self.core
                     .answer(ticket, GroupReply::Description(description));
             }
-            GroupRequest::Delete { group } => self.delete(ticket, &group),
+            GroupRequest::Delete { group } => self.delete(ticket, group),
             GroupRequest::List { after, limit } => self.list(ticket, after.as_ref(), limit),
             GroupRequest::SetPaused { group, is_paused } => {
                 self.set_paused(ticket, group, is_paused)
@@ -245,6 +253,11 @@ impl Groups {
         if self.core.polls.len() >= limit {
             return self.refuse(ticket, GroupRefused::TooManyPolls { limit });
         }
+        if mode != Mode::Wait
+            && let Err(refused) = self.check_not_deleted(&poll)
+        {
+            return self.refuse(ticket, refused);
+        }
         let name = poll.group.clone();
         let deadline = self.core.now();
         let waiting = WaitingPoll {
@@ -276,31 +289,35 @@ impl Groups {
                     group.commit(core, &Change::Policy(policy));
                 }
             }
-            let is_shared = group.settings().shared;
-            mode = Some(if is_shared { Mode::Claim } else { Mode::Poll });
+            // A share consumer must not overtake the jobs of native workers.
+            let keeps_order = group.settings().shared || group.has_ordered_claims;
+            mode = Some(if keeps_order { Mode::Claim } else { Mode::Poll });
         });
         if let Some(mode) = mode {
             self.poll(ticket, poll, mode);
         }
     }
 
-    fn seek(&mut self, ticket: Ticket, name: &GroupName, to: SeekTo, if_new: bool, shares: bool) {
+    fn seek_target(&self, to: SeekTo) -> Result<Offset, GroupRefused> {
         let Moment { start, tail, .. } = self.core.moment;
-        let to = match to {
-            SeekTo::Earliest => start,
-            SeekTo::Latest => tail,
+        match to {
+            SeekTo::Earliest => Ok(start),
+            SeekTo::Latest => Ok(tail),
             SeekTo::Offset(offset) if offset < start || offset > tail => {
-                let oldest = start;
-                return self.refuse(
-                    ticket,
-                    GroupRefused::OutOfRange {
-                        offset,
-                        oldest,
-                        tail,
-                    },
-                );
+                Err(GroupRefused::OutOfRange {
+                    offset,
+                    oldest: start,
+                    tail,
+                })
             }
-            SeekTo::Offset(offset) => offset,
+            SeekTo::Offset(offset) => Ok(offset),
+        }
+    }
+
+    fn seek(&mut self, ticket: Ticket, name: &GroupName, to: SeekTo, if_new: bool, shares: bool) {
+        let to = match self.seek_target(to) {
+            Ok(to) => to,
+            Err(refused) => return self.refuse(ticket, refused),
         };
         self.with_group(ticket, name, |group, core| {
             group.used = core.now();
@@ -321,34 +338,18 @@ impl Groups {
         });
     }
 
-    fn delete(&mut self, ticket: Ticket, name: &GroupName) {
-        let mut existed = false;
-        if let Some(id) = self.names.remove(name)
-            && let Some(mut group) = self.groups.remove(&id)
-        {
-            let core = &mut self.core;
-            existed = group.fold.persisted || !group.fold.open.is_empty();
-            group.void(core);
-            for waiting in std::mem::take(&mut group.waiting) {
-                group.answer_empty(core, &waiting);
-            }
-            if group.fold.persisted {
-                group.commit(core, &Change::Deleted);
-            }
-            group.resume_deferred(core);
-        }
-        self.core.answer(ticket, GroupReply::Deleted { existed });
-    }
-
     fn list(&mut self, ticket: Ticket, after: Option<&GroupName>, limit: u32) {
         use std::ops::Bound;
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
-        let mut left = self.names.range((from, Bound::Unbounded));
+        let names = self.names.range((from, Bound::Unbounded));
+        // The last calls of its workers leave an empty trace of a deleted group in memory.
+        let mut left = names
+            .filter_map(|(_, id)| self.groups.get(id))
+            .filter(|group| group.fold.persisted || !self.deletions.contains_key(&group.name));
         let limit = limit.clamp(1, limits::PAGE_MAX) as usize;
         let groups = left
             .by_ref()
             .take(limit)
-            .filter_map(|(_, id)| self.groups.get(id))
             .map(|group| group.describe(&self.core))
             .collect();
         let more = left.next().is_some();

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use felix_model::{Offset, TimeMs};
 
+use super::added::Inheritance;
 use super::core::{Core, GroupId, LeaseId, PendingDeadLetter, Reading, Timer, WaitingPoll};
 use super::feed::Feed;
 use super::fold::{Fold, State};
@@ -57,15 +58,20 @@ pub(super) struct Group {
     pub(super) reclaimed: BTreeMap<Arc<[u8]>, u64>,
     /// The time of the last request.
     pub(super) used: TimeMs,
+    /// Whether a worker that keeps the order of keys has polled since the shard was opened.
+    pub(super) has_ordered_claims: bool,
     pub(super) sharing: Sharing,
+    pub(super) inheritance: Inheritance,
 }
 
 impl Group {
     pub(super) fn new(id: GroupId, name: GroupName, fold: Fold, core: &Core) -> Self {
+        let has_ordered_claims = fold.order.iter().len() > 0;
         Self {
             id,
             name,
             fold,
+            has_ordered_claims,
             owed: BTreeSet::new(),
             blocked: BTreeSet::new(),
             claimed: 0,
@@ -81,6 +87,7 @@ impl Group {
             reclaimed: BTreeMap::new(),
             used: core.now(),
             sharing: Sharing::default(),
+            inheritance: Inheritance::default(),
         }
     }
 

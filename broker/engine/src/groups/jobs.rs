@@ -94,6 +94,7 @@ impl Groups {
                 .answer(ticket, GroupReply::Description(description));
         }
         self.with_group(ticket, &name, |group, core| {
+            group.inheritance.has_own_pause = true;
             if group.fold.notes.is_paused != is_paused {
                 group.configure(core, &Change::Paused(is_paused));
             }

@@ -27,6 +27,7 @@ mod core;
 mod counts;
 mod cron;
 mod dead_letters;
+mod deletion;
 mod dispatch;
 mod feed;
 mod fold;
@@ -46,6 +47,7 @@ mod reservations;
 mod retained;
 mod retry;
 mod schedule;
+mod seek_plan;
 mod select;
 mod serve;
 mod settings;
@@ -58,6 +60,7 @@ use std::ops::Range;
 use felix_model::{Generation, Offset, TimeMs};
 
 pub use crate::deprecated::groups::*;
+pub use added::InheritedSettings;
 pub use counts::JobCounts;
 pub use cron::{BadRecurrence, Cron};
 pub use io::{Effect, FeedEnd, FeedId, Input, LogKind, Moment, ReadId, RecordRead, RecordToRead};
@@ -73,11 +76,13 @@ pub use request::{
 pub use reservations::{Acks, ControlRefused};
 pub use retained::{RETAINED_KEYS_MAX, Retained};
 pub use schedule::{InDoubt, NewSchedule, RecurringRun, SCHEDULE_HEADER, owner_of, schedule_of};
+pub use seek_plan::SeekPlan;
 pub use serve::carried_bytes;
 pub use settings::ShardSettings;
 pub use sharing::{ShareKind, ShareMessage};
 
 use self::core::{Core, GroupId, Reading, Timer};
+use self::deletion::Deletion;
 use self::group::Group;
 use self::reservations::Reservations;
 use self::schedule::Schedules;
@@ -140,6 +145,8 @@ pub struct Groups {
     core: Core,
     groups: BTreeMap<GroupId, Group>,
     names: BTreeMap<GroupName, GroupId>,
+    /// The groups that were deleted, and that no new worker has polled since.
+    deletions: BTreeMap<GroupName, Deletion>,
     schedules: Schedules,
     retained: Retained,
     reservations: Reservations,

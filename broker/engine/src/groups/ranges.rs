@@ -66,6 +66,25 @@ impl Ranges {
         }
     }
 
+    pub(super) fn extend(&mut self, runs: impl IntoIterator<Item = Run>) {
+        for run in runs {
+            self.insert(run);
+        }
+    }
+
+    /// The offsets of `within` that are not in the set, ascending.
+    pub(super) fn gaps(&self, within: std::ops::Range<u64>) -> Vec<Run> {
+        let mut gaps = Vec::new();
+        let mut from = within.start;
+        for (&start, &end) in self.ranges.range(..within.end) {
+            gaps.push(Run::of(from..start));
+            from = from.max(end);
+        }
+        gaps.push(Run::of(from..within.end));
+        gaps.retain(|gap| gap.count > 0);
+        gaps
+    }
+
     pub(super) fn iter(&self) -> impl Iterator<Item = Run> + '_ {
         self.ranges.iter().map(|(&start, &end)| Run {
             start,
@@ -82,6 +101,13 @@ pub(super) struct Run {
 }
 
 impl Run {
+    pub(super) fn of(offsets: std::ops::Range<u64>) -> Self {
+        Self {
+            start: offsets.start,
+            count: offsets.end.saturating_sub(offsets.start),
+        }
+    }
+
     pub(super) fn offsets(self) -> std::ops::Range<u64> {
         self.start..self.start.saturating_add(self.count)
     }

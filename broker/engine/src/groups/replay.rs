@@ -6,6 +6,7 @@ use bytes::Bytes;
 use felix_model::{BatchHeader, Offset, Record, Records, TimeMs};
 
 use super::core::{Core, GroupId};
+use super::deletion::Deletion;
 use super::fold::Fold;
 use super::group::Group;
 use super::io::Moment;
@@ -20,6 +21,8 @@ use super::{GroupOptions, Groups, Retained};
 pub struct Replay {
     options: GroupOptions,
     folds: BTreeMap<GroupName, Fold>,
+    /// When groups that were not created again were deleted, by the wall clock.
+    deleted_at: BTreeMap<GroupName, TimeMs>,
     schedules: Schedules,
     retained: Retained,
     reservations: Reservations,
@@ -35,6 +38,7 @@ impl Replay {
         Self {
             options,
             folds: BTreeMap::new(),
+            deleted_at: BTreeMap::new(),
             schedules: Schedules::default(),
             retained: Retained::default(),
             reservations: Reservations::default(),
@@ -91,10 +95,12 @@ impl Replay {
         match Entry::read(at, record)? {
             Entry::Group(name, change) => {
                 let name = group(&name).ok_or_else(malformed)?;
+                let time = TimeMs(u64::try_from(record.timestamp_ms).unwrap_or(0));
                 if change == Change::Deleted {
                     self.folds.remove(&name);
+                    self.deleted_at.insert(name, time);
                 } else {
-                    let time = TimeMs(u64::try_from(record.timestamp_ms).unwrap_or(0));
+                    self.deleted_at.remove(&name);
                     self.folds
                         .entry(name)
                         .or_default()
@@ -151,10 +157,22 @@ impl Replay {
     /// Records at or above the stream's recovered end (see [`Self::cut`]) were lost in a power cut. The groups forget
     /// those offsets, so that new records there are delivered.
     pub fn finish(self, moment: Moment, group_log_end: Offset, appended: &[ScheduleId]) -> Groups {
+        // A time in the future comes from a wrong clock, and would stop new workers too.
+        let deleted = self.deleted_at.into_iter();
+        let deletions = deleted
+            .filter(|(_, at)| *at <= moment.wall)
+            .map(|(name, at)| {
+                let deletion = Deletion {
+                    known_at: moment.now,
+                    earlier_ms: moment.wall.since(at),
+                };
+                (name, deletion)
+            });
         let mut groups = Groups {
             core: Core::new(self.options, moment, group_log_end),
             groups: BTreeMap::new(),
             names: BTreeMap::new(),
+            deletions: deletions.collect(),
             schedules: self.schedules,
             retained: self.retained,
             reservations: self.reservations,

@@ -9,7 +9,9 @@ use felix_model::{
     TimeMs,
 };
 
-use super::{ControlRefused, Cron, JobAction, JobCounts, JobState, JobView, ShardSettings, limits};
+use super::{
+    ControlRefused, Cron, JobAction, JobCounts, JobState, JobView, SeekPlan, ShardSettings, limits,
+};
 
 /// The name of a consumer group: 1 to [`limits::NAME_BYTES_MAX`] bytes. Cloning is cheap.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -100,8 +102,8 @@ pub enum GroupRequest {
         /// Whether the worker processes the records in order. If so, it may hold several records with the same key.
         sequential: bool,
     },
-    /// Claims records for a Kafka share consumer: like [`Self::Claim`] in a shared group, and like [`Self::Poll`] in any
-    /// other. A group that it creates is not shared.
+    /// Claims records for a Kafka share consumer: like [`Self::Claim`] in a group that is shared or has native workers,
+    /// and like [`Self::Poll`] in any other. A group that it creates is not shared.
     Acquire {
         /// The poll's parameters.
         poll: Poll,
@@ -163,6 +165,8 @@ pub enum GroupRequest {
         /// Whether the group becomes shared if this is its first use.
         shares: bool,
     },
+    /// Computes what a seek would do. Answered by [`GroupReply::SeekPlan`].
+    PlanSeek { group: GroupName, to: SeekTo },
     /// Reads a group's position and counts. Answered by [`GroupReply::Description`].
     Describe { group: GroupName },
     /// Deletes a group. Answered by [`GroupReply::Deleted`].
@@ -254,6 +258,8 @@ pub struct Poll {
     pub visibility_ms: u64,
     /// Whether to first take over the claims that this member holds on older connections.
     pub reclaim: bool,
+    /// How long ago the worker joined, or 0. The poll is refused if the group was deleted since then.
+    pub worker_age_ms: u64,
     /// The size limit of the answer, which the first record may exceed. It is capped at [`limits::POLL_BYTES_MAX`], and
     /// 0 asks for that maximum.
     pub bytes_max: usize,
@@ -379,6 +385,8 @@ pub enum GroupReply {
         /// Whether the seek changed the position.
         moved: bool,
     },
+    /// What a seek would do.
+    SeekPlan(SeekPlan),
     /// A group's position and counts.
     Description(Description),
     /// The retry policy; `None` when the defaults apply.
@@ -554,6 +562,11 @@ pub enum GroupRefused {
         /// The shard's [stable mark](crate::Shard::stable).
         tail: Offset,
     },
+    /// The group was deleted while the worker ran.
+    #[error(
+        "the group was deleted; a worker that starts now creates it again, at the oldest record"
+    )]
+    Deleted,
     /// The retry policy has an invalid value.
     #[error("the retry policy is refused: {0}")]
     BadPolicy(BadRetryPolicy),

@@ -24,6 +24,7 @@ impl Groups {
             return self.refuse(ticket, GroupRefused::BadPolicy(bad));
         }
         self.with_group(ticket, name, |group, core| {
+            group.inheritance.has_own_policy = true;
             if group.fold.policy != policy {
                 group.configure(core, &Change::Policy(policy));
                 // Queue the waiting records again, so that a lower attempt limit applies to them too.

@@ -19,6 +19,7 @@ impl Group {
     /// Queues a poll, and serves it at once if records are available.
     pub(super) fn poll(&mut self, core: &mut Core, mut waiting: WaitingPoll) {
         self.used = core.now();
+        self.has_ordered_claims |= waiting.mode.keeps_order();
         self.decide_sharing(core, &waiting);
         let ticket = waiting.ticket;
         let holder = waiting.poll.holder.clone();
@@ -472,7 +473,7 @@ impl Group {
         }
     }
 
-    fn refuse_waiting(&mut self, core: &mut Core, refused: GroupRefused) {
+    pub(super) fn refuse_waiting(&mut self, core: &mut Core, refused: GroupRefused) {
         for waiting in std::mem::take(&mut self.waiting) {
             core.polls.remove(&waiting.ticket);
             core.clear_timer(waiting.deadline, Timer::Wait(self.id, waiting.ticket));

@@ -83,7 +83,9 @@ impl Groups {
                 )
             };
             let before = group.fold.settings.map(terms);
+            group.inheritance.has_own_settings = group.awaits_settings(core);
             group.configure(core, &Change::Settings(settings));
+            group.set_share_timer(core);
             if before != Some(terms(settings)) {
                 group.limits_changed(core, settings);
             }

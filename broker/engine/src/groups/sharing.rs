@@ -16,6 +16,7 @@ use std::collections::BTreeMap;
 
 use felix_model::TimeMs;
 
+use super::added::InheritedSettings;
 use super::core::{Core, Timer};
 use super::group::Group;
 use super::log::{Change, Fields, Writer};
@@ -31,8 +32,8 @@ pub enum ShareKind {
     Permits,
     /// A shard that was added later asks for the group's settings.
     AskSettings,
-    /// Shard 0 answers with its settings, if the group was used there.
-    Settings(Option<ShardSettings>),
+    /// Shard 0 answers that question.
+    Settings(InheritedSettings),
 }
 
 /// A message to shard 0, or its answer.
@@ -85,8 +86,6 @@ impl Share {
 #[derive(Debug, Default)]
 pub(super) struct Sharing {
     has_timer: bool,
-    /// On a shard that was added later, whether shard 0 has answered the question for the settings.
-    pub(super) is_answered: bool,
     /// The limits recently held a poll back. Until this time, the shard asks for permits for its waiting jobs.
     pub(super) short_until: TimeMs,
     /// This shard's bound on shard 0, as far as it is known.
@@ -231,7 +230,8 @@ impl Group {
     }
 
     pub(super) fn share_timer_fired(&mut self, core: &mut Core) {
-        if self.awaits_settings(core) && !self.waiting.is_empty() {
+        let is_needed = self.inheritance.has_own_settings || !self.waiting.is_empty();
+        if self.awaits_settings(core) && is_needed {
             self.ask_for_settings(core);
             return core.set_timer(core.now().plus(limits::SHARE_MS), Timer::Share(self.id));
         }

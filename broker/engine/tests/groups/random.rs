@@ -265,6 +265,7 @@ impl Run {
                 | GroupReply::Counts(_)
                 | GroupReply::Job(_)
                 | GroupReply::Due(_)
+                | GroupReply::SeekPlan(_)
                 | GroupReply::Deleted { .. }
                 | GroupReply::Listed { .. }
                 | GroupReply::Scheduled { .. }

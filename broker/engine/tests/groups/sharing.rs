@@ -285,11 +285,15 @@ fn a_shard_that_is_added_during_a_pause_starts_no_job_until_the_pause_ends() {
     let mut shards = Shards::grown_from(1, limits(None, None), 0);
     shards.finalize();
     shards.fill(3);
-    for (is_paused, expected) in [(true, 0), (false, 40)] {
-        shards.worlds[0].asked(pause(is_paused));
-        shards.run(3_000, &[3]);
-        assert_eq!(shards.running.len(), expected);
+    shards.worlds[0].asked(pause(true));
+    shards.configure(limits(Some(100), None));
+    shards.run(3_000, &[3]);
+    assert_eq!(shards.running.len(), 0);
+    for world in &mut shards.worlds {
+        world.asked(pause(false));
     }
+    shards.run(6_000, &[3]);
+    assert_eq!(shards.running.len(), 40);
 }
 
 #[test]

@@ -451,6 +451,7 @@ pub(crate) fn poll(group: &str, holder: Holder, max_records: u32) -> Poll {
         wait_ms: 0,
         visibility_ms: 0,
         reclaim: false,
+        worker_age_ms: 0,
         bytes_max: 0,
         record_bytes_max: 1 << 20,
     }

@@ -84,6 +84,7 @@ pub(crate) fn check_group(
         | GroupRequest::Describe { group }
         | GroupRequest::Jobs { group, .. }
         | GroupRequest::Counts { group }
+        | GroupRequest::PlanSeek { group, .. }
         | GroupRequest::Job {
             group,
             action: JobAction::Inspect,

@@ -18,6 +18,7 @@ pub(crate) fn refused(why: GroupRefused) -> Failure {
             };
             invalid(message + &advice).with_reason("too_far_ahead")
         }
+        GroupRefused::Deleted => invalid(message).with_reason("group_deleted"),
         GroupRefused::BadPolicy(_) => invalid(message).with_reason("bad_retry_policy"),
         GroupRefused::BadSettings(_) => invalid(message).with_reason("bad_group_settings"),
         GroupRefused::NeverRuns => invalid(message).with_reason("bad_recurrence"),

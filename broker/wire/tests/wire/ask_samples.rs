@@ -63,6 +63,7 @@ fn keyed_asks(p: &Parts) -> Vec<Ask> {
             ttl_ms: p.number(),
             condition: p.maybe(condition),
             number: None,
+            follows: None,
         }
         .into(),
         CacheDelete {
@@ -70,6 +71,7 @@ fn keyed_asks(p: &Parts) -> Vec<Ask> {
             version: p.number(),
             want_value: p.set,
             number: None,
+            follows: None,
         }
         .into(),
         CacheList {
@@ -86,12 +88,14 @@ fn keyed_asks(p: &Parts) -> Vec<Ask> {
             ttl_ms: p.maybe(1_000),
             once: p.maybe(p.key()),
             number: None,
+            follows: None,
         }
         .into(),
         CounterGet { key: p.text() }.into(),
         CounterDelete {
             key: p.text(),
             number: None,
+            follows: None,
         }
         .into(),
         CounterList {
@@ -141,6 +145,7 @@ fn group_asks(p: &Parts) -> Vec<Ask> {
             visibility_ms: p.narrow,
             consumer: consumer.clone(),
             reclaim: p.set,
+            worker_age_ms: p.number(),
         }
         .into(),
         GroupAck {
@@ -210,7 +215,12 @@ fn group_asks(p: &Parts) -> Vec<Ask> {
             group: group.clone(),
         }
         .into(),
-        GroupDelete { shard, group }.into(),
+        GroupDelete {
+            shard,
+            group,
+            force: p.set,
+        }
+        .into(),
         GroupList {
             shard,
             limit: p.narrow,
@@ -314,6 +324,7 @@ fn worker_asks(p: &Parts) -> Vec<Ask> {
             visibility_ms: p.narrow,
             reclaim: p.set,
             sequential: p.there,
+            worker_age_ms: p.number(),
         }
         .into(),
         GroupSettingsGet {

@@ -1,10 +1,12 @@
 //! One of every call on jobs, and of every reply, in the order of their numbers.
 
 use felix_wire::extension::requests::{
-    Ask, Claim, GroupPauseGet, GroupPauseSet, GroupsPaused, JobCancel, JobCount, JobCounts,
-    JobFinish, JobFound, JobGet, JobList, JobListed, JobRetry, JobState, JobStatus, JobsCounted,
-    List, Reply, ScheduleFound, ScheduleGet, ScheduleRun, Settled,
+    Ask, Claim, GroupPauseGet, GroupPauseSet, GroupSeekPlan, GroupSeekPlanned, GroupsPaused,
+    JobCancel, JobCount, JobCounts, JobFinish, JobFound, JobGet, JobList, JobListed, JobRetry,
+    JobState, JobStatus, JobsCounted, List, OffsetRange, Reply, ScheduleFound, ScheduleGet,
+    ScheduleRun, Settled,
 };
+use felix_wire::message::Start;
 
 use crate::samples::Parts;
 
@@ -30,6 +32,12 @@ pub(crate) fn asks(p: &Parts) -> Vec<Ask> {
         ScheduleRun {
             shard,
             id: p.text(),
+        }
+        .into(),
+        GroupSeekPlan {
+            shard,
+            group: p.text(),
+            start: Start::Offset(offset),
         }
         .into(),
         JobCount {
@@ -113,6 +121,13 @@ pub(crate) fn replies(p: &Parts) -> Vec<Reply> {
     vec![
         Reply::ScheduleGet(due.clone()),
         Reply::ScheduleRun(due),
+        Reply::GroupSeekPlan(GroupSeekPlanned {
+            offset: p.wide,
+            repeated: 1,
+            restarted: 2,
+            dropped: 3,
+            dropped_offsets: List::build(p.maybe(OffsetRange { start: 4, end: 7 })).unwrap(),
+        }),
         Reply::JobCount(JobsCounted {
             shards,
             period_ms: p.wide,

@@ -225,6 +225,8 @@ pub(crate) fn asks(p: &Parts) -> Vec<Ask> {
             asks_settings: p.set,
             stored_shards: p.maybe(p.narrow),
             settings: p.maybe(settings(p)),
+            policy: p.maybe(felix_model::RetryPolicy::default()),
+            paused: p.set,
         }
         .into(),
     ]

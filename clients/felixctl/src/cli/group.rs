@@ -78,7 +78,7 @@ pub enum GroupCommand {
         /// The group
         group: String,
     },
-    /// Move a group to another position, and cancel its claims
+    /// Move a group to another position, and cancel its claims; asks first if that repeats or drops jobs
     Seek {
         /// The group.
         #[command(flatten)]
@@ -86,12 +86,21 @@ pub enum GroupCommand {
         /// The new position: latest, earliest, an offset, -10m or 2026-11-30T09:15:00Z
         #[arg(long, allow_hyphen_values = true, value_name = "POSITION")]
         to: Start,
+        /// Only show how many jobs would be repeated, and which would be dropped
+        #[arg(long)]
+        dry_run: bool,
+        /// Do not ask for confirmation
+        #[arg(short = 'y', long)]
+        yes: bool,
     },
     /// Delete a group with its position, claims and dead letters
     Delete {
         /// The group.
         #[command(flatten)]
         group: GroupOf,
+        /// Delete the group even if it has workers; they stop with an error
+        #[arg(long)]
+        force: bool,
         /// Do not ask for confirmation
         #[arg(short = 'y', long)]
         yes: bool,
@@ -239,7 +248,7 @@ pub struct GroupPoll {
 /// Whether printed records are acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum AckMode {
-    /// Acknowledge each record
+    /// Acknowledge each record once it is printed, even if no program ever reads it
     Auto,
     /// Do not acknowledge; the record is redelivered when its claim expires
     None,
@@ -267,9 +276,9 @@ pub struct GroupConsume {
     /// random name]
     #[arg(long, value_name = "NAME")]
     pub consumer: Option<String>,
-    /// Whether to acknowledge printed records
-    #[arg(long, value_enum, default_value_t = AckMode::Auto, value_name = "WHEN")]
-    pub ack: AckMode,
+    /// Whether to acknowledge printed records; needed if the output is a pipe [default: auto]
+    #[arg(long, value_enum, value_name = "WHEN")]
+    pub ack: Option<AckMode>,
     /// Run this shell command for each record; if the command fails, the record is retried
     #[arg(long, value_name = "COMMAND", conflicts_with = "ack")]
     pub exec: Option<String>,

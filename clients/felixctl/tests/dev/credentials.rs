@@ -30,7 +30,7 @@ fn a_worker_needs_only_its_credentials_file() {
     node.sh("stream create jobs --durable").ok();
     node.sh("context rm dev --yes").ok();
     as_account(&node, "pub jobs hello").ok();
-    let consumed = as_account(&node, "group consume jobs g --count 1").ok();
+    let consumed = as_account(&node, "group consume jobs g --count 1 --ack auto").ok();
     assert!(consumed.contains("hello"), "{consumed}");
 }
 

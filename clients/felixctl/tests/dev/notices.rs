@@ -10,7 +10,7 @@ use super::shell::{Finished, numbers};
 fn a_worker_is_told_of_records_that_were_removed_before_it_got_them() {
     let node = Node::ephemeral();
     let commands = [
-        ("a", "group consume orders a --count 1"),
+        ("a", "group consume orders a --count 1 --ack auto"),
         ("b", "group consume orders b --count 1 --exec true"),
         ("c", "group poll orders c --wait 20s"),
     ];
@@ -29,7 +29,7 @@ fn a_worker_is_told_of_records_that_were_removed_before_it_got_them() {
 fn a_worker_is_told_that_its_stream_was_created_again() {
     let node = Node::ephemeral();
     node.sh("pub orders old").ok();
-    let mut worker = node.spawn("group consume orders g --count 2", Stdio::null());
+    let mut worker = node.spawn("group consume orders g --count 2 --ack auto", Stdio::null());
     let mut output = BufReader::new(worker.stdout.as_mut().unwrap());
     output.read_line(&mut String::new()).unwrap();
     node.sh("stream rm orders --yes").ok();
@@ -108,7 +108,7 @@ fn commands_that_wait_for_records_say_when_no_broker_answers() {
     let commands = [
         "sub orders --from earliest",
         "cache watch config --key k --retained",
-        "group consume orders g",
+        "group consume orders g --ack auto",
     ];
     let mut children = commands.map(|command| node.spawn(command, Stdio::null()));
     for child in &mut children {

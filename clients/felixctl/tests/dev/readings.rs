@@ -161,7 +161,14 @@ fn a_group_can_be_polled_settled_moved_and_deleted() {
         node.ok(&["group", "ls", "orders", "-o", "name"]),
         "billing\n"
     );
-    let sought = node.json(&[&["group", "seek"], &group[..], &["--to", "earliest"]].concat());
+    let sought = node.json(
+        &[
+            &["group", "seek"],
+            &group[..],
+            &["--to", "earliest", "--yes"],
+        ]
+        .concat(),
+    );
     assert_eq!(sought["items"][0]["offset"], json!(0));
     let (exit, _) = node.fails(&[&["group", "delete"], &group[..]].concat());
     assert_eq!(exit, 2);

@@ -96,7 +96,7 @@ async fn counts_say_that_they_include_markers_and_a_caught_up_group_has_no_lag()
     for command in ["stream info s", "stream ls", "group describe s g"] {
         node.sh(command).says(0, &["transaction markers"]);
     }
-    let consumed = node.sh("group consume s g --count 2");
+    let consumed = node.sh("group consume s g --count 2 --ack auto");
     assert_eq!((&*consumed.stdout, &*consumed.stderr), ("a\nb\n", ""));
     let described = node.json(&["group", "describe", "s", "g"]);
     assert_eq!(described["items"][0]["lag"], 0);

@@ -50,7 +50,7 @@ fn the_habits_of_other_tools_work_or_lead_to_the_right_command() {
     for key in ["ann", "bob", "eve"] {
         node.sh(&format!("pub jobs {key} --key {key}")).ok();
     }
-    let consumed = node.sh("group consume jobs g --count 4").ok();
+    let consumed = node.sh("group consume jobs g --count 4 --ack auto").ok();
     assert_eq!(consumed.lines().count(), 4);
     node.sh("stream delete jobs --yes").ok();
 }

@@ -92,7 +92,8 @@ impl ConsumerOptions {
         self.group.client.inner.brokers.config.reconnect
     }
 
-    async fn begin(self) -> Result<Consumer, CallFailed> {
+    async fn begin(mut self) -> Result<Consumer, CallFailed> {
+        self.group.joined = Some(Instant::now());
         let member = Membership::new(self.group.clone(), &self.name, self.session);
         let (out, handed) = mpsc::channel(self.prefetch);
         let (close, closing) = watch::channel(false);

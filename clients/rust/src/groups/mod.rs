@@ -20,6 +20,7 @@ mod priority;
 mod retry;
 mod run;
 mod runner;
+mod seek_plan;
 mod settings;
 mod settle;
 mod sources;
@@ -37,6 +38,7 @@ use felix_wire::extension::requests::{
 };
 use felix_wire::message;
 use felix_wire::publish::Names;
+use tokio::time::Instant;
 
 pub(crate) use self::active::ActiveJobs;
 pub use self::active::{ActiveJob, JobSlot};
@@ -53,6 +55,7 @@ pub use self::retry::AfterFailure;
 pub(crate) use self::retry::is_unsupported;
 pub(crate) use self::run::terminated;
 pub use self::runner::JobRunner;
+pub use self::seek_plan::SeekPlan;
 pub use self::types::{
     Claim, DeadLetter, GroupRecord, GroupStanding, LettersMoved, Origin, PollOptions, Position,
     Unsettled,
@@ -73,6 +76,8 @@ pub struct Group {
     /// If set, this handle settles claims only while the stream has this incarnation id. A stream gets a new
     /// incarnation when it is deleted and created again.
     incarnation: Option<u64>,
+    /// When the worker that owns this handle joined. Its polls are refused if the group is deleted later.
+    joined: Option<Instant>,
 }
 
 impl Client {
@@ -87,6 +92,7 @@ impl Client {
             names: self.named(stream)?,
             name: group.into(),
             incarnation: None,
+            joined: None,
         })
     }
 
@@ -173,12 +179,15 @@ impl Group {
             visibility_ms: millis_u32(options.visibility),
             consumer: options.consumer.as_deref().map(Text::from),
             reclaim: options.reclaim,
+            worker_age_ms: self.worker_age_ms(),
         };
         let how = CallOptions {
             patience: options.wait,
             ..CallOptions::new(Repeat::Always)
         };
-        let polled = self.client.inner.ask(&self.names, request, how).await?;
+        let polled = self
+            .ask_either(request, how, |it| it.worker_age_ms.take().is_some())
+            .await?;
         Ok(records(self, shard, &polled))
     }
 
@@ -397,12 +406,56 @@ impl Group {
     /// Deletes the group's position, claims and dead letters on a shard. Returns `false` if the group did not exist.
     ///
     /// # Errors
-    /// [`CallFailed`]. [`Unanswered`](CallFailed::Unanswered) means that the group may have been deleted. The call is
-    /// not retried, because that could delete a group that was created since.
+    /// [`CallFailed`]. The reason is `group_in_use` while the group has workers or consumers, and `share_group_in_use`
+    /// while it has Kafka share consumers. [`Unanswered`](CallFailed::Unanswered) means that the group may have been
+    /// deleted. The call is not retried, because that could delete a group that was created since.
     pub async fn delete(&self, shard: u32) -> Result<bool, CallFailed> {
+        self.delete_shard(shard, false).await
+    }
+
+    /// Like [`delete`](Self::delete), but also while the group has workers or consumers. They then fail with the reason
+    /// `group_deleted`.
+    pub async fn force_delete(&self, shard: u32) -> Result<bool, CallFailed> {
+        self.delete_shard(shard, true).await
+    }
+
+    async fn delete_shard(&self, shard: u32, force: bool) -> Result<bool, CallFailed> {
         let group = self.name.clone();
-        let request = GroupDelete { shard, group };
-        Ok(self.ask_with(request, Repeat::Unapplied).await?.existed)
+        let request = GroupDelete {
+            shard,
+            group,
+            force,
+        };
+        let how = CallOptions::new(Repeat::Unapplied);
+        let deleted = self.ask_either(request, how, |it| std::mem::take(&mut it.force));
+        Ok(deleted.await?.existed)
+    }
+
+    fn worker_age_ms(&self) -> Option<u64> {
+        self.joined.map(|joined| millis(joined.elapsed()))
+    }
+
+    /// Sends a call with a flag that an older broker refuses as malformed, and in that case again without it.
+    /// `take_flag` removes the flag, and returns whether it was set.
+    async fn ask_either<A: Asks + Clone>(
+        &self,
+        mut request: A,
+        how: CallOptions,
+        take_flag: fn(&mut A) -> bool,
+    ) -> Result<A::Reply, CallFailed> {
+        loop {
+            match self
+                .client
+                .inner
+                .ask(&self.names, request.clone(), how)
+                .await
+            {
+                Err(CallFailed::Refused(refused))
+                    if refused.reason.as_deref() == Some("malformed")
+                        && take_flag(&mut request) => {}
+                answer => return answer,
+            }
+        }
     }
 
     /// Sends a call that is safe to retry. Settling a record twice changes nothing.

@@ -3,7 +3,7 @@
 use felix_model::GroupSettings;
 use felix_wire::extension::requests::{GroupConfigured, GroupSettingsGet, GroupSettingsSet};
 
-use super::{Group, is_unsupported};
+use super::Group;
 use crate::error::CallFailed;
 
 impl Group {
@@ -34,17 +34,8 @@ impl Group {
         Ok(())
     }
 
-    /// The stream's shard count, if the group's workers share the shards.
-    pub(super) async fn shared_shards(&self) -> Result<Option<u32>, CallFailed> {
-        match self.find_settings().await {
-            Ok((settings, shards)) => Ok(settings.shared.then_some(shards)),
-            Err(failed) if is_unsupported(&failed) => Ok(None),
-            Err(failed) => Err(failed),
-        }
-    }
-
     /// Returns the settings from the first shard on which the group exists, and the stream's shard count.
-    async fn find_settings(&self) -> Result<(GroupSettings, u32), CallFailed> {
+    pub(super) async fn find_settings(&self) -> Result<(GroupSettings, u32), CallFailed> {
         let mut shard = 0;
         loop {
             let GroupConfigured { shards, settings } = self.shard_settings(shard).await?;

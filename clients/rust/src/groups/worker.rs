@@ -9,12 +9,12 @@ use std::time::Duration;
 use felix_wire::extension::requests::{GroupClaim, GroupWait};
 use tokio::sync::oneshot;
 use tokio::task::{JoinHandle, JoinSet};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::assignment::{Assignment, WaitGuard};
 use super::delivery::Acks;
 use super::membership::Membership;
-use super::{Group, GroupRecord, Job, PollOptions, records};
+use super::{Group, GroupRecord, Job, PollOptions, is_unsupported, records};
 use crate::calls::{CallOptions, Repeat, millis_u32};
 use crate::error::{CallFailed, Retry};
 
@@ -28,7 +28,7 @@ const VISIBILITY: Duration = Duration::from_secs(30);
 
 pub(super) const GRACE: Duration = Duration::from_secs(25);
 
-/// How a worker keeps the jobs of each key in order, in a group whose workers share all shards.
+/// How a worker keeps the jobs of each key in order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum KeyOrder {
@@ -96,19 +96,14 @@ impl WorkerOptions {
         self
     }
 
-    /// How the order of each key is kept in a shared group.
+    /// How the order of each key is kept.
     pub fn key_order(mut self, order: KeyOrder) -> Self {
         self.key_order = order;
         self
     }
 
-    async fn claim(
-        &self,
-        shard: u32,
-        poll: &PollOptions,
-        order: KeyOrder,
-    ) -> Result<Vec<GroupRecord>, CallFailed> {
-        if order == KeyOrder::Ignore {
+    async fn claim(&self, shard: u32, poll: &PollOptions) -> Result<Vec<GroupRecord>, CallFailed> {
+        if self.key_order == KeyOrder::Ignore {
             return self.group.poll(shard, poll).await;
         }
         let claim = GroupClaim {
@@ -118,15 +113,26 @@ impl WorkerOptions {
             max_records: poll.max_records,
             visibility_ms: millis_u32(poll.visibility),
             reclaim: poll.reclaim,
-            sequential: order == KeyOrder::WithinBatch,
+            sequential: self.key_order == KeyOrder::WithinBatch,
+            worker_age_ms: self.group.worker_age_ms(),
         };
-        Ok(records(&self.group, shard, &self.group.ask(claim).await?))
+        let how = CallOptions::new(Repeat::Always);
+        let claimed = self
+            .group
+            .ask_either(claim, how, |it| it.worker_age_ms.take().is_some());
+        Ok(records(&self.group, shard, &claimed.await?))
     }
 
-    async fn join(self) -> Result<Worker, CallFailed> {
+    async fn join(mut self) -> Result<Worker, CallFailed> {
+        self.group.joined = Some(Instant::now());
         let mut member = Membership::new(self.group.clone(), &self.name, self.session);
         let assignment = Arc::new(Assignment::default());
-        assignment.set_shared(self.group.shared_shards().await?);
+        match self.group.find_settings().await {
+            Ok((settings, shards)) => assignment.set_shared(settings.shared.then_some(shards)),
+            // A broker without settings cannot order claims either.
+            Err(failed) if is_unsupported(&failed) => self.key_order = KeyOrder::Ignore,
+            Err(failed) => return Err(failed),
+        }
         let pause = assignment.heartbeat(&mut member).await?;
         let (close, closed) = oneshot::channel();
         Ok(Worker {
@@ -185,8 +191,8 @@ impl Worker {
     /// Waits for the next job, and keeps waiting while the broker is unreachable. Cancel-safe.
     ///
     /// # Errors
-    /// [`CallFailed`] when waiting will not help, for example because the token lacks permission. The method may be
-    /// called again after an error.
+    /// [`CallFailed`] when waiting will not help, for example because the token lacks permission or the group was
+    /// deleted. The method may be called again after an error.
     pub async fn next(&mut self) -> Result<Job, CallFailed> {
         self.first_of(1).await
     }
@@ -303,16 +309,11 @@ impl Worker {
             consumer: Some(options.name.clone()),
             reclaim: !self.reclaimed.contains(&shard),
         };
-        let order = if self.is_shared() {
-            options.key_order
-        } else {
-            KeyOrder::Ignore
-        };
         let start = || Acks::start(options.group.clone(), shard, options.name.clone());
         let acks = Arc::clone(self.acks.entry(shard).or_insert_with(start));
         let guard = Arc::new(guard);
         self.claiming.spawn(async move {
-            let claimed = options.claim(shard, &poll, order).await;
+            let claimed = options.claim(shard, &poll).await;
             let job = |record| {
                 Job::new(
                     record,

@@ -411,6 +411,7 @@ async fn remove(
                 GroupDelete {
                     shard,
                     group: group.clone(),
+                    force: false,
                 },
             )
         })

@@ -230,6 +230,7 @@ fn poll(group: GroupName, max_records: u32, visibility_ms: u64) -> GroupRequest 
         wait_ms: 0,
         visibility_ms,
         reclaim: false,
+        worker_age_ms: 0,
         bytes_max: 0,
         record_bytes_max: usize::MAX,
     })

@@ -110,6 +110,7 @@ pub(crate) fn extensions() -> Extensions {
     [
         Extension::Records,
         Extension::Requests,
+        Extension::Raw,
         Extension::EarlyAcks,
     ]
     .into_iter()

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use felix_engine::groups::{Permits, ShardSettings, ShareKind, ShareMessage};
-use felix_meta::TRANSACTIONS;
+use felix_engine::groups::{InheritedSettings, Permits, ShardSettings, ShareKind, ShareMessage};
+use felix_meta::{SAFE_DEFAULTS, TRANSACTIONS};
 use felix_model::{Incarnation, StreamId};
 use felix_wire::error::{Code, Failure};
 use felix_wire::extension::requests::{Call, GroupShare};
@@ -70,11 +70,23 @@ async fn send(
         id.stream.as_str(),
     );
     let names = names.map_err(|error| Failure::new(Code::Internal, error.to_string()))?;
-    let (stored_shards, settings) = match message.kind {
-        ShareKind::Permits | ShareKind::AskSettings => (None, None),
-        ShareKind::Settings(None) => (Some(0), None),
-        ShareKind::Settings(Some(it)) => (Some(it.shards), Some(it.group)),
+    let answer = match message.kind {
+        ShareKind::Permits | ShareKind::AskSettings => None,
+        ShareKind::Settings(answer) => Some(answer),
     };
+    let mut inherited = answer.unwrap_or_default();
+    // An older broker cannot read a policy or a pause. While it gets no answer, it starts no job.
+    if shared
+        .names
+        .catalogue()
+        .cluster()
+        .awaits_finalize(SAFE_DEFAULTS)
+    {
+        if inherited.is_paused {
+            return Ok(());
+        }
+        inherited.policy = None;
+    }
     let request = GroupShare {
         incarnation: spec.incarnation.0,
         group: message.group.as_str().into(),
@@ -86,8 +98,10 @@ async fn send(
         running: message.permits.running,
         starts: message.permits.starts,
         asks_settings: message.kind == ShareKind::AskSettings,
-        stored_shards,
-        settings,
+        stored_shards: answer.map(|it| it.settings.map_or(0, |settings| settings.shards)),
+        settings: inherited.settings.map(|it| it.group),
+        policy: inherited.policy,
+        paused: inherited.is_paused,
     };
     let request = request.into();
     courier::call(
@@ -117,11 +131,15 @@ pub(in crate::operations) async fn receive(
         return Ok(done());
     };
     let kind = match request.stored_shards {
-        Some(shards) => ShareKind::Settings(request.settings.map(|group| ShardSettings {
-            group,
-            shard: request.from_shard,
-            shards,
-        })),
+        Some(shards) => ShareKind::Settings(InheritedSettings {
+            settings: request.settings.map(|group| ShardSettings {
+                group,
+                shard: request.from_shard,
+                shards,
+            }),
+            policy: request.policy,
+            is_paused: request.paused,
+        }),
         None if request.asks_settings => ShareKind::AskSettings,
         None => ShareKind::Permits,
     };

@@ -1,6 +1,7 @@
 //! Admits requests of consumer groups and schedules, and routes them to their shard.
 
 pub(crate) mod coordinators;
+mod in_use;
 pub(crate) mod limits;
 pub(crate) mod members;
 pub(super) mod polls;
@@ -46,6 +47,8 @@ pub(crate) struct Admitted {
     /// Whether the request may be forwarded to another broker. Only a request to cancel a schedule
     /// can be forwarded.
     pub(crate) may_forward: bool,
+    /// Whether a deletion goes ahead although the group has workers.
+    pub(crate) is_forced: bool,
 }
 
 /// Checks a request's permission and shard number. If the request schedules a record, charges it to the quotas.
@@ -66,6 +69,7 @@ pub(crate) fn admit(
         shard,
         request,
         may_forward: false,
+        is_forced: false,
     })
 }
 
@@ -84,6 +88,13 @@ impl Admitted {
         handle: &Arc<StreamHandle>,
         done: impl OnGroupReply,
     ) {
+        if let GroupRequest::Delete { group } = &self.request {
+            let spec = handle.spec();
+            let checked = Box::pin(in_use::check(client, &spec, group, self.is_forced));
+            if let Err(failure) = checked.await {
+                return done(Err(failure));
+            }
+        }
         let shard = self.shard;
         submit(
             Target {

@@ -92,7 +92,7 @@ families! {
         ScheduleCall by GroupCall::Schedule: RecurringAdd, RecurringList, ScheduleAdd, ScheduleCancel, ScheduleList,
             ScheduleOwnerList;
         JobCall by GroupCall::Job: ScheduleGet, ScheduleRun, GroupPauseGet, GroupPauseSet, JobList, JobGet, JobRetry,
-            JobCancel, JobFinish, JobCount;
+            JobCancel, JobFinish, JobCount, GroupSeekPlan;
     }
     Members(MemberCall) {
         MemberCall by identity: MemberJoin, MemberHeartbeat, MemberLeave, MemberList;

@@ -108,6 +108,7 @@ fn read(
                 wait_ms,
                 visibility_ms,
                 reclaim,
+                worker_age_ms: 0,
                 bytes_max: 0,
                 record_bytes_max: JSON_RECORD_BYTES_MAX,
             });
@@ -297,6 +298,7 @@ fn message(answer: GroupReply, request_id: u64, peer: &Peer) -> Result<Message, 
         | GroupReply::Counts(_)
         | GroupReply::Job(_)
         | GroupReply::Due(_)
+        | GroupReply::SeekPlan(_)
         | GroupReply::Scheduled { .. }
         | GroupReply::Cancelled { .. }
         | GroupReply::Control(_)

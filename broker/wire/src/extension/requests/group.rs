@@ -30,6 +30,8 @@ layout! {
         consumer: Option<Text> = 0x0001,
         /// Before claiming new records, takes over the claims that this consumer held on an older connection.
         reclaim: bool = 0x0002,
+        /// How long ago the worker joined, in milliseconds. If the group was deleted since, the call is refused.
+        worker_age_ms: Option<u64> = 0x0004,
     }
 }
 
@@ -291,6 +293,44 @@ layout! {
 }
 
 layout! {
+    /// Asks what a seek would do. Changes nothing.
+    GroupSeekPlan {
+        /// The shard.
+        shard: u32,
+        /// The group.
+        group: Text,
+        /// The new position.
+        start: Start,
+    }
+}
+
+item! {
+    /// Consecutive offsets.
+    OffsetRange {
+        /// The first offset.
+        start: u64,
+        /// The offset after the last one.
+        end: u64,
+    }
+}
+
+layout! {
+    /// What a seek would do now.
+    GroupSeekPlanned {
+        /// The new position.
+        offset: u64,
+        /// The finished jobs that would run again.
+        repeated: u64,
+        /// The running and retrying jobs that would start again from their first attempt.
+        restarted: u64,
+        /// The unfinished jobs that would never run.
+        dropped: u64,
+        /// The offsets of the dropped jobs, ascending. Only the first 100 ranges are listed.
+        dropped_offsets: List<OffsetRange>,
+    }
+}
+
+layout! {
     /// Asks for a group's progress.
     GroupDescribe {
         /// The shard.
@@ -333,6 +373,8 @@ layout! {
         shard: u32,
         /// The group.
         group: Text,
+        /// Deletes the group even if it has members.
+        force: bool = 0x0001,
     }
 }
 

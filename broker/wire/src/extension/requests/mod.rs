@@ -40,7 +40,8 @@ pub use self::group::{
     Claim, Claimed, DeadLetter, DeadLetters, GroupAck, GroupDeadLetters, GroupDelete, GroupDeleted,
     GroupDescribe, GroupDescribed, GroupDiscard, GroupExtend, GroupExtended, GroupList,
     GroupListed, GroupListing, GroupNack, GroupPoll, GroupPolled, GroupRedrive, GroupSeek,
-    GroupSetAside, GroupSought, GroupStanding, Header, LettersMoved, Settled, Unsettled,
+    GroupSeekPlan, GroupSeekPlanned, GroupSetAside, GroupSought, GroupStanding, Header,
+    LettersMoved, OffsetRange, Settled, Unsettled,
 };
 pub use self::job::{
     GroupPauseGet, GroupPauseSet, GroupsPaused, JobCancel, JobCount, JobCounts, JobFinish,
@@ -56,7 +57,7 @@ pub use self::schedule::{
     ScheduleCancelled, ScheduleList, ScheduleListed, ScheduleOwnerList, ScheduleOwnersListed,
     Scheduled, Waiting,
 };
-pub use self::series::{SERIES_UNKNOWN, WriteNumber};
+pub use self::series::{EarlierWrite, OUT_OF_TURN, SERIES_UNKNOWN, WriteNumber};
 pub use self::state::{StateEntry, StateGet, StateGot, StateList, StateListed, Versioned};
 pub use self::worker::{
     GroupClaim, GroupConfigured, GroupFail, GroupFailed, GroupPolicy, GroupPolicyGet,
@@ -292,6 +293,8 @@ calls! {
     0x0264 ScheduleGet => ScheduleFound,
     /// Makes a scheduled record due at once.
     0x0265 ScheduleRun => ScheduleFound,
+    /// Asks what a seek would do.
+    0x0267 GroupSeekPlan => GroupSeekPlanned,
     /// Asks how many jobs finished and failed in the last day.
     0x0268 JobCount => JobsCounted,
     /// Asks which groups are paused.

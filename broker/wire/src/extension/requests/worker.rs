@@ -49,6 +49,10 @@ layout! {
         stored_shards: Option<u32> = 0x0002,
         /// In that answer, the settings. Absent if the group has not been used on shard 0.
         settings: Option<GroupSettings> = 0x0004,
+        /// In that answer, the retry policy. Absent if the defaults apply.
+        policy: Option<RetryPolicy> = 0x0008,
+        /// In that answer, whether the group is paused.
+        paused: bool = 0x0010,
     }
 }
 
@@ -151,6 +155,8 @@ layout! {
         /// Declares that the worker processes the records in order, so the broker may give it several with the same
         /// key.
         sequential: bool = 0x0002,
+        /// How long ago the worker joined, in milliseconds. If the group was deleted since, the call is refused.
+        worker_age_ms: Option<u64> = 0x0004,
     }
 }
 

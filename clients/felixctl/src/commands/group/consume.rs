@@ -32,6 +32,12 @@ pub(super) async fn run(app: &App, args: &GroupConsume) -> Result<(), Failure> {
             "--job-timeout 0 would fail every job; leave it out for no limit",
         ));
     }
+    if args.exec.is_none() && args.ack.is_none() && print::is_pipe() {
+        let message = "the output is a pipe, so jobs would count as done even if the program that reads them fails";
+        return Err(Failure::usage(message).with_code("ack_required").with_hint(
+            "run the program with --exec COMMAND; or add --ack auto to finish each job once it is printed, or --ack none to leave it unfinished",
+        ));
+    }
     let visibility = capped_visibility(app, args.visibility);
     let open = Open::new(app).await?;
     let group = open.group(&args.stream, &args.group)?;
@@ -43,8 +49,8 @@ pub(super) async fn run(app: &App, args: &GroupConsume) -> Result<(), Failure> {
     // With `--ack none`, do not keep records in order by key. Otherwise each unacknowledged record would hold back the
     // later records with the same key.
     let order = match args.ack {
-        AckMode::Auto => KeyOrder::WithinBatch,
-        AckMode::None => KeyOrder::Ignore,
+        None | Some(AckMode::Auto) => KeyOrder::WithinBatch,
+        Some(AckMode::None) => KeyOrder::Ignore,
     };
     let join = || async {
         group
@@ -162,7 +168,7 @@ async fn print_jobs(
         let (written, outcome) = write(app, args, &jobs, signals).await;
         printed += written as u64;
         let mut settling: JoinSet<_> = jobs.drain(written..).map(Job::release).collect();
-        if args.ack == AckMode::Auto {
+        if args.ack != Some(AckMode::None) {
             for job in jobs {
                 settling.spawn(job.ack());
             }

@@ -4,6 +4,7 @@ use felix_client::{DeadLetter, Group, LetterSearch};
 use serde_json::json;
 
 use super::Open;
+use super::partial::Partial;
 use crate::cli::{DeadLettersCommand, GroupOf};
 use crate::commands::App;
 use crate::confirm;
@@ -62,12 +63,17 @@ async fn list(
         Field::plain("value_encoding"),
     ];
     let open = Open::new(app).await?;
-    let group = open.group(&args.stream, &args.group)?;
+    let group = &open.group(&args.stream, &args.group)?;
     open.warn_if_unknown(app, args).await?;
+    let shards = open.shards_of(app, &args.stream, args.shard).await?;
+    let mut found = Partial::gather(shards, |_, shard| async move {
+        let letters = find(group, search, shard, limit.saturating_add(1)).await?;
+        Ok(vec![(shard, letters)])
+    })
+    .await?;
     let mut rows = Vec::new();
     let mut more = false;
-    for shard in open.shards(app, &args.stream, args.shard).await? {
-        let letters = find(&group, search, shard, limit.saturating_add(1)).await?;
+    for (shard, letters) in std::mem::take(&mut found.rows) {
         more |= letters.len() > limit;
         for letter in letters.into_iter().take(limit) {
             let (key, key_encoding) = json_text(letter.key.as_deref());
@@ -95,11 +101,10 @@ async fn list(
     if more {
         app.output.warn_of_more(shown as u64);
     }
-    Ok(())
+    found.check(app.output)
 }
 
-/// Finds up to `most` matches on one shard. Fails if the shard is unavailable, because a script would take a partial
-/// list for the whole.
+/// Finds up to `most` matches on one shard.
 async fn find(
     group: &Group,
     search: &LetterSearch,

@@ -4,6 +4,7 @@ mod consume;
 mod dead_letters;
 mod exec;
 mod jobs;
+mod partial;
 mod policy;
 mod print;
 mod removals;
@@ -14,15 +15,16 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use felix_client::{
-    Claim, Client, Group, GroupStanding, PollOptions, RetryPolicy, Unsettled, WorkerOptions,
+    CallFailed, Claim, Client, Group, GroupStanding, PollOptions, RetryPolicy, Unsettled,
+    WorkerOptions,
 };
 use felix_model::close_matches;
 use serde::Serialize;
 use serde_json::json;
 
 use self::jobs::{Switch, or_unpaused};
+use self::partial::Partial;
 use self::removals::Removals;
-use self::seek::seek;
 use super::connect::connect;
 use super::held::{HiddenOffsets, note_markers};
 use super::sub::reading::existing;
@@ -54,9 +56,15 @@ pub(super) async fn run(app: &App, command: GroupCommand) -> Result<(), Failure>
     match command {
         GroupCommand::Ls { stream, shard } => ls(app, stream.as_deref(), shard).await,
         GroupCommand::Describe(group) => describe(app, &group).await,
-        GroupCommand::Create { group, at } => seek(app, &group, at, "create").await,
-        GroupCommand::Seek { group, to } => seek(app, &group, to, "seek").await,
-        GroupCommand::Delete { group, yes } => delete(app, &group, yes).await,
+        GroupCommand::Create { group, at } => seek::create(app, &group, at).await,
+        GroupCommand::Seek {
+            group,
+            to,
+            dry_run: true,
+            ..
+        } => seek::dry_run(app, &group, to).await,
+        GroupCommand::Seek { group, to, yes, .. } => seek::seek(app, &group, to, yes.into()).await,
+        GroupCommand::Delete { group, force, yes } => delete(app, &group, force, yes).await,
         GroupCommand::Poll(args) => poll(app, &args).await,
         GroupCommand::Ack(claims) => settle(app, &claims, Settle::Finish).await,
         GroupCommand::Nack { claims, delay } => {
@@ -125,6 +133,17 @@ impl Open {
         };
         let width = existing(app, &self.settings, stream, ask).await?;
         Ok((0..width.shards).collect())
+    }
+
+    /// Like [`Self::shards`], each with the name of its stream.
+    async fn shards_of<'a>(
+        &self,
+        app: &App,
+        stream: &'a str,
+        shard: Option<u32>,
+    ) -> Result<Vec<(&'a str, u32)>, Failure> {
+        let shards = self.shards(app, stream, shard).await?;
+        Ok(shards.into_iter().map(|shard| (stream, shard)).collect())
     }
 
     /// Returns a "no such group" failure if no shard has the group. Returns `None` if the group exists, or if the
@@ -238,53 +257,60 @@ fn standing(
 }
 
 async fn ls(app: &App, stream: Option<&str>, shard: Option<u32>) -> Result<(), Failure> {
+    const SCHEMA: &str = "felixctl.group.ls/1";
     let open = Open::new(app).await?;
-    let mut rows = Vec::new();
-    let fields = if let Some(stream) = stream {
-        rows = standings(&open, stream, open.shards(app, stream, shard).await?).await?;
-        open.explain_lag(app, stream, &rows).await;
-        STANDING_FIELDS.to_vec()
-    } else {
-        let streams = Collection::open(app, &open.settings, "stream")
-            .await?
-            .streams()
-            .await?;
-        for stream in streams.iter().filter(|it| it.durable) {
-            let name = stream.stream.as_str();
-            match standings(&open, name, (0..stream.shards).collect()).await {
-                Ok(found) => {
-                    open.explain_lag(app, name, &found).await;
-                    rows.extend(found);
-                }
-                // The caller may be allowed to list a stream but not its groups.
-                Err(failure) if matches!(failure.exit, Exit::Refused | Exit::NotFound) => {}
-                Err(failure) => return Err(failure),
-            }
+    if let Some(stream) = stream {
+        let shards = open.shards_of(app, stream, shard).await?;
+        let found =
+            Partial::gather(shards, |stream, shard| standings(&open, stream, shard)).await?;
+        open.explain_lag(app, stream, &found.rows).await;
+        open.client.close().await;
+        app.output
+            .report(&Report::list(SCHEMA, STANDING_FIELDS, &found.rows))?;
+        return found.check(app.output);
+    }
+    let all = Collection::open(app, &open.settings, "stream").await?;
+    let streams = all.streams().await?;
+    let mut shards = Vec::new();
+    for stream in streams.iter().filter(|it| it.durable) {
+        shards.extend((0..stream.shards).map(|shard| (stream.stream.as_str(), shard)));
+    }
+    let found = Partial::gather(shards, |stream, shard| {
+        permitted_standings(&open, stream, shard)
+    })
+    .await?;
+    for rows in found.rows.chunk_by(|one, next| one.stream == next.stream) {
+        if let Some(first) = rows.first() {
+            open.explain_lag(app, &first.stream, rows).await;
         }
-        [&[Field::plain("stream")], STANDING_FIELDS].concat()
-    };
+    }
     open.client.close().await;
-    Ok(app
-        .output
-        .report(&Report::list("felixctl.group.ls/1", &fields, rows))?)
+    let fields = [&[Field::plain("stream")], STANDING_FIELDS].concat();
+    app.output
+        .report(&Report::list(SCHEMA, &fields, &found.rows))?;
+    found.warn(app.output);
+    Ok(())
 }
 
-async fn standings(
+async fn standings(open: &Open, stream: &str, shard: u32) -> Result<Vec<StandingRow>, Failure> {
+    let groups = open.client.groups(stream, shard).await?;
+    let paused = or_unpaused(open.client.paused_groups(stream, shard).await)?;
+    let rows = groups
+        .iter()
+        .map(|(group, found)| standing(stream, group, shard, found, paused.contains(group)));
+    Ok(rows.collect())
+}
+
+/// The caller may be allowed to list a stream but not its groups.
+async fn permitted_standings(
     open: &Open,
     stream: &str,
-    shards: Vec<u32>,
+    shard: u32,
 ) -> Result<Vec<StandingRow>, Failure> {
-    let mut rows = Vec::new();
-    for shard in shards {
-        let groups = open.client.groups(stream, shard).await?;
-        let paused = or_unpaused(open.client.paused_groups(stream, shard).await)?;
-        rows.extend(
-            groups.iter().map(|(group, found)| {
-                standing(stream, group, shard, found, paused.contains(group))
-            }),
-        );
+    match standings(open, stream, shard).await {
+        Err(failure) if matches!(failure.exit, Exit::Refused | Exit::NotFound) => Ok(Vec::new()),
+        found => found,
     }
-    Ok(rows)
 }
 
 async fn describe(app: &App, args: &GroupOf) -> Result<(), Failure> {
@@ -292,17 +318,19 @@ async fn describe(app: &App, args: &GroupOf) -> Result<(), Failure> {
     if let Some(unknown) = open.unknown_group(app, &args.stream, &args.group).await? {
         return Err(unknown);
     }
-    let group = open.group(&args.stream, &args.group)?;
-    let mut rows = Vec::new();
-    for shard in open.shards(app, &args.stream, args.shard).await? {
+    let group = &open.group(&args.stream, &args.group)?;
+    let shards = open.shards_of(app, &args.stream, args.shard).await?;
+    let found = Partial::gather(shards, |stream, shard| async move {
         let found = group.describe(shard).await?;
         let paused = or_unpaused(group.is_paused(shard).await)?;
-        rows.push(standing(&args.stream, &args.group, shard, &found, paused));
-    }
-    open.explain_lag(app, &args.stream, &rows).await;
+        Ok(vec![standing(stream, group.name(), shard, &found, paused)])
+    })
+    .await?;
+    open.explain_lag(app, &args.stream, &found.rows).await;
     open.client.close().await;
-    let report = Report::list("felixctl.group.describe/1", STANDING_FIELDS, rows);
-    Ok(app.output.report(&report)?)
+    let report = Report::list("felixctl.group.describe/1", STANDING_FIELDS, &found.rows);
+    app.output.report(&report)?;
+    found.check(app.output)
 }
 
 /// `unknown` is the result of [`Open::unknown_group`], from before the command created the group.
@@ -314,10 +342,10 @@ fn warn_of_creation(app: &App, group: &str, unknown: &Failure) {
     ));
 }
 
-async fn delete(app: &App, args: &GroupOf, yes: bool) -> Result<(), Failure> {
+async fn delete(app: &App, args: &GroupOf, force: bool, yes: bool) -> Result<(), Failure> {
     const FIELDS: &[Field] = &[Field::plain("shard"), Field::plain("existed")];
     let what = format!(
-        "group {} of {}, its position and dead letters",
+        "group {} of {}, its position and dead letters. A worker that starts later repeats every finished job",
         args.group, args.stream
     );
     confirm::destroy(&what, &args.group, yes.into())?;
@@ -325,12 +353,32 @@ async fn delete(app: &App, args: &GroupOf, yes: bool) -> Result<(), Failure> {
     let group = open.group(&args.stream, &args.group)?;
     let mut rows = Vec::new();
     for shard in open.shards(app, &args.stream, args.shard).await? {
-        let existed = group.delete(shard).await?;
+        let deleted = match force {
+            true => group.force_delete(shard).await,
+            false => group.delete(shard).await,
+        };
+        let existed = deleted.map_err(not_deleted)?;
         rows.push(json!({"shard": shard, "existed": existed}));
     }
     open.client.close().await;
     let report = Report::list("felixctl.group.delete/1", FIELDS, rows);
     Ok(app.output.report(&report)?)
+}
+
+fn not_deleted(failed: CallFailed) -> Failure {
+    let CallFailed::Refused(refused) = &failed else {
+        return failed.into();
+    };
+    let hint = match refused.reason.as_deref() {
+        Some("group_in_use") => {
+            "`felixctl group members` lists them; with --force, they stop with an error"
+        }
+        Some("share_group_in_use") => "Kafka's tool `kafka-share-groups` lists them",
+        Some(_) | None => return failed.into(),
+    };
+    Failure::new(Exit::Conflict, &refused.message)
+        .with_code("group_in_use")
+        .with_hint(hint)
 }
 
 async fn poll(app: &App, args: &PollArgs) -> Result<(), Failure> {

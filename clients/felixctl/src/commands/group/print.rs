@@ -1,7 +1,9 @@
 //! Prints claimed records. A closed pipe counts as an error here, so that an unprinted record is not acknowledged.
 
+use std::fs::File;
 use std::io::{self, Write as _};
 use std::os::fd::AsFd as _;
+use std::os::unix::fs::FileTypeExt as _;
 use std::time::Duration;
 
 use felix_client::GroupRecord;
@@ -45,6 +47,15 @@ pub(super) fn write(text: &[u8]) -> io::Result<()> {
     let mut out = io::stdout().lock();
     out.write_all(text)?;
     out.flush()
+}
+
+/// Whether another program reads standard output. Node.js, for example, connects its children through sockets.
+pub(super) fn is_pipe() -> bool {
+    let out = io::stdout().as_fd().try_clone_to_owned();
+    let kind = out
+        .and_then(|out| File::from(out).metadata())
+        .map(|it| it.file_type());
+    kind.is_ok_and(|kind| kind.is_fifo() || kind.is_socket())
 }
 
 /// Whether standard output is a pipe that has lost its reader.

@@ -1,7 +1,8 @@
 //! Decodes and answers the calls that pause groups and operate on single jobs.
 
 use felix_engine::groups::{
-    Description, GroupReply, GroupRequest, JobAction, JobCounts, JobState, JobView, Verb, limits,
+    Description, GroupReply, GroupRequest, JobAction, JobCounts, JobState, JobView, SeekPlan, Verb,
+    limits,
 };
 use felix_model::{Offset, TimeMs};
 use felix_wire::error::{Code, Failure};
@@ -12,7 +13,7 @@ use felix_wire::extension::requests::{
 use felix_wire::publish::PublishTooLong;
 
 use super::replies::{Form, Settles, mismatch, too_long};
-use super::{Question, Settling, page, question, schedule_id};
+use super::{Question, Settling, page, question, schedule_id, seek_to};
 use crate::clock::now;
 use crate::logs::stream::StreamSpec;
 use crate::operations::group::{consumer_of, name};
@@ -26,6 +27,7 @@ pub(crate) enum JobForm {
     Paused(fn(GroupsPaused) -> Reply),
     Listed,
     Counted,
+    Planned,
     Found(fn(JobFound) -> Reply),
 }
 
@@ -41,6 +43,7 @@ pub(super) fn incarnation(call: &JobCall) -> Option<u64> {
         | JobCall::GroupPauseGet(_)
         | JobCall::GroupPauseSet(_)
         | JobCall::JobCount(_)
+        | JobCall::GroupSeekPlan(_)
         | JobCall::JobList(_) => None,
     }
 }
@@ -97,6 +100,13 @@ pub(super) fn read(
                 GroupRequest::Counts { group },
                 JobForm::Counted,
             )
+        }
+        JobCall::GroupSeekPlan(plan) => {
+            let request = GroupRequest::PlanSeek {
+                group: name(&plan.group)?,
+                to: seek_to(plan.start),
+            };
+            ask(plan.shard, request, JobForm::Planned)
         }
         JobCall::JobGet(get) => {
             let request = on_job(&get.group, get.offset, JobAction::Inspect)?;
@@ -156,6 +166,7 @@ pub(super) fn reply(answer: GroupReply, form: JobForm, shards: u32) -> Result<Re
         (GroupReply::Counts(periods), JobForm::Counted) => {
             counted(&periods, shards).map(Reply::JobCount)
         }
+        (GroupReply::SeekPlan(plan), JobForm::Planned) => planned(plan).map(Reply::GroupSeekPlan),
         (GroupReply::Job(job), JobForm::Found(reply)) => Ok(reply(JobFound { job: status(&job) })),
         _ => return Err(mismatch()),
     };
@@ -180,6 +191,23 @@ fn counted(periods: &[(TimeMs, JobCounts)], shards: u32) -> Result<JobsCounted, 
         period_ms: limits::COUNTS_PERIOD_MS,
         now_ms: now().0,
         periods: List::build(periods)?,
+    })
+}
+
+fn planned(plan: SeekPlan) -> Result<wire::GroupSeekPlanned, PublishTooLong> {
+    let ranges = plan
+        .dropped_offsets
+        .into_iter()
+        .map(|it| wire::OffsetRange {
+            start: it.start,
+            end: it.end,
+        });
+    Ok(wire::GroupSeekPlanned {
+        offset: plan.offset.0,
+        repeated: plan.repeated,
+        restarted: plan.restarted,
+        dropped: plan.dropped,
+        dropped_offsets: List::build(ranges)?,
     })
 }
 

@@ -87,6 +87,7 @@ async fn one(state: &StreamState, handle: &Arc<StreamHandle>, request: GroupCall
             Err(failure) => caller.fail(failure),
         };
     }
+    let is_forced = matches!(&request, GroupCall::Manage(ManageCall::GroupDelete(it)) if it.force);
     let (admitted, is_stale) = {
         let spec = handle.spec();
         let mut claimed_from = None;
@@ -117,7 +118,8 @@ async fn one(state: &StreamState, handle: &Arc<StreamHandle>, request: GroupCall
     };
     match admitted {
         Ok((_, form)) if is_stale => caller.answer(all_stale(form).map_err(Refused::from)),
-        Ok((admitted, form)) => {
+        Ok((mut admitted, form)) => {
+            admitted.is_forced = is_forced;
             let done = move |outcome| caller.answer(encode(outcome, form).map_err(Refused::from));
             admitted.submit(&state.client, handle, done).await;
         }
@@ -194,6 +196,7 @@ fn read_claim(
                 wait_ms: poll.wait_ms.into(),
                 visibility_ms: poll.visibility_ms.into(),
                 reclaim: poll.reclaim,
+                worker_age_ms: poll.worker_age_ms.unwrap_or(0),
                 bytes_max: poll.max_bytes as usize,
                 record_bytes_max: RECORD_BYTES_MAX,
             });
@@ -211,6 +214,7 @@ fn read_claim(
                 wait_ms: 0,
                 visibility_ms: claim.visibility_ms.into(),
                 reclaim: claim.reclaim,
+                worker_age_ms: claim.worker_age_ms.unwrap_or(0),
                 bytes_max: 0,
                 record_bytes_max: RECORD_BYTES_MAX,
             };
@@ -229,6 +233,7 @@ fn read_claim(
                 wait_ms: 0,
                 visibility_ms: acquire.visibility_ms.into(),
                 reclaim: false,
+                worker_age_ms: 0,
                 bytes_max: acquire.max_bytes as usize,
                 record_bytes_max: RECORD_BYTES_MAX,
             };
@@ -251,6 +256,7 @@ fn read_claim(
                 wait_ms: wait.wait_ms.into(),
                 visibility_ms: 0,
                 reclaim: false,
+                worker_age_ms: 0,
                 bytes_max: 0,
                 record_bytes_max: RECORD_BYTES_MAX,
             });

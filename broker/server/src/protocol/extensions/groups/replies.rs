@@ -175,6 +175,7 @@ pub(crate) fn reply(answer: GroupReply, form: Form) -> Result<Reply, Failure> {
             | GroupReply::Counts(_)
             | GroupReply::Job(_)
             | GroupReply::Due(_)
+            | GroupReply::SeekPlan(_)
             | GroupReply::Control(_),
             _,
         ) => return Err(mismatch()),

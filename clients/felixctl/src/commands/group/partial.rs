@@ -1,0 +1,67 @@
+//! Asks many shards at once for a listing, and names those that do not answer.
+
+use futures_util::{StreamExt as _, stream};
+
+use crate::exit::{Exit, Failure};
+use crate::output::Output;
+
+/// An unavailable shard takes the whole timeout to fail, so many shards must be asked together.
+const AT_ONCE: usize = 64;
+
+/// The rows of the shards that answered, and the failures of the others.
+pub(super) struct Partial<T> {
+    pub(super) rows: Vec<T>,
+    missing: Vec<(String, Failure)>,
+}
+
+impl<T> Partial<T> {
+    /// # Errors
+    /// If no shard answers, or one fails for another reason than being unavailable.
+    pub(super) async fn gather<'a, F: Future<Output = Result<Vec<T>, Failure>>>(
+        shards: Vec<(&'a str, u32)>,
+        ask: impl Fn(&'a str, u32) -> F,
+    ) -> Result<Self, Failure> {
+        let asked: Vec<F> = shards
+            .iter()
+            .map(|&(stream, shard)| ask(stream, shard))
+            .collect();
+        let answers: Vec<_> = stream::iter(asked).buffered(AT_ONCE).collect().await;
+        let mut rows = Vec::new();
+        let mut missing = Vec::new();
+        for (&(stream, shard), answer) in shards.iter().zip(answers) {
+            match answer {
+                Ok(found) => rows.extend(found),
+                Err(failure)
+                    if matches!(failure.exit, Exit::Unavailable | Exit::OutcomeUnknown) =>
+                {
+                    missing.push((format!("shard {shard} of stream {stream}"), failure));
+                }
+                Err(failure) => return Err(failure),
+            }
+        }
+        if missing.len() == shards.len()
+            && let Some((_, failure)) = missing.pop()
+        {
+            return Err(failure);
+        }
+        Ok(Self { rows, missing })
+    }
+
+    /// Names each missing shard in a warning.
+    pub(super) fn warn(&self, output: Output) {
+        for (shard, failure) in &self.missing {
+            output.warn(&format!(
+                "{shard} is missing from the list: {}",
+                failure.message
+            ));
+        }
+    }
+
+    /// Like [`Self::warn`], and then fails if a shard is missing, because a script would take a part for the whole.
+    pub(super) fn check(mut self, output: Output) -> Result<(), Failure> {
+        self.warn(output);
+        self.missing
+            .pop()
+            .map_or(Ok(()), |(_, failure)| Err(failure))
+    }
+}

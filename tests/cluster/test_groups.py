@@ -1,0 +1,119 @@
+"""Deleting, moving and listing groups, and what a group's shards have in common."""
+
+import json
+
+import pytest
+
+from cluster.test_jobs import CONFLICT, add, fail_one, paused, poll, refusal
+from rig.waiting import PATIENCE, until
+
+USAGE, UNAVAILABLE = 2, 5
+
+
+def consume(cluster, stream, count):
+    """The values of the next jobs of the group `g`, which are then finished."""
+    return cluster.run("group", "consume", stream, "g", "--count", count, "--exec", "cat; echo").split()
+
+
+def members(cluster, stream):
+    return cluster.json("group", "members", stream, "g")["items"]
+
+
+@pytest.mark.parametrize(
+    ("is_shared", "options"), [("true", ("--exec", "cat; echo")), ("false", ("--ack", "auto"))], ids=["shared", "standby"]
+)
+def test_a_group_with_workers_is_deleted_only_by_force_and_then_they_stop(shared, is_shared, options):
+    stream = shared.create_stream()
+    jobs = [str(number) for number in range(20)]
+    shared.publish(stream, jobs)
+    shared.run("group", "settings", stream, "g", "--shared", is_shared)
+    names = [f"{stream}-{number}" for number in range(2)]
+    workers = [shared.spawn(name, ["felixctl", "group", "consume", stream, "g", *options]) for name in names]
+
+    def done():
+        return sorted(value for name in names for value in shared.output(name))
+
+    until(lambda: done() == sorted(jobs) and len(members(shared, stream)) == 2, "the workers to finish the jobs")
+    for broker in shared.brokers:
+        assert refusal(shared, "group", "delete", stream, "g", "--yes", *shared.via(broker)) == (CONFLICT, "group_in_use")
+
+    shared.run("group", "delete", stream, "g", "--yes", "--force")
+    for name, worker in zip(names, workers, strict=True):
+        assert worker.wait(PATIENCE) != 0
+        assert "the group was deleted" in shared.log(name)
+    assert done() == sorted(jobs)
+    assert shared.json("group", "ls", stream)["items"] == []
+    assert consume(shared, stream, 1) == ["0"]
+
+
+def test_a_worker_writes_into_a_pipe_only_if_told_whether_to_acknowledge(shared):
+    stream = shared.create_stream()
+    shared.publish(stream, ["job"])
+    command = "group", "consume", stream, "g", "--count", 1
+    assert refusal(shared, *command) == (USAGE, "ack_required")
+    assert shared.run(*command, "--ack", "auto") == "job\n"
+
+
+def test_a_seek_says_which_jobs_it_repeats_and_drops_and_then_does_that(shared):
+    stream = shared.create_stream()
+    jobs = add(shared, stream, *map(str, range(22)))
+    fail_one(shared, stream)
+    consume(shared, stream, 20)
+    offsets = [job.partition("/")[2] for job in jobs]
+
+    def plan(to):
+        (row,) = shared.json("group", "seek", stream, "g", "--to", to, "--dry-run")["items"]
+        return row["repeated"], row["restarted"], row["dropped"], row["dropped_jobs"]
+
+    asked = shared.attempt("group", "seek", stream, "g", "--to", offsets[11])
+    assert asked.returncode == USAGE
+    assert f"repeats 10 finished jobs and drops 1 unfinished job ({jobs[0]})" in asked.stderr
+    assert plan(offsets[11]) == (10, 0, 1, [jobs[0]])
+    assert plan(offsets[0]) == (20, 1, 0, [])
+    assert plan("latest") == (0, 0, 2, [jobs[0], jobs[21]])
+
+    shared.run("group", "seek", stream, "g", "--to", offsets[11], "--yes")
+    assert consume(shared, stream, 11) == [str(number) for number in range(11, 22)]
+    shared.run("group", "seek", stream, "g", "--to", "latest")
+
+
+def test_a_shard_that_is_added_gets_the_groups_retry_policy_and_its_pause(shared):
+    stream = shared.create_stream()
+    shared.run("group", "policy", stream, "g", "--attempts", 1)
+    shared.run("group", "pause", stream, "g")
+    shared.request("PATCH", f"{shared.path()}/streams/{stream}", {"shards": 2})
+    for broker in shared.brokers:
+        describe = "group", "describe", stream, "g", "--shard", 1, *shared.via(broker)
+        until(lambda describe=describe: shared.attempt(*describe).returncode == 0, "the new shard")
+    add(shared, stream, "job", shard=1)
+    shared.run("group", "settings", stream, "g", "--max-running", 10)
+    assert poll(shared, stream, "--shard", 1) == []
+    until(lambda: paused(shared, "describe", stream, "g") == [True, True], "the new shard to be paused")
+    shared.run("group", "resume", stream, "g")
+    fail_one(shared, stream)
+    assert [it["value"] for it in shared.json("group", "dead-letters", "ls", stream, "g")["items"]] == ["job"]
+
+
+def test_a_worker_keeps_the_order_of_a_key_in_a_group_that_is_not_shared(shared):
+    stream = shared.create_stream()
+    shared.run("group", "settings", stream, "g", "--shared", "false")
+    shared.publish(stream, ["first", "second"], "--key", "same")
+    shared.publish(stream, ["other"], "--key", "other")
+    fail_one(shared, stream)
+    assert consume(shared, stream, 1) == ["other"]
+
+
+def test_a_listing_shows_the_shards_that_answer_and_names_the_others(cluster):
+    stream = cluster.create_stream(shards=3, replication_factor=1)
+    cluster.run("group", "create", stream, "g")
+    leaders = [it["leader"] for it in cluster.assignments(stream)]
+    cluster.kill(leaders[0])
+    served = [shard for shard, leader in enumerate(leaders) if leader != leaders[0]]
+
+    def listing(*command):
+        done = cluster.attempt("group", *command, "--json", *cluster.via(leaders[served[0]]), timeout="3s")
+        assert f"shard 0 of stream {stream} is missing" in done.stderr
+        return done.returncode, [it["shard"] for it in json.loads(done.stdout)["items"]]
+
+    assert listing("ls") == (0, served)
+    assert listing("ls", stream) == (UNAVAILABLE, served)
