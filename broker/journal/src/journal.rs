@@ -35,6 +35,7 @@ mod queue;
 mod queued_log;
 mod retain;
 mod room;
+mod spelling;
 
 pub use activity::{Calls, DiskActivity};
 pub use metered::disk_with_ballast;
@@ -97,6 +98,8 @@ pub trait Completions: Send + Sync + 'static {
 pub struct JournalOptions {
     /// Threads that write; see [`limits::WRITER_THREADS`].
     pub writer_threads: usize,
+    /// The number up to which they grow while they wait for flushes; see [`limits::WRITER_THREADS_MAX`].
+    pub writer_threads_max: usize,
     /// Background threads that sync logs, finish old segments and prepare new ones; see [`limits::CHORE_THREADS`].
     pub chore_threads: usize,
     /// How many logs may be compacted at once.
@@ -116,6 +119,8 @@ impl JournalOptions {
         Self {
             open_files: limits::OPEN_FILES.min(files / 8),
             awake_logs: files / 6,
+            // Each thread may hold the three files of a log that is not awake.
+            writer_threads_max: limits::WRITER_THREADS_MAX.min(files / 96),
             ..Self::default()
         }
     }
@@ -137,6 +142,7 @@ impl Default for JournalOptions {
     fn default() -> Self {
         Self {
             writer_threads: limits::WRITER_THREADS,
+            writer_threads_max: limits::WRITER_THREADS_MAX,
             chore_threads: limits::CHORE_THREADS,
             compactions: 1,
             open_files: limits::OPEN_FILES,
@@ -181,6 +187,7 @@ impl Journal {
         completions: Arc<dyn Completions>,
     ) -> Result<(LogHandle, Recovered), OpenRefused> {
         let claim = self.pool.open_dirs().claim(dir)?;
+        spelling::claim(self.pool.files().disk().as_ref(), self.room().root(), dir)?;
         // Limit the segment size. Compacting or trimming a segment copies it, and the copy must fit even on a nearly
         // full disk.
         let options = LogOptions {

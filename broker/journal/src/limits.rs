@@ -30,8 +30,12 @@ pub const VERIFY_BYTES: u64 = 8 * 1024 * 1024;
 /// holds two more files.
 pub const OPEN_FILES: usize = 256;
 
-/// The number of writer threads on a small machine. At most this many logs can be waiting on a slow disk at once.
+/// The number of writer threads that a small machine starts with.
 pub const WRITER_THREADS: usize = 4;
+
+/// The number of writer threads up to which the pool grows while they wait for flushes. A disk merges flushes that
+/// arrive together, so 64 threads flush about three times as many logs a second as 4.
+pub const WRITER_THREADS_MAX: usize = 64;
 
 /// The number of background threads on a small machine. They sync logs, finish old segments and prepare new ones.
 pub const CHORE_THREADS: usize = 2;

@@ -212,6 +212,26 @@ fn a_periodic_log_is_flushed_by_itself_while_writes_go_on() {
 }
 
 #[test]
+fn sixty_four_logs_flush_at_once_and_further_logs_wait_for_a_thread() {
+    let disk = SimDisk::new(1);
+    let journal = start(&disk);
+    let logs: Vec<_> = (0..70)
+        .map(|n| open(&journal, &format!("/slow/{n}"), SyncMode::OnCommit, 1 << 20))
+        .collect();
+    let gate = Arc::new(Gate::default());
+    gate.close_for(&disk, CallKind::Sync, "/slow");
+    for (handle, _) in &logs {
+        write(handle, 0..1);
+    }
+    gate.wait_for(64);
+    gate.open();
+    for (_, told) in &logs {
+        told.wait(|event| *event == Event::Flushed(1));
+    }
+    assert_eq!(journal.threads(), 64 + 2);
+}
+
+#[test]
 fn a_slow_disk_holds_up_only_the_logs_on_it() {
     let disk = SimDisk::new(1);
     let journal = start(&disk);

@@ -17,6 +17,7 @@ pub mod codec;
 mod compare;
 mod context;
 mod leader;
+mod leader_check;
 mod limits;
 mod link;
 mod options;

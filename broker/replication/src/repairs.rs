@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 use tokio::time::sleep;
 
 use crate::context::{Command, Context, Mailbox, blocking};
+use crate::leader_check::{DamagedCopy, LeaderCheck};
 use crate::limits::{APPEND_BYTES, MEND_PAUSE_MAX, MEND_PAUSE_MIN, SALVAGE_WAIT, SWEEP};
 use crate::options::LogId;
 use crate::store::SET_ASIDE;
@@ -163,23 +164,40 @@ impl Mender {
         }
     }
 
-    /// Removes the files of a discarded copy, once the log that replaces it has caught up or needs the disk space.
+    /// Removes the files of a discarded copy, once the log that replaces it has caught up. If the disk is full, it is
+    /// enough that the leader's copy is intact.
     pub(crate) async fn remove_damaged_copy(mender: Weak<Self>) {
+        let mut check = LeaderCheck::default();
         while let Some(repairs) = mender.upgrade().map(|this| Arc::clone(&this.repairs))
             && let Some(context) = repairs.context.upgrade()
         {
             let has_caught_up = context.promises.get(&repairs.id).forgotten == Forgotten::Nothing;
-            let leader = repairs.assignment.lock().leader;
+            let assignment = repairs.assignment.lock().clone();
             let needs_room =
-                context.options.journal.is_full() && context.peers.is_connected(leader);
-            if has_caught_up || needs_room {
+                context.options.journal.is_full() && context.peers.is_connected(assignment.leader);
+            if has_caught_up || (needs_room && check.has_passed(&assignment)) {
                 let remove = move || repairs.remove_damaged_copy(&context);
                 if let Err(error) = blocking(remove).await {
                     tracing::warn!(%error, "cannot remove a damaged copy; it stays until its log is next opened");
                 }
                 return;
             }
+            let peers = Arc::clone(&context.peers);
+            let disk = Arc::clone(&context.options.disk);
             drop(context);
+            if needs_room {
+                let copy = DamagedCopy {
+                    log: Arc::clone(&repairs.id),
+                    disk,
+                    dir: replica::damaged_copy(&repairs.dir),
+                };
+                if let Err(error) = Box::pin(check.advance(&peers, &assignment, &copy)).await {
+                    tracing::debug!(%error, "cannot check the leader's copy");
+                }
+                if check.has_passed(&assignment) {
+                    continue;
+                }
+            }
             sleep(SWEEP).await;
         }
     }

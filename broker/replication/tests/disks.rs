@@ -96,6 +96,39 @@ async fn a_copy_that_cannot_be_mended_is_kept_until_its_replacement_has_caught_u
     assert!(was_kept.load(Ordering::SeqCst));
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_full_disk_keeps_a_damaged_copy_until_the_leaders_is_intact() {
+    let mut cluster = Cluster::start(SyncMode::OnCommit).await;
+    let mut writer = cluster.elect(0).await;
+    writer.commit(100).await;
+    for follower in [1, 2] {
+        cluster.caught_up(follower, &writer).await;
+        cluster.kill(follower).await;
+    }
+    let (disk, dir) = (cluster.disks[2].clone(), cluster.storage.dir.clone());
+    replica::keep_damaged_copy(&disk, &dir).unwrap();
+    let kept = replica::damaged_copy(&dir);
+    disk.full(1 << 20);
+    let segment = dir.join("00000000000000000000.log");
+    cluster.disks[0].flip(&segment, 500, 0).unwrap();
+    cluster.restart(2).await;
+    let leader = cluster.reader(0).await;
+    until(async || leader.damage().is_some()).await;
+    until(async || disk.list(&dir).is_ok()).await;
+    assert!(disk.list(&kept).is_ok());
+
+    let removed_early = Arc::new(AtomicBool::new(false));
+    let (seen, watched) = (Arc::clone(&removed_early), kept.clone());
+    disk.set_hook(Some(Arc::new(move |call: &Call| {
+        if call.path.parent() == Some(&watched) && leader.damage().is_some() {
+            seen.store(true, Ordering::SeqCst);
+        }
+    })));
+    cluster.restart(1).await;
+    until(async || disk.list(&kept).is_err()).await;
+    assert!(!removed_early.load(Ordering::SeqCst));
+}
+
 #[tokio::test]
 async fn a_leader_with_a_full_disk_resigns_and_catches_up_when_there_is_room() {
     let mut cluster = Cluster::start(SyncMode::OnCommit).await;

@@ -18,7 +18,7 @@ interface Settings extends CallOptions {
   readonly replication?: number | undefined;
   /** Whether it is kept on disk; true by default. */
   readonly durable?: boolean | undefined;
-  /** When brokers flush its writes to disk. The default is the cluster's, normally `periodic`. */
+  /** When brokers flush its writes to disk. The default is the cluster's, normally `on_commit`. */
   readonly sync?: SyncMode | undefined;
   /** The largest record, key included; 1 MiB by default. */
   readonly maxRecordBytes?: number | undefined;

@@ -49,6 +49,11 @@ pub enum Invalid {
     /// A batch contains the same name twice.
     #[error("`{name}` is named twice in this batch")]
     NamedTwice { name: String },
+    /// Two names would share a directory on a disk that ignores case.
+    #[error(
+        "`{name}` and `{other}` differ only in case, so some disks would store them in one directory; choose another name"
+    )]
+    DiffersInCase { name: String, other: String },
     /// A hash is not a SHA-256 in lower-case hex. The error does not show the value.
     #[error("`{field}` must be 64 lower-case hexadecimal digits")]
     NoDigest { field: &'static str },
@@ -80,7 +85,7 @@ pub enum Invalid {
 
 pub(crate) fn stream(spec: &StreamSpec) -> Result<(), Invalid> {
     range("shards", spec.shards.into(), 1, SHARDS_MAX.into())?;
-    replication(spec.replication_factor)?;
+    spec.replication_factor.map_or(Ok(()), replication)?;
     retention(&spec.retention)?;
     spec.local_retention.as_ref().map_or(Ok(()), retention)?;
     kafka_configs(&spec.kafka_configs)?;
@@ -120,7 +125,7 @@ const CACHE_MEMORY_BYTES_MAX: u64 = 1 << 40;
 
 pub(crate) fn cache(spec: &CacheSpec) -> Result<(), Invalid> {
     range("shards", spec.shards.into(), 0, SHARDS_MAX.into())?;
-    replication(spec.replication_factor)?;
+    spec.replication_factor.map_or(Ok(()), replication)?;
     spec.max_record_bytes.map_or(Ok(()), record_bytes)?;
     spec.memory_bytes.map_or(Ok(()), |bytes| {
         range(
@@ -263,4 +268,28 @@ pub(crate) fn unique<'a>(names: impl Iterator<Item = &'a str>) -> Result<(), Inv
         }
     }
     Ok(())
+}
+
+/// Refuses a name of a directory that differs from one of `others` only in case.
+pub(crate) fn distinct_in_case<'a>(
+    name: &str,
+    mut others: impl Iterator<Item = &'a str>,
+) -> Result<(), Invalid> {
+    match others.find(|other| *other != name && other.eq_ignore_ascii_case(name)) {
+        Some(other) => Err(Invalid::DiffersInCase {
+            name: name.to_owned(),
+            other: other.to_owned(),
+        }),
+        None => Ok(()),
+    }
+}
+
+/// Checks the names of streams, or of caches, that are created together. They get the same incarnation, so only their
+/// names keep their directories apart.
+pub(crate) fn created_together<'a>(
+    mut names: impl Iterator<Item = &'a str> + Clone,
+) -> Result<(), Invalid> {
+    let all = names.clone();
+    unique(all.clone())?;
+    names.try_for_each(|name| distinct_in_case(name, all.clone()))
 }

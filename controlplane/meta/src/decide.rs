@@ -314,9 +314,14 @@ impl Catalogue {
             let tenant = tenant.tenant_id.clone();
             return Err(Conflict::TenantExists { tenant }.into());
         }
+        self.check_tenant_case(&tenant.tenant_id)?;
         Ok(Decision::Change(Event::TenantCreated {
             tenant: tenant.clone(),
         }))
+    }
+
+    fn check_tenant_case(&self, new: &TenantId) -> Result<(), Invalid> {
+        check::distinct_in_case(new.as_str(), self.tenants().map(|(id, _)| id.as_str()))
     }
 
     fn create_namespace(
@@ -336,6 +341,8 @@ impl Catalogue {
                 .is_none_or(|name| *name == held.display_name);
             return same_or_conflict(alike, Kind::Namespace, spec.namespace.as_ref());
         }
+        let others = entry.namespaces.keys().map(Namespace::as_str);
+        check::distinct_in_case(spec.namespace.as_str(), others)?;
         check_limit(
             "namespaces",
             entry.namespaces.len(),
@@ -371,11 +378,12 @@ impl Catalogue {
         }
         streams.iter().try_for_each(check::stream)?;
         caches.iter().try_for_each(check::cache)?;
-        check::unique(streams.iter().map(|spec| spec.stream.as_ref()))?;
-        check::unique(caches.iter().map(|spec| spec.cache.as_ref()))?;
+        check::created_together(streams.iter().map(|spec| spec.stream.as_ref()))?;
+        check::created_together(caches.iter().map(|spec| spec.cache.as_ref()))?;
         let space = self.find_namespace(tenant.as_ref(), namespace.as_ref())?;
         let incarnation = self.next_incarnation();
         let creation = Creation {
+            cluster: self.cluster(),
             tenant,
             namespace,
             incarnation,
@@ -428,6 +436,7 @@ impl Catalogue {
         self.check_not_restoring(&ResourceId::Stream(held.id()))?;
         let mut now = StreamRecord::clone(held);
         set(&mut now.replication_factor, patch.replication_factor);
+        now.gains_copies &= patch.replication_factor.is_none();
         set(&mut now.retention, patch.retention);
         set(&mut now.consistency, patch.consistency);
         set(&mut now.delivery, patch.delivery);
@@ -500,7 +509,9 @@ impl Catalogue {
         self.check_not_restoring(&ResourceId::Cache(held.id()))?;
         let mut now = CacheRecord::clone(held);
         set(&mut now.replication_factor, patch.replication_factor);
+        now.gains_copies &= patch.replication_factor.is_none();
         set(&mut now.consistency, patch.consistency);
+        set(&mut now.sync, patch.sync);
         set(&mut now.display_name, patch.display_name.clone());
         if now == **held {
             return Ok(Decision::Unchanged);

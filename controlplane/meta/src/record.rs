@@ -88,9 +88,9 @@ pub enum Delivery {
 #[serde(rename_all = "snake_case")]
 pub enum SyncMode {
     /// Before a record is acknowledged.
+    #[default]
     OnCommit,
     /// Every quarter of a second, in the background.
-    #[default]
     Periodic,
     /// When the operating system decides to.
     None,
@@ -163,13 +163,16 @@ pub struct CacheRecord {
     pub shards: u32,
     /// Copies of each shard.
     pub replication_factor: u32,
+    /// Whether `replication_factor` rises to three as brokers join, because its creator chose no number.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub gains_copies: bool,
     /// When a write counts as done.
     pub consistency: Consistency,
     /// Whether it is kept on disk. Fixed at creation.
     #[serde(default = "yes")]
     pub durable: bool,
-    /// When writes are flushed to disk. Fixed at creation.
-    #[serde(default)]
+    /// When writes are flushed to disk.
+    #[serde(default = "periodic")]
     pub sync: SyncMode,
     /// The bytes that one shard of an in-memory cache may hold before entries are evicted. Fixed at creation.
     #[serde(default = "cache_memory")]
@@ -210,16 +213,16 @@ pub struct CacheSpec {
     /// The number of shards; 0 means 1.
     #[serde(default = "one")]
     pub shards: u32,
-    /// Copies of each shard.
-    #[serde(default = "one")]
-    pub replication_factor: u32,
+    /// Copies of each shard. By default a durable cache has three, or one on each broker while there are fewer.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replication_factor: Option<u32>,
     /// When a write counts as done.
     #[serde(default)]
     pub consistency: Consistency,
     /// Whether it is kept on disk; default true.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub durable: Option<bool>,
-    /// When writes are flushed to disk; default `periodic`.
+    /// When writes are flushed to disk; default `on_commit`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sync: Option<SyncMode>,
     /// The bytes that one shard of an in-memory cache may hold; default 64 MiB.
@@ -241,7 +244,7 @@ impl CacheSpec {
             cache,
             display_name: None,
             shards: 1,
-            replication_factor: 1,
+            replication_factor: None,
             consistency: Consistency::Leader,
             durable: None,
             sync: None,
@@ -261,6 +264,9 @@ pub struct CachePatch {
     /// When a write counts as done.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub consistency: Option<Consistency>,
+    /// When writes are flushed to disk.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sync: Option<SyncMode>,
     /// The display name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub display_name: Option<String>,
@@ -299,6 +305,11 @@ pub struct Grouping {
 
 const fn one() -> u32 {
     1
+}
+
+/// The mode of a stored record that names none.
+const fn periodic() -> SyncMode {
+    SyncMode::Periodic
 }
 
 const fn yes() -> bool {

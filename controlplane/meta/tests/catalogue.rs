@@ -34,7 +34,7 @@ fn a_repeated_create_is_unchanged_unless_its_settings_conflict() {
         different
     );
     assert_eq!(
-        other(|spec| spec.sync = Some(SyncMode::OnCommit)),
+        other(|spec| spec.sync = Some(SyncMode::Periodic)),
         different
     );
     assert_eq!(
@@ -48,7 +48,7 @@ fn settings_that_a_create_does_not_name_are_not_compared() {
     let mut state = with_namespace();
     let mut named = spec("s");
     named.routing = Some(Routing::Murmur2);
-    named.sync = Some(SyncMode::OnCommit);
+    named.sync = Some(SyncMode::Periodic);
     named.overflow = Some(Overflow::Block);
     named.max_record_bytes = Some(1000);
     run(&mut state, create_stream(named));
@@ -113,8 +113,8 @@ fn invalid_stream_settings_and_batches_are_refused() {
     };
     assert!(refused(|spec| spec.shards = 0));
     assert!(refused(|spec| spec.shards = 1 << 20));
-    assert!(refused(|spec| spec.replication_factor = 0));
-    assert!(refused(|spec| spec.replication_factor = 3));
+    assert!(refused(|spec| spec.replication_factor = Some(0)));
+    assert!(refused(|spec| spec.replication_factor = Some(3)));
     assert!(refused(|spec| spec.retention.max_age_seconds = Some(0)));
     assert!(refused(|spec| spec.retention.max_size_bytes = Some(0)));
     assert!(refused(|spec| spec.region = Some(String::new())));
@@ -158,8 +158,23 @@ fn a_stream_shows_the_published_fields_in_the_published_spelling() {
         json["retention"],
         serde_json::json!({"max_age_seconds": null, "max_size_bytes": null})
     );
-    assert_eq!(json["sync"], "periodic");
+    assert_eq!(json["sync"], "on_commit");
     assert!(json.get("routing").is_none() && json.get("region").is_none());
+}
+
+#[test]
+fn a_stored_record_that_names_no_sync_mode_stays_periodic() {
+    let mut state = with_stream();
+    run(&mut state, batch(vec![], vec![cache("c")]));
+    let without_sync = |mut record: serde_json::Value| {
+        record.as_object_mut().unwrap().remove("sync").unwrap();
+        record
+    };
+    let stream = without_sync(serde_json::json!(state.stream("t", "ns", "s")));
+    let stream: felix_meta::StreamRecord = serde_json::from_value(stream).unwrap();
+    let cache = without_sync(serde_json::json!(state.cache("t", "ns", "c")));
+    let cache: felix_meta::CacheRecord = serde_json::from_value(cache).unwrap();
+    assert_eq!([stream.sync, cache.sync], [SyncMode::Periodic; 2]);
 }
 
 #[test]

@@ -7,6 +7,7 @@
 )]
 
 mod certificates;
+mod copies;
 mod health;
 mod history;
 mod impaired;
@@ -329,7 +330,7 @@ impl World {
     fn create(&mut self, name: &str, shards: u32, replication_factor: u32) -> Result<(), Refused> {
         let spec = StreamSpec {
             shards,
-            replication_factor,
+            replication_factor: Some(replication_factor),
             durable: name != "memory",
             ..StreamSpec::new(name.parse().unwrap())
         };

@@ -78,10 +78,25 @@ impl App {
         }
     }
 
+    /// Executes a command that creates streams or caches. Their shards avoid full disks.
+    pub(crate) async fn create(
+        &self,
+        command: Command,
+    ) -> Result<Option<felix_meta::Event>, crate::authority::WriteFailed> {
+        let command = self.with_default_sync(command);
+        let observed = self.observed();
+        // Observing walks every shard, so skip it while it would change nothing.
+        if observed.room_mib.values().any(|room| *room == 0) {
+            self.authority.submit_observing(command, observed).await
+        } else {
+            self.authority.submit(command).await
+        }
+    }
+
     /// Fills in the configured default `sync` mode for new streams and caches that specify none. Existing streams and
     /// caches are skipped. Their mode may differ from the default, and filling it in would then make a repeated create
     /// request fail as a conflict.
-    pub(crate) fn with_default_sync(&self, mut command: Command) -> Command {
+    fn with_default_sync(&self, mut command: Command) -> Command {
         if let Command::CreateResources {
             tenant_id,
             namespace,

@@ -126,7 +126,7 @@ pub struct Config {
     #[serde(deserialize_with = "millis")]
     pub failure_timeout_ms: u64,
     /// How many shard moves may copy data at the same time. Raise it to drain brokers faster, or lower it if moves slow
-    /// clients down.
+    /// clients down. As many more may rebuild lost copies.
     pub shard_moves_max_concurrent: usize,
     /// How long a broker may be down before spare brokers rebuild its replicas, in ms; 0 for never.
     #[serde(deserialize_with = "millis")]
@@ -255,7 +255,7 @@ impl Default for Config {
             failure_timeout_ms: FAILURE_TIMEOUT_MS,
             shard_moves_max_concurrent: 4,
             shard_restore_after_ms: 300_000,
-            durable_fsync_mode: SyncMode::Periodic,
+            durable_fsync_mode: SyncMode::OnCommit,
             log_format: LogFormat::Auto,
         }
     }

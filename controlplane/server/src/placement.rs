@@ -21,6 +21,9 @@ use crate::config::Config;
 use crate::limits::{MOVE_PAUSE, REBALANCE_AFTER, RECOVERY_TIME, REPAIR_PAUSE, REPORT_ROUND};
 use crate::liveness::{self, Heartbeats};
 
+/// How many streams and caches get a higher number of copies before the assignments are checked again.
+const COPY_RAISES_PER_STEP: usize = 32;
+
 /// The tasks of one instance that watch brokers and assign shards.
 #[derive(Debug)]
 pub struct Supervisor<'a, I> {
@@ -108,6 +111,12 @@ impl<I: Instance> Supervisor<'_, I> {
         if now != *checked {
             let copies_max = self.config.shard_moves_max_concurrent.max(1);
             let repaired = submit(ClusterCommand::Repair).await?;
+            for _ in 0..COPY_RAISES_PER_STEP {
+                if submit(ClusterCommand::AddCopies).await?.is_none() {
+                    break;
+                }
+                self.placement_changed.notify_one();
+            }
             if submit(ClusterCommand::StartMoves { copies_max })
                 .await?
                 .or(repaired)

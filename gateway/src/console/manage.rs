@@ -8,7 +8,7 @@ use std::str::FromStr;
 use axum::Json;
 use axum::extract::Path;
 use felix_controlplane_client::Api;
-use felix_meta::{CachePatch, CacheSpec, Consistency, Retention, StreamSpec};
+use felix_meta::{CachePatch, CacheSpec, Consistency, Retention, StreamSpec, SyncMode};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -32,6 +32,7 @@ pub(super) struct New<T> {
 pub(super) struct CacheSettingsChange {
     replication: Option<u32>,
     consistency: Option<Consistency>,
+    sync: Option<SyncMode>,
 }
 
 /// The result of creating a stream or cache.
@@ -113,6 +114,7 @@ pub(super) async fn create_cache(
             .settings
             .consistency
             .unwrap_or_else(|| consistency_for(copies)),
+        sync: new.settings.sync,
         ..CacheSpec::new(name(&new.name)?)
     };
     let made = api.create_cache(tenant, &name(&namespace)?, &spec).await?;
@@ -131,6 +133,7 @@ pub(super) async fn change_cache(
     let patch = CachePatch {
         replication_factor: settings.replication,
         consistency: settings.consistency,
+        sync: settings.sync,
         ..CachePatch::default()
     };
     api.update_cache(tenant, &name(&namespace)?, &name(&cache)?, &patch)
@@ -149,17 +152,16 @@ pub(super) async fn delete_cache(
     Ok(Json(Done {}))
 }
 
-/// The requested number of replicas, or else the default that felixctl would choose.
-async fn copies<T>(api: &Api, wanted: Option<u32>, new: &New<T>) -> Result<u32, Refusal> {
+/// The number of copies that the request states, as felixctl would.
+async fn copies<T>(api: &Api, wanted: Option<u32>, new: &New<T>) -> Result<Option<u32>, Refusal> {
     match wanted {
-        Some(copies) => Ok(copies),
-        None if !new.durable => Ok(1),
-        None => Ok(api.system().await?.default_replication_factor.unwrap_or(1)),
+        None if new.durable => Ok(api.system().await?.copies_to_state()),
+        wanted => Ok(wanted),
     }
 }
 
-const fn consistency_for(copies: u32) -> Consistency {
-    if copies > 1 {
+fn consistency_for(copies: Option<u32>) -> Consistency {
+    if copies > Some(1) {
         Consistency::Quorum
     } else {
         Consistency::Leader

@@ -231,8 +231,9 @@ pub(super) async fn create(
     spec.shards = topic
         .partitions
         .unwrap_or(context.shared.config.num_partitions);
-    spec.replication_factor = topic.replicas.unwrap_or_else(|| replicas_default(context));
-    if spec.replication_factor > 1 {
+    let stated = context.shared.names.catalogue().cluster().copies_to_state();
+    spec.replication_factor = topic.replicas.or(stated);
+    if topic.replicas.unwrap_or_else(|| replicas_default(context)) > 1 {
         // Use quorum consistency, because producers expect a write with `acks=all` to survive the loss of a broker.
         spec.consistency = Consistency::Quorum;
     }

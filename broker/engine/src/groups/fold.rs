@@ -13,7 +13,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use bytes::Bytes;
 use felix_model::{ProducerId, RetryPolicy, TimeMs};
 
 use super::core::LeaseId;
@@ -467,15 +466,5 @@ impl Fold {
                 open.state = State::Owed;
             }
         }
-    }
-}
-
-/// Returns the copy of a record to store with its dead letter. This is `batch`, or empty if `batch` plus the `held`
-/// bytes already stored would exceed `limit`.
-pub(super) fn kept_bytes(batch: &Bytes, limit: u64, held: u64) -> Bytes {
-    if held.saturating_add(batch.len() as u64) > limit {
-        Bytes::new()
-    } else {
-        batch.clone()
     }
 }

@@ -55,10 +55,6 @@ pub const DEAD_LETTERS_MAX: usize = 20_000;
 #[deprecated]
 pub const LETTERS_MAX: usize = DEAD_LETTERS_MAX;
 
-/// The most bytes of records stored with one group's dead letters. Further dead letters are stored without their
-/// record.
-pub const LETTER_BYTES_MAX: u64 = 64 << 20;
-
 /// The pause before another attempt to store a dead letter, in milliseconds.
 pub const BURY_AGAIN_MS: u64 = 30_000;
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use felix_model::Record;
 
 use super::core::{Core, LeaseId, PendingDeadLetter, Reading, Settled, SettlingSlot};
-use super::fold::{Open, State, kept_bytes};
+use super::fold::{Open, State};
 use super::group::Group;
 use super::io::{RecordRead, RecordToRead};
 use super::limits;
@@ -336,11 +336,7 @@ impl Group {
             attempts: open.attempts,
             at: core.wall(),
             reason: shortened(burial.reason, reason_bytes_max),
-            batch: kept_bytes(
-                &batch,
-                limits::LETTER_BYTES_MAX,
-                self.fold.dead_letter_bytes,
-            ),
+            batch,
         };
         self.commit(core, &Change::DeadLetter(Box::new(letter)));
         core.tell(burial.waiter, Ok(Outcome::DeadLetter));
@@ -362,11 +358,7 @@ impl Group {
             attempts,
             at: core.wall(),
             reason,
-            batch: kept_bytes(
-                &batch,
-                limits::LETTER_BYTES_MAX,
-                self.fold.dead_letter_bytes,
-            ),
+            batch,
         };
         self.commit(core, &Change::DeadLetter(Box::new(letter)));
     }

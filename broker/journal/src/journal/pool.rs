@@ -24,6 +24,9 @@ pub(super) struct Pool {
     files: Arc<OpenFiles>,
     room: Arc<DiskSpace>,
     writes: Queue<Arc<QueuedLog>>,
+    writers: Mutex<Writers>,
+    /// The number of threads that are waiting for a flush.
+    flushing: AtomicUsize,
     chores: Agenda<Chore>,
     /// When the pool started. Urgent background jobs use it as their due time, so that they sort before all others.
     started: Instant,
@@ -33,6 +36,13 @@ pub(super) struct Pool {
     open_dirs: Arc<OpenDirs>,
     /// How many more logs may keep their files open between writes.
     awake_left: AtomicUsize,
+}
+
+/// The writer threads. Their number only grows, because an idle one costs little.
+#[derive(Debug)]
+struct Writers {
+    threads: Vec<JoinHandle<()>>,
+    max: usize,
 }
 
 /// Background work that need not delay a writer thread.
@@ -68,6 +78,11 @@ impl Pool {
             awake_left: AtomicUsize::new(options.awake_logs),
             room,
             writes: Queue::new(),
+            writers: Mutex::new(Writers {
+                threads: Vec::new(),
+                max: options.writer_threads_max,
+            }),
+            flushing: AtomicUsize::new(0),
             chores: Agenda::new(),
             started: Instant::now(),
             compactions_max: options.compactions.max(1),
@@ -102,6 +117,31 @@ impl Pool {
 
     pub(super) fn write_later(&self, queued_log: &Arc<QueuedLog>) {
         self.writes.push(Arc::clone(queued_log));
+    }
+
+    /// Runs a writer's flush. If that leaves no thread for the other logs, starts one more first.
+    pub(super) fn while_flushing(self: &Arc<Self>, flush: impl FnOnce()) {
+        let flushing = self.flushing.fetch_add(1, Ordering::AcqRel) + 1;
+        let mut writers = self.writers.lock();
+        let count = writers.threads.len();
+        if flushing >= count
+            && count < writers.max
+            && let Err(error) = self.add_writer(&mut writers)
+        {
+            tracing::warn!(%error, count, "continuing with the writer threads that are running");
+            writers.max = count;
+        }
+        drop(writers);
+        flush();
+        self.flushing.fetch_sub(1, Ordering::AcqRel);
+    }
+
+    fn add_writer(self: &Arc<Self>, writers: &mut Writers) -> Result<(), DiskError> {
+        let pool = Arc::clone(self);
+        let name = format!("journal-{}", writers.threads.len());
+        let thread = spawn(name, move || pool.write_until_stopped())?;
+        writers.threads.push(thread);
+        Ok(())
     }
 
     pub(super) fn plan(&self, due: Instant, chore: Chore) {
@@ -197,7 +237,6 @@ const LOOK_AGAIN: Duration = Duration::from_millis(limits::SPACE_CHECK_MS);
 #[derive(Debug)]
 pub(super) struct Threads {
     pool: Arc<Pool>,
-    writers: Vec<JoinHandle<()>>,
     chores: Vec<JoinHandle<()>>,
 }
 
@@ -205,15 +244,10 @@ impl Threads {
     pub(super) fn start(pool: &Arc<Pool>, options: JournalOptions) -> Result<Self, DiskError> {
         let mut threads = Self {
             pool: Arc::clone(pool),
-            writers: Vec::new(),
             chores: Vec::new(),
         };
-        for number in 0..options.writer_threads.max(1) {
-            let pool = Arc::clone(pool);
-            let thread = spawn(format!("journal-{number}"), move || {
-                pool.write_until_stopped()
-            })?;
-            threads.writers.push(thread);
+        for _ in 0..options.writer_threads.max(1) {
+            pool.add_writer(&mut pool.writers.lock())?;
         }
         for number in 0..options.chore_threads.max(1) {
             let pool = Arc::clone(pool);
@@ -226,7 +260,7 @@ impl Threads {
     }
 
     pub(super) fn count(&self) -> usize {
-        self.writers.len() + self.chores.len()
+        self.pool.writers.lock().threads.len() + self.chores.len()
     }
 }
 
@@ -234,7 +268,12 @@ impl Drop for Threads {
     fn drop(&mut self) {
         // Stop the writers first, because their writes may schedule more background jobs.
         self.pool.writes.stop();
-        for thread in self.writers.drain(..) {
+        let none = Writers {
+            threads: Vec::new(),
+            max: 0,
+        };
+        let writers = std::mem::replace(&mut *self.pool.writers.lock(), none);
+        for thread in writers.threads {
             let _ = thread.join();
         }
         self.pool.chores.stop();

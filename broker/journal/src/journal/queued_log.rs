@@ -168,8 +168,10 @@ impl QueuedLog {
         writer.last_write = Instant::now();
         if self.sync != SyncMode::OnCommit && end > before && group.iter().any(needs_flush) {
             // Sync before reporting these batches as written, so that a power cut cannot lose them.
-            let result = writer.log.sync_records();
-            writer.report_flush(&result);
+            pool.while_flushing(|| {
+                let result = writer.log.sync_records();
+                writer.report_flush(&result);
+            });
         }
         if end > before && !writer.log.is_poisoned() {
             writer.completions.written(end);
@@ -178,7 +180,7 @@ impl QueuedLog {
             writer.append_failed(&failed);
         }
         if self.sync == SyncMode::OnCommit && end > before {
-            writer.commit();
+            pool.while_flushing(|| writer.commit());
         }
         self.plan_chores(writer, pool);
     }

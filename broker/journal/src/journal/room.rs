@@ -162,6 +162,11 @@ impl DiskSpace {
         }
     }
 
+    /// The data directory.
+    pub(super) fn root(&self) -> &Path {
+        &self.root
+    }
+
     /// Whether a path lies in the data directory.
     pub(super) fn covers(&self, path: &Path) -> bool {
         path.starts_with(&self.root)

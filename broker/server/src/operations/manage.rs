@@ -231,17 +231,18 @@ impl<'a> Collection<'a> {
             .map_err(|error| invalid(format!("the settings are not a JSON object: {error}")))?;
         let name = self.names.stream();
         body.insert(self.kind().to_owned(), name.into());
-        let copies = match body.get("durable").and_then(Value::as_bool) {
-            Some(false) => 1,
-            Some(true) | None => {
-                let catalogue = self.client.shared.names.catalogue();
-                catalogue.cluster().replication_factor_default()
-            }
+        let catalogue = self.client.shared.names.catalogue();
+        let cluster = catalogue.cluster();
+        let is_durable = body.get("durable") != Some(&Value::Bool(false));
+        if let Some(copies) = cluster.copies_to_state().filter(|_| is_durable) {
+            body.entry("replication_factor")
+                .or_insert_with(|| copies.into());
+        }
+        let is_replicated = match body.get("replication_factor").and_then(Value::as_u64) {
+            Some(copies) => copies > 1,
+            None => is_durable && cluster.replication_factor_default() > 1,
         };
-        let copies = body
-            .entry("replication_factor")
-            .or_insert_with(|| copies.into());
-        if copies.as_u64().is_some_and(|copies| copies > 1) {
+        if is_replicated {
             body.entry("consistency")
                 .or_insert_with(|| json!(Consistency::Quorum));
         }

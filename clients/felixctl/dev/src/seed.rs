@@ -183,7 +183,6 @@ fn ignore_conflict<T>(made: Result<T, CallFailed>) -> Result<(), SeedFailed> {
 
 pub(super) fn stream(name: &str, copies: u32) -> Result<StreamSpec, BadName> {
     Ok(StreamSpec {
-        replication_factor: copies,
         consistency: consistency(copies),
         ..StreamSpec::new(name.parse()?)
     })
@@ -191,7 +190,6 @@ pub(super) fn stream(name: &str, copies: u32) -> Result<StreamSpec, BadName> {
 
 pub(super) fn cache(name: &str, copies: u32) -> Result<CacheSpec, BadName> {
     Ok(CacheSpec {
-        replication_factor: copies,
         consistency: consistency(copies),
         ..CacheSpec::new(name.parse()?)
     })

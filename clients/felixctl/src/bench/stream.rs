@@ -91,6 +91,7 @@ fn spec(name: &str, kind: Kind<'_>) -> Value {
         "stream": name,
         "kind": "Stream",
         "shards": kind.shards,
+        "replication_factor": 1,
         "retention": {"max_age_seconds": null, "max_size_bytes": null},
         "consistency": "Leader",
         "delivery": "AtLeastOnce",

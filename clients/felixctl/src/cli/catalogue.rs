@@ -91,7 +91,7 @@ pub struct StreamCreate {
     )]
     #[serde(skip)]
     pub delivery: String,
-    /// When written records are flushed to the disk; with periodic, that is four times a second [default: periodic]
+    /// When written records are flushed to the disk; with periodic, that is four times a second [default: on_commit]
     #[arg(long, value_parser = ["on_commit", "periodic", "none"], value_name = "MODE")]
     pub sync: Option<String>,
     /// How an in-memory stream handles a reader that cannot keep up [default: drop_new]
@@ -294,16 +294,19 @@ pub enum CacheCommand {
     },
     /// Create a cache
     Create(CacheCreate),
-    /// Change how a cache is replicated (to set a key, use `put`)
+    /// Change how a cache is replicated and flushed (to set a key, use `put`)
     Set {
         /// The cache
         cache: String,
         /// Copies of each shard; new copies are built while the cache stays in use
-        #[arg(long, value_name = "N", required_unless_present = "consistency")]
+        #[arg(long, value_name = "N", required_unless_present_any = ["consistency", "sync"])]
         replication: Option<u32>,
         /// Consistency level recorded with the cache; at either level, a majority of the copies stores each write
         #[arg(long, value_parser = ["leader", "quorum"], value_name = "LEVEL")]
         consistency: Option<String>,
+        /// When writes are flushed to the disk
+        #[arg(long, value_parser = ["on_commit", "periodic", "none"], value_name = "MODE")]
+        sync: Option<String>,
     },
     /// Bring a cache back from a cluster's backup
     #[command(
@@ -362,7 +365,7 @@ pub struct CacheCreate {
     /// Keep entries in a log on disk (true) or only in memory (false)
     #[arg(long, default_value_t = true, action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true", value_name = "BOOL")]
     pub durable: bool,
-    /// When writes are flushed to the disk; with periodic, that is four times a second [default: periodic]
+    /// When writes are flushed to the disk; with periodic, that is four times a second [default: on_commit]
     #[arg(long, value_parser = ["on_commit", "periodic", "none"], value_name = "MODE")]
     pub sync: Option<String>,
     /// Memory that each shard of an in-memory cache may use before it evicts keys [default: 64MiB]

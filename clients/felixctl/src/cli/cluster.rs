@@ -160,8 +160,8 @@ pub struct ShardName {
 /// How a new stream or cache is replicated.
 #[derive(Clone, Debug, Args)]
 pub struct Replication {
-    /// Copies of each shard, including the leader's [default: 3 if durable and there are three or more brokers, else
-    /// 1]
+    /// Copies of each shard, including the leader's [default: 3 if durable, or one on each broker until there
+    /// are three]
     #[arg(long = "replication", value_name = "N")]
     pub replication_factor: Option<u32>,
     /// Consistency level recorded with the stream or cache; at either level, a majority of the copies stores each write

@@ -11,10 +11,10 @@ use crate::cli::Replication;
 use crate::exit::Failure;
 use crate::output::Output;
 
-/// The default number of copies for durable data.
-pub(super) async fn default_copies(all: &Collection) -> Result<u32, Failure> {
+/// The number of copies that a request states for durable data, if the user gave none.
+pub(super) async fn default_copies(all: &Collection) -> Result<Option<u32>, Failure> {
     let info = all.api.fetch(routes::cluster::system_info()).await?;
-    Ok(info.default_replication_factor.unwrap_or(1))
+    Ok(info.copies_to_state())
 }
 
 /// The fields that the records of streams and caches share.
@@ -47,18 +47,17 @@ impl Replication {
         let existing = all.get::<Replicated>(name).await.ok();
         let existing_copies = existing.as_ref().map(|it| it.replication_factor);
         let copies = match self.replication_factor.or(existing_copies) {
-            Some(copies) => copies,
             None if is_durable => default_copies(all).await?,
-            None => 1,
+            copies => copies,
         };
         let consistency = match (&self.consistency, existing) {
             (Some(given), _) => json!(pascal(given)),
             (None, Some(existing)) => json!(existing.consistency),
-            (None, None) if copies > 1 => json!(Consistency::Quorum),
+            (None, None) if copies > Some(1) => json!(Consistency::Quorum),
             (None, None) => json!(Consistency::Leader),
         };
         if let Some(body) = body.as_object_mut() {
-            put(body, "replication_factor", Some(copies));
+            put(body, "replication_factor", copies);
             put(body, "consistency", Some(consistency));
         }
         Ok(())

@@ -17,9 +17,11 @@ fn a_single_node_grows_into_a_cluster_that_survives_its_first_broker() {
 
     let cluster = Node::start(single.stop().0, &["--nodes", "3"]);
     let shard = || cluster.json(&["shard", "info", "orders"]);
-    assert_eq!(shard()["replicas"], json!(["dev"]));
+    until("the stream has three copies", || {
+        shard()["replicas"] == json!(["dev", "dev-2", "dev-3"])
+    });
     for (args, copies, consistency) in [
-        ("stream create orders", 1, "Leader"),
+        ("stream create orders", 3, "Leader"),
         ("stream create new", 3, "Quorum"),
         ("stream create memory --durable false", 1, "Leader"),
         ("cache create new", 3, "Quorum"),

@@ -20,8 +20,8 @@ pub(crate) fn template(template: &TemplateRecord) -> Result<(), Invalid> {
     )?;
     template.streams.iter().try_for_each(stream)?;
     template.caches.iter().try_for_each(cache)?;
-    super::unique(template.streams.iter().map(|one| one.stream.as_str()))?;
-    super::unique(template.caches.iter().map(|one| one.cache.as_str()))?;
+    super::created_together(template.streams.iter().map(|one| one.stream.as_str()))?;
+    super::created_together(template.caches.iter().map(|one| one.cache.as_str()))?;
     let streams = template.streams.iter().map(|one| one.stream.as_str());
     let caches = template.caches.iter().map(|one| one.cache.as_str());
     streams

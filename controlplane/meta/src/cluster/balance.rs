@@ -86,6 +86,8 @@ struct Balancer<'a> {
     /// The data that each broker will receive, including that of the planned moves.
     incoming: Incoming,
     copies_left: usize,
+    /// Rebuilds of lost copies have a limit of their own, so that other moves cannot hold them up.
+    rebuilds_left: usize,
     handovers_left: usize,
     moves: Vec<ProposedMove<'a>>,
 }
@@ -100,6 +102,7 @@ impl<'a> Balancer<'a> {
             own: Loads::default(),
             incoming: cluster.observing.incoming.clone(),
             copies_left: copies_max,
+            rebuilds_left: copies_max,
             handovers_left: handovers_max,
             moves: Vec::new(),
         };
@@ -176,18 +179,18 @@ impl<'a> Balancer<'a> {
     }
 
     const fn is_within_limits(&self, step: Move) -> bool {
-        0 < if step.replaces.is_some() {
-            self.copies_left
-        } else {
-            self.handovers_left
+        0 < match (step.replaces, step.reason) {
+            (None, _) => self.handovers_left,
+            (Some(_), MoveReason::Restore) => self.rebuilds_left,
+            (Some(_), _) => self.copies_left,
         }
     }
 
     fn count(&mut self, shard: &Assignment, step: Move) {
-        let left = if step.replaces.is_some() {
-            &mut self.copies_left
-        } else {
-            &mut self.handovers_left
+        let left = match (step.replaces, step.reason) {
+            (None, _) => &mut self.handovers_left,
+            (Some(_), MoveReason::Restore) => &mut self.rebuilds_left,
+            (Some(_), _) => &mut self.copies_left,
         };
         *left = left.saturating_sub(1);
         for loads in [&mut self.loads, &mut self.own] {
@@ -205,16 +208,19 @@ impl<'a> Balancer<'a> {
                 .or_else(|| self.best_spare(shard, shard.leader))?;
             return Some(Move::new(shard, shard.leader, to, MoveReason::Drain));
         }
-        let (from, reason) = shard.replicas.iter().find_map(|id| {
-            let broker = self.cluster.broker(*id)?;
-            let lost = (broker.state == BrokerState::Lost).then_some(MoveReason::Restore);
-            Some((
-                *id,
-                lost.or_else(|| {
-                    (broker.mode == BrokerMode::Draining).then_some(MoveReason::Drain)
-                })?,
-            ))
-        })?;
+        let holders = || {
+            shard
+                .replicas
+                .iter()
+                .filter_map(|id| self.cluster.broker(*id))
+        };
+        let (from, reason) = match holders().find(|it| it.state == BrokerState::Lost) {
+            Some(lost) => (lost.id, MoveReason::Restore),
+            None => {
+                let draining = holders().find(|it| it.mode == BrokerMode::Draining)?;
+                (draining.id, MoveReason::Drain)
+            }
+        };
         Some(Move::new(
             shard,
             from,

@@ -34,6 +34,8 @@ pub enum ClusterCommand {
     Promote(ResourceId, ShardIndex, TimeMs),
     /// Make the assignments that earlier events could not make, and advance running moves.
     Repair,
+    /// Raise the number of copies of one stream or cache whose creator chose none, because brokers have joined.
+    AddCopies,
     /// Make a broker the leader of a shard, copying the shard to it if needed.
     Move(ResourceId, ShardIndex, NodeId),
     /// Move a shard to these brokers. The first is to lead it.
@@ -42,7 +44,7 @@ pub enum ClusterCommand {
     CancelMove(ResourceId, ShardIndex),
     /// Start the moves that drains, lost brokers and a rebalance call for.
     StartMoves {
-        /// How many moves may copy a shard at once.
+        /// How many moves may copy a shard at once. As many more may rebuild lost copies.
         copies_max: usize,
     },
     /// Start no more moves, except those that an operator asks for.
@@ -253,6 +255,7 @@ impl Catalogue {
                 Some(cluster.promote(resource, *shard, *now)?)
             }
             ClusterCommand::Repair => listing(plan(cluster, self.demands(cluster))),
+            ClusterCommand::AddCopies => self.add_copies(),
             ClusterCommand::Move(resource, shard, to) => {
                 listing(self.move_shard(resource, *shard, to)?)
             }

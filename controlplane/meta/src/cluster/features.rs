@@ -48,8 +48,11 @@ pub const STORAGE_QUOTAS: &str = "storage_quotas";
 /// can reset the fences of a restored log.
 pub const STREAM_RESTORE: &str = "stream_restore";
 
+/// Brokers and the catalogue store and exchange what the safe defaults for roles, groups and copies need.
+pub const SAFE_DEFAULTS: &str = "safe_defaults";
+
 /// The features of this release. A name is never removed.
-pub const FEATURES: [&str; 13] = [
+pub const FEATURES: [&str; 14] = [
     COMPACTION_STUBS,
     DENSE_OFFSETS,
     DISK_RECOVERY,
@@ -57,6 +60,7 @@ pub const FEATURES: [&str; 13] = [
     INSTALLATION_TENANT,
     JOB_CONTROL,
     REASSIGNMENTS,
+    SAFE_DEFAULTS,
     SHARD_MOVES,
     SHARE_GROUPS,
     STORAGE_QUOTAS,

@@ -6,6 +6,7 @@
 mod assignment;
 mod balance;
 mod broker;
+mod copies;
 mod decide;
 mod deleted;
 mod drain;
@@ -31,12 +32,13 @@ pub use self::balance::ProposedMove;
 pub use self::broker::{
     BrokerId, BrokerMode, BrokerRecord, BrokerSpec, BrokerState, Load, Registration,
 };
+pub(crate) use self::copies::Copies;
 pub use self::decide::{ClusterCommand, ClusterConflict};
 use self::deleted::Deleted;
 pub use self::features::{
     COMPACTION_STUBS, DENSE_OFFSETS, DISK_RECOVERY, FEATURES, HOST_KEYS, INSTALLATION_TENANT,
-    JOB_CONTROL, REASSIGNMENTS, SHARE_GROUPS, STORAGE_QUOTAS, STREAM_RESTORE, TRANSACTIONS,
-    WRITE_SERIES,
+    JOB_CONTROL, REASSIGNMENTS, SAFE_DEFAULTS, SHARE_GROUPS, STORAGE_QUOTAS, STREAM_RESTORE,
+    TRANSACTIONS, WRITE_SERIES,
 };
 pub use self::moves::{Move, MoveReason};
 use self::observed::HeartbeatView;
@@ -44,7 +46,7 @@ pub use self::observed::{Impairment, Observed};
 pub use self::shares::{Share, Shares};
 use crate::catalogue::Revision;
 use crate::event::Event;
-use crate::limits::{BROKER_IDS_SKIPPED, REPLICATION_FACTOR_DEFAULT};
+use crate::limits::BROKER_IDS_SKIPPED;
 use crate::shared::SharedMap;
 
 /// The brokers and assignments at one revision of the catalogue.
@@ -251,16 +253,6 @@ impl Cluster {
     pub fn replication_factor_max(&self) -> u32 {
         if self.is_formed() {
             self.holders().count() as u32
-        } else {
-            1
-        }
-    }
-
-    /// The replication factor for a durable stream or cache whose creator leaves the choice to the cluster.
-    #[must_use]
-    pub fn replication_factor_default(&self) -> u32 {
-        if self.replication_factor_max() >= REPLICATION_FACTOR_DEFAULT {
-            REPLICATION_FACTOR_DEFAULT
         } else {
             1
         }

@@ -61,10 +61,13 @@ impl Demand {
         let demand = |resource: ResourceId, shards| Self {
             incarnation: Incarnation(1),
             shards,
-            copies: if is_replicated(&groups) || is_replicated(&resource) {
+            copies: if is_replicated(&groups)
+                || is_replicated(&resource)
+                || cluster.replication_factor_max() >= REPLICATION_FACTOR_DEFAULT
+            {
                 REPLICATION_FACTOR_DEFAULT
             } else {
-                cluster.replication_factor_default()
+                1
             },
             durable: true,
             resource,
@@ -119,6 +122,12 @@ pub(super) fn plan(cluster: &Cluster, demands: impl IntoIterator<Item = Demand>)
     assigned
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ShardAge {
+    New,
+    Existing,
+}
+
 struct Planner<'a> {
     cluster: &'a Cluster,
     /// Each broker's load, including the assignments planned so far.
@@ -163,9 +172,11 @@ impl Planner<'_> {
         if demand.incarnation.0 <= founded_at.0 && !is_late {
             return Some(self.repair(demand, Assignment::alone(founder)));
         }
-        let mut first = Assignment::alone(self.best_leader(self.all_brokers())?);
+        let has_room = |id: &BrokerId| self.cluster.is_eligible(*id) && !self.cluster.is_full(*id);
+        let leader = self.best_leader(self.all_brokers().filter(has_room));
+        let mut first = Assignment::alone(leader.or_else(|| self.best_leader(self.all_brokers()))?);
         if demand.durable {
-            first.replicas = self.replica_set(&first, demand.copies);
+            first.replicas = self.replica_set(&first, demand.copies, ShardAge::New);
         }
         Some(first)
     }
@@ -231,7 +242,7 @@ impl Planner<'_> {
         if shard.moving.is_some() {
             return shard;
         }
-        let wanted = self.replica_set(&shard, demand.copies);
+        let wanted = self.replica_set(&shard, demand.copies, ShardAge::Existing);
         // If no spare broker has room for a copy, leave the copy where it is.
         let drops_copy = wanted.len() < shard.replicas.len().min(demand.copies as usize);
         // A removed leader must hand over before the set shrinks. The set always includes the leader, so shrinking it
@@ -276,19 +287,24 @@ impl Planner<'_> {
     }
 
     /// Chooses a shard's replica set: first its leader, then brokers that already hold the shard, then other brokers.
-    fn replica_set(&self, shard: &Assignment, copies: u32) -> Vec<BrokerId> {
+    ///
+    /// A new shard takes a full disk as a last resort, because it must not acknowledge writes with too few copies.
+    fn replica_set(&self, shard: &Assignment, copies: u32, age: ShardAge) -> Vec<BrokerId> {
+        let is_new = age == ShardAge::New;
         let mut set = vec![shard.leader];
         while set.len() < copies as usize {
             let others = self
                 .cluster
                 .holders()
-                .filter(|broker| !set.contains(&broker.id) && self.can_hold(shard, broker.id));
+                .filter(|broker| !set.contains(&broker.id))
+                .filter(|broker| is_new || self.can_hold(shard, broker.id));
             let best = others.min_by_key(|broker| {
                 (
                     !shard.replicas.contains(&broker.id),
                     !broker.is_live(),
                     !shard.joining.contains(&broker.id),
                     !broker.is_eligible(),
+                    is_new && self.cluster.is_full(broker.id),
                     self.cluster.zone_mates(broker.id, &set),
                     self.loads.of(broker.id).replicas,
                 )

@@ -7,10 +7,12 @@ use felix_model::{Incarnation, Namespace, TenantId};
 
 use super::named;
 use crate::catalogue::NamespaceEntry;
+use crate::cluster::Cluster;
 use crate::record::{CACHE_MEMORY_BYTES_DEFAULT, CacheRecord, CacheSpec, StreamRecord, StreamSpec};
 
-/// The tenant, namespace and incarnation of new streams and caches.
+/// The cluster, tenant, namespace and incarnation of new streams and caches.
 pub(super) struct Creation<'a> {
+    pub(super) cluster: &'a Cluster,
     pub(super) tenant: &'a TenantId,
     pub(super) namespace: &'a Namespace,
     pub(super) incarnation: Incarnation,
@@ -63,20 +65,25 @@ impl Creation<'_> {
             self.tenant.clone(),
             self.namespace.clone(),
             spec,
+            self.cluster
+                .new_copies(spec.replication_factor, spec.durable),
             self.incarnation,
         )
     }
 
     fn cache(&self, spec: &CacheSpec) -> CacheRecord {
+        let durable = spec.durable.unwrap_or(true);
+        let copies = self.cluster.new_copies(spec.replication_factor, durable);
         CacheRecord {
             tenant_id: self.tenant.clone(),
             namespace: self.namespace.clone(),
             cache: spec.cache.clone(),
             display_name: named(spec.display_name.as_ref(), spec.cache.as_ref()),
             shards: spec.shards.max(1),
-            replication_factor: spec.replication_factor,
+            replication_factor: copies.count,
+            gains_copies: copies.may_rise,
             consistency: spec.consistency,
-            durable: spec.durable.unwrap_or(true),
+            durable,
             sync: spec.sync.unwrap_or_default(),
             memory_bytes: spec.memory_bytes.unwrap_or(CACHE_MEMORY_BYTES_DEFAULT),
             max_record_bytes: spec.max_record_bytes.unwrap_or(RECORD_BYTES_DEFAULT as u32),
@@ -86,10 +93,12 @@ impl Creation<'_> {
     }
 }
 
-/// Fills in the settings that a create request omits, using the existing cache. This applies to the display name and to
-/// settings that later releases added.
+/// Fills in the settings that a create request omits, using the existing cache. This applies to the display name, the
+/// number of copies, and settings that later releases added.
 fn keep_omitted(wanted: &mut CacheRecord, held: &CacheRecord, spec: &CacheSpec) {
     wanted.incarnation = held.incarnation;
+    wanted.replication_factor = spec.replication_factor.unwrap_or(held.replication_factor);
+    wanted.gains_copies = held.gains_copies;
     if spec.display_name.is_none() {
         wanted.display_name.clone_from(&held.display_name);
     }
@@ -104,6 +113,8 @@ fn keep_omitted(wanted: &mut CacheRecord, held: &CacheRecord, spec: &CacheSpec) 
 fn matches_request(held: &StreamRecord, wanted: &StreamRecord, spec: &StreamSpec) -> bool {
     let mut wanted = wanted.clone();
     wanted.incarnation = held.incarnation;
+    wanted.replication_factor = spec.replication_factor.unwrap_or(held.replication_factor);
+    wanted.gains_copies = held.gains_copies;
     wanted.first_added_shard = held.first_added_shard;
     wanted.routing = spec.routing.unwrap_or(held.routing);
     wanted.keep_omitted_settings(held, spec);

@@ -34,6 +34,9 @@ impl Catalogue {
             check_limit(what, count, limit + 1)?;
         }
         let held = self.tenant(tenant.tenant_id.as_ref());
+        if held.is_none() {
+            self.check_tenant_case(&tenant.tenant_id)?;
+        }
         if held.is_some_and(|entry| entry.initialized) {
             let tenant = tenant.tenant_id.clone();
             return Err(Conflict::AlreadyInitialized { tenant }.into());

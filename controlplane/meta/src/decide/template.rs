@@ -14,6 +14,16 @@ use crate::template::{TemplateEntry, TemplateRecord};
 impl Catalogue {
     pub(super) fn set_template(&self, template: &TemplateRecord) -> Result<Decision, Refused> {
         check::template(template)?;
+        let mut template = template.clone();
+        if let Some(copies) = self.cluster().copies_to_state() {
+            for spec in template.streams.iter_mut().filter(|it| it.durable) {
+                spec.replication_factor.get_or_insert(copies);
+            }
+            let caches = template.caches.iter_mut();
+            for spec in caches.filter(|it| it.durable != Some(false)) {
+                spec.replication_factor.get_or_insert(copies);
+            }
+        }
         self.check_finalized(
             template
                 .streams
@@ -23,7 +33,7 @@ impl Catalogue {
         let space =
             self.find_namespace(template.tenant_id.as_ref(), template.namespace.as_ref())?;
         if let Some(held) = space.templates.get(&template.template) {
-            if held.record == *template {
+            if held.record == template {
                 return Ok(Decision::Unchanged);
             }
             if held.record.prefix != template.prefix && !held.rooms.is_empty() {
@@ -53,7 +63,6 @@ impl Catalogue {
             }
             .into());
         }
-        let template = template.clone();
         Ok(Decision::Change(Event::TemplateSet { template }))
     }
 
@@ -84,6 +93,7 @@ impl Catalogue {
         let held = self.find_template(tenant.as_ref(), namespace.as_ref(), template)?;
         let (streams, caches) = held.record.room(scope).map_err(Invalid::Name)?;
         let creation = Creation {
+            cluster: self.cluster(),
             tenant,
             namespace,
             incarnation: self.next_incarnation(),

@@ -99,3 +99,14 @@ pub struct MemberSpec {
     /// The address at which other members reach this one, as `host:port`.
     pub address: String,
 }
+
+impl SystemInfo {
+    /// The number of copies that a request for a durable stream or cache states if its user chose none. With fewer than
+    /// three brokers it states none, so that the number rises as brokers join. Otherwise it states three, because a
+    /// control plane that is not yet upgraded takes a missing number for 1.
+    #[must_use]
+    pub fn copies_to_state(&self) -> Option<u32> {
+        self.default_replication_factor
+            .filter(|copies| *copies >= crate::limits::REPLICATION_FACTOR_DEFAULT)
+    }
+}

@@ -10,9 +10,9 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::{
-    Cleanup, Consistency, Delivery, Overflow, Retention, StreamKind, SyncMode, Timestamps, one,
+    Cleanup, Consistency, Delivery, Overflow, Retention, StreamKind, SyncMode, Timestamps, periodic,
 };
-use crate::cluster::{features, is_default};
+use crate::cluster::{Copies, features, is_default};
 
 /// Declares [`StreamRecord`], [`StreamSpec`] and [`StreamPatch`] around a table of settings.
 ///
@@ -46,6 +46,9 @@ macro_rules! stream_settings {
             pub first_added_shard: Option<u32>,
             /// Copies of each shard, the leader included.
             pub replication_factor: u32,
+            /// Whether `replication_factor` rises to three as brokers join, because its creator chose no number.
+            #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+            pub gains_copies: bool,
             /// How long records are kept.
             pub retention: Retention,
             /// When a record counts as written.
@@ -104,6 +107,7 @@ macro_rules! stream_settings {
                 tenant_id: TenantId,
                 namespace: Namespace,
                 spec: &StreamSpec,
+                copies: Copies,
                 incarnation: Incarnation,
             ) -> Self {
                 Self {
@@ -113,7 +117,8 @@ macro_rules! stream_settings {
                     kind: spec.kind,
                     shards: spec.shards,
                     first_added_shard: None,
-                    replication_factor: spec.replication_factor,
+                    replication_factor: copies.count,
+                    gains_copies: copies.may_rise,
                     retention: spec.retention,
                     consistency: spec.consistency,
                     delivery: spec.delivery,
@@ -160,9 +165,9 @@ macro_rules! stream_settings {
             pub kind: StreamKind,
             /// The number of shards, at least 1.
             pub shards: u32,
-            /// Copies of each shard.
-            #[serde(default = "one")]
-            pub replication_factor: u32,
+            /// Copies of each shard. By default a durable stream has three, or one on each broker while there are fewer.
+            #[serde(default, skip_serializing_if = "Option::is_none")]
+            pub replication_factor: Option<u32>,
             /// How long records are kept.
             pub retention: Retention,
             /// When a record counts as written.
@@ -202,7 +207,7 @@ macro_rules! stream_settings {
                     stream,
                     kind: StreamKind::Stream,
                     shards: 1,
-                    replication_factor: 1,
+                    replication_factor: None,
                     retention: Retention::default(),
                     consistency: Consistency::default(),
                     delivery: Delivery::default(),
@@ -280,9 +285,9 @@ stream_settings! {
     #[serde(default, skip_serializing_if = "is_default")]
     spread_keyless: bool = false, needs features::TRANSACTIONS;
 
-    /// When records are flushed to disk. The default is `periodic`.
-    #[serde(default)]
-    sync: SyncMode = SyncMode::Periodic;
+    /// When records are flushed to disk. The default is `on_commit`.
+    #[serde(default = "periodic")]
+    sync: SyncMode = SyncMode::OnCommit;
 
     /// How an in-memory stream treats a slow reader. The default is `drop_new`.
     #[serde(default)]

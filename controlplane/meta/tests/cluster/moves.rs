@@ -1,6 +1,6 @@
 //! Moves, drains, removals and rebalancing, with leaders that do what their assignments ask.
 
-use felix_meta::{BrokerMode, ClusterConflict, Registration};
+use felix_meta::{BrokerMode, ClusterConflict, MoveReason, Registration};
 
 use super::*;
 
@@ -236,6 +236,28 @@ fn replicas_are_rebuilt_once_their_broker_is_lost_but_a_single_copy_waits() {
 }
 
 #[test]
+fn four_stuck_moves_do_not_hold_up_the_rebuild_of_lost_copies() {
+    let mut world = with_spare(3);
+    world.create("stuck", 4, 1).unwrap();
+    world.register(broker(5)).unwrap();
+    for index in (0..4).map(ShardIndex) {
+        let stuck = ClusterCommand::Move(resource("stuck"), index, broker(5).node_id);
+        world.cluster(stuck).unwrap();
+    }
+    world.down(3);
+    world
+        .cluster(ClusterCommand::MarkLost(BrokerId(3)))
+        .unwrap();
+    world
+        .cluster(ClusterCommand::StartMoves { copies_max: 4 })
+        .unwrap();
+    let shards = world.0.cluster().shards();
+    let moves = shards.filter_map(|(_, _, shard)| shard.moving);
+    let rebuilds = moves.filter(|step| step.reason == MoveReason::Restore);
+    assert_eq!(rebuilds.count(), 4);
+}
+
+#[test]
 fn a_rebalance_spreads_copies_over_zones_and_leaders_over_brokers() {
     let mut world = World::new(3);
     world.create("s", 60, 3).unwrap();
@@ -429,13 +451,10 @@ impl World {
             .cluster()
             .shards()
             .filter_map(|(_, _, shard)| shard.moving);
-        assert!(
-            moves
-                .filter(|step| step.replaces.is_some()
-                    && step.reason != felix_meta::MoveReason::Operator)
-                .count()
-                <= 4
-        );
+        let (rebuilds, others): (Vec<_>, Vec<_>) = moves
+            .filter(|step| step.replaces.is_some() && step.reason != MoveReason::Operator)
+            .partition(|step| step.reason == MoveReason::Restore);
+        assert!(rebuilds.len() <= 4 && others.len() <= 4);
     }
 
     pub(super) fn settle(&mut self) {

@@ -34,13 +34,13 @@ pub(crate) async fn create(
         return Err(Refusal::invalid(message));
     }
     must_manage_all(&caller, &tenant, &namespace, &spec)?;
-    let command = app.with_default_sync(Command::CreateResources {
+    let command = Command::CreateResources {
         tenant_id: name("tenant_id", &tenant)?,
         namespace: name("namespace", &namespace)?,
         streams: spec.streams.clone(),
         caches: spec.caches.clone(),
-    });
-    let event = app.authority.submit(command).await?;
+    };
+    let event = app.create(command).await?;
     let status = if event.is_some() {
         StatusCode::CREATED
     } else {

@@ -124,13 +124,13 @@ impl Call {
         if !(matches!(kind, Kind::Stream) && caller.may(Action::KafkaCreate, &tenant)) {
             self.must_manage(&caller, kind, Some(Action::KafkaCreate))?;
         }
-        let command = self.app.with_default_sync(Command::CreateResources {
+        let command = Command::CreateResources {
             tenant_id: name("tenant_id", &self.path.tenant_id)?,
             namespace: name("namespace", &self.path.namespace)?,
             streams,
             caches,
-        });
-        match self.app.authority.submit(command).await?.and_then(written) {
+        };
+        match self.app.create(command).await?.and_then(written) {
             Some(record) => Ok((StatusCode::CREATED, Json(record))),
             None => Ok((StatusCode::OK, Json(self.unchanged(kind)?))),
         }

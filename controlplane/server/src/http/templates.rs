@@ -142,7 +142,7 @@ pub(crate) async fn open_room(
         template,
         scope,
     };
-    let event = app.authority.submit(command).await?;
+    let event = app.create(command).await?;
     let status = if event.is_some() {
         StatusCode::CREATED
     } else {

@@ -237,7 +237,7 @@ fn first_catalogue(scenario: &Scenario) -> Result<Catalogue, Failed> {
     }
     let stream = StreamSpec {
         shards: *scenario.hosts.end(),
-        replication_factor: 3,
+        replication_factor: Some(3),
         durable: true,
         ..StreamSpec::new("s".parse()?)
     };

@@ -155,7 +155,10 @@ impl World {
             .cluster()
             .shards()
             .filter_map(|(_, _, shard)| shard.moving);
-        let copying = moves.filter(|step| step.replaces.is_some()).count();
+        // Rebuilds of lost copies have a limit of their own.
+        let is_rebuild = |it: Move| it.reason == MoveReason::Restore;
+        let alike = moves.filter(|other| is_rebuild(*other) == is_rebuild(step));
+        let copying = alike.filter(|other| other.replaces.is_some()).count();
         if step.replaces.is_some() && copying > self.copies_max {
             return Err(Check::Limit.broken(format!(
                 "{copying} moves are copying, but the limit is {}",

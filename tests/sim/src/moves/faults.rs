@@ -47,7 +47,7 @@ impl World {
         }
         let streams = STREAMS.map(|(name, shards, replication_factor)| StreamSpec {
             shards,
-            replication_factor,
+            replication_factor: Some(replication_factor),
             durable: name != "memory",
             ..StreamSpec::new(stream(name).stream)
         });

@@ -99,9 +99,13 @@ async fn catalogue(app: &App, command: CacheCommand) -> Result<(), Failure> {
             cache,
             replication,
             consistency,
+            sync,
         } => {
             let consistency = consistency.as_deref().map(pascal);
-            let body = json!({ "replication_factor": replication, "consistency": consistency });
+            let mut body = json!({ "replication_factor": replication, "consistency": consistency });
+            if let Some(body) = body.as_object_mut() {
+                put(body, "sync", sync);
+            }
             let cache = api.fetch(caches.routes.update_cache(&cache, &body)).await?;
             warn_of_unused_copies(app.output, cache.durable, cache.replication_factor);
             Ok(app

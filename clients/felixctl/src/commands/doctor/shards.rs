@@ -109,6 +109,10 @@ fn check_shard(
             let advice = "if they are durable, run `felixctl stream set NAME --replication 3`, or `cache set`";
             Some(ShardFinding::warning("with one copy", advice))
         }
+        (_, None) if health.is_some_and(|health| health.wanted == 2) && brokers >= 3 => {
+            let advice = "run `felixctl stream set NAME --replication 3`, or `cache set`";
+            Some(ShardFinding::warning("with two copies", advice))
+        }
         (_, None) => None,
     }
 }

@@ -24,7 +24,7 @@ const CHOICES: [(&str, &[&str]); 7] = [
     ("routing", &["modulo", "jump_hash", "murmur2"]),
 ];
 
-pub(in crate::commands) fn read(file: &Path, copies: u32) -> Result<TemplateSpec, Failure> {
+pub(in crate::commands) fn read(file: &Path, copies: Option<u32>) -> Result<TemplateSpec, Failure> {
     let parse = || {
         let text = crate::text::read(file, FILE_BYTES_MAX)?;
         complete(serde_json::from_str(&text)?, copies)
@@ -32,10 +32,10 @@ pub(in crate::commands) fn read(file: &Path, copies: u32) -> Result<TemplateSpec
     parse().map_err(|error| Failure::usage(format!("{}: {error}", file.display())))
 }
 
-/// Fills in what a template leaves out. Its durable streams and caches get `copies` replicas.
+/// Fills in what a template leaves out. Its durable streams and caches get `copies` replicas, if that is given.
 pub(in crate::commands) fn complete(
     mut template: Value,
-    copies: u32,
+    copies: Option<u32>,
 ) -> Result<TemplateSpec, Box<dyn Error>> {
     let stream = serde_json::to_value(StreamSpec::new("unnamed".parse()?))?;
     let mut stream: Map<String, Value> = serde_json::from_value(stream)?;
@@ -48,8 +48,11 @@ pub(in crate::commands) fn complete(
                     .map_err(|why| format!("{name}: {why}"))?;
             }
             let is_durable = part.get("durable") != Some(&Value::Bool(false));
-            let copies = Value::from(if is_durable { copies } else { 1 });
-            let copies = part.entry("replication_factor").or_insert(copies).as_u64();
+            if let Some(copies) = if is_durable { copies } else { Some(1) } {
+                part.entry("replication_factor")
+                    .or_insert_with(|| copies.into());
+            }
+            let copies = part.get("replication_factor").and_then(Value::as_u64);
             let consistency = if copies > Some(1) { "Quorum" } else { "Leader" };
             part.entry("consistency")
                 .or_insert_with(|| consistency.into());
