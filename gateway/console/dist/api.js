@@ -117,17 +117,29 @@ async function send(method, url, body, signal) {
     catch (error) {
         if (signal?.aborted === true)
             throw error;
-        throw offline();
+        throw method === "GET" ? offline() : unanswered();
     }
     if (!response.ok)
         throw await refusal(response);
     return response;
+}
+function unanswered() {
+    return new Refused(0, { code: "outcome_unknown", message: "The gateway did not answer.", retry: "look_first", request_id: "–" });
 }
 export async function get(path, query = {}, signal) {
     return (await (await send("GET", address(path, query), undefined, signal)).json());
 }
 export async function post(path, body, signal) {
     return (await (await send("POST", address(path, {}), body, signal)).json());
+}
+export function postOnce(path, body) {
+    const id = crypto.getRandomValues(new Uint32Array(4)).join("-");
+    let firstAt = null;
+    return () => {
+        const age_ms = firstAt === null ? null : Math.max(0, Date.now() - firstAt);
+        firstAt ??= Date.now();
+        return post(path, { ...body, once: { id, age_ms } });
+    };
 }
 export async function put(path, body) {
     return (await (await send("PUT", address(path, {}), body, undefined)).json());

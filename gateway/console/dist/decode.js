@@ -29,6 +29,16 @@ function utf8(data, cut) {
 function looksLikeText(text) {
     return !/[\u0000-\u0008\u000e-\u001f\u007f]/.test(text);
 }
+export function editable(value) {
+    const text = value === null ? "" : utf8(toBytes(value.base64), false);
+    if (text !== null && looksLikeText(text)) {
+        const exact = (typed) => (text.includes("\r\n") ? typed.replaceAll("\n", "\r\n") : typed);
+        const shown = text.replace(/\r\n?/g, "\n");
+        if (encodeText(exact(shown)) === (value?.base64 ?? ""))
+            return { text: shown, isBase64: false, exact };
+    }
+    return { text: value?.base64 ?? "", isBase64: true, exact: (typed) => typed.replace(/\s/g, "") };
+}
 export function hex(data) {
     const lines = [];
     for (let at = 0; at < data.length; at += 16) {

@@ -55,14 +55,27 @@ export async function guarded(where, signal, run) {
         await run();
     }
     catch (error) {
-        if (signal.aborted)
+        if (signal.aborted) {
+            if (error instanceof Refused)
+                toast(`${error.message} ${advice(error.body)}`, "bad");
             return;
+        }
         if (isSignedOut(error)) {
             dispatchEvent(new CustomEvent("felix:signed-out"));
             return;
         }
         fill(where, problem(error, () => void guarded(where, signal, run)));
     }
+}
+const loading = new WeakMap();
+export async function newest(where, view, run) {
+    if (view.aborted)
+        return;
+    const controller = new AbortController();
+    loading.get(where)?.abort();
+    loading.set(where, controller);
+    const signal = AbortSignal.any([view, controller.signal]);
+    await guarded(where, signal, () => run(signal));
 }
 export function empty(title, text, ...actions) {
     return h("div", { class: "empty" }, h("h3", {}, title), h("p", {}, text), actions);

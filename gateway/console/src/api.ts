@@ -130,10 +130,15 @@ async function send(method: string, url: string, body: unknown, signal: AbortSig
     response = await fetch(url, init);
   } catch (error) {
     if (signal?.aborted === true) throw error;
-    throw offline();
+    throw method === "GET" ? offline() : unanswered();
   }
   if (!response.ok) throw await refusal(response);
   return response;
+}
+
+/** The error for a change that got no answer. */
+function unanswered(): Refused {
+  return new Refused(0, { code: "outcome_unknown", message: "The gateway did not answer.", retry: "look_first", request_id: "–" });
 }
 
 export async function get<T>(path: readonly (string | number)[], query: Query = {}, signal?: AbortSignal): Promise<T> {
@@ -142,6 +147,17 @@ export async function get<T>(path: readonly (string | number)[], query: Query = 
 
 export async function post<T>(path: readonly (string | number)[], body: unknown, signal?: AbortSignal): Promise<T> {
   return (await (await send("POST", address(path, {}), body, signal)).json()) as T;
+}
+
+/** Prepares a write that takes effect once, however often the returned function is called. */
+export function postOnce<T>(path: readonly (string | number)[], body: object): () => Promise<T> {
+  const id = crypto.getRandomValues(new Uint32Array(4)).join("-");
+  let firstAt: number | null = null;
+  return () => {
+    const age_ms = firstAt === null ? null : Math.max(0, Date.now() - firstAt);
+    firstAt ??= Date.now();
+    return post<T>(path, { ...body, once: { id, age_ms } });
+  };
 }
 
 export async function put<T>(path: readonly (string | number)[], body: unknown): Promise<T> {

@@ -47,6 +47,25 @@ function looksLikeText(text: string): boolean {
   return !/[\u0000-\u0008\u000e-\u001f\u007f]/.test(text);
 }
 
+/** A value in a form that a text field holds without loss. */
+export interface Editable {
+  text: string;
+  isBase64: boolean;
+  /** What the field's text stands for. */
+  exact(typed: string): string;
+}
+
+/** A text field turns every line ending into LF. So CRLF is restored afterwards, and bytes or mixed endings are edited as base64. */
+export function editable(value: Bytes | null): Editable {
+  const text = value === null ? "" : utf8(toBytes(value.base64), false);
+  if (text !== null && looksLikeText(text)) {
+    const exact = (typed: string) => (text.includes("\r\n") ? typed.replaceAll("\n", "\r\n") : typed);
+    const shown = text.replace(/\r\n?/g, "\n");
+    if (encodeText(exact(shown)) === (value?.base64 ?? "")) return { text: shown, isBase64: false, exact };
+  }
+  return { text: value?.base64 ?? "", isBase64: true, exact: (typed) => typed.replace(/\s/g, "") };
+}
+
 export function hex(data: Uint8Array): string {
   const lines: string[] = [];
   for (let at = 0; at < data.length; at += 16) {

@@ -97,13 +97,29 @@ export async function guarded(where: HTMLElement, signal: AbortSignal, run: () =
   try {
     await run();
   } catch (error) {
-    if (signal.aborted) return;
+    if (signal.aborted) {
+      // A change goes on when the user moves on, so it can still fail.
+      if (error instanceof Refused) toast(`${error.message} ${advice(error.body)}`, "bad");
+      return;
+    }
     if (isSignedOut(error)) {
       dispatchEvent(new CustomEvent("felix:signed-out"));
       return;
     }
     fill(where, problem(error, () => void guarded(where, signal, run)));
   }
+}
+
+const loading = new WeakMap<HTMLElement, AbortController>();
+
+/** Loads a part of the page as `guarded` does. The signal of `run` aborts when the part is loaded again, so a late answer is dropped. */
+export async function newest(where: HTMLElement, view: AbortSignal, run: (signal: AbortSignal) => Promise<void>): Promise<void> {
+  if (view.aborted) return;
+  const controller = new AbortController();
+  loading.get(where)?.abort();
+  loading.set(where, controller);
+  const signal = AbortSignal.any([view, controller.signal]);
+  await guarded(where, signal, () => run(signal));
 }
 
 /** A place with nothing in it yet teaches how it is filled. */

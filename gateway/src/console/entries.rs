@@ -11,7 +11,11 @@ use utoipa::ToSchema;
 use super::caller::Caller;
 use super::limits::{ITEMS, PREVIEW_BYTES};
 use super::refusal::Refusal;
+use super::repeats::Once;
 use super::shown::{Listing, Shown, bytes_of, cut};
+
+/// The least time for which a shard remembers the idempotency key of an add.
+const ADDS_REMEMBERED: Duration = Duration::from_secs(600);
 
 /// A cache entry. `value` and `version` are absent if the key does not exist.
 #[derive(Debug, Serialize, ToSchema)]
@@ -48,6 +52,9 @@ pub(super) struct Put {
     key: String,
     value: String,
     ttl_ms: Option<u64>,
+    /// Whether the entry keeps its expiry if there is no `ttl_ms`.
+    #[serde(default)]
+    keep_expiry: bool,
     if_version: Option<u64>,
     #[serde(default)]
     if_absent: bool,
@@ -66,6 +73,7 @@ pub(super) struct Stored {
 pub(super) struct Add {
     key: String,
     delta: i64,
+    once: Option<Once>,
 }
 
 /// A counter's sum as text, because JavaScript numbers cannot hold every `i64`.
@@ -153,8 +161,17 @@ pub(super) async fn put(
         }
     };
     let value = bytes_of(&wanted.value, "the value")?;
-    let ttl = wanted.ttl_ms.map(Duration::from_millis);
     let cache = caller.client(&namespace).await?.cache(&cache)?;
+    let ttl_ms = match wanted.ttl_ms {
+        // If the entry changes after this read, the condition refuses the put.
+        None if wanted.keep_expiry => {
+            let current = cache.get(&wanted.key).await?;
+            let expires_at_ms = current.and_then(|entry| entry.expires_at_ms);
+            expires_at_ms.map(|at| at.saturating_sub(felix_process::unix_ms()).max(1))
+        }
+        ttl_ms => ttl_ms,
+    };
+    let ttl = ttl_ms.map(Duration::from_millis);
     let version = cache.put_if(&wanted.key, value, condition, ttl).await?;
     Ok(Json(Stored { version }))
 }
@@ -213,7 +230,13 @@ pub(super) async fn add(
     Json(wanted): Json<Add>,
 ) -> Result<Json<Sum>, Refusal> {
     let counter = caller.client(&namespace).await?.counter(&cache)?;
-    let value = counter.add(&wanted.key, wanted.delta).await?;
+    let value = match wanted.once {
+        Some(once) => {
+            let id = once.id(ADDS_REMEMBERED)?;
+            counter.add_once(&wanted.key, wanted.delta, id).await?.value
+        }
+        None => counter.add(&wanted.key, wanted.delta).await?,
+    };
     Ok(Json(Sum {
         value: Some(value.to_string()),
     }))

@@ -29,6 +29,7 @@ mod publish;
 mod raw_errors;
 mod records;
 mod refusal;
+mod repeats;
 mod retry_policy;
 mod scheduled;
 mod search;

@@ -132,6 +132,11 @@ impl Refusal {
         &self.code
     }
 
+    /// Whether nothing was changed, and a retry may succeed.
+    pub(super) fn is_later(&self) -> bool {
+        self.retry == Again::Later
+    }
+
     pub(super) fn is_never(&self) -> bool {
         self.retry == Again::Never
     }

@@ -2,7 +2,7 @@ import { get } from "../api.js";
 import { commandLine, felixctl } from "../command.js";
 import { fill, h } from "../dom.js";
 import { relative, time } from "../format.js";
-import { guarded } from "../overlay.js";
+import { newest } from "../overlay.js";
 import { badge, card, facts, field, heading, select, table } from "../parts.js";
 import { setQuery } from "../router.js";
 import { state } from "../state.js";
@@ -25,7 +25,8 @@ function who(me) {
     ]), me.via === "session" ? h("div", {}, h("button", { type: "button", onclick: () => void signOut() }, "Sign out")) : h("p", { class: "muted" }, me.via === "context" ? "You are using the context of felixctl console. Stop that command to sign out." : "You are using a pasted token. Close the page to sign out."));
 }
 async function signOut() {
-    await fetch("/auth/logout", { method: "POST", headers: { "x-felix-sign-out": "1" }, credentials: "same-origin" });
+    document.cookie = "__Host-felix_signed_out=1; Path=/; Max-Age=31536000; Secure; SameSite=Lax";
+    await fetch("/auth/logout", { method: "POST", headers: { "x-felix-sign-out": "1" }, credentials: "same-origin" }).catch(() => null);
     dispatchEvent(new CustomEvent("felix:signed-out", { detail: "on purpose" }));
 }
 function explainer(me, query, signal) {
@@ -34,7 +35,7 @@ function explainer(me, query, signal) {
     const action = select(me.actions.map((one) => [one, one]), query.get("action") ?? "stream.publish", () => line.refresh(), "Action");
     const line = commandLine(() => felixctl(null, "auth", "explain", action.value, object.value));
     object.addEventListener("input", () => line.refresh());
-    const ask = () => guarded(answer, signal, async () => {
+    const ask = () => newest(answer, signal, async (signal) => {
         setQuery({ action: action.value, object: object.value });
         const said = await get(["explain"], { action: action.value, object: object.value }, signal);
         fill(answer, h("p", { class: said.allowed ? "notice good" : "notice" }, h("b", {}, said.allowed ? "Yes. " : "No. "), said.because), said.near.length === 0 ? null : h("div", {}, h("p", { class: "muted" }, "Similar permissions:"), h("ul", {}, said.near.map((near) => h("li", {}, h("code", {}, near.grant), " ", h("span", { class: "muted" }, near.lacks))))));

@@ -1,7 +1,7 @@
-import { get, post } from "../api.js";
+import { get, postOnce } from "../api.js";
 import { commandLine, felixctl, option } from "../command.js";
 import { fill, h } from "../dom.js";
-import { confirm, empty, guarded, toast } from "../overlay.js";
+import { confirm, empty, guarded, newest, toast } from "../overlay.js";
 import { card, field, skeleton, stat, table, writeControls } from "../parts.js";
 import { setQuery } from "../router.js";
 export async function counters(part) {
@@ -13,9 +13,10 @@ export async function counters(part) {
     const line = commandLine(() => felixctl(space, "counter", "ls", cache.cache, prefix === "" ? null : prefix, after === null ? null : option("--after", after)));
     const open = (key) => {
         setQuery({ key });
-        return guarded(side, signal, () => counter(part, side, key, load)).then(() => side.scrollIntoView({ block: "nearest" }));
+        fill(side, skeleton(3));
+        return newest(side, signal, (signal) => counter({ ...part, signal }, side, key, load)).then(() => side.scrollIntoView({ block: "nearest" }));
     };
-    const load = () => guarded(list, signal, async () => {
+    const load = () => newest(list, signal, async (signal) => {
         const { items, next } = await get(["ns", space, "caches", cache.cache, "counters"], { prefix, after, limit: 100 }, signal);
         fill(list, items.length === 0 ? empty("No counters", prefix === "" ? "A counter appears with its first add. Counters are separate from the cache's keys." : `No counter begins with “${prefix}”.`) : counterTable(items, open), h("div", { class: "row end" }, after !== null && h("button", { type: "button", class: "small", "data-page": "back", onclick: () => turn(null) }, "First page"), next !== null && h("button", { type: "button", class: "small", "data-page": "next", onclick: () => turn(next) }, "More counters")));
     });
@@ -34,8 +35,6 @@ export async function counters(part) {
     const openTyped = () => (search.value === "" ? search.focus() : void open(search.value));
     root.append(h("form", { class: "row center", onsubmit }, h("div", { class: "grow" }, search), h("button", { type: "submit" }, "List"), h("button", { type: "button", onclick: openTyped }, "Open counter")), h("div", { class: "grid" }, list, side), line);
     const key = query.get("key") ?? "";
-    if (key !== "")
-        fill(side, skeleton(3));
     await Promise.all([load(), key !== "" && open(key)]);
 }
 function counterTable(rows, open) {
@@ -58,8 +57,9 @@ async function counter(part, side, key, changed) {
         const what = h("p", {}, "Add ", h("b", {}, amount), " to counter ", h("b", {}, key), " of cache ", h("b", {}, cache.cache), ".");
         if (!(await confirm({ title: "Add to a counter", what, button: "Add", command })))
             return;
+        const send = postOnce(route, { key, delta: amount });
         await guarded(shown, signal, async () => {
-            draw(await post(route, { key, delta: amount }));
+            draw(await send());
             toast("added");
             await changed();
         });

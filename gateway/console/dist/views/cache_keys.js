@@ -1,10 +1,10 @@
 import { get, isSignedOut, put, Refused, remove } from "../api.js";
-import { commandLine, felixctl, option } from "../command.js";
-import { decode, encodeText, preview } from "../decode.js";
+import { commandLine, felixctl, option, quote } from "../command.js";
+import { editable, encodeText, preview } from "../decode.js";
 import { fill, h } from "../dom.js";
 import { trackDrafts } from "../drafts.js";
 import { bytes, duration, relative } from "../format.js";
-import { confirm, empty, guarded, problem, toast } from "../overlay.js";
+import { confirm, empty, guarded, newest, problem, toast } from "../overlay.js";
 import { badge, card, field, skeleton, writeControls } from "../parts.js";
 import { payload } from "../record.js";
 import { setQuery } from "../router.js";
@@ -26,7 +26,7 @@ export async function keys(part) {
         markSelected();
         void entry(part, side, key, load).then(() => side.scrollIntoView({ block: "nearest" }));
     };
-    const load = () => guarded(list, signal, async () => {
+    const load = () => newest(list, signal, async (signal) => {
         const page = await get(["ns", space, "caches", cache.cache, "keys"], { prefix, after, limit: 100 }, signal);
         const next = page.next;
         fill(list, page.items.length === 0 ? empty("No keys", prefix === "" ? "This cache is empty." : `No key begins with “${prefix}”.`) : keyTable(page.items, open), h("div", { class: "row end" }, after === null ? null : h("button", { type: "button", class: "small", "data-page": "back", onclick: () => turn(null) }, "First page"), next === null ? null : h("button", { type: "button", class: "small", "data-page": "next", onclick: () => turn(next) }, "More keys")));
@@ -66,13 +66,13 @@ function keyTable(rows, open) {
     }))));
 }
 async function entry(part, side, key, changed) {
-    const { space, cache, signal } = part;
+    const { space, cache } = part;
     fill(side, skeleton(6));
-    await guarded(side, signal, async () => {
+    await newest(side, part.signal, async (signal) => {
         const found = await get(["ns", space, "caches", cache.cache, "entry"], { key }, signal);
         const past = h("div", {}, skeleton(3));
-        fill(side, card([h("code", { class: "entry-key" }, key), found.version === null ? badge("no value", "warn") : badge(`version ${found.version}`, "accent"), found.expires_at_ms === null ? null : badge(`expires ${relative(found.expires_at_ms)}`)], found.value === null ? h("p", { class: "muted" }, "This key has no value.") : payload(found.value, "auto"), editor(part, side, found, changed), found.value !== null && commandLine(() => felixctl(space, "cache", "get", cache.cache, key))), card("History", past));
-        void guarded(past, signal, () => history(part, past, key, found.version));
+        fill(side, card([h("code", { class: "entry-key" }, key), found.version === null ? badge("no value", "warn") : badge(`version ${found.version}`, "accent"), found.expires_at_ms === null ? null : badge(`expires ${relative(found.expires_at_ms)}`)], found.value === null ? h("p", { class: "muted" }, "This key has no value.") : payload(found.value, "auto"), editor({ ...part, signal }, found, () => entry(part, side, key, changed), changed), found.value !== null && commandLine(() => felixctl(space, "cache", "get", cache.cache, key))), card("History", past));
+        void guarded(past, signal, () => history({ ...part, signal }, past, key, found.version));
     });
 }
 async function history(part, where, key, current) {
@@ -82,39 +82,52 @@ async function history(part, where, key, current) {
     const rows = [...past.changes].reverse().map((change) => h("tr", {}, h("td", { class: "num offset" }, change.version), h("td", { class: "preview" }, change.value === null ? h("i", { class: "muted" }, "deleted or expired") : preview(change.value, "auto")), h("td", { class: "num muted" }, change.value === null ? "" : bytes(change.value.bytes)), h("td", {}, change.version === current ? badge("now", "accent") : null)));
     fill(where, past.changes.length === 0 ? h("p", { class: "muted" }, "This key has no history.") : h("div", { class: "table-box" }, h("table", { class: "records" }, h("tbody", {}, rows))), past.compacted ? h("p", { class: "muted" }, "Compaction has removed older versions.") : null, oldest !== undefined && commandLine(() => felixctl(space, "cache", "watch", cache.cache, option("--key", key), option("--from-offset", oldest.version), option("--count", past.changes.length))));
 }
-function editor(part, side, found, changed) {
+function editor(part, found, reload, changed) {
     const { space, cache, signal } = part;
-    const text = found.value === null || found.value.cut ? "" : decode(found.value, "text").text;
+    const { text, isBase64, exact } = editable(found.value);
     const value = h("textarea", { name: "value", rows: 5, value: text, spellcheck: "false" });
-    const ttl = h("input", { name: "ttl", type: "number", min: 0, placeholder: "no expiry", size: 8 });
+    const expiresAt = found.expires_at_ms;
+    const ttl = h("input", { name: "ttl", type: "number", min: 1, placeholder: expiresAt === null ? "no expiry" : "as before", size: 8 });
+    const forever = h("input", { type: "checkbox", onchange: () => (ttl.disabled = forever.checked) });
+    const newTtl = () => (forever.checked || ttl.value === "" ? null : Number(ttl.value));
+    const keptExpiry = () => (forever.checked || ttl.value !== "" ? null : expiresAt);
     trackDrafts(value, ttl);
     const said = h("div", {});
     const condition = found.version === null ? option("--if-absent") : option("--if-version", found.version);
-    const putLine = () => felixctl(space, "cache", "put", cache.cache, found.key, value.value, condition, ttl.value === "" ? null : option("--ttl", `${ttl.value}s`));
+    const putLine = () => {
+        const kept = keptExpiry();
+        const seconds = kept === null ? newTtl() : Math.max(1, Math.ceil((kept - Date.now()) / 1000));
+        const command = felixctl(space, "cache", "put", cache.cache, found.key, isBase64 ? null : exact(value.value), condition, seconds === null ? null : option("--ttl", `${seconds}s`));
+        return isBase64 ? `printf %s ${quote(exact(value.value))} | base64 -d | ${command}` : command;
+    };
     const rmLine = () => felixctl(space, "cache", "rm", cache.cache, found.key, found.version === null ? null : condition, option("--yes"));
     const line = commandLine(putLine);
-    for (const input of [value, ttl])
+    for (const input of [value, ttl, forever])
         input.addEventListener("input", () => line.refresh());
     const run = async (what, done) => {
         try {
             await what();
             toast(done);
-            await Promise.all([entry(part, side, found.key, changed), changed()]);
+            await Promise.all([signal.aborted || reload(), changed()]);
         }
         catch (error) {
             if (isSignedOut(error))
                 dispatchEvent(new CustomEvent("felix:signed-out"));
+            if (signal.aborted)
+                return toast(`Key ${found.key}: ${error.message}`, "bad");
             const conflict = error instanceof Refused && error.code === "version_mismatch";
-            fill(said, problem(error), conflict ? h("button", { type: "button", onclick: () => void entry(part, side, found.key, changed) }, "Load the current value") : null);
+            fill(said, problem(error), conflict ? h("button", { type: "button", onclick: () => void reload() }, "Load the current value") : null);
         }
     };
     const save = async (event) => {
         event.preventDefault();
-        const life = ttl.value === "" ? null : Number(ttl.value) * 1000;
-        const what = h("p", {}, "Set key ", h("b", {}, found.key), " of cache ", h("b", {}, cache.cache), found.version === null ? ", if it still has no value." : `, if it is still at version ${found.version}.`, life !== null && ` It expires after ${duration(life)}.`);
+        const [seconds, kept] = [newTtl(), keptExpiry()];
+        const life = seconds === null ? null : seconds * 1000;
+        const expiry = life !== null ? ` It expires after ${duration(life)}.` : kept !== null ? ` It still expires ${relative(kept)}.` : expiresAt !== null && " It no longer expires.";
+        const what = h("p", {}, "Set key ", h("b", {}, found.key), " of cache ", h("b", {}, cache.cache), found.version === null ? ", if it still has no value." : `, if it is still at version ${found.version}.`, expiry);
         if (!(await confirm({ title: "Set a key", what, button: "Set", command: commandLine(putLine) })))
             return;
-        const body = { key: found.key, value: encodeText(value.value), ttl_ms: life, if_version: found.version, if_absent: found.version === null };
+        const body = { key: found.key, value: isBase64 ? exact(value.value) : encodeText(exact(value.value)), ttl_ms: life, keep_expiry: kept !== null, if_version: found.version, if_absent: found.version === null };
         await run(() => put(["ns", space, "caches", cache.cache, "entry"], body), "set");
     };
     const drop = async () => {
@@ -123,6 +136,6 @@ function editor(part, side, found, changed) {
             return;
         await run(() => remove(["ns", space, "caches", cache.cache, "entry"], { key: found.key, if_version: found.version }), "removed");
     };
-    const form = h("form", { class: "view", onsubmit: (event) => void save(event) }, field(found.value?.cut === true ? "New value (the current one is too long to edit here)" : "New value", value), h("div", { class: "row" }, field("Expires after (seconds)", ttl), h("span", { class: "grow" }), found.version === null ? null : h("button", { type: "button", class: "danger", onclick: () => void drop() }, "Remove"), h("button", { type: "submit", class: "primary" }, found.version === null ? "Set if absent" : `Set if version ${found.version}`)), line, said);
+    const form = h("form", { class: "view", onsubmit: (event) => void save(event) }, field(isBase64 ? "New value (as base64, because a text field would alter these bytes)" : "New value", value), h("div", { class: "row" }, field("Expires after (seconds)", ttl), expiresAt !== null && h("label", { class: "check" }, forever, "Remove the expiry"), h("span", { class: "grow" }), found.version === null ? null : h("button", { type: "button", class: "danger", onclick: () => void drop() }, "Remove"), h("button", { type: "submit", class: "primary" }, found.version === null ? "Set if absent" : `Set if version ${found.version}`)), line, said);
     return writeControls({ action: "change a key", allowed: cache.may_write, signal }, form);
 }

@@ -2,7 +2,7 @@ import { get } from "../api.js";
 import { commandLine, felixctl, option } from "../command.js";
 import { fill, h } from "../dom.js";
 import { count, plural } from "../format.js";
-import { empty, guarded } from "../overlay.js";
+import { empty, guarded, newest } from "../overlay.js";
 import { select, skeleton } from "../parts.js";
 import { setQuery } from "../router.js";
 import { missingShards } from "../shards.js";
@@ -49,14 +49,11 @@ class Search {
 export async function deadLetters(part) {
     const { root, query, signal } = part;
     const results = h("div", { class: "view" });
-    let searching = new AbortController();
-    const run = async (wanted) => {
-        searching.abort();
-        searching = new AbortController();
-        const current = { ...part, root: results, signal: AbortSignal.any([signal, searching.signal]) };
+    const run = (wanted) => newest(results, signal, (signal) => {
+        const current = { ...part, root: results, signal };
         setQuery({ q: wanted.text, in: wanted.place, shard: wanted.shard });
-        await guarded(results, current.signal, () => showResults(current, new Search(current, wanted), () => run(wanted)));
-    };
+        return showResults(current, new Search(current, wanted), () => run(wanted));
+    });
     const first = {
         text: query.get("q") ?? "",
         place: PLACES.find(([id]) => id === query.get("in"))?.[0] ?? "",

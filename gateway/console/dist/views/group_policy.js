@@ -39,7 +39,8 @@ async function retryPolicy(part) {
     };
     const save = (event) => {
         event.preventDefault();
-        void change("Save", saveLine(), () => put(path, Object.fromEntries(fields.map(({ name, value }) => [name, value()]))));
+        const body = Object.fromEntries(fields.map(({ name, value }) => [name, value()]));
+        void change("Save", saveLine(), () => put(path, body));
     };
     const reset = () => void change("Reset", felixctl(space, ...words, option("--reset")), () => remove(path, {}));
     const form = h("form", { class: "view", onsubmit: save, oninput: () => line.refresh() }, h("div", { class: "row" }, fields.map(({ label, input }) => field(label, input))), h("div", { class: "row end" }, h("button", { type: "button", onclick: reset }, "Reset"), h("button", { type: "submit", class: "primary" }, "Save")), line);

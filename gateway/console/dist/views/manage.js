@@ -55,11 +55,12 @@ function showCreate(kind, { root, params, signal }) {
     const submit = (event) => {
         event.preventDefault();
         fill(failure);
+        const body = { name: name.value.trim(), shards: shards.valueAsNumber, durable: durable.value === "true", settings: settings.body() };
         void guarded(failure, signal, async () => {
-            const body = { name: name.value.trim(), shards: shards.valueAsNumber, durable: durable.value === "true", settings: settings.body() };
             const { created } = await post(["ns", space, `${kind}s`], body);
             toast(created ? `Created ${kind} ${body.name}.` : `The ${kind} ${body.name} already exists with these settings.`);
-            go(path(space, `${kind}s`, body.name));
+            if (!signal.aborted)
+                go(path(space, `${kind}s`, body.name));
         });
     };
     const form = h("form", { class: "view", onsubmit: submit, oninput: () => line.refresh() }, h("div", { class: "fields" }, field("Name", name), field("Shards", shards, "More shards allow more parallel work."), field("Storage", durable, "Data in memory is lost when the broker stops."), settings.fields), failure, h("div", { class: "row end" }, h("button", { type: "submit", class: "primary" }, "Create")));
@@ -82,10 +83,12 @@ export function manage(kind, name, current, { space, signal }) {
         const command = commandLine(() => felixctl(space, kind, "set", name, ...settings.options()));
         if (!(await confirm({ title: `Change ${kind} ${name}`, what, button: "Save", command, danger })))
             return;
+        const body = settings.body();
         await guarded(failure, signal, async () => {
-            await patch(route, settings.body());
+            await patch(route, body);
             toast("Settings saved.");
-            dispatchEvent(new Event("felix:navigate-again"));
+            if (!signal.aborted)
+                dispatchEvent(new Event("felix:navigate-again"));
         });
     };
     const drop = async () => {
@@ -96,7 +99,8 @@ export function manage(kind, name, current, { space, signal }) {
         await guarded(failure, signal, async () => {
             await remove(route, {});
             toast(`Deleted ${kind} ${name}.`);
-            go(path(space, `${kind}s`));
+            if (!signal.aborted)
+                go(path(space, `${kind}s`));
         });
     };
     const form = h("form", { class: "view", onsubmit: (event) => void save(event) }, h("div", { class: "fields" }, settings.fields), failure, h("div", { class: "row" }, h("button", { type: "button", class: "danger", onclick: () => void drop() }, `Delete ${kind}`), h("span", { class: "grow" }), h("button", { type: "submit", class: "primary" }, "Save")));

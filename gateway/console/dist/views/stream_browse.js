@@ -3,7 +3,7 @@ import { commandLine, copy, felixctl, option, quote } from "../command.js";
 import { DECODERS } from "../decode.js";
 import { fill, h } from "../dom.js";
 import { count, plural, withTimeZone } from "../format.js";
-import { empty, guarded } from "../overlay.js";
+import { empty, newest } from "../overlay.js";
 import { field, select, skeleton } from "../parts.js";
 import { setQuery } from "../router.js";
 import { startOf } from "../shards.js";
@@ -39,16 +39,14 @@ export async function browse(part) {
     const list = h("div", {}, skeleton(8));
     const line = commandLine(() => command(space, stream.stream, look));
     const form = controls(part, look, (changes) => reload(changes));
-    let loading = new AbortController();
-    signal.addEventListener("abort", () => loading.abort(), { once: true });
-    const reload = (changes) => {
-        loading.abort();
-        loading = new AbortController();
-        const current = { ...part, signal: loading.signal };
+    const load = (show) => newest(list, signal, (signal) => show({ ...part, signal }));
+    const reload = async (changes) => {
+        if (signal.aborted)
+            return;
         Object.assign(look, changes, { shown: [] });
         setQuery({ order: look.newestFirst && look.from !== "newest" ? "newest" : null, shard: stream.shards.length > 1 ? look.shard : null, from: look.from === "newest" ? null : look.from, count: look.count === 50 ? null : look.count, as: look.as === "auto" ? null : look.as, q: look.q, in: look.in === "key,value,headers" ? null : look.in, window: look.window === 10_000 ? null : look.window });
         line.refresh();
-        return guarded(list, current.signal, () => (look.q !== "" ? search : look.shard === "all" ? mergedPage : page)(current, look, { say, list, reload, moved }));
+        await load((current) => (look.q !== "" ? search : look.shard === "all" ? mergedPage : page)(current, look, { say, list, reload, load, moved }));
     };
     const moved = (fields) => {
         if (fields)
@@ -121,9 +119,9 @@ async function page(part, look, place, query = request(look)) {
     const { say, list, reload } = place;
     const found = await get(["ns", space, "streams", stream.stream, "records"], query, signal);
     const back = async () => {
-        if (found.previous === null)
+        if (found.previous === null || signal.aborted)
             return;
-        await guarded(list, signal, () => page(part, look, place, { shard: look.shard, before: found.previous ?? 0, count: look.count }));
+        await place.load((current) => page(current, look, place, { shard: look.shard, before: found.previous ?? 0, count: look.count }));
     };
     const next = () => (found.next === null ? undefined : void reload({ from: String(found.next) }));
     look.shown = [{ shard: found.shard, from: found.from, count: look.count }];

@@ -1,7 +1,7 @@
 import { get } from "../api.js";
 import { fill, h } from "../dom.js";
 import { plural } from "../format.js";
-import { empty, guarded } from "../overlay.js";
+import { empty } from "../overlay.js";
 import { setQuery } from "../router.js";
 import { eachShard, fromNearest, missingShards, startOf, writeOffsets } from "../shards.js";
 import { downloadButton, records } from "./record_table.js";
@@ -9,6 +9,7 @@ export async function mergedPage(part, look, place, before = look.from === "newe
     const { space, stream, signal } = part;
     const failed = new Map();
     const pages = await eachShard(stream.shards.map(({ shard }) => shard), failed, (shard) => fromNearest(startOf(before ?? look.from, shard), (at) => get(["ns", space, "streams", stream.stream, "records"], { shard, count: look.count, [before === null ? "from" : "before"]: at }, signal)));
+    signal.throwIfAborted();
     const rows = merge(pages, look.count, before === null ? 1 : -1);
     const ranges = pages.map((page) => range(page, rows, before === null ? 1 : -1));
     const kept = [...failed.keys()].map((shard) => [shard, startOf(before ?? look.from, shard)]).filter(([, at]) => /^\d+$/.test(at));
@@ -19,7 +20,7 @@ export async function mergedPage(part, look, place, before = look.from === "newe
         setQuery({ from: look.from, order: look.newestFirst ? "newest" : null });
     }
     place.moved(true);
-    const older = () => void guarded(place.list, signal, () => mergedPage(part, look, place, offsets("from")));
+    const older = () => signal.aborted || void place.load((current) => mergedPage(current, look, place, offsets("from")));
     const newer = () => void place.reload({ from: offsets("until") });
     fill(place.say, h("b", {}, plural(rows.length, "record")), h("span", { class: "muted" }, `from ${plural(pages.length, "shard")}, ${look.newestFirst ? "newest" : "oldest"} first`), h("span", { class: "grow" }), downloadButton(part, rows), h("button", { type: "button", class: "small", "data-page": "back", disabled: failed.size > 0 || !ranges.some((one) => one.older), onclick: older }, "← Older"), h("button", { type: "button", class: "small", "data-page": "next", disabled: !ranges.some((one) => one.newer), onclick: newer }, "Newer →"));
     fill(place.list, missingShards(failed), rows.length === 0 ? empty("No records here", "Start earlier, or publish a record on the Publish tab.") : records(part, rows, look));

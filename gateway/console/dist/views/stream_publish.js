@@ -1,4 +1,4 @@
-import { post } from "../api.js";
+import { postOnce } from "../api.js";
 import { commandLine, felixctl, option } from "../command.js";
 import { encodeText } from "../decode.js";
 import { fill, h } from "../dom.js";
@@ -44,13 +44,13 @@ export function publish({ root, space, stream, signal, query }) {
         if (!(await confirm({ title: `Publish to ${stream.stream}`, what, button: "Publish", command })))
             return;
         button.disabled = true;
+        const send = postOnce(["ns", space, "streams", stream.stream, "records"], {
+            key: key.value === "" ? null : encodeText(key.value),
+            headers: pairs().map((pair) => ({ name: pair.name, value: encodeText(pair.value) })),
+            value: encodeText(value.value),
+        });
         await guarded(said, signal, async () => {
-            const body = {
-                key: key.value === "" ? null : encodeText(key.value),
-                headers: pairs().map((pair) => ({ name: pair.name, value: encodeText(pair.value) })),
-                value: encodeText(value.value),
-            };
-            const done = await post(["ns", space, "streams", stream.stream, "records"], body);
+            const done = await send();
             const where = done.offset === null ? null : h("a", { href: link([space, "streams", stream.stream], { shard: done.shard, from: done.offset }) }, `offset ${done.offset} of shard ${done.shard}`);
             fill(said, h("p", { class: "notice good", role: "status" }, "Published", where === null ? "." : [" at ", where, "."]));
             toast("published");

@@ -4,7 +4,7 @@ import { get } from "../api.js";
 import { commandLine, felixctl } from "../command.js";
 import { fill, h } from "../dom.js";
 import { relative, time } from "../format.js";
-import { guarded } from "../overlay.js";
+import { newest } from "../overlay.js";
 import { badge, card, facts, field, heading, select, table } from "../parts.js";
 import { setQuery, type Context, type View } from "../router.js";
 import { state } from "../state.js";
@@ -43,7 +43,9 @@ function who(me: Me): HTMLElement {
 
 /** Ends the sign-in at the gateway; every live view of it ends with it. */
 async function signOut(): Promise<void> {
-  await fetch("/auth/logout", { method: "POST", headers: { "x-felix-sign-out": "1" }, credentials: "same-origin" });
+  // With this cookie the browser is signed out even if the request below is lost.
+  document.cookie = "__Host-felix_signed_out=1; Path=/; Max-Age=31536000; Secure; SameSite=Lax";
+  await fetch("/auth/logout", { method: "POST", headers: { "x-felix-sign-out": "1" }, credentials: "same-origin" }).catch(() => null);
   dispatchEvent(new CustomEvent("felix:signed-out", { detail: "on purpose" }));
 }
 
@@ -54,7 +56,7 @@ function explainer(me: Me, query: URLSearchParams, signal: AbortSignal): HTMLEle
   const line = commandLine(() => felixctl(null, "auth", "explain", action.value, object.value));
   object.addEventListener("input", () => line.refresh());
   const ask = () =>
-    guarded(answer, signal, async () => {
+    newest(answer, signal, async (signal) => {
       setQuery({ action: action.value, object: object.value });
       const said = await get<Explanation>(["explain"], { action: action.value, object: object.value }, signal);
       fill(

@@ -1,9 +1,9 @@
 /** Lists the counters of a cache, and adds to one. */
 
-import { get, post } from "../api.js";
+import { get, postOnce } from "../api.js";
 import { commandLine, felixctl, option } from "../command.js";
 import { fill, h } from "../dom.js";
-import { confirm, empty, guarded, toast } from "../overlay.js";
+import { confirm, empty, guarded, newest, toast } from "../overlay.js";
 import { card, field, skeleton, stat, table, writeControls } from "../parts.js";
 import { setQuery } from "../router.js";
 import type { Counter, Page, Sum } from "../types.js";
@@ -18,11 +18,12 @@ export async function counters(part: CachePart): Promise<void> {
   const line = commandLine(() => felixctl(space, "counter", "ls", cache.cache, prefix === "" ? null : prefix, after === null ? null : option("--after", after)));
   const open = (key: string) => {
     setQuery({ key });
+    fill(side, skeleton(3));
     // On a narrow screen the details are below the list.
-    return guarded(side, signal, () => counter(part, side, key, load)).then(() => side.scrollIntoView({ block: "nearest" }));
+    return newest(side, signal, (signal) => counter({ ...part, signal }, side, key, load)).then(() => side.scrollIntoView({ block: "nearest" }));
   };
   const load = () =>
-    guarded(list, signal, async () => {
+    newest(list, signal, async (signal) => {
       const { items, next } = await get<Page<Counter>>(["ns", space, "caches", cache.cache, "counters"], { prefix, after, limit: 100 }, signal);
       fill(
         list,
@@ -54,7 +55,6 @@ export async function counters(part: CachePart): Promise<void> {
     line,
   );
   const key = query.get("key") ?? "";
-  if (key !== "") fill(side, skeleton(3));
   await Promise.all([load(), key !== "" && open(key)]);
 }
 
@@ -82,8 +82,9 @@ async function counter(part: CachePart, side: HTMLElement, key: string, changed:
     const command = commandLine(() => felixctl(space, "counter", "add", cache.cache, key, amount));
     const what = h("p", {}, "Add ", h("b", {}, amount), " to counter ", h("b", {}, key), " of cache ", h("b", {}, cache.cache), ".");
     if (!(await confirm({ title: "Add to a counter", what, button: "Add", command }))) return;
+    const send = postOnce<Sum>(route, { key, delta: amount });
     await guarded(shown, signal, async () => {
-      draw(await post<Sum>(route, { key, delta: amount }));
+      draw(await send());
       toast("added");
       await changed();
     });

@@ -1,12 +1,12 @@
 /** Keys of a cache, and the entry of one of them: value, version, history, editing under the version that was seen. */
 
 import { get, isSignedOut, put, Refused, remove } from "../api.js";
-import { commandLine, felixctl, option } from "../command.js";
-import { decode, encodeText, preview } from "../decode.js";
+import { commandLine, felixctl, option, quote } from "../command.js";
+import { editable, encodeText, preview } from "../decode.js";
 import { fill, h, type Child } from "../dom.js";
 import { trackDrafts } from "../drafts.js";
 import { bytes, duration, relative } from "../format.js";
-import { confirm, empty, guarded, problem, toast } from "../overlay.js";
+import { confirm, empty, guarded, newest, problem, toast } from "../overlay.js";
 import { badge, card, field, skeleton, writeControls } from "../parts.js";
 import { payload } from "../record.js";
 import { setQuery } from "../router.js";
@@ -32,7 +32,7 @@ export async function keys(part: CachePart): Promise<void> {
     void entry(part, side, key, load).then(() => side.scrollIntoView({ block: "nearest" }));
   };
   const load = () =>
-    guarded(list, signal, async () => {
+    newest(list, signal, async (signal) => {
       const page = await get<Page<Entry>>(["ns", space, "caches", cache.cache, "keys"], { prefix, after, limit: 100 }, signal);
       const next = page.next;
       fill(
@@ -109,9 +109,9 @@ function keyTable(rows: readonly Entry[], open: (key: string) => void): HTMLElem
 }
 
 async function entry(part: CachePart, side: HTMLElement, key: string, changed: () => Promise<void>): Promise<void> {
-  const { space, cache, signal } = part;
+  const { space, cache } = part;
   fill(side, skeleton(6));
-  await guarded(side, signal, async () => {
+  await newest(side, part.signal, async (signal) => {
     const found = await get<Entry>(["ns", space, "caches", cache.cache, "entry"], { key }, signal);
     const past = h("div", {}, skeleton(3));
     fill(
@@ -119,12 +119,12 @@ async function entry(part: CachePart, side: HTMLElement, key: string, changed: (
       card(
         [h("code", { class: "entry-key" }, key), found.version === null ? badge("no value", "warn") : badge(`version ${found.version}`, "accent"), found.expires_at_ms === null ? null : badge(`expires ${relative(found.expires_at_ms)}`)],
         found.value === null ? h("p", { class: "muted" }, "This key has no value.") : payload(found.value, "auto"),
-        editor(part, side, found, changed),
+        editor({ ...part, signal }, found, () => entry(part, side, key, changed), changed),
         found.value !== null && commandLine(() => felixctl(space, "cache", "get", cache.cache, key)),
       ),
       card("History", past),
     );
-    void guarded(past, signal, () => history(part, past, key, found.version));
+    void guarded(past, signal, () => history({ ...part, signal }, past, key, found.version));
   });
 }
 
@@ -152,35 +152,48 @@ async function history(part: CachePart, where: HTMLElement, key: string, current
 }
 
 /** Writes under the version that is shown, so that nobody's change is lost unseen. */
-function editor(part: CachePart, side: HTMLElement, found: Entry, changed: () => Promise<void>): HTMLElement {
+function editor(part: CachePart, found: Entry, reload: () => Promise<void>, changed: () => Promise<void>): HTMLElement {
   const { space, cache, signal } = part;
-  const text = found.value === null || found.value.cut ? "" : decode(found.value, "text").text;
+  const { text, isBase64, exact } = editable(found.value);
   const value = h("textarea", { name: "value", rows: 5, value: text, spellcheck: "false" });
-  const ttl = h("input", { name: "ttl", type: "number", min: 0, placeholder: "no expiry", size: 8 });
+  const expiresAt = found.expires_at_ms;
+  const ttl = h("input", { name: "ttl", type: "number", min: 1, placeholder: expiresAt === null ? "no expiry" : "as before", size: 8 });
+  const forever = h("input", { type: "checkbox", onchange: () => (ttl.disabled = forever.checked) });
+  const newTtl = () => (forever.checked || ttl.value === "" ? null : Number(ttl.value));
+  const keptExpiry = () => (forever.checked || ttl.value !== "" ? null : expiresAt);
   trackDrafts(value, ttl);
   const said = h("div", {});
   const condition = found.version === null ? option("--if-absent") : option("--if-version", found.version);
-  const putLine = () => felixctl(space, "cache", "put", cache.cache, found.key, value.value, condition, ttl.value === "" ? null : option("--ttl", `${ttl.value}s`));
+  const putLine = () => {
+    const kept = keptExpiry();
+    const seconds = kept === null ? newTtl() : Math.max(1, Math.ceil((kept - Date.now()) / 1000));
+    const command = felixctl(space, "cache", "put", cache.cache, found.key, isBase64 ? null : exact(value.value), condition, seconds === null ? null : option("--ttl", `${seconds}s`));
+    return isBase64 ? `printf %s ${quote(exact(value.value))} | base64 -d | ${command}` : command;
+  };
   const rmLine = () => felixctl(space, "cache", "rm", cache.cache, found.key, found.version === null ? null : condition, option("--yes"));
   const line = commandLine(putLine);
-  for (const input of [value, ttl]) input.addEventListener("input", () => line.refresh());
+  for (const input of [value, ttl, forever]) input.addEventListener("input", () => line.refresh());
   const run = async (what: () => Promise<unknown>, done: string) => {
     try {
       await what();
       toast(done);
-      await Promise.all([entry(part, side, found.key, changed), changed()]);
+      // The user may have opened another key meanwhile.
+      await Promise.all([signal.aborted || reload(), changed()]);
     } catch (error) {
       if (isSignedOut(error)) dispatchEvent(new CustomEvent("felix:signed-out"));
+      if (signal.aborted) return toast(`Key ${found.key}: ${(error as Error).message}`, "bad");
       const conflict = error instanceof Refused && error.code === "version_mismatch";
-      fill(said, problem(error), conflict ? h("button", { type: "button", onclick: () => void entry(part, side, found.key, changed) }, "Load the current value") : null);
+      fill(said, problem(error), conflict ? h("button", { type: "button", onclick: () => void reload() }, "Load the current value") : null);
     }
   };
   const save = async (event: Event) => {
     event.preventDefault();
-    const life = ttl.value === "" ? null : Number(ttl.value) * 1000;
-    const what = h("p", {}, "Set key ", h("b", {}, found.key), " of cache ", h("b", {}, cache.cache), found.version === null ? ", if it still has no value." : `, if it is still at version ${found.version}.`, life !== null && ` It expires after ${duration(life)}.`);
+    const [seconds, kept] = [newTtl(), keptExpiry()];
+    const life = seconds === null ? null : seconds * 1000;
+    const expiry = life !== null ? ` It expires after ${duration(life)}.` : kept !== null ? ` It still expires ${relative(kept)}.` : expiresAt !== null && " It no longer expires.";
+    const what = h("p", {}, "Set key ", h("b", {}, found.key), " of cache ", h("b", {}, cache.cache), found.version === null ? ", if it still has no value." : `, if it is still at version ${found.version}.`, expiry);
     if (!(await confirm({ title: "Set a key", what, button: "Set", command: commandLine(putLine) }))) return;
-    const body = { key: found.key, value: encodeText(value.value), ttl_ms: life, if_version: found.version, if_absent: found.version === null };
+    const body = { key: found.key, value: isBase64 ? exact(value.value) : encodeText(exact(value.value)), ttl_ms: life, keep_expiry: kept !== null, if_version: found.version, if_absent: found.version === null };
     await run(() => put(["ns", space, "caches", cache.cache, "entry"], body), "set");
   };
   const drop = async () => {
@@ -191,8 +204,8 @@ function editor(part: CachePart, side: HTMLElement, found: Entry, changed: () =>
   const form = h(
     "form",
     { class: "view", onsubmit: (event: Event) => void save(event) },
-    field(found.value?.cut === true ? "New value (the current one is too long to edit here)" : "New value", value),
-    h("div", { class: "row" }, field("Expires after (seconds)", ttl), h("span", { class: "grow" }), found.version === null ? null : h("button", { type: "button", class: "danger", onclick: () => void drop() }, "Remove"), h("button", { type: "submit", class: "primary" }, found.version === null ? "Set if absent" : `Set if version ${found.version}`)),
+    field(isBase64 ? "New value (as base64, because a text field would alter these bytes)" : "New value", value),
+    h("div", { class: "row" }, field("Expires after (seconds)", ttl), expiresAt !== null && h("label", { class: "check" }, forever, "Remove the expiry"), h("span", { class: "grow" }), found.version === null ? null : h("button", { type: "button", class: "danger", onclick: () => void drop() }, "Remove"), h("button", { type: "submit", class: "primary" }, found.version === null ? "Set if absent" : `Set if version ${found.version}`)),
     line,
     said,
   );

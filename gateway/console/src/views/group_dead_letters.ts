@@ -4,7 +4,7 @@ import { get } from "../api.js";
 import { commandLine, felixctl, option } from "../command.js";
 import { fill, h } from "../dom.js";
 import { count, plural } from "../format.js";
-import { empty, guarded } from "../overlay.js";
+import { empty, guarded, newest } from "../overlay.js";
 import { select, skeleton } from "../parts.js";
 import { setQuery } from "../router.js";
 import { missingShards } from "../shards.js";
@@ -69,15 +69,12 @@ class Search {
 export async function deadLetters(part: GroupPart): Promise<void> {
   const { root, query, signal } = part;
   const results = h("div", { class: "view" });
-  let searching = new AbortController();
-  const run = async (wanted: Wanted) => {
-    // The answer to an older search must not replace a newer one.
-    searching.abort();
-    searching = new AbortController();
-    const current = { ...part, root: results, signal: AbortSignal.any([signal, searching.signal]) };
-    setQuery({ q: wanted.text, in: wanted.place, shard: wanted.shard });
-    await guarded(results, current.signal, () => showResults(current, new Search(current, wanted), () => run(wanted)));
-  };
+  const run = (wanted: Wanted): Promise<void> =>
+    newest(results, signal, (signal) => {
+      const current = { ...part, root: results, signal };
+      setQuery({ q: wanted.text, in: wanted.place, shard: wanted.shard });
+      return showResults(current, new Search(current, wanted), () => run(wanted));
+    });
   const first: Wanted = {
     text: query.get("q") ?? "",
     place: PLACES.find(([id]) => id === query.get("in"))?.[0] ?? "",

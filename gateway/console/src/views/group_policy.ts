@@ -46,7 +46,8 @@ async function retryPolicy(part: GroupPart): Promise<void> {
   };
   const save = (event: Event) => {
     event.preventDefault();
-    void change("Save", saveLine(), () => put(path, Object.fromEntries(fields.map(({ name, value }) => [name, value()]))));
+    const body = Object.fromEntries(fields.map(({ name, value }) => [name, value()]));
+    void change("Save", saveLine(), () => put(path, body));
   };
   const reset = () => void change("Reset", felixctl(space, ...words, option("--reset")), () => remove(path, {}));
   const form = h(

@@ -81,11 +81,11 @@ function showCreate(kind: Kind, { root, params, signal }: Context): void {
   const submit = (event: Event) => {
     event.preventDefault();
     fill(failure);
+    const body = { name: name.value.trim(), shards: shards.valueAsNumber, durable: durable.value === "true", settings: settings.body() };
     void guarded(failure, signal, async () => {
-      const body = { name: name.value.trim(), shards: shards.valueAsNumber, durable: durable.value === "true", settings: settings.body() };
       const { created } = await post<Creation>(["ns", space, `${kind}s`], body);
       toast(created ? `Created ${kind} ${body.name}.` : `The ${kind} ${body.name} already exists with these settings.`);
-      go(path(space, `${kind}s`, body.name));
+      if (!signal.aborted) go(path(space, `${kind}s`, body.name));
     });
   };
   const form = h(
@@ -114,10 +114,11 @@ export function manage(kind: Kind, name: string, current: Settings, { space, sig
     ];
     const command = commandLine(() => felixctl(space, kind, "set", name, ...settings.options()));
     if (!(await confirm({ title: `Change ${kind} ${name}`, what, button: "Save", command, danger }))) return;
+    const body = settings.body();
     await guarded(failure, signal, async () => {
-      await patch(route, settings.body());
+      await patch(route, body);
       toast("Settings saved.");
-      dispatchEvent(new Event("felix:navigate-again"));
+      if (!signal.aborted) dispatchEvent(new Event("felix:navigate-again"));
     });
   };
   const drop = async () => {
@@ -127,7 +128,7 @@ export function manage(kind: Kind, name: string, current: Settings, { space, sig
     await guarded(failure, signal, async () => {
       await remove(route, {});
       toast(`Deleted ${kind} ${name}.`);
-      go(path(space, `${kind}s`));
+      if (!signal.aborted) go(path(space, `${kind}s`));
     });
   };
   const form = h(

@@ -5,7 +5,7 @@ import { commandLine, copy, felixctl, option, quote } from "../command.js";
 import { DECODERS, type Decoder } from "../decode.js";
 import { fill, h } from "../dom.js";
 import { count, plural, withTimeZone } from "../format.js";
-import { empty, guarded } from "../overlay.js";
+import { empty, newest } from "../overlay.js";
 import { field, select, skeleton } from "../parts.js";
 import { setQuery } from "../router.js";
 import { startOf } from "../shards.js";
@@ -63,17 +63,13 @@ export async function browse(part: Part): Promise<void> {
   const list = h("div", {}, skeleton(8));
   const line = commandLine(() => command(space, stream.stream, look));
   const form = controls(part, look, (changes) => reload(changes));
-  let loading = new AbortController();
-  signal.addEventListener("abort", () => loading.abort(), { once: true });
-  const reload = (changes: Partial<Look>) => {
-    // The answer to an older request must not replace a newer one.
-    loading.abort();
-    loading = new AbortController();
-    const current = { ...part, signal: loading.signal };
+  const load: Place["load"] = (show) => newest(list, signal, (signal) => show({ ...part, signal }));
+  const reload = async (changes: Partial<Look>) => {
+    if (signal.aborted) return;
     Object.assign(look, changes, { shown: [] });
     setQuery({ order: look.newestFirst && look.from !== "newest" ? "newest" : null, shard: stream.shards.length > 1 ? look.shard : null, from: look.from === "newest" ? null : look.from, count: look.count === 50 ? null : look.count, as: look.as === "auto" ? null : look.as, q: look.q, in: look.in === "key,value,headers" ? null : look.in, window: look.window === 10_000 ? null : look.window });
     line.refresh();
-    return guarded(list, current.signal, () => (look.q !== "" ? search : look.shard === "all" ? mergedPage : page)(current, look, { say, list, reload, moved }));
+    await load((current) => (look.q !== "" ? search : look.shard === "all" ? mergedPage : page)(current, look, { say, list, reload, load, moved }));
   };
   // Where the page begins is known when it is there; the command then says so, and the fields if they were not left to choose.
   const moved = (fields: boolean) => {
@@ -91,6 +87,8 @@ export interface Place {
   say: HTMLElement;
   list: HTMLElement;
   reload: Reload;
+  /** Shows a page in place of any that is still on its way. */
+  load(show: (part: Part) => Promise<void>): Promise<void>;
   moved(fields: boolean): void;
 }
 
@@ -174,8 +172,8 @@ async function page(part: Part, look: Look, place: Place, query = request(look))
   const { say, list, reload } = place;
   const found = await get<Records>(["ns", space, "streams", stream.stream, "records"], query, signal);
   const back = async () => {
-    if (found.previous === null) return;
-    await guarded(list, signal, () => page(part, look, place, { shard: look.shard, before: found.previous ?? 0, count: look.count }));
+    if (found.previous === null || signal.aborted) return;
+    await place.load((current) => page(current, look, place, { shard: look.shard, before: found.previous ?? 0, count: look.count }));
   };
   const next = () => (found.next === null ? undefined : void reload({ from: String(found.next) }));
   look.shown = [{ shard: found.shard, from: found.from, count: look.count }];

@@ -3,7 +3,7 @@
 import { get } from "../api.js";
 import { fill, h } from "../dom.js";
 import { plural } from "../format.js";
-import { empty, guarded } from "../overlay.js";
+import { empty } from "../overlay.js";
 import { setQuery } from "../router.js";
 import { eachShard, fromNearest, missingShards, startOf, writeOffsets } from "../shards.js";
 import type { Rec, Records } from "../types.js";
@@ -28,6 +28,7 @@ export async function mergedPage(part: Part, look: Look, place: Place, before = 
   const pages = await eachShard(stream.shards.map(({ shard }) => shard), failed, (shard) =>
     fromNearest(startOf(before ?? look.from, shard), (at) =>
       get<Records>(["ns", space, "streams", stream.stream, "records"], { shard, count: look.count, [before === null ? "from" : "before"]: at }, signal)));
+  signal.throwIfAborted();
   const rows = merge(pages, look.count, before === null ? 1 : -1);
   const ranges = pages.map((page) => range(page, rows, before === null ? 1 : -1));
   // A shard that failed keeps its position.
@@ -39,7 +40,7 @@ export async function mergedPage(part: Part, look: Look, place: Place, before = 
     setQuery({ from: look.from, order: look.newestFirst ? "newest" : null });
   }
   place.moved(true);
-  const older = () => void guarded(place.list, signal, () => mergedPage(part, look, place, offsets("from")));
+  const older = () => signal.aborted || void place.load((current) => mergedPage(current, look, place, offsets("from")));
   const newer = () => void place.reload({ from: offsets("until") });
   fill(
     place.say,
