@@ -19,6 +19,7 @@ use crate::scope::{Scope, SharedStreams};
 use crate::upstream::cache_feed::CacheKey;
 use crate::upstream::feed::Feeds;
 use crate::upstream::reach::Reach;
+use crate::upstream::shard_count::ShardCounts;
 use crate::upstream::stream_feed::StreamKey;
 
 /// A gateway's shared state. Cheap to clone.
@@ -45,6 +46,7 @@ pub(crate) struct AppState {
     pub(crate) reach: Reach,
     /// Subscriptions that browsers share.
     pub(crate) feeds: Arc<Feeds<StreamKey>>,
+    pub(crate) shard_counts: ShardCounts,
     /// Cache watches that browsers share.
     pub(crate) watches: Arc<Feeds<CacheKey>>,
     /// Counts the beacons (requests from closing tabs) in progress, by client address.

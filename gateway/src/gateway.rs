@@ -27,6 +27,7 @@ use crate::rooms::Rooms;
 use crate::scope::buckets::People;
 use crate::scope::{Scope, ScopeRefused, SharedStreams};
 use crate::upstream::reach::{Reach, RootsRefused};
+use crate::upstream::shard_count::ShardCounts;
 
 /// Extra inputs from a process that embeds the gateway.
 #[derive(Debug, Default)]
@@ -133,6 +134,7 @@ async fn launch(
         at_ip: Arc::default(),
         of_person: Arc::default(),
         feeds: Arc::default(),
+        shard_counts: ShardCounts::default(),
         watches: Arc::default(),
         beacons: Arc::default(),
         started: Instant::now(),

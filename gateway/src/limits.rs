@@ -73,7 +73,10 @@ pub(crate) const ASKS_WAITING_MAX: usize = 64;
 pub(crate) const READS_WAITING_MAX: usize = 4;
 
 /// The most subscriptions per session. If the scope has more streams than this, the limit is the number of streams.
-pub(crate) const SUBSCRIPTIONS_MAX: usize = 64;
+pub(crate) const SUBSCRIPTIONS_MAX: usize = 256;
+
+/// How often the gateway asks whether a stream that browsers follow has gained shards.
+pub(crate) const SHARD_COUNT_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The most users on one shared connection. A broker allows 1,024 QUIC streams per connection, and a user needs
 /// up to five.

@@ -47,11 +47,11 @@ export declare class Cache {
     getVersioned(key: string, options?: {
         signal?: AbortSignal;
     }): Promise<Versioned>;
-    /** Writes without a condition. Resolves when it is handed over: the protocol answers only refusals, as the event `writeFailed`. */
+    /** Writes without a condition. Resolves when the broker has stored the value, and rejects when the write is refused. */
     put(key: string, value: Payload, options?: {
         signal?: AbortSignal;
     }): Promise<void>;
-    /** Deletes. Resolves when it is handed over, like `put`. */
+    /** Deletes. Settles with the broker's answer, like `put`. */
     delete(key: string, options?: {
         signal?: AbortSignal;
     }): Promise<void>;

@@ -48,14 +48,14 @@ export class Cache {
             },
         }, options.signal);
     }
-    /** Writes without a condition. Resolves when it is handed over: the protocol answers only refusals, as the event `writeFailed`. */
+    /** Writes without a condition. Resolves when the broker has stored the value, and rejects when the write is refused. */
     async put(key, value, options = {}) {
         checkSignal("put", options);
         checkName(key, "key");
         const payload = toBase64(encode(value));
         return this.#write("cache_put", key, { payload }, payload.length, options.signal);
     }
-    /** Deletes. Resolves when it is handed over, like `put`. */
+    /** Deletes. Settles with the broker's answer, like `put`. */
     async delete(key, options = {}) {
         checkSignal("delete", options);
         checkName(key, "key");
@@ -172,9 +172,14 @@ export class Cache {
     }
     // ---- inside
     #write(type, key, fields, bytes, signal) {
-        return this.upstream.requests.ask({
-            name: `${type} ${this.alias}/${key}`, bytes: 64 + bytes, read: false, answered: false,
-            frame: () => JSON.stringify({ type, cache: this.alias, key, ...fields }),
+        const { upstream } = this;
+        return upstream.requests.ask({
+            name: `${type} ${this.alias}/${key}`, bytes: 64 + bytes, read: false,
+            // Read when the frame is sent. A gateway without the feature reports only refusals, which become `writeFailed`.
+            get answered() {
+                return upstream.has("cache_acks");
+            },
+            frame: (id) => JSON.stringify({ type, cache: this.alias, key, ...fields, ...(upstream.has("cache_acks") ? { id } : {}) }),
             take: () => undefined,
         }, signal);
     }

@@ -25,6 +25,8 @@ export interface ClientOptions {
     readonly scope: Scope;
     /** An ID token, a function that makes one, or nothing: then the gateway's session cookie is used. */
     readonly token?: TokenSource;
+    /** The only user to connect as, such as an earlier client's `principal`. By default, it is the first user who connects. */
+    readonly principal?: string | undefined;
     /** Features to ask for; all that this package knows when absent. */
     readonly features?: readonly string[];
     /** A constructor of sockets where there is none built in (Node: the package `ws`), or in tests. */
@@ -43,6 +45,11 @@ export interface ClientEvents {
     reset: Reset;
     resynced: StreamResynced;
     unauthorized: UnauthorizedError;
+    /** The gateway named another user, so everything that the client held is dropped. */
+    principalChanged: {
+        readonly from: string;
+        readonly to: string;
+    };
     goingAway: {
         readonly reconnectAfterMs: number;
     };
@@ -80,12 +87,12 @@ export declare class FelixClient extends Emitter<ClientEvents> implements AsyncD
     }): Promise<void>;
     /** Another token, or another way to get them. After `unauthorized`, `connect` works again; a connection that stands is renewed. */
     setToken(token: TokenSource): void;
-    /** Tells the gateway to forget the session, then forgets it here: token, subscriptions, caches, what waits. */
+    /** Tells the gateway to forget the session, then forgets it here: token, subscriptions, caches, what waits. A sign-in by cookie ends in every tab, even offline. */
     signOut(): void;
     /** Ends everything of this session. `setToken` and `connect` begin another, in which nothing of this one is left. */
     close(): void;
     [asyncDispose](): Promise<void>;
-    /** Records of `stream`, each once, over any number of connections: iterate it, or pass `onEvent`. One at a time for each stream. */
+    /** Records of every shard of `stream`, each once, over any number of connections: iterate it, or pass `onEvent`. One at a time for each stream. */
     subscribe(stream: string, options?: SubscribeOptions): Subscription;
     /**
      * Publishes one record; resolves with its offset (`null` without a log or without `ack`). Waits while there is no
@@ -101,8 +108,9 @@ export declare class FelixClient extends Emitter<ClientEvents> implements AsyncD
         entity?: string;
         signal?: AbortSignal;
     }): Promise<StateValue>;
-    /** First offset written at `at` or later; `null` when there is none yet (feature `time`). */
+    /** First offset of a shard (0 by default) written at `at` or later; `null` when there is none yet (feature `time`). */
     offsetForTime(stream: string, at: Date, options?: {
+        shard?: number;
         signal?: AbortSignal;
     }): Promise<number | null>;
     cache(alias: string): Cache;

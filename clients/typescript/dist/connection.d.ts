@@ -14,6 +14,8 @@ export interface StateChange {
 }
 /** What the connection tells its client. */
 export interface Listener {
+    /** Why the client must not use this connection, or `null`. */
+    objection(hello: Hello): UnauthorizedError | null;
     ready(hello: Hello): void;
     message(message: Inbound): void;
     binary(event: EventFrame): void;

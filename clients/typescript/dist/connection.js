@@ -197,6 +197,11 @@ export class Connection {
             throw new ProtocolError(`a text frame of ${data.length} characters`);
         const message = readMessage(data);
         if (message.type === "hello") {
+            const objection = this.listener.objection(message);
+            if (attempt !== this.#machine.attempt)
+                return;
+            if (objection !== null)
+                return this.input({ type: "refused", attempt, code: objection.reason, message: objection.message, retryAfterMs: null });
             this.#hello = message;
             return this.input({ type: "hello", attempt, expiresInMs: message.features.includes("refresh") ? message.expiresInMs : null });
         }

@@ -1,4 +1,3 @@
-/** What the client needs of the world around it. Tests bring their own; `browserHost` is the real one. */
 /** The part of a WebSocket that is used; the browser's own and `ws` both have it. */
 export interface SocketLike {
     binaryType: string;
@@ -31,6 +30,8 @@ export interface Host {
     beacon(url: string, body: string): boolean;
     /** Asks the gateway why it refuses sockets at `url`, which browsers hide. Resolves with an empty text if it gives no reason. */
     whyRefused?(url: string): Promise<string>;
+    /** Ends the sign-in that the gateway keeps in a cookie. `sessionUrl` is the gateway's `/auth/session`. */
+    signOut?(sessionUrl: string): void;
 }
 /** The browser's (or Node's) clock, timers, page events and sockets; `socket` replaces the built-in WebSocket. */
 export declare function browserHost(socket?: SocketConstructor): Host;

@@ -1,4 +1,5 @@
 /** What the client needs of the world around it. Tests bring their own; `browserHost` is the real one. */
+import { signOutBrowser } from "./sign-out.js";
 /** The longest delay that timers of browsers keep. */
 const TIMER_MAX_MS = 0x7fff_ffff;
 /** How long asking for the reason of a refusal may delay the next attempt. */
@@ -49,7 +50,7 @@ export function browserHost(socket) {
             return new Socket(url);
         },
         // A socket that the caller supplies may not use the network at all.
-        ...(socket === undefined ? { whyRefused } : {}),
+        ...(socket === undefined ? { whyRefused, signOut: signOutBrowser } : {}),
         online: () => typeof navigator === "undefined" || navigator.onLine !== false,
         listen: listenToPage,
         beacon: (url, body) => typeof navigator !== "undefined" && typeof navigator.sendBeacon === "function" && navigator.sendBeacon(url, body),

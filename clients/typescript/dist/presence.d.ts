@@ -2,6 +2,7 @@ import type { Payload } from "./bytes.js";
 import type { Cache } from "./cache.js";
 import { asyncDispose } from "./dispose.js";
 import { Emitter } from "./emitter.js";
+import { RefusedError } from "./errors.js";
 import type { Host } from "./host.js";
 export interface Member {
     readonly key: string;
@@ -27,6 +28,7 @@ export interface PresenceUpstream {
     /** Deletes the key without a connection, while the page goes. */
     beacon(key: string): boolean;
     ended(presence: Presence): void;
+    refused?(error: RefusedError): void;
 }
 export interface PresenceOptions {
     /** This member's key: unique among the members, for example a random id of the tab. */

@@ -3,7 +3,7 @@ import { encode, sameBytes, text } from "./bytes.js";
 import { checkName } from "./cache.js";
 import { asyncDispose } from "./dispose.js";
 import { Emitter } from "./emitter.js";
-import { onAbort } from "./errors.js";
+import { RefusedError, onAbort } from "./errors.js";
 /** How long a good-bye may wait for room in the connection; after it the entry is left to expire. */
 const LEAVE_MAX_MS = 1_000;
 /** Without an expiry in `hello`, how often presence is written again. */
@@ -68,7 +68,10 @@ export class Presence extends Emitter {
         this.#away = false;
         if (this.#ended || !this.upstream.connected())
             return;
-        this.cache.put(this.options.key, this.#bytes).catch(() => undefined);
+        this.cache.put(this.options.key, this.#bytes).catch((error) => {
+            if (error instanceof RefusedError)
+                this.upstream.refused?.(error);
+        });
         const ttl = this.upstream.ttlMs();
         this.#cancel = this.upstream.host.after(ttl === null ? AGAIN_MS : Math.max(500, Math.floor(ttl / 3)), () => this.enter());
     }

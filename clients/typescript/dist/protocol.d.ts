@@ -29,6 +29,7 @@ export interface Hello {
 export interface Subscribed {
     readonly type: "subscribed";
     readonly stream: string;
+    readonly shard?: number;
     readonly startOffset: number | null;
     readonly liveOffset: number | null;
     readonly sub: number | null;
@@ -37,6 +38,7 @@ export interface Subscribed {
 export interface StreamEvent {
     readonly type: "event";
     readonly stream: string;
+    readonly shard?: number;
     readonly offset: number | null;
     readonly skippedBefore: number;
     readonly payload: Uint8Array;
@@ -52,6 +54,7 @@ export interface Refusal {
     readonly message: string;
     readonly id: number | null;
     readonly stream: string | null;
+    readonly shard?: number;
     readonly cache: string | null;
     readonly oldest: number | null;
     readonly tail: number | null;
@@ -128,7 +131,12 @@ export type Inbound = Hello | Subscribed | StreamEvent | Refusal | Change | Answ
 } | {
     readonly type: "log_changed";
     readonly stream: string;
+    readonly shard?: number;
     readonly log: string;
+} | {
+    readonly type: "shards";
+    readonly stream: string;
+    readonly shards: number;
 } | {
     readonly type: "refreshed";
     readonly expiresInMs: number | null;

@@ -6,7 +6,7 @@ export const PROTOCOL = 1;
 /** Features asked for when the application names none. A gateway grants the ones it has. */
 export const FEATURES = [
     "rate_limited", "binary", "resume", "refresh", "drain", "cache_versions", "state", "read", "time", "past_end", "principal", "positions",
-    "counters",
+    "counters", "cache_acks", "slots", "shards", "shard_counts",
 ];
 /** Close codes of the gateway. */
 export const CLOSE = { goingAway: 1001, policy: 1008, tooLarge: 1009, signedOut: 4001, deadPeer: 4002 };
@@ -51,6 +51,11 @@ class Reader {
         if (value === null || value === undefined)
             return null;
         return typeof value === "string" ? value : fail(field, this.type);
+    }
+    /** This client names the subscription to each shard but the first by the shard's number. */
+    shard() {
+        const slot = this.stringOrNull("slot");
+        return slot === null ? {} : { shard: Number(slot) };
     }
     bytes(field) {
         return printable(fromBase64(this.string(field)) ?? fail(field, this.type));
@@ -103,16 +108,18 @@ function messageOf(type, from) {
     switch (type) {
         case "event":
             return {
-                type, stream: from.string("stream"), offset: from.countOrNull("offset"),
+                type, stream: from.string("stream"), ...from.shard(), offset: from.countOrNull("offset"),
                 skippedBefore: from.countOrNull("skipped_before") ?? 0, payload: from.bytes("payload"),
             };
         case "subscribed":
             return {
-                type, stream: from.string("stream"), startOffset: from.countOrNull("start_offset"),
+                type, stream: from.string("stream"), ...from.shard(), startOffset: from.countOrNull("start_offset"),
                 liveOffset: from.countOrNull("live_offset"), sub: from.countOrNull("sub"), log: from.stringOrNull("log"),
             };
         case "log_changed":
-            return { type, stream: from.string("stream"), log: from.string("log") };
+            return { type, stream: from.string("stream"), ...from.shard(), log: from.string("log") };
+        case "shards":
+            return { type, stream: from.string("stream"), shards: from.count("shards") };
         case "hello":
             return hello(from);
         case "error":
@@ -183,7 +190,7 @@ function refusal(from) {
     return {
         type: "error", code: from.string("code"), message: from.string("message"), id: from.countOrNull("id"),
         stream: from.stringOrNull("stream"), cache: from.stringOrNull("cache"), oldest: from.countOrNull("oldest"),
-        tail: from.countOrNull("tail"), retryAfterMs: from.countOrNull("retry_after_ms"),
+        tail: from.countOrNull("tail"), retryAfterMs: from.countOrNull("retry_after_ms"), ...from.shard(),
         ...(reset === null ? {} : { reset: { cause: reset.string("cause"), at: reset.count("at") } }),
     };
 }

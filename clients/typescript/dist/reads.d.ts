@@ -15,6 +15,8 @@ export interface ReadOptions {
     readonly end?: number;
     /** Records at most; the broker's own bound when absent. */
     readonly max?: number;
+    /** The shard that the offsets belong to; 0 when absent. */
+    readonly shard?: number;
     readonly signal?: AbortSignal;
 }
 /** State under one key, and the commit that wrote it. */
@@ -34,6 +36,7 @@ export declare class Reads {
         signal?: AbortSignal;
     }) => Promise<StateValue>;
     readonly offsetForTime: (stream: string, at: Date, options?: {
+        shard?: number;
         signal?: AbortSignal;
     }) => Promise<number | null>;
 }

@@ -8,14 +8,14 @@ export class Reads {
         this.requests = requests;
         this.has = has;
     }
-    read = (stream, options) => this.#ask("read", "records", stream, { from: options.from, end: options.end, max: options.max ?? 0 }, options.signal, (answer) => ({
+    read = (stream, options) => this.#ask("read", "records", stream, { from: options.from, end: options.end, max: options.max ?? 0, shard: options.shard }, options.signal, (answer) => ({
         records: answer.records.map(({ offset, payload }) => ({ offset, bytes: payload })),
         nextOffset: answer.nextOffset,
     }));
     state = (stream, key, options = {}) => this.#ask("state_get", "state_value", stream, { key, entity: options.entity }, options.signal, (answer) => ({
         bytes: answer.payload, version: answer.version, asOf: answer.asOf,
     }), "state");
-    offsetForTime = (stream, at, options = {}) => this.#ask("offset_for_time", "offset", stream, { at_us: at.getTime() * 1000 }, options.signal, (answer) => answer.offset, "time");
+    offsetForTime = (stream, at, options = {}) => this.#ask("offset_for_time", "offset", stream, { at_us: at.getTime() * 1000, shard: options.shard }, options.signal, (answer) => answer.offset, "time");
     #ask(type, answered, stream, fields, signal, take, feature = type) {
         return this.requests.ask({
             name: `${type} ${stream}`, bytes: 128, read: true, answered: true,

@@ -1,25 +1,22 @@
-/** One subscription: survives reconnects, delivers each offset once, and keeps a bounded queue for a reader that is slow. */
+/** One subscription: follows every shard, survives reconnects, delivers each offset once, and keeps a bounded queue for a reader that is slow. */
 import { json, text } from "./bytes.js";
 import { asyncDispose } from "./dispose.js";
 import { ClosedError, UsageError, abortReason, guarded, onAbort } from "./errors.js";
 import { begin, judge, subscribed, trimmed, wanted } from "./position.js";
 class ReceivedEvent {
     stream;
+    shard;
     offset;
     timeMs;
     bytes;
-    log;
-    constructor(stream, offset, timeMs, bytes, log) {
+    position;
+    constructor(stream, shard, offset, timeMs, bytes, position) {
         this.stream = stream;
+        this.shard = shard;
         this.offset = offset;
         this.timeMs = timeMs;
         this.bytes = bytes;
-        this.log = log;
-    }
-    get position() {
-        if (this.offset === null)
-            return undefined;
-        return this.log === null ? `${this.offset + 1}` : `${this.offset + 1}@${this.log}`;
+        this.position = position;
     }
     text() {
         return text(this.bytes);
@@ -29,67 +26,101 @@ class ReceivedEvent {
     }
 }
 /** The events that are still in the log after a reset. */
-export function surviving(events, { cause, at }) {
-    return events.filter(({ offset }) => cause === "truncated" && offset !== null && offset < at);
+export function surviving(events, { cause, at, shard }) {
+    return events.filter((event) => event.shard !== shard || (cause === "truncated" && event.offset !== null && event.offset < at));
 }
-function parsePosition(position) {
-    const [, offset, log = null] = /^(\d+)(?:@(\d+\.\d+))?$/.exec(position) ?? [];
-    if (Number.isSafeInteger(Number(offset)))
-        return { from: Number(offset), log };
-    throw new UsageError("`position` must be the `position` of an event, such as \"1000@7.2\"");
+/** The state of one shard of a subscription. */
+class Cursor {
+    log;
+    position;
+    /** Requests whose `subscribed` is still to come; events before it belong to the one replaced. */
+    asked = 0;
+    failures = 0;
+    /** Records were left upstream because the reader is slow. */
+    behind = false;
+    live = null;
+    constructor(from, log = null) {
+        this.log = log;
+        this.position = begin(from);
+    }
+    /** Reads one shard's part of an event's `position`. */
+    static parse(part) {
+        if (part === "live" || part === "earliest")
+            return new Cursor(part);
+        const [, offset, log = null] = /^(\d+)(?:@(\d+\.\d+))?$/.exec(part) ?? [];
+        if (Number.isSafeInteger(Number(offset)))
+            return new Cursor(Number(offset), log);
+        throw new UsageError("`position` must be the `position` of an event, such as \"1000@7.2\"");
+    }
+    toString() {
+        const { next, from } = this.position;
+        if (next === null)
+            return from === "earliest" ? from : "live";
+        return this.log === null ? `${next}` : `${next}@${this.log}`;
+    }
 }
 /** Events and bytes that wait for a slow reader. */
 const QUEUE_MAX = 4_096;
 const QUEUE_BYTES_MAX = 8 * 1024 * 1024;
+/** Bounds what a shard count can make the client ask for. A gateway refuses far fewer, which ends the subscription. */
+const SHARDS_MAX = 4_096;
 export class Subscription {
     stream;
     options;
     upstream;
-    #position;
-    #log;
+    /** By shard, in ascending order. */
+    #cursors = new Map();
+    #first;
+    /** Whether the gateway has said how many shards there are, or never will. */
+    #counted;
     #queue = [];
     #queueBytes = 0;
     #waiters = [];
     #end = null;
-    /** Requests whose `subscribed` is still to come; events before it belong to the one replaced. */
-    #asked = 0;
-    #failures = 0;
-    /** Records were left upstream because the reader is slow. */
-    #behind = false;
-    #live = null;
+    #started = false;
     #ready = [];
     #unlisten;
     constructor(stream, options, upstream) {
         this.stream = stream;
         this.options = options;
         this.upstream = upstream;
-        const stored = options.position === undefined || options.position === null ? null : parsePosition(options.position);
-        this.#position = begin(stored?.from ?? options.from ?? "live");
-        this.#log = stored?.log ?? null;
-        const { signal } = options;
+        const { signal, shard = null } = options;
+        const stored = options.position?.split(",").map(Cursor.parse) ?? [];
+        if (shard !== null && stored.length > 1)
+            throw new UsageError("this `position` covers several shards; leave out `shard`");
+        this.#counted = shard !== null;
+        this.#first = stored[0] ?? new Cursor(options.from ?? "live");
+        this.#cursors.set(shard ?? 0, this.#first);
+        for (const [other, cursor] of stored.entries())
+            if (other > 0)
+                this.#cursors.set(other, cursor);
         this.#unlisten = onAbort(signal, (reason) => this.fail(reason));
         if (signal?.aborted === true)
             this.fail(abortReason(signal));
     }
-    /** First offset not yet delivered; `null` while unknown or without a log. */
+    /** First offset not yet delivered, of the first shard that is read; `null` while unknown or without a log. */
     get nextOffset() {
-        return this.#position.next;
+        return this.#first.position.next;
     }
     /** The log that `nextOffset` belongs to; `null` while unknown. */
     get log() {
-        return this.#log;
+        return this.#first.log;
     }
-    /** The end of the log when the gateway last said `subscribed`; `null` without a log. */
+    /** The end of that log when the gateway last said `subscribed`; `null` without a log. */
     get liveOffset() {
-        return this.#live;
+        return this.#first.live;
     }
-    /** Resolves when the gateway has confirmed the subscription for the first time; rejects when it ends before. */
+    /** The shards that are read. */
+    get shards() {
+        return [...this.#cursors.keys()];
+    }
+    /** Resolves when the gateway has confirmed every shard for the first time; rejects when the subscription ends before. */
     async started() {
-        if (!this.#position.begun && this.#end === null)
+        if (!this.#started && this.#end === null)
             await new Promise((resolve) => this.#ready.push(resolve));
         if (this.#end !== null && this.#end !== "done")
             throw this.#end.error;
-        if (!this.#position.begun)
+        if (!this.#started)
             throw new ClosedError("the subscription ended before it began");
     }
     /** Ends it; a reader sees the end after what is queued. */
@@ -123,98 +154,155 @@ export class Subscription {
     }
     // ---- what the client tells
     /** What to ask for now; counts as asked. */
-    ask() {
-        this.#asked += 1;
-        this.#behind = false;
-        return wanted(this.#position);
+    ask(shard = 0) {
+        const cursor = this.#cursors.get(shard) ?? this.#first;
+        cursor.asked += 1;
+        cursor.behind = false;
+        return wanted(cursor.position);
+    }
+    /** The log that a shard's position belongs to. */
+    logOf(shard) {
+        return this.#cursors.get(shard)?.log ?? null;
     }
     /** Nothing that was asked on the connection before will be answered. */
     cut() {
-        this.#asked = 0;
-        this.#behind = false;
+        for (const cursor of this.#cursors.values()) {
+            cursor.asked = 0;
+            cursor.behind = false;
+        }
     }
-    began(startOffset, liveOffset, log = null) {
-        this.#asked = Math.max(0, this.#asked - 1);
-        if (this.#asked > 0 || this.#end !== null)
+    /** The stream has this many shards now; `null` if the gateway does not say. */
+    counted(shards) {
+        if ((this.options.shard ?? null) !== null || this.#end !== null)
             return;
-        this.#failures = 0;
-        this.#live = liveOffset;
-        this.#log = log;
-        const { position, resynced } = subscribed(this.#position, startOffset, liveOffset);
-        this.#position = position;
-        for (const ready of this.#ready.splice(0))
-            ready();
+        // A shard that is newer than the subscription, or than its stored position, is read from its start.
+        const from = this.#counted || typeof this.options.position === "string" ? "earliest" : (this.options.from ?? "live");
+        this.#counted = true;
+        if (shards === null)
+            return this.#checkStarted();
+        if (shards > 1 && typeof from === "number" && from > 0) {
+            return this.fail(new UsageError(`\`${this.stream}\` has ${shards} shards, each with its own offsets; give \`position\` instead of an offset, or a \`shard\``));
+        }
+        // Only a stream that was recreated has fewer shards.
+        for (const [shard, { position }] of [...this.#cursors].slice(Math.max(1, shards))) {
+            this.#cursors.delete(shard);
+            this.#discard({ stream: this.stream, shard, cause: "recreated", from: position.next, at: 0 });
+        }
+        for (let shard = this.#cursors.size; shard < Math.min(shards, SHARDS_MAX) && this.#end === null; shard += 1) {
+            this.#cursors.set(shard, new Cursor(from));
+            this.upstream.subscribe(this, shard);
+        }
+        this.#checkStarted();
+    }
+    began(startOffset, liveOffset, log = null, shard = 0) {
+        const cursor = this.#answered(shard);
+        if (cursor === null)
+            return;
+        cursor.failures = 0;
+        cursor.live = liveOffset;
+        cursor.log = log;
+        const { position, resynced } = subscribed(cursor.position, startOffset, liveOffset);
+        cursor.position = position;
+        this.#checkStarted();
         if (resynced !== null)
-            this.upstream.resynced({ ...resynced, stream: this.stream });
+            this.upstream.resynced({ ...resynced, stream: this.stream, shard });
     }
     /** The log has a new generation, and nothing was lost. */
-    logChanged(log) {
-        if (this.#asked === 0)
-            this.#log = log;
+    logChanged(log, shard = 0) {
+        const cursor = this.#cursors.get(shard);
+        if (cursor?.asked === 0)
+            cursor.log = log;
     }
     /** The gateway answered that the position is no longer in the log. */
-    reset(reset) {
-        this.#asked = Math.max(0, this.#asked - 1);
-        if (this.#asked > 0 || this.#end !== null)
+    reset(reset, shard = 0) {
+        const cursor = this.#answered(shard);
+        if (cursor === null)
             return;
-        const from = this.#position.next;
-        this.#position = trimmed(this.#position, reset.at);
-        this.#log = null;
-        this.#queue = surviving(this.#queue, reset);
-        this.#queueBytes = this.#queue.reduce((sum, event) => sum + event.bytes.length, 0);
-        this.upstream.reset?.({ ...reset, stream: this.stream, from });
+        const from = cursor.position.next;
+        cursor.position = trimmed(cursor.position, reset.at);
+        cursor.log = null;
+        this.#discard({ ...reset, stream: this.stream, shard, from });
         // The listener may have closed the subscription.
         if (this.#end === null)
-            this.upstream.subscribe(this);
+            this.upstream.subscribe(this, shard);
     }
-    receive(offset, skippedBefore, timeMs, bytes) {
-        if (this.#end !== null || this.#asked > 0)
+    receive(offset, skippedBefore, timeMs, bytes, shard = 0) {
+        const cursor = this.#cursors.get(shard);
+        if (this.#end !== null || cursor?.asked !== 0)
             return;
-        if (this.#behind && offset !== null)
+        if (cursor.behind && offset !== null)
             return;
-        const judged = judge(this.#position, offset, skippedBefore);
+        const judged = judge(cursor.position, offset, skippedBefore);
         if (judged.kind === "duplicate")
             return;
         if (judged.kind === "again") {
-            this.#position = judged.position;
-            return this.upstream.subscribe(this);
+            cursor.position = judged.position;
+            return this.upstream.subscribe(this, shard);
         }
+        const { stream } = this;
+        const from = cursor.position.next;
         if (!this.#fits(bytes.length) && offset !== null) {
-            this.#behind = true;
-            return this.upstream.lagged({ stream: this.stream, from: this.#position.next, missed: 0 });
+            cursor.behind = true;
+            return this.upstream.lagged({ stream, shard, from, missed: 0 });
         }
-        const from = this.#position.next;
-        this.#position = judged.position;
+        cursor.position = judged.position;
         const lost = judged.lost + this.#makeRoom(bytes.length);
         if (lost > 0)
-            this.upstream.lagged({ stream: this.stream, from, missed: lost });
-        this.#deliver(new ReceivedEvent(this.stream, offset, timeMs, bytes, this.#log));
+            this.upstream.lagged({ stream, shard, from, missed: lost });
+        const position = offset === null ? undefined : [...this.#cursors.values()].join();
+        this.#deliver(new ReceivedEvent(stream, shard, offset, timeMs, bytes, position));
     }
     /** The gateway's refusal to subscribe, or the end of what was subscribed. */
-    refused(code, oldest, error) {
-        this.#asked = Math.max(0, this.#asked - (code === "subscription_ended" ? 0 : 1));
-        // What is asked anew already has an answer of its own.
-        if (this.#end !== null || this.#asked > 0)
+    refused(code, oldest, error, shard = 0) {
+        const cursor = this.#answered(shard, code === "subscription_ended" ? 0 : 1);
+        if (cursor === null)
             return;
         if (code === "trimmed" && oldest !== null)
-            return this.#trimmed(oldest);
+            return this.#trimmed(cursor, shard, oldest);
         if (code === "bad_request" || code === "past_end" || code === "unsupported" || code === "forbidden")
             return this.fail(error);
-        this.#failures += 1;
-        this.upstream.subscribeLater(this, this.#failures);
+        cursor.failures += 1;
+        this.upstream.subscribeLater(this, cursor.failures, shard);
     }
     /** Ends it with an error that the reader gets after what is queued. */
     fail(error) {
         this.#finish({ error });
     }
+    /** Ends it with an error at once, and drops what is queued. */
+    abandon(error) {
+        this.#queue = [];
+        this.fail(error);
+    }
     // ---- inside
-    #trimmed(oldest) {
-        const from = this.#position.next;
-        const silent = this.#position.from === "earliest" && !this.#position.begun;
-        this.#position = trimmed(this.#position, oldest);
+    /** Counts an answer. Returns the shard's cursor, unless a newer request has an answer of its own coming. */
+    #answered(shard, answers = 1) {
+        const cursor = this.#cursors.get(shard);
+        if (cursor === undefined || this.#end !== null)
+            return null;
+        cursor.asked = Math.max(0, cursor.asked - answers);
+        return cursor.asked === 0 ? cursor : null;
+    }
+    #checkStarted() {
+        this.#started ||= this.#counted && [...this.#cursors.values()].every(({ position }) => position.begun);
+        if (this.#started)
+            for (const ready of this.#ready.splice(0))
+                ready();
+    }
+    #discard(reset) {
+        this.#queue = surviving(this.#queue, reset);
+        this.#queueBytes = this.#queue.reduce((sum, event) => sum + event.bytes.length, 0);
+        this.upstream.reset?.(reset);
+        // Only a reader that empties the queue restarts the shards that are behind, and this may have emptied it.
+        if (this.#queue.length === 0)
+            this.#catchUp(reset.shard);
+    }
+    #trimmed(cursor, shard, oldest) {
+        const from = cursor.position.next;
+        const silent = cursor.position.from === "earliest" && !cursor.position.begun;
+        cursor.position = trimmed(cursor.position, oldest);
         if (!silent)
-            this.upstream.trimmed({ stream: this.stream, from, oldest });
-        this.upstream.subscribe(this);
+            this.upstream.trimmed({ stream: this.stream, shard, from, oldest });
+        this.upstream.subscribe(this, shard);
     }
     #fits(bytes) {
         return this.#queue.length < QUEUE_MAX && this.#queueBytes + bytes <= QUEUE_BYTES_MAX;
@@ -238,11 +326,13 @@ export class Subscription {
         this.#queue.push(event);
         this.#queueBytes += event.bytes.length;
     }
-    #catchUp() {
-        if (!this.#behind)
-            return;
-        this.#behind = false;
-        this.upstream.subscribe(this);
+    #catchUp(except) {
+        for (const [shard, cursor] of this.#cursors) {
+            if (!cursor.behind || shard === except || this.#end !== null)
+                continue;
+            cursor.behind = false;
+            this.upstream.subscribe(this, shard);
+        }
     }
     #finish(end) {
         if (this.#end !== null)

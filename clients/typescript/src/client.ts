@@ -40,6 +40,8 @@ export interface ClientOptions {
   readonly scope: Scope;
   /** An ID token, a function that makes one, or nothing: then the gateway's session cookie is used. */
   readonly token?: TokenSource;
+  /** The only user to connect as, such as an earlier client's `principal`. By default, it is the first user who connects. */
+  readonly principal?: string | undefined;
   /** Features to ask for; all that this package knows when absent. */
   readonly features?: readonly string[];
   /** A constructor of sockets where there is none built in (Node: the package `ws`), or in tests. */
@@ -59,6 +61,8 @@ export interface ClientEvents {
   reset: Reset;
   resynced: StreamResynced;
   unauthorized: UnauthorizedError;
+  /** The gateway named another user, so everything that the client held is dropped. */
+  principalChanged: { readonly from: string; readonly to: string };
   goingAway: { readonly reconnectAfterMs: number };
   /** A write without an answer of its own was refused. */
   writeFailed: { readonly error: FelixError; readonly cache: string | null; readonly stream: string | null };
@@ -78,9 +82,20 @@ const DRAIN_MS = 20;
 /** Upper bounds of the random delay before a subscription is asked for again. */
 const RESUBSCRIBE_MS = 200;
 const RESUBSCRIBE_MAX_MS = 10_000;
+/** The most subscriptions that a gateway takes in one message. */
+const RESUMED_MAX = 64;
+/** The features with which a subscription follows every shard. */
+const ALL_SHARDS = ["slots", "shards", "shard_counts"];
 
 const TOKEN = { expected: "a string or a function", fits: (value: unknown) => TEXT.fits(value) || FUNCTION.fits(value) };
 const HOST = { expected: "a Host; give the gateway's address as url", fits: OBJECT.fits };
+
+/** One shard of a subscription. */
+type Reading = readonly [subscription: Subscription, shard: number];
+
+function readingsOf(subscription: Subscription): Reading[] {
+  return subscription.shards.map((shard) => [subscription, shard]);
+}
 
 export class FelixClient extends Emitter<ClientEvents> implements AsyncDisposable {
   readonly scope: Scope;
@@ -94,17 +109,24 @@ export class FelixClient extends Emitter<ClientEvents> implements AsyncDisposabl
   readonly #signal: AbortSignal | undefined;
   #hello: Hello | null = null;
   readonly #subscriptions = new Map<string, Subscription>();
-  #subs = new Map<number, string>();
+  #subs = new Map<number, { stream: string; shard: number }>();
+  /** The user whose subscriptions, values and writes the client holds. */
+  #owner: string | null;
+  /** Whether the application has set a token since the last `hello`, and so may expect another user. */
+  #tokenWasSet = false;
+  /** Whether the application last chose the gateway's cookie. `close` does not change it. */
+  #byCookie: boolean;
   readonly #caches = new Map<string, Cache>();
   readonly #presences = new Set<Presence>();
-  #later = new Map<Subscription, () => void>();
+  /** Cancels the retries of subscriptions, by stream and shard. */
+  #later = new Map<string, () => void>();
   #draining: (() => void) | null = null;
   #unlisten: (() => void) | null = null;
 
   constructor(options: ClientOptions) {
     super();
     checkOptions("connect", options, {
-      url: ADDRESS, scope: OBJECT, token: TOKEN, features: OBJECT, webSocket: FUNCTION, host: HOST, timing: OBJECT, signal: SIGNAL,
+      url: ADDRESS, scope: OBJECT, token: TOKEN, principal: TEXT, features: OBJECT, webSocket: FUNCTION, host: HOST, timing: OBJECT, signal: SIGNAL,
     });
     checkArgument(options.url, "url", ADDRESS);
     checkArgument(options.scope, "scope", OBJECT);
@@ -115,9 +137,12 @@ export class FelixClient extends Emitter<ClientEvents> implements AsyncDisposabl
     this.#url = socketUrl(options.url);
     this.#host = options.host ?? browserHost(options.webSocket);
     this.#tokens = new Tokens(this.#host, options.token);
+    this.#owner = options.principal ?? null;
+    this.#byCookie = options.token === undefined;
     this.#requests = new Requests({ ready: () => this.#ready(), send: (frame) => this.#connection.send(frame) });
     this.#reads = new Reads(this.#requests, (feature) => this.#connection.has(feature));
     this.#connection = new Connection(this.#host, this.#tokens, this.#url, (token) => this.#join(token), {
+      objection: (hello) => this.#checkPrincipal(hello),
       ready: (hello) => this.#restore(hello),
       message: (message) => this.#message(message),
       binary: (event) => this.#event(event),
@@ -183,14 +208,17 @@ export class FelixClient extends Emitter<ClientEvents> implements AsyncDisposabl
 
   /** Another token, or another way to get them. After `unauthorized`, `connect` works again; a connection that stands is renewed. */
   setToken(token: TokenSource): void {
+    this.#tokenWasSet = true;
+    this.#byCookie = token === undefined;
     this.#tokens.replace(token);
     this.#connection.tokenSet();
   }
 
-  /** Tells the gateway to forget the session, then forgets it here: token, subscriptions, caches, what waits. */
+  /** Tells the gateway to forget the session, then forgets it here: token, subscriptions, caches, what waits. A sign-in by cookie ends in every tab, even offline. */
   signOut(): void {
     for (const presence of [...this.#presences]) void presence.leave();
     if (this.#connection.has("refresh")) this.#connection.send('{"type":"sign_out"}');
+    if (this.#byCookie) this.#host.signOut?.(this.#route("/auth/session"));
     this.close();
   }
 
@@ -210,15 +238,15 @@ export class FelixClient extends Emitter<ClientEvents> implements AsyncDisposabl
 
   // ---- streams
 
-  /** Records of `stream`, each once, over any number of connections: iterate it, or pass `onEvent`. One at a time for each stream. */
+  /** Records of every shard of `stream`, each once, over any number of connections: iterate it, or pass `onEvent`. One at a time for each stream. */
   subscribe(stream: string, options: SubscribeOptions = {}): Subscription {
     checkArgument(stream, "stream", TEXT);
-    checkOptions("subscribe", options, { from: FROM, position: TEXT, signal: SIGNAL, onEvent: FUNCTION });
+    checkOptions("subscribe", options, { from: FROM, position: TEXT, shard: NUMBER, signal: SIGNAL, onEvent: FUNCTION });
     if (this.#subscriptions.has(stream)) throw new UsageError(`\`${stream}\` is subscribed already; close that subscription first`);
     if (this.state === "closed") throw new ClosedError();
     const subscription = new Subscription(stream, options, {
-      subscribe: (one) => this.#subscribe([one]),
-      subscribeLater: (one, failures) => this.#subscribeLater(one, failures),
+      subscribe: (one, shard = 0) => this.#subscribe([[one, shard]]),
+      subscribeLater: (one, failures, shard = 0) => this.#subscribeLater([one, shard], failures),
       lagged: (event) => this.emit("lagged", event),
       trimmed: (event) => this.emit("trimmed", event),
       reset: (event) => this.emit("reset", event),
@@ -227,7 +255,7 @@ export class FelixClient extends Emitter<ClientEvents> implements AsyncDisposabl
     });
     if (options.signal?.aborted === true) return subscription;
     this.#subscriptions.set(stream, subscription);
-    this.#subscribe([subscription]);
+    this.#subscribe(readingsOf(subscription));
     return subscription;
   }
 
@@ -259,7 +287,7 @@ export class FelixClient extends Emitter<ClientEvents> implements AsyncDisposabl
   /** One page of a log (feature `read`). Throws `TrimmedError` when `from` is gone. */
   async read(stream: string, options: ReadOptions): Promise<Page> {
     checkArgument(stream, "stream", TEXT);
-    checkOptions("read", options, { from: NUMBER, end: NUMBER, max: NUMBER, signal: SIGNAL });
+    checkOptions("read", options, { from: NUMBER, end: NUMBER, max: NUMBER, shard: NUMBER, signal: SIGNAL });
     return this.#reads.read(stream, options);
   }
 
@@ -271,11 +299,11 @@ export class FelixClient extends Emitter<ClientEvents> implements AsyncDisposabl
     return this.#reads.state(stream, key, options);
   }
 
-  /** First offset written at `at` or later; `null` when there is none yet (feature `time`). */
-  async offsetForTime(stream: string, at: Date, options: { signal?: AbortSignal } = {}): Promise<number | null> {
+  /** First offset of a shard (0 by default) written at `at` or later; `null` when there is none yet (feature `time`). */
+  async offsetForTime(stream: string, at: Date, options: { shard?: number; signal?: AbortSignal } = {}): Promise<number | null> {
     checkArgument(stream, "stream", TEXT);
     checkArgument(at, "at", DATE);
-    checkSignal("offsetForTime", options);
+    checkOptions("offsetForTime", options, { shard: NUMBER, signal: SIGNAL });
     return this.#reads.offsetForTime(stream, at, options);
   }
 
@@ -310,6 +338,7 @@ export class FelixClient extends Emitter<ClientEvents> implements AsyncDisposabl
       connected: () => this.#connection.sends,
       beacon: (key) => this.#beacon(alias, key),
       ended: (one) => void this.#presences.delete(one),
+      refused: (error) => this.emit("writeFailed", { error, cache: alias, stream: null }),
     });
     if (options.signal?.aborted !== true) this.#presences.add(presence);
     return presence;
@@ -339,9 +368,27 @@ export class FelixClient extends Emitter<ClientEvents> implements AsyncDisposabl
 
   #beacon(cache: string, key: string): boolean {
     const token = this.#tokens.current;
-    const url = this.#url.replace(/^ws/, "http").replace(/\/ws$/, "/members/leave");
     const body = { [this.scope.field]: this.scope.value, ...(token === null ? {} : { token }), cache, key };
-    return this.#host.beacon(url, JSON.stringify(body));
+    return this.#host.beacon(this.#route("/members/leave"), JSON.stringify(body));
+  }
+
+  #route(path: string): string {
+    return this.#url.replace(/^ws/, "http").replace(/\/ws$/, path);
+  }
+
+  /** Another tab can put another user's cookie in place. Nothing of one user may be sent as, or shown to, the next. */
+  #checkPrincipal({ principal: to }: Hello): UnauthorizedError | null {
+    const [from, expected] = [this.#owner, this.#tokenWasSet];
+    this.#tokenWasSet = false;
+    this.#owner = to;
+    if (from === null || to === null || from === to) return null;
+    const error = new UnauthorizedError("principal_changed", "another user has signed in");
+    if (!expected) this.#owner = null;
+    this.#requests.fail(error);
+    for (const subscription of [...this.#subscriptions.values()]) subscription.abandon(error);
+    this.#dropHeld();
+    this.emit("principalChanged", { from, to });
+    return expected ? null : error;
   }
 
   #ready(): boolean {
@@ -358,35 +405,45 @@ export class FelixClient extends Emitter<ClientEvents> implements AsyncDisposabl
   #restore(hello: Hello): void {
     this.#hello = hello;
     this.#subs = new Map();
-    this.#subscribe([...this.#subscriptions.values()]);
+    this.#subscribe([...this.#subscriptions.values()].flatMap(readingsOf));
     for (const cache of this.#caches.values()) if (cache.watched) this.#watch(cache.alias);
     for (const presence of this.#presences) presence.enter();
     this.emit("hello", hello);
     this.#requests.pump();
   }
 
-  #subscribe(subscriptions: readonly Subscription[]): void {
-    if (this.state !== "connected" || subscriptions.length === 0) return;
-    for (const one of subscriptions) this.#later.get(one)?.();
+  #subscribe(readings: readonly Reading[]): void {
+    if (this.state !== "connected") return;
     const positions = this.#connection.has("positions");
-    const asked = subscriptions.map((one) => ({ stream: one.stream, from: one.ask(), ...(positions && one.log !== null ? { log: one.log } : {}) }));
-    if (asked.length > 1 && this.#connection.has("resume")) {
-      return this.#connection.send(JSON.stringify({ type: "subscribe", streams: asked }));
+    const asked = readings.map(([one, shard]) => {
+      this.#later.get(`${one.stream} ${shard}`)?.();
+      if (!ALL_SHARDS.every((feature) => this.#connection.has(feature))) one.counted(null);
+      const log = positions ? one.logOf(shard) : null;
+      // Without a slot, the gateway encodes an event once for all browsers.
+      return { stream: one.stream, from: one.ask(shard), ...(log === null ? {} : { log }), ...(shard === 0 ? {} : { shard, slot: `${shard}` }) };
+    });
+    while (asked.length > 1 && this.#connection.has("resume")) {
+      this.#connection.send(JSON.stringify({ type: "subscribe", streams: asked.splice(0, RESUMED_MAX) }));
     }
     for (const one of asked) this.#connection.send(JSON.stringify({ type: "subscribe", ...one }));
   }
 
-  #subscribeLater(subscription: Subscription, failures: number): void {
+  #subscribeLater([subscription, shard]: Reading, failures: number): void {
+    const name = `${subscription.stream} ${shard}`;
     const bound = Math.min(RESUBSCRIBE_MAX_MS, RESUBSCRIBE_MS * 2 ** Math.min(failures, 10));
-    const cancel = this.#host.after(Math.round(bound * (0.5 + this.#host.random() / 2)), () => this.#subscribe([subscription]));
-    this.#later.set(subscription, () => {
-      this.#later.delete(subscription);
+    this.#later.get(name)?.();
+    const cancel = this.#host.after(Math.round(bound * (0.5 + this.#host.random() / 2)), () => {
+      this.#later.delete(name);
+      if (subscription.shards.includes(shard)) this.#subscribe([[subscription, shard]]);
+    });
+    this.#later.set(name, () => {
+      this.#later.delete(name);
       cancel();
     });
   }
 
   #closed(subscription: Subscription): void {
-    this.#later.get(subscription)?.();
+    for (const shard of subscription.shards) this.#later.get(`${subscription.stream} ${shard}`)?.();
     if (this.#subscriptions.get(subscription.stream) === subscription) this.#subscriptions.delete(subscription.stream);
   }
 
@@ -395,20 +452,22 @@ export class FelixClient extends Emitter<ClientEvents> implements AsyncDisposabl
   }
 
   #event(event: EventFrame): void {
-    const stream = this.#subs.get(event.sub);
-    if (stream === undefined) return;
-    this.#subscriptions.get(stream)?.receive(event.offset, event.skippedBefore, event.timeMs, event.payload);
+    const sub = this.#subs.get(event.sub);
+    if (sub === undefined) return;
+    this.#subscriptions.get(sub.stream)?.receive(event.offset, event.skippedBefore, event.timeMs, event.payload, sub.shard);
   }
 
   #message(message: Inbound): void {
     switch (message.type) {
       case "event":
-        return this.#subscriptions.get(message.stream)?.receive(message.offset, message.skippedBefore, null, message.payload);
+        return this.#subscriptions.get(message.stream)?.receive(message.offset, message.skippedBefore, null, message.payload, message.shard);
       case "subscribed":
-        if (message.sub !== null) this.#subs.set(message.sub, message.stream);
-        return this.#subscriptions.get(message.stream)?.began(message.startOffset, message.liveOffset, message.log);
+        if (message.sub !== null) this.#subs.set(message.sub, { stream: message.stream, shard: message.shard ?? 0 });
+        return this.#subscriptions.get(message.stream)?.began(message.startOffset, message.liveOffset, message.log, message.shard);
       case "log_changed":
-        return this.#subscriptions.get(message.stream)?.logChanged(message.log);
+        return this.#subscriptions.get(message.stream)?.logChanged(message.log, message.shard);
+      case "shards":
+        return this.#subscriptions.get(message.stream)?.counted(message.shards);
       case "cache_entries":
       case "cache_change":
         return this.#caches.get(message.cache)?.message(message);
@@ -429,8 +488,8 @@ export class FelixClient extends Emitter<ClientEvents> implements AsyncDisposabl
     if (this.#requests.refuse(refusal)) return;
     const error = refusalError(refusal);
     const subscription = refusal.id === null && refusal.stream !== null ? this.#subscriptions.get(refusal.stream) : undefined;
-    if (subscription !== undefined && refusal.reset !== undefined) return subscription.reset(refusal.reset);
-    if (subscription !== undefined) return subscription.refused(refusal.code, refusal.oldest, error);
+    if (subscription !== undefined && refusal.reset !== undefined) return subscription.reset(refusal.reset, refusal.shard);
+    if (subscription !== undefined) return subscription.refused(refusal.code, refusal.oldest, error, refusal.shard);
     if (refusal.code === "watch_failed" && refusal.cache !== null) return this.#watchLater(refusal.cache);
     this.emit("writeFailed", { error, cache: refusal.cache, stream: refusal.stream });
   }
@@ -455,6 +514,14 @@ export class FelixClient extends Emitter<ClientEvents> implements AsyncDisposabl
   #forget(): void {
     this.#tokens.replace(undefined);
     this.#connection.tokenSet();
+    this.#owner = null;
+    this.#dropHeld();
+    this.#draining?.();
+    this.#draining = null;
+    this.#requests.forget();
+  }
+
+  #dropHeld(): void {
     this.#hello = null;
     this.#subs = new Map();
     for (const presence of [...this.#presences]) presence.end();
@@ -462,9 +529,6 @@ export class FelixClient extends Emitter<ClientEvents> implements AsyncDisposabl
     this.#subscriptions.clear();
     for (const cache of this.#caches.values()) cache.forget();
     this.#caches.clear();
-    this.#draining?.();
-    this.#draining = null;
-    this.#requests.forget();
   }
 }
 

@@ -19,6 +19,8 @@ export interface StateChange {
 
 /** What the connection tells its client. */
 export interface Listener {
+  /** Why the client must not use this connection, or `null`. */
+  objection(hello: Hello): UnauthorizedError | null;
   ready(hello: Hello): void;
   message(message: Inbound): void;
   binary(event: EventFrame): void;
@@ -225,6 +227,9 @@ export class Connection {
     if (data.length > FRAME_MAX) throw new ProtocolError(`a text frame of ${data.length} characters`);
     const message = readMessage(data);
     if (message.type === "hello") {
+      const objection = this.listener.objection(message);
+      if (attempt !== this.#machine.attempt) return;
+      if (objection !== null) return this.input({ type: "refused", attempt, code: objection.reason, message: objection.message, retryAfterMs: null });
       this.#hello = message;
       return this.input({ type: "hello", attempt, expiresInMs: message.features.includes("refresh") ? message.expiresInMs : null });
     }

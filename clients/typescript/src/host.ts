@@ -1,4 +1,5 @@
 /** What the client needs of the world around it. Tests bring their own; `browserHost` is the real one. */
+import { signOutBrowser } from "./sign-out.js";
 
 /** The part of a WebSocket that is used; the browser's own and `ws` both have it. */
 export interface SocketLike {
@@ -35,6 +36,8 @@ export interface Host {
   beacon(url: string, body: string): boolean;
   /** Asks the gateway why it refuses sockets at `url`, which browsers hide. Resolves with an empty text if it gives no reason. */
   whyRefused?(url: string): Promise<string>;
+  /** Ends the sign-in that the gateway keeps in a cookie. `sessionUrl` is the gateway's `/auth/session`. */
+  signOut?(sessionUrl: string): void;
 }
 
 /** The longest delay that timers of browsers keep. */
@@ -87,7 +90,7 @@ export function browserHost(socket?: SocketConstructor): Host {
       return new Socket(url);
     },
     // A socket that the caller supplies may not use the network at all.
-    ...(socket === undefined ? { whyRefused } : {}),
+    ...(socket === undefined ? { whyRefused, signOut: signOutBrowser } : {}),
     online: () => typeof navigator === "undefined" || navigator.onLine !== false,
     listen: listenToPage,
     beacon: (url, body) => typeof navigator !== "undefined" && typeof navigator.sendBeacon === "function" && navigator.sendBeacon(url, body),

@@ -5,7 +5,7 @@ import type { Cache } from "./cache.js";
 import { checkName } from "./cache.js";
 import { asyncDispose } from "./dispose.js";
 import { Emitter } from "./emitter.js";
-import { onAbort } from "./errors.js";
+import { RefusedError, onAbort } from "./errors.js";
 import type { Host } from "./host.js";
 
 export interface Member {
@@ -32,6 +32,7 @@ export interface PresenceUpstream {
   /** Deletes the key without a connection, while the page goes. */
   beacon(key: string): boolean;
   ended(presence: Presence): void;
+  refused?(error: RefusedError): void;
 }
 
 export interface PresenceOptions {
@@ -103,7 +104,9 @@ export class Presence extends Emitter<PresenceEvents> {
     this.#cancel = null;
     this.#away = false;
     if (this.#ended || !this.upstream.connected()) return;
-    this.cache.put(this.options.key, this.#bytes).catch(() => undefined);
+    this.cache.put(this.options.key, this.#bytes).catch((error: unknown) => {
+      if (error instanceof RefusedError) this.upstream.refused?.(error);
+    });
     const ttl = this.upstream.ttlMs();
     this.#cancel = this.upstream.host.after(ttl === null ? AGAIN_MS : Math.max(500, Math.floor(ttl / 3)), () => this.enter());
   }

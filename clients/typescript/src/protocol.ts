@@ -8,7 +8,7 @@ export const PROTOCOL = 1;
 /** Features asked for when the application names none. A gateway grants the ones it has. */
 export const FEATURES: readonly string[] = [
   "rate_limited", "binary", "resume", "refresh", "drain", "cache_versions", "state", "read", "time", "past_end", "principal", "positions",
-  "counters",
+  "counters", "cache_acks", "slots", "shards", "shard_counts",
 ];
 
 /** Close codes of the gateway. */
@@ -34,6 +34,7 @@ export interface Hello {
 export interface Subscribed {
   readonly type: "subscribed";
   readonly stream: string;
+  readonly shard?: number;
   readonly startOffset: number | null;
   readonly liveOffset: number | null;
   readonly sub: number | null;
@@ -43,6 +44,7 @@ export interface Subscribed {
 export interface StreamEvent {
   readonly type: "event";
   readonly stream: string;
+  readonly shard?: number;
   readonly offset: number | null;
   readonly skippedBefore: number;
   readonly payload: Uint8Array;
@@ -60,6 +62,7 @@ export interface Refusal {
   readonly message: string;
   readonly id: number | null;
   readonly stream: string | null;
+  readonly shard?: number;
   readonly cache: string | null;
   readonly oldest: number | null;
   readonly tail: number | null;
@@ -92,7 +95,8 @@ export type Answer =
 export type Inbound =
   | Hello | Subscribed | StreamEvent | Refusal | Change | Answer
   | { readonly type: "cache_entries"; readonly cache: string; readonly entries: readonly Entry[] }
-  | { readonly type: "log_changed"; readonly stream: string; readonly log: string }
+  | { readonly type: "log_changed"; readonly stream: string; readonly shard?: number; readonly log: string }
+  | { readonly type: "shards"; readonly stream: string; readonly shards: number }
   | { readonly type: "refreshed"; readonly expiresInMs: number | null }
   | { readonly type: "going_away"; readonly reconnectAfterMs: number }
   | { readonly type: "unknown" };
@@ -144,6 +148,12 @@ class Reader {
     const value = this.fields[field];
     if (value === null || value === undefined) return null;
     return typeof value === "string" ? value : fail(field, this.type);
+  }
+
+  /** This client names the subscription to each shard but the first by the shard's number. */
+  shard(): { shard?: number } {
+    const slot = this.stringOrNull("slot");
+    return slot === null ? {} : { shard: Number(slot) };
   }
 
   bytes(field: string): Uint8Array {
@@ -199,16 +209,18 @@ function messageOf(type: string, from: Reader): Inbound {
   switch (type) {
     case "event":
       return {
-        type, stream: from.string("stream"), offset: from.countOrNull("offset"),
+        type, stream: from.string("stream"), ...from.shard(), offset: from.countOrNull("offset"),
         skippedBefore: from.countOrNull("skipped_before") ?? 0, payload: from.bytes("payload"),
       };
     case "subscribed":
       return {
-        type, stream: from.string("stream"), startOffset: from.countOrNull("start_offset"),
+        type, stream: from.string("stream"), ...from.shard(), startOffset: from.countOrNull("start_offset"),
         liveOffset: from.countOrNull("live_offset"), sub: from.countOrNull("sub"), log: from.stringOrNull("log"),
       };
     case "log_changed":
-      return { type, stream: from.string("stream"), log: from.string("log") };
+      return { type, stream: from.string("stream"), ...from.shard(), log: from.string("log") };
+    case "shards":
+      return { type, stream: from.string("stream"), shards: from.count("shards") };
     case "hello":
       return hello(from);
     case "error":
@@ -282,7 +294,7 @@ function refusal(from: Reader): Refusal {
   return {
     type: "error", code: from.string("code"), message: from.string("message"), id: from.countOrNull("id"),
     stream: from.stringOrNull("stream"), cache: from.stringOrNull("cache"), oldest: from.countOrNull("oldest"),
-    tail: from.countOrNull("tail"), retryAfterMs: from.countOrNull("retry_after_ms"),
+    tail: from.countOrNull("tail"), retryAfterMs: from.countOrNull("retry_after_ms"), ...from.shard(),
     ...(reset === null ? {} : { reset: { cause: reset.string("cause"), at: reset.count("at") } }),
   };
 }

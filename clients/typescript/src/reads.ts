@@ -22,6 +22,8 @@ export interface ReadOptions {
   readonly end?: number;
   /** Records at most; the broker's own bound when absent. */
   readonly max?: number;
+  /** The shard that the offsets belong to; 0 when absent. */
+  readonly shard?: number;
   readonly signal?: AbortSignal;
 }
 
@@ -39,7 +41,7 @@ export class Reads {
   ) {}
 
   readonly read = (stream: string, options: ReadOptions): Promise<Page> =>
-    this.#ask("read", "records", stream, { from: options.from, end: options.end, max: options.max ?? 0 }, options.signal, (answer) => ({
+    this.#ask("read", "records", stream, { from: options.from, end: options.end, max: options.max ?? 0, shard: options.shard }, options.signal, (answer) => ({
       records: answer.records.map(({ offset, payload }) => ({ offset, bytes: payload })),
       nextOffset: answer.nextOffset,
     }));
@@ -49,8 +51,8 @@ export class Reads {
       bytes: answer.payload, version: answer.version, asOf: answer.asOf,
     }), "state");
 
-  readonly offsetForTime = (stream: string, at: Date, options: { signal?: AbortSignal } = {}): Promise<number | null> =>
-    this.#ask("offset_for_time", "offset", stream, { at_us: at.getTime() * 1000 }, options.signal, (answer) => answer.offset, "time");
+  readonly offsetForTime = (stream: string, at: Date, options: { shard?: number; signal?: AbortSignal } = {}): Promise<number | null> =>
+    this.#ask("offset_for_time", "offset", stream, { at_us: at.getTime() * 1000, shard: options.shard }, options.signal, (answer) => answer.offset, "time");
 
   #ask<Type extends Answer["type"], T>(
     type: string, answered: Type, stream: string, fields: object, signal: AbortSignal | undefined,

@@ -1,4 +1,4 @@
-/** One subscription: survives reconnects, delivers each offset once, and keeps a bounded queue for a reader that is slow. */
+/** One subscription: follows every shard, survives reconnects, delivers each offset once, and keeps a bounded queue for a reader that is slow. */
 import { json, text } from "./bytes.js";
 import { asyncDispose } from "./dispose.js";
 import { ClosedError, UsageError, abortReason, guarded, onAbort } from "./errors.js";
@@ -9,10 +9,12 @@ import type { From } from "./protocol.js";
 /** A record as it arrived. `offset` is `null` without a log, `timeMs` when the connection does not carry times. */
 export interface Event {
   readonly stream: string;
+  /** Each shard has its own offsets. */
+  readonly shard: number;
   readonly offset: number | null;
   readonly timeMs: number | null;
   readonly bytes: Uint8Array;
-  /** Where to resume after this record: store it, and pass it to `subscribe`. Undefined on an in-memory stream. */
+  /** Where to resume after this record, on every shard: store it, and pass it to `subscribe`. Undefined on an in-memory stream. */
   readonly position?: string | undefined;
   /** The payload as UTF-8; throws on other bytes. */
   text(): string;
@@ -23,16 +25,12 @@ export interface Event {
 class ReceivedEvent implements Event {
   constructor(
     readonly stream: string,
+    readonly shard: number,
     readonly offset: number | null,
     readonly timeMs: number | null,
     readonly bytes: Uint8Array,
-    private readonly log: string | null,
+    readonly position: string | undefined,
   ) {}
-
-  get position(): string | undefined {
-    if (this.offset === null) return undefined;
-    return this.log === null ? `${this.offset + 1}` : `${this.offset + 1}@${this.log}`;
-  }
 
   text(): string {
     return text(this.bytes);
@@ -46,6 +44,7 @@ class ReceivedEvent implements Event {
 /** Records were lost (in memory), or come later because the reader is slow (durable; `missed` is 0). */
 export interface Lagged {
   readonly stream: string;
+  readonly shard: number;
   readonly from: number | null;
   readonly missed: number;
 }
@@ -53,6 +52,7 @@ export interface Lagged {
 /** Retention was faster than we: everything below `oldest` is gone. Reading goes on at `oldest`. */
 export interface Trimmed {
   readonly stream: string;
+  readonly shard: number;
   readonly from: number | null;
   readonly oldest: number;
 }
@@ -60,6 +60,8 @@ export interface Trimmed {
 /** Records that were delivered are no longer in the log. Reading continues at `at`, so offsets repeat with other records. */
 export interface Reset {
   readonly stream: string;
+  /** The shard whose records are gone. Each shard has its own reset. */
+  readonly shard: number;
   /** `truncated`: the records from `at` on are gone. `recreated`: all are. */
   readonly cause: string;
   readonly from: number | null;
@@ -67,24 +69,47 @@ export interface Reset {
 }
 
 /** The events that are still in the log after a reset. */
-export function surviving(events: readonly Event[], { cause, at }: Pick<Reset, "cause" | "at">): Event[] {
-  return events.filter(({ offset }) => cause === "truncated" && offset !== null && offset < at);
+export function surviving(events: readonly Event[], { cause, at, shard }: Pick<Reset, "cause" | "at" | "shard">): Event[] {
+  return events.filter((event) => event.shard !== shard || (cause === "truncated" && event.offset !== null && event.offset < at));
 }
 
-function parsePosition(position: string): { from: number; log: string | null } {
-  const [, offset, log = null] = /^(\d+)(?:@(\d+\.\d+))?$/.exec(position) ?? [];
-  if (Number.isSafeInteger(Number(offset))) return { from: Number(offset), log };
-  throw new UsageError("`position` must be the `position` of an event, such as \"1000@7.2\"");
+/** The state of one shard of a subscription. */
+class Cursor {
+  position: Position;
+  /** Requests whose `subscribed` is still to come; events before it belong to the one replaced. */
+  asked = 0;
+  failures = 0;
+  /** Records were left upstream because the reader is slow. */
+  behind = false;
+  live: number | null = null;
+
+  constructor(from: From | "earliest", public log: string | null = null) {
+    this.position = begin(from);
+  }
+
+  /** Reads one shard's part of an event's `position`. */
+  static parse(part: string): Cursor {
+    if (part === "live" || part === "earliest") return new Cursor(part);
+    const [, offset, log = null] = /^(\d+)(?:@(\d+\.\d+))?$/.exec(part) ?? [];
+    if (Number.isSafeInteger(Number(offset))) return new Cursor(Number(offset), log);
+    throw new UsageError("`position` must be the `position` of an event, such as \"1000@7.2\"");
+  }
+
+  toString(): string {
+    const { next, from } = this.position;
+    if (next === null) return from === "earliest" ? from : "live";
+    return this.log === null ? `${next}` : `${next}@${this.log}`;
+  }
 }
 
-export type StreamResynced = Resynced & { readonly stream: string };
+export type StreamResynced = Resynced & { readonly stream: string; readonly shard: number };
 
 /** What a subscription needs of its client. */
 export interface Upstream {
   /** Asks the gateway for `stream` from where it stands, when there is a connection. */
-  subscribe(subscription: Subscription): void;
+  subscribe(subscription: Subscription, shard?: number): void;
   /** The same after `ms`. */
-  subscribeLater(subscription: Subscription, failures: number): void;
+  subscribeLater(subscription: Subscription, failures: number, shard?: number): void;
   lagged(event: Lagged): void;
   trimmed(event: Trimmed): void;
   reset?(event: Reset): void;
@@ -95,6 +120,8 @@ export interface Upstream {
 /** Events and bytes that wait for a slow reader. */
 const QUEUE_MAX = 4_096;
 const QUEUE_BYTES_MAX = 8 * 1024 * 1024;
+/** Bounds what a shard count can make the client ask for. A gateway refuses far fewer, which ends the subscription. */
+const SHARDS_MAX = 4_096;
 
 interface Waiter {
   resolve(result: IteratorResult<Event, undefined>): void;
@@ -102,28 +129,28 @@ interface Waiter {
 }
 
 export interface SubscribeOptions {
-  /** Where to begin: what is new (default), an offset (first wanted), or the oldest record there is. */
+  /** Where to begin: what is new (default), the oldest record there is, or the first offset wanted of a single shard. */
   readonly from?: From | "earliest";
   /** Resumes at the stored `position` of an event, instead of `from`. Unlike an offset, it lets the broker detect a reset. */
   readonly position?: string | null | undefined;
+  /** Reads only this shard, instead of all. */
+  readonly shard?: number;
   readonly signal?: AbortSignal;
   /** Called for each record at once, in order; the subscription is then not to be iterated. */
   readonly onEvent?: (event: Event) => void;
 }
 
 export class Subscription implements AsyncIterableIterator<Event, undefined> {
-  #position: Position;
-  #log: string | null;
+  /** By shard, in ascending order. */
+  readonly #cursors = new Map<number, Cursor>();
+  readonly #first: Cursor;
+  /** Whether the gateway has said how many shards there are, or never will. */
+  #counted: boolean;
   #queue: Event[] = [];
   #queueBytes = 0;
   #waiters: Waiter[] = [];
   #end: { readonly error: unknown } | "done" | null = null;
-  /** Requests whose `subscribed` is still to come; events before it belong to the one replaced. */
-  #asked = 0;
-  #failures = 0;
-  /** Records were left upstream because the reader is slow. */
-  #behind = false;
-  #live: number | null = null;
+  #started = false;
   #ready: (() => void)[] = [];
   readonly #unlisten: () => void;
 
@@ -132,34 +159,42 @@ export class Subscription implements AsyncIterableIterator<Event, undefined> {
     private readonly options: SubscribeOptions,
     private readonly upstream: Upstream,
   ) {
-    const stored = options.position === undefined || options.position === null ? null : parsePosition(options.position);
-    this.#position = begin(stored?.from ?? options.from ?? "live");
-    this.#log = stored?.log ?? null;
-    const { signal } = options;
+    const { signal, shard = null } = options;
+    const stored = options.position?.split(",").map(Cursor.parse) ?? [];
+    if (shard !== null && stored.length > 1) throw new UsageError("this `position` covers several shards; leave out `shard`");
+    this.#counted = shard !== null;
+    this.#first = stored[0] ?? new Cursor(options.from ?? "live");
+    this.#cursors.set(shard ?? 0, this.#first);
+    for (const [other, cursor] of stored.entries()) if (other > 0) this.#cursors.set(other, cursor);
     this.#unlisten = onAbort(signal, (reason) => this.fail(reason));
     if (signal?.aborted === true) this.fail(abortReason(signal));
   }
 
-  /** First offset not yet delivered; `null` while unknown or without a log. */
+  /** First offset not yet delivered, of the first shard that is read; `null` while unknown or without a log. */
   get nextOffset(): number | null {
-    return this.#position.next;
+    return this.#first.position.next;
   }
 
   /** The log that `nextOffset` belongs to; `null` while unknown. */
   get log(): string | null {
-    return this.#log;
+    return this.#first.log;
   }
 
-  /** The end of the log when the gateway last said `subscribed`; `null` without a log. */
+  /** The end of that log when the gateway last said `subscribed`; `null` without a log. */
   get liveOffset(): number | null {
-    return this.#live;
+    return this.#first.live;
   }
 
-  /** Resolves when the gateway has confirmed the subscription for the first time; rejects when it ends before. */
+  /** The shards that are read. */
+  get shards(): number[] {
+    return [...this.#cursors.keys()];
+  }
+
+  /** Resolves when the gateway has confirmed every shard for the first time; rejects when the subscription ends before. */
   async started(): Promise<void> {
-    if (!this.#position.begun && this.#end === null) await new Promise<void>((resolve) => this.#ready.push(resolve));
+    if (!this.#started && this.#end === null) await new Promise<void>((resolve) => this.#ready.push(resolve));
     if (this.#end !== null && this.#end !== "done") throw this.#end.error;
-    if (!this.#position.begun) throw new ClosedError("the subscription ended before it began");
+    if (!this.#started) throw new ClosedError("the subscription ended before it began");
   }
 
   /** Ends it; a reader sees the end after what is queued. */
@@ -196,78 +231,109 @@ export class Subscription implements AsyncIterableIterator<Event, undefined> {
   // ---- what the client tells
 
   /** What to ask for now; counts as asked. */
-  ask(): From {
-    this.#asked += 1;
-    this.#behind = false;
-    return wanted(this.#position);
+  ask(shard = 0): From {
+    const cursor = this.#cursors.get(shard) ?? this.#first;
+    cursor.asked += 1;
+    cursor.behind = false;
+    return wanted(cursor.position);
+  }
+
+  /** The log that a shard's position belongs to. */
+  logOf(shard: number): string | null {
+    return this.#cursors.get(shard)?.log ?? null;
   }
 
   /** Nothing that was asked on the connection before will be answered. */
   cut(): void {
-    this.#asked = 0;
-    this.#behind = false;
+    for (const cursor of this.#cursors.values()) {
+      cursor.asked = 0;
+      cursor.behind = false;
+    }
   }
 
-  began(startOffset: number | null, liveOffset: number | null, log: string | null = null): void {
-    this.#asked = Math.max(0, this.#asked - 1);
-    if (this.#asked > 0 || this.#end !== null) return;
-    this.#failures = 0;
-    this.#live = liveOffset;
-    this.#log = log;
-    const { position, resynced } = subscribed(this.#position, startOffset, liveOffset);
-    this.#position = position;
-    for (const ready of this.#ready.splice(0)) ready();
-    if (resynced !== null) this.upstream.resynced({ ...resynced, stream: this.stream });
+  /** The stream has this many shards now; `null` if the gateway does not say. */
+  counted(shards: number | null): void {
+    if ((this.options.shard ?? null) !== null || this.#end !== null) return;
+    // A shard that is newer than the subscription, or than its stored position, is read from its start.
+    const from = this.#counted || typeof this.options.position === "string" ? "earliest" : (this.options.from ?? "live");
+    this.#counted = true;
+    if (shards === null) return this.#checkStarted();
+    if (shards > 1 && typeof from === "number" && from > 0) {
+      return this.fail(new UsageError(`\`${this.stream}\` has ${shards} shards, each with its own offsets; give \`position\` instead of an offset, or a \`shard\``));
+    }
+    // Only a stream that was recreated has fewer shards.
+    for (const [shard, { position }] of [...this.#cursors].slice(Math.max(1, shards))) {
+      this.#cursors.delete(shard);
+      this.#discard({ stream: this.stream, shard, cause: "recreated", from: position.next, at: 0 });
+    }
+    for (let shard = this.#cursors.size; shard < Math.min(shards, SHARDS_MAX) && this.#end === null; shard += 1) {
+      this.#cursors.set(shard, new Cursor(from));
+      this.upstream.subscribe(this, shard);
+    }
+    this.#checkStarted();
+  }
+
+  began(startOffset: number | null, liveOffset: number | null, log: string | null = null, shard = 0): void {
+    const cursor = this.#answered(shard);
+    if (cursor === null) return;
+    cursor.failures = 0;
+    cursor.live = liveOffset;
+    cursor.log = log;
+    const { position, resynced } = subscribed(cursor.position, startOffset, liveOffset);
+    cursor.position = position;
+    this.#checkStarted();
+    if (resynced !== null) this.upstream.resynced({ ...resynced, stream: this.stream, shard });
   }
 
   /** The log has a new generation, and nothing was lost. */
-  logChanged(log: string): void {
-    if (this.#asked === 0) this.#log = log;
+  logChanged(log: string, shard = 0): void {
+    const cursor = this.#cursors.get(shard);
+    if (cursor?.asked === 0) cursor.log = log;
   }
 
   /** The gateway answered that the position is no longer in the log. */
-  reset(reset: Pick<Reset, "cause" | "at">): void {
-    this.#asked = Math.max(0, this.#asked - 1);
-    if (this.#asked > 0 || this.#end !== null) return;
-    const from = this.#position.next;
-    this.#position = trimmed(this.#position, reset.at);
-    this.#log = null;
-    this.#queue = surviving(this.#queue, reset);
-    this.#queueBytes = this.#queue.reduce((sum, event) => sum + event.bytes.length, 0);
-    this.upstream.reset?.({ ...reset, stream: this.stream, from });
+  reset(reset: Pick<Reset, "cause" | "at">, shard = 0): void {
+    const cursor = this.#answered(shard);
+    if (cursor === null) return;
+    const from = cursor.position.next;
+    cursor.position = trimmed(cursor.position, reset.at);
+    cursor.log = null;
+    this.#discard({ ...reset, stream: this.stream, shard, from });
     // The listener may have closed the subscription.
-    if (this.#end === null) this.upstream.subscribe(this);
+    if (this.#end === null) this.upstream.subscribe(this, shard);
   }
 
-  receive(offset: number | null, skippedBefore: number, timeMs: number | null, bytes: Uint8Array): void {
-    if (this.#end !== null || this.#asked > 0) return;
-    if (this.#behind && offset !== null) return;
-    const judged = judge(this.#position, offset, skippedBefore);
+  receive(offset: number | null, skippedBefore: number, timeMs: number | null, bytes: Uint8Array, shard = 0): void {
+    const cursor = this.#cursors.get(shard);
+    if (this.#end !== null || cursor?.asked !== 0) return;
+    if (cursor.behind && offset !== null) return;
+    const judged = judge(cursor.position, offset, skippedBefore);
     if (judged.kind === "duplicate") return;
     if (judged.kind === "again") {
-      this.#position = judged.position;
-      return this.upstream.subscribe(this);
+      cursor.position = judged.position;
+      return this.upstream.subscribe(this, shard);
     }
+    const { stream } = this;
+    const from = cursor.position.next;
     if (!this.#fits(bytes.length) && offset !== null) {
-      this.#behind = true;
-      return this.upstream.lagged({ stream: this.stream, from: this.#position.next, missed: 0 });
+      cursor.behind = true;
+      return this.upstream.lagged({ stream, shard, from, missed: 0 });
     }
-    const from = this.#position.next;
-    this.#position = judged.position;
+    cursor.position = judged.position;
     const lost = judged.lost + this.#makeRoom(bytes.length);
-    if (lost > 0) this.upstream.lagged({ stream: this.stream, from, missed: lost });
-    this.#deliver(new ReceivedEvent(this.stream, offset, timeMs, bytes, this.#log));
+    if (lost > 0) this.upstream.lagged({ stream, shard, from, missed: lost });
+    const position = offset === null ? undefined : [...this.#cursors.values()].join();
+    this.#deliver(new ReceivedEvent(stream, shard, offset, timeMs, bytes, position));
   }
 
   /** The gateway's refusal to subscribe, or the end of what was subscribed. */
-  refused(code: string, oldest: number | null, error: Error): void {
-    this.#asked = Math.max(0, this.#asked - (code === "subscription_ended" ? 0 : 1));
-    // What is asked anew already has an answer of its own.
-    if (this.#end !== null || this.#asked > 0) return;
-    if (code === "trimmed" && oldest !== null) return this.#trimmed(oldest);
+  refused(code: string, oldest: number | null, error: Error, shard = 0): void {
+    const cursor = this.#answered(shard, code === "subscription_ended" ? 0 : 1);
+    if (cursor === null) return;
+    if (code === "trimmed" && oldest !== null) return this.#trimmed(cursor, shard, oldest);
     if (code === "bad_request" || code === "past_end" || code === "unsupported" || code === "forbidden") return this.fail(error);
-    this.#failures += 1;
-    this.upstream.subscribeLater(this, this.#failures);
+    cursor.failures += 1;
+    this.upstream.subscribeLater(this, cursor.failures, shard);
   }
 
   /** Ends it with an error that the reader gets after what is queued. */
@@ -275,14 +341,41 @@ export class Subscription implements AsyncIterableIterator<Event, undefined> {
     this.#finish({ error });
   }
 
+  /** Ends it with an error at once, and drops what is queued. */
+  abandon(error: unknown): void {
+    this.#queue = [];
+    this.fail(error);
+  }
+
   // ---- inside
 
-  #trimmed(oldest: number): void {
-    const from = this.#position.next;
-    const silent = this.#position.from === "earliest" && !this.#position.begun;
-    this.#position = trimmed(this.#position, oldest);
-    if (!silent) this.upstream.trimmed({ stream: this.stream, from, oldest });
-    this.upstream.subscribe(this);
+  /** Counts an answer. Returns the shard's cursor, unless a newer request has an answer of its own coming. */
+  #answered(shard: number, answers = 1): Cursor | null {
+    const cursor = this.#cursors.get(shard);
+    if (cursor === undefined || this.#end !== null) return null;
+    cursor.asked = Math.max(0, cursor.asked - answers);
+    return cursor.asked === 0 ? cursor : null;
+  }
+
+  #checkStarted(): void {
+    this.#started ||= this.#counted && [...this.#cursors.values()].every(({ position }) => position.begun);
+    if (this.#started) for (const ready of this.#ready.splice(0)) ready();
+  }
+
+  #discard(reset: Reset): void {
+    this.#queue = surviving(this.#queue, reset);
+    this.#queueBytes = this.#queue.reduce((sum, event) => sum + event.bytes.length, 0);
+    this.upstream.reset?.(reset);
+    // Only a reader that empties the queue restarts the shards that are behind, and this may have emptied it.
+    if (this.#queue.length === 0) this.#catchUp(reset.shard);
+  }
+
+  #trimmed(cursor: Cursor, shard: number, oldest: number): void {
+    const from = cursor.position.next;
+    const silent = cursor.position.from === "earliest" && !cursor.position.begun;
+    cursor.position = trimmed(cursor.position, oldest);
+    if (!silent) this.upstream.trimmed({ stream: this.stream, shard, from, oldest });
+    this.upstream.subscribe(this, shard);
   }
 
   #fits(bytes: number): boolean {
@@ -308,10 +401,12 @@ export class Subscription implements AsyncIterableIterator<Event, undefined> {
     this.#queueBytes += event.bytes.length;
   }
 
-  #catchUp(): void {
-    if (!this.#behind) return;
-    this.#behind = false;
-    this.upstream.subscribe(this);
+  #catchUp(except?: number): void {
+    for (const [shard, cursor] of this.#cursors) {
+      if (!cursor.behind || shard === except || this.#end !== null) continue;
+      cursor.behind = false;
+      this.upstream.subscribe(this, shard);
+    }
   }
 
   #finish(end: { readonly error: unknown } | "done"): void {

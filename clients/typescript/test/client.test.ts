@@ -59,7 +59,7 @@ test("offline for 30 s while 100 records are published: exactly once, in order, 
     await on.clock.advance(1_000);
     assert.equal(reader.client.state, "connected");
     assert.deepEqual(seen, Array.from({ length: 105 }, (_, n) => n));
-    assert.deepEqual(gaps, [{ stream: "edits", from: 5, to: 105, missed: 100 }]);
+    assert.deepEqual(gaps, [{ stream: "edits", shard: 0, from: 5, to: 105, missed: 100 }]);
   }
 });
 
@@ -214,6 +214,35 @@ test("whoever sets the token of another person publishes as that person or not a
   assert.equal(client.principal, "bob");
 });
 
+test("a client that reconnects as another user drops what it held, and says so", async () => {
+  let cookie = "ann";
+  const on = world({ signIn: () => ({ principal: cookie }) });
+  const { client } = on.client();
+  client.setToken(undefined);
+  client.connect();
+  const edits = client.subscribe("edits");
+  await client.publish("edits", "unread");
+  on.gateway.stop();
+  await settle();
+  const changed = { name: "UnauthorizedError", reason: "principal_changed" };
+  const note = assert.rejects(client.publish("edits", "ann's note"), changed);
+  const told: unknown[] = [];
+  client.on("principalChanged", (change) => told.push(change));
+  cookie = "bob";
+  on.gateway.start();
+  await on.clock.advance(60_000);
+  await note;
+  await assert.rejects(edits.next(), changed);
+  assert.deepEqual([client.state, client.principal, told], ["unauthorized", null, [{ from: "ann", to: "bob" }]]);
+  client.connect();
+  assert.equal(await client.publish("edits", "bob's note"), 1);
+});
+
+test("a client for one principal does not join as another", async () => {
+  const { client } = await connected(world(), { token: "bob", principal: "ann" });
+  assert.equal(client.state, "unauthorized");
+});
+
 test("the end of a reading that was asked anew already is not asked for twice", async () => {
   const on = world();
   const { client } = await connected(on);
@@ -316,9 +345,11 @@ test("a refused write says how long to wait, a refused payload is the caller's m
   await assert.rejects(client.publish("nothing", "x"), (error: unknown) => error instanceof RefusedError && error.code === "bad_request");
   const failures: string[] = [];
   client.on("writeFailed", ({ error, cache }) => failures.push(`${error.code} ${cache}`));
-  await client.cache("snapshot").put("k", "v");
+  await assert.rejects(client.cache("snapshot").put("k", "v"), RateLimitedError);
+  await assert.rejects(client.cache("snapshot").delete("k"), RateLimitedError);
+  client.presence("presence", { key: "tab", data: {} }).end();
   await settle();
-  assert.deepEqual(failures, ["rate_limited snapshot"]);
+  assert.deepEqual(failures, ["rate_limited presence"]);
   await on.clock.advance(1_000);
   assert.equal(await client.publish("edits", "3"), 2);
 });
@@ -336,7 +367,7 @@ test("records below the oldest are told as trimmed, and reading goes on at the o
   earliest.close();
   const second = client.subscribe("edits", { from: 2 });
   assert.equal((await take(second, 1))[0]?.offset, 4);
-  assert.deepEqual(told, [{ stream: "edits", from: 2, oldest: 4 }]);
+  assert.deepEqual(told, [{ stream: "edits", shard: 0, from: 2, oldest: 4 }]);
 });
 
 test("a reader that is slow loses nothing of a durable stream: the rest is fetched when it has caught up", async () => {
@@ -349,7 +380,7 @@ test("a reader that is slow loses nothing of a durable stream: the rest is fetch
   const stream = on.gateway.room("r1").streams.get("edits");
   for (let n = 0; n < 10_000; n += 1) stream?.append(new Uint8Array([n & 255]));
   await settle();
-  assert.deepEqual(lags, [{ stream: "edits", from: 4096, missed: 0 }]);
+  assert.deepEqual(lags, [{ stream: "edits", shard: 0, from: 4096, missed: 0 }]);
   const events = await take(edits, 10_000);
   assert.deepEqual(events.map((event) => event.offset), Array.from({ length: 10_000 }, (_, n) => n));
 });

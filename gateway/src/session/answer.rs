@@ -35,6 +35,10 @@ pub(crate) enum ServerMessage {
         #[serde(skip_serializing_if = "Option::is_none")]
         log: Option<String>,
     },
+    Shards {
+        stream: String,
+        shards: u32,
+    },
     LogChanged {
         stream: String,
         #[serde(skip_serializing_if = "Option::is_none")]

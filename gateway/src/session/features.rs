@@ -41,10 +41,14 @@ pub(crate) enum Feature {
     IndependentWrites = 1 << 16,
     /// Counters that expire, and listing and deleting counters. An extension specific to this gateway.
     Counters = 1 << 17,
+    /// A cache put or delete that has an id is answered. An extension specific to this gateway.
+    CacheAcks = 1 << 18,
+    /// A subscriber is told the stream's number of shards, and when it changes. An extension specific to this gateway.
+    ShardCounts = 1 << 19,
 }
 
 /// Maps each feature's wire name to the feature.
-pub(crate) const NAMES: [(&str, Feature); 18] = [
+pub(crate) const NAMES: [(&str, Feature); 20] = [
     ("rate_limited", Feature::RateLimited),
     ("binary", Feature::Binary),
     ("resume", Feature::Resume),
@@ -63,6 +67,8 @@ pub(crate) const NAMES: [(&str, Feature); 18] = [
     ("positions", Feature::Positions),
     ("independent_writes", Feature::IndependentWrites),
     ("counters", Feature::Counters),
+    ("cache_acks", Feature::CacheAcks),
+    ("shard_counts", Feature::ShardCounts),
 ];
 
 /// The features a session has.

@@ -56,12 +56,16 @@ pub(super) struct CachePutText {
     pub(super) cache: String,
     pub(super) key: String,
     pub(super) payload: String,
+    #[serde(default)]
+    pub(super) id: Option<u64>,
 }
 
 #[derive(Deserialize)]
 pub(super) struct CacheDeleteText {
     pub(super) cache: String,
     pub(super) key: String,
+    #[serde(default)]
+    pub(super) id: Option<u64>,
 }
 
 #[derive(Deserialize)]

@@ -57,10 +57,13 @@ pub(crate) enum Message {
         cache: String,
         key: String,
         payload: Bytes,
+        /// Ignored without the `cache_acks` feature, as is the id of a delete.
+        id: Option<u64>,
     },
     CacheDelete {
         cache: String,
         key: String,
+        id: Option<u64>,
     },
     CachePutIf {
         cache: String,
@@ -263,17 +266,19 @@ impl Message {
                     cache,
                     key,
                     payload: text,
+                    id,
                 } = fields(kind, text)?;
                 let payload = payload(&text).map_err(|fault| fault.cache(&cache))?;
                 Ok(Self::CachePut {
                     cache,
                     key,
                     payload,
+                    id,
                 })
             }
             "cache_delete" => {
-                let CacheDeleteText { cache, key } = fields(kind, text)?;
-                Ok(Self::CacheDelete { cache, key })
+                let CacheDeleteText { cache, key, id } = fields(kind, text)?;
+                Ok(Self::CacheDelete { cache, key, id })
             }
             "cache_put_if" => {
                 let CachePutIfText {

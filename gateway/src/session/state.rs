@@ -206,27 +206,25 @@ impl Session {
                 Ok(None)
             }
             Message::CachePut {
-                cache: alias,
+                cache,
                 key,
                 payload,
+                id,
             } => {
-                let cache = self.cache_to_write(&alias, &key, payload.len());
-                let cache = cache.map_err(|refusal| refusal.with(|fault| fault.cache(&alias)))?;
-                let fault = Fault::new(Code::CacheFailed, "").cache(&alias);
-                self.charge(Kind::Cache, cache, payload.len(), fault, now, people)?;
+                let id = id.filter(|_| self.features.has(Feature::CacheAcks));
+                let cache = self.admit_cache_write(&cache, &key, payload.len(), id, now, people)?;
                 self.writes.push(Write::Put {
                     cache,
                     key,
                     payload,
+                    id,
                 });
                 Ok(None)
             }
-            Message::CacheDelete { cache: alias, key } => {
-                let cache = self.cache_to_write(&alias, &key, 0);
-                let cache = cache.map_err(|refusal| refusal.with(|fault| fault.cache(&alias)))?;
-                let fault = Fault::new(Code::CacheFailed, "").cache(&alias);
-                self.charge(Kind::Cache, cache, 0, fault, now, people)?;
-                self.writes.push(Write::Delete { cache, key });
+            Message::CacheDelete { cache, key, id } => {
+                let id = id.filter(|_| self.features.has(Feature::CacheAcks));
+                let cache = self.admit_cache_write(&cache, &key, 0, id, now, people)?;
+                self.writes.push(Write::Delete { cache, key, id });
                 Ok(None)
             }
             Message::CachePutIf {
@@ -237,11 +235,8 @@ impl Session {
                 id,
             } => {
                 self.needs(Feature::CacheVersions, "cache_put_if", Some(id))?;
-                let marked = |fault: Fault| fault.cache(&alias).id(Some(id));
-                let cache = self.cache_to_write(&alias, &key, payload.len());
-                let cache = cache.map_err(|refusal| refusal.with(marked))?;
-                let fault = marked(Fault::new(Code::CacheFailed, ""));
-                self.charge(Kind::Cache, cache, payload.len(), fault, now, people)?;
+                let cache =
+                    self.admit_cache_write(&alias, &key, payload.len(), Some(id), now, people)?;
                 self.writes.push(Write::PutIf {
                     cache,
                     key,
@@ -258,11 +253,7 @@ impl Session {
                 id,
             } => {
                 self.needs(Feature::CacheVersions, "cache_delete_if", Some(id))?;
-                let marked = |fault: Fault| fault.cache(&alias).id(Some(id));
-                let cache = self.cache_to_write(&alias, &key, 0);
-                let cache = cache.map_err(|refusal| refusal.with(marked))?;
-                let fault = marked(Fault::new(Code::CacheFailed, ""));
-                self.charge(Kind::Cache, cache, 0, fault, now, people)?;
+                let cache = self.admit_cache_write(&alias, &key, 0, Some(id), now, people)?;
                 self.writes.push(Write::DeleteIf {
                     cache,
                     key,
@@ -473,6 +464,24 @@ impl Session {
             return Ok(());
         }
         Err(tell(unsupported(what).id(id)))
+    }
+
+    /// Checks a write to a cache, counts it against the limits, and returns the cache's index.
+    fn admit_cache_write(
+        &mut self,
+        alias: &str,
+        key: &str,
+        bytes: usize,
+        id: Option<u64>,
+        now: Duration,
+        people: &People,
+    ) -> Result<usize, Effect> {
+        let marked = |fault: Fault| fault.cache(alias).id(id);
+        let cache = self.cache_to_write(alias, key, bytes);
+        let cache = cache.map_err(|refusal| refusal.with(marked))?;
+        let fault = marked(Fault::new(Code::CacheFailed, ""));
+        self.charge(Kind::Cache, cache, bytes, fault, now, people)?;
+        Ok(cache)
     }
 
     fn cache_to_write(&self, alias: &str, key: &str, bytes: usize) -> Result<usize, Effect> {

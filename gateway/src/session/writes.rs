@@ -48,10 +48,13 @@ pub(crate) enum Write {
         cache: usize,
         key: String,
         payload: Bytes,
+        /// Set if the browser wants an answer.
+        id: Option<u64>,
     },
     Delete {
         cache: usize,
         key: String,
+        id: Option<u64>,
     },
     PutIf {
         cache: usize,
@@ -193,6 +196,7 @@ mod tests {
             cache: 0,
             key: key.into(),
             payload: Bytes::new(),
+            id: None,
         }
     }
 

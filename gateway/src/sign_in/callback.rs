@@ -11,7 +11,7 @@ use felix_login::ProviderFailed;
 
 use super::login::{no_randomness, refusal};
 use super::store::LIFE;
-use super::{SignIn, answer, cookie, field, go, session_of};
+use super::{SignIn, answer, cookie, field, go, session_cookie};
 use crate::identity::Secret;
 
 /// The maximum length of the `code` and `state` parameters, in bytes.
@@ -61,7 +61,7 @@ impl SignIn {
         let user = tokens.user.ok_or_else(no_id_token)?;
         tracing::info!("a user signed in");
         // Always issue a new session id and end the old one, which prevents session fixation.
-        if let Some(before) = session_of(&request.headers) {
+        if let Some(before) = session_cookie(&request.headers) {
             self.sessions.end(&before);
         }
         let opened = self
@@ -69,7 +69,8 @@ impl SignIn {
             .open(user, tokens.refresh_token, Arc::clone(&self.provider));
         let id = opened.map_err(|error| no_randomness(&error))?;
         let cookie = cookie::set(cookie::SESSION, &id, LIFE.as_secs());
-        Ok(go(&login.return_to, &[cookie]))
+        let cookies = [cookie, cookie::clear(cookie::SIGNED_OUT)];
+        Ok(go(&login.return_to, &cookies))
     }
 }
 

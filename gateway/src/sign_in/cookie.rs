@@ -1,6 +1,6 @@
 //! Reads and writes the cookies for a login in progress, a sign-in, and a sign-out at the provider.
 //!
-//! All three have the `__Host-` prefix, so no other host can set or receive them. They are also `Secure`.
+//! All have the `__Host-` prefix, so no other host can set or receive them. They are also `Secure`.
 //! Browsers accept a `Secure` cookie over http only on loopback, so sign-in from another machine needs https.
 
 use axum::http::HeaderMap;
@@ -16,6 +16,9 @@ pub(super) const SESSION: &str = "__Host-felix_session";
 pub(super) const LOGIN: &str = "__Host-felix_login";
 /// The cookie that ties a sign-out in progress to the browser that started it.
 pub(super) const LOGOUT: &str = "__Host-felix_logout";
+/// The cookie that marks a browser whose user has signed out, until the next sign-in. The browser's session cookie then
+/// counts for nothing. A page may set this cookie itself, which signs the user out even without a network.
+pub(super) const SIGNED_OUT: &str = "__Host-felix_signed_out";
 
 /// The length of 256 bits in base64url.
 const TEXT_LENGTH: usize = 43;
@@ -46,6 +49,19 @@ pub(super) fn read(headers: &HeaderMap, name: &str) -> Option<Secret> {
         }
     }
     found.filter(|value| is_well_formed(value)).map(Secret::new)
+}
+
+/// Whether the request has the cookie [`SIGNED_OUT`], with any value.
+pub(super) fn is_signed_out(headers: &HeaderMap) -> bool {
+    let lines = headers.get_all(COOKIE).iter();
+    let mut pairs = lines
+        .filter_map(|line| line.to_str().ok())
+        .flat_map(|line| line.split(';'));
+    pairs.any(|pair| {
+        pair.trim()
+            .split_once('=')
+            .is_some_and(|(name, _)| name == SIGNED_OUT)
+    })
 }
 
 /// The `Set-Cookie` value that stores a cookie for `max_age_s` seconds.

@@ -50,6 +50,14 @@ impl Leaving {
         self.0.insert(browser.digest(), leave);
     }
 
+    /// Removes and returns the ID token that [`begin`](Self::begin) kept.
+    pub(super) fn take(&mut self, browser: &Secret) -> Option<Secret> {
+        match self.0.remove(&browser.digest())?.stage {
+            Stage::Here { hint } => Some(hint),
+            Stage::There { .. } => None,
+        }
+    }
+
     /// Returns the ID token to send to the provider, and remembers the `state` that the browser must return
     /// with. Works only once per sign-out.
     pub(super) fn send(

@@ -24,6 +24,8 @@ impl SignIn {
     async fn begin(&self, request: &Parts) -> Result<Response, Response> {
         let back = return_to::of(request)?;
         let prompt = prompt(field(request, "prompt")?.as_deref())?;
+        // The provider may still know the user who signed out, and would sign them in again without a question.
+        let prompt = prompt.or_else(|| cookie::is_signed_out(&request.headers).then_some("login"));
         let seen = self.seen(request);
         let redirect_uri = self.own_url(&seen, "/auth/callback")?;
         let asked = self.provider.begin(&redirect_uri, prompt).await;

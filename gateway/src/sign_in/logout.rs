@@ -17,7 +17,7 @@ use serde::Serialize;
 use super::callback::secret_field;
 use super::leaving::LOGOUT_TIME;
 use super::login::no_randomness;
-use super::{SignIn, answer, cookie, go, guard, return_to, session_of, store};
+use super::{SignIn, answer, cookie, go, guard, return_to, session_cookie, store};
 use crate::identity::Secret;
 
 /// The CSRF header that a sign-out must carry, with any value. Another site's page cannot send it without a
@@ -27,6 +27,8 @@ const HEADER: &str = "x-felix-sign-out";
 pub(super) const CONTINUE: &str = "/auth/logout/continue";
 /// The path that the provider redirects back to. It must be registered at the provider.
 pub(super) const DONE: &str = "/auth/logout/done";
+/// How long a browser remembers that its user signed out: a year, which outlasts a session at the provider.
+const SIGNED_OUT_SECONDS: u64 = 365 * 24 * 3_600;
 
 /// The response to a sign-out that can continue at the provider.
 #[derive(Debug, Serialize)]
@@ -44,9 +46,15 @@ pub(super) async fn logout(State(sign_in): State<Arc<SignIn>>, request: Parts) -
         let message = format!("the request lacks the CSRF header; send the header {HEADER}: 1\n");
         return answer(StatusCode::FORBIDDEN, &message);
     }
-    let hint = session_of(headers).and_then(|id| sign_in.sessions.end(&id));
-    let mut cookies = vec![cookie::clear(cookie::SESSION)];
-    let mut response = match hint.filter(|_| sign_in.provider.signs_out()) {
+    let hint = session_cookie(headers).and_then(|id| {
+        sign_in.end(&id);
+        sign_in.leaving().take(id.secret())
+    });
+    let mut cookies = vec![
+        cookie::clear(cookie::SESSION),
+        cookie::set(cookie::SIGNED_OUT, &Secret::new("1"), SIGNED_OUT_SECONDS),
+    ];
+    let mut response = match hint {
         None => answer(StatusCode::NO_CONTENT, ""),
         Some(hint) => {
             let browser = match cookie::random() {

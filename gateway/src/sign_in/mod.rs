@@ -18,7 +18,7 @@ mod tests;
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use axum::Router;
 use axum::extract::{ConnectInfo, FromRef};
@@ -102,6 +102,15 @@ impl SignIn {
         Arc::clone(&self.sessions)
     }
 
+    /// Ends a sign-in. Keeps its ID token for a while, because the page may go on to sign out at the provider.
+    pub(crate) fn end(&self, id: &SessionId) {
+        // The lock is taken first, so that a concurrent request to sign out finds the token.
+        let mut leaving = self.leaving();
+        if let Some(hint) = self.sessions.end(id).filter(|_| self.provider.signs_out()) {
+            leaving.begin(id.secret(), hint, Instant::now());
+        }
+    }
+
     fn seen(&self, request: &Parts) -> RequestOrigin {
         let peer = request.extensions.get::<ConnectInfo<SocketAddr>>();
         let peer = peer.map_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED), |peer| peer.0.ip());
@@ -150,6 +159,11 @@ where
 /// The session id in a request's cookie. Before acting on it, the caller must check that the request comes
 /// from an allowed origin.
 pub(crate) fn session_of(headers: &HeaderMap) -> Option<SessionId> {
+    session_cookie(headers).filter(|_| !cookie::is_signed_out(headers))
+}
+
+/// The session id in a request's cookie, even if the page has signed out.
+fn session_cookie(headers: &HeaderMap) -> Option<SessionId> {
     cookie::read(headers, cookie::SESSION).map(SessionId::new)
 }
 

@@ -8,7 +8,7 @@ use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
 use serde::Serialize;
 
-use super::{SignIn, guard, session_of};
+use super::{SignIn, cookie, guard, session_cookie, session_of};
 use crate::identity::now;
 
 /// The details of a sign-in that a page may see. They include no token.
@@ -25,6 +25,12 @@ struct SessionStatus<'a> {
 }
 
 pub(super) async fn session(State(sign_in): State<Arc<SignIn>>, request: Parts) -> Response {
+    // Completes a sign-out that the page began by setting its cookie.
+    if cookie::is_signed_out(&request.headers)
+        && let Some(id) = session_cookie(&request.headers)
+    {
+        sign_in.end(&id);
+    }
     let found = session_of(&request.headers).and_then(|id| sign_in.sessions.find(&id));
     let found = found.as_deref();
     let left = found.map(|session| session.ends_at().0.saturating_sub(now().0));

@@ -32,6 +32,10 @@ impl SessionId {
     pub(super) const fn new(text: Secret) -> Self {
         Self(text)
     }
+
+    pub(super) const fn secret(&self) -> &Secret {
+        &self.0
+    }
 }
 
 /// One sign-in, with the provider's tokens.

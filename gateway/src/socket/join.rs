@@ -40,6 +40,8 @@ pub(super) struct Caller {
 pub(super) struct Joined {
     pub(super) session: Session,
     pub(super) granted: Arc<Granted>,
+    /// The sign-in at this gateway, if the browser joined with its cookie.
+    pub(super) sign_in: Option<SessionId>,
     pub(super) client: Client,
     pub(super) namespace: String,
     /// The scope value that the browser sent in `join`, such as a room id.
@@ -135,6 +137,7 @@ async fn admit(app: &App, caller: Caller, text: &str) -> Result<(Joined, String)
     let ip_max = scope.limits.sessions_per_ip;
     let at_ip = place(ip_max, |most| app.at_ip.take(caller.ip, usize::MAX, most))
         .ok_or_else(|| too_many_sessions(app, Limited::IpSessions, features))?;
+    let sign_in = caller.session.clone().filter(|_| join.token.is_none());
     let presented = presented(caller, join.token)?;
     let admitted = app
         .auth
@@ -154,7 +157,7 @@ async fn admit(app: &App, caller: Caller, text: &str) -> Result<(Joined, String)
         tracing::warn!(%failed, "refused a join: cannot connect to a broker");
         Fault::new(
             Code::Unavailable,
-            "the brokers cannot be reached at the moment",
+            "the brokers cannot be reached, or have reached their limit of connections; the gateway's log says which",
         )
     })?;
     let room = Room {
@@ -181,6 +184,7 @@ async fn admit(app: &App, caller: Caller, text: &str) -> Result<(Joined, String)
     let joined = Joined {
         session,
         granted,
+        sign_in,
         client,
         namespace,
         value: join.scope,
@@ -207,7 +211,11 @@ pub(super) fn place<K: Eq + std::hash::Hash>(
 
 fn too_many_sessions(app: &App, why: Limited, features: Features) -> Fault {
     app.metrics.limited(why);
-    let message = "too many sessions are open; close one or try again later";
+    let limit = match matches!(why, Limited::IpSessions) {
+        true => "sessions_per_ip",
+        false => "sessions_per_principal",
+    };
+    let message = format!("too many sessions are open ({limit}); close one or try again later");
     match features.has(Feature::RateLimited) {
         true => Fault::new(Code::RateLimited, message).retry_after(SESSIONS_WAIT),
         false => Fault::new(Code::Unavailable, message),

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use axum::extract::ws::Utf8Bytes;
 use felix_auth::Permissions;
-use futures_util::stream::{FuturesOrdered, FuturesUnordered, StreamExt as _};
+use futures_util::stream::{BoxStream, FuturesOrdered, FuturesUnordered, StreamExt as _};
 
 use super::join::{Joined, Permits, ScopePermissions};
 use crate::app::App;
@@ -20,6 +20,7 @@ use crate::session::features::Feature;
 use crate::session::message::{Hidden, Message};
 use crate::session::writes::QueueId;
 use crate::session::{Effect, Session, Subscribe};
+use crate::sign_in::SessionId;
 use crate::upstream::cache_feed::CacheKey;
 use crate::upstream::calls::{Beginning, Calls, ReplyFeatures, ReplyFuture};
 use crate::upstream::reading::{Reading, Step};
@@ -48,6 +49,7 @@ pub(super) struct Live {
     pub(super) app: App,
     pub(super) session: Session,
     pub(super) granted: Arc<Granted>,
+    sign_in: Option<SessionId>,
     permissions: ScopePermissions,
     /// The token's permissions at the last check. The session's per-resource `Rights` were computed from them.
     rights_checked: Arc<Permissions>,
@@ -58,6 +60,8 @@ pub(super) struct Live {
     unanswered: BTreeSet<u32>,
     /// The subscription to poll first. It rotates, so that a busy stream cannot starve the others.
     turn: usize,
+    /// The shard counts of the subscribed streams, by the stream's index.
+    shard_counts: BTreeMap<usize, BoxStream<'static, u32>>,
     watches: Vec<(usize, WatchMessages)>,
     in_flight: BTreeMap<QueueId, InFlight>,
     asked: FuturesUnordered<PendingReply>,
@@ -70,6 +74,7 @@ impl Live {
         let Joined {
             session,
             granted,
+            sign_in,
             client,
             namespace,
             value,
@@ -86,12 +91,14 @@ impl Live {
             app,
             session,
             granted,
+            sign_in,
             permissions,
             places,
             namespace,
             readings: Vec::new(),
             unanswered: BTreeSet::new(),
             turn: 0,
+            shard_counts: BTreeMap::new(),
             watches: Vec::new(),
             in_flight: BTreeMap::new(),
             asked: FuturesUnordered::new(),
@@ -139,7 +146,12 @@ impl Live {
             Effect::Watch(place) => return self.watch(place),
             Effect::Throttle(bits) => self.throttle = bits,
             Effect::Refresh(token) => self.refresh(token),
-            Effect::SignOut => self.granted.sign_out(),
+            Effect::SignOut => {
+                if let Some(id) = &self.sign_in {
+                    self.app.auth.sign_in.end(id);
+                }
+                self.granted.sign_out();
+            }
         }
         None
     }
@@ -168,6 +180,14 @@ impl Live {
             log: subscribe.log,
         };
         let client = self.calls.client().clone();
+        if subscribe.slot.is_none() && self.session.features.has(Feature::ShardCounts) {
+            let (namespace, name) = (key.namespace.clone(), key.name.clone());
+            let counts = self
+                .app
+                .shard_counts
+                .follow(client.clone(), namespace, name);
+            self.shard_counts.insert(subscribe.stream, counts);
+        }
         let feeds = Arc::clone(&self.app.feeds);
         self.readings
             .push(Reading::new(subscribe, key, client, feeds));
@@ -294,6 +314,17 @@ impl Live {
         Poll::Pending
     }
 
+    /// Polls for the next message about a stream's number of shards.
+    pub(super) fn poll_shard_count(&mut self, cx: &mut Context<'_>) -> Poll<String> {
+        for (&place, counts) in &mut self.shard_counts {
+            if let Poll::Ready(Some(shards)) = counts.poll_next_unpin(cx) {
+                let stream = self.stream_alias(place).to_owned();
+                return Poll::Ready(ServerMessage::Shards { stream, shards }.to_text());
+            }
+        }
+        Poll::Pending
+    }
+
     /// Polls the cache watches for the next message to send.
     pub(super) fn poll_watch(&mut self, cx: &mut Context<'_>) -> Poll<Utf8Bytes> {
         let mut place = 0;
@@ -316,6 +347,8 @@ impl Live {
         self.rights_checked = rights;
         self.session.rights = self.permissions.rights(&self.granted);
         let allowed = &self.session.rights;
+        self.shard_counts
+            .retain(|place, _| allowed.subscribe.get(*place) == Some(&true));
         let mut texts = Vec::new();
         let scope = &self.app.scope;
         let may =
@@ -357,6 +390,7 @@ impl Live {
     /// Drops all work except the pending writes, and waits up to `most` for their answers.
     pub(super) async fn finish(mut self, most: Duration) {
         self.readings.clear();
+        self.shard_counts.clear();
         self.watches.clear();
         self.asked.clear();
         let finished = async {

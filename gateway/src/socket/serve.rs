@@ -395,6 +395,9 @@ fn poll_live(live: &mut Live, cx: &mut Context<'_>, reads: bool) -> Poll<Wakeup>
     if let Poll::Ready(text) = live.poll_asked(cx) {
         return Poll::Ready(Wakeup::Text(Some(text)));
     }
+    if let Poll::Ready(text) = live.poll_shard_count(cx) {
+        return Poll::Ready(Wakeup::Text(Some(text)));
+    }
     if let Poll::Ready(text) = live.poll_watch(cx) {
         return Poll::Ready(Wakeup::Watched(text));
     }

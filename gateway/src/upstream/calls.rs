@@ -140,17 +140,18 @@ impl Calls {
                 cache,
                 key,
                 payload,
-            } => self.write(cache, None, move |cache, ttl| {
+                id,
+            } => self.write(cache, id, move |cache, ttl| {
                 Box::pin(async move {
                     match ttl {
                         Some(ttl) => cache.put_with_ttl(&key, payload, ttl).await,
                         None => cache.put(&key, payload).await,
                     }
-                    .map(|_| None)
+                    .map(|_| id.map(cache_ack))
                 })
             }),
-            Write::Delete { cache, key } => self.write(cache, None, move |cache, _| {
-                Box::pin(async move { cache.delete(&key).await.map(|_| None) })
+            Write::Delete { cache, key, id } => self.write(cache, id, move |cache, _| {
+                Box::pin(async move { cache.delete(&key).await.map(|_| id.map(cache_ack)) })
             }),
             Write::PutIf {
                 cache,
@@ -235,7 +236,7 @@ impl Calls {
         let publisher = match self.publishers.get(&place) {
             Some(publisher) => publisher.clone(),
             None => {
-                let publisher = self.client.publisher(&name)?;
+                let publisher = self.client.publisher(&name)?.without_resending();
                 self.publishers.insert(place, publisher.clone());
                 publisher
             }
@@ -399,6 +400,10 @@ impl Calls {
 }
 
 type WriteFuture = Pin<Box<dyn Future<Output = Result<Option<ServerMessage>, CacheFailed>> + Send>>;
+
+const fn cache_ack(id: u64) -> ServerMessage {
+    ServerMessage::Ack { id, offset: None }
+}
 
 async fn acknowledged(
     app: App,

@@ -8,5 +8,6 @@ mod queries;
 pub(crate) mod reach;
 pub(crate) mod reading;
 mod ring;
+pub(crate) mod shard_count;
 pub(crate) mod stream_feed;
 pub(crate) mod watch;

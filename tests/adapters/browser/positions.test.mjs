@@ -26,7 +26,7 @@ async function subscribe() {
   await person.page.evaluate(async () => {
     const { connect, text } = await import('/src/index.js');
     const client = await connect({ url: '/ws', scope: { field: 'board', value: 'plans' }, timing: { backoffMaxMs: 500 } });
-    window.seen = [];
+    Object.assign(window, { client, seen: [] });
     client.on('reset', ({ cause, at }) => window.seen.push(`${cause} at ${at}`));
     client.on('lagged', () => window.seen.push('lagged'));
     client.cache('presence').onChange(({ key, bytes }) => {
@@ -105,4 +105,39 @@ test('a stored position is not applied to a recreated stream that has grown past
   await publish('g', 'h');
   await subscribe();
   await receives('recreated at 0', '0 g', '1 h');
+});
+
+test('a subscriber gets every shard of a stream', async () => {
+  await node.does('stream', 'rm', STREAM, '--yes');
+  await node.does('stream', 'create', STREAM, '--shards', '3');
+  const keys = [...'abcdefghi'];
+  await Promise.all(keys.map((key) => node.does('pub', STREAM, key, '--key', key)));
+  const seen = async () => (await person.page.evaluate(() => window.seen)).flatMap((text) => /^\d+ (.)$/.exec(text)?.[1] ?? []);
+  await until('a record of each key', async () => (await seen()).length >= keys.length);
+  assert.deepEqual((await seen()).sort(), keys);
+});
+
+test('a put that the broker refuses is rejected', async () => {
+  await node.does('cache', 'rm', CACHE, '--yes');
+  await node.does('cache', 'create', CACHE, '--max-record-size', '1KiB');
+  const outcomes = await person.page.evaluate(async () => {
+    const cache = window.client.cache('presence');
+    return Promise.all([1, 2048].map((bytes) => cache.put('k', 'x'.repeat(bytes)).then(() => 'stored', ({ code }) => code)));
+  });
+  assert.deepEqual(outcomes, ['stored', 'cache_failed']);
+});
+
+test('signing out offline holds in every tab, and the provider then asks who is there', async () => {
+  const tab = await person.anotherTab();
+  await tab.opens('plans');
+  await tab.isThere();
+  await person.page.route('**/*', (route) => route.abort());
+  await person.page.evaluate(() => {
+    window.client.close();
+    window.client.signOut();
+  });
+  await person.page.close();
+  await tab.page.reload();
+  await tab.signsIn('bob');
+  assert.match(await tab.page.getAttribute('#sign-out', 'title'), /Bob/);
 });

@@ -76,6 +76,29 @@ def test_shards_are_read_by_number(world: World) -> None:
         assert browser.error("subscribe_failed")["shard"] == 7
 
 
+def test_subscribers_are_told_when_a_stream_gains_shards(world: World) -> None:
+    board = world.board(but=("edits",))
+    world.cluster.create_stream(name=f"board-{board}-edits", shards=2)
+    with world.join(board, features=("shard_counts",)) as ann, world.join(board, "bob", ("shard_counts",)) as bob:
+        for browser in (ann, bob):
+            browser.say("subscribe", stream="edits", **{"from": "live"})
+            browser.expect("shards", stream="edits", shards=2)
+        world.cluster.request("PATCH", f"{world.cluster.path()}/streams/board-{board}-edits", {"grow_shards_to": 3})
+        for browser in (ann, bob):
+            browser.expect("shards", stream="edits", shards=3)
+
+
+def test_cache_writes_are_answered_by_id(world: World) -> None:
+    with world.join(world.board(but=("brief",)), features=("cache_acks",)) as browser:
+        for kind in ("cache_put", "cache_delete"):
+            browser.say(kind, cache="presence", key="k", payload="", id=1)
+            browser.expect("ack", id=1)
+            browser.say(kind, cache="readonly", key="k", payload="", id=2)
+            browser.error("bad_request", id=2)
+            browser.say(kind, cache="brief", key="k", payload="", id=3)
+            browser.error("cache_failed", id=3)
+
+
 def test_pages_and_times_of_the_log_can_be_asked_for(world: World) -> None:
     before = int(time.time() * 1e6) - 60_000_000
     with world.join(world.board(), features=("read", "time")) as browser:

@@ -82,7 +82,7 @@ export class Session {
             if (!(error instanceof Refused))
                 throw error;
             const extra = { ...error.extra };
-            for (const field of ["id", "stream", "cache"])
+            for (const field of ["id", "stream", "slot", "cache"])
                 if (message[field] !== undefined)
                     extra[field] = message[field];
             this.#error(error.code, error.message, extra);
@@ -165,9 +165,28 @@ export class Session {
             bad(`\`${action}\` is not allowed`);
         return stream;
     }
-    #subscribe(message, room) {
-        const stream = this.#stream(message, room, "subscribe");
+    #shard(message, room, failure) {
+        const shard = this.#stream(message, room, "subscribe").shards[Number(message["shard"] ?? 0)];
+        if (shard === undefined)
+            throw new Refused(failure, "no such shard");
+        return shard;
+    }
+    #countShards(stream) {
         const { alias } = stream.spec;
+        const tell = () => this.say({ type: "shards", stream: alias, shards: stream.shards.length });
+        this.#stops.get(`shards ${alias}`)?.();
+        this.#stops.set(`shards ${alias}`, () => void stream.widened.delete(tell));
+        stream.widened.add(tell);
+        tell();
+    }
+    #subscribe(message, room) {
+        const stream = this.#shard(message, room, "subscribe_failed");
+        const { alias } = stream.spec;
+        const { slot } = message;
+        const about = { stream: alias, slot };
+        const name = `stream ${alias} ${String(slot)}`;
+        if (slot === undefined && this.has("shard_counts"))
+            this.#countShards(stream);
         const from = message["from"] === "live" || !stream.durable ? stream.next : Number(message["from"]);
         if (!Number.isSafeInteger(from) || from < 0)
             bad("`from` is no offset");
@@ -179,16 +198,16 @@ export class Session {
         if (stream.durable && from > stream.next) {
             throw new Refused(this.has("past_end") ? "past_end" : "subscribe_failed", `the end is ${stream.next}`, { tail: stream.next });
         }
-        this.#stops.get(`stream ${alias}`)?.();
+        this.#stops.get(name)?.();
         const sub = this.#subs.size + 1;
         this.#subs.set(`${alias} ${sub}`, sub);
         this.say({
-            type: "subscribed", stream: alias,
+            type: "subscribed", ...about,
             start_offset: stream.durable ? from : null, live_offset: stream.durable ? stream.next : null,
             ...(this.has("binary") ? { sub } : {}),
             ...(this.has("positions") && stream.durable ? { log: stream.log } : {}),
         });
-        const deliver = (record) => this.#deliver(alias, sub, record);
+        const deliver = (record) => this.#deliver(about, sub, record);
         if (stream.durable)
             for (const record of stream.from(from))
                 deliver(record);
@@ -199,19 +218,19 @@ export class Session {
         };
         const interrupt = () => {
             stop();
-            this.say({ type: "error", code: "subscription_ended", message: "the log changed", stream: alias });
+            this.say({ type: "error", code: "subscription_ended", message: "the log changed", ...about });
         };
         stream.interrupted.add(interrupt);
-        this.#stops.set(`stream ${alias}`, stop);
+        this.#stops.set(name, stop);
     }
-    #deliver(alias, sub, record) {
+    #deliver(about, sub, record) {
         if (this.closed)
             return;
         const { offset, timeMs, payload } = record;
         if (this.has("binary"))
             this.outlet.send(writeEvent({ sub, offset, skippedBefore: 0, timeMs, payload }));
         else
-            this.say({ type: "event", stream: alias, offset, payload: toBase64(payload) });
+            this.say({ type: "event", ...about, offset, payload: toBase64(payload) });
     }
     #binary(data) {
         if (this.#room === null || !this.has("binary"))
@@ -305,7 +324,9 @@ export class Session {
         else if (type === "cache_delete")
             cache.delete(key);
         else
-            this.#conditional(type, message, cache, key, held, payload);
+            return this.#conditional(type, message, cache, key, held, payload);
+        if (this.has("cache_acks") && message["id"] !== undefined)
+            this.say({ type: "ack", id: message["id"], offset: null });
     }
     #conditional(type, message, cache, key, held, payload) {
         if (!this.has("cache_versions"))
@@ -337,7 +358,7 @@ export class Session {
         this.#stops.set(`cache ${alias}`, () => void cache.watchers.delete(tell));
     }
     #read(message, room) {
-        const stream = this.#stream(message, room, "subscribe");
+        const stream = this.#shard(message, room, "read_failed");
         const { id } = message;
         if (message["type"] === "offset_for_time") {
             if (!this.has("time"))

@@ -5,6 +5,8 @@ export interface StreamSpec {
     /** Whether it has a log (default true). */
     readonly durable?: boolean;
     readonly stampSender?: boolean;
+    /** 1 by default. Pages publish to shard 0; a test appends to the others. */
+    readonly shards?: number;
 }
 export interface CacheSpec {
     readonly alias: string;
@@ -39,7 +41,12 @@ export declare class FakeStream {
     readonly readers: Set<(record: LogRecord) => void>;
     /** Called when the log is truncated or recreated. */
     readonly interrupted: Set<() => void>;
+    /** This stream, which is shard 0, and its further shards. */
+    readonly shards: FakeStream[];
+    /** Called when a shard is added. */
+    readonly widened: Set<() => void>;
     constructor(spec: StreamSpec, clock: StoreClock);
+    addShard(): FakeStream;
     get durable(): boolean;
     /** Appends and delivers; the offset, or `null` without a log. */
     append(payload: Uint8Array): number | null;

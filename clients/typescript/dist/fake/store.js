@@ -9,12 +9,25 @@ export class FakeStream {
     readers = new Set();
     /** Called when the log is truncated or recreated. */
     interrupted = new Set();
+    /** This stream, which is shard 0, and its further shards. */
+    shards = [this];
+    /** Called when a shard is added. */
+    widened = new Set();
     #incarnation = 1;
     /** The offset at which each generation but the first began. */
     #cuts = [];
     constructor(spec, clock) {
         this.spec = spec;
         this.clock = clock;
+        while (this.shards.length < (spec.shards ?? 1))
+            this.addShard();
+    }
+    addShard() {
+        const shard = new FakeStream({ ...this.spec, shards: 1 }, this.clock);
+        this.shards.push(shard);
+        for (const tell of [...this.widened])
+            tell();
+        return shard;
     }
     get durable() {
         return this.spec.durable ?? true;

@@ -23,14 +23,23 @@ export function store(client, initial, start) {
         stop?.();
         stop = null;
     };
-    const follow = () => client.on("state", ({ from, to }) => {
-        if (to === "closed") {
-            halt();
-            set(() => initial);
-        }
-        else if (from === "closed" && stop === null)
-            begin();
-    });
+    const clear = () => {
+        halt();
+        set(() => initial);
+    };
+    const follow = () => {
+        const offs = [
+            client.on("principalChanged", clear),
+            client.on("state", ({ from, to }) => {
+                if (to === "closed")
+                    clear();
+                else if (from === "closed" && stop === null)
+                    begin();
+            }),
+            client.on("hello", () => void (stop === null && begin())),
+        ];
+        return () => offs.forEach((off) => off());
+    };
     const set = (change) => {
         value = change(value);
         if (!told)

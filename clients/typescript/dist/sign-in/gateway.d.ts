@@ -20,7 +20,8 @@ export declare class GatewaySignIn {
         readonly anotherPerson?: boolean;
     }): void;
     /**
-     * Ends the sign-in and every connection that came in by it. Throws when the gateway did not do it: then it still stands.
+     * Ends the sign-in and every connection that came in by it. If the gateway cannot be reached, the browser is signed out all
+     * the same, and the gateway is told later; only a sign-out at the provider then throws.
      * `atProvider` goes on to the provider's own sign-out where the gateway knows of one, and comes back to this address; the
      * provider must know `/auth/logout/done` for that.
      */

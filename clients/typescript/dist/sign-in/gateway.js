@@ -40,21 +40,29 @@ export class GatewaySignIn {
         this.#page.go(`${this.#login()}${again ? "&prompt=login" : ""}`);
     }
     /**
-     * Ends the sign-in and every connection that came in by it. Throws when the gateway did not do it: then it still stands.
+     * Ends the sign-in and every connection that came in by it. If the gateway cannot be reached, the browser is signed out all
+     * the same, and the gateway is told later; only a sign-out at the provider then throws.
      * `atProvider` goes on to the provider's own sign-out where the gateway knows of one, and comes back to this address; the
      * provider must know `/auth/logout/done` for that.
      */
     async signOut(options = {}) {
         this.#account = null;
-        const { status, body } = await this.#page.fetch(`${this.#auth}/logout`, {
-            method: "POST", headers: { "x-felix-sign-out": "1" }, credentials: "same-origin",
-        });
-        if (status !== 200 && status !== 204)
-            throw new SignInError("unreachable", `the gateway answered with ${status}`, "later");
-        this.#page.storage.setItem(AGAIN, "1");
-        const { continue_at: on } = body;
-        if (options.atProvider === true && typeof on === "string")
-            this.#page.go(`${on}?${this.#returnTo()}`);
+        const isSignedOut = this.#page.signOut?.(`${this.#auth}/session`) === true;
+        try {
+            const { status, body } = await this.#page.fetch(`${this.#auth}/logout`, {
+                method: "POST", headers: { "x-felix-sign-out": "1" }, credentials: "same-origin",
+            });
+            if (status !== 200 && status !== 204)
+                throw new SignInError("unreachable", `the gateway answered with ${status}`, "later");
+            this.#page.storage.setItem(AGAIN, "1");
+            const { continue_at: on } = body;
+            if (options.atProvider === true && typeof on === "string")
+                this.#page.go(`${on}?${this.#returnTo()}`);
+        }
+        catch (error) {
+            if (!isSignedOut || options.atProvider === true)
+                throw error;
+        }
     }
     #login() {
         return `${this.#auth}/login?${this.#returnTo()}`;

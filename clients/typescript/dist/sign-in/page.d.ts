@@ -29,6 +29,8 @@ export interface SignInPage {
     sha256(bytes: Uint8Array<ArrayBuffer>): Promise<Uint8Array>;
     /** Milliseconds since 1970. */
     now(): number;
+    /** Signs the browser out of the gateway without waiting for it. False if that is not possible. */
+    signOut?(sessionUrl: string): boolean;
 }
 export declare function browserPage(): SignInPage;
 /** 256 random bits as text. */

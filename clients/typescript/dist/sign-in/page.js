@@ -1,3 +1,4 @@
+import { signOutBrowser } from "../sign-out.js";
 export function browserPage() {
     return {
         href: () => location.href,
@@ -11,6 +12,7 @@ export function browserPage() {
         random: (bytes) => crypto.getRandomValues(new Uint8Array(bytes)),
         sha256: async (bytes) => new Uint8Array(await crypto.subtle.digest("SHA-256", bytes)),
         now: () => Date.now(),
+        signOut: signOutBrowser,
     };
 }
 function base64url(bytes) {

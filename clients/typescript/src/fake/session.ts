@@ -109,7 +109,7 @@ export class Session {
     } catch (error) {
       if (!(error instanceof Refused)) throw error;
       const extra: Record<string, unknown> = { ...error.extra };
-      for (const field of ["id", "stream", "cache"]) if (message[field] !== undefined) extra[field] = message[field];
+      for (const field of ["id", "stream", "slot", "cache"]) if (message[field] !== undefined) extra[field] = message[field];
       this.#error(error.code, error.message, extra);
     }
   }
@@ -187,9 +187,28 @@ export class Session {
     return stream;
   }
 
-  #subscribe(message: Fields, room: FakeRoom): void {
-    const stream = this.#stream(message, room, "subscribe");
+  #shard(message: Fields, room: FakeRoom, failure: string): FakeStream {
+    const shard = this.#stream(message, room, "subscribe").shards[Number(message["shard"] ?? 0)];
+    if (shard === undefined) throw new Refused(failure, "no such shard");
+    return shard;
+  }
+
+  #countShards(stream: FakeStream): void {
     const { alias } = stream.spec;
+    const tell = (): void => this.say({ type: "shards", stream: alias, shards: stream.shards.length });
+    this.#stops.get(`shards ${alias}`)?.();
+    this.#stops.set(`shards ${alias}`, () => void stream.widened.delete(tell));
+    stream.widened.add(tell);
+    tell();
+  }
+
+  #subscribe(message: Fields, room: FakeRoom): void {
+    const stream = this.#shard(message, room, "subscribe_failed");
+    const { alias } = stream.spec;
+    const { slot } = message;
+    const about = { stream: alias, slot };
+    const name = `stream ${alias} ${String(slot)}`;
+    if (slot === undefined && this.has("shard_counts")) this.#countShards(stream);
     const from = message["from"] === "live" || !stream.durable ? stream.next : Number(message["from"]);
     if (!Number.isSafeInteger(from) || from < 0) bad("`from` is no offset");
     const reset = typeof message["log"] === "string" ? stream.check(message["log"], from) : null;
@@ -198,16 +217,16 @@ export class Session {
     if (stream.durable && from > stream.next) {
       throw new Refused(this.has("past_end") ? "past_end" : "subscribe_failed", `the end is ${stream.next}`, { tail: stream.next });
     }
-    this.#stops.get(`stream ${alias}`)?.();
+    this.#stops.get(name)?.();
     const sub = this.#subs.size + 1;
     this.#subs.set(`${alias} ${sub}`, sub);
     this.say({
-      type: "subscribed", stream: alias,
+      type: "subscribed", ...about,
       start_offset: stream.durable ? from : null, live_offset: stream.durable ? stream.next : null,
       ...(this.has("binary") ? { sub } : {}),
       ...(this.has("positions") && stream.durable ? { log: stream.log } : {}),
     });
-    const deliver = (record: LogRecord): void => this.#deliver(alias, sub, record);
+    const deliver = (record: LogRecord): void => this.#deliver(about, sub, record);
     if (stream.durable) for (const record of stream.from(from)) deliver(record);
     stream.readers.add(deliver);
     const stop = (): void => {
@@ -216,17 +235,17 @@ export class Session {
     };
     const interrupt = (): void => {
       stop();
-      this.say({ type: "error", code: "subscription_ended", message: "the log changed", stream: alias });
+      this.say({ type: "error", code: "subscription_ended", message: "the log changed", ...about });
     };
     stream.interrupted.add(interrupt);
-    this.#stops.set(`stream ${alias}`, stop);
+    this.#stops.set(name, stop);
   }
 
-  #deliver(alias: string, sub: number, record: LogRecord): void {
+  #deliver(about: Fields, sub: number, record: LogRecord): void {
     if (this.closed) return;
     const { offset, timeMs, payload } = record;
     if (this.has("binary")) this.outlet.send(writeEvent({ sub, offset, skippedBefore: 0, timeMs, payload }));
-    else this.say({ type: "event", stream: alias, offset, payload: toBase64(payload) });
+    else this.say({ type: "event", ...about, offset, payload: toBase64(payload) });
   }
 
   #binary(data: Uint8Array): void {
@@ -313,7 +332,8 @@ export class Session {
     this.#admit(payload.length, "cache_failed");
     if (type === "cache_put") cache.put(key, payload);
     else if (type === "cache_delete") cache.delete(key);
-    else this.#conditional(type, message, cache, key, held, payload);
+    else return this.#conditional(type, message, cache, key, held, payload);
+    if (this.has("cache_acks") && message["id"] !== undefined) this.say({ type: "ack", id: message["id"], offset: null });
   }
 
   #conditional(type: string, message: Fields, cache: FakeCache, key: string, held: Stored | undefined, payload: Uint8Array): void {
@@ -346,7 +366,7 @@ export class Session {
   }
 
   #read(message: Fields, room: FakeRoom): void {
-    const stream = this.#stream(message, room, "subscribe");
+    const stream = this.#shard(message, room, "read_failed");
     const { id } = message;
     if (message["type"] === "offset_for_time") {
       if (!this.has("time")) throw new Refused("unsupported", "not granted");

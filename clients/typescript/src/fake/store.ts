@@ -6,6 +6,8 @@ export interface StreamSpec {
   /** Whether it has a log (default true). */
   readonly durable?: boolean;
   readonly stampSender?: boolean;
+  /** 1 by default. Pages publish to shard 0; a test appends to the others. */
+  readonly shards?: number;
 }
 
 export interface CacheSpec {
@@ -42,6 +44,10 @@ export class FakeStream {
   readonly readers = new Set<(record: LogRecord) => void>();
   /** Called when the log is truncated or recreated. */
   readonly interrupted = new Set<() => void>();
+  /** This stream, which is shard 0, and its further shards. */
+  readonly shards: FakeStream[] = [this];
+  /** Called when a shard is added. */
+  readonly widened = new Set<() => void>();
   #incarnation = 1;
   /** The offset at which each generation but the first began. */
   #cuts: number[] = [];
@@ -49,7 +55,16 @@ export class FakeStream {
   constructor(
     readonly spec: StreamSpec,
     private readonly clock: StoreClock,
-  ) {}
+  ) {
+    while (this.shards.length < (spec.shards ?? 1)) this.addShard();
+  }
+
+  addShard(): FakeStream {
+    const shard = new FakeStream({ ...this.spec, shards: 1 }, this.clock);
+    this.shards.push(shard);
+    for (const tell of [...this.widened]) tell();
+    return shard;
+  }
 
   get durable(): boolean {
     return this.spec.durable ?? true;

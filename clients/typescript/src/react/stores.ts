@@ -34,12 +34,21 @@ export function store<T>(client: FelixClient, initial: T, start: (set: (change: 
     stop?.();
     stop = null;
   };
-  const follow = (): (() => void) => client.on("state", ({ from, to }) => {
-    if (to === "closed") {
-      halt();
-      set(() => initial);
-    } else if (from === "closed" && stop === null) begin();
-  });
+  const clear = (): void => {
+    halt();
+    set(() => initial);
+  };
+  const follow = (): (() => void) => {
+    const offs = [
+      client.on("principalChanged", clear),
+      client.on("state", ({ from, to }) => {
+        if (to === "closed") clear();
+        else if (from === "closed" && stop === null) begin();
+      }),
+      client.on("hello", () => void (stop === null && begin())),
+    ];
+    return () => offs.forEach((off) => off());
+  };
   const set = (change: (before: T) => T): void => {
     value = change(value);
     if (!told) return;

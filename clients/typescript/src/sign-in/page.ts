@@ -1,3 +1,5 @@
+import { signOutBrowser } from "../sign-out.js";
+
 /** A request as signing in makes it. Cookies go along only where that is said. */
 export interface SignInRequest {
   readonly method?: string;
@@ -28,6 +30,8 @@ export interface SignInPage {
   sha256(bytes: Uint8Array<ArrayBuffer>): Promise<Uint8Array>;
   /** Milliseconds since 1970. */
   now(): number;
+  /** Signs the browser out of the gateway without waiting for it. False if that is not possible. */
+  signOut?(sessionUrl: string): boolean;
 }
 
 export function browserPage(): SignInPage {
@@ -43,6 +47,7 @@ export function browserPage(): SignInPage {
     random: (bytes) => crypto.getRandomValues(new Uint8Array(bytes)),
     sha256: async (bytes) => new Uint8Array(await crypto.subtle.digest("SHA-256", bytes)),
     now: () => Date.now(),
+    signOut: signOutBrowser,
   };
 }
 

@@ -92,7 +92,11 @@ impl Session {
         let limit = SUBSCRIPTIONS_MAX.max(self.scope.streams.len());
         if taken >= limit {
             let message = format!("a session may have at most {limit} subscriptions");
-            return Err(Fault::new(Code::SubscribeFailed, message));
+            // A page that follows every shard retries `subscribe_failed`, and would miss a shard without noticing.
+            return Err(match self.features.has(Feature::ShardCounts) {
+                true => Fault::bad_request(format!("{message}, and each shard takes one")),
+                false => Fault::new(Code::SubscribeFailed, message),
+            });
         }
         let sub = u32::try_from(taken).unwrap_or(u32::MAX);
         self.slots.insert(key, sub);

@@ -26,6 +26,7 @@ export class History {
     this.#client = client;
     client.connect();
     this.#edits = client.subscribe(ALIAS.edits, {
+      shard: 0,
       from: "earliest",
       onEvent: ({ offset, timeMs, bytes }) => {
         if (offset === null) return;

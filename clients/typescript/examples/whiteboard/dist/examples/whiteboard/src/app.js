@@ -91,6 +91,10 @@ export class App {
         const client = new FelixClient({ ...visitor.client, features, scope: { field: "board", value: board } });
         this.#client = client;
         client.on("unauthorized", (error) => this.onSignedOut(error));
+        // The clients of other boards, and of the history, must be this user's too.
+        client.on("hello", ({ principal }) => {
+            this.#visitor = { ...visitor, client: { ...visitor.client, principal: principal ?? undefined } };
+        });
         client.on("reset", () => this.timeline.close());
         client.on("state", () => this.#refresh());
         this.#room = new Room(client, {

@@ -179,7 +179,7 @@ export class Room {
                 this.events.board(board);
             }
             const edits = this.client.subscribe(ALIAS.edits, {
-                from: board === null ? "earliest" : board.next, position: board?.position, signal, onEvent: (event) => this.#event(event),
+                shard: 0, from: board === null ? "earliest" : board.next, position: board?.position, signal, onEvent: (event) => this.#event(event),
             });
             await edits.started();
             this.#target = Math.max(this.#target, edits.liveOffset ?? 0);
