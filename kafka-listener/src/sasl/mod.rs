@@ -14,6 +14,7 @@ use kafka_protocol::messages::{
     SaslAuthenticateRequest, SaslAuthenticateResponse, SaslHandshakeRequest, SaslHandshakeResponse,
 };
 
+use self::verdict::LoginFailed;
 use crate::api::{Call, EncodedResponse, Head, Unreadable, decode, encode, text};
 use crate::connection::Work;
 use crate::limits::{LOGIN_LIFE_MAX, REFUSED_LOGIN_PAUSE, SASL_BYTES_MAX};
@@ -192,7 +193,11 @@ impl Step {
             }
         };
         let judged = match credential {
-            Ok(credential) => verdict::judge(shared, self.peer, credential).await,
+            Ok(credential) => match verdict::judge(shared, self.peer, credential).await {
+                Ok(login) => Ok(login),
+                Err(LoginFailed::Refused(refused)) => Err(refused),
+                Err(LoginFailed::Unchecked(why)) => return self.disconnect(&why),
+            },
             Err(refused) => Err(refused),
         };
         match judged.and_then(|login| self.same_as_before(login)) {
@@ -255,6 +260,15 @@ impl Step {
             .with_error_code(SASL_AUTHENTICATION_FAILED)
             .with_error_message(Some(text(why)));
         self.ended(&body)
+    }
+
+    /// Closes the connection without an answer. Clients then try again, whereas a refusal is fatal to some.
+    fn disconnect(&self, why: &str) -> EncodedResponse {
+        tracing::warn!(peer = %self.peer, why, "cannot check a login now");
+        EncodedResponse {
+            parts: Vec::new(),
+            ..self.ended(&SaslAuthenticateResponse::default())
+        }
     }
 
     fn ended(&self, body: &SaslAuthenticateResponse) -> EncodedResponse {

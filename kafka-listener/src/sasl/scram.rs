@@ -70,7 +70,7 @@ impl Step {
         };
         let principal = match verdict::principal(shared, &granted.tenant_id, &tokens.broker).await {
             Ok(principal) => principal,
-            Err(refused) => return self.disconnect(&refused.0),
+            Err(failed) => return self.disconnect(&failed.to_string()),
         };
         let tenant = before.tenant(granted.tenant_id.as_str());
         let rules = tenant.map(|it| it.policies.clone()).unwrap_or_default();
@@ -105,15 +105,6 @@ impl Step {
             | CallFailed::NoAnswer { .. }
             | CallFailed::Malformed { .. }
             | CallFailed::TokenFile { .. } => self.disconnect(&failed.to_string()),
-        }
-    }
-
-    /// Closes the connection without an answer. Clients then try again, whereas a refusal is fatal to some.
-    fn disconnect(&self, why: &str) -> EncodedResponse {
-        tracing::warn!(peer = %self.peer, why, "cannot check a SCRAM login now");
-        EncodedResponse {
-            parts: Vec::new(),
-            ..self.ended(&SaslAuthenticateResponse::default())
         }
     }
 }

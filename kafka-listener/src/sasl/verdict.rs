@@ -14,15 +14,37 @@ use super::{Credential, LoginRefused};
 use crate::listener::{ListenerContext, now};
 use crate::login::{SharedLogin, Tokens};
 
+/// Why a credential gives no login.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum LoginFailed {
+    /// The credential is wrong.
+    #[error(transparent)]
+    Refused(#[from] LoginRefused),
+    /// The control plane cannot check the credential now. It may be right.
+    #[error("{0}")]
+    Unchecked(String),
+}
+
+impl From<CallFailed> for LoginFailed {
+    fn from(failed: CallFailed) -> Self {
+        if matches!(failed, CallFailed::Refused { status, .. } if status < 500 && ![408, 429].contains(&status))
+        {
+            LoginRefused("the credential is not accepted for this tenant".into()).into()
+        } else {
+            Self::Unchecked(failed.to_string())
+        }
+    }
+}
+
 /// Verifies a Felix token locally. Any other credential is first exchanged for a Felix token at the control plane.
 ///
 /// # Errors
-/// [`LoginRefused`], with the same message whether or not the tenant exists.
+/// [`LoginFailed`], with the same message whether or not the tenant exists.
 pub(super) async fn judge(
     shared: &ListenerContext,
     peer: SocketAddr,
     credential: Credential,
-) -> Result<Arc<SharedLogin>, LoginRefused> {
+) -> Result<Arc<SharedLogin>, LoginFailed> {
     let Credential { tenant, secret } = credential;
     let login = match felix_token(&secret, tenant.as_deref()) {
         Some(tenant) => {
@@ -38,12 +60,13 @@ pub(super) async fn judge(
     if login.principal.loopback_only && !peer.ip().to_canonical().is_loopback() {
         return Err(LoginRefused(
             "this token is for development and is accepted from this host only".into(),
-        ));
+        )
+        .into());
     }
     if login.is_valid(&shared.names, now()) {
         Ok(login)
     } else {
-        Err(LoginRefused("this token was revoked".into()))
+        Err(LoginRefused("this token was revoked".into()).into())
     }
 }
 
@@ -70,17 +93,23 @@ pub(super) async fn principal(
     shared: &ListenerContext,
     tenant: &TenantId,
     token: &str,
-) -> Result<Principal, LoginRefused> {
+) -> Result<Principal, LoginFailed> {
     let judge = || {
         let keys = shared.names.lookups.keys(tenant);
         verify(token, tenant, Audience::Broker, &keys, now())
     };
     let judged = match judge() {
         // The tenant or its key may be newer than the listener's copy of the catalogue.
-        Err(TokenRefused::UnknownKey) if shared.names.lookups.catch_up().await => judge(),
+        Err(TokenRefused::UnknownKey) => {
+            if !shared.names.lookups.refresh().await {
+                let why = "the token's key is unknown, and the control plane does not answer";
+                return Err(LoginFailed::Unchecked(why.into()));
+            }
+            judge()
+        }
         judged => judged,
     };
-    judged.map_err(|refused| LoginRefused(refused.to_string()))
+    judged.map_err(|refused| LoginRefused(refused.to_string()).into())
 }
 
 /// Exchanges a credential for Felix tokens at the control plane. Connections with the same credential share the tokens.
@@ -89,7 +118,7 @@ async fn exchanged(
     shared: &ListenerContext,
     named: Option<&str>,
     secret: &str,
-) -> Result<Arc<SharedLogin>, LoginRefused> {
+) -> Result<Arc<SharedLogin>, LoginFailed> {
     let tenant: TenantId = named.and_then(|named| named.parse().ok()).ok_or_else(|| {
         LoginRefused(
             "an identity provider's token needs a valid tenant name; send one with the token"
@@ -99,16 +128,15 @@ async fn exchanged(
     if let Some(login) = shared.logins.of_credential(&tenant, secret, now()) {
         return Ok(login);
     }
-    let broker = exchange(shared, &tenant, secret, Audience::Broker).await;
-    let broker = broker.map_err(|failed| refusal(&failed))?;
-    // Ignore a failure. The exchange fails for a principal without control plane permissions, and that principal needs
-    // no control plane token.
-    let control = exchange(shared, &tenant, secret, Audience::ControlPlane).await;
-    let principal = principal(shared, &tenant, &broker).await?;
-    let tokens = Tokens {
-        broker,
-        control: control.ok(),
+    let broker = exchange(shared, &tenant, secret, Audience::Broker).await?;
+    let control = match exchange(shared, &tenant, secret, Audience::ControlPlane).await {
+        Ok(token) => Some(token),
+        // A principal without control plane permissions is refused, and needs no control plane token.
+        Err(LoginFailed::Refused(_)) => None,
+        Err(unchecked @ LoginFailed::Unchecked(_)) => return Err(unchecked),
     };
+    let principal = principal(shared, &tenant, &broker).await?;
+    let tokens = Tokens { broker, control };
     let login = shared.logins.share(principal, tokens, &shared.upstream);
     shared.logins.remember_credential(&tenant, secret, &login);
     Ok(login)
@@ -119,11 +147,8 @@ async fn exchange(
     tenant: &TenantId,
     secret: &str,
     audience: Audience,
-) -> Result<Arc<str>, CallFailed> {
-    let unusable = || CallFailed::Malformed {
-        url: String::new(),
-        detail: "the control plane's address cannot be used".into(),
-    };
+) -> Result<Arc<str>, LoginFailed> {
+    let unusable = || LoginFailed::Unchecked("the control plane's address cannot be used".into());
     let api = shared
         .upstream
         .control(TokenSource::fixed(secret))
@@ -134,14 +159,6 @@ async fn exchange(
     };
     let answer = api.exchange(tenant, &spec).await?;
     Ok(answer.felix_token.into())
-}
-
-fn refusal(failed: &CallFailed) -> LoginRefused {
-    if matches!(failed, CallFailed::Refused { status, .. } if *status < 500) {
-        LoginRefused("the credential is not accepted for this tenant".into())
-    } else {
-        LoginRefused("the control plane cannot check the credential now; try again".into())
-    }
 }
 
 #[cfg(test)]

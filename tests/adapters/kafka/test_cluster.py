@@ -12,9 +12,9 @@ from adapters.kafka.clients import confluent, java, remote
 from adapters.kafka.clients.rows import end, fresh
 from rig.kafka import protocol
 from rig.kafka.protocol import Member, Partition
-from rig.kafka.wire import FETCH, Wire, array, text
+from rig.kafka.wire import FETCH, SASL_AUTHENTICATE, SASL_HANDSHAKE, Wire, array, blob, text
 from rig.leaders import move_leaders
-from rig.processes import pause
+from rig.processes import pause, stop
 from rig.waiting import until
 
 EARLIEST_LOCAL = -4
@@ -94,3 +94,18 @@ def test_topics_are_listed_while_the_control_plane_does_not_answer(start):
         assert topic in admin.list_topics(timeout=8).topics
     finally:
         cluster.dev.send_signal(signal.SIGCONT)
+
+
+def test_a_login_that_cannot_be_checked_is_closed_and_not_refused(cluster):
+    accounts = f"/v1/tenants/{cluster.tenant}/service-accounts"
+    cluster.request("POST", accounts, {"name": "worker"})
+    key = cluster.request("POST", f"{accounts}/worker/keys", {})["key"]
+    stop(cluster.dev, how=signal.SIGKILL)
+    for mechanism, message in {
+        "PLAIN": f"\0{cluster.tenant}\0{key}",
+        "OAUTHBEARER": f"n,,\1auth=Bearer {key}\1tenant={cluster.tenant}\1\1",
+    }.items():
+        with Wire(cluster) as wire:
+            assert wire.ask(SASL_HANDSHAKE, 1, text(mechanism))[:2] == b"\0\0"
+            wire.send(SASL_AUTHENTICATE, 1, blob(message.encode()))
+            assert wire.is_closed(), mechanism
