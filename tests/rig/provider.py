@@ -33,11 +33,11 @@ class Provider:
     def token_url(self) -> str:
         return f"{self.issuer}/token"
 
-    def token(self, subject: str = "worker", seconds: int = 600) -> str:
+    def token(self, subject: str = "worker", seconds: int = 600, **other_claims: object) -> str:
         now = int(time.time())
         claims = {
             "iss": self.issuer, "sub": subject, "aud": AUDIENCE, "iat": now, "exp": now + seconds,
-            "groups": ["writers"],
+            "groups": ["writers"], **other_claims,
         }
         head = {"alg": "RS256", "kid": "one", "typ": "JWT"}
         text = ".".join(encode(json.dumps(part).encode()) for part in (head, claims))

@@ -52,6 +52,8 @@ pub struct Vouched {
     pub subject: String,
     /// The principal's id; see [`principal_id`].
     pub principal_id: String,
+    /// Identifies the provider's client that got the token: a digest of its accepted audience and its authorised party.
+    pub client: String,
     /// The user's groups at the issuer, sorted and deduplicated.
     pub groups: Vec<String>,
     /// Whether the group list is known. It is false if the provider omitted the groups because there are too many. In
@@ -273,18 +275,22 @@ impl UpstreamToken {
         if self.issuer != trust.issuer {
             return Err(UpstreamRefused::Issuer);
         }
-        if !trust
+        let accepted = self
             .audiences
             .iter()
-            .any(|wanted| self.audiences.contains(wanted))
-        {
-            return Err(UpstreamRefused::Audience);
-        }
+            .filter(|it| trust.audiences.contains(it));
+        let audience = accepted.min().ok_or(UpstreamRefused::Audience)?;
+        // Providers name the client of an access token in one of these claims.
+        let mut parties = ["azp", "client_id", "cid", "appid"].into_iter();
+        let party = parties
+            .find_map(|claim| self.claims.get(claim)?.as_str())
+            .unwrap_or(audience);
         let subject = self.mapped_subject(trust.subject_claim)?;
         Ok(Vouched {
             issuer: self.issuer.clone(),
             principal_id: principal_id(&self.issuer, &subject),
             subject,
+            client: hex_digest(format!("{audience}|{party}").as_bytes()),
             groups: self.mapped_groups(trust.groups_claim)?,
             groups_are_told: !self.omits(trust.groups_claim),
             issued_at: seconds(&self.claims, "iat", f64::floor)?,

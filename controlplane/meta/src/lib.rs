@@ -50,8 +50,8 @@ pub use cluster::{
     COMPACTION_STUBS, Cluster, ClusterCommand, ClusterConflict, DENSE_OFFSETS, DISK_RECOVERY,
     FEATURES, HOST_KEYS, INSTALLATION_TENANT, Impairment, JOB_CONTROL, Load, Move, MoveReason,
     Observed, Placement, PlacementStatus, Position, ProposedMove, REASSIGNMENTS, Registration,
-    ResourceId, SHARE_GROUPS, STORAGE_QUOTAS, STREAM_RESTORE, ShardChange, ShardRequest, Share,
-    Shares, TRANSACTIONS, WRITE_SERIES,
+    ResourceId, SAFE_DEFAULTS, SHARE_GROUPS, STORAGE_QUOTAS, STREAM_RESTORE, ShardChange,
+    ShardRequest, Share, Shares, TRANSACTIONS, WRITE_SERIES,
 };
 pub use command::Command;
 pub use decide::{Conflict, Decision, Refused};

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use felix_model::{BadName, Namespace, TenantId};
+use felix_model::{BadName, Namespace, Routing, TenantId};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -84,6 +84,7 @@ impl TemplateRecord {
         let mut streams = self.streams.clone();
         for spec in &mut streams {
             spec.stream = self.name(scope, spec.stream.as_str()).parse()?;
+            spec.routing.get_or_insert(Routing::Murmur2);
         }
         let mut caches = self.caches.clone();
         for spec in &mut caches {

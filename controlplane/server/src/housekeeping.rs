@@ -221,6 +221,7 @@ mod tests {
             principal_id: "p".into(),
             issuer: None,
             service_account: None,
+            client: None,
             groups: vec![],
             audience: "felix-broker".into(),
             ask: SessionAsk::default(),

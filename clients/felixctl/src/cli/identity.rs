@@ -139,7 +139,7 @@ pub enum IdpCommand {
     /// List the identity providers
     #[command(visible_alias = "list")]
     Ls,
-    /// Trust an identity provider, or change how it is trusted
+    /// Trust an identity provider, or accept more of its audiences
     Add(IdpAdd),
     /// Stop trusting an identity provider and end the sessions that came from it
     Rm {
@@ -165,12 +165,15 @@ pub struct IdpAdd {
     /// URL of the provider's signing keys [default: from the discovery document]
     #[arg(long, value_name = "URL")]
     pub jwks_url: Option<String>,
-    /// Claim that identifies the user
-    #[arg(long, default_value = "sub", value_name = "CLAIM")]
-    pub subject_claim: String,
-    /// Claim that lists the user's groups
-    #[arg(long, default_value = "groups", value_name = "CLAIM")]
-    pub groups_claim: String,
+    /// Claim that identifies the user [default: sub]
+    #[arg(long, value_name = "CLAIM")]
+    pub subject_claim: Option<String>,
+    /// Claim that lists the user's groups [default: groups]
+    #[arg(long, value_name = "CLAIM")]
+    pub groups_claim: Option<String>,
+    /// Discard the provider's present audiences and settings, instead of adding to them
+    #[arg(long)]
+    pub replace: bool,
 }
 
 /// Commands on signing keys.

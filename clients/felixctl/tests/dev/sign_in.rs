@@ -33,7 +33,7 @@ async fn the_hint_for_a_user_without_a_role_names_the_principal_of_the_mapped_cl
     let node = Node::ephemeral();
     let issuer = node.ready()["issuer_url"].as_str().unwrap().to_owned();
     node.sh(&format!(
-        "idp add {issuer} --audience felix-dev --subject-claim name --groups-claim none"
+        "idp add {issuer} --audience felix-dev --subject-claim name --groups-claim none --replace"
     ))
     .ok();
     node.sh("rbac policy add role:w stream:dev/default/orders stream.publish")

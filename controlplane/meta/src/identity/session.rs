@@ -19,6 +19,9 @@ pub struct SessionRecord {
     /// The identity provider that authenticated the principal.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub issuer: Option<String>,
+    /// Identifies the provider's client through which the principal signed in. It is stored after `cluster finalize`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub client: Option<String>,
     /// The service account that signed in.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub service_account: Option<String>,

@@ -99,6 +99,7 @@ pub(crate) fn session(id: &str, principal: &str, at: u64) -> SessionRecord {
         principal_id: principal.into(),
         issuer: account.is_none().then(|| ISSUER.to_owned()),
         service_account: account,
+        client: None,
         groups: vec![format!("group:{ISSUER}#staff")],
         audience: "felix-broker".into(),
         ask: SessionAsk::default(),

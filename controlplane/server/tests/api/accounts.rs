@@ -178,6 +178,7 @@ fn session_of_the_account(refresh: &RefreshToken) -> SessionRecord {
         principal_id: "sa:ingest".into(),
         issuer: None,
         service_account: Some("ingest".into()),
+        client: None,
         groups: vec![],
         audience: "felix-broker".into(),
         ask: SessionAsk::default(),

@@ -171,6 +171,7 @@ fn open(id: &str, principal: &str) -> Command {
             principal_id: principal.into(),
             issuer: None,
             service_account: None,
+            client: None,
             groups: vec![],
             audience: "felix-broker".into(),
             ask: SessionAsk::default(),

@@ -7,7 +7,7 @@ use crate::cli::{IdpAdd, IdpCommand};
 use crate::commands::App;
 use crate::commands::collection::pick;
 use crate::confirm;
-use crate::exit::Failure;
+use crate::exit::{Exit, Failure};
 use crate::output::{Field, Report};
 
 const FIELDS: &[Field] = &[
@@ -28,7 +28,11 @@ pub(in crate::commands) async fn run(app: &App, command: IdpCommand) -> Result<(
                 .report(&Report::list("felixctl.idp.ls/1", FIELDS, all))?)
         }
         IdpCommand::Add(add) => {
-            let add = record(add);
+            let all = api.fetch(routes.issuers()).await?.items;
+            let held = all
+                .into_iter()
+                .find(|it| it.issuer == add.issuer && !add.replace);
+            let add = record(add, held)?;
             api.call(routes.add_issuer(&add)).await?;
             Ok(app.output.say(&format!(
                 "tokens of {} for {} are accepted",
@@ -49,15 +53,44 @@ pub(in crate::commands) async fn run(app: &App, command: IdpCommand) -> Result<(
     }
 }
 
-fn record(add: IdpAdd) -> IssuerRecord {
-    IssuerRecord {
+/// Adds to the `held` record, which keeps its audiences and every setting that `add` omits.
+fn record(add: IdpAdd, held: Option<IssuerRecord>) -> Result<IssuerRecord, Failure> {
+    let claims = held
+        .as_ref()
+        .map_or_else(ClaimMappings::default, |it| it.claim_mappings.clone());
+    let mut record = IssuerRecord {
         issuer: add.issuer,
         audiences: add.audiences,
         discovery_url: add.discovery_url,
         jwks_url: add.jwks_url,
         claim_mappings: ClaimMappings {
-            subject_claim: add.subject_claim,
-            groups_claim: add.groups_claim,
+            subject_claim: add.subject_claim.unwrap_or(claims.subject_claim),
+            groups_claim: add.groups_claim.unwrap_or(claims.groups_claim),
         },
+    };
+    let Some(held) = held else {
+        return Ok(record);
+    };
+    if record.claim_mappings != held.claim_mappings {
+        let ClaimMappings {
+            subject_claim,
+            groups_claim,
+        } = held.claim_mappings;
+        let message = format!(
+            "{} is trusted with the claims `{subject_claim}` and `{groups_claim}`; with others, its users would lose their roles",
+            held.issuer
+        );
+        let hint = format!(
+            "to change them for all its clients, add --replace, and name each audience to keep: {}",
+            held.audiences.join(", ")
+        );
+        return Err(Failure::new(Exit::Conflict, message).with_hint(hint));
     }
+    record.audiences.retain(|it| !held.audiences.contains(it));
+    Ok(IssuerRecord {
+        audiences: [held.audiences, record.audiences].concat(),
+        discovery_url: record.discovery_url.or(held.discovery_url),
+        jwks_url: record.jwks_url.or(held.jwks_url),
+        ..record
+    })
 }

@@ -13,7 +13,9 @@ use felix_auth::{
     ServiceCredential, random_id,
 };
 use felix_meta::http::{ExchangeSpec, GROUPS_OMITTED, NO_PERMISSIONS, TOKEN_TYPE_JWT, TokenAnswer};
-use felix_meta::{Command, IssuerRecord, PrincipalRecord, SessionAsk, SessionRecord, TenantEntry};
+use felix_meta::{
+    Command, IssuerRecord, PrincipalRecord, SAFE_DEFAULTS, SessionAsk, SessionRecord, TenantEntry,
+};
 use felix_model::{TenantId, TimeMs};
 
 use super::ask::TokenScope;
@@ -101,6 +103,8 @@ pub(super) struct Identity {
     /// The user's details from the identity provider. They are stored only for display.
     pub(super) principal: Option<PrincipalRecord>,
     pub(super) groups_omitted: bool,
+    /// The provider's client that got the user's token.
+    pub(super) client: Option<String>,
     /// The system tenant, if the account belongs to it and the token is for another tenant.
     pub(super) installation: Option<Arc<TenantEntry>>,
 }
@@ -126,15 +130,21 @@ async fn person(app: &App, tenant: &str, bearer: &str) -> Result<Authenticated, 
         return Err(refuse_untrusted(app, &token).await);
     };
     let vouched = vouch(app, &token, issuer).await?;
-    leave_groups(app, &tenant, entry, &vouched).await?;
+    leave_groups(app, &tenant, entry, issuer, &vouched).await?;
     let principal = PrincipalRecord {
         principal_id: vouched.principal_id.clone(),
         issuer: vouched.issuer.clone(),
         subject: vouched.subject.clone(),
         first_seen_ms: now(),
     };
+    let can_store_client = !app
+        .authority
+        .catalogue()
+        .cluster()
+        .awaits_finalize(SAFE_DEFAULTS);
     let identity = Identity {
         groups_omitted: !vouched.groups_are_told,
+        client: can_store_client.then(|| vouched.client.clone()),
         holder: holder(vouched),
         service_account: None,
         key_expiry: None,
@@ -165,11 +175,13 @@ fn groups_of(vouched: &Vouched) -> Vec<String> {
 
 /// Ends the user's sessions that still list a group which the user has left, so that the change applies on all devices.
 /// Sessions created after the provider issued this token are kept. A browser may present an old token, whose groups are
-/// older than those of a later session.
+/// older than those of a later session. So are the sessions of other clients, because a provider chooses for each client
+/// which groups it lists.
 async fn leave_groups(
     app: &App,
     tenant: &TenantId,
     entry: &TenantEntry,
+    issuer: &IssuerRecord,
     vouched: &Vouched,
 ) -> Result<(), Refusal> {
     if !vouched.groups_are_told {
@@ -178,7 +190,13 @@ async fn leave_groups(
     let groups = groups_of(vouched);
     let said_ms = vouched.issued_at.saturating_mul(1000).saturating_add(999);
     let is_stale = |session: &&Arc<SessionRecord>| {
+        // A session that names no client can be from another one only if the issuer has several audiences.
+        let is_same_client = session
+            .client
+            .as_ref()
+            .map_or(issuer.audiences.len() == 1, |it| *it == vouched.client);
         session.issuer.as_deref() == Some(&vouched.issuer)
+            && is_same_client
             && session.created_at_ms.0 <= said_ms
             && session.groups.iter().any(|group| !groups.contains(group))
     };
@@ -404,6 +422,7 @@ pub(super) async fn open_session(
         session_id: refresh.session_id.clone(),
         principal_id: identity.holder.principal_id,
         issuer: identity.holder.issuer,
+        client: identity.client,
         service_account: identity.service_account,
         groups: identity.holder.groups,
         audience: wanted.audience.name().to_owned(),
