@@ -34,6 +34,7 @@ pub(crate) struct SharedLogin {
     token: Arc<str>,
     /// A control plane client, if the login has a token for the control plane.
     control: Option<ControlPlane>,
+    control_token: Option<Arc<str>>,
     raw: OnceCell<Raw>,
     /// The tenant's keys and revocations at the time the token was last verified.
     judged: Mutex<Option<TenantAuth>>,
@@ -70,12 +71,14 @@ impl SharedLogin {
     fn new(principal: Principal, tokens: Tokens, upstream: &Upstream) -> Self {
         let control = tokens
             .control
+            .clone()
             .and_then(|token| upstream.control(TokenSource::Fixed(token)));
         Self {
             principal,
             anonymous: false,
             token: tokens.broker,
             control,
+            control_token: tokens.control,
             raw: OnceCell::new(),
             judged: Mutex::default(),
             rules: None,
@@ -131,6 +134,15 @@ impl SharedLogin {
     /// The login's control plane client, or `None` if its credential is valid only for brokers.
     pub(crate) fn control(&self) -> Option<&ControlPlane> {
         self.control.as_ref()
+    }
+
+    /// Whether the control plane lets this login choose the brokers of a shard.
+    pub(crate) fn may_move_shards(&self, names: &Names, now: TimeMs) -> bool {
+        let keys = names.lookups.keys(self.tenant());
+        self.control_token.as_deref().is_some_and(|token| {
+            verify(token, self.tenant(), Audience::ControlPlane, &keys, now)
+                .is_ok_and(|it| it.allows(Action::NodeManage, &Resource::Cluster))
+        })
     }
 
     /// Whether the principal may perform `action` on a stream.

@@ -176,8 +176,8 @@ fn shown(
             settings::has_effect
         };
         let is_inert = setting.own && !has_effect(setting.name);
-        shown.documentation =
-            is_inert.then(|| text("Felix stores this setting, but it has no effect."));
+        shown.documentation = is_inert
+            .then(|| text("Felix stores this setting. It changes nothing that clients see."));
     }
     shown
 }

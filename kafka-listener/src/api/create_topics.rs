@@ -110,7 +110,7 @@ fn assigned(context: &RequestContext, topic: &CreatableTopic) -> Result<Vec<Repl
         return Err(Refused::new(INVALID_REPLICA_ASSIGNMENT, message));
     }
     let resolve = |it: &CreatableReplicaAssignment| {
-        placement::resolve(context, &it.broker_ids, first.broker_ids.len())
+        placement::resolve_new(context, &it.broker_ids, first.broker_ids.len())
     };
     sorted.into_iter().map(resolve).collect()
 }

@@ -62,7 +62,8 @@ async fn grow(
         ));
     }
     let assigned = asked.assignments.iter().flatten();
-    let assigned = assigned.map(|it| placement::resolve(context, &it.broker_ids, topic.copies()));
+    let assigned =
+        assigned.map(|it| placement::resolve_new(context, &it.broker_ids, topic.copies()));
     let assigned = assigned.collect::<Result<Vec<_>, _>>()?;
     let added = (count - current) as usize;
     if !assigned.is_empty() && assigned.len() != added {

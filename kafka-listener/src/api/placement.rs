@@ -23,6 +23,7 @@ use kafka_protocol::messages::{
 use super::admin::{self, Refused};
 use super::{Head, RequestContext, metadata, text};
 use crate::limits::PLACEMENT_WAIT_MAX;
+use crate::listener::now;
 use crate::routes::Node;
 use crate::topics::Topic;
 use crate::wire::codes::{
@@ -65,6 +66,25 @@ pub(super) fn resolve(
     }
 }
 
+/// Like [`resolve`], for a partition that is yet to be created. Refuses a choice that the client may not make, so that
+/// the partition is not created on other brokers.
+pub(super) fn resolve_new(
+    context: &RequestContext,
+    ids: &[BrokerId],
+    copies: usize,
+) -> Result<Replicas, Refused> {
+    let replicas = resolve(context, ids, copies)?;
+    let names = &context.shared.names;
+    if replicas.is_empty() || names.catalogue().cluster().brokers().count() == 1 {
+        return Ok(Vec::new());
+    }
+    if !context.login.may_move_shards(names, now()) {
+        let message = "a replica assignment needs node.manage on the cluster; leave it out, and Felix chooses the brokers";
+        return Err(Refused::new(CLUSTER_AUTHORIZATION_FAILED, message));
+    }
+    Ok(replicas)
+}
+
 async fn reassign(
     context: &RequestContext,
     topic: &Topic,
@@ -103,8 +123,7 @@ fn refusal(failed: &CallFailed) -> Refused {
     refused
 }
 
-/// Moves new partitions, from number `first` on, to the brokers that the client chose. They stay where Felix put them
-/// if the client may not move shards.
+/// Moves new partitions, from number `first` on, to the brokers that the client chose.
 pub(super) async fn place_new(
     context: &RequestContext,
     name: &str,
@@ -116,28 +135,21 @@ pub(super) async fn place_new(
         return Ok(());
     };
     for (shard, replicas) in (first..).zip(all) {
-        match reassign(context, topic, shard, replicas).await {
-            Ok(()) => {}
-            Err(refused) if refused.code == CLUSTER_AUTHORIZATION_FAILED => {
-                tracing::warn!(
-                    topic = name,
-                    "the replica assignment is not followed, because the client lacks node.manage"
-                );
-                return Ok(());
-            }
-            Err(refused) => {
+        reassign(context, topic, shard, replicas)
+            .await
+            .map_err(|refused| {
                 let message = format!(
                     "partition {shard} was created, but on other brokers: {}",
                     refused.message
                 );
-                return Err(Refused::new(refused.code, message));
-            }
-        }
+                Refused::new(refused.code, message)
+            })?;
     }
     let is_still = |shard: &Assignment| shard.moving.is_none() && shard.target.is_empty();
-    let are_placed = |now: &Catalogue| {
+    let are_placed = |catalogue: &Catalogue| {
         (first..topic.stream.shards).all(|shard| {
-            now.cluster()
+            catalogue
+                .cluster()
                 .assignment(&topic.resource, ShardIndex(shard))
                 .is_none_or(is_still)
         })

@@ -1,11 +1,12 @@
 //! Maps Kafka's topic settings to and from stream settings.
 
-use felix_meta::{Cleanup, Retention, StreamRecord, Timestamps};
+use felix_meta::{Cleanup, Retention, StreamRecord, SyncMode, Timestamps};
 use felix_model::limits::{RECORD_BYTES_DEFAULT, RECORD_BYTES_MIN};
 use kafka_protocol::protocol::StrBytes;
 
 use super::admin::{Refused, Settings};
-use super::settings_table::{KEPT_AS_TEXT, TextSetting, Type};
+use super::produce::RECORD_LIMITS;
+use super::settings_table::{KEPT_AS_TEXT, TextSetting, Type, UNLIMITED};
 use crate::limits::{BATCH_BYTES_CEILING, BATCH_BYTES_MAX};
 use crate::wire::codes::INVALID_CONFIG;
 
@@ -39,6 +40,9 @@ const WITH_EFFECT: [(&str, Type); 8] = [
     ("local.retention.ms", Type::Long),
 ];
 
+/// A limit in either setting makes the stream flush before every acknowledgement, which keeps any limit.
+const FLUSH_LIMITS: [&str; 2] = ["flush.messages", "flush.ms"];
+
 /// The local retention that stands for `local.retention.ms=-1`: a thousand years.
 const UNLIMITED_SECONDS: u64 = 1000 * 365 * 24 * 60 * 60;
 
@@ -47,7 +51,22 @@ const COMPRESSION_TYPES: [&str; 6] = ["producer", "uncompressed", "gzip", "snapp
 /// Whether a topic setting changes what brokers do.
 pub(super) fn has_effect(name: &str) -> bool {
     felix_meta::COMPACTION_SETTINGS.contains(&name)
+        || FLUSH_LIMITS.contains(&name)
+        || RECORD_LIMITS.contains(&name)
+        || name == "min.insync.replicas"
         || WITH_EFFECT.iter().any(|(known, _)| *known == name)
+}
+
+fn is_flush_limit(name: &str, value: &str) -> bool {
+    FLUSH_LIMITS.contains(&name) && value != UNLIMITED
+}
+
+/// The stream's new `sync`, if these settings limit what may stay unflushed. Removing a limit leaves `sync` as it is.
+pub(super) fn sync_mode(settings: &Settings) -> Option<SyncMode> {
+    let mut written = settings.written.iter();
+    written
+        .any(|(name, value)| value.as_deref().is_some_and(|it| is_flush_limit(name, it)))
+        .then_some(SyncMode::OnCommit)
 }
 
 /// Every setting of a topic, by name. `default` is the retention of its namespace.
@@ -101,7 +120,10 @@ pub(super) fn of_topic(stream: &StreamRecord, default: Retention) -> Vec<Setting
             "min.insync.replicas" => majority(stream.replication_factor).to_string(),
             _ => default.to_owned(),
         };
-        all.push(setting(name, kind, written(name), value));
+        // A limit on flushes no longer holds once the stream's `sync` was lowered through the HTTP API.
+        let holds =
+            |text: &String| stream.sync == SyncMode::OnCommit || !is_flush_limit(name, text);
+        all.push(setting(name, kind, written(name).filter(holds), value));
     }
     let retired = RETIRED.map(|name| setting(name, Type::Text, written(name), String::new()));
     all.extend(retired.into_iter().filter(|setting| setting.own));
@@ -218,6 +240,7 @@ fn parse(settings: &mut Settings, name: &str, value: Option<&str>) -> Result<(),
             format!("{name} cannot be {value:?}: expected {can_be}"),
         )
     };
+    let is_true = value.is_some_and(|it| it.eq_ignore_ascii_case("true"));
     match name {
         "cleanup.policy" => {
             let mut policies: Vec<_> = value
@@ -282,7 +305,20 @@ fn parse(settings: &mut Settings, name: &str, value: Option<&str>) -> Result<(),
             };
             settings.max_record_bytes = Some(bytes);
         }
-        "remote.log.copy.disable" if value.is_some_and(|it| it.eq_ignore_ascii_case("true")) => {
+        "unclean.leader.election.enable" if is_true => {
+            return Err(bad(
+                "false; Felix gives up acknowledged records only when an operator accepts the loss",
+            ));
+        }
+        "remote.log.delete.on.disable" if is_true => {
+            return Err(bad(
+                "false; uploaded records stay until retention or DeleteRecords removes them",
+            ));
+        }
+        "message.timestamp.difference.max.ms" => {
+            bound(value).ok_or_else(|| bad("a number of milliseconds"))?;
+        }
+        "remote.log.copy.disable" if is_true => {
             return Err(bad(
                 "false; to stop uploads and keep the history, turn remote.storage.enable off",
             ));

@@ -86,9 +86,9 @@ fn is_replica_or_empty(item: &str) -> bool {
             .is_some_and(|(partition, broker)| is_number(partition) && is_number(broker))
 }
 
-const UNLIMITED: &str = "9223372036854775807";
+pub(super) const UNLIMITED: &str = "9223372036854775807";
 
-/// Only [`felix_meta::COMPACTION_SETTINGS`] have an effect.
+/// [`super::settings::has_effect`] says which of them are obeyed. The others change no result, or are refused if they would.
 pub(super) const KEPT_AS_TEXT: [TextSetting; 29] = [
     TextSetting::within("compression.gzip.level", "-1", Type::Int, 1..=9),
     TextSetting::within("compression.lz4.level", "9", Type::Int, 1..=17),

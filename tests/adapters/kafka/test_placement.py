@@ -14,7 +14,7 @@ from rig.cluster import Cluster
 from rig.kafka import jvm
 from rig.waiting import PATIENCE, until
 
-INVALID_REPLICA_ASSIGNMENT, INVALID_CONFIG, ELECTION_NOT_NEEDED = 39, 40, 84
+CLUSTER_REFUSED, INVALID_REPLICA_ASSIGNMENT, INVALID_CONFIG, ELECTION_NOT_NEEDED = 31, 39, 40, 84
 
 
 @pytest.fixture(scope="module")
@@ -56,6 +56,17 @@ def test_a_wrong_assignment_creates_nothing(four):
         topic, error = create(admin, assignment)
         assert error == INVALID_REPLICA_ASSIGNMENT
         assert topic not in admin.list_topics(timeout=PATIENCE).topics
+
+
+def test_an_assignment_without_the_right_to_move_shards_creates_nothing(four):
+    admin = Admin(four)
+    a, b, *_ = ids(admin)
+    user = Admin(four, admin.new_user(("CREATE", "TOPIC", "*"), ("ALTER", "TOPIC", "*")))
+    topic, error = create(user, [[a, b]])
+    assert error == CLUSTER_REFUSED
+    assert error_of(user.create_topics([NewTopic(topic, 1, 2)])[topic]) == 0
+    assert error_of(user.create_partitions([NewPartitions(topic, 2, [[a, b]])])[topic]) == CLUSTER_REFUSED
+    assert len(placed(admin, topic)) == 1
 
 
 def test_more_replicas_in_sync_than_a_majority_are_refused(four):

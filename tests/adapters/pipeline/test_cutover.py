@@ -231,11 +231,11 @@ def test_a_copy_that_lost_unread_records_moves_no_group_unless_told_to(sides: Si
 
 @from_both
 def test_settings_that_the_copy_lacks_or_ignores_are_named(sides: Sides) -> None:
-    with Mirror(sides, **{"retention.bytes": "1000000000", "min.compaction.lag.ms": "5000"}) as mirror:
+    with Mirror(sides, **{"retention.bytes": "1000000000", "segment.jitter.ms": "5000"}) as mirror:
         mirror.commit_at_source(0)
         said = mirror.cutover("--deny-warnings", code=3)
         assert re.search(r"retention.bytes.*setting_differs", said), said
-        assert re.search(r"min.compaction.lag.ms.*setting_ignored", said), said
+        assert re.search(r"segment.jitter.ms.*setting_ignored", said), said
 
 
 @between(FROM_APACHE)

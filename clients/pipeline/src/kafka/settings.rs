@@ -13,13 +13,31 @@ use crate::failure::{Failure, Outcome};
 /// These settings decide which records a topic keeps, so they are compared even if the source topic leaves them at the
 /// broker's default.
 const ALWAYS_COMPARED: [&str; 3] = ["cleanup.policy", "retention.bytes", "retention.ms"];
-/// The topic settings that take effect on Felix. It stores all others without applying them.
-const APPLIED_BY_FELIX: [&str; 5] = [
+/// The topic settings that Felix obeys or refuses. It stores all others without applying them.
+const APPLIED_BY_FELIX: [&str; 23] = [
     "cleanup.policy",
+    "delete.retention.ms",
+    "flush.messages",
+    "flush.ms",
+    "local.retention.bytes",
+    "local.retention.ms",
+    "max.compaction.lag.ms",
+    "max.decompressed.message.bytes",
     "max.message.bytes",
+    "message.timestamp.after.max.ms",
+    "message.timestamp.before.max.ms",
+    "message.timestamp.difference.max.ms",
     "message.timestamp.type",
+    "min.cleanable.dirty.ratio",
+    "min.compaction.lag.ms",
+    "min.insync.replicas",
+    "remote.log.copy.disable",
+    "remote.log.delete.on.disable",
+    "remote.storage.enable",
     "retention.bytes",
     "retention.ms",
+    "segment.ms",
+    "unclean.leader.election.enable",
 ];
 
 /// Compares these source topics with their copies. Returns a warning for each setting that differs in the copy or has

@@ -4,6 +4,7 @@
 //! next request can send while this one waits, so a client keeps several requests in flight.
 
 mod gaps;
+mod record_limits;
 mod request;
 
 use std::pin::pin;
@@ -19,6 +20,7 @@ use tokio::time::{Instant, timeout_at};
 
 pub(super) use self::gaps::Gaps;
 use self::gaps::PartitionId;
+pub(super) use self::record_limits::RECORD_LIMITS;
 use self::request::{Partition, Request, RequestTopic, TopicKey};
 use super::{
     Call, EncodedResponse, Head, RequestContext, Unreadable, answer_head, metadata, set_length,
@@ -27,13 +29,14 @@ use super::{
 use crate::api::settings::batch_bytes_max;
 use crate::connection::Work;
 use crate::limits::{RECORD_ERRORS_MAX, THROTTLE_MAX};
+use crate::listener::now;
 use crate::routes::{Routes, Target};
 use crate::topics::{Topic, Topics};
 use crate::wire::api::{Api, flexible_request};
 use crate::wire::codes::{
     CORRUPT_MESSAGE, INVALID_PRODUCER_EPOCH, INVALID_RECORD, INVALID_REQUIRED_ACKS,
-    KAFKA_STORAGE_ERROR, MESSAGE_TOO_LARGE, NONE, NOT_LEADER_OR_FOLLOWER, POLICY_VIOLATION,
-    REQUEST_TIMED_OUT, TRANSACTIONAL_ID_AUTHORIZATION_FAILED, UNKNOWN_TOPIC_ID,
+    INVALID_TIMESTAMP, KAFKA_STORAGE_ERROR, MESSAGE_TOO_LARGE, NONE, NOT_LEADER_OR_FOLLOWER,
+    POLICY_VIOLATION, REQUEST_TIMED_OUT, TRANSACTIONAL_ID_AUTHORIZATION_FAILED, UNKNOWN_TOPIC_ID,
     UNKNOWN_TOPIC_OR_PARTITION, UNSUPPORTED_COMPRESSION_TYPE, UNSUPPORTED_VERSION, name,
 };
 use crate::wire::write::Writer;
@@ -217,7 +220,7 @@ fn look_up(
     }
 }
 
-/// Runs the checks that need only the request and the batch header. The broker checks the rest.
+/// Checks the request, the batch header and the topic's limits. The broker checks the rest.
 fn check(
     context: &RequestContext,
     head: &Head,
@@ -235,14 +238,16 @@ fn check(
     if !(0..shards).contains(&i64::from(asked.index)) {
         return Err(UNKNOWN_TOPIC_OR_PARTITION);
     }
-    let batch = asked.records.as_ref().ok_or(INVALID_RECORD)?;
-    let batch = BatchHead::read(batch)?;
+    let records = asked.records.as_ref().ok_or(INVALID_RECORD)?;
+    let batch = BatchHead::read(records)?;
     if batch.bytes > batch_bytes_max(&topic.stream) {
         return Err(MESSAGE_TOO_LARGE);
     }
     if batch.attributes & BatchHead::CODEC == BatchHead::ZSTD && head.version < ZSTD_FROM {
         return Err(UNSUPPORTED_COMPRESSION_TYPE);
     }
+    let is_compressed = batch.attributes & BatchHead::CODEC != 0;
+    record_limits::check(&topic.stream, records, is_compressed, now())?;
     if batch.attributes & BatchHead::TRANSACTIONAL == 0 {
         let early = request.acks == 0;
         return Ok(Mode::Plain { early });
@@ -548,9 +553,12 @@ fn why(error: i16) -> Option<&'static str> {
         TRANSACTIONAL_ID_AUTHORIZATION_FAILED => {
             Some("a transactional batch needs a transactional id, and `transaction.use` on that id")
         }
-        INVALID_RECORD => {
-            Some("a request must have exactly one valid v2 record batch for each partition")
-        }
+        INVALID_RECORD => Some(
+            "a request must have exactly one valid v2 record batch for each partition, and no record above the topic's max.decompressed.message.bytes",
+        ),
+        INVALID_TIMESTAMP => Some(
+            "a record's timestamp is outside the topic's message.timestamp.before.max.ms or message.timestamp.after.max.ms",
+        ),
         KAFKA_STORAGE_ERROR => Some("the broker's disk is full or failing; see the broker's log"),
         _ => None,
     }

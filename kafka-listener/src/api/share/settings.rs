@@ -59,7 +59,7 @@ const SETTINGS: [(&str, &str, Values); 11] = [
     (
         "share.partition.max.record.locks",
         "5000",
-        Values::Numbers(100..=10_000),
+        Values::Default("to limit the records in flight, limit the group's running jobs"),
     ),
     (
         LOCK_DURATION,
@@ -74,11 +74,10 @@ const SETTINGS: [(&str, &str, Values); 11] = [
     ),
 ];
 
-/// The settings that are stored without an effect.
-const HARMLESS: [&str; 3] = [
+/// The settings that only tune Kafka's own coordinator.
+const HARMLESS: [&str; 2] = [
     "share.assignment.interval.ms",
     "share.assignor.offload.enable",
-    "share.partition.max.record.locks",
 ];
 
 /// The start position of a new group.
