@@ -9,7 +9,7 @@ let page;
 
 before(async () => {
   await begin();
-  await felixctl(['stream', 'create', 'wild', '--shards', '2']);
+  await felixctl(['stream', 'create', 'wild', '--shards', '2', '--routing', 'modulo']);
   await felixctl(['pub', 'wild', '--key=-k', '--', NASTY]);
   await felixctl(['pub', 'wild'], Array.from({ length: 30 }, (_, at) => `line ${at}`).join('\n'));
   await felixctl(['stream', 'create', 'plain']);

@@ -70,7 +70,7 @@ before(async () => {
   await felixctl(['namespace', 'create', 'bare']);
   await felixctl(['stream', 'create', 'lonely']);
   await felixctl(['pub', 'lonely', 'one']);
-  await felixctl(['stream', 'create', 'jobs', '--shards', '2']);
+  await felixctl(['stream', 'create', 'jobs', '--shards', '2', '--routing', 'modulo']);
   // One key for each shard.
   for (const key of ['a', 'b']) await felixctl(['pub', 'jobs', '--key', key], 'job 1\njob 2\n');
   await felixctl(['group', 'policy', 'jobs', 'billing', '--attempts', '1']);

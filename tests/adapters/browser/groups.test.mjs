@@ -23,13 +23,13 @@ const api = (path) => page.evaluate(async (url) => {
 
 before(async () => {
   await begin();
-  await felixctl(['stream', 'create', 'jobs', '--shards', '2']);
+  await felixctl(['stream', 'create', 'jobs', '--shards', '2', '--routing', 'modulo']);
   await felixctl(['group', 'policy', 'jobs', 'billing', '--attempts', '1']);
   for (const [at, [key, reason]] of JOBS.entries()) {
     await felixctl(['pub', 'jobs', '--key', key, `order-${at} ${reason}`]);
     await shell("felixctl group consume jobs billing --exec 'tail -c +9 >&2; exit 3'", async () => (await deadLetters('jobs', 'billing')).length > at);
   }
-  await felixctl(['stream', 'create', 'bulk', '--shards', '2']);
+  await felixctl(['stream', 'create', 'bulk', '--shards', '2', '--routing', 'modulo']);
   await felixctl(['group', 'policy', 'bulk', 'billing', '--attempts', '1']);
   for (const key of ['ada', 'bob']) await felixctl(['pub', 'bulk', '--key', key], Array.from({ length: MANY / 2 }, (_, at) => `${key}-${at};`).join('\n'));
   for (const shard of ['0', '1']) {

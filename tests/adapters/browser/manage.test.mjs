@@ -27,7 +27,7 @@ async function turn(name) {
 
 before(async () => {
   await begin();
-  await felixctl(['stream', 'create', 'events', '--shards', '3']);
+  await felixctl(['stream', 'create', 'events', '--shards', '3', '--routing', 'modulo']);
   for (const [at, key] of [...'abcdef'].entries()) await felixctl(['pub', 'events', '--key', key], VALUES.slice(at * 110, at * 110 + 110).join('\n'));
   page = await as('Ada', '/console/default/streams', { reducedMotion: 'reduce' });
 });

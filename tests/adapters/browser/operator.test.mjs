@@ -23,7 +23,7 @@ before(async () => {
   await begin();
   await felixctl(['pub', 'orders'], lines(620, (at) => `order ${at}`));
   await felixctl(['cache', 'put', 'config', 'theme', 'dark']);
-  await felixctl(['stream', 'create', 'jobs', '--shards', '2']);
+  await felixctl(['stream', 'create', 'jobs', '--shards', '2', '--routing', 'modulo']);
   // One key for each shard.
   for (const key of ['a', 'b']) await felixctl(['pub', 'jobs', '--key', key], lines(2, () => LARGE));
   await felixctl(['group', 'create', 'jobs', 'billing']);

@@ -14,13 +14,13 @@ const stat = (name) => page.locator(`.stat:has(.stat-name:text-is("${name}")) .s
 
 before(async () => {
   await begin({ brokers: 3, moves: false, stretched: false });
-  await felixctl(['stream', 'create', 'spread', '--shards', '6']);
+  await felixctl(['stream', 'create', 'spread', '--shards', '6', '--routing', 'modulo']);
   await felixctl(['stream', 'create', 'lonely', '--replication', '1']);
   for (const key of 'abcdef') await felixctl(['pub', 'spread', '--key', key, 'one']);
   await felixctl(['pub', 'lonely', 'one']);
   await felixctl(['group', 'create', 'lonely', 'billing', '--at', 'earliest']);
   await felixctl(['namespace', 'create', 'queues']);
-  await felixctl(['stream', 'create', 'split', '--shards', '2', '--replication', '1', '-n', 'queues']);
+  await felixctl(['stream', 'create', 'split', '--shards', '2', '--routing', 'modulo', '--replication', '1', '-n', 'queues']);
   page = await as('Ada', '/console/default/overview', { viewport: { width: 1280, height: 800 } });
   const { items } = await page.evaluate(async () => (await fetch('/console/api/brokers')).json());
   lost = ready().nodes.find(({ address }) => address === items.find(({ entry }) => entry).address);

@@ -140,9 +140,17 @@ async fn json_publishes_are_answered_according_to_their_ack_mode() {
 async fn a_publish_goes_to_the_named_shard_and_a_missing_shard_is_refused() {
     let home = home();
     let node = home.start().await.unwrap();
-    home.ok(&["stream", "create", "wide", "--shards", "4"])
-        .await
-        .unwrap();
+    home.ok(&[
+        "stream",
+        "create",
+        "wide",
+        "--shards",
+        "4",
+        "--routing",
+        "modulo",
+    ])
+    .await
+    .unwrap();
     let mut stream = stream_of(&node).await;
     let more = json!({"payloads": [b64("here")], "shard": 2, "key": b64("k7"),
         "ack": "per_batch", "request_id": 1});
@@ -178,9 +186,17 @@ async fn a_publish_goes_to_the_named_shard_and_a_missing_shard_is_refused() {
 async fn a_keyed_publish_with_a_stale_width_is_refused_as_retryable() {
     let home = home();
     let node = home.start().await.unwrap();
-    home.ok(&["stream", "create", "wide", "--shards", "4"])
-        .await
-        .unwrap();
+    home.ok(&[
+        "stream",
+        "create",
+        "wide",
+        "--shards",
+        "4",
+        "--routing",
+        "modulo",
+    ])
+    .await
+    .unwrap();
     let mut stream = stream_of(&node).await;
     let keyed = |request_id| Target {
         key: Some(b"order-1"),

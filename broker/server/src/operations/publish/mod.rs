@@ -126,7 +126,11 @@ fn admit(
 ) -> Result<(ShardIndex, Size), Failure> {
     let key = publish.key.as_deref();
     if let Some(width) = width.filter(|_| key.is_some()) {
-        check_width(spec, width)?;
+        check_width(
+            spec,
+            width,
+            publish.producer.is_some() && publish.shard.is_none(),
+        )?;
     }
     let shard = match publish.shard {
         Some(shard) => handle.index(shard)?,
@@ -152,14 +156,26 @@ fn admit(
     Ok((shard, size))
 }
 
-/// Refuses a keyed publish that the client routed with an outdated shard count or routing.
-fn check_width(spec: &StreamSpec, width: &PublishWidth) -> Result<(), Failure> {
+/// Refuses a keyed publish that the client routed with an outdated shard count or routing. `is_numbered` says that its
+/// sequence number belongs to the shard that the client computed.
+fn check_width(spec: &StreamSpec, width: &PublishWidth, is_numbered: bool) -> Result<(), Failure> {
     let routing = width.routing.as_deref();
     let routing = routing.map_or(Some(Routing::Modulo), |name| name.parse().ok());
     if width.namespace != spec.id.namespace.as_str()
         || width.stream != spec.id.stream.as_str()
         || (width.shards, routing) == (spec.shards, Some(spec.routing))
     {
+        return Ok(());
+    }
+    // The upstream client is not told of murmur2. On another shard, its sequence number could pass for a repeat.
+    if (width.shards, routing, spec.routing)
+        == (spec.shards, Some(Routing::Modulo), Routing::Murmur2)
+    {
+        if is_numbered && spec.shards > 1 {
+            let message = "this client cannot number keyed batches for a stream that routes by murmur2; \
+                           name the shard, or create the stream with the routing `modulo`";
+            return Err(Failure::new(Code::InvalidRequest, message));
+        }
         return Ok(());
     }
     let message = format!(

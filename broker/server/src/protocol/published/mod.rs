@@ -77,7 +77,7 @@ pub(crate) async fn answer(state: &mut StreamState, message: Message) {
             )
             .await
             {
-                Ok(spec) => Ok(Some(stream_shards(&spec, request.request_id))),
+                Ok(spec) => Ok(Some(stream_shards(state, &spec, request.request_id))),
                 // The published Felix client expects a shard count of 0 for a stream that does not exist.
                 Err(failure) if failure.code() == Some(Code::NotFound) => Ok(Some(
                     StreamShardsView {
@@ -310,8 +310,18 @@ async fn named(
         .spec())
 }
 
-fn stream_shards(spec: &crate::logs::stream::StreamSpec, request_id: u64) -> Message {
-    let routing = (spec.routing != Routing::Modulo).then(|| spec.routing.to_string());
+fn stream_shards(
+    state: &StreamState,
+    spec: &crate::logs::stream::StreamSpec,
+    request_id: u64,
+) -> Message {
+    let is_told = match spec.routing {
+        Routing::Modulo => false,
+        Routing::JumpHash => true,
+        // The upstream client cannot decode this name. It assumes modulo, and brokers route its keys for it.
+        Routing::Murmur2 => !state.peer.extensions.is_empty(),
+    };
+    let routing = is_told.then(|| spec.routing.to_string());
     StreamShardsView {
         shards: spec.shards,
         request_id,
