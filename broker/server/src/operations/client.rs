@@ -9,12 +9,13 @@ use felix_auth::{Action, Principal};
 use felix_meta::ResourceId;
 use felix_model::{CacheId, Record, Records, StreamId};
 use felix_wire::error::{Code, Failure};
+use felix_wire::extension::raw::RawError;
 use felix_wire::publish::Names;
 use parking_lot::Mutex;
 
 use super::group::polls::Polls;
 use super::permissions::{check_stream, may};
-use super::quotas::{Exceeded, TenantUse, User};
+use super::quotas::{Exceeded, Purpose, TenantUse, User};
 use super::shared::BrokerContext;
 use super::submit::Router;
 use crate::limits::{FETCHED_REMEMBERED_MAX, RECORD_OVERHEAD_BYTES, ROUTES_REMEMBERED_MAX};
@@ -103,13 +104,17 @@ impl Client {
     ) -> Result<(), Failure> {
         let by = self.user(stream.id.namespace.as_str());
         let stored = bytes + records * RECORD_OVERHEAD_BYTES;
-        let charged = self.used.write(by, bytes, records);
-        let charged = charged.and_then(|()| self.store(stream, stored, batch));
+        let purpose = self.purpose(stream, batch);
+        let charged = match self.used.write_from_reserve(bytes, records, purpose) {
+            true => Ok(()),
+            false => self.used.write(by, bytes, records),
+        };
+        let charged = charged.and_then(|()| self.store(stream, stored, purpose));
         charged.map_err(|exceeded| self.shared.exceeded(exceeded))
     }
 
     /// Like [`Self::charge`], for a client that throttles itself after the write. Returns how many milliseconds it must
-    /// pause.
+    /// pause. If waiting will not help, the refusal's reason is `throttling_quota_exceeded`.
     pub(crate) fn charge_ahead(
         &self,
         stream: &StreamSpec,
@@ -118,27 +123,36 @@ impl Client {
     ) -> Result<u64, Failure> {
         let by = self.user(stream.id.namespace.as_str());
         let bytes = batch.len() as u64;
-        let charged = self.used.write_ahead(by, bytes, records);
+        let purpose = self.purpose(stream, Some(batch));
+        let charged = match self.used.write_from_reserve(bytes, records, purpose) {
+            true => Ok(0),
+            false => self.used.write_ahead(by, bytes, records),
+        };
         let charged =
-            charged.and_then(|pause_ms| self.store(stream, bytes, Some(batch)).map(|()| pause_ms));
-        charged.map_err(|exceeded| self.shared.exceeded(exceeded))
-    }
-
-    fn store(
-        &self,
-        stream: &StreamSpec,
-        bytes: u64,
-        batch: Option<&Bytes>,
-    ) -> Result<(), Exceeded> {
-        let namespace = stream.id.namespace.as_str();
-        let all_copies = || bytes * self.shared.copies(&ResourceId::Stream(stream.id.clone()));
-        self.used.store(namespace, all_copies).or_else(|exceeded| {
-            let is_deletion = stream.is_compacted() && batch.is_some_and(has_only_tombstones);
-            match is_deletion && self.used.store_tombstones(namespace, all_copies()) {
-                true => Ok(()),
-                false => Err(exceeded),
+            charged.and_then(|pause_ms| self.store(stream, bytes, purpose).map(|()| pause_ms));
+        charged.map_err(|exceeded| {
+            let is_lasting = purpose == Purpose::Start && exceeded.refills_in_ms().is_none();
+            let failure = self.shared.exceeded(exceeded);
+            match is_lasting {
+                true => failure.with_reason(RawError::ThrottlingQuotaExceeded.word()),
+                false => failure,
             }
         })
+    }
+
+    #[inline]
+    fn purpose(&self, stream: &StreamSpec, batch: Option<&Bytes>) -> Purpose {
+        let may_be_refused = stream.is_compacted() && self.used.limits_writes();
+        match may_be_refused && batch.is_some_and(has_only_tombstones) {
+            true => Purpose::Free,
+            false => Purpose::Start,
+        }
+    }
+
+    fn store(&self, stream: &StreamSpec, bytes: u64, purpose: Purpose) -> Result<(), Exceeded> {
+        let namespace = stream.id.namespace.as_str();
+        let all_copies = || bytes * self.shared.copies(&ResourceId::Stream(stream.id.clone()));
+        self.used.store(namespace, purpose, all_copies)
     }
 
     /// Looks up the stream that a publish names, and checks that the principal may publish to it.

@@ -16,7 +16,7 @@ use tokio::sync::{RwLock, RwLockReadGuard};
 
 use crate::wire::codes::{
     KAFKA_STORAGE_ERROR, LEADER_NOT_AVAILABLE, NOT_LEADER_OR_FOLLOWER,
-    OUT_OF_ORDER_SEQUENCE_NUMBER, REQUEST_TIMED_OUT,
+    OUT_OF_ORDER_SEQUENCE_NUMBER, REQUEST_TIMED_OUT, THROTTLING_QUOTA_EXCEEDED,
 };
 
 /// How many batches can be in flight behind a failed one. An idempotent producer has at most five in flight for each
@@ -59,6 +59,7 @@ impl Gaps {
                 LEADER_NOT_AVAILABLE
                 | NOT_LEADER_OR_FOLLOWER
                 | REQUEST_TIMED_OUT
+                | THROTTLING_QUOTA_EXCEEDED
                 | KAFKA_STORAGE_ERROR => {
                     self.explained.lock().insert(partition, BATCHES_BEHIND);
                 }

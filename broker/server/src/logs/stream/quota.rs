@@ -12,6 +12,12 @@ pub(crate) trait StreamQuota: Send + Sync {
 
     /// Charges one run of a recurring schedule to the quotas. Returns `false` if one of them refuses it.
     fn charge_run(&self, owner: Option<&str>, bytes: u64) -> bool;
+
+    /// Whether each storage quota, or else its reserve, has room.
+    fn has_room_for_dead_letters(&self) -> bool;
+
+    /// Counts a batch of the group log against the reserves, if the storage quotas are used up.
+    fn charge_group_log(&self, bytes: u64);
 }
 
 type Finder = Box<dyn Fn(&StreamSpec) -> Option<Box<dyn StreamQuota>> + Send + Sync>;

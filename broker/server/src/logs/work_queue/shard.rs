@@ -109,7 +109,7 @@ impl StateMachine for WorkQueue {
         let is_over_quota = self
             .quota
             .as_ref()
-            .is_some_and(|it| it.storage_percent() >= 100);
+            .is_some_and(|it| !it.has_room_for_dead_letters());
         self.core
             .pause_dead_letters(space.is_nearly_exhausted() || is_over_quota);
         let mut effects = std::mem::take(&mut self.effects);
@@ -223,7 +223,12 @@ impl WorkQueue {
 
     fn perform(&mut self, effect: Effect, stream: &Arc<StreamActor>, io: &mut Io<Self>) {
         match effect {
-            Effect::Write { batch, end } => self.group_log.write(batch, end),
+            Effect::Write { batch, end } => {
+                if let Some(quota) = &self.quota {
+                    quota.charge_group_log(batch.len() as u64);
+                }
+                self.group_log.write(batch, end);
+            }
             Effect::Answer { ticket, answer } => {
                 if let Some(reply) = self.waiting.remove(&ticket) {
                     io.answer((reply, answer));

@@ -4,6 +4,7 @@ mod calls;
 pub(crate) mod counters;
 mod list;
 mod many;
+mod renewals;
 mod run;
 mod series;
 
@@ -24,7 +25,7 @@ pub(crate) use self::many::get_many;
 pub(crate) use self::run::{Callbacks, Origin, Run};
 use super::client::Client;
 use super::permissions::check_cache;
-use super::quotas::Cost;
+use super::quotas::{Cost, Purpose};
 use super::submit::{Request, Target, submit};
 use crate::limits::RECORD_OVERHEAD_BYTES;
 use crate::logs::cache::run::{OnOutcome, Single};
@@ -170,14 +171,14 @@ pub(crate) fn shard_of_key(key: &[u8], shards: u32) -> ShardIndex {
     Routing::Modulo.shard(Some(key), shards)
 }
 
-/// Charges an operation to the client's quotas. Reads are free, and deletes count only against rates.
+/// Charges a write to the client's quotas. One that adds nothing counts only against rates, and may use their reserve.
 ///
 /// # Errors
 /// `tenant_quota` or `quota_exceeded`, with a retry delay.
-fn charge(client: &Client, id: &CacheId, op: &CacheOp) -> Result<(), Failure> {
-    let Some(cost) = cost(op) else {
+fn charge(client: &Client, id: &CacheId, cost: Cost) -> Result<(), Failure> {
+    if cost.cache_bytes == 0 && client.used.write_from_reserve(cost.bytes, 1, Purpose::Free) {
         return Ok(());
-    };
+    }
     let by = client.user(id.namespace.as_str());
     let charged = client.used.write_to_cache(by, cost.bytes, cost.cache_bytes);
     let all_copies = || {
@@ -188,7 +189,7 @@ fn charge(client: &Client, id: &CacheId, op: &CacheOp) -> Result<(), Failure> {
     };
     let charged = charged.and_then(|()| match cost.cache_bytes {
         0 => Ok(()),
-        _ => client.used.store(by.namespace, all_copies),
+        _ => client.used.store(by.namespace, Purpose::Start, all_copies),
     });
     charged.map_err(|exceeded| client.shared.exceeded(exceeded))
 }

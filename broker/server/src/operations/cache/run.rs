@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::calls::{KeyCall, reply};
-use super::{bytes_of, charge, counters, replied, series, shard_of};
+use super::{bytes_of, charge, cost, counters, renewals, replied, series, shard_of};
 use crate::logs::cache::CacheSpec;
 use crate::logs::cache::run::CacheRun;
 use crate::logs::cache::shard::CacheActor;
@@ -167,7 +167,12 @@ impl<O: Origin> Run<O> {
             Ok(handle) => handle,
             Err(failure) => return self.refuse_all(failure),
         };
-        self.keep(|op| charge(client, &id, op));
+        if client.used.limits_writes() {
+            self.keep(|op| {
+                let cost = cost(op).filter(|_| !renewals::may_be_renewal(op));
+                cost.map_or(Ok(()), |cost| charge(client, &id, cost))
+            });
+        }
         let to = |shard| Target {
             client,
             handle,
@@ -276,6 +281,9 @@ impl<O: Origin> Request for Run<O> {
     }
 
     async fn serve(mut self, to: Target<'_, CacheSpec>, actor: &Arc<CacheActor>) {
+        if to.client.used.limits_writes() {
+            self.keep(|op| renewals::charge(to, actor, op));
+        }
         if to.client.used.limits_counters() {
             self.keep(counters::quota_checker(to, actor));
         }

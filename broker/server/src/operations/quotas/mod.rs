@@ -3,6 +3,8 @@
 //! The catalogue sets quotas for tenants, namespaces and principals. This broker's configuration can also limit a
 //! tenant's rate. Each quota is counted separately, and a request is refused if it exceeds any. Without quotas, a
 //! request costs one atomic load.
+//!
+//! A quota refuses new work. Other writes may pass it by a bounded reserve; see [`Purpose`].
 
 mod scheduled;
 mod scope;
@@ -36,6 +38,17 @@ pub(crate) struct Quotas {
     configured: PublishQuota,
     tenants: Mutex<HashMap<TenantId, Arc<TenantUse>>>,
     started: Instant,
+}
+
+/// What a write does, which decides whether it may use the reserve of a quota.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    /// It adds new work, and has no reserve.
+    Start,
+    /// It finishes accepted work, such as a dead letter or the commit that acknowledges a job.
+    Finish,
+    /// It deletes something. Its storage reserve is separate, so that finished work cannot use it up.
+    Free,
 }
 
 /// Why a quota refused a request. The request was not charged.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use felix_model::Namespace;
 
-use super::{TenantUse, User};
+use super::{Purpose, TenantUse, User};
 use crate::logs::registry::spec::Spec as _;
 use crate::logs::stream::quota::StreamQuota;
 use crate::operations::shared::BrokerContext;
@@ -39,8 +39,21 @@ impl StreamQuota for OfStream {
             namespace,
             principal: &owner.unwrap_or_default().into(),
         };
+        let all_copies = || bytes * self.copies;
         self.storage_percent() < 100
             && self.used.write(by, bytes, 1).is_ok()
-            && self.used.store(namespace, || bytes * self.copies).is_ok()
+            && self
+                .used
+                .store(namespace, Purpose::Start, all_copies)
+                .is_ok()
+    }
+
+    fn has_room_for_dead_letters(&self) -> bool {
+        self.used.has_room_to_finish(self.namespace.as_str())
+    }
+
+    fn charge_group_log(&self, bytes: u64) {
+        self.used
+            .store_in_reserve(self.namespace.as_str(), bytes * self.copies);
     }
 }

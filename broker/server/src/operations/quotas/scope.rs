@@ -4,10 +4,13 @@ use std::time::Duration;
 
 use felix_meta::{QuotaLimits, QuotaScope};
 
-use super::storage::{StorageEstimate, Tombstones};
-use super::{Exceeded, ListedScope, STORAGE_BYTES};
+use super::storage::{Reserve, StorageEstimate};
+use super::{Exceeded, ListedScope, Purpose, STORAGE_BYTES};
 use crate::limits::QUOTA_RETRY_MS;
 use crate::operations::fair_queue::{RateLimit, Waits};
+
+/// The smallest reserve of a quota on stored bytes. The reserve of a larger quota is a quarter of it.
+const RESERVE_BYTES_MIN: u64 = 1024 * 1024;
 
 /// The quotas and usage of one scope.
 #[derive(Debug)]
@@ -23,8 +26,9 @@ pub(super) struct Scope {
     /// The number of counters at the last measurement, plus those created since.
     pub(super) counters: u64,
     /// Its storage across the cluster.
-    pub(super) storage: StorageEstimate,
-    pub(super) tombstones: Tombstones,
+    storage: StorageEstimate,
+    to_finish: Reserve,
+    to_free: Reserve,
 }
 
 impl Scope {
@@ -37,7 +41,8 @@ impl Scope {
             cache_bytes: 0,
             counters: 0,
             storage: StorageEstimate::default(),
-            tombstones: Tombstones::default(),
+            to_finish: Reserve::default(),
+            to_free: Reserve::default(),
         }
     }
 
@@ -127,45 +132,67 @@ impl Scope {
         )
     }
 
-    pub(super) fn room_in_caches(&self, scope: &QuotaScope, bytes: u64) -> Result<(), Exceeded> {
-        room(
-            scope,
-            "cache_bytes",
-            self.limits.cache_bytes,
-            self.cache_bytes,
-            bytes,
-        )
+    pub(super) fn room_in_caches(
+        &self,
+        scope: &QuotaScope,
+        bytes: u64,
+        purpose: Purpose,
+    ) -> Result<(), Exceeded> {
+        let limit = self.limits.cache_bytes;
+        let reserve = limit.filter(|_| purpose != Purpose::Start);
+        let used = self.cache_bytes.saturating_add(bytes);
+        let counted = used.saturating_sub(reserve.map_or(0, reserve_bytes));
+        room(scope, "cache_bytes", limit, counted, 0)
     }
 
     pub(super) fn room_for_counters(&self, scope: &QuotaScope, more: u64) -> Result<(), Exceeded> {
         room(scope, "counters", self.limits.counters, self.counters, more)
     }
 
-    /// Fails once the storage quota is used up. The write that passes it is still accepted.
+    /// Fails once the storage quota and the reserve for `purpose` are used up. The write that passes them is still
+    /// accepted.
     pub(super) fn room_in_storage(
         &self,
         scope: impl FnOnce() -> QuotaScope,
+        purpose: Purpose,
     ) -> Result<(), Exceeded> {
-        match self.limits.storage_bytes {
-            Some(limit) if self.storage.bytes() >= limit => {
+        let usage = self.storage.bytes();
+        let Some(limit) = self.limits.storage_bytes.filter(|limit| usage >= *limit) else {
+            return Ok(());
+        };
+        match purpose {
+            Purpose::Finish if self.to_finish.has_room(reserve_bytes(limit), usage) => Ok(()),
+            Purpose::Free if self.to_free.has_room(reserve_bytes(limit), usage) => Ok(()),
+            Purpose::Start | Purpose::Finish | Purpose::Free => {
                 Err(exceeded(&scope(), STORAGE_BYTES, limit, QUOTA_RETRY_MS))
             }
-            Some(_) | None => Ok(()),
         }
     }
 
-    /// Whether there is room for more tombstones. They are how a compacted stream shrinks, so they may pass the storage
-    /// quota by a quarter.
-    pub(super) fn has_room_for_tombstones(&self) -> bool {
+    pub(super) fn is_storage_full(&self) -> bool {
         let limit = self.limits.storage_bytes;
-        limit
-            .is_none_or(|limit| self.storage.bytes() < limit || self.tombstones.bytes() < limit / 4)
+        limit.is_some_and(|limit| self.storage.bytes() >= limit)
+    }
+
+    /// Counts an accepted write. Below the quota, that fills the reserves again.
+    pub(super) fn store(&mut self, bytes: u64, purpose: Purpose, now: Duration) {
+        let usage = self.storage.bytes();
+        match purpose {
+            Purpose::Finish if self.is_storage_full() => self.to_finish.add(bytes, usage),
+            Purpose::Free if self.is_storage_full() => self.to_free.add(bytes, usage),
+            Purpose::Start | Purpose::Finish | Purpose::Free => {
+                self.to_finish = Reserve::default();
+                self.to_free = Reserve::default();
+            }
+        }
+        self.storage.add(bytes, now);
     }
 
     /// See [`StorageEstimate::measured`].
     pub(super) fn measured_storage(&mut self, bytes: u64, age: Duration, now: Duration) {
         self.storage.measured(bytes, age, now);
-        self.tombstones.measured(bytes);
+        self.to_finish.measured(bytes);
+        self.to_free.measured(bytes);
     }
 
     /// How many percent of the storage quota are used.
@@ -184,6 +211,11 @@ impl Scope {
             limits: self.limits,
         }
     }
+}
+
+/// The reserve of a quota on stored bytes.
+fn reserve_bytes(limit: u64) -> u64 {
+    (limit / 4).max(RESERVE_BYTES_MIN)
 }
 
 fn rate(limits: &QuotaLimits, now: Duration) -> Option<RateLimit> {

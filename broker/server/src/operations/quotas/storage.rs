@@ -37,18 +37,20 @@ impl StorageEstimate {
     }
 }
 
-/// The tombstones that a broker has accepted past a storage quota, less the space that has been freed since.
+/// The writes that a broker has accepted past a storage quota, less the space that has been freed since.
 #[derive(Debug, Default)]
-pub(super) struct Tombstones {
+pub(super) struct Reserve {
     bytes: u64,
-    /// The lowest usage since the first of them. Only a fall below it counts as freed, because otherwise tombstones
-    /// that compaction removes would pay for ever more of them.
+    /// The lowest usage since the first of them. Only a fall below it counts as freed.
     lowest_usage: Option<u64>,
 }
 
-impl Tombstones {
-    pub(super) const fn bytes(&self) -> u64 {
-        self.bytes
+impl Reserve {
+    /// Whether the writes, or else the growth of the usage, are below `size`. Neither measure will do alone: writes
+    /// that replace each other take no more space, and the usage leaps whenever a log reserves space.
+    pub(super) fn has_room(&self, size: u64, usage: u64) -> bool {
+        let growth = usage.saturating_sub(self.lowest_usage.unwrap_or(usage));
+        self.bytes.min(growth) < size
     }
 
     pub(super) fn add(&mut self, bytes: u64, usage: u64) {
@@ -69,14 +71,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_new_low_of_the_usage_pays_for_more_tombstones() {
-        let mut tombstones = Tombstones::default();
-        tombstones.add(30, 100);
+    fn only_a_new_low_of_the_usage_pays_for_more_writes() {
+        let mut reserve = Reserve::default();
+        reserve.add(30, 100);
         let counted = [130, 100, 90, 120, 90, 50].map(|usage| {
-            tombstones.measured(usage);
-            tombstones.bytes()
+            reserve.measured(usage);
+            reserve.bytes
         });
         assert_eq!(counted, [30, 30, 20, 20, 20, 0]);
+    }
+
+    #[test]
+    fn a_reserve_is_used_up_only_by_writes_that_take_space() {
+        let mut reserve = Reserve::default();
+        reserve.add(29, 100);
+        assert!(reserve.has_room(30, 500));
+        reserve.add(1, 500);
+        assert!(reserve.has_room(30, 129));
+        assert!(!reserve.has_room(30, 130));
     }
 
     #[test]

@@ -10,11 +10,14 @@ use felix_model::TenantId;
 use parking_lot::{Mutex, MutexGuard};
 
 use super::scope::Scope;
-use super::storage::Tombstones;
-use super::{Exceeded, ListedTenant};
+use super::{Exceeded, ListedTenant, Purpose};
 use crate::limits::{AHEAD_MS_MAX, PRINCIPALS_LISTED_MAX, WRITE_SETTLES};
 use crate::logs::cache::upkeep::CacheUsage;
 use crate::operations::fair_queue::RateLimit;
+
+/// What a tenant may write beside its publish quotas, to finish or free work.
+const RESERVE_BYTES_PER_SECOND: u64 = 1024 * 1024;
+const RESERVE_RECORDS_PER_SECOND: u64 = 1_000;
 
 /// One tenant's usage of this broker.
 #[derive(Debug)]
@@ -37,6 +40,8 @@ pub(crate) struct TenantUse {
 struct Inner {
     /// The rate limit from this broker's configuration.
     configured: Option<RateLimit>,
+    /// The rate that only finishing and freeing work may use, before it counts against the rate limits.
+    reserve: RateLimit,
     quotas: felix_meta::Quotas,
     all: Scope,
     namespaces: BTreeMap<String, Scope>,
@@ -84,6 +89,7 @@ impl TenantUse {
             refused: AtomicU64::new(0),
             inner: Mutex::new(Inner {
                 configured,
+                reserve: RateLimit::new(RESERVE_BYTES_PER_SECOND, RESERVE_RECORDS_PER_SECOND, now),
                 quotas: felix_meta::Quotas::default(),
                 all: Scope::new(QuotaLimits::default(), now),
                 namespaces: BTreeMap::new(),
@@ -134,6 +140,20 @@ impl TenantUse {
         self.caches_bounded.store(bounded, Ordering::Relaxed);
     }
 
+    /// Whether any quota applies to the size of a write.
+    pub(crate) fn limits_writes(&self) -> bool {
+        let flags = [&self.rated, &self.caches_bounded, &self.storage_bounded];
+        flags.iter().any(|flag| flag.load(Ordering::Relaxed))
+    }
+
+    /// Charges a write to the reserve of the rate limits, if `purpose` allows that and there is room. If this returns
+    /// `false`, the caller charges the rate limits.
+    pub(crate) fn write_from_reserve(&self, bytes: u64, records: u64, purpose: Purpose) -> bool {
+        purpose != Purpose::Start
+            && self.rated.load(Ordering::Relaxed)
+            && self.lock().spend_reserve(bytes, records, self.now())
+    }
+
     /// Charges a write to every rate limit that applies to it.
     pub(crate) fn write(&self, by: User<'_>, bytes: u64, records: u64) -> Result<(), Exceeded> {
         if !self.rated.load(Ordering::Relaxed) {
@@ -177,6 +197,7 @@ impl TenantUse {
         &self,
         principal: &Arc<str>,
         costs: impl FnOnce() -> Costs<'a>,
+        purpose: Purpose,
         may_refuse: impl Fn(&Exceeded) -> bool,
     ) -> Result<u64, Exceeded> {
         if !self.rated.load(Ordering::Relaxed) && !self.caches_bounded.load(Ordering::Relaxed) {
@@ -194,26 +215,27 @@ impl TenantUse {
                 cost,
             )
         });
-        let cache_bytes: u64 = costs.values().map(|cost| cost.cache_bytes).sum();
+        let mut total = Cost::default();
+        costs.values().for_each(|cost| total += *cost);
+        let cached = parts.clone().filter(|(_, cost)| cost.cache_bytes > 0);
         self.judge(|inner| {
-            if cache_bytes > 0 {
-                inner.all.room_in_caches(&QuotaScope::Tenant, cache_bytes)?;
+            for (by, cost) in cached.clone() {
+                let all = &inner.all;
+                all.room_in_caches(&QuotaScope::Tenant, total.cache_bytes, purpose)?;
+                inner.room_in_caches(by, cost.cache_bytes, purpose)?;
             }
-            for (by, cost) in parts.clone() {
-                if cost.cache_bytes > 0 {
-                    inner.room_in_caches(by, cost.cache_bytes)?;
+            if purpose == Purpose::Start || !inner.spend_reserve(total.bytes, total.records, now) {
+                for (by, _) in parts.clone() {
+                    let wait = inner.waits(by, now).filter(&may_refuse);
+                    wait.filter(|wait| !wait.is_over_within(AHEAD_MS_MAX))
+                        .map_or(Ok(()), Err)?;
                 }
-                let wait = inner.waits(by, now).filter(&may_refuse);
-                wait.filter(|wait| !wait.is_over_within(AHEAD_MS_MAX))
-                    .map_or(Ok(()), Err)?;
-            }
-            for (by, cost) in parts {
-                inner.spend(by, cost.bytes, cost.records);
-                if cost.cache_bytes > 0 {
-                    inner.grow_caches(by, cost.cache_bytes, now);
+                for (by, cost) in parts {
+                    inner.spend(by, cost.bytes, cost.records);
+                    owed_ms = owed_ms.max(inner.waits(by, now).map_or(0, |wait| wait.wait_ms()));
                 }
-                owed_ms = owed_ms.max(inner.waits(by, now).map_or(0, |wait| wait.wait_ms()));
             }
+            cached.for_each(|(by, cost)| inner.grow_caches(by, cost.cache_bytes, now));
             Ok(())
         })?;
         Ok(owed_ms)
@@ -227,7 +249,7 @@ impl TenantUse {
         adds: u64,
     ) -> Result<(), Exceeded> {
         if adds > 0 && self.caches_bounded.load(Ordering::Relaxed) {
-            self.judge(|inner| inner.room_in_caches(by, adds))?;
+            self.judge(|inner| inner.room_in_caches(by, adds, Purpose::Start))?;
         }
         self.write(by, bytes, 1)?;
         if adds > 0 && self.caches_bounded.load(Ordering::Relaxed) {
@@ -242,6 +264,7 @@ impl TenantUse {
     pub(crate) fn store(
         &self,
         namespace: &str,
+        purpose: Purpose,
         bytes: impl FnOnce() -> u64,
     ) -> Result<(), Exceeded> {
         if !self.storage_bounded.load(Ordering::Relaxed) {
@@ -250,29 +273,27 @@ impl TenantUse {
         let bytes = bytes();
         let now = self.now();
         self.judge(|inner| {
-            inner.all.room_in_storage(|| QuotaScope::Tenant)?;
-            if let Some(scope) = inner.namespaces.get_mut(namespace) {
-                scope.room_in_storage(|| scope_of_namespace(namespace))?;
-                scope.storage.add(bytes, now);
-                scope.tombstones = Tombstones::default();
-            }
-            inner.all.storage.add(bytes, now);
-            inner.all.tombstones = Tombstones::default();
+            inner.room_in_storage(namespace, purpose)?;
+            let scopes = inner.storage_scopes(namespace);
+            scopes.for_each(|scope| scope.store(bytes, purpose, now));
             Ok(())
         })
     }
 
-    /// Counts tombstones that [`Self::store`] has refused, if there is still room for them. Returns whether there is.
-    pub(crate) fn store_tombstones(&self, namespace: &str, bytes: u64) -> bool {
-        let Inner {
-            all, namespaces, ..
-        } = &mut *self.lock();
-        let scopes = Vec::from_iter(namespaces.get_mut(namespace).into_iter().chain([all]));
-        let has_room = scopes.iter().all(|it| it.has_room_for_tombstones());
-        for scope in scopes.into_iter().filter(|_| has_room) {
-            scope.tombstones.add(bytes, scope.storage.bytes());
+    /// Whether [`Self::store`] would accept a write that finishes work.
+    pub(crate) fn has_room_to_finish(&self, namespace: &str) -> bool {
+        let room = || self.lock().room_in_storage(namespace, Purpose::Finish);
+        !self.storage_bounded.load(Ordering::Relaxed) || room().is_ok()
+    }
+
+    /// Counts a write that cannot be refused against the reserve of each storage quota that is used up.
+    pub(crate) fn store_in_reserve(&self, namespace: &str, bytes: u64) {
+        if self.storage_bounded.load(Ordering::Relaxed) {
+            self.lock()
+                .storage_scopes(namespace)
+                .filter(|scope| scope.is_storage_full())
+                .for_each(|scope| scope.store(bytes, Purpose::Finish, self.now()));
         }
-        has_room
     }
 
     /// How many percent are used of the fullest storage quota that applies to a namespace.
@@ -485,11 +506,33 @@ impl Inner {
         }
     }
 
-    fn room_in_caches(&self, by: User<'_>, adds: u64) -> Result<(), Exceeded> {
-        self.all.room_in_caches(&QuotaScope::Tenant, adds)?;
+    fn spend_reserve(&mut self, bytes: u64, records: u64, now: Duration) -> bool {
+        let waits = self.reserve.waits(now);
+        let has_room = waits.bytes_ms == 0 && waits.messages_ms == 0;
+        if has_room {
+            self.reserve.spend(bytes, records);
+        }
+        has_room
+    }
+
+    fn storage_scopes(&mut self, namespace: &str) -> impl Iterator<Item = &mut Scope> {
+        let namespace = self.namespaces.get_mut(namespace);
+        namespace.into_iter().chain([&mut self.all])
+    }
+
+    fn room_in_storage(&self, namespace: &str, purpose: Purpose) -> Result<(), Exceeded> {
+        self.all.room_in_storage(|| QuotaScope::Tenant, purpose)?;
+        self.namespaces.get(namespace).map_or(Ok(()), |scope| {
+            scope.room_in_storage(|| scope_of_namespace(namespace), purpose)
+        })
+    }
+
+    fn room_in_caches(&self, by: User<'_>, adds: u64, purpose: Purpose) -> Result<(), Exceeded> {
+        self.all
+            .room_in_caches(&QuotaScope::Tenant, adds, purpose)?;
         let namespace = self.namespaces.get(by.namespace);
         namespace.map_or(Ok(()), |scope| {
-            scope.room_in_caches(&scope_of_namespace(by.namespace), adds)
+            scope.room_in_caches(&scope_of_namespace(by.namespace), adds, purpose)
         })
     }
 

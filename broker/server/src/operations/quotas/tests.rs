@@ -170,9 +170,29 @@ fn writes_to_several_namespaces_are_charged_all_or_none() {
     };
     let write = |names: &[&'static str]| {
         let costs = || names.iter().map(|name| (*name, cost)).collect();
-        used.write_together(&me, costs, |_| true)
+        used.write_together(&me, costs, Purpose::Start, |_| true)
     };
     assert_eq!(write(&["open", "shut"]).unwrap_err().refills_in_ms(), None);
     assert!(write(&["open"]).unwrap() > 0);
     assert!(write(&["open"]).unwrap_err().refills_in_ms().is_some());
+}
+
+#[test]
+fn the_reserve_of_the_rates_is_bounded_and_closed_to_new_work() {
+    let used = used((0, 0), json!({"tenant": {"publish_records_per_second": 0}}));
+    assert!(!used.write_from_reserve(1, 1, Purpose::Start));
+    assert!(used.write_from_reserve(1, 1 << 40, Purpose::Free));
+    assert!(!used.write_from_reserve(1, 1, Purpose::Finish));
+}
+
+#[test]
+fn each_storage_reserve_is_bounded_and_finished_work_leaves_room_to_delete() {
+    const MIB: u64 = 1 << 20;
+    let used = used((0, 0), json!({"tenant": {"storage_bytes": 8 * MIB}}));
+    let accepted = [Purpose::Start, Purpose::Finish, Purpose::Free].map(|purpose| {
+        let writes = (0..100).map(|_| used.store("n", purpose, || MIB));
+        writes.flatten().count()
+    });
+    assert_eq!(accepted, [8, 2, 2]);
+    assert!(!used.has_room_to_finish("n"));
 }

@@ -3,6 +3,9 @@
 //! A call that adds shards to a transaction is charged in advance for the decision record and for those shards'
 //! markers. Ending a transaction therefore needs no further quota or disk space. If a commit carries writes for which
 //! there is no room, it aborts at once.
+//!
+//! Until its commit, a transaction that publishes nothing may turn out only to finish work. Its calls therefore use the
+//! reserves, and the commit decides: it may use them too if it acknowledges jobs or only deletes, and schedules nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,7 +28,7 @@ use crate::logs::stream::shard::StreamActor;
 use crate::logs::transactions::upkeep::resource;
 use crate::logs::transactions::{TransactionShard, Writes};
 use crate::operations::client::Client;
-use crate::operations::quotas::{Cost, Costs, Exceeded};
+use crate::operations::quotas::{Cost, Costs, Exceeded, Purpose};
 
 /// The result of charging a call. It is passed to the coordinator along with the call.
 #[derive(Debug, Default)]
@@ -68,11 +71,13 @@ pub(crate) fn charge(
         return Err(append_failure(AppendRefused::StorageFull));
     }
     // Only a stream keeps a transaction's `Begin` and marker for good.
+    let mut purpose = Purpose::Finish;
     for stream in participants
         .iter()
         .filter(|it| it.kind == ParticipantKind::Stream)
     {
-        let stored = store(client, id, stream, own_records(2).bytes);
+        purpose = Purpose::Start;
+        let stored = store(client, id, stream, own_records(2).bytes, purpose);
         stored.map_err(|exceeded| client.shared.exceeded(exceeded))?;
     }
     let costs = || {
@@ -84,7 +89,7 @@ pub(crate) fn charge(
     };
     let charged = client
         .used
-        .write_together(&client.principal.subject, costs, |_| true);
+        .write_together(&client.principal.subject, costs, purpose, |_| true);
     Ok(Charged {
         throttle_ms: charged.map_err(|exceeded| client.shared.exceeded(exceeded))?,
         rejection: None,
@@ -93,7 +98,7 @@ pub(crate) fn charge(
 
 /// Charges a transaction's offsets, as one record each. The offsets are never refused, because the Kafka listener would
 /// retry them. The retry would appear to come from another connection, which aborts the transaction. Instead, the next
-/// `Add` is throttled or refused.
+/// `Add` of a stream is throttled or refused.
 pub(crate) fn charge_offsets(client: &Client, streams: &List<OffsetsOf>) {
     let costs = || {
         let cost = Cost {
@@ -106,10 +111,10 @@ pub(crate) fn charge_offsets(client: &Client, streams: &List<OffsetsOf>) {
     // This cannot fail: the cost has no cache bytes, and rate limits are not allowed to refuse it.
     let _ = client
         .used
-        .write_together(&client.principal.subject, costs, |_| false);
+        .write_together(&client.principal.subject, costs, Purpose::Finish, |_| false);
 }
 
-/// The namespaces of an open transaction's participants. `None` if the transaction is not open, in which case a commit
+/// The namespaces of an open transaction's streams. `None` if the transaction is not open, in which case a commit
 /// writes nothing.
 fn namespaces(
     core: &Coordinator,
@@ -119,7 +124,8 @@ fn namespaces(
     let record = core.record(id);
     let open = record.filter(|it| it.state() == State::Open && it.stamp == number)?;
     let participants = open.transaction.iter().flat_map(|it| &it.participants);
-    Some(participants.map(|it| Arc::clone(&it.namespace)).collect())
+    let streams = participants.filter(|it| it.kind == ParticipantKind::Stream);
+    Some(streams.map(|it| Arc::clone(&it.namespace)).collect())
 }
 
 /// Charges the cache writes, acknowledgements and schedules that travel with a commit.
@@ -153,10 +159,12 @@ fn charge_commit(
         }
         costs
     };
-    // Only the rate limits of namespaces that are new to the transaction may refuse the commit. The other limits were
-    // checked when the transaction added its shards. If they were checked again, a transaction that had exhausted them
-    // with its own records could never commit.
+    // A transaction that has added streams passed the rate limits then, so only those of new namespaces may refuse its
+    // commit. Otherwise a transaction that had exhausted them with its own records could never commit.
     let is_new = |rate: &Exceeded| matches!(rate, Exceeded::Quota { scope: QuotaScope::Namespace(name), .. } if !added.contains(name.as_str()));
+    let purpose = purpose_of_commit(writes);
+    let may_refuse =
+        |rate: &Exceeded| purpose == Purpose::Start && (added.is_empty() || is_new(rate));
     let stored = writes.iter().try_for_each(|(participant, writes)| {
         let cached = writes
             .caches
@@ -169,11 +177,15 @@ fn charge_commit(
             .map(|it| schedules::cost(it).bytes + RECORD_OVERHEAD_BYTES);
         match cached.chain(scheduled).sum() {
             0 => Ok(()),
-            bytes => store(client, id, participant, bytes),
+            bytes => store(client, id, participant, bytes, purpose),
         }
     });
     let subject = &client.principal.subject;
-    match stored.and_then(|()| client.used.write_together(subject, costs, is_new)) {
+    match stored.and_then(|()| {
+        client
+            .used
+            .write_together(subject, costs, purpose, may_refuse)
+    }) {
         Ok(throttle_ms) => Charged {
             throttle_ms,
             rejection: None,
@@ -191,6 +203,23 @@ fn charge_commit(
     }
 }
 
+/// The cache writes of a commit that acknowledges jobs are their results. A scheduled record is always new work.
+fn purpose_of_commit(writes: &BTreeMap<Participant, Writes>) -> Purpose {
+    let cached = writes.values().flat_map(|it| &it.caches);
+    if writes.values().any(|it| !it.schedules.is_empty()) {
+        Purpose::Start
+    } else if writes.values().any(|it| !it.claims.is_empty()) {
+        Purpose::Finish
+    } else if cached
+        .filter_map(caches::cost)
+        .all(|it| it.cache_bytes == 0)
+    {
+        Purpose::Free
+    } else {
+        Purpose::Start
+    }
+}
+
 fn rejected(kind: RejectionKind, message: String, throttle_ms: u64) -> Charged {
     Charged {
         throttle_ms,
@@ -204,11 +233,12 @@ fn store(
     id: &TransactionalId,
     participant: &Participant,
     bytes: u64,
+    purpose: Purpose,
 ) -> Result<(), Exceeded> {
     let copies = || resource(&id.tenant, participant).map_or(1, |it| client.shared.copies(&it));
     client
         .used
-        .store(&participant.namespace, || bytes * copies())
+        .store(&participant.namespace, purpose, || bytes * copies())
 }
 
 fn is_full(client: &Client, id: &TransactionalId, participant: &Participant) -> bool {
