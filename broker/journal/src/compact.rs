@@ -10,7 +10,7 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use felix_model::forms::schedule_id;
-use felix_model::transaction::is_stub;
+use felix_model::transaction::{is_native_producers, is_stub};
 use felix_model::{BatchHeader, BatchRefused, Offset, Record, Records, TimeMs};
 
 use self::key_filter::KeyFilter;
@@ -79,6 +79,7 @@ pub struct NewestByKey {
     covered: Offset,
     remembered: ProducerBatches,
     leaves_stubs: bool,
+    leaves_native_stubs: bool,
     /// A Bloom filter of the keys for which this pass has kept a value. A deleted value can survive, for example in a
     /// batch that `remembered` keeps whole. Its tombstone must then outlast the grace period, or the value would
     /// reappear. A false positive only delays a tombstone's removal, because each pass hashes differently.
@@ -88,8 +89,8 @@ pub struct NewestByKey {
     deletions_below: Offset,
 }
 
-/// The first offsets of idempotent producers' batches. Compaction keeps a native producer's whole, because its
-/// sequence number is in the records. For a Kafka producer's, see [`NewestByKey::with_stubs`].
+/// The first offsets of idempotent producers' batches. Compaction keeps them whole, unless it may leave
+/// stubs; see [`NewestByKey::with_stubs`] and [`NewestByKey::with_native_stubs`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ProducerBatches {
     /// Each producer's last committed batch, which determines its next sequence number.
@@ -162,6 +163,7 @@ impl NewestByKey {
             covered: log.cleaned_to().max(log.start()),
             remembered: ProducerBatches::default(),
             leaves_stubs: false,
+            leaves_native_stubs: false,
             kept_values: KeyFilter::new(log.bytes()),
             recent_since: 0,
             expired_below: Offset::ZERO,
@@ -238,6 +240,13 @@ impl NewestByKey {
         self
     }
 
+    /// Like [`Self::with_stubs`], for the batches of native producers.
+    #[must_use]
+    pub fn with_native_stubs(mut self, leaves_stubs: bool) -> Self {
+        self.leaves_native_stubs = leaves_stubs;
+        self
+    }
+
     /// Makes compaction drop the tombstones below an offset, which [`Passes::expired_below`] gives.
     #[must_use]
     pub fn with_tombstones_expired_below(mut self, offset: Offset) -> Self {
@@ -269,6 +278,13 @@ impl NewestByKey {
 
     fn hash(&self, key: &[u8]) -> [u64; 2] {
         self.hashers.each_ref().map(|hasher| hasher.hash_one(key))
+    }
+
+    fn is_remembered(&self, batch: &BatchHeader) -> bool {
+        let base = batch.base();
+        let is_recent = batch.max_timestamp >= self.recent_since;
+        self.remembered.last.contains(&base)
+            || (is_recent && self.remembered.earlier.contains(&base))
     }
 
     fn note_whole(&mut self, records: &[Record]) {
@@ -314,11 +330,7 @@ fn has_operations(record: &Record) -> bool {
 
 impl Keep for NewestByKey {
     fn keep(&mut self, batch: &BatchHeader, records: &[Record], stay: &mut Vec<bool>) {
-        let base = batch.base();
-        let is_recent = batch.max_timestamp >= self.recent_since;
-        let is_remembered = self.remembered.last.contains(&base)
-            || (is_recent && self.remembered.earlier.contains(&base));
-        if is_remembered && !self.needs_stub(batch) {
+        if self.is_remembered(batch) && !self.needs_stub(batch) {
             return self.note_whole(records);
         }
         stay.extend(records.iter().map(|record| self.stays(record)));
@@ -332,6 +344,9 @@ impl Keep for NewestByKey {
     }
 
     fn needs_stub(&self, batch: &BatchHeader) -> bool {
+        if is_native_producers(batch) {
+            return self.leaves_native_stubs && self.is_remembered(batch);
+        }
         let ProducerBatches { last, earlier } = &self.remembered;
         let is_kafkas = !batch.is_internal() && batch.base_sequence >= 0;
         self.leaves_stubs

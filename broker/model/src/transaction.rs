@@ -296,7 +296,7 @@ pub fn placeholder(aborted: &BatchHeader) -> Result<BytesMut, BuildRefused> {
 
 /// A [`placeholder`] that keeps the aborted batch's producer and sequences. If a producer's last batch was aborted
 /// or loses all its records, compaction replaces it with a stub, so that replaying the log still finds the producer's
-/// next sequence.
+/// next sequence. The stub of a native producer's batch has the epoch -1.
 ///
 /// # Errors
 /// If the batch cannot be built.
@@ -305,7 +305,10 @@ pub fn stub(aborted: &BatchHeader) -> Result<BytesMut, BuildRefused> {
     if let Ok(own) = BatchHeader::parse(&batch) {
         let header = BatchHeader {
             producer_id: aborted.producer_id,
-            producer_epoch: aborted.producer_epoch,
+            producer_epoch: match is_native_producers(aborted) {
+                true => NATIVE_STUB_EPOCH,
+                false => aborted.producer_epoch,
+            },
             base_sequence: aborted.base_sequence,
             ..own
         };
@@ -318,6 +321,19 @@ pub fn stub(aborted: &BatchHeader) -> Result<BytesMut, BuildRefused> {
 #[must_use]
 pub fn is_stub(header: &BatchHeader) -> bool {
     header.is_control() && header.base_sequence >= 0
+}
+
+/// No Kafka producer has a negative epoch.
+const NATIVE_STUB_EPOCH: i16 = -1;
+
+/// Whether a batch comes from a native idempotent producer, or is the [`stub`] of such a batch.
+#[must_use]
+pub fn is_native_producers(header: &BatchHeader) -> bool {
+    let is_native = match header.is_control() {
+        true => header.producer_epoch == NATIVE_STUB_EPOCH,
+        false => header.is_internal() && !header.is_transactional(),
+    };
+    is_native && header.base_sequence >= 0
 }
 
 /// Whether a batch commits or aborts a transaction. These are the only control batches that Kafka gives its clients.

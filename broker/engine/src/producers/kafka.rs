@@ -9,6 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use felix_model::transaction::is_native_producers;
 use felix_model::{BatchHeader, Offset, ProducerId};
 
 use crate::producers::Verdict;
@@ -33,7 +34,8 @@ impl KafkaProduced {
     /// Reads the producer and sequence numbers from a header. Returns `None` unless the header is from an idempotent
     /// Kafka producer's batch, or from the stub that replaces such a batch after compaction.
     pub fn of(header: &BatchHeader) -> Option<Self> {
-        let producer = header.producer().filter(|_| !header.is_internal())?;
+        let is_kafkas = !header.is_internal() && !is_native_producers(header);
+        let producer = header.producer().filter(|_| is_kafkas)?;
         (header.base_sequence >= 0).then(|| Self {
             producer,
             epoch: header.producer_epoch,

@@ -9,7 +9,8 @@ pub(crate) mod snapshot;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use felix_model::{Offset, ProducerId};
+use felix_model::transaction::is_native_producers;
+use felix_model::{BatchHeader, Offset, ProducerId};
 
 use self::kafka::{KafkaObserved, KafkaProduced, KafkaProducers};
 use crate::batch::Batch;
@@ -22,6 +23,26 @@ use crate::transactions::{TransactionTable, Writer};
 /// flight. Uncommitted batches are remembered in addition, so a rollback never leaves too few. The shard's limit on
 /// bytes in flight bounds the uncommitted batches.
 pub(crate) const REMEMBERED_BATCHES: usize = 64;
+
+/// Stands for the digest of a batch that lost records to compaction. It matches any retry.
+const THINNED_DIGEST: u64 = u64::from_be_bytes(*b"thinned!");
+
+/// A batch's header holds this many low bits of a native sequence.
+const HEADER_SEQUENCE_BITS: u32 = 31;
+
+impl Produced {
+    /// Reads the header of a native producer's batch that lost records to compaction, or that of its stub.
+    #[must_use]
+    pub fn of_thinned(header: &BatchHeader) -> Option<Self> {
+        let is_thinned = header.is_control() || header.records() < header.offsets();
+        let producer = header.producer()?;
+        (is_thinned && is_native_producers(header)).then(|| Self {
+            producer,
+            sequence: header.base_sequence.unsigned_abs().into(),
+            digest: THINNED_DIGEST,
+        })
+    }
+}
 
 /// A producer's batch and its offsets in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,6 +94,22 @@ struct Producer {
     last: Offset,
     /// The recent batches in sequence order, without gaps. The last has sequence number `next - 1`.
     recent: VecDeque<RecentBatch>,
+}
+
+impl Producer {
+    /// Converts a batch's sequence to this entry's numbering, which lacks the high bits after a thinned batch.
+    fn renumbered(&self, sequence: u64) -> u64 {
+        if self
+            .recent
+            .back()
+            .is_none_or(|it| it.digest != THINNED_DIGEST)
+        {
+            return sequence;
+        }
+        let ahead = sequence.saturating_sub(self.next);
+        let wraps = ahead.saturating_add(1 << (HEADER_SEQUENCE_BITS - 1)) >> HEADER_SEQUENCE_BITS;
+        sequence.saturating_sub(wraps << HEADER_SEQUENCE_BITS)
+    }
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -242,6 +279,7 @@ impl ProducerTable {
                 Verdict::Refuse(AppendRefused::UnknownProducer)
             };
         };
+        let sequence = known.renumbered(sequence);
         if sequence == known.next {
             return Verdict::Append;
         }
@@ -262,7 +300,7 @@ impl ProducerTable {
                 base,
                 end,
                 ..
-            }) if first == digest => Verdict::Duplicate { base, end },
+            }) if first == digest || first == THINNED_DIGEST => Verdict::Duplicate { base, end },
             Some(&RecentBatch { base, end, .. }) => {
                 Verdict::Refuse(AppendRefused::SequenceReused { base, end })
             }
@@ -300,6 +338,21 @@ impl ProducerTable {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_thinned_batch_is_recognised_by_the_low_bits_of_its_sequence() {
+        let mut table = ProducerTable::new(8);
+        let mut thinned = seen(1, 5);
+        thinned.produced.digest = THINNED_DIGEST;
+        table.observe(thinned);
+        let Observed { base, end, .. } = thinned;
+        for high in [0, 3 << HEADER_SEQUENCE_BITS] {
+            let retry = table.judge(sent(1, high + 5));
+            assert_eq!(retry, Verdict::Duplicate { base, end });
+            assert_eq!(table.judge(sent(1, high + 6)), Verdict::Append);
+            assert_ne!(table.judge(sent(1, high + 7)), Verdict::Append);
+        }
+    }
 
     #[test]
     fn a_sequence_is_checked_against_the_remembered_batches() {

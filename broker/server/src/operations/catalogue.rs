@@ -137,6 +137,9 @@ pub(crate) fn spec(record: &StreamRecord, catalogue: &Catalogue, config: &Config
         may_leave_stubs: !catalogue
             .cluster()
             .awaits_finalize(felix_meta::COMPACTION_STUBS),
+        may_leave_native_stubs: !catalogue
+            .cluster()
+            .awaits_finalize(felix_meta::SAFE_DEFAULTS),
         retention_held_until: match record.restoring {
             true => Some(TimeMs(u64::MAX)),
             false => catalogue

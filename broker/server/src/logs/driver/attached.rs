@@ -33,6 +33,7 @@ pub(crate) fn internal_spec(id: StreamId) -> StreamSpec {
         may_have_history: false,
         compaction: felix_meta::CompactionSettings::default(),
         may_leave_stubs: false,
+        may_leave_native_stubs: false,
         retention_held_until: None,
         holds_schedules: false,
         quota_bytes: None,

@@ -47,6 +47,8 @@ pub(crate) struct StreamSpec {
     pub(crate) compaction: felix_meta::CompactionSettings,
     /// Whether every replica can repeat a compaction that leaves stubs for Kafka's producers.
     pub(crate) may_leave_stubs: bool,
+    /// The same for native producers.
+    pub(crate) may_leave_native_stubs: bool,
     /// Until this time, no record is removed for its age.
     pub(crate) retention_held_until: Option<TimeMs>,
     /// Whether scheduled records wait. A change to `true` does not reach open shards.

@@ -12,6 +12,7 @@ use felix_model::forms::Commit;
 use felix_model::native::{
     digest_from_records, digest_whole_records, internal_headers, payload_digest,
 };
+use felix_model::transaction::is_stub;
 use felix_model::{BatchHeader, Offset, Records};
 
 use super::retention::log_start::parse_trim;
@@ -50,7 +51,9 @@ pub(super) fn rebuild(
                 uploaded.merge_into(producers);
             }
         }
-        if observe_kafka(bytes, &batch, producers)? || batch.kind == BatchKind::Control {
+        let is_other_control =
+            batch.kind == BatchKind::Control && !is_stub(&BatchHeader::parse(bytes)?);
+        if observe_kafka(bytes, &batch, producers)? || is_other_control {
             return Ok(());
         }
         match produced(bytes) {
@@ -98,10 +101,8 @@ fn observe_kafka(
 /// The producer, sequence and digest of a batch, if it is from an idempotent producer.
 fn produced(log: &bytes::Bytes) -> Result<Option<Produced>, felix_model::BatchRefused> {
     let header = BatchHeader::parse(log)?;
-    // Skip a batch that lost records to compaction, because its digest would not match. Skipping is safe, because
-    // compaction leaves a batch whole for as long as its retries must be detected.
-    if header.records() < header.offsets() {
-        return Ok(None);
+    if header.is_control() || header.records() < header.offsets() {
+        return Ok(Produced::of_thinned(&header));
     }
     let Some(sent) = internal_headers(log)?.sequence else {
         return Ok(None);
