@@ -255,6 +255,12 @@ def test_verify_tells_an_outage_from_damage(cluster):
     assert failed.returncode == 5 and "felixctl doctor" in failed.stderr
 
 
+def test_verify_fails_without_the_stores_owner(single):
+    store_one_record(single)
+    (single.home / "history/owner").unlink()
+    assert single.attempt("history", "verify").returncode == 5
+
+
 def test_a_failed_poll_names_the_lost_piece(cluster):
     follower = break_store(cluster, "lost")
     # With --wait, a retry can have only a millisecond left, and then ends empty before the store has answered.

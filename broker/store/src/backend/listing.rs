@@ -1,6 +1,7 @@
 //! Removes from a listing the names that `object_store` cannot represent, such as `a//b`.
 //!
-//! Felix never writes such a name, but other tools do, and one of them would fail the whole listing.
+//! Felix never writes such a name, but other tools do, and one of them would fail the whole listing. Consoles
+//! make a folder by writing an object named `folder/`. That would be listed as `folder`, which no deletion removes.
 
 use object_store::path::Path;
 
@@ -19,12 +20,13 @@ pub(super) fn without_odd_names(listing: &str) -> String {
 
 fn without(listing: &str, entry: &str, name: &str) -> String {
     let [open, close] = [format!("<{entry}>"), format!("</{entry}>")];
+    let is_object = !entry.contains("Prefix");
     let [open_name, close_name] = [format!("<{name}>"), format!("</{name}>")];
     let is_odd = |entry: &str| {
         let name = entry.split_once(&open_name);
         let name = name.and_then(|(_, rest)| rest.split_once(&close_name));
         let name = name.and_then(|(name, _)| quick_xml::escape::unescape(name).ok());
-        name.is_none_or(|name| Path::parse(name).is_err())
+        name.is_none_or(|name| Path::parse(&name).is_err() || (is_object && name.ends_with('/')))
     };
     let mut kept = String::with_capacity(listing.len());
     for part in listing.split_inclusive(&close) {
@@ -48,7 +50,9 @@ mod tests {
                 .map(|it| format!("<Contents><Key>{it}</Key></Contents>"));
             format!("<List><Prefix/>{}</List>", String::from_iter(entries))
         };
-        let all = listing(&["a//b", "a/b", "a/../b", "a&amp;b/", "a&#x1;"]);
-        assert_eq!(without_odd_names(&all), listing(&["a/b", "a&amp;b/"]));
+        let all = listing(&["a//b", "a/b", "a/../b", "a&amp;b", "a/", "a&#x1;"]);
+        assert_eq!(without_odd_names(&all), listing(&["a/b", "a&amp;b"]));
+        let folder = "<CommonPrefixes><Prefix>a/</Prefix></CommonPrefixes>";
+        assert_eq!(without_odd_names(folder), folder);
     }
 }

@@ -143,7 +143,7 @@ async fn verify_from(
     };
     let verified = served
         .actor
-        .verify_history(Offset(from), is_forgotten)
+        .verify_history(&served.handle.spec(), Offset(from), is_forgotten)
         .await?;
     Ok(HistoryFaultsFound {
         pieces: verified.pieces,

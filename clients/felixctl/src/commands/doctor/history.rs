@@ -41,13 +41,12 @@ pub(super) async fn check(api: &Api, client: &Client, findings: &mut Findings) {
     for (broker, diagnosis) in brokers.iter().zip(&diagnoses) {
         check_broker(broker, diagnosis, findings);
     }
-    if brokers
-        .iter()
-        .any(|it| it.fault.is_some() && it.waiting_bytes > 0)
-    {
+    let mut own = findings.0.iter().filter(|it| it.check == CHECK);
+    let is_failing = own.any(|it| it.status == Status::Problem);
+    if is_failing && brokers.iter().any(|it| it.waiting_bytes > 0) {
         for finding in &mut findings.0 {
             let remedy = finding.reason.map(|it| it.remedy(Names::default()));
-            if remedy == Some(Remedy::FreeSpace) {
+            if matches!(remedy, Some(Remedy::FreeSpace | Remedy::AddSpace)) {
                 finding.advice = Some(UPLOAD_FIRST.to_owned());
             }
         }

@@ -96,12 +96,21 @@ impl StreamActor {
     /// is forgotten is a fault even if this broker still has the key, because the operator is about to remove it.
     pub(crate) async fn verify_history(
         &self,
+        spec: &StreamSpec,
         from: Offset,
         is_forgotten: impl Fn(&String) -> bool,
     ) -> Result<Verification, Failure> {
-        let Some(remote) = self.remote().filter(|_| self.history_record().is_some()) else {
+        let has_record = self.history_record().is_some();
+        let uses_store = has_record || spec.local_retention.is_some();
+        let Some(remote) = self.remote().filter(|_| uses_store) else {
             return Ok(Verification::default());
         };
+        // Without its `owner` the store takes no uploads, however intact its other objects are.
+        let owned = remote.check_owner().await;
+        owned.map_err(|error| failed(error).with_retry(Retry::Fatal))?;
+        if !has_record {
+            return Ok(Verification::default());
+        }
         let verified = Box::pin(self.verify_objects(from)).await;
         // The store was already retried, and the client would silently repeat the call for minutes.
         let (intact, next) = verified.map_err(|error| match self.is_store_failing() {
