@@ -66,18 +66,29 @@ export class KeyvFelix extends EventEmitter {
     return Promise.all(keys.map((key) => this.has(key)));
   }
 
-  /** Sets a key. With `ttl`, it expires after that many milliseconds. */
+  /** Sets a key. With `ttl`, it expires after that many milliseconds. If that fails, it deletes the key and rejects. */
   async set(key: string, value: string, ttl?: number): Promise<boolean> {
-    TEXT(value, "the value from Keyv's serializer", "KeyvFelix.set");
+    const cache = await this.#cache();
     const ttlMs = ttl === undefined || ttl > DURATION_MS_MAX ? undefined : Math.ceil(ttl);
-    if (ttlMs !== undefined && ttlMs <= 0) await this.delete(key);
-    else await (await this.#cache()).put(this.#prefix() + key, value, { ttlMs });
+    const isExpired = ttlMs !== undefined && ttlMs <= 0;
+    let isStored = false;
+    try {
+      TEXT(value, "the value from Keyv's serializer", "KeyvFelix.set");
+      if (!isExpired) await cache.put(this.#prefix() + key, value, { ttlMs });
+      isStored = !isExpired;
+    } finally {
+      // Keyv hides a failure from its caller, who would go on reading the older value.
+      if (!isStored) await cache.delete(this.#prefix() + key);
+    }
     return true;
   }
 
   /** Like `set`, for several keys. It is not atomic. */
   async setMany(entries: readonly { key: string; value: string; ttl?: number | undefined }[]): Promise<boolean[]> {
-    return Promise.all(entries.map(({ key, value, ttl }) => this.set(key, value, ttl)));
+    const sets = entries.map(({ key, value, ttl }) => this.set(key, value, ttl));
+    // Report a failure only once no key has its older value.
+    await Promise.allSettled(sets);
+    return Promise.all(sets);
   }
 
   /** Deletes a key, and resolves with whether it existed. */

@@ -74,6 +74,20 @@ describe.each([
     expect(await keyv.deleteMany(["there", "absent"])).toEqual(version === 5 ? false : [true, false]);
   });
 
+  it("keeps no older value after a refused set", async () => {
+    const codes = [];
+    const keyv = keyvOf("refused").on("error", (error) => codes.push(error.code));
+    const [keys, tooLarge] = [["one", "many", "beside"], "x".repeat(2 ** 20)];
+    await keyv.setMany(keys.map((key) => ({ key, value: "older" })));
+    await keyv.set("one", tooLarge);
+    await keyv.setMany([
+      { key: "many", value: tooLarge },
+      { key: "beside", value: "newer" },
+    ]);
+    expect(await keyv.getMany(keys)).toEqual([undefined, undefined, "newer"]);
+    expect(codes).toEqual(["limit_exceeded", "limit_exceeded"]);
+  });
+
   it("tells its listener of a failed read, once", async () => {
     const codes = [];
     const keyv = new Keyv(new KeyvFelix("missing", client)).on("error", (error) => codes.push(error.code));

@@ -1,6 +1,8 @@
 """The cache backend for Django."""
 
 import asyncio
+import contextlib
+import pickle
 import re
 import subprocess
 import sys
@@ -16,7 +18,7 @@ from django.core.exceptions import ImproperlyConfigured
 from felix.django import FelixCache
 
 from rig.processes import ROOT
-from rig.waiting import PATIENCE
+from rig.waiting import PATIENCE, until
 
 
 @pytest.fixture(autouse=True)
@@ -88,6 +90,35 @@ def test_more_keys_than_a_page_holds_are_set_read_and_cleared(dev):
         assert client.cache(name).page()[1], "the keys fit one page"
         cache.clear()
         assert client.cache(name).page() == ([], None)
+
+
+@pytest.mark.parametrize("value", [bytes(2**20), lambda: "cannot be pickled"], ids=["too large", "no pickle"])
+async def test_no_way_of_setting_keeps_the_older_value_when_it_fails(dev, value):
+    cache = FelixCache(dev.cache(), {})
+    for set_key in (
+        lambda: asyncio.to_thread(cache.set, "k", value),
+        lambda: asyncio.to_thread(cache.set_many, {"before": 1, "k": value, "after": 1}),
+        lambda: cache.aset("k", value),
+        lambda: cache.aset_many({"k": value}),
+    ):
+        cache.set("k", "older")
+        with pytest.raises((felix.FelixError, pickle.PicklingError)):
+            await set_key()
+        assert cache.get("k") is None
+
+
+def test_a_value_is_gone_when_a_quota_refuses_its_successor(dev):
+    def is_refused():
+        with contextlib.suppress(felix.OverloadedError):
+            return cache.set("session", "guest")
+        return True
+
+    cache = FelixCache(dev.cache(), {"OPTIONS": {"request_timeout": 5}})
+    cache.set("session", "admin")
+    namespace = "--of-namespace", dev.cluster.namespace
+    dev.felixctl("quota", "set", *namespace, "--publish-records-per-second", 0)
+    until(is_refused, "the quota")
+    assert cache.get("session") is None
 
 
 def test_a_count_survives_the_death_of_its_leader(cluster, monkeypatch):
