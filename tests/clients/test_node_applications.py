@@ -1,5 +1,6 @@
 """What an application in Node.js meets first: its own mistakes, the test fixture and Keyv."""
 
+import json
 import os
 import shutil
 import signal
@@ -77,13 +78,15 @@ def await_nothing_left(folder):
     until(lambda: not processes_in(folder) and not any(folder.iterdir()), "the node and its files to go")
 
 
-def test_each_test_gets_a_clean_sandbox(project, developer, tmp_path):
+def test_each_test_gets_a_clean_sandbox(shared, project, developer, tmp_path):
     """The guide's test joins ours, so that one node serves both."""
     (guide,) = programs_of("node-testing.md", "js")
     (project / "guide.test.mjs").write_text(guide)
     shutil.copy(HERE / "node/sandbox.test.mjs", project)
     (project / "all.test.mjs").write_text('import "./sandbox.test.mjs";\nimport "./guide.test.mjs";\n')
-    run("node", "--test", "all.test.mjs", folder=project, environment=developer)
+    real = {"brokers": shared.brokers["dev"].address, "tenant": "dev", "token": shared.token, "ignoreEnvironment": True}
+    real |= {"caFile": str(shared.ca_file), "serverName": shared.server_name}
+    run("node", "--test", "all.test.mjs", folder=project, environment=developer | {"REAL_CLUSTER": json.dumps(real)})
     await_nothing_left(tmp_path)
 
 

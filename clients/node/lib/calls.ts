@@ -2,6 +2,7 @@
 
 import { type Args, Decoder, Writer } from "./codec.js";
 import { errorOf, type Failure } from "./errors.js";
+import { isOutside, outsideSandbox } from "./isolation.js";
 import { addonPath } from "./platform.js";
 
 interface Native {
@@ -97,6 +98,7 @@ export class Handle {
 
   /** An abort rejects the promise, but the call may still take effect. */
   call<T>(name: string, args: Args, signal?: AbortSignal): Promise<T> {
+    if (name !== "close" && (isOutside(this.id) || isOutside(args.connection))) return Promise.reject(outsideSandbox());
     if (!signal) return this.#start(name, args, true);
     return new Promise((resolve, reject) => {
       signal.throwIfAborted();

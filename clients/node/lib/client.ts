@@ -5,6 +5,7 @@ import { abortable, Handle, onAbort, seconds } from "./calls.js";
 import { kind, optionsOf } from "./checks.js";
 import * as catalogue from "./catalogue.js";
 import { Group } from "./group.js";
+import { withSandbox } from "./isolation.js";
 import { Cache, Counter, Schedule } from "./keyed.js";
 import { HeldLock, type LockOptions } from "./lock.js";
 import { type PatternOptions, PatternSubscription } from "./pattern.js";
@@ -114,6 +115,10 @@ export interface StateValue {
 /** Connects to a cluster. Without options, the settings come from the environment, as they do for `felixctl`. */
 export async function connect(options: ClientOptions = {}): Promise<FelixClient> {
   CLIENT_OPTIONS(options, "options", "connect");
+  return connectTo(withSandbox(options));
+}
+
+async function connectTo(options: ClientOptions): Promise<FelixClient> {
   const { context, brokers, tenant, namespace, token, signal } = options;
   const [handle, tokens] = [new Handle(), new Handle()];
   const args = {

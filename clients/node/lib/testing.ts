@@ -10,8 +10,10 @@ import { join } from "node:path";
 import { createInterface } from "node:readline";
 import { promisify } from "node:util";
 
+import { Handle } from "./calls.js";
 import { kind, optionsOf } from "./checks.js";
 import { type ClientOptions, connect, type FelixClient, FelixError } from "./index.js";
+import { isolate, sandboxes } from "./isolation.js";
 import type { Report, RunningNode } from "./keeper.js";
 import { felixctlPath } from "./platform.js";
 
@@ -40,16 +42,18 @@ const SANDBOX_OPTIONS = optionsOf<SandboxOptions>({ streams: NAMES, caches: NAME
 const TEST = kind("the context that node:test gives a test", (value) => typeof Object(value).after === "function");
 
 let started: Promise<RunningNode> | undefined;
-let sandboxes = 0;
+let namespaces = 0;
 
 /**
  * Creates an empty namespace, and removes it after the test. The first call starts a temporary node, which ends with
- * this process, even if that is killed.
+ * this process, even if that is killed. From then on, `connect()` reaches the running test's sandbox, and earlier
+ * clients fail.
  */
 export async function sandbox(test: { after(hook: () => Promise<void>): void }, wanted: SandboxOptions = {}): Promise<Sandbox> {
   TEST(test, "test", "sandbox");
   SANDBOX_OPTIONS(wanted, "options", "sandbox");
-  const namespace = `test-${++sandboxes}`;
+  isolate(new Handle().id);
+  const namespace = `test-${++namespaces}`;
   started ??= startNode();
   const { ready, contexts } = await started;
   const env = { ...neutralEnvironment(), FELIX_CLI_CONFIG: contexts, FELIX_NAMESPACE: namespace };
@@ -76,6 +80,8 @@ export async function sandbox(test: { after(hook: () => Promise<void>): void }, 
     ignoreEnvironment: true,
     signal: ended.signal,
   };
+  sandboxes.add(options);
+  ended.signal.addEventListener("abort", () => sandboxes.delete(options));
   return { client: await connect(options), options, env, felixctl };
 }
 

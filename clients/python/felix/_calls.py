@@ -28,6 +28,9 @@ _SLICE_SECONDS = 0.1
 _ids = itertools.count(1)
 _bridge: Bridge | None = None
 
+sandboxes: list[object] = []
+"""The open sandboxes of `felix.testing`."""
+
 
 def unchanged(value: Any) -> Any:
     return value
@@ -57,9 +60,19 @@ class Handle:
     def __init__(self, bridge: Bridge | None = None) -> None:
         self._bridge = bridge or bridge_of_process()
         self.id = next(_ids)
+        self._is_of_sandbox = bool(sandboxes)
+
+    def check_sandbox(self, name: str) -> None:
+        """Keeps a test from using a client that may belong to a real cluster."""
+        if sandboxes and not self._is_of_sandbox and name != "close":
+            raise RuntimeError(
+                "this Felix client connected outside the test's sandbox, for example on import, so it may belong to "
+                "a real cluster; connect in a function that the test calls, or use the fixture felix_client"
+            )
 
     @property
     def bridge(self) -> Bridge:
+        self.check_sandbox("open")
         return self.connected(None)
 
     def connected(self, timeout: Duration | None) -> Bridge:
@@ -80,6 +93,7 @@ class Handle:
 
     def open(self, kind: str, args: Args, make: Callable[[Handle, Any], T]) -> T:
         """Opens an object on this connection."""
+        self.check_sandbox("open")
         handle = type(self)(self.connected(args.get("timeout")))
         return handle.call(f"open.{kind}", {"connection": self.id, **args}, lambda value: make(handle, value))
 
@@ -104,6 +118,7 @@ class Receipt(Generic[T]):
     __slots__ = ("_answer", "_bridge", "_queue")
 
     def __init__(self, handle: Handle, name: str, args: Args) -> None:
+        handle.check_sandbox(name)
         # The call that opens a connection must not wait for itself.
         self._bridge = handle._bridge if name == "open.connection" else handle.connected(args.get("timeout"))
         self._queue = Queue()
@@ -216,6 +231,7 @@ class FutureHandle(Handle):
     def call(
         self, name: str, args: Args, decode: Callable[[Any], T] = unchanged, instead: Mapping[str, T] | None = None
     ) -> Any:
+        self.check_sandbox(name)
         loop = asyncio.get_running_loop()
         mailbox = _Mailbox.by_loop.get(id(loop)) or _Mailbox(loop)
         number = next(_ids)

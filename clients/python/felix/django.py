@@ -17,7 +17,7 @@ from datetime import timedelta
 from typing import TYPE_CHECKING, Any
 
 from ._arguments import Duration, seconds
-from ._calls import Args, Handle, Receipt
+from ._calls import Args, Handle, Receipt, sandboxes
 from ._connection import _checked
 from ._dial import dial_later
 from ._errors import ConflictError
@@ -91,7 +91,7 @@ class FelixCache(BaseCache):  # type: ignore[misc]
         return self._cache.get(self.make_and_validate_key(key, version)) is not None
 
     def set(self, key: Any, value: Any, timeout: Duration | None = DEFAULT_TIMEOUT, version: int | None = None) -> None:
-        """Sets a key, which expires after `timeout` seconds."""
+        """Sets a key, which expires after `timeout` seconds. If that fails, it deletes the key and raises the error."""
         self._set_each({key: value}, timeout, version)
 
     def add(self, key: Any, value: Any, timeout: Duration | None = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
@@ -147,7 +147,7 @@ class FelixCache(BaseCache):  # type: ignore[misc]
     def set_many(
         self, data: Mapping[Any, Any], timeout: Duration | None = DEFAULT_TIMEOUT, version: int | None = None
     ) -> list[Any]:
-        """Sets several keys, but not atomically. It returns an empty list, because a failure raises an error."""
+        """Sets several keys, but not atomically. It fails as `set` does, so the list that it returns is empty."""
         self._set_each(data, timeout, version)
         return []
 
@@ -186,8 +186,9 @@ class FelixCache(BaseCache):  # type: ignore[misc]
 
     @property
     def _connection(self) -> Handle:
-        key = self._connection_key
-        return _connections.get(key) or _connections.setdefault(key, dial_later(self._options))
+        # In a test, the sandbox replaces the cluster that the settings name.
+        key, options = ("sandbox", {}) if sandboxes else (self._connection_key, self._options)
+        return _connections.get(key) or _connections.setdefault(key, dial_later(options))
 
     @property
     def _cache(self) -> Cache:
@@ -195,11 +196,16 @@ class FelixCache(BaseCache):  # type: ignore[misc]
 
     def _set_each(self, data: Mapping[Any, Any], timeout: Duration | None, version: int | None) -> None:
         ttl = self.get_backend_timeout(timeout)
-        values = {self.make_and_validate_key(key, version): _pickled(value) for key, value in data.items()}
-        if ttl == 0:
-            return self._delete_each(values)
-        puts = ({"key": key, "value": _header(ttl) + value, "ttl": ttl} for key, value in values.items())
-        deque(self._call_each("cache.put", puts), maxlen=0)
+        values = {self.make_and_validate_key(key, version): value for key, value in data.items()}
+        unstored = deque(values)
+        try:
+            puts = [{"key": key, "value": _header(ttl) + _pickled(value), "ttl": ttl} for key, value in values.items()]
+            if ttl != 0:
+                for _ in self._call_each("cache.put", puts):
+                    unstored.popleft()
+        finally:
+            # Callers such as `cached_db` sessions ignore a failure, and would go on reading the older value.
+            self._delete_each(unstored)
 
     def _delete_each(self, keys: Iterable[str]) -> None:
         deque(self._call_each("cache.delete", ({"key": key} for key in keys)), maxlen=0)

@@ -20,6 +20,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from ._calls import sandboxes
+
 if TYPE_CHECKING:
     from typing import Self
 
@@ -86,14 +88,17 @@ class Node:
     def sandbox(self) -> Iterator[Sandbox]:
         """Creates an empty namespace for a `with` block, and deletes it afterwards.
 
-        During the block, `felix.connect()` connects to it, also in child processes.
+        During the block, `felix.connect()` connects to it, also in child processes. A client that connected outside
+        a sandbox raises `RuntimeError` instead of reaching its cluster.
         """
         sandbox = Sandbox(self, f"test-{os.urandom(6).hex()}")
         sandbox.felixctl("namespace", "create", sandbox.namespace)
         before = _replace_settings(sandbox.environment)
+        sandboxes.append(sandbox)
         try:
             yield sandbox
         finally:
+            sandboxes.remove(sandbox)
             _replace_settings(before)
             sandbox.felixctl("namespace", "rm", sandbox.namespace, "--yes")
 

@@ -2,11 +2,24 @@
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
 import { test } from "node:test";
-import { ClosedError } from "@felix/node";
+import { ClosedError, connect } from "@felix/node";
 import { sandbox } from "@felix/node/testing";
 
 const wanted = { streams: ["orders"], caches: ["stock"] };
 let earlier;
+const imported = await connect(JSON.parse(process.env.REAL_CLUSTER));
+
+test("a client from before the sandbox fails, and a later one reaches the sandbox", async (t) => {
+  const { client } = await sandbox(t, wanted);
+  const refused = { code: "outside_sandbox" };
+  await assert.rejects(imported.listStreams(), refused);
+  await assert.rejects(imported.transact(() => {}), refused);
+  await imported.close();
+  await (await connect()).cache("stock").put("pens", "7");
+  assert.equal(await client.cache("stock").getText("pens"), "7");
+  await sandbox(t);
+  await assert.rejects(connect(), refused);
+});
 
 test("a sandbox serves its client, a child process and felixctl", async (t) => {
   earlier = await sandbox(t, wanted);

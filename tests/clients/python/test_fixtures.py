@@ -19,7 +19,7 @@ import os
 import pytest
 from felix.django import FelixCache
 
-backend = FelixCache("pages", {})
+backend = FelixCache("pages", {"OPTIONS": {"credentials": "production.felix"}})
 
 @pytest.mark.parametrize("round", range(2))
 def test_each_test_has_a_clean_place(felix_sandbox, round):
@@ -55,6 +55,23 @@ def test_the_guides_test_passes_and_each_test_is_apart_from_the_others_and_from_
     monkeypatch.setenv("FELIX_CREDENTIALS", "production.felix")
     subprocess.run([sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider"], check=True, timeout=3 * PATIENCE)
     assert sorted(path.name for path in project.rglob("*")) == ["temporary", "test_app.py"]
+
+
+async def test_a_client_from_before_a_sandbox_does_not_reach_its_cluster(dev, project):
+    stream, cache = dev.stream(), dev.cache()
+    with felix.connect() as client, felix.testing.Node() as node:
+        awaited, producer = await felix.connect_async(), client.producer(stream)
+        with node.sandbox():
+            for call in (
+                lambda: client.cache(cache).put("k", "test"),
+                lambda: client.producer(stream),
+                lambda: producer.send("test"),
+                lambda: awaited.publish(stream, "test"),
+            ):
+                with pytest.raises(RuntimeError, match="outside the test's sandbox"):
+                    call()
+            await awaited.close()
+        assert (client.cache(cache).get("k"), dev.records(stream)) == (None, [])
 
 
 def test_the_node_and_its_data_go_when_pytest_is_killed(project):
