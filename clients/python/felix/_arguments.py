@@ -6,7 +6,7 @@ import difflib
 import math
 import numbers
 from collections.abc import Collection, Iterable, Mapping
-from datetime import timedelta
+from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, TypeVar, Union
 
 T = TypeVar("T")
@@ -37,6 +37,15 @@ def seconds(duration: Duration, name: str) -> float:
     if math.isnan(duration):
         raise ValueError(f"{name} must not be NaN")
     return float(duration)
+
+
+def unix_time(time: datetime, name: str) -> float:
+    if time.utcoffset() is None:
+        raise ValueError(
+            f"{name} has no time zone, so it could be local or UTC; use datetime.now(timezone.utc), "
+            "or call astimezone() on a local time"
+        )
+    return time.timestamp()
 
 
 def items_of(items: Iterable[T], name: str) -> Iterable[T]:

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, Literal
 
-from ._arguments import Duration
+from ._arguments import Duration, unix_time
 from ._calls import Args, Async, Blocking, Handle, deadline_after, nothing, operation
 from ._records import GroupRecord
 from ._tracing import traced
@@ -42,7 +42,7 @@ def job_args(
         raise TypeError(f"at must be a datetime, not {type(at).__name__}; for a duration, use delay")
     payload = data if isinstance(data, (bytes, bytearray, memoryview)) else encoded(data, "data")
     record = {"payload": payload, "key": key, "headers": traced(headers)}
-    return {**record, "id": id, "delay": delay, "at": at and at.timestamp()}
+    return {**record, "id": id, "delay": delay, "at": at and unix_time(at, "at")}
 
 
 def encoded(value: object, name: str) -> str:

@@ -6,7 +6,7 @@ import time
 from datetime import datetime
 from typing import TYPE_CHECKING, Generic, Literal, TypeVar
 
-from ._arguments import Duration, items_of, seconds
+from ._arguments import Duration, items_of, seconds, unix_time
 from ._callbacks import check_on_notice
 from ._calls import Async, Blocking, Handle, nothing, operation
 from ._readers import AsyncWatch, Changes, Watch
@@ -177,7 +177,7 @@ class AsyncCounter(_Counter, Async):
 
 
 def timestamp(when: datetime | Duration) -> float:
-    return when.timestamp() if isinstance(when, datetime) else time.time() + seconds(when, "when")
+    return unix_time(when, "when") if isinstance(when, datetime) else time.time() + seconds(when, "when")
 
 
 def _delayed(it: Delayed) -> dict[str, object]:

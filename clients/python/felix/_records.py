@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 
-from ._arguments import Duration, seconds
+from ._arguments import Duration, seconds, unix_time
 
 if TYPE_CHECKING:
     Data = bytes | bytearray | memoryview | str
@@ -38,7 +38,7 @@ class Record:
 
 
 def start_of(start: Start | None) -> object:
-    return {"time": start.timestamp()} if isinstance(start, datetime) else start
+    return {"time": unix_time(start, "start")} if isinstance(start, datetime) else start
 
 
 class _Record:

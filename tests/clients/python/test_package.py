@@ -179,7 +179,7 @@ def test_batches_commits_times_and_pages(dev):
         assert caught.value.current_version == 2
         assert client.publish_tombstone(stream, "gone") == 3
         assert next(client.subscribe(stream, start=3, shard=0)).is_tombstone
-        earlier = datetime.now() - timedelta(hours=1)
+        earlier = datetime.now().astimezone() - timedelta(hours=1)
         assert client.offset_for_time(stream, earlier) == next(client.subscribe(stream, start=earlier)).offset == 0
         client.schedule(stream).add(3600, "later", id="one")
         assert [(it.id, it.payload) for it in client.schedule(stream).waiting()] == [("one", b"later")]
