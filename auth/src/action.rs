@@ -34,9 +34,9 @@ macro_rules! actions {
 }
 
 actions! {
-    /// Append to a stream. List, add, replace and cancel its schedules, including those that others added.
+    /// Append to a stream. List its schedules, add some, and run, replace or cancel your own.
     StreamPublish = "stream.publish",
-    /// Read a stream, live or from history.
+    /// Read a stream, live or from history. See its consumer groups, without changing them.
     StreamSubscribe = "stream.subscribe",
     /// Move the start of a stream forward.
     StreamTrim = "stream.trim",
@@ -52,9 +52,9 @@ actions! {
     CounterAdd = "counter.add",
     /// Create, change and delete caches.
     CacheManage = "cache.manage",
-    /// Claim and acknowledge a consumer group's records, and describe it.
+    /// Join a consumer group, claim and acknowledge its records, commit its offsets, and describe it.
     GroupConsume = "group.consume",
-    /// Seek, redrive, discard and delete consumer groups.
+    /// Seek, redrive, discard and delete consumer groups. On a stream, also change the schedules that others added.
     GroupManage = "group.manage",
     /// Create and delete namespaces.
     NamespaceManage = "ns.manage",
@@ -115,7 +115,6 @@ impl Action {
         match self {
             Self::CacheWatch => &[Self::CacheRead],
             Self::CounterAdd => &[Self::CacheWrite],
-            Self::GroupConsume => &[Self::StreamSubscribe],
             Self::GroupManage => &[Self::StreamManage],
             Self::TemplateUse => &[Self::NamespaceManage],
             Self::StreamPublish
@@ -125,6 +124,7 @@ impl Action {
             | Self::CacheRead
             | Self::CacheWrite
             | Self::CacheManage
+            | Self::GroupConsume
             | Self::NamespaceManage
             | Self::TenantManage
             | Self::RbacView
@@ -154,7 +154,7 @@ impl Action {
     /// The Kafka operations that allow this action over the same object.
     ///
     /// Unlike the actions of [`Self::implied_by`], these cannot be narrowed to this action. For example, narrowing
-    /// `kafka.read` to `stream.subscribe` would add the stream's groups, which `kafka.read` does not allow.
+    /// `kafka.read` to `stream.subscribe` would add the stream's entity state, which `kafka.read` does not allow.
     #[must_use]
     #[expect(
         clippy::wildcard_enum_match_arm,

@@ -278,27 +278,27 @@ mod tests {
     #[test]
     fn an_approval_names_the_matching_grant() {
         let explained = ask(
-            &["stream.subscribe:stream:t/ns/room.*"],
-            "group.consume",
+            &["stream.manage:stream:t/ns/room.*"],
+            "group.manage",
             "group:t/ns/room.1/g",
         );
         assert!(explained.is_allowed());
         assert_eq!(
             explained.to_string(),
-            "yes: `stream.subscribe:stream:t/ns/room.*` allows it"
+            "yes: `stream.manage:stream:t/ns/room.*` allows it"
         );
     }
 
     #[test]
     fn a_denial_names_the_restricting_group_grant() {
         let grants = [
-            "stream.subscribe:stream:t/ns/*",
+            "group.consume:stream:t/ns/*",
             "group.consume:group:t/ns/s/g",
         ];
         let explained = ask(&grants, "group.consume", "group:t/ns/s/other");
         assert_eq!(
             explained.to_string(),
-            "no: `stream.subscribe:stream:t/ns/*` would allow it, but `group.consume:group:t/ns/s/g` excludes other groups"
+            "no: `group.consume:stream:t/ns/*` would allow it, but `group.consume:group:t/ns/s/g` excludes other groups"
         );
     }
 

@@ -71,6 +71,25 @@ impl Permissions {
         }
     }
 
+    /// Compiles a token's `perms` and `exact` claims. Unless the token is exact, each `stream.subscribe` also stands
+    /// for `group.consume` on the same streams.
+    #[must_use]
+    pub fn compile_token<'a>(
+        tenant: &str,
+        perms: impl IntoIterator<Item = &'a str>,
+        is_exact: bool,
+    ) -> Self {
+        let perms: Vec<&str> = perms.into_iter().collect();
+        let implied: Vec<String> = perms
+            .iter()
+            .filter(|_| !is_exact)
+            .filter_map(|text| text.strip_prefix("stream.subscribe:stream:"))
+            .map(|streams| format!("group.consume:stream:{streams}"))
+            .collect();
+        let implied = implied.iter().map(String::as_str);
+        Self::compile_claim(tenant, implied.chain(perms.iter().copied()))
+    }
+
     /// Compiles grants that are sorted, deduplicated and not for another tenant.
     fn of_sorted(tenant: &str, grants: &[Grant<'_>], mut texts: TextsDraft) -> Self {
         // Grants order by action first.
@@ -135,6 +154,19 @@ impl Permissions {
                 self.rules(wider)
                     .is_some_and(|rules| rules.cover(texts, resource))
             })
+    }
+
+    /// Whether the grants allow seeing a group, or listing a stream's groups. `group.consume` allows that, and so does
+    /// `stream.subscribe` unless group grants exclude the group.
+    #[must_use]
+    pub fn allows_seeing_group(&self, resource: &Resource<'_>) -> bool {
+        let is_excluded = |rules: &Rules| {
+            matches!(*resource, Resource::Group { namespace, stream, group, .. }
+                if rules.groups.verdict(&self.texts, namespace, stream, group) == GroupVerdict::No)
+        };
+        self.allows(Action::GroupConsume, resource)
+            || (self.allows_directly(Action::StreamSubscribe, resource)
+                && !self.rules(Action::GroupConsume).is_some_and(is_excluded))
     }
 
     /// Whether a grant of this very action covers the resource. Wider actions, such as Kafka's, do not count.
@@ -367,7 +399,7 @@ mod tests {
             &["stream.subscribe:stream:t/ns/s"],
             "group.consume",
             group("s", "g"),
-            true,
+            false,
         );
         check(
             &["group.consume:stream:t/ns/s"],
@@ -393,8 +425,10 @@ mod tests {
     fn a_group_grant_blocks_the_other_groups_of_its_stream() {
         let grants = [
             "stream.subscribe:stream:t/ns/*",
+            "group.consume:stream:t/ns/*",
             "group.consume:group:t/ns/s/g",
         ];
+        assert!(!compile(&grants).allows_seeing_group(&group("s", "other")));
         check(&grants, "group.consume", group("s", "g"), true);
         check(&grants, "group.consume", group("s", "other"), false);
         check(&grants, "group.consume", group("s2", "other"), true);

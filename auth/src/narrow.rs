@@ -226,10 +226,10 @@ mod tests {
     #[test]
     fn dropping_a_group_grant_does_not_open_the_other_groups() {
         let held = grants(&[
-            "stream.subscribe:stream:t/ns/s",
+            "group.consume:stream:t/ns/s",
             "group.consume:group:t/ns/s/g",
         ]);
-        let kept = narrow(&held, &pairs(&["stream.subscribe:stream:t/ns/s"])).unwrap();
+        let kept = narrow(&held, &pairs(&["group.consume:stream:t/ns/s"])).unwrap();
         let permissions = Permissions::compile("t", kept);
         let other = Resource::Group {
             tenant: "t",

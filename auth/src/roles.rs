@@ -205,6 +205,7 @@ fn within(tenant: &str, namespace: &NamePattern) -> Vec<Permission> {
         Action::StreamSubscribe,
         Action::StreamTrim,
         Action::StreamManage,
+        Action::GroupConsume,
     ];
     let over_caches = [Action::CacheRead, Action::CacheWrite, Action::CacheManage];
     let stream = Object::Stream {

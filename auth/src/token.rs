@@ -1,5 +1,6 @@
 //! Defines the claims of a Felix token, and mints it.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
 
@@ -7,8 +8,10 @@ use felix_model::{TenantId, TimeMs};
 use jsonwebtoken::{Algorithm, Header};
 use serde::Serialize;
 
+use crate::action::Action;
 use crate::digest::hex_digest;
 use crate::key::SigningKey;
+use crate::object::Object;
 use crate::permission::Permission;
 use crate::principal::ActorToken;
 use crate::verify::TokenRefused;
@@ -181,7 +184,18 @@ pub fn mint(key: &SigningKey, claims: &Claims) -> Result<String, MintFailed> {
     // Verifiers sort the permissions, which is fastest if they are already sorted.
     let mut permissions: Vec<&Permission> = claims.permissions.iter().collect();
     permissions.sort_unstable();
-    let body = MintedClaims {
+    let streams_of = |action: Action| -> BTreeSet<&Object> {
+        let grants = claims
+            .permissions
+            .iter()
+            .filter(|grant| grant.action == action);
+        let objects = grants.map(|grant| &grant.object);
+        objects
+            .filter(|object| matches!(object, Object::Stream { .. }))
+            .collect()
+    };
+    let subscribed = streams_of(Action::StreamSubscribe);
+    let mut body = MintedClaims {
         iss: ISSUER,
         aud: claims.audience.name(),
         sub: &claims.subject,
@@ -189,7 +203,8 @@ pub fn mint(key: &SigningKey, claims: &Claims) -> Result<String, MintFailed> {
         iat: issued_at,
         iat_ms: claims.issued_at_ms.0,
         exp: claims.expires_at,
-        perms: &permissions,
+        perms: permissions,
+        exact: !subscribed.is_subset(&streams_of(Action::GroupConsume)),
         act: claims.actor.as_deref().map(|sub| MintedActor {
             sub,
             with: claims.actor_token.as_ref(),
@@ -204,8 +219,17 @@ pub fn mint(key: &SigningKey, claims: &Claims) -> Result<String, MintFailed> {
         idp: claims.idp.as_deref(),
         loopback: claims.loopback_only,
     };
-    let token =
-        jsonwebtoken::encode(&header, &body, &key.encoding).map_err(|_| MintFailed::Signing)?;
+    let sign = |body: &MintedClaims<'_>| {
+        jsonwebtoken::encode(&header, body, &key.encoding).map_err(|_| MintFailed::Signing)
+    };
+    let mut token = sign(&body)?;
+    if token.len() > TOKEN_BYTES_MAX && !body.exact {
+        // Leave out the grants that verifiers add again.
+        body.perms.retain(|grant| {
+            grant.action != Action::GroupConsume || !subscribed.contains(&grant.object)
+        });
+        token = sign(&body)?;
+    }
     if token.len() > TOKEN_BYTES_MAX {
         return Err(MintFailed::TooLarge {
             size: token.len(),
@@ -224,7 +248,10 @@ struct MintedClaims<'a> {
     iat: u64,
     iat_ms: u64,
     exp: u64,
-    perms: &'a [&'a Permission],
+    perms: Vec<&'a Permission>,
+    /// Without this claim, each `stream.subscribe` also stands for `group.consume` on the same streams.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    exact: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     act: Option<MintedActor<'a>>,
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -318,6 +318,8 @@ struct RawClaims<'a> {
     idp: Option<&'a RawValue>,
     #[serde(borrow, default, deserialize_with = "present")]
     loopback: Option<&'a RawValue>,
+    #[serde(borrow, default, deserialize_with = "present")]
+    exact: Option<&'a RawValue>,
 }
 
 /// A string that is copied only if it contains escapes.
@@ -370,6 +372,7 @@ struct ReadClaims<'a> {
     roles: Vec<Box<str>>,
     idp: Option<Cow<'a, str>>,
     loopback_only: bool,
+    is_exact: bool,
 }
 
 impl<'a> ReadClaims<'a> {
@@ -392,6 +395,7 @@ impl<'a> ReadClaims<'a> {
             roles: optional("roles", raw.roles)?.unwrap_or_default(),
             idp: optional_text("idp", raw.idp)?,
             loopback_only: optional("loopback", raw.loopback)?.unwrap_or(false),
+            is_exact: optional("exact", raw.exact)?.unwrap_or(false),
         })
     }
 
@@ -445,7 +449,11 @@ impl<'a> ReadClaims<'a> {
             issued_at_ms,
             expires_at_ms: TimeMs(self.expires_at.saturating_mul(1000)),
             loopback_only: self.loopback_only,
-            permissions: Arc::new(Permissions::compile_claim(tenant.as_ref(), permissions)),
+            permissions: Arc::new(Permissions::compile_token(
+                tenant.as_ref(),
+                permissions,
+                self.is_exact,
+            )),
         }
     }
 }

@@ -22,6 +22,8 @@ pub(super) struct Claims {
     expires_at: Option<u64>,
     #[serde(default)]
     perms: Vec<String>,
+    #[serde(rename = "exact", default)]
+    is_exact: bool,
     #[serde(default)]
     pub(super) roles: Vec<String>,
     #[serde(rename = "sid", default)]
@@ -46,7 +48,8 @@ impl Claims {
 
     /// The token's permissions, compiled as the servers compile them.
     pub(super) fn permissions(&self) -> Permissions {
-        Permissions::compile_claim(&self.tenant, self.perms.iter().map(String::as_str))
+        let perms = self.perms.iter().map(String::as_str);
+        Permissions::compile_token(&self.tenant, perms, self.is_exact)
     }
 
     pub(super) fn actor(&self) -> Option<&str> {

@@ -119,7 +119,7 @@ struct AccessVerdict {
 /// Decides whether the token allows the request, with the same matcher as the servers, and names the deciding grant.
 /// Does not check the signature, revocations or the signing key, which only the servers can do.
 fn answer(claims: &Claims, request: &Permission, now: u64) -> AccessVerdict {
-    let permissions = Permissions::compile_claim(claims.tenant(), claims.permissions());
+    let permissions = claims.compiled();
     let found = match request.object.as_resource() {
         Some(resource) => exact(&permissions, request, &resource),
         None => pattern(&permissions, request),

@@ -29,7 +29,11 @@ pub(super) const READY: [BuiltInRole; 3] = [
     },
     BuiltInRole {
         name: "role:worker",
-        on_streams: &[Action::StreamPublish, Action::StreamSubscribe],
+        on_streams: &[
+            Action::StreamPublish,
+            Action::StreamSubscribe,
+            Action::GroupConsume,
+        ],
         on_caches: &[Action::CacheRead, Action::CacheWrite],
         on_ids: &[Action::TransactionUse],
     },

@@ -5,6 +5,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use felix_auth::Permissions;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer};
 use serde_json::{Map, Value};
@@ -54,6 +55,8 @@ pub(super) struct Body {
     roles: Vec<String>,
     #[serde(rename = "perms", deserialize_with = "or_absent")]
     permissions: Vec<String>,
+    #[serde(rename = "exact", deserialize_with = "or_absent")]
+    is_exact: bool,
 }
 
 #[derive(Clone, Debug, Deserialize)]
@@ -98,6 +101,11 @@ impl Claims {
     /// The permissions, as written in the token.
     pub(in crate::commands) fn permissions(&self) -> impl Iterator<Item = &str> {
         self.body.permissions.iter().map(String::as_str)
+    }
+
+    /// The permissions, compiled as the servers compile them.
+    pub(in crate::commands) fn compiled(&self) -> Permissions {
+        Permissions::compile_token(self.tenant(), self.permissions(), self.body.is_exact)
     }
 
     /// When the token expires, in Unix seconds.
