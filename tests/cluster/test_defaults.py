@@ -13,9 +13,7 @@ from rig.waiting import PATIENCE, nothing, until
 
 
 def bare_stream(name: str) -> dict:
-    return {
-        field: value for field, value in stream_of(name, {}).items() if field != "sync"
-    }
+    return {field: value for field, value in stream_of(name, {}).items() if field != "sync"}
 
 
 def create_in_every_way(cluster: Cluster) -> None:
@@ -23,16 +21,8 @@ def create_in_every_way(cluster: Cluster) -> None:
     path = cluster.path()
     cluster.request("POST", f"{path}/streams", bare_stream("http"))
     cluster.request("POST", f"{path}/caches", {"cache": "http"})
-    cluster.request(
-        "POST",
-        f"{path}/resources",
-        {"streams": [bare_stream("batch")], "caches": [{"cache": "batch"}]},
-    )
-    template = {
-        "prefix": "board-",
-        "streams": [bare_stream("edits")],
-        "caches": [{"cache": "state"}],
-    }
+    cluster.request("POST", f"{path}/resources", {"streams": [bare_stream("batch")], "caches": [{"cache": "batch"}]})
+    template = {"prefix": "board-", "streams": [bare_stream("edits")], "caches": [{"cache": "state"}]}
     cluster.request("PUT", f"{path}/templates/board", template)
     cluster.request("POST", f"{path}/templates/board/rooms/one")
     cluster.run("stream", "create", "felixctl")
@@ -55,9 +45,7 @@ def holders(shard: dict) -> set[str]:
     return {shard["leader"], *shard["replicas"]}
 
 
-def test_every_new_stream_and_cache_flushes_before_it_acknowledges(
-    shared: Cluster,
-) -> None:
+def test_every_new_stream_and_cache_flushes_before_it_acknowledges(shared: Cluster) -> None:
     create_in_every_way(shared)
     assert list(settings(shared, "sync").values()) == ["on_commit"] * 9
 
@@ -67,9 +55,7 @@ def test_every_new_stream_and_cache_has_three_copies(shared: Cluster) -> None:
     assert list(settings(shared, "replication_factor").values()) == [shared.copies] * 9
 
 
-def test_copies_that_nobody_chose_rise_to_three_when_brokers_join(
-    single: Cluster,
-) -> None:
+def test_copies_that_nobody_chose_rise_to_three_when_brokers_join(single: Cluster) -> None:
     create_in_every_way(single)
     single.run("stream", "create", "chosen", "--replication", 1)
     single.publish("http", ["before"])
@@ -88,35 +74,19 @@ def test_copies_that_nobody_chose_rise_to_three_when_brokers_join(
     single.run("stream", "set", "felixctl", "--replication", 2)
 
     def advice() -> set[str]:
-        return {
-            it["detail"]
-            for it in json.loads(single.attempt("doctor", "--json").stdout)["items"]
-        }
+        return {it["detail"] for it in json.loads(single.attempt("doctor", "--json").stdout)["items"]}
 
-    until(
-        lambda: (
-            {"1 shard with one copy, of chosen", "1 shard with two copies, of felixctl"}
-            <= advice()
-        ),
-        "doctor",
-    )
+    until(lambda: {"1 shard with one copy, of chosen", "1 shard with two copies, of felixctl"} <= advice(), "doctor")
     single.kill("dev")
-    assert single.read("http", "--timeout", "60s") == ["before"]
+    assert single.read("http") == ["before"]
 
 
 def test_a_new_stream_avoids_a_full_disk(start) -> None:
     cluster = start(4, disk_mib=48)
     fill(cluster.brokers["dev-2"].data / "filler")
-    until(
-        lambda: "its disk is full" in cluster.attempt("doctor").stdout,
-        "the control plane to hear of it",
-    )
+    until(lambda: "its disk is full" in cluster.attempt("doctor").stdout, "the control plane to hear of it")
     shards = cluster.assignments(cluster.create_stream(shards=8))
-    assert {broker for shard in shards for broker in holders(shard)} == {
-        "dev",
-        "dev-3",
-        "dev-4",
-    }
+    assert {broker for shard in shards for broker in holders(shard)} == {"dev", "dev-3", "dev-4"}
 
 
 def fill(file: Path) -> None:
@@ -124,27 +94,13 @@ def fill(file: Path) -> None:
     file.write_bytes(bytes(shutil.disk_usage(file.parent).free - (2 << 20)))
 
 
-def test_names_that_differ_only_in_case_never_share_a_directory(
-    shared_single: Cluster,
-) -> None:
+def test_names_that_differ_only_in_case_never_share_a_directory(shared_single: Cluster) -> None:
     node, twins = shared_single, [bare_stream("orders"), bare_stream("Orders")]
     for method, path, body in [
-        (
-            "POST",
-            f"/v1/tenants/{node.tenant}/namespaces",
-            {"namespace": node.namespace.upper()},
-        ),
+        ("POST", f"/v1/tenants/{node.tenant}/namespaces", {"namespace": node.namespace.upper()}),
         ("POST", f"{node.path()}/resources", {"streams": twins}),
-        (
-            "POST",
-            f"{node.path()}/resources",
-            {"caches": [{"cache": "config"}, {"cache": "Config"}]},
-        ),
-        (
-            "PUT",
-            f"{node.path()}/templates/board",
-            {"prefix": "board-", "streams": twins},
-        ),
+        ("POST", f"{node.path()}/resources", {"caches": [{"cache": "config"}, {"cache": "Config"}]}),
+        ("PUT", f"{node.path()}/templates/board", {"prefix": "board-", "streams": twins}),
     ]:
         with pytest.raises(Refused, match="differ only in case"):
             node.request(method, path, body)
@@ -152,7 +108,5 @@ def test_names_that_differ_only_in_case_never_share_a_directory(
         node.create_tenant(node.tenant.upper())
     for name in ("orders", "Orders"):
         node.publish(node.create_stream(name=name), [name])
-    directories = node.brokers["dev"].data.glob(
-        f"streams/{node.tenant}/{node.namespace}/*"
-    )
+    directories = node.brokers["dev"].data.glob(f"streams/{node.tenant}/{node.namespace}/*")
     assert len({it.name.lower() for it in directories}) == 2

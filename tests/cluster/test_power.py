@@ -28,9 +28,7 @@ RECORDS = 10_000
 FLUSHED_AFTER_SECONDS = 10
 
 
-@pytest.mark.skipif(
-    not Path("/dev/loop-control").exists(), reason="a power cut needs a loop device"
-)
+@pytest.mark.skipif(not Path("/dev/loop-control").exists(), reason="a power cut needs a loop device")
 def test_a_power_cut_costs_each_sync_setting_no_more_than_it_allows(tmp_path):
     disk, after_cut = tmp_path / "disk.img", tmp_path / "after-cut.img"
     run("mkfs.ext4", "-q", "-E", "lazy_itable_init=0,lazy_journal_init=0", disk, "2G")
@@ -52,25 +50,13 @@ def test_a_power_cut_costs_each_sync_setting_no_more_than_it_allows(tmp_path):
         for mode in MODES:
             cluster.run("pub", mode, "after", "--idempotent")
             *kept, last = cluster.run("read", mode, "--from", "earliest").split()
-            assert (kept, last) == (
-                [str(number) for number in range(len(kept))],
-                "after",
-            ), f"{mode} has a gap"
-            until(
-                lambda mode=mode: replicas_are_equal(cluster, mode),
-                f"the replicas of {mode} to be equal",
-            )
+            assert (kept, last) == ([str(number) for number in range(len(kept))], "after"), f"{mode} has a gap"
+            until(lambda mode=mode: replicas_are_equal(cluster, mode), f"the replicas of {mode} to be equal")
             assert all(cluster.replicas(mode)), "no segments were found"
             lost[mode] = [cut - at for at in acknowledged[mode][len(kept) :]]
-        assert [
-            cluster.run("cache", "get", cache, "key").strip() for cache in CACHES
-        ] == ["last", "last"]
-    assert not lost["default"], (
-        "a stream with default settings lost acknowledged records"
-    )
-    assert max(lost["periodic"], default=0) < FLUSHED_AFTER_SECONDS, (
-        "periodic lost more than its last moments"
-    )
+        assert [cluster.run("cache", "get", cache, "key").strip() for cache in CACHES] == ["last", "last"]
+    assert not lost["default"], "a stream with default settings lost acknowledged records"
+    assert max(lost["periodic"], default=0) < FLUSHED_AFTER_SECONDS, "periodic lost more than its last moments"
     assert lost["none"], "the power cut lost no unflushed write, so it proves nothing"
 
 
@@ -87,10 +73,7 @@ def machine(home: Path, disk: Path) -> Iterator[Cluster]:
     with mounted("-o", "loop", disk, at=mount_point):
         cluster.reboot()
         with cluster:
-            assert all(
-                broker.data.is_relative_to(mount_point)
-                for broker in cluster.brokers.values()
-            )
+            assert all(broker.data.is_relative_to(mount_point) for broker in cluster.brokers.values())
             yield cluster
 
 
@@ -102,17 +85,10 @@ def load_until_killed(cluster: Cluster) -> dict[str, list[float]]:
         assert error is None, error
         acknowledged[message.topic()].append(time.monotonic())
 
-    settings = {
-        "bootstrap.servers": cluster.kafka_bootstrap,
-        "enable.idempotence": True,
-        "log_level": 2,
-    }
+    settings = {"bootstrap.servers": cluster.kafka_bootstrap, "enable.idempotence": True, "log_level": 2}
     producer, numbers = kafka.Producer(settings), itertools.count()
     began = time.monotonic()
-    while (
-        len(acknowledged["none"]) < RECORDS
-        or time.monotonic() < began + 1.2 * FLUSHED_AFTER_SECONDS
-    ):
+    while len(acknowledged["none"]) < RECORDS or time.monotonic() < began + 1.2 * FLUSHED_AFTER_SECONDS:
         time.sleep(0.05)
         for number, mode in itertools.product(itertools.islice(numbers, 50), MODES):
             producer.produce(mode, str(number), on_delivery=delivered)

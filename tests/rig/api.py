@@ -24,20 +24,9 @@ class Api:
     def connect(self, ready, secret_file):
         """Takes the addresses and tokens from the fields of a ready file."""
         self.ready, self.secret_file = ready, secret_file
-        self.addresses, self.ca_file, self.server_name = (
-            ready["brokers"],
-            ready["ca_file"],
-            ready["server_name"],
-        )
-        self.tenant, self.namespace, self.token = (
-            ready["tenant"],
-            ready["namespace"],
-            ready["token"],
-        )
-        self.controlplane_url, self.controlplane_token = (
-            ready["controlplane_url"],
-            ready["controlplane_token"],
-        )
+        self.addresses, self.ca_file, self.server_name = ready["brokers"], ready["ca_file"], ready["server_name"]
+        self.tenant, self.namespace, self.token = ready["tenant"], ready["namespace"], ready["token"]
+        self.controlplane_url, self.controlplane_token = ready["controlplane_url"], ready["controlplane_token"]
         self.bootstrap_url = ready["bootstrap_url"]
         self.copies = min(len(self.addresses), 3)
         # The control plane's token for each tenant that the test has created.
@@ -45,12 +34,7 @@ class Api:
 
     def request(self, method, path, body=None, tenant="dev"):
         token = self.tenants.get(tenant, self.controlplane_token)
-        return send(
-            method,
-            self.controlplane_url + path,
-            body,
-            {"Authorization": f"Bearer {token}"},
-        )
+        return send(method, self.controlplane_url + path, body, {"Authorization": f"Bearer {token}"})
 
     def path(self, tenant="dev"):
         """The path of the namespace. Other tenants have only their default one."""
@@ -58,20 +42,14 @@ class Api:
 
     def replicated(self):
         """The settings that put a copy on each of up to three brokers."""
-        return (
-            {"replication_factor": self.copies, "consistency": "Quorum"}
-            if self.copies > 1
-            else {}
-        )
+        return {"replication_factor": self.copies, "consistency": "Quorum"} if self.copies > 1 else {}
 
     def create_stream(self, *, name=None, tenant="dev", **settings):
         """Creates a replicated stream with one shard, unless the settings say otherwise. Returns its name."""
         name = name or f"stream-{next(NUMBERS)}"
         if settings.get("durable", True):
             settings = self.replicated() | settings
-        self.request(
-            "POST", f"{self.path(tenant)}/streams", stream_of(name, settings), tenant
-        )
+        self.request("POST", f"{self.path(tenant)}/streams", stream_of(name, settings), tenant)
         return name
 
     def create_streams_together(self, count):
@@ -84,11 +62,9 @@ class Api:
     def create_cache(self, *, name=None, **settings):
         """Creates a replicated cache with one shard, unless the settings say otherwise. Returns its name."""
         name = name or f"cache-{next(NUMBERS)}"
-        self.request(
-            "POST",
-            f"{self.path()}/caches",
-            {"cache": name, **self.replicated(), **UNFLUSHED, **settings},
-        )
+        if settings.get("durable", True):
+            settings = self.replicated() | settings
+        self.request("POST", f"{self.path()}/caches", {"cache": name, **UNFLUSHED, **settings})
         return name
 
     def delete_stream(self, name):
@@ -112,22 +88,10 @@ class Api:
         """Creates a tenant with keys, an administrator and the namespace `default`, unless it exists."""
         if tenant in self.tenants:
             return
-        self.bootstrap(
-            tenant,
-            "initialize",
-            {"display_name": tenant, "initial_admin_principals": [admin]},
-        )
-        wanted = {
-            "principal": admin,
-            "audience": "felix-controlplane",
-            "ttl_seconds": 3600,
-        }
-        self.tenants[tenant] = self.bootstrap(tenant, "dev-token", wanted)[
-            "felix_token"
-        ]
-        self.request(
-            "POST", f"/v1/tenants/{tenant}/namespaces", {"namespace": "default"}, tenant
-        )
+        self.bootstrap(tenant, "initialize", {"display_name": tenant, "initial_admin_principals": [admin]})
+        wanted = {"principal": admin, "audience": "felix-controlplane", "ttl_seconds": 3600}
+        self.tenants[tenant] = self.bootstrap(tenant, "dev-token", wanted)["felix_token"]
+        self.request("POST", f"/v1/tenants/{tenant}/namespaces", {"namespace": "default"}, tenant)
 
     def mint(self, permissions, *, tenant="dev", seconds=None):
         """A token for brokers that is narrowed to these permissions."""
@@ -161,14 +125,10 @@ def stream_of(name, settings):
 
 def send(method, url, body, headers):
     data = None if body is None else json.dumps(body).encode()
-    request = urllib.request.Request(
-        url, data, {"Content-Type": "application/json", **headers}, method=method
-    )
+    request = urllib.request.Request(url, data, {"Content-Type": "application/json", **headers}, method=method)
     try:
         with urllib.request.urlopen(request, timeout=60) as answer:
             text = answer.read()
     except urllib.error.HTTPError as error:
-        raise Refused(
-            f"{method} {url}", error.code, error.read().decode(errors="replace")
-        ) from None
+        raise Refused(f"{method} {url}", error.code, error.read().decode(errors="replace")) from None
     return json.loads(text) if text else None
