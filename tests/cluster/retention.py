@@ -10,5 +10,5 @@ def await_retention(cluster, broker):
         cluster.make_leader(broker, stream)
     for number in range(3):
         cluster.publish(stream, [str(number) * 900_000])
-    cluster.run("stream", "set", stream, "--retention-size", "1MiB")
+    cluster.run("stream", "set", stream, "--retention-size", "1MiB", "--yes")
     until(lambda: cluster.attempt("read", stream).stdout[:1] in ("1", "2"), "a pass of retention")

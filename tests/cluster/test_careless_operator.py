@@ -47,7 +47,7 @@ class Operator:
     def change_settings(self):
         sync = self.choices.choice(["on_commit", "periodic", "none"])
         size = f"{self.choices.randint(1, 9)}GiB"
-        self.attempt("stream", "set", self.stream(), "--sync", sync, "--retention-size", size)
+        self.attempt("stream", "set", self.stream(), "--sync", sync, "--retention-size", size, "--yes")
         yield
 
     def change_copies(self):

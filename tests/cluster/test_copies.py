@@ -49,7 +49,7 @@ def test_changing_the_settings_deletes_no_copy_that_is_still_needed(cluster):
     cluster.create_stream(name="ledger", sync="on_commit")
     cluster.publish("ledger", RECORDS)
     until(lambda: len(set(cluster.replicas("ledger"))) <= 1, "the replicas to be equal")
-    refused = cluster.attempt("stream", "set", "ledger", "--durable", "false")
+    refused = cluster.attempt("stream", "set", "ledger", "--durable", "false", "--yes")
     assert "would_delete_copies" in refused.stderr, refused
 
     # Damage that no read has met. The log is too large to be checked whole when it is opened.

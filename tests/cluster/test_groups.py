@@ -3,6 +3,7 @@
 import json
 
 import pytest
+from confluent_kafka.admin import AdminClient, NewPartitions
 
 from cluster.test_jobs import CONFLICT, add, fail_one, paused, poll, refusal
 from rig.waiting import PATIENCE, until
@@ -81,7 +82,10 @@ def test_a_shard_that_is_added_gets_the_groups_retry_policy_and_its_pause(shared
     stream = shared.create_stream()
     shared.run("group", "policy", stream, "g", "--attempts", 1)
     shared.run("group", "pause", stream, "g")
-    shared.request("PATCH", f"{shared.path()}/streams/{stream}", {"shards": 2})
+    admin = AdminClient({"bootstrap.servers": shared.kafka_bootstrap})
+    topic = shared.topic(stream)
+    until(lambda: topic in admin.list_topics(timeout=PATIENCE).topics, "the topic")
+    admin.create_partitions([NewPartitions(topic, 2)])[topic].result(PATIENCE)
     for broker in shared.brokers:
         describe = "group", "describe", stream, "g", "--shard", 1, *shared.via(broker)
         until(lambda describe=describe: shared.attempt(*describe).returncode == 0, "the new shard")

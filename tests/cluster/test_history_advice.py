@@ -200,7 +200,7 @@ def test_a_group_gets_every_record_before_a_skipped_end(cluster):
 @pytest.mark.parametrize("outage", ["unmounted", "retried"])
 def test_an_empty_poll_says_that_its_records_wait_for_the_store(cluster, outage):
     follower = break_store(cluster, outage)
-    cluster.run("group", "seek", "one", "current", "--to", "latest", *follower)
+    cluster.run("group", "seek", "one", "current", "--to", "latest", "--yes", *follower)
     behind, current = (cluster.attempt("group", "poll", "one", it, *follower) for it in ("behind", "current"))
     assert (current.returncode, current.stdout, current.stderr) == (0, "", "")
     assert (behind.returncode, behind.stdout) == (0, "")
@@ -222,7 +222,7 @@ def test_an_empty_poll_does_not_blame_a_lost_piece_that_the_group_has_passed(clu
     passed.unlink()
     assert cluster.attempt("history", "verify", "one").returncode == 1
     group = ["one", "workers", *cluster.via(cluster.others(cluster.leader("one"))[0])]
-    cluster.run("group", "seek", *group, "--to", offset)
+    cluster.run("group", "seek", *group, "--to", offset, "--yes")
     cluster.run("group", "settings", *group, "--shared", "--max-running", "1")
     assert "xxx" in cluster.run("group", "poll", *group, "--wait", "20s")
     cluster.publish("one", ["held back by the limit"])
@@ -233,7 +233,7 @@ def test_an_empty_poll_does_not_blame_a_lost_piece_that_the_group_has_passed(clu
 @pytest.mark.parametrize("outage", ["unmounted", "retried"])
 def test_a_seek_by_time_names_the_store_that_is_down(cluster, outage):
     seek = ["group", "seek", "one", "workers", *break_store(cluster, outage)]
-    cluster.run(*seek, "--to", "1")
+    cluster.run(*seek, "--to", "1", "--yes")
     failed = cluster.attempt(*seek, "--to", "-1h", timeout="4s")
     assert failed.returncode == 5
     assert "history store" in failed.stderr and "shard is served" not in failed.stderr

@@ -77,7 +77,7 @@ def move(cluster, choices):
 
 def change_setting(cluster, choices):
     flag = choices.choice(list(SETTINGS))
-    cluster.run("stream", "set", STREAM, flag, choices.choice(SETTINGS[flag]))
+    cluster.run("stream", "set", STREAM, flag, choices.choice(SETTINGS[flag]), "--yes")
 
 
 def restart(cluster, choices):

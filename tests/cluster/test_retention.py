@@ -44,7 +44,7 @@ def test_removed_records_never_return_and_every_copy_frees_its_disk(cluster):
     # The follower that misses the removal holds every record, so it may lead without copying anything.
     until(lambda: len(larger_than(12_000_000, cluster, *streams)) >= 6, "every copy to hold the records")
     cluster.kill("dev-3")
-    cluster.run("stream", "set", "sized", "--retention-size", "2MiB")
+    cluster.run("stream", "set", "sized", "--retention-size", "2MiB", "--yes")
     until(lambda: cluster.json("stream", "info", "sized")["size_bytes"] <= 4 * MIB, "the leader to apply the limit")
     cluster.run("stream", "set", "sized", "--retention-size", "default")
     kept = offsets(cluster, "sized")
@@ -79,7 +79,7 @@ def test_records_keep_their_age_on_a_broker_that_copied_them_later(cluster):
     cluster.publish("aged", ["new"])
 
     cluster.make_leader(cluster.others(first)[0], "aged")
-    cluster.run("stream", "set", "aged", "--retention-age", "1h")
+    cluster.run("stream", "set", "aged", "--retention-age", "1h", "--yes")
     until(lambda: cluster.attempt("read", "aged").stdout == "new\n", "only the old record to expire")
 
 
@@ -137,10 +137,10 @@ def test_an_upgrade_removes_nothing_until_confirmed_and_a_backup_then_has_the_st
     subprocess.run(["tar", "-xzf", RELEASED, "-C", tmp_path / "node"], check=True)
     single = start(1)
     records, state = single.run("read", "slow"), single.run("state", "ls", "slow", "order-42", "--json")
-    single.run("stream", "set", "slow", "--retention-age", "1s")
+    single.run("stream", "set", "slow", "--retention-age", "1s", "--yes")
     # This stream gets its first commit after the upgrade, so it needs no confirmation.
     single.run("commit", "events", "page", "stroke", "--once", "request-1")
-    single.run("stream", "set", "events", "--retention-age", "1s")
+    single.run("stream", "set", "events", "--retention-age", "1s", "--yes")
     until(lambda: nothing(single.run("read", "events")), "retention to pass")
     assert single.run("read", "slow") == records
     (finding,) = (row for row in single.json("doctor")["items"] if row["check"] == "retention")
@@ -166,7 +166,7 @@ def test_followers_free_a_purged_stream_with_state_that_was_compacted_to_its_end
         cluster.brokers[name].segments("ledger")[0].with_name("compacted.manifest") for name in cluster.brokers
     ]
     until(lambda: nothing([path for path in manifests if not path.exists()]), "every copy to be compacted")
-    cluster.run("stream", "set", "ledger", "--cleanup", later)
+    cluster.run("stream", "set", "ledger", "--cleanup", later, "--yes")
     until(lambda: cluster.attempt("stream", "purge", "ledger", "--yes").returncode == 0, "the purge")
     until(lambda: nothing(larger_than(0.1 * MIB, cluster, "ledger")), "every copy to free the purged records")
     assert cluster.run("state", "get", "ledger", "order-7", "status").strip() == "paid"
@@ -178,7 +178,7 @@ def test_retention_frees_full_disks_and_keeps_the_state(start):
     cluster.create_stream(name="ledger")
     cluster.run("commit", "ledger", "order-7", "paid", "--put", "status=paid")
     assert "storage_full" in cluster.attempt("pub", "ledger", timeout="20s", stdin="\n".join(lines(50))).stderr
-    cluster.run("stream", "set", "ledger", "--retention-size", "8MiB")
+    cluster.run("stream", "set", "ledger", "--retention-size", "8MiB", "--yes")
     until(lambda: nothing(larger_than(11 * MIB, cluster, "ledger")), "every copy to apply the limit")
     until(lambda: cluster.attempt("pub", "ledger", "new").returncode == 0, "writes to resume")
     assert cluster.run("state", "get", "ledger", "order-7", "status").strip() == "paid"

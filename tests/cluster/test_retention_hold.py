@@ -37,6 +37,6 @@ def test_a_backup_that_is_older_than_its_retention_stays_readable_after_a_restor
         return round((cluster.json("cluster", "hold-retention", *options)["until_ms"] / 1000 - later) / DAY)
 
     assert cluster.attempt("cluster", "hold-retention", "--for", "0s").returncode == 2
-    assert (days_held(), days_held("--for", "30d")) == (7, 30)
-    assert cluster.json("cluster", "hold-retention", "--end")["until_ms"] is None
+    assert (days_held(), days_held("--for", "30d", "--yes")) == (7, 30)
+    assert cluster.json("cluster", "hold-retention", "--end", "--yes")["until_ms"] is None
     until(lambda: cluster.read("ledger") == [], "retention to resume")

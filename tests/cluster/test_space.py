@@ -108,7 +108,7 @@ def test_full_disks_refuse_only_new_records_until_retention_frees_them(small):
     check_consumers(small, stored, 2)
     check_refusals(small)
 
-    small.run("stream", "set", "orders", "--retention-size", "8MiB")
+    small.run("stream", "set", "orders", "--retention-size", "8MiB", "--yes")
     until(
         lambda: nothing([n for n in small.brokers if stored_bytes(small, n, "streams/*/*/orders") > 12 * MIB]),
         "retention",
@@ -126,7 +126,7 @@ def test_a_single_broker_on_a_full_disk_serves_consumers_and_frees_space(small_s
     node.kill("dev")
     node.start("dev")
     check_consumers(node, stored, 1)
-    node.run("stream", "set", "orders", "--retention-size", "16MiB")
+    node.run("stream", "set", "orders", "--retention-size", "16MiB", "--yes")
     eventually(node, "pub", "orders", "after retention")
 
     fill_to_the_last_byte(node.data)
@@ -140,8 +140,8 @@ def test_a_single_broker_on_a_full_disk_serves_consumers_and_frees_space(small_s
     assert node.read("orders") == ["after the purge"]
 
     # These two commands need the control plane to write.
-    for free in (["set", "orders", "--retention-size", "1MiB"], ["rm", "orders", "--yes"]):
-        node.run("stream", "set", "orders", "--retention-size", "16MiB")
+    for free in (["set", "orders", "--retention-size", "1MiB", "--yes"], ["rm", "orders", "--yes"]):
+        node.run("stream", "set", "orders", "--retention-size", "16MiB", "--yes")
         node.publish("orders", records(300))
         foreign = node.data / "foreign"
         size = foreign.stat().st_size
@@ -216,7 +216,7 @@ def test_one_full_broker_stops_no_write_and_catches_up_once_retention_frees_its_
     assert stored_bytes(small, full, "streams/*/*/orders") < 10_000 * len(stored)
     assert small.read("orders") == stored
 
-    small.run("stream", "set", "orders", "--retention-size", "4MiB")
+    small.run("stream", "set", "orders", "--retention-size", "4MiB", "--yes")
     small.publish("orders", ["the last record"])
     wait_for_record(small, "the last record", full)
     until(lambda: stored_bytes(small, full, "streams/*/*/orders") <= 8 * MIB, f"{full} to free its disk")

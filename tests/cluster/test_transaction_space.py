@@ -62,7 +62,7 @@ def test_transactions_that_are_open_when_all_disks_fill_end_and_let_retention_fr
     assert b"kept" in delivered(log.fetch(0, isolation=1))[0]
     assert committed(log, "audit", stable=True)["offset"] == 1
 
-    cluster.run("stream", "set", "orders", "--retention-size", "1MiB")
+    cluster.run("stream", "set", "orders", "--retention-size", "1MiB", "--yes")
     until(
         lambda: nothing([n for n in cluster.brokers if stored_bytes(cluster, n, "streams/*/*/orders") > 4 * MIB]),
         "retention",
@@ -79,7 +79,7 @@ def test_transactions_that_are_open_when_all_disks_fill_end_and_let_retention_fr
 def test_a_silent_transaction_is_aborted_before_it_fills_a_disk_or_stays_over_a_quota(start, limit):
     cluster = start(3, disk_mib=DISK_MIB if limit == "disk" else None)
     if limit == "quota":
-        cluster.run("quota", "set", "--stream-retention-bytes", "2MiB")
+        cluster.run("quota", "set", "--stream-retention-bytes", "2MiB", "--yes")
     for stream in ("ledger", "quiet"):
         cluster.run("stream", "create", stream, "--retention-size", "2MiB")
     broker = cluster.others(cluster.leader("ledger"))[0]

@@ -206,7 +206,7 @@ function groupAnswer(method, [stream, group, what, verb], query, body) {
   }
   if (what === "jobs") return { items: [], next: null };
   if (what === "settings") return { shared: true, max_running: group === "billing" ? 20 : null, rate: group === "billing" ? { jobs: 100, per_ms: 60_000 } : null };
-  if (what === "plan") return { moves: groupItem(g).shards.filter((one) => query.get("shard") === null || one.shard === Number(query.get("shard"))).map((one) => ({ shard: one.shard, current: one.committed, start: 0, end: one.tail, target: place(s, one.shard, query.get("to")), moved: false })) };
+  if (what === "plan") return { moves: groupItem(g).shards.filter((one) => query.get("shard") === null || one.shard === Number(query.get("shard"))).map((one) => ({ shard: one.shard, current: one.committed, start: 0, end: one.tail, target: place(s, one.shard, query.get("to")), moved: false, effect: null })) };
   if (what === "policy") {
     if (method !== "GET") g.policy = method === "PUT" ? body : undefined;
     const policy = g.policy ?? { attempts: 5, backoff_ms: 5000, backoff_max_ms: 600_000, multiplier: 4, jitter_percent: 20 };
@@ -216,7 +216,7 @@ function groupAnswer(method, [stream, group, what, verb], query, body) {
     return { moves: body.offsets.map(({ shard, offset }) => {
       const current = s.ends[shard] - g.lags[shard];
       g.lags[shard] = s.ends[shard] - offset;
-      return { shard, current, start: 0, end: s.ends[shard], target: offset, moved: true };
+      return { shard, current, start: 0, end: s.ends[shard], target: offset, moved: true, effect: null };
     }) };
   }
   if (verb === "search") return searchLetters(g.letters.map((offset) => letterOf(s, offset)), query);

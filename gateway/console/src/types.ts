@@ -563,11 +563,29 @@ export type MemberItem = {
 /** A group's current and target position on one shard. */
 export type Move = {
   current: number | null;
+  effect: MoveEffect | null;
   end: number;
   moved: boolean;
   shard: number;
   start: number;
   target: number;
+};
+
+/** What a move does to a shard's jobs. An older broker does not report it. */
+export type MoveEffect = {
+  /** The unfinished jobs that never run. */
+  dropped: number;
+  dropped_offsets: MoveGap[];
+  /** The finished jobs that run again. */
+  repeated: number;
+  /** The running and retrying jobs that start again. */
+  restarted: number;
+};
+
+/** Consecutive offsets that a move drops. */
+export type MoveGap = {
+  first: number;
+  last: number;
 };
 
 /** A move in progress. */

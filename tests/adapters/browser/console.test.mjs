@@ -107,6 +107,7 @@ test('offsets of a group are set after a dry run that shows where it is, where i
   await page.waitForSelector('.moves');
   const row = async () => (await page.$$eval('.moves tbody tr td', (cells) => cells.map((cell) => cell.textContent))).slice(0, 4);
   assert.deepEqual(await row(), [0, small[10], small[57], small[99] + 1].map(String));
+  assert.match(await page.textContent('.moves'), new RegExp(`drops 47 unfinishedat ${small[10]}`));
   assert.ok(await page.isDisabled('button:has-text("Apply")'));
   const where = async () => JSON.parse(await felixctl(['group', 'describe', 'small', 'billing', '--json'])).items[0].committed;
   assert.equal(await where(), small[10]);

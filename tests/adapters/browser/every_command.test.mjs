@@ -97,7 +97,8 @@ async function paste(line, provoke) {
     if (stdout === '') await provoke?.();
     return stdout !== '';
   };
-  const { status, stderr } = await shell(`set -e; ${line}`, follows ? hasOutput : undefined);
+  // A worker needs `--ack` here, because its output is a pipe and not a terminal.
+  const { status, stderr } = await shell(`set -e; ${line}${line.startsWith('felixctl group consume') ? ' --ack auto' : ''}`, follows ? hasOutput : undefined);
   return status === 0 ? [] : [`${line}\nended with ${status}: ${stderr}`];
 }
 

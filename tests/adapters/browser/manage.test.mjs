@@ -160,7 +160,7 @@ test('a group lists its members and their shards', async () => {
   await felixctl(['group', 'create', 'events', 'mailer']);
   await visit(page, 'default/groups/events/mailer/members');
   await shows('No members');
-  const worker = await shell('felixctl group consume events mailer', async () => (await column('td[data-label=Shards]')).includes('0, 1, 2'));
+  const worker = await shell('felixctl group consume events mailer --ack auto', async () => (await column('td[data-label=Shards]')).includes('0, 1, 2'));
   assert.equal(worker.status, 0, worker.stderr);
 });
 

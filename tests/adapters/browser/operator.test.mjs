@@ -119,7 +119,7 @@ test('a tail that was away while its stream was recreated says so, and begins at
 
 test('a group has the same lag in the list and on its page, though it has worked on one shard only', async () => {
   const [, second] = await offsetsOf('jobs', '--shard', '0');
-  await felixctl(['group', 'seek', 'jobs', 'partial', '--shard', '0', '--to', `${second}`]);
+  await felixctl(['group', 'seek', 'jobs', 'partial', '--shard', '0', '--to', `${second}`, '--yes']);
   const [worked, untouched] = JSON.parse(await felixctl(['group', 'describe', 'jobs', 'partial', '--json'])).items.map(({ lag }) => lag);
   assert.ok(worked >= 1 && untouched >= 2, `${worked} and ${untouched}`);
   await visit(page, 'default/groups');

@@ -55,7 +55,7 @@ def test_settings_read_back_as_they_were_set(module_cluster):
     assert log.alter("segment.ms", "soon") == log.alter("retention.ms", str(2**63)) == {"error": 40}
     assert shown(log, "segment.ms") == ("604800000", DEFAULT)
     assert shown(log, "retention.ms") == (str(2**63 - 1), SET)
-    module_cluster.run("stream", "set", topic, "--retention-age", "1h")
+    module_cluster.run("stream", "set", topic, "--retention-age", "1h", "--yes")
     assert shown(log, "retention.ms") == ("3600000", SET)
 
 

@@ -24,7 +24,9 @@ async fn lowered_bounds_free_the_disk_whatever_the_timestamps_and_commits() {
                 .await
                 .unwrap();
         }
-        home.ok(&["stream", "set", stream, bound]).await.unwrap();
+        home.ok(&["stream", "set", stream, bound, "--yes"])
+            .await
+            .unwrap();
     }
     // Sizes are in units of 100 kB, which is one record.
     let on_disk = |stream: &str| {

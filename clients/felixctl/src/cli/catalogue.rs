@@ -205,6 +205,10 @@ pub struct StreamSet {
     /// Keep records on disk (true) or only in memory (false); false gives up the stored records, groups and waiting jobs
     #[arg(long, value_name = "BOOL")]
     pub durable: Option<bool>,
+    /// Do not ask before a change that deletes records
+    #[arg(short = 'y', long)]
+    #[serde(skip)]
+    pub yes: bool,
 }
 
 /// Commands on tenants. They need an operator's token.

@@ -264,5 +264,8 @@ pub enum ScheduleCommand {
         /// Cancel everything that this principal added, as `ls` names it
         #[arg(long, value_name = "PRINCIPAL", conflicts_with = "id")]
         added_by: Option<String>,
+        /// Do not ask for confirmation of --added-by
+        #[arg(short = 'y', long)]
+        yes: bool,
     },
 }

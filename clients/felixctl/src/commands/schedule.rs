@@ -12,6 +12,7 @@ use super::App;
 use super::connect::connect;
 use super::sub::reading::existing;
 use crate::cli::{Pub, ScheduleCommand};
+use crate::confirm;
 use crate::exit::{Exit, Failure};
 use crate::output::{Field, Listing, Report, counted, json_text};
 use crate::parse::{show_duration, show_time};
@@ -91,6 +92,16 @@ pub(super) async fn run(app: &App, command: &ScheduleCommand) -> Result<(), Fail
         | ScheduleCommand::Run { stream, .. }
         | ScheduleCommand::Cancel { stream, .. } => stream,
     };
+    if let ScheduleCommand::Cancel {
+        added_by: Some(owner),
+        yes,
+        ..
+    } = command
+    {
+        let what =
+            format!("every scheduled record and schedule that {owner} added to stream {stream}");
+        confirm::destroy(&what, stream, (*yes).into())?;
+    }
     let settings = app.settings()?;
     let client = connect(app, &settings).await?;
     let attempt = || async {

@@ -1,6 +1,7 @@
 //! `stream ls | info | create | set | restore | rm`.
 
 mod body;
+mod losses;
 mod row;
 
 use std::slice;
@@ -186,24 +187,16 @@ impl Streams<'_> {
     async fn set(&self, set: &StreamSet) -> Result<(), Failure> {
         let found = self.find(&set.stream).await?;
         let body = set_body(set, &found)?;
+        if let Some(lost) = losses::of_change(&found, &body) {
+            confirm::destroy(&lost, &set.stream, set.yes.into())?;
+        }
         let route = self.all.routes.update_stream(&set.stream, &body);
         let changed = self.all.api.fetch(route).await?;
         if found.durable && !changed.durable {
             self.app.output.warn(&format!(
                 "the stream's stored records, groups, waiting jobs and schedules are no longer served, and are lost if a \
-                 shard changes its broker; to get them back, run `felixctl stream set {} --durable true` now",
+                 shard changes its broker; to get them back, run `felixctl stream set {} --durable true --yes` now",
                 set.stream
-            ));
-        }
-        if let Some(seconds) = changed.retention.max_age_seconds
-            && found
-                .retention
-                .max_age_seconds
-                .is_none_or(|before| seconds < before)
-        {
-            self.app.output.warn(&format!(
-                "records older than {} will now be deleted; if you did not mean that, set --retention-age again at once",
-                counted(seconds, "second")
             ));
         }
         let sets_local = set.local_retention.is_some() || set.local_retention_size.is_some();

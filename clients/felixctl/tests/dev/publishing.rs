@@ -225,11 +225,8 @@ fn surprising_input_gets_a_warning_or_an_error() {
         .says(0, &["only 10 bytes", "a larger unit"]);
     node.sh("stream set s --local-retention-size 20")
         .says(0, &["only 20 bytes", "until you turn on --history"]);
-    node.sh("stream set s --local-retention 7d --retention-age 1h")
-        .says(
-            0,
-            &["is less than --local-retention,", "older than 3600 seconds"],
-        );
+    node.sh("stream set s --local-retention 7d --retention-age 1h --yes")
+        .says(0, &["is less than --local-retention,"]);
     assert_eq!(
         node.sh("pub orders").ok(),
         "No input; nothing was published.\n"

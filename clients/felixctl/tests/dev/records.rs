@@ -129,7 +129,14 @@ fn streams_are_created_changed_and_removed() {
     ]);
     let (exit, _) = node.fails(&["stream", "create", "clicks", "--shards", "5"]);
     assert_eq!(exit, 7, "another stream of this name exists");
-    let changed = node.json(&["stream", "set", "clicks", "--retention-size", "1GiB"]);
+    let changed = node.json(&[
+        "stream",
+        "set",
+        "clicks",
+        "--retention-size",
+        "1GiB",
+        "--yes",
+    ]);
     assert_eq!(changed["retention_bytes"], json!(1_u64 << 30));
     assert_eq!(
         changed["retention_age_seconds"],

@@ -51,7 +51,7 @@ function mover(part, first) {
     const kind = select([["earliest", "oldest record"], ["latest", "end: skip everything"], ["offset", "offset"], ["time", "time"]], query.get("to") ?? "earliest", () => changed(), "Move to");
     const shard = select([["all", "all shards"], ...first.shards.map((one) => [String(one.shard), `shard ${one.shard}`])], "all", () => changed(), "Shards");
     const target = () => (kind.value === "offset" || kind.value === "time" ? withTimeZone(at.value.trim()) : kind.value);
-    const line = () => felixctl(space, "group", "seek", stream, name, option("--to", target() || "earliest"), shard.value === "all" ? null : option("--shard", shard.value));
+    const line = () => felixctl(space, "group", "seek", stream, name, option("--to", target() || "earliest"), shard.value === "all" ? null : option("--shard", shard.value), option("--yes"));
     const shown = commandLine(line);
     const changed = () => {
         at.classList.toggle("hidden", kind.value !== "offset" && kind.value !== "time");
@@ -85,15 +85,24 @@ function mover(part, first) {
     changed();
     return box;
 }
+const GAPS_NAMED = 10;
+function consequences(effect) {
+    if (effect === null)
+        return badge("unknown until the broker is upgraded", "warn");
+    const { repeated, restarted, dropped, dropped_offsets: gaps } = effect;
+    if (repeated + restarted + dropped === 0)
+        return badge("none repeated or dropped");
+    const named = gaps.slice(0, GAPS_NAMED).map(({ first, last }) => (first === last ? `${first}` : `${first}–${last}`));
+    return h("div", { class: "row" }, repeated > 0 && badge(`repeats ${count(repeated)} finished`, "warn"), restarted > 0 && badge(`restarts ${count(restarted)}`, "warn"), dropped > 0 && badge(`drops ${count(dropped)} unfinished`, "warn"), dropped > 0 && h("span", { class: "muted" }, `at ${named.join(", ")}${gaps.length > GAPS_NAMED ? ", …" : ""}`));
+}
 function moved(rows) {
-    const step = (move) => move.target - (move.current ?? move.start);
     const shown = table([
         { name: "Shard", cell: (move) => String(move.shard) },
         { name: "Current", kind: "num", cell: (move) => (move.current === null ? "–" : count(move.current)) },
         { name: "New", kind: "num", cell: (move) => h("b", {}, count(move.target)) },
         { name: "End", kind: "num", cell: (move) => count(move.end) },
         { name: "", cell: (move) => track(move.start, move.end, move.current, move.target, "from and to") },
-        { name: "", cell: (move) => (step(move) === 0 ? badge("unchanged") : step(move) > 0 ? badge(`skips ${count(step(move))}`, "warn") : badge(`repeats ${count(-step(move))}`, "warn")) },
+        { name: "Jobs", cell: (move) => consequences(move.effect) },
     ], rows);
     shown.classList.add("moves");
     return shown;

@@ -9,7 +9,7 @@ import { confirm, guarded, toast } from "../overlay.js";
 import { badge, card, field, select, skeleton, table } from "../parts.js";
 import { setQuery } from "../router.js";
 import { state } from "../state.js";
-import type { Group, Move, Moves, Standing, Stream } from "../types.js";
+import type { Group, Move, MoveEffect, Moves, Standing, Stream } from "../types.js";
 import type { GroupPart } from "./group.js";
 import { lastDay } from "./group_day.js";
 
@@ -59,7 +59,7 @@ function mover(part: GroupPart, first: Group): HTMLElement {
   const kind = select([["earliest", "oldest record"], ["latest", "end: skip everything"], ["offset", "offset"], ["time", "time"]], query.get("to") ?? "earliest", () => changed(), "Move to");
   const shard = select([["all", "all shards"], ...first.shards.map((one) => [String(one.shard), `shard ${one.shard}`] as const)], "all", () => changed(), "Shards");
   const target = () => (kind.value === "offset" || kind.value === "time" ? withTimeZone(at.value.trim()) : kind.value);
-  const line = () => felixctl(space, "group", "seek", stream, name, option("--to", target() || "earliest"), shard.value === "all" ? null : option("--shard", shard.value));
+  const line = () => felixctl(space, "group", "seek", stream, name, option("--to", target() || "earliest"), shard.value === "all" ? null : option("--shard", shard.value), option("--yes"));
   const shown = commandLine(line);
   const changed = () => {
     at.classList.toggle("hidden", kind.value !== "offset" && kind.value !== "time");
@@ -94,8 +94,25 @@ function mover(part: GroupPart, first: Group): HTMLElement {
   return box;
 }
 
+/** How many ranges of dropped offsets are named. */
+const GAPS_NAMED = 10;
+
+function consequences(effect: MoveEffect | null): HTMLElement {
+  if (effect === null) return badge("unknown until the broker is upgraded", "warn");
+  const { repeated, restarted, dropped, dropped_offsets: gaps } = effect;
+  if (repeated + restarted + dropped === 0) return badge("none repeated or dropped");
+  const named = gaps.slice(0, GAPS_NAMED).map(({ first, last }) => (first === last ? `${first}` : `${first}–${last}`));
+  return h(
+    "div",
+    { class: "row" },
+    repeated > 0 && badge(`repeats ${count(repeated)} finished`, "warn"),
+    restarted > 0 && badge(`restarts ${count(restarted)}`, "warn"),
+    dropped > 0 && badge(`drops ${count(dropped)} unfinished`, "warn"),
+    dropped > 0 && h("span", { class: "muted" }, `at ${named.join(", ")}${gaps.length > GAPS_NAMED ? ", …" : ""}`),
+  );
+}
+
 function moved(rows: readonly Move[]): HTMLElement {
-  const step = (move: Move) => move.target - (move.current ?? move.start);
   const shown = table<Move>(
     [
       { name: "Shard", cell: (move) => String(move.shard) },
@@ -103,7 +120,7 @@ function moved(rows: readonly Move[]): HTMLElement {
       { name: "New", kind: "num", cell: (move) => h("b", {}, count(move.target)) },
       { name: "End", kind: "num", cell: (move) => count(move.end) },
       { name: "", cell: (move) => track(move.start, move.end, move.current, move.target, "from and to") },
-      { name: "", cell: (move) => (step(move) === 0 ? badge("unchanged") : step(move) > 0 ? badge(`skips ${count(step(move))}`, "warn") : badge(`repeats ${count(-step(move))}`, "warn")) },
+      { name: "Jobs", cell: (move) => consequences(move.effect) },
     ],
     rows,
   );

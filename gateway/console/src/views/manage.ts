@@ -112,7 +112,7 @@ export function manage(kind: Kind, name: string, current: Settings, { space, sig
       h("ul", {}, changed.map(({ label, before, value }) => h("li", {}, `${label}: ${before || "default"} → `, h("b", {}, value)))),
       danger && h("p", {}, "Records that the new settings do not keep are deleted permanently."),
     ];
-    const command = commandLine(() => felixctl(space, kind, "set", name, ...settings.options()));
+    const command = commandLine(() => felixctl(space, kind, "set", name, ...settings.options(), danger ? option("--yes") : null));
     if (!(await confirm({ title: `Change ${kind} ${name}`, what, button: "Save", command, danger }))) return;
     const body = settings.body();
     await guarded(failure, signal, async () => {
