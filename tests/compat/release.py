@@ -43,7 +43,7 @@ class Release:
 
 
 # Oldest first.
-RELEASES = (Release("c56c73d"), Release("74363e14"), Release("3e0af850"))
+RELEASES = (Release("c56c73d"), Release("74363e14"), Release("3e0af850"), Release("55996a6f"))
 
 
 def missing(released: set[str], current: set[str]) -> list[str]:

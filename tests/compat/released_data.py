@@ -4,11 +4,14 @@ import difflib
 import json
 import struct
 import subprocess
+import sys
+import tempfile
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from clients.packages import unpack_python
 from compat.release import RELEASES, Release
 from rig.kafka.wire import OFFSET_FETCH, Wire, array, text
 from rig.processes import PROGRAMS
@@ -19,13 +22,24 @@ SINGLE_NODE, CLUSTER = RELEASES[:2]
 # Only the second release's cluster backup has the accounts of its hosts and their invitations.
 HOST_ACCOUNTS = ["join-13dff69d5e7561cd212619863fb2a95a", "join-72d24c4ab7a3e653fb8b9108bf222706"]
 HOST_ACCOUNTS += ["member-1", "member-2", "member-3"]
+DEAD_LETTERS = "group dead-letters ls jobs mailer"
 # The row that each command prints about the stream `jobs`.
 WORK_QUEUE = {
-    "group dead-letters ls jobs mailer": {"offset": 2, "value": "bad", "reason": "exit status 3: no such address"},
+    DEAD_LETTERS: {"value": "bad", "reason": "exit status 3: no such address"},
     "group policy jobs mailer": {"attempts": 1, "backoff_ms": 7000, "default": False},
     "schedule ls jobs": {"id": "leap-day", "cron": "30 2 29 2 *", "time_zone": "Europe/Berlin", "value": "report"},
 }
 DELAYED_JOB = {"due": "2031-01-01T00:00:00.000Z", "value": "far-away"}
+# The lock was taken and released once, so the cache of locks has given out the versions 0 and 1.
+READ_QUEUE_AND_LOCK = """
+import felix
+
+with felix.connect() as client:
+    jobs = [client.queue("receipts").job(id) for id in ("finished", "dead", "waiting", "delayed")]
+    print("== queue", [job.status().state for job in jobs], jobs[0].result(timeout=30))
+    with client.lock("report", wait=30) as held:
+        print("== lock", held.token > 1)
+"""
 
 
 @dataclass
@@ -43,6 +57,12 @@ class Client:
 
     def entry(self, command: str) -> tuple[bytes | None, int | None]:
         return next(((row["value"].encode(), row["version"]) for row in self.rows(command)), (None, None))
+
+    def python(self, program: str) -> list[str]:
+        """Runs a program with our Python package, and returns the lines that it prints."""
+        with tempfile.TemporaryDirectory() as folder:
+            environment = self.environment | unpack_python(Path(folder, "package"))
+            return subprocess.check_output([sys.executable, "-c", program], env=environment, text=True).splitlines()
 
     def kafka_offset(self, group: str, topic: str) -> int:
         partitions = array(text(topic) + array(struct.pack(">i", 0)))
@@ -91,13 +111,18 @@ def read_everything(client: Client) -> Iterator[str]:
         rows = {command: client.rows(command) for command in WORK_QUEUE}
         delayed = [row for row in rows["schedule ls jobs"] if not row["cron"]]
         rows["schedule ls jobs"] = [row for row in rows["schedule ls jobs"] if row["cron"]]
-        found = [has_one_row(rows[command], fields) for command, fields in WORK_QUEUE.items()]
+        # Its offset differs between releases, because a change of leader once took an offset.
+        [dead] = [row["offset"] for row in client.rows("read jobs") if row["value"] == "bad"]
+        wanted = WORK_QUEUE | {DEAD_LETTERS: WORK_QUEUE[DEAD_LETTERS] | {"offset": dead}}
+        found = [has_one_row(rows[command], fields) for command, fields in wanted.items()]
         yield "== dead letter, policy, schedule " + " ".join(map(str, found))
         if "ledger" in streams:
             yield f"== transactions {sorted(row['value'] for row in client.rows('read ledger'))}"
         if delayed:
             counter = client.rows("counter get stats expiring")[0]["value"]
             yield f"== delayed job, expiring counter {has_one_row(delayed, DELAYED_JOB)} {counter}"
+    if "receipts" in streams:
+        yield from client.python(READ_QUEUE_AND_LOCK)
 
 
 def has_one_row(rows: list[dict[str, Any]], fields: dict[str, Any]) -> bool:

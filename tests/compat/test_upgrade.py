@@ -35,6 +35,8 @@ pytestmark = [pytest.mark.long, pytest.mark.timeout(5400)]
 
 # It has no transactions, and its hosts keep their accounts in the applications' tenant.
 FIRST_WITH_HOSTS = Release("74363e14")
+# Its hosts sign in without keys, and its members hold elections without pre-vote.
+WITHOUT_HOST_KEYS = Release("3e0af850")
 PROGRAMS = ("felixctl", "felix-host")
 
 
@@ -117,7 +119,7 @@ def transaction_shards(host: Host) -> list[dict]:
     return [row for row in host.items("felixctl shard ls") if row["stream"] == "_felix/_system/_transactions"]
 
 
-@from_releases(FIRST_WITH_HOSTS, RELEASES[-1])
+@from_releases(*RELEASES[1:])
 def test_a_cluster_is_upgraded_taken_back_and_finalized_under_load_and_loses_nothing(
     release: Release, old: Path, network: Network
 ) -> None:
@@ -179,7 +181,7 @@ def test_a_cluster_is_upgraded_taken_back_and_finalized_under_load_and_loses_not
         load.finish()
 
 
-@from_releases(RELEASES[-1])
+@from_releases(WITHOUT_HOST_KEYS)
 def test_five_upgraded_hosts_return_after_400_days_with_every_record(old: Path, network: Network) -> None:
     network.failure_timeout = USUAL
     for name in NAMES[:5]:
