@@ -18,6 +18,7 @@ mod group_settings;
 mod ids;
 pub mod limits;
 mod location;
+mod loopback;
 mod names;
 pub mod native;
 mod recurrence;
@@ -38,6 +39,7 @@ pub use batch::{
 pub use group_settings::{BadGroupSettings, GroupSettings, Rate};
 pub use ids::{Generation, Incarnation, Offset, ProducerId, ShardIndex, TimeMs};
 pub use location::{BadLocation, Location, Provider};
+pub use loopback::is_loopback;
 pub use names::{
     BadName, CacheId, CacheName, ClusterId, Namespace, NodeId, StreamId, StreamName, TenantId,
 };

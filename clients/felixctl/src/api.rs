@@ -76,7 +76,7 @@ impl Api {
                 "{url:?} is not a valid address for {who}; write it as http://127.0.0.1:8443"
             )));
         }
-        let http = http::client(trust::client_config(url, tls)?)
+        let http = http::client_for(url, trust::client_config(url, tls)?)
             .connect_timeout(timeout.min(Duration::from_secs(5)))
             .timeout(timeout)
             .build()
@@ -96,6 +96,14 @@ impl Api {
     #[must_use]
     pub fn renewed_by(mut self, source: Arc<Source>) -> Self {
         self.renewal = Some(source);
+        self
+    }
+
+    /// Makes the client send the same token as `other`, and renew it in the same way.
+    #[must_use]
+    pub(crate) fn with_credential_of(mut self, other: &Self) -> Self {
+        self.token.clone_from(&other.token);
+        self.renewal.clone_from(&other.renewal);
         self
     }
 

@@ -1,7 +1,6 @@
 //! HTTP helpers for webhooks, token endpoints and schema registries.
 
 use std::error::Error;
-use std::net::IpAddr;
 
 use reqwest::{Response, Url};
 
@@ -19,8 +18,7 @@ pub(crate) fn client() -> reqwest::ClientBuilder {
 
 /// Whether a request to this URL is encrypted or stays on the machine.
 pub(crate) fn is_confidential(url: &Url) -> bool {
-    let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
-    let is_loopback = host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
+    let is_loopback = url.host_str().is_some_and(felix_model::is_loopback);
     url.scheme() == "https" || (url.scheme() == "http" && is_loopback)
 }
 

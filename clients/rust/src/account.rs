@@ -4,8 +4,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use felix_model::is_loopback;
 use parking_lot::Mutex;
-use reqwest::{Client, RequestBuilder};
+use reqwest::{Client, RequestBuilder, Url};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
@@ -223,7 +224,12 @@ impl Account {
             false => rustls::RootCertStore::empty(),
         };
         let tls = tls::https_config(roots, self.identity.clone());
-        Client::builder()
+        let mut parsed = urls.iter().filter_map(|url| Url::parse(url).ok());
+        let builder = match parsed.any(|url| url.host_str().is_some_and(is_loopback)) {
+            true => Client::builder().no_proxy(),
+            false => Client::builder(),
+        };
+        builder
             .tls_backend_preconfigured(tls.map_err(|error| error.to_string())?)
             .redirect(reqwest::redirect::Policy::none())
             .timeout(REQUEST_TIMEOUT)

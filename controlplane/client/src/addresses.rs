@@ -1,7 +1,6 @@
 //! Chooses among the addresses of one control plane, and moves on from one that is dead or hangs.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 
@@ -158,10 +157,7 @@ impl Addresses {
     pub fn is_loopback(address: &str) -> bool {
         let bare = address.split_once("://").map_or(address, |it| it.1);
         let url = Url::parse(&format!("http://{bare}")).ok();
-        url.as_ref().and_then(Url::host_str).is_some_and(|host| {
-            let number = host.trim_matches(['[', ']']).parse::<IpAddr>();
-            host == "localhost" || number.is_ok_and(|ip| ip.is_loopback())
-        })
+        url.is_some_and(|url| url.host_str().is_some_and(felix_model::is_loopback))
     }
 
     fn replace_learned(&self, from: &str, mut learned: Vec<String>) {

@@ -4,6 +4,7 @@ use felix_meta::http::ErrorBody;
 use reqwest::{ClientBuilder, RequestBuilder, Response, StatusCode};
 use rustls::ClientConfig;
 
+use crate::Addresses;
 use crate::limits::{ERROR_BYTES_MAX, IDLE_TIME};
 use crate::older_releases::with_reason;
 
@@ -35,6 +36,15 @@ pub fn client(tls: ClientConfig) -> ClientBuilder {
         .pool_idle_timeout(IDLE_TIME)
         .redirect(reqwest::redirect::Policy::none())
         .tls_backend_preconfigured(tls)
+}
+
+/// Like [`client`], for a comma-separated list of URLs. It uses the environment's proxy, unless one of them is on this
+/// machine.
+pub fn client_for(urls: &str, tls: ClientConfig) -> ClientBuilder {
+    match Addresses::split(urls).any(Addresses::is_loopback) {
+        true => client(tls).no_proxy(),
+        false => client(tls),
+    }
 }
 
 /// Sends a request, and returns a successful answer of at most `limit` bytes.

@@ -34,7 +34,39 @@ const ANSWER_BYTES_MAX: usize = 64 << 20;
 pub(super) struct Connector {
     pace: Pace,
     /// Each client by its settings. Making one reads the system's certificates, which is slow.
-    clients: Arc<Mutex<BTreeMap<String, reqwest::Client>>>,
+    clients: Arc<Mutex<BTreeMap<String, Arc<Clients>>>>,
+}
+
+/// The clients for one set of settings.
+#[derive(Debug)]
+struct Clients {
+    options: ClientOptions,
+    /// Uses the environment's proxy.
+    remote: reqwest::Client,
+    /// Uses only a proxy that the settings name. It is made at the first request to this machine.
+    local: Mutex<Option<reqwest::Client>>,
+}
+
+impl Clients {
+    fn new(options: &ClientOptions) -> Result<Arc<Self>, Failure> {
+        Ok(Arc::new(Self {
+            options: options.clone(),
+            remote: client(reqwest::Client::builder(), options)?,
+            local: Mutex::default(),
+        }))
+    }
+
+    fn for_url(&self, url: &reqwest::Url) -> Result<reqwest::Client, Failure> {
+        if !url.host_str().is_some_and(felix_model::is_loopback) {
+            return Ok(self.remote.clone());
+        }
+        let mut local = self.local.lock();
+        if let Some(made) = &*local {
+            return Ok(made.clone());
+        }
+        let made = client(reqwest::Client::builder().no_proxy(), &self.options)?;
+        Ok(local.insert(made).clone())
+    }
 }
 
 impl Connector {
@@ -55,17 +87,20 @@ impl HttpConnector for Connector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
         let store = "HTTP";
         let failed = |source| object_store::Error::Generic { store, source };
-        let client = match self.clients.lock().entry(format!("{options:?}")) {
+        let clients = match self.clients.lock().entry(format!("{options:?}")) {
             Entry::Occupied(known) => known.get().clone(),
-            Entry::Vacant(new) => new.insert(client(options).map_err(failed)?).clone(),
+            Entry::Vacant(new) => new.insert(Clients::new(options).map_err(failed)?).clone(),
         };
         let pace = self.pace.clone();
-        Ok(HttpClient::new(Service { client, pace }))
+        Ok(HttpClient::new(Service { clients, pace }))
     }
 }
 
 /// Applies the settings that `object_store` documents for its own client, except those of HTTP/2 and DNS.
-fn client(options: &ClientOptions) -> Result<reqwest::Client, Failure> {
+fn client(
+    builder: reqwest::ClientBuilder,
+    options: &ClientOptions,
+) -> Result<reqwest::Client, Failure> {
     let text = |key: Key| options.get_config_value(&key);
     let flag = |key: Key| match text(key).unwrap_or_default().to_ascii_lowercase().as_str() {
         "1" | "true" | "on" | "yes" | "y" => Ok(true),
@@ -87,7 +122,7 @@ fn client(options: &ClientOptions) -> Result<reqwest::Client, Failure> {
     // A program that has already chosen a provider keeps it.
     let _ = rustls::crypto::ring::default_provider().install_default();
     let agent = text(Key::UserAgent).unwrap_or_else(|| "felix".into());
-    let mut builder = reqwest::Client::builder()
+    let mut builder = builder
         .user_agent(agent)
         .http1_only()
         .https_only(!flag(Key::AllowHttp)?)
@@ -132,7 +167,7 @@ fn client(options: &ClientOptions) -> Result<reqwest::Client, Failure> {
 
 #[derive(Debug)]
 struct Service {
-    client: reqwest::Client,
+    clients: Arc<Clients>,
     pace: Pace,
 }
 
@@ -144,11 +179,14 @@ impl HttpService for Service {
         let is_listing = asks("list-type=2") || asks("comp=list");
         let is_batch = asks("comp=batch");
         let attempt = request.extensions().get().map(Progress::attempt);
-        let request = request
+        let request: reqwest::Request = request
             .map(|body| in_steps(body, self.pace.clone(), attempt))
             .try_into()
             .map_err(classify)?;
-        let mut response = self.client.execute(request).await.map_err(classify)?;
+        let client = self.clients.for_url(request.url()).map_err(|error| {
+            HttpError::new(HttpErrorKind::Unknown, std::io::Error::other(error))
+        })?;
+        let mut response = client.execute(request).await.map_err(classify)?;
         let refused = |refusal| HttpError::new(HttpErrorKind::Unknown, refusal);
         if !response.status().is_success() {
             let body = read(&mut response, REFUSAL_BYTES_MAX).await?;

@@ -47,7 +47,8 @@ pub async fn run(sign_in: &SignIn, flow: Flow, timeout: Duration) -> Result<Toke
         audience: sign_in.audience.clone(),
         native: true,
     };
-    let client = http::client(trust::client_config(&sign_in.issuer, &Tls::default())?)
+    let tls = trust::client_config(&sign_in.issuer, &Tls::default())?;
+    let client = http::client_for(&sign_in.issuer, tls)
         .timeout(timeout)
         .build()
         .map_err(|error| Failure::failed(format!("cannot create the HTTP client: {error}")))?;
