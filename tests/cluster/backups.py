@@ -1,6 +1,7 @@
 """Set-up for the tests of backups and history."""
 
 import shutil
+import urllib.request
 
 from rig.waiting import until
 
@@ -8,6 +9,14 @@ from rig.waiting import until
 def only(directory, pattern):
     (found,) = directory.glob(pattern)
     return found
+
+
+def post_to_broker(node, path, token=None):
+    """Returns the answer of a single node's admin port. The token is the administrator's, unless one is given."""
+    token = node.controlplane_token if token is None else token
+    headers = {"Authorization": f"Bearer {token}"} if token else {}
+    with urllib.request.urlopen(urllib.request.Request(node.brokers["dev"].admin_url + path, b"", headers)) as answer:
+        return answer.read()
 
 
 def publish_history(cluster):

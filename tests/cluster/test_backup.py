@@ -8,13 +8,13 @@ import signal
 import socket
 import subprocess
 import threading
-import urllib.request
+import urllib.error
 from concurrent.futures import ThreadPoolExecutor
 
 import confluent_kafka as kafka
 import pytest
 
-from cluster.backups import history_of, only, publish_history, restart_from_backup
+from cluster.backups import history_of, only, post_to_broker, publish_history, restart_from_backup
 from cluster.disks import small_disk
 from cluster.open_transactions import begin, producer_of
 from rig.kafka.protocol import Member, Partition, batch
@@ -133,7 +133,7 @@ def test_a_backup_shows_progress_while_its_store_hangs_from_the_start(single):
         "AWS_ACCESS_KEY_ID": "test",
         "AWS_SECRET_ACCESS_KEY": "test",
     }
-    command = ["timeout", str(PATIENCE), single.felixctl, "backup", "s3://backups/monday"]
+    command = ["timeout", str(PATIENCE), single.felixctl, "backup", "s3://backups/monday", "--unencrypted"]
     with subprocess.Popen(command, env=environment, stderr=subprocess.PIPE, text=True) as running:
         is_shown = any("preparing the location" in line for line in running.stderr)
         running.terminate()
@@ -243,9 +243,25 @@ def test_a_dry_run_lists_its_warnings_in_json(single, backup):
     assert single.json(*dry_run, "--history-store", single.home / "store")["warnings"] == []
 
 
+def test_only_a_token_that_may_take_a_backup_copies_or_holds_the_logs(shared_single, tmp_path):
+    def token_for(permission):
+        wanted = {"principal": "p:dev", "audience": "felix-controlplane", "requested": [], "permissions": [permission]}
+        return shared_single.bootstrap("dev", "dev-token", wanted)["felix_token"]
+
+    copy = tmp_path / "copy"
+    for path in f"/backup?to={copy}", "/backup/step?backup=7&step=hold":
+        for token, status in (("", 401), ("nonsense", 401), (token_for("node.view:cluster:*"), 403)):
+            with pytest.raises(urllib.error.HTTPError) as refused:
+                post_to_broker(shared_single, path, token)
+            assert refused.value.code == status
+    assert not copy.exists()
+    post_to_broker(shared_single, f"/backup?to={copy}", token_for("node.manage:cluster:*"))
+    assert any(copy.iterdir())
+
+
 def test_no_object_is_deleted_while_a_backup_holds_the_logs(single):
     def step(name):
-        urllib.request.urlopen(f"{single.brokers['dev'].admin_url}/backup/step?backup=7&step={name}", data=b"").close()
+        post_to_broker(single, f"/backup/step?backup=7&step={name}")
 
     piece = publish_history(single)
     step("hold")
@@ -279,8 +295,7 @@ def test_a_killed_backup_or_restore_can_be_repeated_and_leaves_nothing_behind(si
         """Passes requests to the broker, and kills the backup once the shards are copied."""
 
         def do_POST(self):
-            with urllib.request.urlopen(single.brokers["dev"].admin_url + self.path, data=b"") as response:
-                report = response.read()
+            report = post_to_broker(single, self.path)
             if "/step" not in self.path:
                 return killed.kill()
             self.send_response(200)
@@ -401,8 +416,7 @@ def test_a_backup_that_was_written_wrongly_is_not_reported_as_good(single, backu
         """Passes the request to the broker, and damages the copy before it answers."""
 
         def do_POST(self):
-            with urllib.request.urlopen(single.brokers["dev"].admin_url + self.path, data=b"") as response:
-                report = response.read()
+            report = post_to_broker(single, self.path)
             flip(only(backup, "broker/streams/*/*/orders@*/0/data/*.log"), -1)
             self.send_response(200)
             self.send_header("content-type", "application/json")

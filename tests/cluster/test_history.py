@@ -13,7 +13,7 @@ import urllib.request
 
 import pytest
 
-from cluster.backups import history_of, publish_history
+from cluster.backups import history_of, post_to_broker, publish_history
 from cluster.disks import DISK_MIB, MIB, fill_with_records, move_to_small_disk, records
 from cluster.open_transactions import begin, producer_of
 from rig.waiting import PATIENCE, nothing, until
@@ -30,7 +30,7 @@ def alone(small_single):
 def hold(node, step):
     """Takes or renews a backup's hold. Returns whether the broker has it."""
     try:
-        urllib.request.urlopen(f"{node.brokers['dev'].admin_url}/backup/step?backup=7&step={step}", data=b"").close()
+        post_to_broker(node, f"/backup/step?backup=7&step={step}")
     except urllib.error.HTTPError as refusal:
         assert "no longer holds" in refusal.read().decode()
         return False
@@ -200,8 +200,7 @@ def test_a_backup_fails_if_a_store_is_named_between_its_shards_and_its_catalogue
         """Passes the request to the broker, and names a store before it answers."""
 
         def do_POST(self):
-            with urllib.request.urlopen(single.brokers["dev"].admin_url + self.path, data=b"") as response:
-                report = response.read()
+            report = post_to_broker(single, self.path)
             single.run("history", "set", single.home / "history")
             self.send_response(200)
             self.send_header("content-type", "application/json")
@@ -222,8 +221,7 @@ def test_a_backup_says_that_it_waits_for_the_store_and_tries_again(single, backu
         """Passes requests to the broker, but reports an outage after the first copy."""
 
         def do_POST(self):
-            with urllib.request.urlopen(single.brokers["dev"].admin_url + self.path, data=b"") as response:
-                status, report = 200, response.read()
+            status, report = 200, post_to_broker(single, self.path)
             if "/step" not in self.path and refusals:
                 status, report = 409, json.dumps(refusals.pop()).encode()
             self.send_response(status)

@@ -57,6 +57,7 @@ impl Node {
     pub async fn hold_for_backup(&self) -> reqwest::Result<()> {
         let admin = &self.ready().broker_admin_url;
         let request = http().post(format!("{admin}/backup/step?backup=1&step=hold"));
+        let request = request.bearer_auth(&self.ready().controlplane_token);
         request.send().await?.error_for_status().map(drop)
     }
 

@@ -1,15 +1,15 @@
-//! The operator's listener: `/live`, `/ready`, `/metrics`, `/shards`, `/groups`, `/quotas`, `/backup`. Plain HTTP, no
-//! authentication.
+//! The operator's listener: `/live`, `/ready`, `/metrics`, `/shards`, `/groups`, `/quotas`, `/backup`. It is plain HTTP,
+//! and only `/backup` needs a token.
 
-use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use axum::extract::{ConnectInfo, Query, State};
+use axum::extract::{Query, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
+use felix_controlplane_client::Api;
 use felix_meta::backup::{Step, StepWanted};
 use felix_meta::http::BrokerLogs;
 use felix_process::http::Listener;
@@ -17,6 +17,7 @@ use serde::Deserialize;
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
+use super::backup_routes::{BackupAccess as _, ControlPlaneAccess, Requester};
 use crate::metrics::render_storage;
 use crate::operations::shared::BrokerContext;
 
@@ -24,8 +25,13 @@ use crate::operations::shared::BrokerContext;
 pub(crate) async fn serve(
     listener: tokio::net::TcpListener,
     shared: Arc<BrokerContext>,
+    api: Api,
     stop: CancellationToken,
 ) {
+    let backups = Router::new()
+        .route("/backup", post(backup))
+        .route("/backup/step", post(backup_step))
+        .with_state((Arc::clone(&shared), ControlPlaneAccess { api }));
     let app = Router::new()
         .route("/live", get(|| async { "ok\n" }))
         .route("/ready", get(ready))
@@ -33,9 +39,8 @@ pub(crate) async fn serve(
         .route("/shards", get(shards))
         .route("/groups", get(groups))
         .route("/quotas", get(quotas))
-        .route("/backup", post(backup))
-        .route("/backup/step", post(backup_step))
-        .with_state(shared);
+        .with_state(shared)
+        .merge(backups);
     Listener::plain(listener).serve(app, stop, drop).await;
 }
 
@@ -104,16 +109,19 @@ struct BackupQuery {
 /// Copies a consistent prefix of every shard's log. Only loopback clients may call it, because it writes to a local
 /// path.
 async fn backup(
-    State(shared): State<Arc<BrokerContext>>,
-    ConnectInfo(peer): ConnectInfo<SocketAddr>,
+    State((shared, access)): State<(Arc<BrokerContext>, ControlPlaneAccess)>,
+    caller: Requester,
     Query(query): Query<BackupQuery>,
 ) -> Response {
-    if !peer.ip().to_canonical().is_loopback() {
+    if !caller.address.is_loopback() {
         return failed(
             StatusCode::FORBIDDEN,
             "forbidden",
             "request the backup from the broker's own host",
         );
+    }
+    if let Err(refusal) = access.authorize_download(&caller, "every shard").await {
+        return refusal;
     }
     if !query.to.is_absolute() {
         return failed(
@@ -130,14 +138,18 @@ async fn backup(
 
 /// Takes, renews or releases a hold on the logs, while a backup copies their history. Only loopback clients may call it.
 async fn backup_step(
-    State(shared): State<Arc<BrokerContext>>,
-    ConnectInfo(peer): ConnectInfo<SocketAddr>,
+    State((shared, access)): State<(Arc<BrokerContext>, ControlPlaneAccess)>,
+    caller: Requester,
     Query(StepWanted { backup, step, .. }): Query<StepWanted>,
 ) -> Response {
     let is_hold = matches!(step, Step::Hold | Step::Renew | Step::Release);
-    if !(is_hold && peer.ip().to_canonical().is_loopback()) {
+    if !(is_hold && caller.address.is_loopback()) {
         let why = "only the broker's own host may hold, renew or release its logs";
         return failed(StatusCode::FORBIDDEN, "forbidden", why);
+    }
+    let target = format!("the hold on the logs, step {step:?}");
+    if let Err(refusal) = access.authorize_download(&caller, &target).await {
+        return refusal;
     }
     match Box::pin(super::backup_ends::take(&shared, backup, step)).await {
         Ok(_) => Json(json!({})).into_response(),

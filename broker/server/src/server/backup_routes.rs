@@ -145,16 +145,16 @@ pub(super) fn router(shared: &Arc<BrokerContext>, api: Api) -> Router {
     backup_router(copier, staging, ControlPlaneAccess { api })
 }
 
-/// Asks the control plane about each request to the broker's own port.
+/// Asks the control plane about each request to one of the broker's own ports.
 #[derive(Clone)]
-struct ControlPlaneAccess {
-    api: Api,
+pub(super) struct ControlPlaneAccess {
+    pub(super) api: Api,
 }
 
-/// The sender of a request to the broker's own port.
-struct Requester {
+/// The sender of a request to one of the broker's own ports.
+pub(super) struct Requester {
     token: Option<String>,
-    address: IpAddr,
+    pub(super) address: IpAddr,
     connection: Option<Arc<Connection>>,
 }
 

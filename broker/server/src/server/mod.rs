@@ -187,6 +187,7 @@ async fn launch(config: Config, embedding: Embedding) -> Result<Running, StartRe
         names,
     });
     quotas::apply_to_streams(&shared);
+    let admin_api = api.clone();
     let backups = backup_routes::router(&shared, api.clone());
     let member = cluster::join::join(&shared, api.clone(), credential.as_ref(), node).await?;
     let dialer = shared.shards.cluster().map(tunnel::dialer);
@@ -218,7 +219,7 @@ async fn launch(config: Config, embedding: Embedding) -> Result<Running, StartRe
         .await;
     });
     running.accept_clients(configs, tcp, files, backups);
-    running.spawn(admin);
+    running.spawn(admin, admin_api);
     if let Some(member) = member {
         let membership = member.run(Arc::clone(&running.shared));
         running.tasks.spawn(
@@ -424,10 +425,10 @@ impl Running {
         }
     }
 
-    fn spawn(&self, admin: TcpListener) {
+    fn spawn(&self, admin: TcpListener, api: felix_controlplane_client::Api) {
         let shared = Arc::clone(&self.shared);
         let stop = self.stop.clone();
-        self.tasks.spawn(admin::serve(admin, shared, stop));
+        self.tasks.spawn(admin::serve(admin, shared, api, stop));
         self.start_periodic_tasks();
         let shared = Arc::clone(&self.shared);
         self.until_stopped(async move { limits::start(&shared).await });

@@ -11,6 +11,7 @@ use felix_backup::{
     BACKUP_PATIENCE, Events, Kind, Part, ProgressDrawTarget, Scratch, Source, Summary, Undescribed,
     Writer,
 };
+use felix_controlplane_client::Addresses;
 use felix_controlplane_client::routes::{self, Route};
 use felix_journal::backup::tree::Contents;
 use felix_meta::backup::RENEW_MS;
@@ -128,9 +129,18 @@ async fn create(app: &App, backup: &Backup, to: &str) -> Result<(), Failure> {
             "for a host or a cluster, run `felixctl cluster backup {to}`; for a standalone broker, give --broker-admin-url"
         ))
     })?;
+    let broker = Api::new(admin_url, None, &Tls::default(), LONGEST, "the broker")?;
+    // The broker would refuse too, but only after the token had crossed the network in plain HTTP.
+    if !Addresses::split(admin_url).all(Addresses::is_loopback) {
+        let failure = Failure::usage(format!("{admin_url} is not a loopback address"));
+        return Err(failure.with_hint(
+            "run the backup on the broker's machine, with --broker-admin-url http://127.0.0.1:PORT",
+        ));
+    }
+    let controlplane = app.controlplane_within(&settings, LONGEST).await?;
     let node = Node {
-        broker: Api::new(admin_url, None, &Tls::default(), LONGEST, "the broker")?,
-        controlplane: app.controlplane_within(&settings, LONGEST).await?,
+        broker: broker.with_credential_of(&controlplane),
+        controlplane,
     };
     Box::pin(node.check_outside_history(to)).await?;
     if matches!(to, "ls" | "list" | "verify") {

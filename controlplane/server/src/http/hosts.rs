@@ -66,7 +66,9 @@ pub(crate) async fn authorize(
     body: Raw,
 ) -> Result<Json<Authorized>, Refusal> {
     let caller = app.caller(&credentials)?;
-    caller.must(Action::NodeView, &Resource::Cluster)?;
+    if !caller.may(Action::NodeManage, &Resource::Cluster) {
+        caller.must(Action::NodeView, &Resource::Cluster)?;
+    }
     let asked: HostRequest = body.read()?;
     let principal = caller.principal().subject.to_string();
     let (action, what) = match asked.operation {

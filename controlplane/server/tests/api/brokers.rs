@@ -266,7 +266,7 @@ async fn an_operator_moves_cancels_drains_and_removes_by_the_published_routes() 
     let finalized = call("POST", "fleet/finalize", json!({})).await.body;
     assert_eq!(
         finalized,
-        json!({"dry_run": false, "enabled": ["compaction_stubs", "dense_offsets", "disk_recovery", "host_keys", "installation_tenant", "job_control", "reassignments", "shard_moves", "share_groups", "storage_quotas", "stream_restore", "transactions", "write_series"], "newly_enabled": [], "lacking": []})
+        json!({"dry_run": false, "enabled": ["compaction_stubs", "dense_offsets", "disk_recovery", "host_keys", "installation_tenant", "job_control", "reassignments", "safe_defaults", "shard_moves", "share_groups", "storage_quotas", "stream_restore", "transactions", "write_series"], "newly_enabled": [], "lacking": []})
     );
 }
 
