@@ -64,12 +64,13 @@ def test_history_and_both_kinds_of_backup_work_with_no_setting_and_after_a_kill(
     upload(cluster)
     cluster.create_stream(name="large")
     cluster.publish("large", [os.urandom(50_000).hex() for _ in range(200)])
-    killed = cluster.spawn("killed", ["felixctl", "cluster", "backup", f"{url}/full", "--keep", "1"])
+    killed = cluster.spawn("killed", ["felixctl", "cluster", "backup", f"{url}/full", "--unencrypted", "--keep", "1"])
     until(lambda: "felix-" in cluster.attempt("backup", "ls", f"{url}/full").stdout, "the backup to begin")
     killed.kill()
     killed.wait()
     for series, options in ("full", []), ("incremental", ["--incremental"]), ("incremental", ["--incremental"]):
-        newest = cluster.json("cluster", "backup", f"{url}/{series}", "--keep", "1", *options)["location"]
+        taken = cluster.json("cluster", "backup", f"{url}/{series}", "--unencrypted", "--keep", "1", *options)
+        newest = taken["location"]
         assert backups(cluster, f"{url}/{series}") == [newest]
         cluster.run("backup", "verify", newest)
 
@@ -80,12 +81,20 @@ def test_history_and_both_kinds_of_backup_work_with_no_setting_and_after_a_kill(
     assert copy.read("events") == OLD
 
 
+def test_a_backup_to_a_bucket_needs_a_key(shared_of_each_size, mock):
+    shared_of_each_size.environment |= mock.environment
+    command = ["backup"] if shared_of_each_size.count == 1 else ["cluster", "backup"]
+    refused = shared_of_each_size.attempt(*command, f"{S3}/backup")
+    assert refused.returncode == 2 and "--key-file" in refused.stderr, refused
+    assert mock.keys() == []
+
+
 def test_backups_use_their_own_credentials_and_endpoint(start, mock):
     cluster = with_history(start, S3, mock.environment)
     upload(cluster)
     with s3_mock("another-key") as other:
         cluster.environment |= {f"FELIX_BACKUP_{name}": value for name, value in other.environment.items()}
-        cluster.run("cluster", "backup", f"{S3}/backup")
+        cluster.run("cluster", "backup", f"{S3}/backup", "--unencrypted")
         assert any(key.startswith("backup/history-") for key in other.keys())
     assert all(key.startswith("history/") for key in mock.keys())
 
@@ -94,7 +103,7 @@ def test_other_tools_objects_and_an_archived_backup_stop_nothing_else(start, moc
     mock.versioning = True
     cluster = with_history(start, S3, mock.environment)
     upload(cluster)
-    backup = ["cluster", "backup", f"{S3}/backups", "--keep", "1", "--incremental"]
+    backup = ["cluster", "backup", f"{S3}/backups", "--unencrypted", "--keep", "1", "--incremental"]
     first = cluster.json(*backup)["location"]
     mock.archived |= {key for key in mock.keys() if key.startswith("backups/")}
     shard = mock.keys(".piece")[0].rpartition("/")[0]
@@ -120,7 +129,7 @@ def test_the_manuals_least_policy_is_enough_and_its_lifecycle_rule_has_old_versi
     assert "NoncurrentVersionExpiration" in page
     cluster.run("history", "verify", "events")
     assert cluster.read("events") == OLD * 2
-    assert cluster.attempt("cluster", "backup", f"{S3}/outside-the-policy").returncode != 0
+    assert cluster.attempt("cluster", "backup", f"{S3}/outside-the-policy", "--unencrypted").returncode != 0
     cluster.run("stream", "rm", "events", "--yes")
     until(lambda: nothing(mock.keys(".piece")), "the deletion")
 
@@ -143,9 +152,9 @@ def test_refused_deletions_are_reported_until_they_succeed(start, mock):
 
     cluster = with_history(start, S3, mock.environment)
     upload(cluster)
-    cluster.run("cluster", "backup", f"{S3}/backups", "--keep", "1")
+    cluster.run("cluster", "backup", f"{S3}/backups", "--unencrypted", "--keep", "1")
     mock.denied.add("DELETE")
-    done = cluster.attempt("cluster", "backup", f"{S3}/backups", "--keep", "1", timeout="60s")
+    done = cluster.attempt("cluster", "backup", f"{S3}/backups", "--unencrypted", "--keep", "1", timeout="60s")
     assert done.returncode == 0 and "cannot be deleted" in done.stderr, done.stderr
     cluster.run("stream", "rm", "events", "--yes")
     until(refusals, "the metric")

@@ -150,7 +150,7 @@ def test_a_deleted_stream_returns_from_a_bucket_with_its_encrypted_history_and_g
         cluster = start(3, variables=mock.environment | {"FELIX_HISTORY_KEY_FILE": str(tmp_path / "key")})
         cluster.environment |= mock.environment
         values = with_history(cluster, f"s3://{BUCKET}/history")
-        cluster.run("cluster", "backup", f"s3://{BUCKET}/backup")
+        cluster.run("cluster", "backup", f"s3://{BUCKET}/backup", "--unencrypted")
         cluster.delete_stream("events")
         until(lambda: nothing(objects(".piece")), "the deleted stream's history to go")
 

@@ -225,7 +225,7 @@ def test_one_host_restores_from_s3_into_three(network):
         monday, s3 = f"s3://{BUCKET}/backups/monday", store.environment
         with load(one) as acknowledged:
             before = list(acknowledged)
-            one.run(f"felixctl cluster backup {monday}", **s3)
+            one.run(f"felixctl cluster backup {monday} --unencrypted", **s3)
         one.lose()
         four.refused(f"felixctl cluster restore s3://{BUCKET}/backups/sunday", 1, "missing", **s3)
         four.refused("felixctl cluster restore s3://typo/backups/monday", 1, "no bucket typo", **s3)

@@ -13,7 +13,7 @@ EVERYTHING = {
     "sharedNames": ["felix.example"],
     "external": {"domain": "felix.example", "sourceRanges": ["10.0.0.0/8"], "annotations": {"a": "b"}},
     "console": {"enabled": True, "issuer": "https://a.example", "clientId": "c", "publicUrl": "https://b.example"},
-    "backup": {"enabled": True, "url": "s3://backups/felix/", "envSecretName": "s3"},
+    "backup": {"enabled": True, "url": "s3://backups/felix/", "envSecretName": "s3", "unencrypted": True},
     "history": {"envSecretName": "history-store", "keySecretName": "history-keys"},
     "serviceMonitor": {"enabled": True, "labels": {"release": "prometheus"}},
 }
@@ -51,6 +51,12 @@ def test_backups_can_be_encrypted_and_limited_in_number():
     job = render({"backup": EVERYTHING["backup"] | {"keep": 7, "keySecretName": "backup-keys"}})
     for words in ('- "s3://backups/felix"\n', "--keep=7", "--key-file=/run/felix/backup/keys", '"backup-keys"'):
         assert words in job
+
+
+def test_backups_to_a_bucket_need_keys_unless_the_operator_says_otherwise():
+    refused = helm({"backup": {"enabled": True, "url": "s3://backups/felix"}}, "template", "felix")
+    assert refused.returncode != 0 and "backup.keySecretName" in refused.stderr
+    assert "- --unencrypted" in render({"backup": EVERYTHING["backup"]})
 
 
 def test_a_scheduled_backup_is_ended_before_the_next_days_begins():

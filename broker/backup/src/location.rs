@@ -56,6 +56,9 @@ pub struct Options {
     /// Write a dated backup that shares its data with the other incremental backups there, and upload only what they lack
     #[arg(long)]
     pub incremental: bool,
+    /// Write to a bucket without a key, although anyone who can read the backup can then sign tokens for every tenant
+    #[arg(long)]
+    pub unencrypted: bool,
 }
 
 fn number_to_keep(text: &str) -> Result<NonZeroUsize, &'static str> {
@@ -75,6 +78,19 @@ impl Options {
     #[must_use]
     pub fn is_plain(&self, location: &str) -> bool {
         self.encryption.key_file.is_none() && !self.is_dated() && directory(location).is_some()
+    }
+
+    /// The keys for a new backup. It holds the tenants' signing keys, so only a directory takes it unencrypted by default.
+    pub(crate) fn keys_for(&self, location: &str) -> Result<Keys, Failure> {
+        let refused = |why: &str| Err(Failure::Invalid(why.into()));
+        match (&self.encryption.key_file, self.unencrypted) {
+            (Some(_), true) => refused("give either a key file or --unencrypted"),
+            (None, false) if directory(location).is_none() => refused(
+                "a backup holds every tenant's signing key, so one in a bucket must be encrypted; give --key-file \
+                 with a key from `openssl rand -hex 32`, or else --unencrypted",
+            ),
+            _ => self.encryption.keys(),
+        }
     }
 
     /// Whether the backup gets a dated name below its location.

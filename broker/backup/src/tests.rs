@@ -85,6 +85,7 @@ async fn an_encrypted_backup_has_no_plaintext_and_opens_only_with_its_key() {
         encryption: encryption.clone(),
         keep: None,
         incremental: false,
+        ..Options::default()
     };
     let location = write(&to, &options, SECRET).await;
     for file in fs::read_dir(&to).unwrap() {
@@ -153,6 +154,7 @@ async fn write_with_history(home: &Path, leave_out: bool) -> String {
         encryption: key(home, "1"),
         keep: NonZeroUsize::new(1),
         incremental: false,
+        ..Options::default()
     };
     let to = home.join("backups").display().to_string();
     let mut writer = Writer::begin(&to, Kind::Cluster, &options, Events::default())

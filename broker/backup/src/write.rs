@@ -76,7 +76,7 @@ impl Writer {
         events: Events,
     ) -> Result<Self, Failure> {
         let to = location::absolute(to)?;
-        let keys = options.encryption.keys()?;
+        let keys = options.keys_for(&to)?;
         events.send(Event::Began(Phase::PreparingLocation));
         let parents = location::missing_directories(&to);
         if options.is_dated()

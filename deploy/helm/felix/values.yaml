@@ -63,6 +63,8 @@ backup:
   envSecretName: ""
   # A Secret with the key `keys`, whose lines encrypt the backups.
   keySecretName: ""
+  # Allows backups to a bucket without keys. Anyone who can read one can then sign tokens for every tenant.
+  unencrypted: false
   # How many backups to keep. 0 deletes none.
   keep: 0
   incremental: false

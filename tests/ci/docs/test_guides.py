@@ -84,6 +84,7 @@ PAGES: dict[str, list[Step]] = {
         Run("felixctl backup"),
         Shell("kill $!; wait; rm -f node.json"),
         CLUSTER,
+        Shell("openssl rand -hex 32 >backup.key"),
         Run("--incremental", {"s3://backups/felix": "incremental"}),
     ],
     "guides/download.md": [RunBy("tests/deploy/test_release.py", "install.sh", ".deb", "pip install", "npm install")],

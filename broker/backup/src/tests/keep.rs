@@ -76,6 +76,7 @@ async fn keep_without_a_key_is_refused_among_encrypted_backups() {
         encryption: key(home.path(), "1"),
         keep: NonZeroUsize::new(1),
         incremental: false,
+        ..Options::default()
     };
     let to = home.path().join("backups");
     write(&to, &options, SECRET).await;
@@ -97,6 +98,7 @@ async fn keep_accepts_a_new_key_only_beside_that_of_the_last_backup() {
         encryption: key(home.path(), "1"),
         keep: NonZeroUsize::new(2),
         incremental: false,
+        ..Options::default()
     };
     let (to, file) = (home.path().join("backups"), &options.encryption.key_file);
     let set_keys = |digits: &[&str]| {

@@ -90,6 +90,7 @@ pub(super) async fn run(app: &App, command: ClusterCommand) -> Result<(), Failur
                 .arg("create")
                 .args(options.keep.map(|keep| format!("--keep={keep}")))
                 .args(options.incremental.then_some("--incremental"))
+                .args(options.unencrypted.then_some("--unencrypted"))
                 .args(without_history.then_some("--without-history"))
                 .envs(options.encryption.key_file.map(|file| (BACKUP_KEY, file)));
             Err(launch::replace_process(program.args(["--", &to])))

@@ -3,6 +3,9 @@
 {{- if eq (empty $backup.url) (empty $backup.claimName) }}
 {{- fail "set one of backup.url and backup.claimName" }}
 {{- end }}
+{{- if and $backup.url (not $backup.keySecretName) (not $backup.unencrypted) }}
+{{- fail "a backup holds every tenant's signing key; set backup.keySecretName, or else backup.unencrypted" }}
+{{- end }}
 apiVersion: batch/v1
 kind: CronJob
 metadata:
@@ -47,6 +50,8 @@ spec:
                 {{- end }}
                 {{- if $backup.keySecretName }}
                 - --key-file=/run/felix/backup/keys
+                {{- else if $backup.unencrypted }}
+                - --unencrypted
                 {{- end }}
                 {{- if $backup.withoutHistory }}
                 - --without-history
