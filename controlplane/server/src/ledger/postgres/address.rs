@@ -71,7 +71,9 @@ impl Address {
         if hosts.len() > POSTGRES_HOSTS_MAX {
             return Err(AddressRefused::Hosts(hosts.len()));
         }
-        let has_root = path.contains("sslrootcert=") || std::env::var_os("PGSSLROOTCERT").is_some();
+        let has_root =
+            has_parameter(path, "sslrootcert") || std::env::var_os("PGSSLROOTCERT").is_some();
+        let has_mode = has_parameter(path, "sslmode") || std::env::var_os("PGSSLMODE").is_some();
         let hosts = hosts
             .iter()
             .map(|host| {
@@ -83,6 +85,10 @@ impl Address {
                 if has_root && matches!(options.get_ssl_mode(), PgSslMode::Require) {
                     options = options.ssl_mode(PgSslMode::VerifyCa);
                 }
+                // The driver's default, `prefer`, would hand the tenants' keys to any server that answers.
+                if !has_mode && !is_on_this_machine(&options) {
+                    options = options.ssl_mode(PgSslMode::VerifyFull);
+                }
                 Ok(with_defaults(options))
             })
             .collect::<Result<_, _>>()?;
@@ -92,6 +98,17 @@ impl Address {
     pub(super) fn hosts(&self) -> &[PgConnectOptions] {
         &self.hosts
     }
+}
+
+fn has_parameter(path: &str, name: &str) -> bool {
+    let mut parameters = path.split(['?', '&']).skip(1);
+    parameters.any(|it| it.split_once('=').is_some_and(|(key, _)| key == name))
+}
+
+/// Whether the server is behind a Unix socket or a loopback address.
+fn is_on_this_machine(options: &PgConnectOptions) -> bool {
+    let host = options.get_host();
+    options.get_socket().is_some() || host.starts_with('/') || felix_model::is_loopback(host)
 }
 
 /// Applies the options that all connections share.
@@ -152,6 +169,22 @@ mod tests {
             address.hosts[0].get_ssl_mode(),
             PgSslMode::VerifyCa
         ));
+    }
+
+    #[test]
+    fn a_server_on_another_machine_is_verified_unless_the_url_says_otherwise() {
+        for (url, is_verified) in [
+            ("postgres://u@db/felix", true),
+            ("postgres://u@10.0.0.7/felix?sslrootcert=ca.pem", true),
+            ("postgres://u@localhost/felix?host=db", true),
+            ("postgres://u@db/felix?password=sslmode=disable", true),
+            ("postgres://u@db/felix?sslmode=disable", false),
+            ("postgres://u@127.0.0.1/felix", false),
+            ("postgres://u@%2Frun%2Fpostgresql/felix", false),
+        ] {
+            let mode = parse(url).unwrap().hosts[0].get_ssl_mode();
+            assert_eq!(matches!(mode, PgSslMode::VerifyFull), is_verified, "{url}");
+        }
     }
 
     #[test]
