@@ -45,8 +45,8 @@ pub struct Config {
     /// The first brokers to contact, as `host:port`. The gateway learns the others from them.
     #[serde(deserialize_with = "list")]
     pub brokers: Vec<String>,
-    /// Name in the brokers' certificates.
-    pub broker_name: String,
+    /// The name in the brokers' certificates, if it differs from their host names.
+    pub broker_name: Option<String>,
     /// PEM file with the root certificates to trust for brokers, an https control plane and the identity provider.
     /// For the provider, the system's roots are trusted too. If this key is unset, the system's roots are used, and
     /// the control plane must be plain http.
@@ -89,7 +89,7 @@ impl Default for Config {
             web_dir: None,
             console_writes: false,
             brokers: vec!["127.0.0.1:5000".into()],
-            broker_name: "localhost".into(),
+            broker_name: None,
             broker_ca: None,
             controlplane_url: "http://127.0.0.1:8443".into(),
             credential_file: None,

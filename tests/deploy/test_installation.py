@@ -128,7 +128,7 @@ def test_each_credential_has_only_its_own_rights(network):
     two.refused(f"{join} --address 10.0.0.254", 2, "cannot reach this host")
     two.run(join)
     assert not list(two.dir.glob("ca*.key")) and not (two.dir / "admin.key").exists()
-    assert names_in_certificate(two) == {two.address, "localhost"}
+    assert names_in_certificate(two) == {two.address}
     one.run("felixctl stream create orders --replication 1")
 
     roles = {"viewer": "role:cluster-viewer", "operator": "role:operator", "backup": "role:backup"}
@@ -199,7 +199,7 @@ def test_names_and_the_authority_change_under_load(network):
     one.environment["RUNTIME_DIRECTORY"] = str(network.home)
     for host in hosts:
         host.start()
-    one.run(f"felixctl cluster init --address {one.address} --shared-name felix.example.com")
+    one.run(f"felixctl cluster init --address {one.address} --shared-name felix.example.com --shared-name old.example")
     for host in hosts[1:]:
         host.run(one.run("felixctl cluster invite"))
     one.refused(f"felixctl cluster names --add {hosts[1].address}", 7, "single host")
@@ -219,7 +219,7 @@ def test_names_and_the_authority_change_under_load(network):
     }
     gateway.start("felix-gateway")
     with traffic(*hosts):
-        one.run("felixctl cluster names --add 10.0.0.100 --remove localhost")
+        one.run("felixctl cluster names --add 10.0.0.100 --remove old.example")
         rotate(one, hosts)
     until(lambda: for_gateway.read_text() == (one.dir / "ca.pem").read_text(), "the public copy of ca.pem")
     assert for_gateway.stat().st_mode & 0o777 == 0o644

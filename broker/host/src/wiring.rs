@@ -77,8 +77,8 @@ impl Wiring {
         gateway.brokers = brokers;
         gateway.broker_ca = Some(self.authority.clone());
         gateway.controlplane_url.clone_from(&self.controlplane_url);
-        if let Some(name) = &self.server_name {
-            gateway.broker_name.clone_from(name);
+        if self.server_name.is_some() {
+            gateway.broker_name.clone_from(&self.server_name);
         }
     }
 }

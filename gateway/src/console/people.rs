@@ -26,6 +26,7 @@ use super::limits::{
 };
 use super::local::{LocalConsole, LocalUser};
 use super::refusal::Refusal;
+use super::repeats::Publishes;
 use super::user_limits::UserLimits;
 use crate::address::RequestOrigin;
 use crate::app::App;
@@ -75,6 +76,7 @@ pub(super) struct Person {
     pub(super) name: Option<String>,
     /// Cancelled when the sign-in ends, which ends the user's live views.
     pub(super) over: CancellationToken,
+    pub(super) publishes: Mutex<Publishes>,
     principal: Arc<str>,
     tokens: TokenSource,
     client: OnceCell<Client>,
@@ -315,6 +317,7 @@ impl Person {
             principal,
             tokens,
             client: OnceCell::new(),
+            publishes: Mutex::new(Publishes::new(Instant::now())),
             used: Mutex::new(Instant::now()),
             broker: None,
             controlplane: None,
@@ -362,10 +365,12 @@ impl Person {
             .brokers(config.brokers.iter().cloned())
             .tenant(&config.tenant)
             .namespace(&config.namespace)
-            .server_name(&config.broker_name)
             .token_source(self.tokens.clone())
             .connect_timeout(CONNECT_TIMEOUT)
             .request_timeout(CALL_TIMEOUT);
+        if let Some(name) = &config.broker_name {
+            builder = builder.server_name(name);
+        }
         if let Some(roots) = &config.broker_ca {
             builder = builder.ca_file(roots);
         }

@@ -12,7 +12,7 @@ use crate::identity::{Attached, Identity, Slots};
 #[derive(Debug)]
 pub(crate) struct Reach {
     brokers: Vec<String>,
-    server_name: String,
+    server_name: Option<String>,
     roots: Option<Vec<u8>>,
     /// The file of trusted roots. If set, clients use it instead of `roots` and reload it themselves.
     roots_file: Option<PathBuf>,
@@ -84,10 +84,12 @@ impl Reach {
     }
 
     fn builder(&self) -> Builder {
-        let builder = Client::builder()
+        let mut builder = Client::builder()
             .brokers(self.brokers.iter().cloned())
-            .server_name(self.server_name.as_str())
             .tenant(self.tenant.as_str());
+        if let Some(name) = &self.server_name {
+            builder = builder.server_name(name);
+        }
         match (&self.roots_file, &self.roots) {
             (Some(file), _) => builder.ca_file(file),
             (None, Some(roots)) => builder.ca_pem(roots.clone()),

@@ -25,9 +25,8 @@ const AUTHORITY_DAYS: u32 = 20 * 365;
 /// Certificates are dated this far back, because the issuer's clock may be ahead, or a peer's behind.
 const BACKDATED_DAYS: u32 = 90;
 
-/// Every host's certificate holds this name until an operator removes it, because older clients expect it in every
-/// broker's certificate.
-const DEFAULT_SHARED_NAME: &str = "localhost";
+/// The name that all hosts share in a cluster that has no record of its certificates.
+const UNRECORDED_SHARED_NAME: &str = "localhost";
 
 /// A host's P-256 public key. The private key never leaves the host.
 #[derive(Debug, Serialize, Deserialize)]
@@ -84,7 +83,7 @@ impl Terms {
         Self {
             version: 0,
             signer: String::new(),
-            names: [DEFAULT_SHARED_NAME.to_owned()].into(),
+            names: [UNRECORDED_SHARED_NAME.to_owned()].into(),
             trusted_pem,
         }
     }

@@ -104,7 +104,8 @@ pub(crate) async fn create(
     let is_named = home.path(&tenant_file).exists();
     let named = is_named.then(|| home.read_json(&tenant_file)).transpose()?;
     let mut terms = Terms::first(certificates::create_authority(home, String::new())?.pem);
-    terms.names.extend(shared_names.iter().map(Name::to_string));
+    // Under a shared name any host can pose as another, so there are only those that the operator asked for.
+    terms.names = shared_names.iter().map(Name::to_string).collect();
     let key = KeyPair::generate()?;
     home.write(home::KEY, &key.serialize_pem())?;
     let certificate = terms.issue(
