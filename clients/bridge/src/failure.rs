@@ -141,6 +141,10 @@ fn detail(error: &Error) -> Vec<(&'static str, Value)> {
     {
         detail.push(("next_offset", (*next).into()));
     }
+    if let Error::Transaction(TransactionFailed::OutOfBounds(passed)) = error {
+        detail.push(("cache", passed.cache.as_str().into()));
+        detail.push(("key", passed.key.as_str().into()));
+    }
     if let Error::Read(ReadFailed::TooOld { oldest, .. }) = error {
         detail.push(("oldest", (*oldest).into()));
     }

@@ -22,9 +22,10 @@ pub(crate) struct Transaction {
     queues: Queues,
     /// Adding a job takes calls to the broker. The commit makes them, so that the application need not await the add.
     jobs: Mutex<Vec<(Queue, NewJob)>>,
-    /// The current attempt, or the error of the first write that failed. The error is kept so that the commit fails
-    /// too, in case the application did not await the write.
-    attempt: Mutex<Outcome<felix_client::Transaction>>,
+    attempt: Mutex<felix_client::Transaction>,
+    /// The error of the attempt's first write that failed. It is kept so that the commit fails too, in case the
+    /// application did not await the write.
+    failure: Mutex<Option<Failure>>,
 }
 
 /// Takes the arguments `id`, `timeout` and `attempts`.
@@ -37,24 +38,39 @@ pub(crate) fn options(client: &Client, args: &mut Args) -> Outcome<Transactions>
 
 impl Transaction {
     pub(crate) fn begin(client: Client, queues: Queues, mut args: Args) -> Outcome<Arc<Self>> {
-        let attempt = Mutex::new(Ok(options(&client, &mut args)?.begin()));
+        let attempt = Mutex::new(options(&client, &mut args)?.begin());
         Ok(Arc::new(Self {
             client,
             queues,
             jobs: Mutex::default(),
             attempt,
+            failure: Mutex::default(),
         }))
     }
 
-    /// Starts a call. `commit` answers true once committed, and false when the host language must run the transaction
-    /// again.
+    /// Starts a call. An attempt ends with `commit`, or with `fail` if the application's function has failed. Both
+    /// answer true if that outcome stands, and false when the host language must run the function again.
     pub(crate) fn call(
         self: Arc<Self>,
         name: &str,
         mut args: Args,
         reply: &mut Reply,
     ) -> Outcome<()> {
-        let transaction = self.attempt.lock().clone()?;
+        let transaction = self.attempt.lock().clone();
+        let failure = self.failure.lock().clone();
+        if let Some(failure) = failure.filter(|_| name != "fail") {
+            if name != "commit" {
+                return Err(failure);
+            }
+            reply.spawn(async move {
+                let checked = transaction.check_reads().await;
+                match self.end(&transaction, checked).await? {
+                    true => Err(failure),
+                    false => Ok(false.into()),
+                }
+            });
+            return Ok(());
+        }
         match name {
             "get" => {
                 let cache = args.text("cache")?;
@@ -67,16 +83,16 @@ impl Transaction {
                 reply.spawn(async move { Ok(transaction.counter(&cache, &key).await?.into()) });
             }
             "commit" => reply.spawn(async move {
-                let Err(failed) = self.commit(&transaction).await else {
-                    return Ok(true.into());
-                };
-                let next = transaction.retry(failed).await?;
-                *self.attempt.lock() = Ok(next);
-                Ok(false.into())
+                let committed = self.commit(&transaction).await;
+                Ok(self.end(&transaction, committed).await?.into())
+            }),
+            "fail" => reply.spawn(async move {
+                let checked = transaction.check_reads().await;
+                Ok(self.end(&transaction, checked).await?.into())
             }),
             _ => {
                 let written = self.write(&transaction, name, args);
-                written.inspect_err(|failure| *self.attempt.lock() = Err(failure.clone()))?;
+                written.inspect_err(|failure| *self.failure.lock() = Some(failure.clone()))?;
                 reply.send(Ok(Value::Null));
             }
         }
@@ -89,9 +105,27 @@ impl Transaction {
     ) -> Result<(), TransactionFailed> {
         let jobs = std::mem::take(&mut *self.jobs.lock());
         for (queue, job) in jobs {
-            Box::pin(transaction.add_job(&queue, job)).await?;
+            if let Err(failed) = Box::pin(transaction.add_job(&queue, job)).await {
+                return transaction.check_reads().await.and(Err(failed));
+            }
         }
         transaction.commit().await
+    }
+
+    /// Returns true if the attempt's outcome stands. Otherwise it begins the next attempt, if there may be one.
+    async fn end(
+        &self,
+        transaction: &felix_client::Transaction,
+        outcome: Result<(), TransactionFailed>,
+    ) -> Outcome<bool> {
+        let Err(failed) = outcome else {
+            return Ok(true);
+        };
+        let next = transaction.retry(failed).await?;
+        *self.attempt.lock() = next;
+        *self.failure.lock() = None;
+        self.jobs.lock().clear();
+        Ok(false)
     }
 
     fn write(

@@ -77,7 +77,12 @@ export class ConflictError extends RefusedError {
 }
 
 /** A transaction would have taken a counter below `min` or above `max`. */
-export class OutOfBoundsError extends RefusedError {}
+export class OutOfBoundsError extends RefusedError {
+  /** The counter's cache. */
+  declare readonly cache: string;
+  /** The counter's key. */
+  declare readonly key: string;
+}
 
 /** The lock was still held by another client when `waitMs` ran out. */
 export class LockBusyError extends RefusedError {}

@@ -7,7 +7,10 @@ import { LockLostError } from "./errors.js";
 export interface LockOptions {
   /** If the holder dies, the lock is free after at most this time; 30 s by default. */
   readonly ttlMs?: number | undefined;
-  /** How long to wait for another holder. By default there is no limit, and with 0 there is one attempt. */
+  /**
+   * How long to wait for the lock. The call ends at most a second later, even if no broker answers. By default there is
+   * no limit, and with 0 there is one attempt.
+   */
   readonly waitMs?: number | undefined;
   /**
    * The cache that stores the lock, which must be durable and have `sync: "on_commit"`. The default is `felix-locks`,

@@ -19,7 +19,7 @@ export interface TransactionOptions {
    * suffix; the default is `felix-client-*`.
    */
   readonly id?: string | undefined;
-  /** How long a commit may take; 15 s by default. */
+  /** How long the transaction may wait for Felix in all; by default, the connection's `requestTimeoutMs`. */
   readonly timeoutMs?: number | undefined;
 }
 
@@ -150,21 +150,21 @@ export class Transaction {
    */
   async commit(): Promise<void> {
     if (this.#isBorrowed) throw new TypeError("transact commits this transaction; do not commit it yourself");
-    const handle = this.#open();
-    await this.tryCommit().finally(() => handle.release());
+    const handle = this.end();
+    await handle.call("commit", {}).finally(() => handle.release());
   }
 
   /** Discards all writes. It has no effect once `commit` has started. */
   abort(): void {
-    this.#handle?.release();
+    if (!this.#isBorrowed) this.#handle?.release();
     this.#handle = undefined;
   }
 
-  /** @internal Resolves with false if the next attempt must run. */
-  tryCommit(): Promise<boolean> {
+  /** @internal Refuses all further calls. */
+  end(): Handle {
     const handle = this.#open();
     this.#handle = undefined;
-    return handle.call("commit", {});
+    return handle;
   }
 
   #open(): Handle {
@@ -192,15 +192,27 @@ export async function transact<T>(
 ): Promise<T> {
   requireFunction(body, "the body of a transaction");
   const handle = await begin(connection, options);
-  let txn = new Transaction(handle, true);
   try {
-    for (; ; txn = new Transaction(handle, true)) {
-      const result = await body(txn);
-      refuseReturnedGenerator(result, "the body of a transaction");
-      if (await txn.tryCommit()) return result;
+    for (;;) {
+      const txn = new Transaction(handle, true);
+      let result: T;
+      // `fail` and `commit` resolve with false if the next attempt must run.
+      try {
+        result = await body(txn);
+        refuseReturnedGenerator(result, "the body of a transaction");
+        txn.end();
+      } catch (error) {
+        txn.abort();
+        const stands = await handle.call<boolean>("fail", {}).catch((failure: Error) => {
+          failure.cause = error;
+          throw failure;
+        });
+        if (stands) throw error;
+        continue;
+      }
+      if (await handle.call<boolean>("commit", {})) return result;
     }
   } finally {
-    txn.abort();
     handle.release();
   }
 }

@@ -76,6 +76,16 @@ class ForkedError(FelixError, RuntimeError):
 class OutOfBoundsError(FelixError):
     """A transaction would have taken a counter below `min` or above `max`. Nothing was changed."""
 
+    @property
+    def cache(self) -> str | None:
+        """The counter's cache."""
+        return (self.detail or {}).get("cache")
+
+    @property
+    def key(self) -> str | None:
+        """The counter's key."""
+        return (self.detail or {}).get("key")
+
 
 class LockBusyError(FelixError):
     """The lock was still held by another client when the time to `wait` ran out."""

@@ -163,6 +163,8 @@ class Locks:
         Taking it waits for the current holder, and raises `LockBusyError` after `wait` seconds; by default there is no
         limit. If a holder dies, its lock is free after at most `ttl` seconds. `cache` names the cache that stores the
         lock. The default is `felix-locks`, which is created on first use.
+
+        A `wait` above 0 ends at most a second late, even if no broker answers.
         """
         return Lock(self._handle, {"name": name, "ttl": ttl, "wait": wait, "cache": cache})
 

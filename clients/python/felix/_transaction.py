@@ -184,15 +184,17 @@ class Transaction(_Transaction, Blocking):
     """Collects writes to streams, caches and queues that take effect together, or not at all.
 
     Get one from `Connection.transact`, or use `Connection.transaction` in a `with` block. The end of the block commits
-    it, unless the block raised.
+    it, unless the block raised. If it raised and something that it read has changed, you get `ConflictError` instead.
     """
 
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(self, error: object, *_: object) -> None:
+    def __exit__(self, _kind: object, error: object, *_: object) -> None:
         if error is None and self._handle:
             self.commit()
+        elif isinstance(error, Exception) and self._handle:
+            self._end().call("fail", {})
         self.abort()
 
 
@@ -205,9 +207,12 @@ class AsyncTransaction(_Transaction, Async):
     async def __aenter__(self) -> Self:
         return self
 
-    async def __aexit__(self, error: object, *_: object) -> None:
+    async def __aexit__(self, _kind: object, error: object, *_: object) -> None:
         if error is None and self._handle:
             await self.commit()
+        elif isinstance(error, Exception) and self._handle:
+            checked: Any = self._end().call("fail", {})
+            await checked
         self.abort()
 
 
@@ -218,7 +223,13 @@ def transact(connection: Handle, options: Args, body: Callable[[Transaction], T]
         txn = Transaction(handle, is_borrowed=True)
         try:
             result = finished(body(txn), _BODY)
-            if txn._end().call("commit", {}):
+            txn._end()
+        except Exception:
+            txn.abort()
+            if handle.call("fail", {}):
+                raise
+        else:
+            if handle.call("commit", {}):
                 return result
         finally:
             txn.abort()
@@ -231,7 +242,14 @@ async def transact_async(connection: Handle, options: Args, body: Callable[[Asyn
         txn = AsyncTransaction(handle, is_borrowed=True)
         try:
             result = await finished_async(body(txn), _BODY)
-            committed: Any = txn._end().call("commit", {})
+            txn._end()
+        except Exception:
+            txn.abort()
+            stands: Any = handle.call("fail", {})
+            if await stands:
+                raise
+        else:
+            committed: Any = handle.call("commit", {})
             if await committed:
                 return result
         finally:

@@ -18,7 +18,7 @@ pub(crate) use self::arguments::{bulk_of, too_large};
 pub use self::locks::LockFailed;
 pub use self::queues::ResultFailed;
 pub use self::readings::{CacheFailed, CommitFailed, SettleFailed};
-pub use self::transactions::TransactionFailed;
+pub use self::transactions::{BoundPassed, TransactionFailed};
 use crate::config::BadConfig;
 use crate::token::TokenFailed;
 

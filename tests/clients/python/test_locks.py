@@ -134,7 +134,7 @@ class Turn:
 def contend(cluster: Cluster, turns: list[Turn], stop: threading.Event) -> None:
     with connect(cluster) as client:
         while not stop.is_set():
-            with contextlib.suppress(felix.LockBusyError, felix.LockLostError), client.lock("k", ttl=3, wait=1) as held:
+            with contextlib.suppress(felix.LockLostError), client.lock("k", ttl=3, wait=PATIENCE) as held:
                 start = time.monotonic()
                 held.wait_lost(0.02)
                 end = time.monotonic()

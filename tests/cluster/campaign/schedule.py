@@ -4,6 +4,7 @@ import contextlib
 import random
 import time
 
+from cluster.campaign.audits import Audits
 from cluster.campaign.bank import SHARDED, Bank
 from cluster.campaign.bootstrap import OneBootstrapBroker
 from cluster.campaign.load import CACHE, STREAM, Load
@@ -13,7 +14,7 @@ from cluster.campaign.workload import go_on
 from rig.cluster import NETWORK_FAULTS
 from rig.waiting import until
 
-WORKLOADS = {"load": Load, "bank": Bank, "pipeline": EffectivelyOnce, "bootstrap": OneBootstrapBroker, "retries": Retries}
+WORKLOADS = {"load": Load, "bank": Bank, "pipeline": EffectivelyOnce, "bootstrap": OneBootstrapBroker, "retries": Retries, "audits": Audits}
 BROKER_FAULTS = ["kill", "pause", "isolate", "stop", "block-peers", "partition"]
 KINDS = [*BROKER_FAULTS, "kill-client", "pause-client", "move"]
 

@@ -76,6 +76,10 @@ def test_each_sale_has_one_job_and_the_stock_keeps_its_bound(campaign):
     campaign["retries"].check_sales()
 
 
+def test_errors_rejections_and_results_rest_on_a_state_that_existed(campaign):
+    campaign["audits"].check()
+
+
 def test_no_two_hold_a_lock_and_no_token_goes_down(campaign):
     campaign["retries"].check_lock()
 

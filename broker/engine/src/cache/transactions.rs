@@ -11,7 +11,7 @@ use felix_model::{Offset, TimeMs};
 
 use super::decide::check_key;
 use super::{CacheAnswer, CacheEffect, CacheRefused, CacheShard, CacheTicket, Condition, Staged};
-use crate::keyed::{Change, CounterBound, Intent, Intents, Key};
+use crate::keyed::{Change, CounterBound, CounterExtremes, Intent, Intents, Key};
 use crate::refused::AppendRefused;
 use crate::transactions::{Rejection, RejectionKind, Ruling};
 
@@ -185,8 +185,9 @@ impl CacheShard {
             if let Some(bound) = bounds.iter().find(|it| it.never_holds(sum, adds)) {
                 return Err(out_of_bound(key, sum, *bound));
             }
-            // Overlapping reads could otherwise starve a plain add.
-            let is_read = bounds.iter().any(|it| matches!(it, CounterBound::Is(_)));
+            // Overlapping reads could otherwise starve a plain add. A bound without an add is a read too.
+            let is_read = bounds.iter().any(|it| matches!(it, CounterBound::Is(_)))
+                || intent.counters.get(key) == Some(&CounterExtremes::default());
             if !bounds.iter().all(|it| it.always_holds(sum, adds))
                 || (is_read && self.waiting.changes_counter(key))
             {

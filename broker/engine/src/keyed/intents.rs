@@ -92,7 +92,7 @@ pub(crate) enum Lock {
 }
 
 /// The largest decrease and increase that a series of adds can cause in a counter.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct CounterExtremes {
     down: i128,
     up: i128,

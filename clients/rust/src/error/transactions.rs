@@ -38,7 +38,20 @@ pub enum TransactionFailed {
     Call(#[from] CallFailed),
     /// An add would have taken a counter past a [bound](crate::Transaction::bound_counter).
     #[error("the transaction would take a counter out of its bounds: {0}")]
-    OutOfBounds(String),
+    OutOfBounds(BoundPassed),
+}
+
+/// The counter that a transaction would have taken past its `min` or `max`.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{message}")]
+#[non_exhaustive]
+pub struct BoundPassed {
+    /// The counter's cache.
+    pub cache: String,
+    /// The counter's key.
+    pub key: String,
+    /// A human-readable explanation.
+    pub message: String,
 }
 
 impl TransactionFailed {
@@ -122,7 +135,12 @@ impl TransactionFailed {
             Some(TransactionError::Conflict) => Self::Conflict(message),
             Some(TransactionError::ConditionFailed) => Self::ConditionFailed(message),
             Some(TransactionError::ClaimLost) => Self::ClaimLost(message),
-            Some(TransactionError::OutOfBounds) => Self::OutOfBounds(message),
+            // The answer names the counter only in its text. The transaction finds it out before it reports the error.
+            Some(TransactionError::OutOfBounds) => Self::OutOfBounds(BoundPassed {
+                cache: String::new(),
+                key: String::new(),
+                message,
+            }),
             Some(TransactionError::Fenced) => Self::Fenced(message),
             Some(
                 TransactionError::InvalidState

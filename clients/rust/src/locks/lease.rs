@@ -67,7 +67,7 @@ pub(super) struct Terms {
     pub(super) ttl: Duration,
     /// How long to wait for another holder.
     pub(super) wait: Duration,
-    /// How much longer to try while requests fail.
+    /// How much longer to wait for an answer.
     pub(super) patience: Duration,
 }
 
@@ -81,6 +81,8 @@ pub(super) struct Lease {
     due: Duration,
     /// When the request in flight was sent.
     sent: Option<Duration>,
+    /// Whether the latest answer showed another holder.
+    is_taken: bool,
     /// Whether a put has been applied, or may be.
     may_own: bool,
     /// When the latest lease ends. Zero if the lock was never held.
@@ -99,6 +101,7 @@ impl Lease {
             next: Some(Request::Put(Condition::Absent)),
             due: Duration::ZERO,
             sent: None,
+            is_taken: false,
             may_own: false,
             held_until: Duration::ZERO,
             may_have_deleted: false,
@@ -166,6 +169,7 @@ impl Lease {
             return self.clean_up(now, since, request, answer);
         }
         let is_waiting = self.standing == Standing::Waiting;
+        self.is_taken = false;
         match answer {
             Answer::Written(version) => self.written(now, sent, version),
             Answer::Own(version) => self.plan(Request::Put(Condition::Version(version)), now),
@@ -208,6 +212,7 @@ impl Lease {
     }
 
     fn wait(&mut self, now: Duration) {
+        self.is_taken = true;
         if now >= self.terms.wait {
             return self.end(Standing::Busy, now);
         }
@@ -276,6 +281,7 @@ impl Lease {
     fn check_deadline(&mut self, now: Duration) {
         if self.deadline().is_some_and(|deadline| now >= deadline) {
             match self.standing == Standing::Waiting {
+                true if self.is_taken => self.end(Standing::Busy, now),
                 true => self.end(Standing::Failed, now),
                 false => self.standing = Standing::Lost,
             }

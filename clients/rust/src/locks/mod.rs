@@ -11,7 +11,7 @@ use std::future::IntoFuture;
 use std::pin::Pin;
 use std::time::Duration;
 
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use self::contender::{Contender, Key, Report};
 use self::lease::{Standing, Terms};
@@ -29,6 +29,9 @@ const TTL_MIN: Duration = Duration::from_secs(1);
 
 /// A lock is renewed, so a longer lifetime would only keep others waiting after its holder has died.
 const TTL_MAX: Duration = Duration::from_secs(24 * 3_600);
+
+/// How long after the end of a wait the answer to its last attempt may come.
+const LAST_ANSWER_WITHIN: Duration = Duration::from_secs(1);
 
 /// The options of a lock. Await it to take the lock. Made by [`Client::lock`].
 ///
@@ -56,7 +59,7 @@ pub struct HeldLock {
 /// Tells whether a lock is still held, without keeping it. Made by [`HeldLock::status`].
 #[derive(Clone, Debug)]
 pub struct LockStatus {
-    origin: tokio::time::Instant,
+    origin: Instant,
     reports: tokio::sync::watch::Receiver<Report>,
 }
 
@@ -88,7 +91,8 @@ impl Lock {
         self
     }
 
-    /// Sets how long to wait for another holder. By default there is no limit, and with zero there is one attempt.
+    /// Sets how long to wait for the lock. The call ends at most a second later, even if no broker answers. By default
+    /// there is no limit. With zero there is one attempt, which may take the request timeout.
     pub fn wait(mut self, wait: Duration) -> Self {
         self.wait = wait;
         self
@@ -109,16 +113,24 @@ impl Lock {
         if self.name.is_empty() {
             return Err(Refused::invalid_argument("name must not be empty").into());
         }
+        let began = Instant::now();
+        let patience = self.client.inner.brokers.config.request_timeout;
+        let limit = match self.wait.is_zero() {
+            true => patience,
+            false => self.wait.saturating_add(LAST_ANSWER_WITHIN),
+        };
+        let cache = timeout(limit, self.safe_cache()).await;
         let key = Key {
-            cache: self.client.cache(self.safe_cache().await?)?,
+            cache: self.client.cache(cache.map_err(|_| unanswered())??)?,
             name: self.name.clone(),
             holder: holder_name()?.into(),
         };
-        let patience = self.client.inner.brokers.config.request_timeout;
+        let spent = began.elapsed();
+        let wait = self.wait.saturating_sub(spent);
         let terms = Terms {
             ttl: self.ttl,
-            wait: self.wait,
-            patience,
+            wait,
+            patience: limit.saturating_sub(spent).saturating_sub(wait),
         };
         let mut contender = Contender::start(key, terms, self.client.inner.closing.subscribe());
         let reports = &mut contender.reports;

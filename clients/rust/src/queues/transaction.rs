@@ -18,12 +18,16 @@ impl Transaction {
         queue: &Queue,
         job: impl Into<NewJob>,
     ) -> Result<JobHandle, TransactionFailed> {
+        self.in_time(self.stage_job(queue, job.into())).await
+    }
+
+    async fn stage_job(&self, queue: &Queue, job: NewJob) -> Result<JobHandle, TransactionFailed> {
         let NewJob {
             record,
             id,
             is_id_new,
             due,
-        } = job.into().without_id_header();
+        } = job.without_id_header();
         let client = &queue.0.client;
         if client.named(queue.name())? != self.client().named(queue.name())? {
             let message = "the queue and the transaction belong to different namespaces";

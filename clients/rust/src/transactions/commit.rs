@@ -11,6 +11,7 @@ use felix_model::{BatchOptions, ProducerId, ProducerStamp};
 use felix_wire::error::Code;
 use felix_wire::publish::Names;
 use parking_lot::Mutex;
+use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
@@ -18,7 +19,7 @@ use super::Transactions;
 use super::ids::{Pool, Session};
 use super::outcome::{Next, Pending, stamp_of};
 use super::writes::{Publish, Scheduled, Writes, within_limit};
-use crate::calls::{Repeat, Width, ask_width, millis_u32};
+use crate::calls::{Repeat, Width, ask_width};
 use crate::client::Inner;
 use crate::error::{CallFailed, Retry, TransactionFailed};
 use crate::groups::job_control_failure;
@@ -71,37 +72,62 @@ struct Commit<'a> {
     pool: &'a Pool,
     session: &'a mut Session,
     timeout_ms: u32,
-    /// The time limit for each of the commit's two phases: sending the writes, and finding out the outcome.
-    patience: Duration,
+    /// When the caller must have the outcome.
+    deadline: Instant,
+    /// Whether a quota has delayed an append.
+    throttled: Arc<AtomicBool>,
 }
 
-/// Runs a commit to completion. This future must not be cancelled, or its transactional id never returns to the
-/// client's pool.
-pub(super) async fn commit(options: Transactions, writes: Writes) -> Result<(), TransactionFailed> {
-    let inner = &options.client.inner;
-    let plan = Plan {
-        caches: writes.caches()?,
-        claims: writes.claims()?,
-        schedules: Box::pin(route_schedules(inner, writes.schedules)).await?,
-        shards: route(inner, writes.records).await?,
+/// Takes a commit's outcome before its id is cleaned up, for a caller that cannot wait for that.
+type EarlyOutcome = oneshot::Sender<Result<(), TransactionFailed>>;
+
+/// Commits, and returns by `deadline`. The work has a task of its own, because its transactional id must return to the
+/// client's pool even if the caller stops waiting.
+pub(super) async fn commit(
+    options: Transactions,
+    writes: Writes,
+    deadline: Instant,
+) -> Result<(), TransactionFailed> {
+    let (early, early_outcome) = oneshot::channel();
+    let mut task = tokio::spawn(commit_with_id(options, writes, deadline, early));
+    let joined = match timeout_at(deadline, &mut task).await {
+        Ok(joined) => joined,
+        Err(_) => match early_outcome.await {
+            Ok(outcome) => return outcome,
+            Err(_) => task.await,
+        },
     };
+    joined.map_err(|error| TransactionFailed::OutcomeUnknown(error.to_string()))?
+}
+
+async fn commit_with_id(
+    options: Transactions,
+    writes: Writes,
+    deadline: Instant,
+    early: EarlyOutcome,
+) -> Result<(), TransactionFailed> {
+    let inner = &options.client.inner;
     let pool = inner.transactional_ids.pool(&options.id);
-    let (mut session, _permit) = pool.take().await?;
-    // Wait out any quota delay before opening the transaction, because an open transaction blocks the readers of its
-    // streams.
-    if let Some(until) = session.throttled_until.take() {
-        sleep_until(until).await;
-    }
-    let timeout_ms = millis_u32(options.timeout);
-    let request_timeout = inner.brokers.config.request_timeout;
+    let prepare = async {
+        let plan = Plan {
+            caches: writes.caches()?,
+            claims: writes.claims()?,
+            schedules: Box::pin(route_schedules(inner, writes.schedules)).await?,
+            shards: route(inner, writes.records).await?,
+        };
+        Ok::<_, TransactionFailed>((plan, pool.take().await?))
+    };
+    let prepared = timeout_at(deadline, prepare).await;
+    let (plan, (mut session, _permit)) = prepared.map_err(|_| too_late())??;
     let commit = Commit {
         raw: options.client.raw(),
         pool: &pool,
         session: &mut session,
-        timeout_ms,
-        patience: Duration::from_millis(timeout_ms.into()) + request_timeout,
+        timeout_ms: options.timeout_ms(),
+        deadline,
+        throttled: Arc::default(),
     };
-    let outcome = Box::pin(commit.run(plan)).await;
+    let outcome = Box::pin(commit.run(plan, early)).await;
     pool.give_back(session);
     outcome
 }
@@ -207,39 +233,36 @@ pub(super) async fn width(
 }
 
 impl Commit<'_> {
-    async fn run(mut self, plan: Plan) -> Result<(), TransactionFailed> {
-        let written = timeout(self.patience, self.write(&plan)).await;
+    async fn run(mut self, plan: Plan, early: EarlyOutcome) -> Result<(), TransactionFailed> {
+        let written = timeout_at(self.deadline, self.write(&plan)).await;
+        let began = Instant::now();
+        let is_written = matches!(written, Ok(Ok(_)));
         let outcome = match written {
-            Ok(Ok((producer, number))) => {
-                let began = Instant::now();
-                let outcome = self.end(plan, producer, number).await;
-                let is_decided = self.session.timeout_ms.is_some();
-                let is_slow = began.elapsed() >= SURELY_FINISHED_WITHIN;
-                if is_decided && is_slow && self.session.is_random && !self.is_finished().await {
-                    // A shard is down, and the id's next transaction would wait for it. This retires the id.
-                    self.session.timeout_ms = None;
-                    return outcome;
-                }
-                outcome
+            Ok(Ok((producer, number))) if began < self.deadline => {
+                self.end(plan, producer, number).await
             }
             Ok(Err(failed)) => Err(failed),
-            Err(_) => Err(TransactionFailed::Aborted(
-                "the coordinator or a shard did not answer in time".to_owned(),
-            )),
+            _ if self.throttled.load(Ordering::Relaxed) => Err(too_large_for_quota()),
+            _ => Err(too_late()),
         };
+        // The caller may have stopped waiting.
+        drop(early.send(outcome.clone().map_err(fenced_as_aborted)));
+        let is_decided = is_written && self.session.timeout_ms.is_some();
+        let is_slow = began.elapsed() >= SURELY_FINISHED_WITHIN;
+        if is_decided && is_slow && self.session.is_random && !self.is_finished().await {
+            // A shard is down, and the id's next transaction would wait for it. This retires the id.
+            self.session.timeout_ms = None;
+            return outcome;
+        }
         // If the transaction may still be open, abort it now, so that readers need not wait for its timeout.
         let mut has_lost_id = false;
         if self.session.timeout_ms.is_none() && self.session.producer.is_some() {
             let aborted = timeout(ABORT_TIMEOUT, self.init()).await;
             has_lost_id = matches!(aborted, Ok(Err(TransactionFailed::Fenced(_))));
         }
-        match outcome {
-            // No other client took the id, so the producer was fenced because the transaction timed out or an operator
-            // aborted it.
-            Err(TransactionFailed::Fenced(why)) if !has_lost_id => {
-                Err(TransactionFailed::Aborted(why))
-            }
-            outcome => outcome,
+        match has_lost_id {
+            true => outcome,
+            false => outcome.map_err(fenced_as_aborted),
         }
     }
 
@@ -285,6 +308,12 @@ impl Commit<'_> {
 
     /// Opens the transaction and appends its records. Returns the producer and the transaction's number.
     async fn write(&mut self, plan: &Plan) -> Result<(ProducerEpoch, Stamp), TransactionFailed> {
+        // Wait out any quota delay before opening the transaction, because an open transaction blocks the readers of its
+        // streams.
+        if let Some(until) = self.session.throttled_until {
+            sleep_until(until).await;
+            self.session.throttled_until = None;
+        }
         let producer = match self.session.producer {
             Some(producer) if self.session.timeout_ms == Some(self.timeout_ms) => producer,
             _ => self.init().await?,
@@ -301,7 +330,7 @@ impl Commit<'_> {
         let deadline = Instant::now() + Duration::from_millis(self.timeout_ms.into());
         let number = self.add(plan, producer).await?;
         let mut appends = JoinSet::new();
-        let throttled = Arc::new(AtomicBool::new(false));
+        let throttled = Arc::clone(&self.throttled);
         for (routed, batches) in batches {
             let names = &routed.stream;
             let stream = self.raw.stream(names.namespace(), names.stream())?;
@@ -387,7 +416,7 @@ impl Commit<'_> {
         producer: ProducerEpoch,
         number: Stamp,
     ) -> Result<(), TransactionFailed> {
-        let deadline = Instant::now() + self.patience;
+        let deadline = self.deadline;
         let mut pending = Pending::new(number);
         let mut why = "the coordinator did not answer in time".to_owned();
         while Instant::now() < deadline {
@@ -522,6 +551,18 @@ fn encode(
         records = rest;
     }
     Ok(batches)
+}
+
+/// Unless another client took the id, its producer is fenced because the transaction timed out or an operator aborted it.
+fn fenced_as_aborted(failed: TransactionFailed) -> TransactionFailed {
+    if let TransactionFailed::Fenced(why) = failed {
+        return TransactionFailed::Aborted(why);
+    }
+    failed
+}
+
+fn too_late() -> TransactionFailed {
+    TransactionFailed::Aborted("the coordinator or a shard did not answer in time".to_owned())
 }
 
 /// Not worth a retry, because each attempt would block readers until its timeout and then fail in the same way.

@@ -8,7 +8,7 @@ use felix_wire::error::Code;
 use felix_wire::extension::requests::CounterGet;
 use felix_wire::extension::transactions::TransactionGet;
 use parking_lot::Mutex;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::writes::{GroupShard, Key, Publish, Scheduled, Writes};
 use super::{Transactions, commit};
@@ -18,6 +18,7 @@ use crate::client::Client;
 use crate::error::{CallFailed, Refused, Retry, TransactionFailed};
 use crate::groups::{ActiveJob, Claim, Group, GroupRecord, Origin};
 use crate::keyed::{Condition, Delayed, random_id, unix_ms};
+use crate::limits::RETRY_TIME_MIN;
 use crate::record::Record;
 
 /// The waits between attempts. They start short, because a conflict ends as soon as the other transaction's commit
@@ -48,12 +49,16 @@ pub struct Transaction {
 }
 
 /// What a transaction must still know once its writes have gone to the commit.
-#[derive(Clone, Debug, Default)]
+#[derive(Debug, Default)]
 struct Notes {
     /// The job that it acknowledges, if one of this client's workers is running that job.
     job: Option<ActiveJob>,
     /// Whether the application set a condition of its own, which may never hold.
     has_checks: bool,
+    /// The reads of an aborted transaction, until they are checked.
+    reads: Writes,
+    /// The time that this and the earlier attempts have spent on commits, pauses and failed reads.
+    waited: Duration,
 }
 
 impl Transaction {
@@ -145,8 +150,8 @@ impl Transaction {
     }
 
     /// Reads a key, or returns this transaction's own write to it. The commit fails with
-    /// [`TransactionFailed::ConditionFailed`] if the key changes meanwhile. Reads are not a snapshot: until the commit
-    /// succeeds, values of different keys may be inconsistent with each other.
+    /// [`TransactionFailed::ConditionFailed`] if the key changes meanwhile. Reads are not a snapshot: until the commit or
+    /// [`check_reads`](Self::check_reads) succeeds, values of different keys may be inconsistent with each other.
     pub async fn get(&self, cache: &str, key: &str) -> Result<Option<Bytes>, TransactionFailed> {
         let key = self.key(cache, key)?;
         if let Some(value) = self.edit(|writes| writes.value(&key))? {
@@ -158,7 +163,7 @@ impl Transaction {
         let get = TransactionGet {
             key: key.key.clone(),
         };
-        let got = client.inner.ask(&names, get, how).await?;
+        let got = self.in_time(client.inner.ask(&names, get, how)).await?;
         self.edit(|writes| writes.read(key, got))
     }
 
@@ -224,20 +229,22 @@ impl Transaction {
     /// [`bound_counter`](Self::bound_counter).
     pub async fn counter(&self, cache: &str, key: &str) -> Result<i64, TransactionFailed> {
         let key = self.key(cache, key)?;
-        let mut sum = self.edit(|writes| writes.sum_read(&key))?;
-        if sum.is_none() {
-            let client = self.client();
-            let how = CallOptions::new(Repeat::Always);
-            let get = CounterGet {
-                key: key.key.clone(),
-            };
-            sum = client
-                .inner
-                .ask(&client.named(cache)?, get, how)
-                .await?
-                .value;
-        }
-        self.edit(|writes| writes.read_counter(key, sum.unwrap_or(0)))?
+        let sum = match self.edit(|writes| writes.sum_read(&key))? {
+            Some(sum) => sum,
+            None => self.read_sum(&key).await?,
+        };
+        self.edit(|writes| writes.read_counter(key, sum))?
+    }
+
+    pub(super) async fn read_sum(&self, key: &Key) -> Result<i64, CallFailed> {
+        let client = self.client();
+        let names = client.named(key.cache.as_str())?;
+        let how = CallOptions::new(Repeat::Always);
+        let get = CounterGet {
+            key: key.key.clone(),
+        };
+        let got = self.in_time(client.inner.ask(&names, get, how)).await?;
+        Ok(got.value.unwrap_or(0))
     }
 
     /// Makes the commit fail with [`TransactionFailed::OutOfBounds`] unless the counter, with this transaction's adds so
@@ -299,8 +306,9 @@ impl Transaction {
     /// Applies all writes, or none. If this is cancelled, the commit goes on in the background.
     ///
     /// # Errors
-    /// [`TransactionFailed`]. After a lost answer, the client asks for the outcome until the transaction's timeout and
-    /// the request timeout have passed. Only then does it return [`TransactionFailed::OutcomeUnknown`].
+    /// [`TransactionFailed`]. A stale read wins over a refusal or a passed bound. After a lost answer, the client asks
+    /// for the outcome until the [timeout](Transactions::timeout). Only then does it return
+    /// [`TransactionFailed::OutcomeUnknown`].
     pub async fn commit(&self) -> Result<(), TransactionFailed> {
         if self.is_borrowed {
             let message = "`run` commits this transaction; do not commit it yourself".to_owned();
@@ -316,8 +324,10 @@ impl Transaction {
             let why = "the worker has cancelled this attempt at the job".to_owned();
             return Err(TransactionFailed::ClaimLost(why));
         }
-        let committed = tokio::spawn(commit::commit(self.options.clone(), writes)).await;
-        committed.map_err(|error| TransactionFailed::OutcomeUnknown(error.to_string()))??;
+        let (conditions, bounds) = (writes.conditions(), writes.bounds());
+        if let Err(failed) = self.send(writes).await {
+            return Err(Box::pin(self.validate(failed, conditions, &bounds)).await);
+        }
         if let Some(job) = job {
             job.note_committed();
         }
@@ -326,13 +336,68 @@ impl Transaction {
 
     /// Discards all writes. It has no effect once [`commit`](Self::commit) has started.
     pub fn abort(&self) {
-        *self.writes.lock() = None;
+        let writes = self.writes.lock().take();
+        if let Some(writes) = writes {
+            self.notes.lock().reads = writes.reads();
+        }
+    }
+
+    /// Discards all writes, and checks that everything that the transaction has read holds at one moment. Call it before
+    /// you act on those values without a commit. [`Transactions::run`] does so when its closure fails.
+    ///
+    /// # Errors
+    /// As for [`commit`](Self::commit). The values may then never have existed together.
+    pub async fn check_reads(&self) -> Result<(), TransactionFailed> {
+        self.abort();
+        let reads = std::mem::take(&mut self.notes.lock().reads);
+        // The worker ignores the outcome of a job that it has cancelled.
+        let job = self.notes.lock().job.clone();
+        if reads.is_empty() || job.as_ref().is_some_and(ActiveJob::is_cancelled) {
+            return Ok(());
+        }
+        self.send(reads).await
+    }
+
+    /// Makes one commit, in the time that is left.
+    pub(super) async fn send(&self, writes: Writes) -> Result<(), TransactionFailed> {
+        let is_read_only = writes.is_read_only();
+        let began = Instant::now();
+        let outcome = commit::commit(self.options.clone(), writes, began + self.time_left()).await;
+        self.notes.lock().waited += began.elapsed();
+        match outcome {
+            Err(TransactionFailed::OutcomeUnknown(why)) if is_read_only => {
+                Err(TransactionFailed::Aborted(why))
+            }
+            outcome => outcome,
+        }
+    }
+
+    /// Ends a read when the transaction's time is up. A read that succeeds uses none of that time, so a transaction may
+    /// make any number of them.
+    pub(crate) async fn in_time<T, E: From<CallFailed>>(
+        &self,
+        read: impl Future<Output = Result<T, E>>,
+    ) -> Result<T, E> {
+        let began = Instant::now();
+        let late = CallFailed::Unanswered {
+            why: "the transaction's time is up".to_owned(),
+            changes: false,
+        };
+        let outcome = timeout(self.time_left(), Box::pin(read)).await;
+        let outcome = outcome.unwrap_or_else(|_| Err(late.into()));
+        outcome.inspect_err(|_| self.notes.lock().waited += began.elapsed())
+    }
+
+    fn time_left(&self) -> Duration {
+        let notes = self.notes.lock();
+        let limit = self.options.time_limit(notes.job.is_some());
+        limit.saturating_sub(notes.waited)
     }
 
     /// Waits briefly and begins the next attempt, as [`Transactions::run`] does after a failed commit.
     ///
     /// # Errors
-    /// Returns `failed` unchanged if another attempt would be unsafe or useless, or if no attempts are left.
+    /// Returns `failed` unchanged if another attempt would be unsafe or useless, or if no attempts or time are left.
     pub async fn retry(&self, failed: TransactionFailed) -> Result<Self, TransactionFailed> {
         let contended = self.contended_job(&failed);
         if let Some(job) = &contended {
@@ -344,7 +409,10 @@ impl Transaction {
         }
         let mut backoff = self.backoff.clone();
         let elapsed = self.first_began.elapsed();
-        let Some(wait) = backoff.next(elapsed, Duration::ZERO, backoff::random()) else {
+        let wait = backoff.next(elapsed, Duration::ZERO, backoff::random());
+        // An attempt that began later could be cut off in its commit, which would make its outcome unknown.
+        let margin = RETRY_TIME_MIN.min(self.options.time_limit(false) / 4);
+        let Some(wait) = wait.filter(|wait| *wait + margin < self.time_left()) else {
             return Err(failed);
         };
         tracing::debug!(%failed, attempt = self.attempt, "running a transaction again");
@@ -352,7 +420,12 @@ impl Transaction {
         if let Some(job) = &contended {
             job.wait_for_rerun_turn().await;
         }
+        let notes = Notes {
+            waited: self.notes.lock().waited + wait,
+            ..Notes::default()
+        };
         Ok(Self {
+            notes: Arc::new(Mutex::new(notes)),
             attempt: self.attempt + 1,
             first_began: self.first_began,
             backoff,
@@ -362,7 +435,8 @@ impl Transaction {
 
     /// The worker's job that this transaction acknowledges, if the commit failed only because of another writer.
     fn contended_job(&self, failed: &TransactionFailed) -> Option<ActiveJob> {
-        let Notes { job, has_checks } = self.notes.lock().clone();
+        let notes = self.notes.lock();
+        let (job, has_checks) = (notes.job.clone(), notes.has_checks);
         let is_stale_read = matches!(failed, TransactionFailed::ConditionFailed(_)) && !has_checks;
         job.filter(|_| is_stale_read || matches!(failed, TransactionFailed::Conflict(_)))
     }

@@ -5,7 +5,6 @@ use std::fmt::Display;
 use std::sync::Arc;
 
 use super::{Transaction, Transactions};
-use crate::calls::millis_u32;
 use crate::error::CallFailed;
 use crate::groups::{GroupRecord, JobRunner, WorkerOptions, terminated};
 
@@ -85,7 +84,7 @@ impl JobRunner {
     pub fn handler_acks(self, transactions: &Transactions) -> Self {
         let ids = &transactions.client.inner.transactional_ids;
         let pool = ids.pool(&transactions.id);
-        let timeout_ms = millis_u32(transactions.timeout);
+        let timeout_ms = transactions.timeout_ms();
         pool.set_refusal(timeout_ms, None);
         self.without_acks(Box::new(move || pool.refusal(timeout_ms)))
     }

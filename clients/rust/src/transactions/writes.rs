@@ -1,6 +1,7 @@
 //! Collects the reads and writes of one transaction, and merges operations on the same key. Does no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -54,6 +55,15 @@ struct Counter {
     at_most: Option<i64>,
 }
 
+/// A counter's `min` or `max`, as a limit on its sum without the transaction's adds.
+#[derive(Debug)]
+pub(super) struct Bound {
+    pub(super) key: Key,
+    is_min: bool,
+    /// The first sum that the bound forbids.
+    past: i64,
+}
+
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Key {
     pub(super) namespace: Text,
@@ -73,6 +83,8 @@ pub(super) struct GroupShard {
 #[derive(Debug, Default)]
 struct Entry {
     condition: Option<Condition>,
+    /// What the first read found. The condition may instead come from a check.
+    read: Option<Condition>,
     /// The incarnation of the cache that the key was first read from.
     incarnation: Option<u64>,
     /// The value that the transaction last read or wrote. `Some(None)` means that the key holds nothing.
@@ -90,6 +102,75 @@ impl Writes {
             && self.claims.is_empty()
     }
 
+    /// Whether a commit would change nothing.
+    pub(super) fn is_read_only(&self) -> bool {
+        self.records.is_empty()
+            && self.schedules.is_empty()
+            && self.claims.is_empty()
+            && self.entries.values().all(|entry| !entry.is_written)
+            && self.counters.values().all(|it| it.delta.is_none())
+    }
+
+    /// A transaction that only requires that this one's reads still hold.
+    pub(super) fn reads(&self) -> Self {
+        self.requiring(|entry| entry.read)
+    }
+
+    /// Like [`Self::reads`], with the application's checks too.
+    pub(super) fn conditions(&self) -> Self {
+        self.requiring(|entry| entry.condition)
+    }
+
+    fn requiring(&self, condition_of: impl Fn(&Entry) -> Option<Condition>) -> Self {
+        let entries = self.entries.iter().filter_map(|(key, entry)| {
+            let checked = Entry {
+                condition: Some(condition_of(entry)?),
+                incarnation: entry.incarnation,
+                ..Entry::default()
+            };
+            Some((key.clone(), checked))
+        });
+        let counters = self.counters.iter().filter_map(|(key, counter)| {
+            let checked = Counter {
+                read: Some(counter.read?),
+                ..Counter::default()
+            };
+            Some((key.clone(), checked))
+        });
+        Self {
+            entries: entries.collect(),
+            counters: counters.collect(),
+            ..Self::default()
+        }
+    }
+
+    /// The bounds that some sum would violate.
+    pub(super) fn bounds(&self) -> Vec<Bound> {
+        let mut bounds = Vec::new();
+        for (key, counter) in &self.counters {
+            let below = counter.at_least.and_then(|min| min.checked_sub(1));
+            let above = counter.at_most.and_then(|max| max.checked_add(1));
+            for (is_min, past) in [(true, below), (false, above)] {
+                bounds.extend(past.map(|past| Bound {
+                    key: key.clone(),
+                    is_min,
+                    past,
+                }));
+            }
+        }
+        bounds
+    }
+
+    /// Also requires that a counter is past its bound.
+    pub(super) fn violating(mut self, bound: &Bound) -> Self {
+        let key = bound.key.clone();
+        match bound.is_min {
+            true => self.bound(key, None, Some(bound.past)),
+            false => self.bound(key, Some(bound.past), None),
+        }
+        self
+    }
+
     /// The key's value as this transaction sees it; `None` if the key must first be read from the broker.
     pub(super) fn value(&self, key: &Key) -> Option<Option<Bytes>> {
         self.entries.get(key)?.value.clone()
@@ -104,6 +185,7 @@ impl Writes {
         };
         self.check(key.clone(), condition);
         let entry = self.entries.entry(key).or_default();
+        entry.read.get_or_insert(condition);
         entry.incarnation.get_or_insert(got.incarnation);
         entry.value.get_or_insert(value).clone()
     }
@@ -189,6 +271,26 @@ impl Writes {
             });
         }
         within_limit(List::build(groups).map_err(unsendable)?, "acknowledgements")
+    }
+}
+
+impl Bound {
+    pub(super) fn allows(&self, sum: i64) -> bool {
+        match self.is_min {
+            true => sum > self.past,
+            false => sum < self.past,
+        }
+    }
+}
+
+impl fmt::Display for Bound {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Key { cache, key, .. } = &self.key;
+        let problem = match self.is_min {
+            true => "fall below its `min`",
+            false => "rise above its `max`",
+        };
+        write!(f, "cache `{cache}`: counter `{key}` would {problem}")
     }
 }
 

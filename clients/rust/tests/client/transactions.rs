@@ -337,7 +337,7 @@ async fn a_commit_that_is_never_answered_ends_as_outcome_unknown() {
         while matches!(broker.0.call().await, (_, Ask::TransactionEnd(_))) {}
         broker
     };
-    let transactions = client.transactions().timeout(Duration::from_millis(500));
+    let transactions = client.transactions().timeout(Duration::from_secs(2));
     let (outcome, _broker) = tokio::join!(count(transactions), serve);
     assert_eq!(outcome, failed("outcome_unknown", 1));
 }
