@@ -87,14 +87,20 @@ def load_until_killed(cluster: Cluster) -> dict[str, list[float]]:
 
     settings = {"bootstrap.servers": cluster.kafka_bootstrap, "enable.idempotence": True, "log_level": 2}
     producer, numbers = kafka.Producer(settings), itertools.count()
-    began = time.monotonic()
-    while len(acknowledged["none"]) < RECORDS or time.monotonic() < began + 1.2 * FLUSHED_AFTER_SECONDS:
-        time.sleep(0.05)
+
+    def write_to_each() -> None:
         for number, mode in itertools.product(itertools.islice(numbers, 50), MODES):
             producer.produce(mode, str(number), on_delivery=delivered)
         assert producer.flush(PATIENCE) == 0
+
+    began = time.monotonic()
+    while len(acknowledged["none"]) < RECORDS or time.monotonic() < began + 1.2 * FLUSHED_AFTER_SECONDS:
+        time.sleep(0.05)
+        write_to_each()
     for cache in CACHES:
         cluster.run("cache", "put", cache, "key", "last")
+    # The cut must follow at once, before a periodic flush could save these records.
+    write_to_each()
     cluster.stop_all(signal.SIGKILL)
     return acknowledged
 

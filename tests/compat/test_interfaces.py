@@ -15,6 +15,12 @@ pytestmark = [pytest.mark.quick, pytest.mark.xdist_group("interfaces")]
 UNRECORDED = {(RELEASES[0], "pipeline-keys"), (RELEASES[0], "felixctl-output"), (RELEASES[1], "felixctl-output")}
 CASES = [(one, name) for one in RELEASES for name in INTERFACES if (one, name) not in UNRECORDED]
 PIPELINES = [file for one in RELEASES for file in sorted(one.folder.glob("pipelines/*")) if file.suffix != ".txt"]
+# The beginnings of lines that were changed on purpose. The changelog has the step for each.
+CHANGED = (
+    # A template stores no number of copies unless one was chosen.
+    "[1] namespace template show rooms: $.caches[].replication_factor",
+    "[1] namespace template show rooms: $.streams[].replication_factor",
+)
 
 
 @functools.cache
@@ -24,7 +30,8 @@ def current(interface):
 
 @pytest.mark.parametrize(("release", "interface"), CASES, ids=str)
 def test_everything_released_is_still_there_and_requires_nothing_new(release, interface):
-    found = breaks(set((release.folder / f"{interface}.txt").read_text().splitlines()), current(interface))
+    released = (release.folder / f"{interface}.txt").read_text().splitlines()
+    found = breaks({line for line in released if not line.startswith(CHANGED)}, current(interface))
     assert not found, "\n".join(found)
 
 

@@ -160,6 +160,7 @@ export type CacheSettings = {
 export type CacheSettingsChange = {
   consistency?: Consistency | null;
   replication?: number | null;
+  sync?: SyncMode | null;
 };
 
 /** One change. */

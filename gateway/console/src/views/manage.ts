@@ -26,17 +26,19 @@ interface Setting {
 const isTrue = (text: string) => text === "true";
 
 const REPLICATION: readonly Setting[] = [
-  { name: "replication", label: "Copies of each shard", hint: "The default is 3 with three or more brokers.", parse: Number },
+  { name: "replication", label: "Copies of each shard", hint: "The default is 3, as far as there are brokers.", parse: Number },
   { name: "consistency", label: "Acknowledge when", hint: "The default is a majority, if there are several copies.", choices: [["Leader", "the leader has the write"], ["Quorum", "a majority has the write"]] },
 ];
 
+const SYNC: Setting = { name: "sync", label: "Flush to disk", hint: "A power cut loses what is not flushed.", choices: [["on_commit", "before each acknowledgement"], ["periodic", "four times a second"], ["none", "when the system decides"]] };
+
 const SETTINGS: Record<Kind, readonly Setting[]> = {
-  cache: REPLICATION,
+  cache: [SYNC, ...REPLICATION],
   stream: [
     { name: "retention_age", label: "Keep records for", hint: "Such as 7d. Empty uses the broker's default." },
     { name: "retention_size", label: "Keep per shard", hint: "Such as 10GiB. Empty uses the broker's default." },
     { name: "cleanup", label: "Old records", hint: "Compaction keeps the newest record of each key.", choices: [["delete", "delete by retention"], ["compact", "compact"], ["compact_delete", "compact, and delete by retention"]] },
-    { name: "sync", label: "Flush to disk", hint: "A power cut loses what is not flushed.", choices: [["periodic", "four times a second"], ["on_commit", "before each acknowledgement"], ["none", "when the system decides"]] },
+    SYNC,
     { name: "spread_keyless", label: "Records without a key", hint: "A work queue on several shards should spread them.", choices: [["false", "keep in order on shard 0"], ["true", "spread over all shards"]], parse: isTrue },
     { name: "max_record_size", label: "Largest record", hint: "The default is 1MiB." },
     ...REPLICATION,
