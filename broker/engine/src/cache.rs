@@ -291,6 +291,9 @@ pub enum CacheRefused {
         /// A sequence that the shard would accept from a new series.
         fresh_sequence: u64,
     },
+    /// The write follows one that has not been applied.
+    #[error("an earlier write to the key has not been applied; send this one again after it")]
+    OutOfTurn,
     /// The log refused the batch.
     #[error(transparent)]
     Append(#[from] AppendRefused),

@@ -175,7 +175,11 @@ impl World {
 
     fn random_op(&mut self, id: WriteId) -> CacheOp {
         let is_repeat = false;
-        let numbered = Some(Numbered { id, is_repeat });
+        let numbered = Some(Numbered {
+            id,
+            is_repeat,
+            follows: None,
+        });
         let key = Bytes::from(format!("k{}", self.dice.roll(2)));
         match self.dice.roll(8) {
             kind @ 0..=2 => CacheOp::Put {
@@ -239,7 +243,7 @@ impl World {
     }
 
     fn receive(&mut self, ticket: CacheTicket, outcome: Outcome) {
-        let Numbered { id, is_repeat } = self.tickets.remove(&ticket.0).unwrap();
+        let Numbered { id, is_repeat, .. } = self.tickets.remove(&ticket.0).unwrap();
         let write = self.writes.get_mut(&id.sequence).unwrap();
         // A client stops listening to a first attempt before it repeats it.
         let is_heard = is_repeat || write.attempts == 1;
@@ -503,7 +507,11 @@ fn add(id: WriteId) -> CacheOp {
         delta: 1,
         id: None,
         ttl_ms: None,
-        numbered: Some(Numbered { id, is_repeat }),
+        numbered: Some(Numbered {
+            id,
+            is_repeat,
+            follows: None,
+        }),
     }
 }
 
@@ -561,6 +569,7 @@ fn a_repeated_delete_of_an_in_memory_cache_returns_the_removed_value() {
         numbered: Some(Numbered {
             id: id_at(1, START),
             is_repeat,
+            follows: None,
         }),
     };
     let first = ask(&mut cache, START, delete(false));

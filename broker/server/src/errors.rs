@@ -9,7 +9,7 @@ use felix_wire::ack::Owner;
 use felix_wire::error::{Code, Failure, Retry};
 use felix_wire::extension::Refused;
 use felix_wire::extension::raw::RawError;
-use felix_wire::extension::requests::SERIES_UNKNOWN;
+use felix_wire::extension::requests::{OUT_OF_TURN, SERIES_UNKNOWN};
 use felix_wire::message::RefusedReason;
 
 /// Why a publish failed.
@@ -177,6 +177,9 @@ pub(crate) fn cache_refused(why: &CacheRefused) -> Failure {
             .with_reason("idempotency_keys")
             .with_retry_after_ms(1_000),
         CacheRefused::Locked => Failure::new(Code::ShardUnavailable, message).with_reason("locked"),
+        CacheRefused::OutOfTurn => {
+            Failure::new(Code::ShardUnavailable, message).with_reason(OUT_OF_TURN)
+        }
         CacheRefused::SeriesUnknown { .. } => {
             Failure::new(Code::Unacknowledged, message).with_reason(SERIES_UNKNOWN)
         }

@@ -75,7 +75,7 @@ impl Bridge {
     /// Starts a call on an object.
     ///
     /// A call named `open.…` creates an object under a new handle. `release` drops the object, and also cancels an
-    /// unfinished `open.…`. Publishes on one client keep the order of their calls.
+    /// unfinished `open.…`. A client's publishes keep the order of their calls, and so do its calls on a key.
     pub fn call(&self, handle: u64, name: &str, args: Value, mut reply: Reply) {
         let Some((runtime, handles)) = self.state.as_deref().filter(|_| !self.is_forked()) else {
             return reply.send(Err(Failure::forked()));
@@ -210,7 +210,8 @@ impl Handles {
             (Object::Connection(it), "close") => it.close(take(reply)),
             (Object::Connection(it), _) => {
                 let client = it.client(&mut args)?;
-                request(client, it.queues, name, args, reply);
+                let request = request(client, it.queues, name.to_owned(), args);
+                it.starter.start(take(reply).answer_with(request));
             }
             (Object::Reader(reader, closed), "read") => reply.spawn(async move {
                 Ok(tokio::select! {
@@ -262,24 +263,21 @@ impl Handles {
     }
 }
 
-/// Starts a request that is named `AREA.OPERATION`.
-fn request(client: Client, known: Queues, name: &str, mut args: Args, reply: &mut Reply) {
-    let name = name.to_owned();
-    reply.spawn(async move {
-        match name.split_once('.') {
-            Some(("cache", name)) => Box::pin(keyed::cache(client, name, args)).await,
-            Some(("catalogue", name)) => Box::pin(catalogue::call(client, name, args)).await,
-            Some(("counter", name)) => Box::pin(keyed::counter(client, name, args)).await,
-            Some(("entity", name)) => Box::pin(keyed::entity(client, name, args)).await,
-            Some(("schedule", name)) => Box::pin(keyed::schedule(client, name, args)).await,
-            Some(("queue", name)) => queues::call(known.get(&client, &mut args)?, name, args).await,
-            Some(("group", name)) => {
-                if let Some(mut queue) = args.optional("queue")? {
-                    Box::pin(known.get(&client, &mut queue)?.open()).await?;
-                }
-                groups::call(client, name, args).await
+/// Runs a request that is named `AREA.OPERATION`.
+async fn request(client: Client, known: Queues, name: String, mut args: Args) -> Outcome {
+    match name.split_once('.') {
+        Some(("cache", name)) => Box::pin(keyed::cache(client, name, args)).await,
+        Some(("catalogue", name)) => Box::pin(catalogue::call(client, name, args)).await,
+        Some(("counter", name)) => Box::pin(keyed::counter(client, name, args)).await,
+        Some(("entity", name)) => Box::pin(keyed::entity(client, name, args)).await,
+        Some(("schedule", name)) => Box::pin(keyed::schedule(client, name, args)).await,
+        Some(("queue", name)) => queues::call(known.get(&client, &mut args)?, name, args).await,
+        Some(("group", name)) => {
+            if let Some(mut queue) = args.optional("queue")? {
+                Box::pin(known.get(&client, &mut queue)?.open()).await?;
             }
-            _ => Box::pin(connection::call(client, &name, args)).await,
+            groups::call(client, name, args).await
         }
-    });
+        _ => Box::pin(connection::call(client, &name, args)).await,
+    }
 }

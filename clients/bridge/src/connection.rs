@@ -10,6 +10,7 @@ use crate::failure::{Failure, Outcome};
 use crate::publish::{Command, Outbox, records};
 use crate::queues::Queues;
 use crate::results::Reply;
+use crate::starter::Starter;
 use crate::value::Value;
 
 /// A connected client.
@@ -17,6 +18,7 @@ use crate::value::Value;
 pub(crate) struct Connection {
     client: Client,
     pub(crate) outbox: Outbox,
+    pub(crate) starter: Starter,
     pub(crate) queues: Queues,
     /// Cancelled by `close`, which ends the client's subscriptions and watches.
     pub(crate) closed: CancellationToken,
@@ -57,6 +59,7 @@ impl Connection {
         Ok(Self {
             client: Box::pin(builder.map_err(ConnectFailed::from)?.connect()).await?,
             outbox: Outbox::start(),
+            starter: Starter::new(),
             queues: Queues::default(),
             closed: CancellationToken::new(),
         })

@@ -23,6 +23,7 @@ mod queues;
 mod read;
 mod reason;
 mod results;
+mod starter;
 mod time_limit;
 mod tokens;
 mod transaction;

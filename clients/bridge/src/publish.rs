@@ -32,7 +32,7 @@ pub(crate) enum Target {
 
 impl Target {
     pub(crate) fn stream(client: &Client, args: &mut Args) -> Outcome<Self> {
-        let publisher = client.publisher(&args.text("stream")?)?.idempotent();
+        let publisher = client.publisher(&args.text("stream")?)?;
         let mut publisher = args.apply(publisher, "shard", Publisher::shard)?;
         if args.optional("ack")? == Some(false) {
             publisher = publisher.ack(Ack::None);

@@ -150,16 +150,18 @@ impl Reply {
         }
     }
 
-    /// Runs `work` in the background and answers with its outcome. It drops `work` if the call times out.
+    /// Runs [`Self::answer_with`] in the background.
     pub(crate) fn spawn(&mut self, work: impl Future<Output = Outcome> + Send + 'static) {
-        let mut reply = std::mem::take(self);
-        tokio::spawn(async move {
-            tokio::select! {
-                biased;
-                () = reply.timed_out() => {}
-                outcome = work => reply.send(outcome),
-            }
-        });
+        tokio::spawn(std::mem::take(self).answer_with(work));
+    }
+
+    /// Answers with the outcome of `work`. It drops `work` if the call times out.
+    pub(crate) async fn answer_with(mut self, work: impl Future<Output = Outcome>) {
+        tokio::select! {
+            biased;
+            () = self.timed_out() => {}
+            outcome = work => self.send(outcome),
+        }
     }
 
     /// Answers with `failure` unless the call is answered within `limit`.

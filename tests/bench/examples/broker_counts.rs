@@ -48,6 +48,7 @@ fn get(times: u64) -> Outcome<()> {
         ttl_ms: None,
         condition: None,
         number: None,
+        follows: None,
     };
     run(put.into(), &CacheGet { key: "key".into() }.into(), times)
 }

@@ -30,7 +30,7 @@ async fn records_acknowledged_before_and_during_a_stop_survive_it() {
     let (first, mut seen) = tokio::sync::mpsc::channel(64);
     for task in 0..4 {
         for stream in ["orders", "safe"] {
-            let publisher = client.publisher(stream).unwrap();
+            let publisher = client.publisher(stream).unwrap().without_resending();
             let first = first.clone();
             publishers.spawn(async move {
                 let mut acknowledged = Vec::new();

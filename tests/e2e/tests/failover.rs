@@ -256,7 +256,7 @@ async fn a_leader_without_a_majority_acknowledges_nothing_and_recovers_by_itself
     let state = client.state("s", "order")?;
     let read = state.get("status");
     tokio::pin!(read);
-    let publisher = client.publisher("s")?;
+    let publisher = client.publisher("s")?.without_resending();
     tokio::select! {
         read = &mut read => return Err(format!("a read was answered without a majority: {read:?}").into()),
         published = publisher.publish("in doubt") => {

@@ -29,6 +29,7 @@ fn put(key: &str, condition: Option<Condition>, number: Option<WriteNumber>) -> 
         ttl_ms: None,
         condition,
         number,
+        follows: None,
     };
     put.into()
 }
@@ -40,6 +41,7 @@ fn writes() -> Outcome<Vec<Ask>> {
         version: None,
         want_value: true,
         number: number(3)?,
+        follows: None,
     };
     let add = CounterAdd {
         key: "sum".into(),
@@ -47,10 +49,12 @@ fn writes() -> Outcome<Vec<Ask>> {
         once: None,
         ttl_ms: None,
         number: number(4)?,
+        follows: None,
     };
     let delete_counter = CounterDelete {
         key: "sum".into(),
         number: number(5)?,
+        follows: None,
     };
     Ok(vec![
         put("plain", None, number(0)?),

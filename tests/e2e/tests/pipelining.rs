@@ -107,6 +107,7 @@ async fn more_calls_than_the_broker_takes_at_once_are_all_answered() -> Outcome 
         once: None,
         ttl_ms: None,
         number: None,
+        follows: None,
     };
     let call = Call {
         names: Names::new("dev", "default", "c")?,

@@ -105,6 +105,7 @@ async fn every_kind_of_write_and_every_reader_is_under_the_tenants_quota() {
         ttl_ms: None,
         condition: None,
         number: None,
+        follows: None,
     };
     let ExtensionReply::Refused(refused) = stream.call("rooms", put("k")).await.unwrap() else {
         panic!("the write was not refused")

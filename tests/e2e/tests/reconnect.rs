@@ -81,8 +81,8 @@ async fn publishes_wait_or_fail_as_retryable_while_the_only_node_is_down() {
         .reconnect(ReconnectPolicy::never());
     let impatient = impatient.connect().await.unwrap();
     let (patient, impatient) = (
-        patient.publisher("safe").unwrap(),
-        impatient.publisher("safe").unwrap(),
+        patient.publisher("safe").unwrap().without_resending(),
+        impatient.publisher("safe").unwrap().without_resending(),
     );
     for number in 0..BEFORE {
         let publisher = if number % 2 == 0 {

@@ -29,6 +29,8 @@ pub struct Numbered {
     pub id: WriteId,
     /// Whether an earlier attempt may have reached the shard, or may still reach it.
     pub is_repeat: bool,
+    /// The slot and sequence of the series' write that must be applied before this one.
+    pub follows: Option<(u16, u64)>,
 }
 
 /// The values that numbered deletes have returned most recently, with their versions. Only an in-memory cache keeps
@@ -116,7 +118,14 @@ impl CacheShard {
             return true;
         };
         match self.series.judge(now, &numbered.id) {
-            SeriesVerdict::New => return true,
+            SeriesVerdict::New => {
+                let is_applied =
+                    |(slot, sequence)| self.series.is_decided(numbered.id.series, slot, sequence);
+                if numbered.follows.is_none_or(is_applied) {
+                    return true;
+                }
+                self.answer(asked.ticket, Err(CacheRefused::OutOfTurn), None, effects);
+            }
             SeriesVerdict::Again { answer, end } => {
                 let seen = Some(end).filter(|end| *end > self.shard.committed());
                 let outcome = self.outcome_of(now, asked.op, answer);
@@ -142,6 +151,7 @@ impl CacheShard {
         if let Some(Numbered {
             id,
             is_repeat: true,
+            ..
         }) = asked.op.numbered().copied()
         {
             let record = Box::new(SeriesRecord {

@@ -146,6 +146,13 @@ impl SeriesTable {
         }
     }
 
+    /// Whether a slot holds the answer of exactly this write.
+    pub(crate) fn is_decided(&self, series: u64, slot: u16, sequence: u64) -> bool {
+        let series = self.by_id.get(&series);
+        let slot = series.and_then(|series| series.slots.get(usize::from(slot)));
+        slot.is_some_and(|slot| slot.sequence == sequence && slot.answer != FirstAnswer::Undecided)
+    }
+
     /// Remembers a write whose record ends at `end`, unless its slot already holds a later one.
     #[inline]
     pub(crate) fn remember(&mut self, now: TimeMs, write: &RememberedWrite, end: Offset) {

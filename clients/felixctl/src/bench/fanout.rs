@@ -130,7 +130,10 @@ async fn measure(
     }
     let writing = connect(app, settings, 1).await?;
     let mut source = Source {
-        publisher: writing.publisher(stream)?.ack(Ack::Batch),
+        publisher: writing
+            .publisher(stream)?
+            .without_resending()
+            .ack(Ack::Batch),
         payload_bytes: usize::try_from(args.common.payload_bytes).unwrap_or_default(),
         batch: args.batch,
         number: 0,

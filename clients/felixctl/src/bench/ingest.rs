@@ -102,7 +102,7 @@ async fn measure(
     ]);
     let mut publishers = JoinSet::new();
     for number in 0..args.publishers {
-        let mut publisher = client.publisher(stream)?;
+        let mut publisher = client.publisher(stream)?.without_resending();
         if args.shards > 1 {
             publisher = publisher.shard(u32::try_from(number).unwrap_or(0) % args.shards);
         }

@@ -118,7 +118,7 @@ async fn measure(
     }
     let writing = connect(app, settings, 1).await?;
     let mut pace = Pace {
-        publisher: writing.publisher(stream)?,
+        publisher: writing.publisher(stream)?.without_resending(),
         payload: payload(args.common.payload_bytes),
         interval: time_for(1, args.rate),
         sent: 0,

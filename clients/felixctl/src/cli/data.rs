@@ -37,7 +37,7 @@ pub struct Pub {
     /// When the broker acknowledges records
     #[arg(long, value_enum, default_value_t = AckWord::Message, value_name = "WHEN")]
     pub ack: AckWord,
-    /// Resend after a lost connection without creating duplicates
+    /// Store no record after one that was refused, and wait out a quota or a full disk
     #[arg(long)]
     pub idempotent: bool,
     /// Wait for the stream to be created, for at most TIME if given

@@ -58,7 +58,11 @@ impl StreamSink {
             stream: stream.to_owned(),
             destination: destination.to_owned(),
             partitioning,
-            publisher: connection.client.publisher(stream).map_err(unavailable)?,
+            publisher: connection
+                .client
+                .publisher(stream)
+                .map_err(unavailable)?
+                .without_resending(),
             width: Mutex::new((width, Instant::now())),
             writers: Mutex::default(),
         })

@@ -95,9 +95,10 @@ impl Inner {
     }
 }
 
+#[derive(Clone)]
 pub(super) struct BinaryCall<'a> {
     inner: &'a Inner,
-    call: Call,
+    pub(super) call: Call,
 }
 
 /// A call that has its place on a connection's call stream.
@@ -133,26 +134,7 @@ impl Request for BinaryCall<'_> {
         how: CallOptions,
         deadline: Instant,
     ) -> Result<Attempt<Reply>, CallFailed> {
-        let brokers = &self.inner.brokers;
-        if let Some(near) = self.near(at.as_ref()) {
-            let answer = self.send_near(near, deadline).await?.answer().await;
-            return outcome_of(answer, how.repeat, !brokers.config.token.is_fixed());
-        }
-        let placed = match self.place_now(at.as_ref(), how, deadline) {
-            Some(placed) => Some(placed),
-            None => Box::pin(self.place(at, how, deadline)).await?,
-        };
-        let Some(mut placed) = placed else {
-            // A published message has no room for the number.
-            if how.repeat == Repeat::Numbered {
-                let feature = Extension::WriteSeries.name();
-                return Err(CallFailed::Unsupported { feature });
-            }
-            let reply = published::ask(brokers, &self.call, how).await;
-            return reply.map(Attempt::Answered);
-        };
-        let answer = (&mut placed.sent).await;
-        placed.conclude(answer, &brokers.config, how)
+        self.attempt_and(at, how, deadline, || {}).await
     }
 
     fn is_read(&self) -> bool {
@@ -297,6 +279,39 @@ impl<'a> BinaryCall<'a> {
             }
         };
         reply_to::<A>(retrying.await?)
+    }
+
+    /// Makes one attempt. Calls `on_placed` once no later call can overtake it.
+    pub(super) async fn attempt_and(
+        &self,
+        at: Option<Address>,
+        how: CallOptions,
+        deadline: Instant,
+        on_placed: impl FnOnce() + Send,
+    ) -> Result<Attempt<Reply>, CallFailed> {
+        let brokers = &self.inner.brokers;
+        if let Some(near) = self.near(at.as_ref()) {
+            let sent = self.send_near(near, deadline).await?;
+            on_placed();
+            let answer = sent.answer().await;
+            return outcome_of(answer, how.repeat, !brokers.config.token.is_fixed());
+        }
+        let placed = match self.place_now(at.as_ref(), how, deadline) {
+            Some(placed) => Some(placed),
+            None => Box::pin(self.place(at, how, deadline)).await?,
+        };
+        let Some(mut placed) = placed else {
+            // A published message has no room for the number.
+            if how.repeat == Repeat::Numbered {
+                let feature = Extension::WriteSeries.name();
+                return Err(CallFailed::Unsupported { feature });
+            }
+            let reply = published::ask(brokers, &self.call, how).await;
+            return reply.map(Attempt::Answered);
+        };
+        on_placed();
+        let answer = (&mut placed.sent).await;
+        placed.conclude(answer, &brokers.config, how)
     }
 
     pub(super) fn number(&mut self) -> Option<&mut WriteNumber> {
@@ -516,7 +531,7 @@ fn outcome_of(
     Ok(Attempt::Redirected(leader, refused.into()))
 }
 
-fn reply_to<A: Asks>(reply: Reply) -> Result<A::Reply, CallFailed> {
+pub(super) fn reply_to<A: Asks>(reply: Reply) -> Result<A::Reply, CallFailed> {
     A::reply(reply).ok_or_else(|| CallFailed::Protocol {
         what: "the reply's type does not match the call".to_owned(),
     })

@@ -7,56 +7,14 @@ use std::sync::Arc;
 
 use felix_wire::error::Code;
 use felix_wire::extension::Extension;
-use felix_wire::extension::requests::{Asks, SERIES_UNKNOWN, WriteNumber};
-use felix_wire::publish::Names;
+use felix_wire::extension::requests::{SERIES_UNKNOWN, WriteNumber};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::binary::BinaryCall;
-use super::retry::{CallOptions, Repeat};
 use crate::brokers::Brokers;
-use crate::client::Inner;
 use crate::clock::now_ms;
 use crate::error::CallFailed;
 use crate::limits::SERIES_PROBE_INTERVAL;
-
-/// A write whose number is refused gets a new number once. After that, it goes without one.
-const NUMBERS_PER_WRITE: usize = 2;
-
-impl Inner {
-    /// Sends a write to a cache or counter. With a number, it is repeated until it is answered. If it cannot get one,
-    /// `unnumbered` decides. A write that is always safe to repeat needs none.
-    pub(crate) async fn write<A: Asks>(
-        &self,
-        names: &Names,
-        question: A,
-        unnumbered: Repeat,
-    ) -> Result<A::Reply, CallFailed> {
-        let mut call = BinaryCall::new(self, names, question.into());
-        let started = Instant::now();
-        let mut numbers_refused = 0;
-        loop {
-            let held = match unnumbered != Repeat::Always && numbers_refused < NUMBERS_PER_WRITE {
-                true => self.series.take(&self.brokers, started),
-                false => None,
-            };
-            call.set_number(held.as_ref().map(HeldSlot::number));
-            let repeat = held.as_ref().map_or(unnumbered, |_| Repeat::Numbered);
-            let outcome = call
-                .send::<A>(None, CallOptions::new(repeat), started)
-                .await;
-            // A write may change its number only if no attempt with the old one can have been applied.
-            if let (Err(failed), Some(held)) = (&outcome, &held)
-                && call.number().is_some_and(|number| number.repeats == 0)
-                && self.series.adapt(held.slot.series, failed)
-            {
-                numbers_refused += 1;
-                continue;
-            }
-            return outcome;
-        }
-    }
-}
 
 /// The numbers of one client's writes.
 #[derive(Debug)]
@@ -68,6 +26,8 @@ struct State {
     free: Vec<Slot>,
     /// How many slots exist, free or held.
     slots: usize,
+    /// Until then, writes to one key are sent one at a time, because a broker could not keep their order.
+    follows_from: Instant,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -91,8 +51,8 @@ struct Slot {
 }
 
 /// The slot of a write in flight. Dropping it frees the slot.
-struct HeldSlot<'a> {
-    series: &'a Series,
+pub(super) struct HeldSlot {
+    series: Arc<Series>,
     slot: Slot,
 }
 
@@ -132,6 +92,7 @@ impl Series {
             numbering,
             free: Vec::new(),
             slots: 0,
+            follows_from: Instant::now(),
         })))
     }
 
@@ -145,7 +106,8 @@ impl Series {
     }
 
     /// Numbers a write. `None` if the cluster takes no numbers, or all slots are held.
-    fn take<'a>(self: &'a Arc<Self>, brokers: &Brokers, now: Instant) -> Option<HeldSlot<'a>> {
+    pub(super) fn take(self: &Arc<Self>, brokers: &Brokers) -> Option<HeldSlot> {
+        let now = Instant::now();
         let mut state = self.0.lock();
         match state.numbering {
             Numbering::On {
@@ -156,7 +118,8 @@ impl Series {
                 let elapsed = u64::try_from(now.duration_since(since).as_micros());
                 let time = first_sequence.saturating_add(elapsed.unwrap_or(u64::MAX));
                 let slot = state.next_slot(id, time)?;
-                return Some(HeldSlot { series: self, slot });
+                let series = Arc::clone(self);
+                return Some(HeldSlot { series, slot });
             }
             Numbering::Off { probe_at } if probe_at <= now => {
                 drop(state);
@@ -165,6 +128,15 @@ impl Series {
             Numbering::Off { .. } => {}
         }
         None
+    }
+
+    /// Whether a write may be sent before the one that it follows is answered.
+    pub(super) fn may_follow(&self) -> bool {
+        self.0.lock().follows_from <= Instant::now()
+    }
+
+    pub(super) fn stop_following(&self) {
+        self.0.lock().follows_from = Instant::now() + SERIES_PROBE_INTERVAL;
     }
 
     /// Asks in the background whether the cluster takes numbers by now.
@@ -189,7 +161,7 @@ impl Series {
 
     /// Whether a write of the series `refused_id` failed because of its number. If so, this changes the numbering.
     #[cold]
-    fn adapt(&self, refused_id: u64, failed: &CallFailed) -> bool {
+    pub(super) fn adapt(&self, refused_id: u64, failed: &CallFailed) -> bool {
         let next = if let CallFailed::Refused(refused) = failed {
             match (refused.reason.as_deref(), refused.number) {
                 // The usual cause is that this machine's clock differs from the cluster's.
@@ -234,8 +206,13 @@ impl State {
     }
 }
 
-impl HeldSlot<'_> {
-    fn number(&self) -> WriteNumber {
+impl HeldSlot {
+    /// Gives the slot the number of its next write.
+    pub(super) fn advance(&mut self) {
+        self.slot.sequence = self.slot.sequence.saturating_add(1);
+    }
+
+    pub(super) fn number(&self) -> WriteNumber {
         WriteNumber {
             series: self.slot.series,
             slot: self.slot.index,
@@ -245,7 +222,7 @@ impl HeldSlot<'_> {
     }
 }
 
-impl Drop for HeldSlot<'_> {
+impl Drop for HeldSlot {
     fn drop(&mut self) {
         self.series.0.lock().free.push(self.slot);
     }

@@ -18,6 +18,9 @@ use crate::error::{CacheFailed, CallFailed};
 ///
 /// The client repeats a write whose answer was lost, and the shard applies it only once. So a write has an unknown
 /// outcome only if its shard stays away for the whole request timeout, or the brokers are too old to recognise repeats.
+///
+/// A client's calls on one key take effect in the order in which their futures are first polled, also through a failover.
+/// A write that times out or is dropped takes effect before the later calls on its key, or never.
 #[derive(Clone, Debug)]
 pub struct Cache {
     pub(super) client: Client,
@@ -96,7 +99,7 @@ impl Cache {
     /// Reads a key. Returns `None` if it does not exist.
     pub async fn get(&self, key: &str) -> Result<Option<Entry>, CacheFailed> {
         let request = CacheGet { key: key.into() };
-        let got = self.ask(request, Repeat::Always).await?;
+        let got = self.ask_in_turn(request, Repeat::Always).await?;
         Ok(got.entry.map(Entry::from))
     }
 
@@ -114,7 +117,10 @@ impl Cache {
         while let Some(rest) = keys.get(entries.len()..).filter(|rest| !rest.is_empty()) {
             let keys = List::build(rest.iter().take(GET_MANY_KEYS).cloned());
             let keys = keys.map_err(oversized("keys"))?;
-            let got = match self.ask(CacheGetMany { keys }, Repeat::Always).await {
+            let got = match self
+                .ask_in_turn(CacheGetMany { keys }, Repeat::Always)
+                .await
+            {
                 Err(CallFailed::Unsupported { .. }) => return self.get_each(&keys_of(rest)).await,
                 got => got?,
             };
@@ -193,8 +199,9 @@ impl Cache {
                 Condition::Version(version) => wire::Condition::Version(version),
             }),
             number: None,
+            follows: None,
         };
-        let stored = self.ask_once(request, repeat).await?;
+        let stored = self.ask_in_turn(request, repeat).await?;
         Ok(known(stored.version))
     }
 
@@ -205,8 +212,9 @@ impl Cache {
             version: None,
             want_value: true,
             number: None,
+            follows: None,
         };
-        let deleted = self.ask_once(request, Repeat::Unapplied).await?;
+        let deleted = self.ask_in_turn(request, Repeat::Unapplied).await?;
         Ok(deleted.removed.map(Entry::from))
     }
 
@@ -220,8 +228,9 @@ impl Cache {
             version: Some(version),
             want_value: false,
             number: None,
+            follows: None,
         };
-        self.ask_once(request, Repeat::Conditional).await?;
+        self.ask_in_turn(request, Repeat::Conditional).await?;
         Ok(())
     }
 
@@ -258,13 +267,15 @@ impl Cache {
         Watch::prefix(self.clone(), prefix)
     }
 
-    /// Sends a write that takes effect at most once. `unnumbered` applies if the write can get no number.
-    pub(super) fn ask_once<A: wire::Asks>(
+    /// Sends a call behind the earlier ones on its keys. `unnumbered` applies unless it is a write that gets a number.
+    pub(super) fn ask_in_turn<A: wire::Asks>(
         &self,
         request: A,
         unnumbered: Repeat,
     ) -> impl Future<Output = Result<A::Reply, CallFailed>> {
-        self.client.inner.write(&self.names, request, unnumbered)
+        self.client
+            .inner
+            .ask_in_turn(&self.names, request, unnumbered)
     }
 
     pub(super) fn ask<A: wire::Asks>(

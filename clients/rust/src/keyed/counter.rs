@@ -113,8 +113,9 @@ impl Counter {
             once,
             ttl_ms: ttl.map(ttl_ms),
             number: None,
+            follows: None,
         };
-        let counted = match self.0.ask_once(request, repeat).await {
+        let counted = match self.0.ask_in_turn(request, repeat).await {
             // An older broker does not know the TTL's flag.
             Err(CallFailed::Refused(refused))
                 if ttl.is_some() && refused.reason.as_deref() == Some("malformed") =>
@@ -134,7 +135,7 @@ impl Counter {
     /// The sum; `None` if the counter does not exist or has expired.
     pub async fn get(&self, key: &str) -> Result<Option<i64>, CacheFailed> {
         let request = CounterGet { key: key.into() };
-        Ok(self.0.ask(request, Repeat::Always).await?.value)
+        Ok(self.0.ask_in_turn(request, Repeat::Always).await?.value)
     }
 
     /// Deletes a counter and returns the sum that it had; `None` if it did not exist. The next add starts at 0.
@@ -147,8 +148,9 @@ impl Counter {
         let request = CounterDelete {
             key: key.into(),
             number: None,
+            follows: None,
         };
-        Ok(self.0.ask_once(request, Repeat::Unapplied).await?.value)
+        Ok(self.0.ask_in_turn(request, Repeat::Unapplied).await?.value)
     }
 
     /// Lists one page of counters in key order. It always includes the sums, ignoring [`ListOptions::values`]. Needs a

@@ -415,6 +415,7 @@ mod tests {
             ttl_ms: None,
             condition: None,
             number: None,
+            follows: None,
         };
         Call {
             names: Names::new("", "", "").unwrap(),

@@ -2,6 +2,7 @@
 //!
 //! Each batch has a sequence number, by which the shard recognises a repeat. After a failure the lane sends nothing
 //! until every batch in flight has its answer. Then it [settles](Lane::settle) what to do, and resends the rest in order.
+//! A batch that may still reach the shard is resent even after its caller has timed out, so that it cannot follow later ones.
 
 #[cfg(test)]
 mod simulation;
@@ -90,6 +91,13 @@ pub(crate) struct Settled<T> {
     pub(crate) pause: Option<Pause>,
 }
 
+impl<T> Entry<T> {
+    /// Whether the shard may know this batch's number.
+    fn is_used(&self) -> bool {
+        self.doubt.is_some() || self.item.is_none()
+    }
+}
+
 impl<T> Lane<T> {
     pub(crate) fn new(batches: Batches, id: u64) -> Self {
         Self {
@@ -144,7 +152,8 @@ impl<T> Lane<T> {
         let Some(entry) = self.entry(sequence) else {
             return;
         };
-        if may_be_stored(&why) {
+        // A broker's refusal explains more than a lost answer does.
+        if may_be_stored(&why) && !matches!(entry.doubt, Some(NotPublished::Refused(_))) {
             entry.doubt = Some(why.clone());
         }
         entry.failure = Some(why).filter(|why| is_first || !follows_from_earlier(why));
@@ -183,6 +192,7 @@ impl<T> Lane<T> {
     ) -> Settled<T> {
         let mut failed = Vec::new();
         let mut pause = None;
+        let must_wait = self.batches == Batches::Dependent || self.is_in_doubt();
         // The shard stores batches only in order, so the first one decides.
         while let Some(first) = self.entries.front_mut()
             && let Some(why) = first.failure.take()
@@ -190,7 +200,7 @@ impl<T> Lane<T> {
             let is_in_doubt = first.doubt.is_some();
             let wait = pause_after(&why, self.batches, is_in_doubt);
             let is_late = first.item.as_ref().is_some_and(&is_overdue);
-            if wait.is_some() && (self.batches == Batches::Dependent || !is_late) {
+            if wait.is_some() && (must_wait || !is_late) {
                 pause = wait;
                 break;
             }
@@ -213,6 +223,50 @@ impl<T> Lane<T> {
         }
         self.phase = Phase::Resending(self.first.sequence);
         Settled { failed, pause }
+    }
+
+    /// Whether a batch may have been stored, or may still be.
+    pub(crate) fn is_in_doubt(&self) -> bool {
+        self.entries
+            .iter()
+            .any(|it| it.doubt.is_some() && it.item.is_some())
+    }
+
+    /// The batches that are in doubt, each with the cause.
+    pub(crate) fn doubts(&mut self) -> impl Iterator<Item = (&mut T, &NotPublished)> {
+        let entries = self.entries.iter_mut();
+        entries.filter_map(|entry| entry.item.as_mut().zip(entry.doubt.as_ref()))
+    }
+
+    /// Fails the overdue batches of a lane that is in doubt. Those up to the last one in doubt keep their numbers and are
+    /// still resent, so `abandon` only gets their failure. The others are removed and returned. No attempt may be in
+    /// flight.
+    pub(crate) fn expire(
+        &mut self,
+        is_overdue: impl Fn(&T) -> bool,
+        mut abandon: impl FnMut(&mut T, PublishFailed),
+    ) -> Vec<(T, PublishFailed)> {
+        let Some(last) = self.entries.iter().rposition(Entry::is_used) else {
+            return Vec::new();
+        };
+        let why = "an earlier publish to the shard was not answered in time";
+        let unanswered = || NotPublished::Lost(Lost::because(true, why));
+        for entry in self.entries.range_mut(..=last) {
+            if let Some(item) = entry.item.as_mut().filter(|item| is_overdue(item)) {
+                abandon(
+                    item,
+                    entry.doubt.get_or_insert_with(unanswered).clone().into(),
+                );
+            }
+        }
+        let mut failed = Vec::new();
+        for mut entry in self.entries.split_off(last + 1) {
+            match entry.item.take_if(|item| is_overdue(item)) {
+                Some(item) => failed.push((item, Lost::because(false, why).into())),
+                None => self.entries.push_back(entry),
+            }
+        }
+        failed
     }
 
     /// Fails all batches, because no broker took them for too long. No attempt may be in flight.
@@ -253,8 +307,7 @@ impl<T> Lane<T> {
         new_id: impl FnOnce() -> u64,
         failed: &mut Vec<(T, PublishFailed)>,
     ) {
-        let is_used = |entry: &Entry<T>| entry.doubt.is_some() || entry.item.is_none();
-        let needs_new_id = self.entries.iter().any(is_used);
+        let needs_new_id = self.entries.iter().any(Entry::is_used);
         let Some(first) = self.entries.pop_front() else {
             return;
         };

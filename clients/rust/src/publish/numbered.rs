@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use super::lane::Batches;
 use super::prepared::{Prepared, Purpose, has_several_keys};
 use super::publisher::Receipt;
-use super::sender::{Destination, Sender, temporary_id};
+use super::sender::{Destination, Place, Sender, temporary_id};
 use crate::backoff;
 use crate::calls::Width;
 use crate::client::Inner;
@@ -63,8 +63,11 @@ impl NumberedStream {
         records: Vec<Record>,
         named: Option<u32>,
     ) -> Result<Receipt, PublishFailed> {
+        let place = self.to.enter(Batches::Independent).await?;
         if let Some(shard) = named {
-            return self.send_to(shard, named, records, Purpose::Plain).await;
+            return self
+                .send_to(shard, named, records, Purpose::Plain, place)
+                .await;
         }
         let width = match self.to.width().await {
             // The broker refuses the publish too, and explains why.
@@ -76,7 +79,8 @@ impl NumberedStream {
         // The broker sends a numbered batch without a key to shard 0.
         let is_spread = key.is_none() && shard > 0 && !has_several_keys(&records);
         let named = is_spread.then_some(shard);
-        self.send_to(shard, named, records, Purpose::Plain).await
+        self.send_to(shard, named, records, Purpose::Plain, place)
+            .await
     }
 
     /// Sends a record, and also returns the shard that stores it.
@@ -84,10 +88,11 @@ impl NumberedStream {
         &self,
         record: Record,
     ) -> Result<(u32, Receipt), PublishFailed> {
+        let place = self.to.enter(Batches::Independent).await?;
         let shard = self.choose_shard(self.to.width().await?, record.key.as_deref());
         // If the stream has just got more shards, the broker would choose another one for a key.
         let named = (record.key.is_some() || shard > 0).then_some(shard);
-        let sent = self.send_to(shard, named, vec![record], Purpose::Checked);
+        let sent = self.send_to(shard, named, vec![record], Purpose::Checked, place);
         Ok((shard, sent.await?))
     }
 
@@ -97,6 +102,7 @@ impl NumberedStream {
         named: Option<u32>,
         records: Vec<Record>,
         purpose: Purpose,
+        place: Place<'_>,
     ) -> Result<Receipt, PublishFailed> {
         let connecting = self.to.brokers.pipe(self.to.slot);
         let granted = self
@@ -114,7 +120,7 @@ impl NumberedStream {
             )
         };
         let sender = Arc::clone(self.senders.lock().entry(shard).or_insert_with(new));
-        sender.send(prepared).await
+        sender.send(prepared, place).await
     }
 
     fn choose_shard(&self, width: Width, key: Option<&[u8]>) -> u32 {

@@ -127,6 +127,7 @@ impl IdempotentProducer {
 
     async fn send_records(&self, records: Vec<Record>) -> Result<Receipt, PublishFailed> {
         let shared = &self.shared;
+        let place = shared.to.enter(Batches::Dependent).await?;
         let granted = shared.to.brokers.pipe(shared.to.slot).await?.granted();
         let mut named = self.shard;
         if named.is_none() && has_several_keys(&records) {
@@ -148,7 +149,7 @@ impl IdempotentProducer {
                 routing.shard(key, shards).0
             }
         };
-        shared.sender(shard).send(prepared).await
+        shared.sender(shard).send(prepared, place).await
     }
 }
 

@@ -21,14 +21,15 @@ use crate::client::{Client, Inner};
 use crate::error::{CallFailed, PublishFailed};
 use crate::record::Record;
 
-/// Publishes to one stream. Cheap to clone. As long as the connection lasts, each shard appends records in the order in
-/// which this handle and its clones published them.
+/// Publishes to one stream. Cheap to clone. Each shard appends records in the order in which the futures of this handle
+/// and its clones were first polled.
 ///
 /// [`publish`](Self::publish) waits for the answer. To keep many publishes in flight, use [`send`](Self::send), which
 /// waits only until the in-flight limits allow another publish, and returns a [`Receipt`] to await later.
 ///
-/// If the connection is lost, publishes that were sent fail with an unknown outcome and are never resent. Unsent ones
-/// wait for the next connection. An [`idempotent`](Self::idempotent) publisher resends them safely.
+/// A failover is a pause: each publish is resent until it is answered or the request timeout has passed, and is stored at
+/// most once. One that times out is stored before the later ones, or never. A refused publish fails at once, and by
+/// itself. At most 64 publishes to a shard are in flight, so send batches to get more through.
 #[derive(Clone)]
 pub struct Publisher {
     inner: Arc<Inner>,
@@ -42,8 +43,7 @@ pub struct Publisher {
 }
 
 impl Client {
-    /// Publishes one record [idempotently](Publisher::idempotent), and waits for the answer. A [`Publisher`] is cheaper
-    /// per record and can have many publishes in flight.
+    /// Publishes one record with the guarantees of a [`Publisher`], and waits for the answer.
     ///
     /// # Errors
     /// [`PublishFailed`] says whether the record may have been appended.
@@ -52,7 +52,7 @@ impl Client {
         stream: &str,
         record: impl Into<Record>,
     ) -> Result<Published, PublishFailed> {
-        let publisher = self.publisher_on(stream, 0)?.idempotent();
+        let publisher = self.publisher_on(stream, 0)?;
         publisher.publish(record).await
     }
 
@@ -68,7 +68,7 @@ impl Client {
     where
         I: IntoIterator<Item: Into<Record>>,
     {
-        let publisher = self.publisher_on(stream, 0)?.idempotent();
+        let publisher = self.publisher_on(stream, 0)?;
         publisher.publish_batch(records).await
     }
 
@@ -87,7 +87,7 @@ impl Client {
             slot,
             ack: Ack::default(),
             shard: None,
-            is_idempotent: false,
+            is_idempotent: true,
             pipe: Arc::default(),
         })
     }
@@ -108,14 +108,20 @@ impl Publisher {
         self
     }
 
-    /// Makes a failover a pause: each publish is resent until it is answered or the request timeout has passed, and is
-    /// stored at most once. A refused publish still fails at once, and by itself.
-    ///
-    /// At most 64 publishes to a shard are then in flight, so send batches to get more through. This has no effect with
-    /// [`Ack::None`], or before the cluster's upgrade is finalized.
+    /// Resends publishes after a failure, which is the default. This has no effect with [`Ack::None`], or before the
+    /// cluster's upgrade is finalized.
     #[must_use]
     pub fn idempotent(mut self) -> Self {
         self.is_idempotent = true;
+        self
+    }
+
+    /// Sends each publish once, for callers that handle failures themselves. Publishes that are in flight when a
+    /// connection is lost then fail with an unknown outcome, and may be stored after later ones. The broker's window
+    /// replaces the limit of 64.
+    #[must_use]
+    pub fn without_resending(mut self) -> Self {
+        self.is_idempotent = false;
         self
     }
 
@@ -146,7 +152,7 @@ impl Publisher {
     /// When the record could not be sent. The [`Receipt`] reports later failures.
     pub async fn send(&self, record: impl Into<Record>) -> Result<Receipt, PublishFailed> {
         let record = record.into();
-        if record.is_rich() || self.shard.is_some() || self.is_idempotent {
+        if record.is_rich() || self.shard.is_some() || self.is_numbered() {
             return self.send_records(vec![record]).await;
         }
         let prepared = Prepared::one(record.payload, record.key, &self.target)?;
@@ -162,10 +168,13 @@ impl Publisher {
             .await
     }
 
+    fn is_numbered(&self) -> bool {
+        self.is_idempotent && self.ack != Ack::None && self.inner.series.is_on(&self.inner.brokers)
+    }
+
     async fn send_records(&self, records: Vec<Record>) -> Result<Receipt, PublishFailed> {
-        let inner = &self.inner;
-        if self.is_idempotent && self.ack != Ack::None && inner.series.is_on(&inner.brokers) {
-            let stream = inner.numbered_stream(&self.target, self.slot);
+        if self.is_numbered() {
+            let stream = self.inner.numbered_stream(&self.target, self.slot);
             return Box::pin(stream.send(records, self.shard)).await;
         }
         let pipe = self.pipe().await?;

@@ -5,8 +5,9 @@ use std::sync::Arc;
 use felix_model::ProducerId;
 use felix_wire::publish::{Names, Producer};
 use parking_lot::Mutex;
-use tokio::sync::{Semaphore, oneshot};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::sync::{MutexGuard, Semaphore, oneshot};
+use tokio::task::unconstrained;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::answer::{Lost, NotPublished, Outcome, Waiter};
 use super::lane::{Batches, Lane, Need, Pause, Settled};
@@ -18,7 +19,7 @@ use crate::backoff::{self, Backoff};
 use crate::brokers::Brokers;
 use crate::calls::{Routes, ShardChoice, Width, ask_width};
 use crate::client::Inner;
-use crate::error::{CallFailed, ConnectFailed, PublishFailed};
+use crate::error::{CallFailed, ConnectFailed, PublishFailed, Retry};
 use crate::limits::{METADATA_TTL, PRODUCER_WINDOW};
 
 /// A stream, and the way to it.
@@ -29,13 +30,20 @@ pub(super) struct Destination {
     pub(super) slot: usize,
     /// The stream's shard count and routing, and when they were fetched.
     width: Mutex<Option<(Instant, Width)>>,
+    /// Lets one publish at a time find its shard, in the order of the calls.
+    entrance: tokio::sync::Mutex<()>,
 }
+
+/// A publish's place in the order of its stream's publishes.
+pub(super) type Place<'a> = MutexGuard<'a, ()>;
 
 /// Sends one producer's batches to one shard.
 pub(super) struct Sender {
     to: Arc<Destination>,
     shard: u32,
     batches: Batches,
+    /// Lets one batch at a time wait for room, in the order of the calls.
+    entrance: tokio::sync::Mutex<()>,
     window: Semaphore,
     state: Mutex<State>,
 }
@@ -45,6 +53,8 @@ struct State {
     /// The current publish stream. While batches are unanswered, only the recovery task replaces it.
     pipe: Option<Pipe>,
     is_recovering: bool,
+    /// Whether [`Sender::time_out_doubts`] runs.
+    is_timing: bool,
     trouble: Option<Trouble>,
 }
 
@@ -57,13 +67,32 @@ struct Trouble {
 struct Item {
     prepared: Arc<Prepared>,
     accepted_at: Instant,
-    told: oneshot::Sender<Result<Published, PublishFailed>>,
+    /// `None` once the caller has been told that the outcome is unknown.
+    told: Option<oneshot::Sender<Result<Published, PublishFailed>>>,
+}
+
+impl Item {
+    fn tell(&mut self, outcome: Result<Published, PublishFailed>) {
+        if let Some(told) = self.told.take() {
+            // The caller may have dropped its receipt.
+            drop(told.send(outcome));
+        }
+    }
+
+    fn abandon(&mut self, why: PublishFailed) {
+        self.tell(Err(why));
+    }
 }
 
 /// The next step of a recovery.
 enum Step {
     Wait(Settled<Item>),
     Resend(Pipe, Arc<Prepared>),
+}
+
+fn behind_unsent() -> CallFailed {
+    let why = "earlier publishes were not answered in time".to_owned();
+    CallFailed::NotSent { why }
 }
 
 /// Draws an id for a producer of independent batches.
@@ -79,7 +108,20 @@ impl Destination {
             stream,
             slot,
             width: Mutex::default(),
+            entrance: tokio::sync::Mutex::default(),
         })
+    }
+
+    /// Waits until the earlier publishes have found their shards.
+    pub(super) async fn enter(&self, batches: Batches) -> Result<Place<'_>, CallFailed> {
+        let config = &self.brokers.config;
+        let patience = match batches {
+            Batches::Dependent => config.request_timeout.max(config.reconnect.give_up_after),
+            Batches::Independent => config.request_timeout,
+        };
+        // Tokio must not suspend this before it has joined the queue, or a later call could overtake it.
+        let entered = timeout(patience, unconstrained(self.entrance.lock())).await;
+        entered.map_err(|_| behind_unsent())
     }
 
     /// Waits for a connection. For independent batches, that is part of a call, and the request timeout applies.
@@ -117,20 +159,38 @@ impl Sender {
             to,
             shard,
             batches,
+            entrance: tokio::sync::Mutex::default(),
             window: Semaphore::new(PRODUCER_WINDOW as usize),
             state: Mutex::new(State {
                 lane: Lane::new(batches, id),
                 pipe: None,
                 is_recovering: false,
+                is_timing: false,
                 trouble: None,
             }),
         })
     }
 
     /// Sends a batch as soon as the in-flight limits allow. If this is cancelled, the batch is not sent.
-    pub(super) async fn send(self: &Arc<Self>, batch: Prepared) -> Result<Receipt, PublishFailed> {
-        // `acquire` fails if the producer has ended for this shard. `accept` below then returns the reason.
-        let permit = self.window.acquire().await.ok();
+    pub(super) async fn send(
+        self: &Arc<Self>,
+        batch: Prepared,
+        place: Place<'_>,
+    ) -> Result<Receipt, PublishFailed> {
+        let accepted_at = Instant::now();
+        // A shard without room must not delay the others.
+        drop(place);
+        let room = async {
+            let place = unconstrained(self.entrance.lock()).await;
+            // `acquire` fails if the producer has ended for this shard. `accept` below then returns the reason.
+            (place, self.window.acquire().await.ok())
+        };
+        let (_place, permit) = match self.batches {
+            Batches::Dependent => room.await,
+            Batches::Independent => timeout(self.to.brokers.config.request_timeout, room)
+                .await
+                .map_err(|_| behind_unsent())?,
+        };
         // A shard with no unacknowledged batches switches to the current route. Otherwise it keeps its publish stream
         // until a batch fails.
         let may_switch = |state: &State| !state.is_recovering && state.lane.is_empty();
@@ -152,8 +212,8 @@ impl Sender {
         }
         let number = state.lane.accept(Item {
             prepared: Arc::clone(&prepared),
-            accepted_at: Instant::now(),
-            told,
+            accepted_at,
+            told: Some(told),
         })?;
         if let Some(permit) = permit {
             permit.forget();
@@ -203,6 +263,10 @@ impl Sender {
             }
             Err(why) => {
                 state.lane.failed(sequence, why);
+                if self.batches == Batches::Independent && !state.is_timing {
+                    state.is_timing = true;
+                    tokio::spawn(Arc::clone(self).time_out_doubts());
+                }
                 None
             }
         };
@@ -213,10 +277,9 @@ impl Sender {
         }
     }
 
-    fn tell(&self, item: Item, outcome: Result<Published, PublishFailed>) {
+    fn tell(&self, mut item: Item, outcome: Result<Published, PublishFailed>) {
         self.window.add_permits(1);
-        // The caller may have dropped its receipt.
-        drop(item.told.send(outcome));
+        item.tell(outcome);
     }
 
     fn tell_failed(&self, failed: Vec<(Item, PublishFailed)>) {
@@ -226,6 +289,29 @@ impl Sender {
         for (item, why) in failed {
             self.tell(item, Err(why));
         }
+    }
+
+    /// Fails the caller of each batch in doubt at its deadline, even while the batch is being resent.
+    async fn time_out_doubts(self: Arc<Self>) {
+        while let Some(deadline) = self.next_doubt_deadline() {
+            sleep_until(deadline).await;
+        }
+    }
+
+    fn next_doubt_deadline(&self) -> Option<Instant> {
+        let state = &mut *self.state.lock();
+        let patience = self.to.brokers.config.request_timeout;
+        let mut next = None;
+        for (item, why) in state.lane.doubts() {
+            let deadline = item.accepted_at + patience;
+            if deadline > Instant::now() {
+                next = Some(deadline);
+                break;
+            }
+            item.abandon(why.clone().into());
+        }
+        state.is_timing = next.is_some();
+        next
     }
 
     fn recover_if_needed(self: &Arc<Self>, state: &mut State) {
@@ -244,8 +330,7 @@ impl Sender {
                     if let Some(pause) = pause
                         && let Err(why) = self.wait(pause).await
                     {
-                        let failed = self.state.lock().lane.give_up(&why, temporary_id());
-                        self.tell_failed(failed);
+                        self.give_up(&why).await;
                     }
                 }
                 Step::Resend(pipe, prepared) => {
@@ -259,6 +344,26 @@ impl Sender {
         }
     }
 
+    /// Fails every waiting caller. While the client is open, batches in doubt are still resent.
+    async fn give_up(&self, why: &CallFailed) {
+        let (failed, goes_on) = {
+            let state = &mut *self.state.lock();
+            let goes_on = self.batches == Batches::Independent
+                && why.retry() != Retry::Fatal
+                && state.lane.is_in_doubt();
+            state.trouble.take_if(|_| goes_on);
+            let failed = match goes_on {
+                true => state.lane.expire(|_| true, Item::abandon),
+                false => state.lane.give_up(why, temporary_id()),
+            };
+            (failed, goes_on)
+        };
+        self.tell_failed(failed);
+        if goes_on {
+            sleep(self.to.brokers.config.reconnect.first).await;
+        }
+    }
+
     fn next_step(&self) -> Option<Step> {
         let state = &mut *self.state.lock();
         match (state.lane.need(), &state.pipe) {
@@ -269,7 +374,12 @@ impl Sender {
                 let config = &self.to.brokers.config;
                 let patience = config.request_timeout.min(config.reconnect.give_up_after);
                 let is_overdue = |item: &Item| item.accepted_at.elapsed() >= patience;
-                Some(Step::Wait(state.lane.settle(is_overdue, temporary_id)))
+                let mut settled = state.lane.settle(is_overdue, temporary_id);
+                if self.batches == Batches::Independent && state.lane.is_in_doubt() {
+                    let expired = state.lane.expire(is_overdue, Item::abandon);
+                    settled.failed.extend(expired);
+                }
+                Some(Step::Wait(settled))
             }
             (Need::Nothing | Need::Resend(_), _) => {
                 state.is_recovering = false;

@@ -51,8 +51,8 @@ async fn each_unanswered_call_times_out_and_the_stream_stays_open() {
     let others = async {
         let mut line = conn.line().await;
         let (patient, _) = line.call().await;
-        for _ in 0..2 {
-            let (put, _) = tokio::join!(cache.put("k", "v"), line.call());
+        for key in ["a", "b"] {
+            let (put, _) = tokio::join!(cache.put(key, "v"), line.call());
             assert_eq!(put.unwrap_err().code(), "unanswered");
         }
         line.reply(patient, got("late")).await;

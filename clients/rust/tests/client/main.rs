@@ -16,6 +16,8 @@ mod keeping;
 #[cfg(test)]
 mod liveness;
 #[cfg(test)]
+mod order;
+#[cfg(test)]
 mod producer;
 #[cfg(test)]
 mod publish;

@@ -87,7 +87,11 @@ async fn publish(
     stream: &str,
     payload: &'static str,
 ) -> Result<Published, PublishFailed> {
-    client.publisher(stream)?.publish(payload).await
+    client
+        .publisher(stream)?
+        .without_resending()
+        .publish(payload)
+        .await
 }
 
 async fn ack_next(pipe: &mut FakeStream, offset: u64) {
@@ -150,7 +154,11 @@ async fn a_client_that_is_told_to_forward_publishes_at_its_entry_broker() {
 #[tokio::test]
 async fn a_publish_to_a_new_leader_waits_for_the_answers_of_the_old_one() {
     let mut cluster = Cluster::start(|builder| builder).await;
-    let publisher = cluster.client.publisher("orders").unwrap();
+    let publisher = cluster
+        .client
+        .publisher("orders")
+        .unwrap()
+        .without_resending();
     // Connect to both brokers first, so that only ordering can delay a publish.
     let (_, (_conn, mut new)) = tokio::join!(publish(&cluster.client, "another", "x"), async {
         cluster.name_leader(cluster.other.address()).await;

@@ -27,7 +27,7 @@ impl KeyCall for CacheGet {
 impl KeyCall for CachePut {
     fn into_op(self) -> CacheOp {
         CacheOp::Put {
-            numbered: numbered(self.number.as_ref()),
+            numbered: numbered(self.number.as_ref(), self.follows.as_ref()),
             key: self.key.into(),
             value: self.value,
             ttl_ms: self.ttl_ms,
@@ -42,7 +42,7 @@ impl KeyCall for CachePut {
 impl KeyCall for CacheDelete {
     fn into_op(self) -> CacheOp {
         CacheOp::Delete {
-            numbered: numbered(self.number.as_ref()),
+            numbered: numbered(self.number.as_ref(), self.follows.as_ref()),
             key: self.key.into(),
             version: self.version.map(Offset),
             tell: match self.want_value {
@@ -56,7 +56,7 @@ impl KeyCall for CacheDelete {
 impl KeyCall for CounterAdd {
     fn into_op(self) -> CacheOp {
         CacheOp::Add {
-            numbered: numbered(self.number.as_ref()),
+            numbered: numbered(self.number.as_ref(), self.follows.as_ref()),
             key: self.key.into(),
             delta: self.delta,
             id: self.once,
@@ -75,7 +75,7 @@ impl KeyCall for CounterGet {
 impl KeyCall for CounterDelete {
     fn into_op(self) -> CacheOp {
         CacheOp::DeleteCounter {
-            numbered: numbered(self.number.as_ref()),
+            numbered: numbered(self.number.as_ref(), self.follows.as_ref()),
             key: self.key.into(),
         }
     }

@@ -6,14 +6,17 @@ use felix_model::Remedy;
 use felix_model::codec::Cursor;
 use felix_model::forms::WriteId;
 use felix_wire::error::{Code, Failure};
-use felix_wire::extension::requests::WriteNumber;
+use felix_wire::extension::requests::{EarlierWrite, WriteNumber};
 use sha2::{Digest, Sha256};
 
 use crate::operations::client::Client;
 
 /// Converts the number of a call. It has no owner until [`admit`] gives it one.
 #[inline]
-pub(super) fn numbered(number: Option<&WriteNumber>) -> Option<Numbered> {
+pub(super) fn numbered(
+    number: Option<&WriteNumber>,
+    follows: Option<&EarlierWrite>,
+) -> Option<Numbered> {
     let number = number?;
     Some(Numbered {
         id: WriteId {
@@ -23,6 +26,7 @@ pub(super) fn numbered(number: Option<&WriteNumber>) -> Option<Numbered> {
             sequence: number.sequence,
         },
         is_repeat: number.repeats > 0,
+        follows: follows.map(|earlier| (earlier.slot, earlier.sequence)),
     })
 }
 

@@ -35,6 +35,7 @@ pub(super) async fn put(state: &StreamState, request: CachePut) -> CacheReply {
         ttl_ms: request.ttl_ms,
         condition: None,
         number: None,
+        follows: None,
     };
     let stored = one(
         state,
@@ -80,6 +81,7 @@ pub(super) async fn delete(state: &StreamState, request: CacheDelete) -> CacheRe
         version: None,
         want_value: true,
         number: None,
+        follows: None,
     };
     let deleted = one(
         state,
@@ -110,6 +112,7 @@ pub(super) async fn put_if(state: &StreamState, request: CachePutIf) -> CacheRep
             CacheCondition::Version(version) => Condition::Version(version),
         }),
         number: None,
+        follows: None,
     };
     let stored = one(
         state,
@@ -126,6 +129,7 @@ pub(super) async fn delete_if(state: &StreamState, request: CacheDeleteIf) -> Ca
         version: Some(request.version),
         want_value: false,
         number: None,
+        follows: None,
     };
     let deleted = one(
         state,
@@ -159,6 +163,7 @@ pub(super) async fn counter_add(state: &StreamState, request: CounterAdd) -> Cac
         once: None,
         ttl_ms: None,
         number: None,
+        follows: None,
     };
     let added = one(
         state,

@@ -2,8 +2,8 @@
 
 use bytes::{Bytes, BytesMut};
 
-use super::WriteNumber;
 use super::field::{Field, List, Text, item, layout};
+use super::{EarlierWrite, WriteNumber};
 use crate::cursor::{Cursor, Malformed};
 use crate::publish::PublishTooLong;
 
@@ -82,6 +82,8 @@ layout! {
         condition: Option<Condition> = 0x0002,
         /// Makes the write safe to repeat. Needs the `write_series` extension.
         number: Option<WriteNumber> = 0x0004,
+        /// The write of the same series that must be applied first.
+        follows: Option<EarlierWrite> = 0x0008,
     }
 }
 
@@ -104,6 +106,8 @@ layout! {
         want_value: bool = 0x0002,
         /// Makes the write safe to repeat. Needs the `write_series` extension.
         number: Option<WriteNumber> = 0x0004,
+        /// The write of the same series that must be applied first.
+        follows: Option<EarlierWrite> = 0x0008,
     }
 }
 

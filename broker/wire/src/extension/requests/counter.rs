@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 
-use super::WriteNumber;
 use super::field::{List, Text, item, layout};
+use super::{EarlierWrite, WriteNumber};
 
 layout! {
     /// Adds to a counter.
@@ -18,6 +18,8 @@ layout! {
         ttl_ms: Option<u64> = 0x0002,
         /// Makes the write safe to repeat. Needs the `write_series` extension.
         number: Option<WriteNumber> = 0x0004,
+        /// The write of the same series that must be applied first.
+        follows: Option<EarlierWrite> = 0x0008,
     }
 }
 
@@ -48,6 +50,8 @@ layout! {
         key: Text,
         /// Makes the write safe to repeat. Needs the `write_series` extension.
         number: Option<WriteNumber> = 0x0004,
+        /// The write of the same series that must be applied first.
+        follows: Option<EarlierWrite> = 0x0008,
     }
 }
 

@@ -7,6 +7,19 @@ use super::field::item;
 /// that the shard would accept from a new series.
 pub const SERIES_UNKNOWN: &str = "series_unknown";
 
+/// The refusal reason when a write follows one that the shard has not applied.
+pub const OUT_OF_TURN: &str = "out_of_turn";
+
+item! {
+    /// Identifies an earlier write of the same series.
+    EarlierWrite {
+        /// Its slot.
+        slot: u16,
+        /// Its sequence.
+        sequence: u64,
+    }
+}
+
 item! {
     /// Identifies a write, and this attempt at it.
     WriteNumber {
@@ -31,6 +44,18 @@ impl Ask {
             Self::CacheDelete(delete) => Some(&mut delete.number),
             Self::CounterAdd(add) => Some(&mut add.number),
             Self::CounterDelete(delete) => Some(&mut delete.number),
+            _ => None,
+        }
+    }
+
+    /// The `follows` field of a write that can have a number.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "other calls have no number")]
+    pub fn follows_mut(&mut self) -> Option<&mut Option<EarlierWrite>> {
+        match self {
+            Self::CachePut(put) => Some(&mut put.follows),
+            Self::CacheDelete(delete) => Some(&mut delete.follows),
+            Self::CounterAdd(add) => Some(&mut add.follows),
+            Self::CounterDelete(delete) => Some(&mut delete.follows),
             _ => None,
         }
     }

@@ -182,6 +182,20 @@ fn only_overdue_independent_batches_stop_waiting_for_their_shard() {
 }
 
 #[test]
+fn an_overdue_batch_that_may_still_arrive_is_resent_before_later_ones() {
+    let mut lane = filled(Batches::Independent);
+    fail_all(&mut lane, [lost(), gap(0), gap(0)]);
+    let is_overdue = |item: &char| *item != 'c';
+    assert!(lane.settle(is_overdue, || NEW_ID).failed.is_empty());
+    let mut abandoned = Vec::new();
+    let failed = lane.expire(is_overdue, |item, why| abandoned.push((*item, why.retry())));
+    assert_eq!(abandoned, [('a', Retry::OutcomeUnknown)]);
+    let failed: Vec<_> = failed.iter().map(|(it, why)| (*it, why.retry())).collect();
+    assert_eq!(failed, [('b', Retry::Retry)]);
+    assert_eq!(resent(&mut lane), [('a', ID, 0), ('c', ID, 1)]);
+}
+
+#[test]
 fn giving_up_ends_only_a_lane_of_dependent_batches() {
     let give_up = |batches| {
         let mut lane = filled(batches);

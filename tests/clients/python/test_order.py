@@ -1,0 +1,51 @@
+"""Checks that one client's overlapping calls on a key keep their order, and that readers follow added shards."""
+
+import asyncio
+
+import felix
+
+from rig.waiting import PATIENCE, until
+
+CALLS = 200
+
+
+async def test_calls_that_are_not_awaited_one_by_one_take_effect_in_order(dev):
+    name, stream = dev.cache(), dev.stream()
+    numbers = range(1, CALLS + 1)
+    async with await felix.connect_async() as client:
+        cache, counter = client.cache(name), client.counter(name)
+        for key in "abcde":
+            assert await asyncio.gather(*[counter.add(key) for _ in numbers]) == list(numbers)
+            versions = await asyncio.gather(*[cache.put(key, str(number)) for number in numbers])
+            assert versions == sorted(versions)
+            offsets = await asyncio.gather(*[client.publish(stream, "x", key=key) for _ in numbers])
+            assert offsets == sorted(offsets)
+
+
+async def test_a_read_sees_the_writes_before_it_and_none_after_it(dev):
+    async with await felix.connect_async() as client:
+        cache = client.cache(dev.cache())
+        calls = [(cache.put("k", str(n)), cache.get("k"), cache.delete("k"), cache.get("k")) for n in range(10)]
+        for number, (_, *answers) in enumerate([await asyncio.gather(*four) for four in calls]):
+            assert answers == [b"%d" % number, b"%d" % number, None]
+
+
+async def test_running_and_resumed_subscribers_read_an_added_shard_from_its_start(dev):
+    cluster, stream = dev.cluster, dev.stream(shards=1)
+    cluster.publish(stream, ["old"])
+    starts = {"sub-from": ["--from", "earliest"], "sub-last": ["--last", "1"]}
+    for name, start in starts.items():
+        cluster.spawn(name, ["felixctl", "sub", stream, *start])
+        until(lambda name=name: cluster.output(name), "the first record")
+    async with await felix.connect_async() as client, await client.subscribe(stream) as running:
+        position = running.position
+        cluster.request("PATCH", f"{cluster.path()}/streams/{stream}", {"grow_shards_to": 2})
+        async with asyncio.timeout(PATIENCE):
+            while await client.shards(stream) < 2:
+                pass
+            await client.publish(stream, "new", shard=1)
+            assert (await anext(running)).text() == "new"
+            async with await client.subscribe(stream, position=position) as resumed:
+                assert (await anext(resumed)).text() == "new"
+    for name in starts:
+        until(lambda name=name: cluster.output(name) == ["old", "new"], "the added shard's record")
