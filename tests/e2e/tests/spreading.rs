@@ -63,7 +63,11 @@ async fn records_without_a_key_use_every_shard_once_the_stream_spreads_them() ->
     // The broker spreads the records of a plain publisher, and the client those that it numbers.
     let fresh = cluster.client(leader).await?;
     for _ in 0..3 {
-        client.publisher("jobs")?.publish("plain").await?;
+        client
+            .publisher("jobs")?
+            .without_resending()
+            .publish("plain")
+            .await?;
         fresh.publish("jobs", "numbered").await?;
     }
     assert_eq!(lengths(&client, 9).await?, [5, 2, 2]);

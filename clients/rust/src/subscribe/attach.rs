@@ -8,12 +8,14 @@ use felix_wire::message::{self, LogId, LogPosition, LogReset, Message};
 use felix_wire::publish::Names;
 use tokio::time::{Instant, sleep};
 
+use super::merged::{MergedSubscription, begin_all};
+use super::shard::ShardReader;
 use super::subscription::Subscription;
 use crate::address::Address;
 use crate::backoff::{self, Backoff};
 use crate::calls::{LinkReply, MessageCall, unexpected};
 use crate::client::Client;
-use crate::error::{CallFailed, ReadFailed, Retry};
+use crate::error::{CallFailed, ReadFailed, Refused, Retry};
 use crate::frames::Frames;
 use crate::session::OptionalFeatures;
 
@@ -38,21 +40,21 @@ pub enum Start {
     Position(LogPosition),
 }
 
-/// The options of a subscription to one shard. Await it to subscribe. Made by
+/// The options of a subscription. Await it to subscribe. Made by
 /// [`Client::subscribe`](crate::Client::subscribe).
 #[derive(Clone, Debug)]
 #[must_use = "a subscription begins when this is awaited"]
 pub struct Subscribe {
     client: Client,
     stream: String,
-    shard: u32,
+    shard: Option<u32>,
     start: Start,
     wants: OptionalFeatures,
     stops_on_reset: bool,
 }
 
 impl Client {
-    /// Subscribes to one shard of a stream. By default it reads shard 0, and only new records.
+    /// Subscribes to a stream. By default it reads the new records of every shard, including shards that are added later.
     pub fn subscribe(&self, stream: &str) -> Subscribe {
         Subscribe::new(self.clone(), stream)
     }
@@ -64,7 +66,7 @@ impl Subscribe {
         Self {
             client,
             stream,
-            shard: 0,
+            shard: None,
             start: Start::Latest,
             wants: OptionalFeatures::default(),
             stops_on_reset: false,
@@ -82,7 +84,7 @@ impl Subscribe {
         self.from(Start::Earliest)
     }
 
-    /// Begins with this offset.
+    /// Begins with this offset. On a stream of several shards, it needs [`shard`](Self::shard).
     pub fn from_offset(self, offset: u64) -> Self {
         self.from(Start::Offset(offset))
     }
@@ -92,7 +94,8 @@ impl Subscribe {
         self.from(Start::Time(time))
     }
 
-    /// Resumes at a stored [position](Subscription::log_position).
+    /// Resumes at a stored [position](Subscription::log_position). On a stream of several shards, it needs
+    /// [`shard`](Self::shard).
     pub fn from_position(self, position: LogPosition) -> Self {
         self.from(Start::Position(position))
     }
@@ -104,9 +107,9 @@ impl Subscribe {
         self
     }
 
-    /// Reads this shard instead of the first.
+    /// Reads only this shard.
     pub fn shard(mut self, shard: u32) -> Self {
-        self.shard = shard;
+        self.shard = Some(shard);
         self
     }
 
@@ -134,12 +137,37 @@ impl Subscribe {
     }
 
     async fn begin(self) -> Result<Subscription, ReadFailed> {
+        if let Some(shard) = self.shard {
+            return self.begin_shard(shard).await;
+        }
+        let first = Box::pin(self.clone().begin_shard(0)).await?;
+        let width = match self.shards().await {
+            Err(CallFailed::Unsupported { .. }) => return Ok(first),
+            width => width?,
+        };
+        if width > 1 && matches!(self.start, Start::Offset(_) | Start::Position(_)) {
+            let message = format!(
+                "the start is an offset of one shard, but {} has {width} shards; name the shard, \
+                 or resume them all with `subscribe_all`",
+                self.stream
+            );
+            return Err(Refused::invalid_argument(message).into());
+        }
+        let mut shards = vec![first];
+        let others = (1..width).map(|shard| self.clone().shard(shard)).collect();
+        shards.extend(begin_all(others).await?);
+        Ok(Subscription::of_stream(MergedSubscription::new(
+            shards, self,
+        )))
+    }
+
+    async fn begin_shard(self, shard: u32) -> Result<Subscription, ReadFailed> {
         let target = self.client.named(&self.stream)?;
         let slot = self.client.inner.next_slot();
         let wish = SubscribeRequest {
             client: self.client,
             target,
-            shard: self.shard,
+            shard,
             wants: OptionalFeatures {
                 positions: true,
                 ..self.wants
@@ -148,7 +176,7 @@ impl Subscribe {
             slot,
         };
         let attached = wish.attach_at(self.start).await?;
-        Ok(Subscription::new(wish, attached))
+        Ok(Subscription::of_shard(ShardReader::new(wish, attached)))
     }
 }
 

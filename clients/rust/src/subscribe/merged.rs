@@ -1,18 +1,23 @@
-//! Subscribes to all shards of a stream and merges their events.
+//! Subscribes to all shards of a stream and merges their events. It follows the shards that are added.
 
 use std::collections::BTreeMap;
 use std::future::{Future, IntoFuture, poll_fn};
 use std::pin::Pin;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use felix_wire::message::LogPosition;
 use tokio::task::JoinSet;
+use tokio::time::sleep;
 
 use super::attach::{Start, Subscribe};
 use super::event::{Batch, Event, Signal};
 use super::subscription::Subscription;
 use crate::client::Client;
-use crate::error::{CallFailed, ReadFailed};
+use crate::error::{CallFailed, ReadFailed, Retry};
+
+/// How often a subscription asks whether its stream has more shards.
+const WIDTH_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Reading one shard failed. The other shards continue.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -71,8 +76,8 @@ impl SubscribeAll {
     }
 
     /// Like [`resume`](Self::resume), but from
-    /// [positions that also identify the log](MergedSubscription::log_positions). If the stream was recreated, every
-    /// shard is read from its start.
+    /// [positions that also identify the log](MergedSubscription::log_positions). A shard without a position was added
+    /// since, so it is read from its start. So is every shard of a stream that was recreated.
     pub fn resume_at(mut self, positions: BTreeMap<u32, LogPosition>) -> Self {
         let start = |(shard, position)| (shard, Start::Position(position));
         self.resume = positions.into_iter().map(start).collect();
@@ -110,24 +115,19 @@ impl SubscribeAll {
             .range(..width)
             .map(|(shard, start)| each.clone().shard(*shard).from(*start));
         let mut shards = begin_all(resumed.collect()).await?;
-        if shards.iter().any(|shard| shard.recreated) {
+        if resume.values().any(|it| matches!(it, Start::Position(_))) {
             each = each.from_earliest();
         }
         let others = (0..width).filter(|shard| !resume.contains_key(shard));
         let others = others.map(|shard| each.clone().shard(shard)).collect();
         shards.extend(begin_all(others).await?);
         shards.sort_by_key(Subscription::shard);
-        Ok(MergedSubscription {
-            shards,
-            turn: 0,
-            each: Box::new(each),
-            widening: JoinSet::new(),
-        })
+        Ok(MergedSubscription::new(shards, each))
     }
 }
 
 /// Starts the subscriptions concurrently, and returns them in shard order.
-async fn begin_all(subscribes: Vec<Subscribe>) -> Result<Vec<Subscription>, ReadFailed> {
+pub(super) async fn begin_all(subscribes: Vec<Subscribe>) -> Result<Vec<Subscription>, ReadFailed> {
     let mut beginning: JoinSet<_> = subscribes.into_iter().map(Subscribe::into_future).collect();
     let mut shards = Vec::new();
     while let Some(begun) = beginning.join_next().await {
@@ -140,6 +140,22 @@ async fn begin_all(subscribes: Vec<Subscribe>) -> Result<Vec<Subscription>, Read
     Ok(shards)
 }
 
+/// Waits until the stream has more than `known` shards, and subscribes to the new ones. If the stream is deleted or
+/// cannot be reached, the subscriptions to the known shards report that.
+async fn added_shards(each: Subscribe, known: u32) -> Result<Vec<Subscription>, ReadFailed> {
+    loop {
+        sleep(WIDTH_INTERVAL).await;
+        let added = known..each.shards().await.unwrap_or(known);
+        match begin_all(added.map(|shard| each.clone().shard(shard)).collect()).await {
+            Ok(added) if !added.is_empty() => return Ok(added),
+            Err(failed) if failed.retry() == Retry::Fatal && failed.code() != "not_found" => {
+                return Err(failed);
+            }
+            Ok(_) | Err(_) => {}
+        }
+    }
+}
+
 impl IntoFuture for SubscribeAll {
     type Output = Result<MergedSubscription, ReadFailed>;
     type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
@@ -149,18 +165,31 @@ impl IntoFuture for SubscribeAll {
     }
 }
 
-/// The records of all shards of a stream. Each shard's records are in order, and the shards take turns.
+/// The records of all shards of a stream. Each shard's records are in order, and the shards take turns. A shard that
+/// is added later is read from its start.
 #[derive(Debug)]
 pub struct MergedSubscription {
     shards: Vec<Subscription>,
     /// The shard to poll first. It rotates, so that a busy shard does not starve the others.
     turn: usize,
     each: Box<Subscribe>,
-    /// The task, if any, that subscribes to the additional shards of a recreated stream.
+    /// The task that subscribes to added shards.
     widening: JoinSet<Result<Vec<Subscription>, ReadFailed>>,
 }
 
 impl MergedSubscription {
+    /// `shards` are in order, and `each` has the options for those that are added.
+    pub(super) fn new(shards: Vec<Subscription>, each: Subscribe) -> Self {
+        let mut merged = Self {
+            shards,
+            turn: 0,
+            each: Box::new(each.from_earliest()),
+            widening: JoinSet::new(),
+        };
+        merged.await_added_shards();
+        merged
+    }
+
     /// The next event of any shard; `None` when all have ended. Cancel-safe.
     ///
     /// # Errors
@@ -229,23 +258,26 @@ impl MergedSubscription {
         self.shards.iter().map(Subscription::lost).sum()
     }
 
-    /// Subscribes to the additional shards of a recreated stream.
+    pub(super) fn resets(&self) -> u64 {
+        self.shards.iter().map(Subscription::resets).sum()
+    }
+
+    fn width(&self) -> u32 {
+        u32::try_from(self.shards.len()).unwrap_or(u32::MAX)
+    }
+
+    fn await_added_shards(&mut self) {
+        let adding = added_shards(Subscribe::clone(&self.each), self.width());
+        self.widening.spawn(adding);
+    }
+
+    /// Takes in the subscriptions to added shards.
     fn widen(&mut self, cx: &mut Context<'_>) -> Result<(), ShardFailed> {
-        let known = u32::try_from(self.shards.len()).unwrap_or(u32::MAX);
-        // Every stream has a shard 0, so its subscription always notices the recreation.
-        if let Some(first) = self.shards.first_mut()
-            && std::mem::take(&mut first.recreated)
-        {
-            let each = self.each.clone().from_earliest();
-            self.widening = JoinSet::new();
-            self.widening.spawn(async move {
-                let added = known..each.shards().await?;
-                begin_all(added.map(|shard| each.clone().shard(shard)).collect()).await
-            });
-        }
-        if let Poll::Ready(Some(Ok(added))) = self.widening.poll_join_next(cx) {
+        while let Poll::Ready(Some(Ok(added))) = self.widening.poll_join_next(cx) {
+            let shard = self.width();
             self.shards
-                .extend(added.map_err(|why| ShardFailed { shard: known, why })?);
+                .extend(added.map_err(|why| ShardFailed { shard, why })?);
+            self.await_added_shards();
         }
         Ok(())
     }
@@ -276,10 +308,8 @@ impl MergedSubscription {
                 }
             }
         }
-        if self.shards.first().is_some_and(|first| first.recreated) {
-            cx.waker().wake_by_ref();
-        }
         if ended == count {
+            self.widening.abort_all();
             Poll::Ready(Ok(None))
         } else {
             Poll::Pending

@@ -5,6 +5,7 @@ mod discovery;
 mod event;
 mod merged;
 mod pattern;
+mod shard;
 mod subscription;
 
 pub use self::attach::{Start, Subscribe};

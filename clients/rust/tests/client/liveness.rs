@@ -43,7 +43,7 @@ async fn a_redirect_to_a_dead_broker_is_given_up_once_it_is_reported_down() {
     let both = [entry.address(), dead.address()];
     let (client, conn, _pipe) = connect(&entry, &both).await;
 
-    let subscribing = tokio::spawn(client.subscribe("orders").into_future());
+    let subscribing = tokio::spawn(client.subscribe("orders").shard(0).into_future());
     let (_, mut stream) = conn.subscribe().await;
     let redirect = NotLeader {
         node_id: "dead".to_owned(),

@@ -18,7 +18,7 @@ pub(crate) struct Reading {
 pub(crate) async fn reading(start: Option<u64>) -> Reading {
     let broker = FakeBroker::start();
     let (client, conn, pipe) = broker.client().await;
-    let subscribe = async { client.subscribe("orders").await };
+    let subscribe = async { client.subscribe("orders").shard(0).await };
     let (subscription, (_, events)) = tokio::join!(subscribe, conn.serve(1, start));
     let subscription = subscription.unwrap();
     Reading {

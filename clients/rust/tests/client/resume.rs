@@ -75,7 +75,7 @@ async fn a_moved_shard_is_followed_to_the_broker_that_was_named() {
     let authority = Authority::new();
     let (old, new) = (authority.broker(), authority.broker());
     let (client, conn, _pipe) = old.client().await;
-    let subscribe = async { client.subscribe("orders").await };
+    let subscribe = async { client.subscribe("orders").shard(0).await };
     let (subscription, (_, mut events)) = tokio::join!(subscribe, conn.serve(1, Some(0)));
     let mut subscription = subscription.unwrap();
     events.batch(Some(0), &["a"]).await;

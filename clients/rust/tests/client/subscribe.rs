@@ -14,7 +14,7 @@ use felix_wire::message::{
     StreamDeleted, StreamShardsView, SubscribeCursorError,
 };
 
-use super::fake::{Authority, FakeBroker, subscribed};
+use super::fake::{Authority, FakeBroker, FakeConn, subscribed};
 use super::reading::{Reading, next, payloads, reading};
 
 #[tokio::test]
@@ -53,8 +53,8 @@ async fn a_hello_may_precede_the_answer_and_a_late_one_blocks_no_other_stream() 
         (early, late, events)
     };
     let subscribe = async {
-        let mut first = client.subscribe("orders").await.unwrap();
-        let mut second = client.subscribe("orders").await.unwrap();
+        let mut first = client.subscribe("orders").shard(0).await.unwrap();
+        let mut second = client.subscribe("orders").shard(0).await.unwrap();
         (
             next(&mut first).await.payload,
             next(&mut second).await.payload,
@@ -226,7 +226,14 @@ async fn refusals_of_a_start_are_typed() {
     let ask = async {
         let mut failures = Vec::new();
         for _ in 0..3 {
-            failures.push(client.subscribe("orders").from_offset(3).await.unwrap_err());
+            failures.push(
+                client
+                    .subscribe("orders")
+                    .shard(0)
+                    .from_offset(3)
+                    .await
+                    .unwrap_err(),
+            );
         }
         failures
     };
@@ -269,7 +276,7 @@ async fn a_redirect_is_followed() {
         (conn, pipe, events)
     };
     let read = async {
-        let mut subscription = client.subscribe("orders").await.unwrap();
+        let mut subscription = client.subscribe("orders").shard(0).await.unwrap();
         payloads(&mut subscription, 1).await
     };
     let (read, _kept) = tokio::join!(read, serve);
@@ -302,7 +309,7 @@ async fn subscribing_from_a_time_misses_no_record_appended_meanwhile() {
         (at_end, events)
     };
     let time = UNIX_EPOCH + Duration::from_secs(5);
-    let subscribe = async { client.subscribe("orders").from_time(time).await };
+    let subscribe = async { client.subscribe("orders").shard(0).from_time(time).await };
     let (subscription, _kept) = tokio::join!(subscribe, serve);
     assert_eq!(subscription.unwrap().position(), Some(6));
 }
@@ -327,7 +334,7 @@ async fn whole_records_are_delivered_on_request() {
         events
     };
     let read = async {
-        let mut subscription = client.subscribe("orders").records().await.unwrap();
+        let mut subscription = client.subscribe("orders").shard(0).records().await.unwrap();
         (next(&mut subscription).await, next(&mut subscription).await)
     };
     let ((first, second), _events) = tokio::join!(read, serve);
@@ -399,4 +406,52 @@ async fn all_shards_are_merged_and_resumed_by_position() {
         assert_eq!(own, (first..first + own.len() as u64).collect::<Vec<_>>());
         assert_eq!(positions.get(&shard), Some(&(first + own.len() as u64)));
     }
+}
+
+async fn answer_width(conn: &FakeConn, shards: u32) {
+    let (Message::StreamShards(ask), mut stream) = conn.asked().await else {
+        panic!("the client did not ask for the stream's shards")
+    };
+    let view = StreamShardsView {
+        shards,
+        request_id: ask.request_id,
+        routing: None,
+        spread_keyless: false,
+    };
+    stream.say(view).await;
+}
+
+#[tokio::test]
+async fn a_subscription_reads_every_shard_unless_one_is_named() {
+    let broker = FakeBroker::start();
+    let (client, conn, _pipe) = broker.client().await;
+    let serve = async {
+        let (_, first) = conn.serve(0, Some(0)).await;
+        answer_width(&conn, 2).await;
+        let (subscribe, mut second) = conn.serve(1, Some(5)).await;
+        assert_eq!(subscribe.shard, Some(1));
+        second.batch(Some(5), &["x"]).await;
+        (first, second)
+    };
+    let (subscription, _events) = tokio::join!(client.subscribe("orders").into_future(), serve);
+    let mut subscription = subscription.unwrap();
+    assert_eq!(next(&mut subscription).await.shard, 1);
+    assert_eq!(
+        (subscription.shard(), subscription.position()),
+        (1, Some(6))
+    );
+}
+
+#[tokio::test]
+async fn an_offset_without_a_shard_is_refused_on_a_stream_of_several() {
+    let broker = FakeBroker::start();
+    let (client, conn, _pipe) = broker.client().await;
+    let serve = async {
+        let (_, events) = conn.serve(0, Some(3)).await;
+        answer_width(&conn, 2).await;
+        events
+    };
+    let subscribe = client.subscribe("orders").from_offset(3).into_future();
+    let (refused, _events) = tokio::join!(subscribe, serve);
+    assert_eq!(refused.unwrap_err().code(), "invalid_argument");
 }

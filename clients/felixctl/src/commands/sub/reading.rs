@@ -6,7 +6,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use felix_client::{
     Batch, CallFailed, Client, Event, LogId, LogPosition, MergedSubscription, PageLimits,
-    ReadFailed, Signal, Subscription,
+    ReadFailed, Signal, SubscribeAll, Subscription,
 };
 
 use crate::cli::Presentation;
@@ -168,18 +168,19 @@ impl Reader {
                     }
                     .map(|one| Self::One(Box::new(one)))
                 }
-                None => {
-                    let whole = client.subscribe_all(stream).from(start);
-                    match whole.clone().records().await {
-                        Err(failed) if is_unsupported(&failed) => whole.timestamps().await,
-                        opened => opened,
-                    }
-                    .map(Self::All)
-                }
+                None => Self::open_all(client.subscribe_all(stream).from(start)).await,
             };
             Ok(opened?)
         };
         named(app, settings, stream, show.wait, attempt).await
+    }
+
+    pub(super) async fn open_all(whole: SubscribeAll) -> Result<Self, ReadFailed> {
+        match whole.clone().records().await {
+            Err(failed) if is_unsupported(&failed) => whole.timestamps().await,
+            opened => opened,
+        }
+        .map(Self::All)
     }
 
     /// The next offset. `None` when reading several shards or an in-memory stream.

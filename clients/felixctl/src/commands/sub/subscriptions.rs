@@ -8,7 +8,7 @@ use felix_client::{Client, ReadFailed, Signal};
 
 use super::reading::{Reader, ends, named};
 use super::tail;
-use crate::cli::{Presentation, Sub};
+use crate::cli::Sub;
 use crate::commands::App;
 use crate::exit::{Exit, Failure};
 use crate::parse::{ReadFrom, Start};
@@ -39,26 +39,22 @@ impl Subscriptions {
         }
         let mut readers = VecDeque::new();
         for stream in streams {
-            let starts = match args.show.last.map_or(args.from, ReadFrom::Last) {
-                ReadFrom::Start(start) => vec![(args.show.shard, start)],
+            let open = |start| Reader::open(app, settings, client, &stream, start, &args.show);
+            let reader = match args.show.last.map_or(args.from, ReadFrom::Last) {
+                ReadFrom::Start(start) => open(start).await?,
                 ReadFrom::Last(count) => {
                     let ends = || ends(client, &stream, args.show.shard);
                     let ends = named(app, settings, &stream, args.show.wait, ends).await?;
                     let starts = tail::starts(client, &stream, &ends, count).await?;
-                    starts
-                        .into_iter()
-                        .map(|(shard, at)| (Some(shard), Start::Offset(at)))
-                        .collect()
+                    if let Some(at) = args.show.shard.and_then(|shard| starts.get(&shard)) {
+                        open(Start::Offset(*at)).await?
+                    } else {
+                        let all = client.subscribe_all(&stream).from_earliest();
+                        Reader::open_all(all.resume(starts)).await?
+                    }
                 }
             };
-            for (shard, start) in starts {
-                let show = Presentation {
-                    shard,
-                    ..args.show.clone()
-                };
-                let reader = Reader::open(app, settings, client, &stream, start, &show).await?;
-                readers.push_back((stream.clone(), reader));
-            }
+            readers.push_back((stream, reader));
         }
         Ok(Self(readers))
     }
