@@ -15,12 +15,12 @@ from rig.waiting import PATIENCE, until
 
 CLIENTS = Path(__file__).with_name("retries_clients.py")
 CACHE, STREAM, QUEUE = "retried", "retried-records", "retried-sales"
-USERS = 14
+USERS = 16
 
 
 class Retries(Workload):
     def start(self) -> None:
-        for kind, name in ("cache", CACHE), ("stream", STREAM), ("stream", QUEUE), ("cache", f"{QUEUE}.jobs"):
+        for kind, name in (("cache", CACHE), ("stream", STREAM), ("stream", QUEUE), ("cache", f"{QUEUE}.jobs")):
             self.cluster.run(kind, "create", name, "--shards", "3", "--replication", "3", "--sync", "on_commit")
         variables = packages.unpack_python(self.cluster.home / "retries-python")
         self.process = self.cluster.spawn("retries", [sys.executable, CLIENTS, CACHE, STREAM, QUEUE], variables)
@@ -105,5 +105,27 @@ class Retries(Workload):
 
         # A conditional put that was applied, and whose repeat then found its own value.
         now = time.monotonic_ns()
-        swap = {"key": "planted", "kind": "swap", "argument": 1, "expected": 0, "result": 0, "start": now, "end": now + 1}
+        swap = {
+            "key": "planted",
+            "kind": "swap",
+            "argument": 1,
+            "expected": 0,
+            "result": 0,
+            "start": now,
+            "end": now + 1,
+        }
         assert check_history(checker, [swap]).returncode == 1, "the checker missed a planted wrong answer"
+
+        def is_accepted(*calls: tuple[str, int, int | None]) -> bool:
+            """Judges calls of one client that all overlap."""
+            shared = {"key": "planted", "client": 1, "start": now, "end": now + 1}
+            planted = [
+                shared | {"order": order, "kind": kind, "argument": argument, "result": result}
+                for order, (kind, argument, result) in enumerate(calls, 1)
+            ]
+            return check_history(checker, planted).returncode == 0
+
+        assert any(operation.get("client") for operation in history), "no calls overlapped"
+        assert is_accepted(("put", 1, None), ("put", 2, 0), ("get", 0, 2))
+        assert not is_accepted(("put", 1, 0), ("put", 2, 0), ("get", 0, 1)), "the checker missed two swapped puts"
+        assert not is_accepted(("put", 1, None), ("get", 0, 0), ("get", 0, 1)), "the checker missed a late put"

@@ -4,13 +4,14 @@ Usage: retries_clients.py CACHE STREAM QUEUE. It prints one JSON list to a line.
 the end of the input stops it.
 """
 
+import asyncio
 import itertools
 import json
 import random
 import sys
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
@@ -20,6 +21,8 @@ CACHE, STREAM, QUEUE = sys.argv[1:]
 USERS = 4
 # At the start of a round, the users do not pause, so that the fault finds writes in flight.
 RUSH_SECONDS = 1.5
+# The calls on caches and counters that an asyncio client makes before it awaits any.
+BURST = 12
 PRINTING, STOPPING = threading.Lock(), threading.Event()
 # When each round began. A round has its own keys, which keeps the search for a linearization short.
 ROUNDS = [0.0]
@@ -72,7 +75,7 @@ def use_entry(cache: felix.Cache, key: str, value: int, choices: random.Random) 
 
 
 def use_keys(client: felix.Connection, user: int) -> None:
-    cache, counters, choices = client.cache(CACHE), client.counter(CACHE), random.Random(user)
+    cache, counters, choices = (client.cache(CACHE), client.counter(CACHE), random.Random(user))
     for number in ticks():
         value, suffix = number * USERS + user, f"{len(ROUNDS)}-{choices.randrange(4)}"
         use_entry(cache, f"entry-{suffix}", value, choices)
@@ -82,6 +85,52 @@ def use_keys(client: felix.Connection, user: int) -> None:
         else:
             record("delete", key, partial(counters.delete, key))
         note("step", user)
+
+
+async def finish_overlapping(operation: dict[str, object], call: Awaitable[bytes | int | None], is_hasty: bool) -> None:
+    result = None
+    try:
+        result = int(await call or 0)
+    except felix.FelixError as error:
+        if not (is_hasty and error.code == "timed_out"):
+            note("error", f"overlapping {operation['kind']}: {error!r}")
+    note("operation", operation | {"result": result, "end": time.monotonic_ns()})
+
+
+async def finish_publish(writer: int, number: int, call: Awaitable[int | None]) -> None:
+    try:
+        await call
+        note("published", [writer, number])
+    except felix.FelixError as error:
+        note("error", f"overlapping publish: {error!r}")
+
+
+async def overlap(user: int) -> None:
+    """Makes bursts of calls on keys that it shares with another client. The first of a burst times out in any fault."""
+    choices, orders, writer = random.Random(user), itertools.count(1), 2 + user
+    async with await felix.connect_async() as client:
+        cache, counters = client.cache(CACHE), client.counter(CACHE)
+        for _ in ticks():
+            suffix, running = f"{len(ROUNDS)}-{choices.randrange(4)}", []
+            entry, counter = f"burst-entry-{suffix}", f"burst-counter-{suffix}"
+            for index, order in enumerate(itertools.islice(orders, BURST)):
+                value = 2 * order + user
+                put = "put", entry, partial(cache.put, entry, str(value))
+                add = "add", counter, partial(counters.add, counter, value)
+                get, delete = (
+                    ("get", entry, partial(cache.get, entry)),
+                    ("delete", entry, partial(cache.delete, entry)),
+                )
+                read = "get", counter, partial(counters.get, counter)
+                kind, key, call = choices.choice([put, put, put, add, add, add, get, get, delete, read])
+                operation = {"key": key, "kind": kind, "argument": value, "client": 1 + user, "order": order}
+                operation["start"] = time.monotonic_ns()
+                running.append(finish_overlapping(operation, call(timeout=None if index else 0.3), not index))
+                if index % 4 == 0:
+                    published = client.publish(STREAM, f"{writer} {order}", key=f"burst-{user}")
+                    running.append(finish_publish(writer, order, published))
+            await asyncio.gather(*running)
+            note("step", 2 * USERS + 6 + user)
 
 
 def limit_rate(client: felix.Connection, user: int) -> None:
@@ -100,7 +149,7 @@ def take_turns(client: felix.Connection, user: int) -> None:
     """Notes a time during which the client said that it held the lock."""
     for _ in ticks():
         try:
-            with client.lock("turn", ttl=3, wait=1, cache=CACHE) as held:
+            with client.lock("turn", ttl=3, wait=30, cache=CACHE) as held:
                 start = time.monotonic_ns()
                 held.wait_lost(0.02)
                 end = time.monotonic_ns()
@@ -117,7 +166,11 @@ def take_turns(client: felix.Connection, user: int) -> None:
 def publish(client: felix.Connection, user: int) -> None:
     for number in ticks():
         try:
-            client.publish(STREAM, f"{user} {number}", key=f"{user}-{number % 4}")
+            key, payload = f"{user}-{number % 4}", f"{user} {number}"
+            if number % 3:
+                client.publish(STREAM, payload, key=key)
+            else:
+                client.commit(STREAM, key, payload, {"last": payload})
             note("published", [user, number])
         except felix.FelixError as error:
             note("error", f"publish: {error!r}")
@@ -148,9 +201,12 @@ def sell(client: felix.Connection, user: int) -> None:
 
 
 with felix.connect() as first, felix.connect() as second, ThreadPoolExecutor(4 * USERS) as pool:
-    work = [pool.submit(use, (first, second)[user % 2], user) for use in (use_keys, limit_rate) for user in range(USERS)]
+    work = [
+        pool.submit(use, (first, second)[user % 2], user) for use in (use_keys, limit_rate) for user in range(USERS)
+    ]
     for use in take_turns, publish, sell:
         work += [pool.submit(use, client, user) for user, client in enumerate((first, second))]
+    work += [pool.submit(asyncio.run, overlap(user)) for user in range(2)]
     for _ in sys.stdin:
         ROUNDS.append(time.monotonic())
     STOPPING.set()
