@@ -199,6 +199,7 @@ pub(crate) mod tests {
         let mut record = spec;
         record["tenant_id"] = "acme".into();
         record["namespace"] = namespace.into();
+        record["replication_factor"] = 1.into();
         record["max_record_bytes"] = 1000.into();
         record["incarnation"] = incarnation.into();
         serde_json::from_value::<StreamRecord>(record)

@@ -177,14 +177,14 @@ fn cut_tail(file: &Path, bytes: u64) {
 async fn the_environment_sets_the_sync_of_new_streams_and_caches_only() {
     let home = Home::new(env!("CARGO_BIN_EXE_felix-e2e")).unwrap();
     home.start().await.unwrap().kill().await.unwrap();
-    let home = home.variable("FELIX_DURABLE_FSYNC_MODE", "on_commit");
+    let home = home.variable("FELIX_DURABLE_FSYNC_MODE", "periodic");
     let _node = home.start().await.unwrap();
     home.ok(&["stream", "create", "new"]).await.unwrap();
     home.ok(&["cache", "create", "new"]).await.unwrap();
     for (kind, name, sync) in [
-        ("stream", "new", "on_commit"),
-        ("cache", "new", "on_commit"),
-        ("stream", "orders", "periodic"),
+        ("stream", "new", "periodic"),
+        ("cache", "new", "periodic"),
+        ("stream", "orders", "on_commit"),
     ] {
         let info = home.ok(&[kind, "info", name, "--json"]).await.unwrap();
         assert!(info.contains(&format!("\"{sync}\"")), "{info}");
