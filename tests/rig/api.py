@@ -6,8 +6,8 @@ import urllib.error
 import urllib.request
 
 NUMBERS = itertools.count()
-# Most tests are not about durability, and need not wait for flushes. `sync=None` asks for the default.
-UNFLUSHED = {"sync": "periodic"}
+# What `felixctl dev` creates itself. Creating one of these again must not ask for other settings.
+SEEDED = {"orders", "config", "stats"}
 
 
 class Refused(AssertionError):
@@ -64,7 +64,7 @@ class Api:
         name = name or f"cache-{next(NUMBERS)}"
         if settings.get("durable", True):
             settings = self.replicated() | settings
-        self.request("POST", f"{self.path()}/caches", {"cache": name, **UNFLUSHED, **settings})
+        self.request("POST", f"{self.path()}/caches", {"cache": name, **unflushed(name), **settings})
         return name
 
     def delete_stream(self, name):
@@ -108,6 +108,11 @@ class Api:
         return send("POST", url, body, {"X-Felix-Bootstrap-Token": secret})
 
 
+def unflushed(name):
+    """Most tests are not about durability, and need not wait for flushes. `sync=None` asks for the default."""
+    return {} if name in SEEDED else {"sync": "periodic"}
+
+
 def stream_of(name, settings):
     """The body that creates a durable stream with one shard, unless the settings say otherwise."""
     return {
@@ -118,7 +123,7 @@ def stream_of(name, settings):
         "consistency": "Leader",
         "delivery": "AtLeastOnce",
         "durable": True,
-        **UNFLUSHED,
+        **unflushed(name),
         **settings,
     }
 
