@@ -103,8 +103,9 @@ pub(crate) const FAIR_QUANTUM_BYTES: u64 = 64 * 1024;
 /// The default limit on open client connections. This many fit within typical limits on files and memory.
 pub(crate) const CONNECTIONS_MAX: usize = 8192;
 
-/// The default limit on connections from one remote address.
-pub(crate) const CONNECTIONS_PER_IP_MAX: usize = 512;
+/// The default limit on connections from one remote address. A gateway opens one for each browser, so one address may
+/// take half of [`CONNECTIONS_MAX`].
+pub(crate) const CONNECTIONS_PER_IP_MAX: usize = 4096;
 
 /// How long a draining broker waits for accepted writes to be answered.
 pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(25);

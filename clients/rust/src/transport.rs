@@ -68,6 +68,10 @@ pub(crate) enum DialFailed {
     Handshake(#[from] quinn::ConnectionError),
     #[error("timed out; it is down, or a firewall drops UDP to its port")]
     Silence,
+    #[error(
+        "it takes no more connections: it is stopping, or has reached `connections` or `connections_per_ip`"
+    )]
+    Full,
     #[error("over TCP: {0}")]
     Tcp(io::Error),
     #[error("through another broker: {0}")]
@@ -87,7 +91,7 @@ impl DialFailed {
 
     /// Whether the failure is final: trying TCP as well would give the same result.
     fn is_final(&self) -> bool {
-        matches!(self, Self::Connect(_) | Self::Handshake(_))
+        matches!(self, Self::Connect(_) | Self::Handshake(_) | Self::Full)
     }
 }
 

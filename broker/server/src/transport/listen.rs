@@ -3,8 +3,10 @@
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use felix_process::{Admitted, ConnectionLimits, Connections, WAITING_MAX};
+use parking_lot::Mutex;
 use quinn::{Endpoint, Incoming};
 use tokio::net::TcpListener;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -22,6 +24,9 @@ const UNVALIDATED_HANDSHAKES_MAX: usize = 64;
 /// How many free UDP ports to try when looking for a port that is also free for TCP.
 const FREE_PORT_TRIES: usize = 20;
 
+/// The least time between two warnings about refused connections.
+const WARNING_INTERVAL: Duration = Duration::from_secs(10);
+
 /// Decides which connections are served. QUIC and TCP share its limits.
 #[derive(Debug)]
 pub(crate) struct Admission {
@@ -31,6 +36,7 @@ pub(crate) struct Admission {
     open: Arc<Connections>,
     /// Limits the QUIC handshakes with peers whose address may be forged.
     unvalidated: Arc<Semaphore>,
+    warned_at: Mutex<Option<Instant>>,
 }
 
 impl Admission {
@@ -47,6 +53,7 @@ impl Admission {
             service,
             tasks,
             open: Arc::default(),
+            warned_at: Mutex::default(),
         })
     }
 
@@ -63,11 +70,27 @@ impl Admission {
             waiting: waiting_max,
         };
         let admitted = self.open.admit(ip, limits);
+        if admitted.is_none() {
+            self.warn_of_refusal(remote, limits);
+        }
         let admitted = admitted.filter(|_| !shared.leaving.is_cancelled());
         if admitted.is_none() {
             shared.metrics.connections_refused.increment(1);
         }
         admitted
+    }
+
+    fn warn_of_refusal(&self, remote: SocketAddr, limits: ConnectionLimits) {
+        let mut warned_at = self.warned_at.lock();
+        if warned_at.is_some_and(|at| at.elapsed() < WARNING_INTERVAL) {
+            return;
+        }
+        *warned_at = Some(Instant::now());
+        let (setting, limit) = match self.open.total() >= limits.total {
+            true => ("connections", limits.total),
+            false => ("connections_per_ip", limits.per_address),
+        };
+        tracing::warn!(%remote, setting, limit, "refusing connections at a limit; raise the setting to admit more");
     }
 }
 

@@ -78,6 +78,11 @@ impl Quic {
         let connecting = endpoint.connect_with(config.clone(), remote, server_name)?;
         match connecting.await {
             Err(quinn::ConnectionError::TimedOut) => Err(DialFailed::Silence),
+            Err(quinn::ConnectionError::ConnectionClosed(close))
+                if close.error_code == quinn::TransportErrorCode::CONNECTION_REFUSED =>
+            {
+                Err(DialFailed::Full)
+            }
             connected => Ok(connected?),
         }
     }
