@@ -82,6 +82,23 @@ test('signing out ends the other tab too, and the next person is asked who it is
   assert.doesNotMatch(await kept(gwen), /gwen/i);
 });
 
+test('a tab that was offline while another user signed in sends nothing of the first', async () => {
+  // Cookies ignore the port, so this tab shares them but has a cable of its own.
+  const tab = await Person.in(gwen.context, firm.door.cables[1]);
+  await tab.opens('plans');
+  await tab.isThere();
+  tab.cable.pull();
+  await until('the tab is offline', async () => ['suspended', 'waiting'].includes((await tab.state()).connection));
+  await tab.draws(1, 6);
+  await gwen.page.click('#sign-out');
+  await gwen.signsIn('gwen');
+  tab.cable.plug();
+  await until('the tab to notice', async () => (await tab.page.isVisible('#sign-in')) || (await tab.state()).pending === '0');
+  assert.match(await tab.page.textContent('#sign-in-error'), /another user has signed in\. 1 edits are kept/);
+  await tab.page.close();
+  await agree([ann, gwen], edits);
+});
+
 test('a browser that keeps no such cookie is signed in by its page at the next try', async () => {
   const ivy = await Person.at(firm.door.cables[1]);
   await ivy.opens('plans');
