@@ -20,6 +20,7 @@ use crate::identity::{
 use crate::lookup::{Kind, Missing};
 use crate::recent::Recent;
 use crate::record::{CacheRecord, Grouping, Policy, StreamRecord, VerifyingKey};
+use crate::rule_migration::RULES_MIGRATED;
 use crate::shared::{SharedMap, SharedSet};
 use crate::shelf::Shelf;
 use crate::template::{TemplateEntry, Templates};
@@ -111,6 +112,9 @@ pub struct TenantEntry {
     pub keys: Vec<VerifyingKey>,
     /// Its rules. Shared, so that a change elsewhere in the tenant does not copy them.
     pub policies: Arc<SharedSet<Policy>>,
+    /// Whether `stream.subscribe` has stopped implying `group.consume` in its rules. Not sent to nodes.
+    #[serde(default, skip_serializing_if = "crate::cluster::is_default")]
+    pub(crate) rules_migrated: bool,
     /// Its role assignments, shared like the rules.
     pub groupings: Arc<SharedSet<Grouping>>,
     pub namespaces: SharedMap<Namespace, Arc<NamespaceEntry>>,
@@ -270,6 +274,7 @@ impl Catalogue {
                 service_accounts: ServiceAccounts::default(),
                 sessions: Sessions::default(),
                 chain: ChainHead::default(),
+                rules_migrated: false,
                 ..TenantEntry::clone(entry)
             };
             (tenant.clone(), Arc::new(stripped))
@@ -470,6 +475,12 @@ impl Catalogue {
             } => {
                 self.change_groupings(tenant_id, |all| all.remove(grouping));
                 self.change_tenant(tenant_id, |tenant| tenant.add_revocations(revocations));
+            }
+            Event::Audited {
+                tenant_id: Some(tenant_id),
+                records,
+            } if records.iter().any(|record| record.what == RULES_MIGRATED) => {
+                self.change_tenant(tenant_id, |tenant| tenant.rules_migrated = true);
             }
             Event::CertificatesChanged { certificates } => {
                 self.certificates = Some(Arc::new(certificates.clone()));

@@ -246,6 +246,8 @@ pub enum Command {
     HoldRetention(Option<TimeMs>),
     /// Restore one stream or cache, or change what a restore left on a stream.
     Restore(RestoreCommand),
+    /// Take a step in the migration of a tenant's rules.
+    MigrateRules(TenantId, crate::RuleMigration),
     /// Record audited actions that did not change the catalogue.
     Audited {
         /// The tenant, or `None` for the whole cluster.

@@ -32,6 +32,7 @@ mod lookup;
 mod recent;
 pub mod record;
 mod retention_hold;
+mod rule_migration;
 mod shared;
 mod shelf;
 mod storage;
@@ -70,6 +71,7 @@ pub use record::{
     Timestamps, VerifyingKey,
 };
 pub use retention_hold::HOLD_AFTER_RESTORE_MS;
+pub use rule_migration::RuleMigration;
 pub use shared::{SharedMap, SharedSet};
 pub use shelf::Shelf;
 pub use storage::{StorageItem, StorageReport, StorageUsage};

@@ -4,4 +4,5 @@ mod catalogue;
 mod cluster;
 mod identity;
 mod problems;
+mod rule_migration;
 mod templates;

@@ -29,6 +29,7 @@ mod placement;
 mod raft_config;
 mod request;
 mod revoked;
+mod rule_migration;
 mod server;
 mod stats;
 mod storage;

@@ -249,6 +249,7 @@ impl ControlPlane {
         listeners.spawn(housekeeping::write_audit(app.clone()));
         listeners.spawn(housekeeping::expire_sessions(app.clone()));
         listeners.spawn(housekeeping::enable_pre_vote(app.clone()));
+        listeners.spawn(crate::rule_migration::run(app.clone()));
         listeners.spawn(placement::run(app.clone()));
         tracing::info!(
             api = %addresses.api,

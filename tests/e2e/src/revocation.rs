@@ -104,6 +104,7 @@ pub async fn alice(home: &Home, node: &Node) -> reqwest::Result<String> {
     let post = reqwest::Method::POST;
     for (action, object) in [
         ("stream.subscribe", "stream:dev/*/*"),
+        ("group.consume", "stream:dev/*/*"),
         ("stream.publish", "stream:dev/*/*"),
         ("cache.read", "cache:dev/*/*"),
     ] {

@@ -108,6 +108,8 @@ pub(super) enum Reading {
         ticket: Ticket,
         listing: super::schedule::Listing,
     },
+    /// A scheduled record, for its owner.
+    Owner(super::request::ScheduleId),
     /// Scheduled records that are due, or their shelves.
     Schedule(super::schedule::ScheduleRead),
 }

@@ -15,6 +15,9 @@ use super::{Groups, Retained, ShardSettings, limits};
 
 impl Groups {
     pub(super) fn ask(&mut self, ticket: Ticket, request: GroupRequest) {
+        let Some(request) = self.schedules.hold_during_check(ticket, request) else {
+            return;
+        };
         match request {
             GroupRequest::Poll(poll) => self.poll(ticket, poll, Mode::Poll),
             GroupRequest::Wait(poll) => self.poll(ticket, poll, Mode::Wait),
@@ -140,6 +143,7 @@ impl Groups {
             | GroupRequest::RunSchedule { .. }
             | GroupRequest::Recur { .. }
             | GroupRequest::Cancel { .. }
+            | GroupRequest::AsOwner { .. }
             | GroupRequest::Schedules { .. }
                 if !self.schedules.is_loaded() =>
             {
@@ -162,6 +166,9 @@ impl Groups {
             GroupRequest::RunSchedule { id } => {
                 let due = self.schedules.run_now(&mut self.core, &id);
                 self.core.answer(ticket, GroupReply::Due(due));
+            }
+            GroupRequest::AsOwner { principal, request } => {
+                self.ask_as_owner(ticket, principal, *request);
             }
             GroupRequest::Recurrences => self.core.answer(ticket, self.schedules.recurrences()),
             GroupRequest::Retain(change) => self.retain(ticket, *change),

@@ -347,7 +347,10 @@ impl Group {
                     }
                 }
                 Some(
-                    Reading::DeadLetters { .. } | Reading::Schedules { .. } | Reading::Schedule(_),
+                    Reading::DeadLetters { .. }
+                    | Reading::Schedules { .. }
+                    | Reading::Owner(_)
+                    | Reading::Schedule(_),
                 )
                 | None => {}
             }
@@ -402,7 +405,10 @@ impl Reading {
     pub(super) fn group(&self) -> Option<GroupId> {
         match self {
             Self::Poll { group, .. } | Self::Bury { group, .. } => Some(*group),
-            Self::DeadLetters { .. } | Self::Schedules { .. } | Self::Schedule(_) => None,
+            Self::DeadLetters { .. }
+            | Self::Schedules { .. }
+            | Self::Owner(_)
+            | Self::Schedule(_) => None,
         }
     }
 }

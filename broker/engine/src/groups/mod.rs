@@ -406,7 +406,9 @@ impl Groups {
         // Queued writes may still reach the group log, but they can no longer be confirmed.
         self.core.refuse_held(refused);
         let refused = refused.untouched();
-        for (ticket, _) in self.schedules.take_deferred() {
+        let deferred = self.schedules.take_deferred().into_iter();
+        let deferred = deferred.map(|(ticket, _)| ticket);
+        for ticket in deferred.chain(self.schedules.abandon_checks()) {
             let answer = GroupReply::Refused(refused);
             self.core.effects.push(Effect::Answer { ticket, answer });
         }
@@ -467,6 +469,7 @@ impl Groups {
             Some(Reading::Schedules { ticket, listing }) => {
                 self.core.answer(ticket, listing.answer(found));
             }
+            Some(Reading::Owner(id)) => self.owner_was_read(&id, found),
             Some(Reading::Schedule(read)) => {
                 self.schedules.was_read(&mut self.core, read, found);
                 if self.schedules.is_loaded() {

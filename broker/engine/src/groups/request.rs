@@ -233,6 +233,12 @@ pub enum GroupRequest {
         /// The schedule.
         id: ScheduleId,
     },
+    /// Carries out a request that changes a schedule, unless another principal added that schedule.
+    AsOwner {
+        /// The caller.
+        principal: Arc<str>,
+        request: Box<GroupRequest>,
+    },
     /// Lists the scheduled records, soonest first. Answered by [`GroupReply::Schedules`].
     Schedules {
         /// The [`ScheduleView::due`] and [`ScheduleView::order`] of the previous page's last entry.
@@ -242,6 +248,20 @@ pub enum GroupRequest {
         /// Whether to include the records.
         records: bool,
     },
+}
+
+impl GroupRequest {
+    /// The schedule that the request cancels, replaces or runs.
+    #[must_use]
+    pub fn changed_schedule(&self) -> Option<&ScheduleId> {
+        if let Self::AsOwner { request, .. } = self {
+            return request.changed_schedule();
+        }
+        let (Self::Cancel { id } | Self::Recur { id, .. } | Self::RunSchedule { id }) = self else {
+            return None;
+        };
+        Some(id)
+    }
 }
 
 /// Asks for records to work on.
@@ -504,6 +524,7 @@ pub struct ScheduleView {
     pub order: u64,
     /// The size of the record's batch, in bytes.
     pub bytes: u64,
+    pub is_recurring: bool,
     /// The record, when it was asked for.
     pub record: Option<Record>,
 }
@@ -576,6 +597,9 @@ pub enum GroupRefused {
     /// The cron expression names a date that does not exist.
     #[error("the cron expression matches no date; check its day and month")]
     NeverRuns,
+    /// The caller may change only its own schedules.
+    #[error("another principal added this schedule; changing it needs group.manage on the stream")]
+    NotOwner,
     /// A run of the schedule is being appended. Try again in a moment.
     #[error("a run of the schedule is being appended; try again")]
     RunInProgress,

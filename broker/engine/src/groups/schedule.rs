@@ -12,6 +12,7 @@
 //! Only a few thousand schedules are held in memory. The others are on shelves (`shelving.rs`).
 
 mod list;
+mod owners;
 mod recurring;
 mod reserved;
 mod run_now;
@@ -27,6 +28,7 @@ use felix_model::forms::users_headers;
 use felix_model::{BatchBuilder, BatchOptions, Offset, Record, TimeMs};
 
 pub(super) use self::list::Listing;
+use self::owners::OwnerChecks;
 use self::recurring::{RUN_HEADER, Recurring};
 pub use self::reserved::NewSchedule;
 use self::reserved::Reserved;
@@ -68,6 +70,7 @@ pub(super) struct Schedules {
     fired_order: BTreeSet<(TimeMs, ScheduleId)>,
     shelved: Shelved,
     reserved: Reserved,
+    owner_checks: OwnerChecks,
 }
 
 /// The schedules whose records are being appended.

@@ -195,6 +195,7 @@ impl Group {
             Reading::Bury { .. }
             | Reading::DeadLetters { .. }
             | Reading::Schedules { .. }
+            | Reading::Owner(_)
             | Reading::Schedule(_) => false,
         });
         for (read, reading) in reads.collect::<Vec<_>>() {

@@ -16,6 +16,7 @@ pub(crate) mod publish;
 pub(crate) mod quotas;
 pub(crate) mod raw;
 pub(crate) mod read;
+pub(crate) mod schedule_owners;
 pub(crate) mod shared;
 pub(crate) mod storage;
 pub(crate) mod submit;

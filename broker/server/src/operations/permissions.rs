@@ -74,6 +74,7 @@ pub(crate) fn check_group(
         namespace,
         stream,
     };
+    let mut only_reads = false;
     let (action, group) = match request {
         GroupRequest::Poll(poll)
         | GroupRequest::Wait(poll)
@@ -91,7 +92,10 @@ pub(crate) fn check_group(
             ..
         }
         | GroupRequest::Settings { group }
-        | GroupRequest::Policy { group } => (Action::GroupConsume, Some(group)),
+        | GroupRequest::Policy { group } => {
+            only_reads = true;
+            (Action::GroupConsume, Some(group))
+        }
         GroupRequest::Redrive { group, .. }
         | GroupRequest::Discard { group, .. }
         | GroupRequest::Seek { group, .. }
@@ -104,13 +108,18 @@ pub(crate) fn check_group(
             ..
         }
         | GroupRequest::Delete { group } => (Action::GroupManage, Some(group)),
-        GroupRequest::List { .. } => (Action::GroupConsume, None),
+        GroupRequest::List { .. } => {
+            only_reads = true;
+            (Action::GroupConsume, None)
+        }
         GroupRequest::Retain(_) => (Action::StreamManage, None),
         // Scheduled records are stream data too, so reading them needs the subscribe permission.
         GroupRequest::Schedules { records: true, .. } => {
             check_native(principal, Action::StreamSubscribe, id)?;
             return check_native(principal, Action::StreamPublish, id);
         }
+        GroupRequest::Cancel { .. } if may(principal, Action::GroupManage, id) => return Ok(()),
+        GroupRequest::AsOwner { request, .. } => return check_group(principal, id, request),
         GroupRequest::Schedule { .. }
         | GroupRequest::Recur { .. }
         | GroupRequest::Recurrences
@@ -135,15 +144,42 @@ pub(crate) fn check_group(
                     || principal.allows(Action::StreamSubscribe, &on_stream))
         })
     };
-    if principal.allows(action, &resource) || group.is_some_and(is_allowed_by_acls) {
+    let is_allowed = match only_reads {
+        true => principal.permissions.allows_seeing_group(&resource),
+        false => principal.allows(action, &resource),
+    };
+    if is_allowed || group.is_some_and(is_allowed_by_acls) {
         return Ok(());
     }
+    Err(group_forbidden(action, id, group))
+}
+
+/// Refuses with `forbidden` unless the principal may be a member of the group.
+pub(crate) fn check_member(
+    principal: &Principal,
+    id: &StreamId,
+    group: &GroupName,
+) -> Result<(), Failure> {
+    let resource = Resource::Group {
+        tenant: id.tenant.as_str(),
+        namespace: id.namespace.as_str(),
+        stream: id.stream.as_str(),
+        group: group.as_str(),
+    };
+    if principal.allows(Action::GroupConsume, &resource) {
+        Ok(())
+    } else {
+        Err(group_forbidden(Action::GroupConsume, id, Some(group)))
+    }
+}
+
+fn group_forbidden(action: Action, id: &StreamId, group: Option<&GroupName>) -> Failure {
     let object = group.map_or_else(
         || format!("stream:{id}"),
         |group| format!("group:{id}/{group}"),
     );
     let message = format!("the token does not allow {action} on {object}");
-    Err(Failure::new(Code::Forbidden, message))
+    Failure::new(Code::Forbidden, message)
 }
 
 /// The Kafka operation on a group that allows a request, if share groups need the request. `KafkaRead` also needs the

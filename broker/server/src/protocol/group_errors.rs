@@ -22,6 +22,7 @@ pub(crate) fn refused(why: GroupRefused) -> Failure {
         GroupRefused::BadPolicy(_) => invalid(message).with_reason("bad_retry_policy"),
         GroupRefused::BadSettings(_) => invalid(message).with_reason("bad_group_settings"),
         GroupRefused::NeverRuns => invalid(message).with_reason("bad_recurrence"),
+        GroupRefused::NotOwner => Failure::new(Code::Forbidden, message).with_reason("not_owner"),
         GroupRefused::RunInProgress => Failure::new(Code::Overloaded, message)
             .with_reason("being_appended")
             .with_retry_after_ms(20),

@@ -210,6 +210,7 @@ pub(crate) fn asks(p: &Parts) -> Vec<Ask> {
             batch: p.value(),
             claims,
             schedules: List::build(p.maybe(schedule_write(p))).unwrap(),
+            owner: None,
         }
         .into(),
         GroupShare {

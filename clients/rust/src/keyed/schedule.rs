@@ -106,8 +106,17 @@ pub struct Waiting {
     pub value: Option<Bytes>,
     /// The recurrence, if the record recurs. `due_ms` is then its next run.
     pub recurrence: Option<Recurrence>,
-    /// The principal that added it. `None` if a transaction or an older release did.
+    /// The principal that added it. `None` if an older release did.
     pub added_by: Option<String>,
+}
+
+impl Waiting {
+    /// Whether the schedule's runs are skipped, because the principal that added it may no longer publish to the stream.
+    #[must_use]
+    pub fn is_suspended(&self) -> bool {
+        let name = felix_wire::extension::requests::Waiting::SUSPENDED_HEADER;
+        self.headers.iter().any(|(key, _)| key == name)
+    }
 }
 
 impl Client {

@@ -25,6 +25,7 @@ use super::page::{Paging, Window};
 use super::token_size;
 use crate::app::App;
 use crate::clock::now;
+use crate::rule_migration;
 
 const WHERE_OPERATORS_ARE: &str =
     "permissions on the cluster are granted to accounts of the tenant felix-system";
@@ -74,6 +75,10 @@ pub(crate) async fn add_policy(
     let (tenant, policy) = permitted_policy(&app, &credentials, &tenant, &body)?;
     let rule = permission(&policy)?;
     check_readable(&app, &rule)?;
+    if policy.is_subscription() {
+        app.catch_up().await?;
+        rule_migration::migrate(&app.authority, &tenant).await?;
+    }
     if rule.action.is_kafka() {
         add_acl(&app, tenant, policy).await?;
     } else {

@@ -27,6 +27,7 @@ struct ListedSchedule {
     id: Option<ScheduleId>,
     rank: Rank,
     bytes: u64,
+    is_recurring: bool,
 }
 
 impl Schedules {
@@ -48,6 +49,7 @@ impl Schedules {
                 id: Some(id.clone()),
                 rank: (schedule.due, schedule.group_log),
                 bytes: schedule.bytes,
+                is_recurring: schedule.recurring.is_some(),
             })
             .filter(|it| after.is_none_or(|after| it.rank > after));
         let shelved = self
@@ -58,6 +60,7 @@ impl Schedules {
                 id: None,
                 rank: job.rank(),
                 bytes: job.bytes(),
+                is_recurring: false,
             });
         let mut items: Vec<ListedSchedule> = held.chain(shelved.take(limit + 1)).collect();
         items.sort_unstable_by_key(|it| it.rank);
@@ -114,6 +117,7 @@ impl Listing {
                 due,
                 order,
                 bytes: item.bytes,
+                is_recurring: item.is_recurring,
                 record: None,
             };
             let record = record.filter(|_| self.records);

@@ -1,4 +1,4 @@
-//! Lets a stream's background work ask about its tenant's quotas, which a higher layer keeps.
+//! Lets a stream's background work ask about its tenant's quotas and rules, which a higher layer keeps.
 
 use std::fmt;
 use std::sync::OnceLock;
@@ -9,6 +9,9 @@ use super::StreamSpec;
 pub(crate) trait StreamQuota: Send + Sync {
     /// How many percent are used of its fullest storage quota, or 0.
     fn storage_percent(&self) -> u64;
+
+    /// Whether the rules still allow the owner of a recurring schedule to publish to the stream.
+    fn may_publish(&self, owner: &str) -> bool;
 
     /// Charges one run of a recurring schedule to the quotas. Returns `false` if one of them refuses it.
     fn charge_run(&self, owner: Option<&str>, bytes: u64) -> bool;

@@ -55,6 +55,8 @@ pub(crate) struct Writes {
     pub(crate) caches: Vec<CacheWrite>,
     pub(crate) claims: Vec<ClaimsOf>,
     pub(crate) schedules: Vec<ScheduleWrite>,
+    /// The principal that adds the schedules.
+    pub(crate) owner: Option<Arc<str>>,
 }
 
 /// A function that delivers a coordinator's message to a participant, on this broker or another.

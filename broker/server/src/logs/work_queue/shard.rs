@@ -196,6 +196,16 @@ impl WorkQueue {
         }
     }
 
+    /// Whether a schedule recurs, and its owner may no longer publish.
+    fn is_suspended(&self, id: &ScheduleId) -> bool {
+        let owner = self
+            .core
+            .recurring_run(id)
+            .and_then(|run| run.owner.as_deref());
+        let known = owner.zip(self.quota.as_ref());
+        known.is_some_and(|(owner, quota)| !quota.may_publish(owner))
+    }
+
     /// Charges the run of a recurring schedule to the quotas. Any other scheduled record was charged when it was added.
     fn may_append(&self, id: &ScheduleId) -> bool {
         let Some((run, quota)) = self.core.recurring_run(id).zip(self.quota.as_ref()) else {
@@ -261,6 +271,18 @@ impl WorkQueue {
                         let found = find_in_store(&stream, found, max_bytes).await;
                         driver.request((Input::Read { read, found }, None));
                     });
+                });
+            }
+            // The run is skipped. A refusal would hold back the shard's other schedules.
+            Effect::Append { id, .. } if self.is_suspended(&id) => {
+                tracing::warn!(
+                    stream = %self.spec.id,
+                    schedule = %String::from_utf8_lossy(id.as_bytes()),
+                    "skipping a run of a suspended schedule, because its owner may no longer publish"
+                );
+                let outcome = Ok(());
+                io.spawn_blocking(move |driver| {
+                    driver.request((Input::Appended { id, outcome }, None))
                 });
             }
             // The core tries again in a second, as it does when the stream is full.

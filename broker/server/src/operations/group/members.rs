@@ -14,9 +14,9 @@ use super::{check_durable, coordinators};
 use crate::clock::steady;
 use crate::logs::coordinator::{CoordinatorShard, shard_of};
 use crate::operations::client::Client;
-use crate::operations::permissions::check_group;
+use crate::operations::permissions::{check_group, check_member};
 
-/// A native group that this broker coordinates, and in which the caller may consume records.
+/// A native group that this broker coordinates, and that the caller may see.
 pub(crate) struct Members {
     coordinator: Arc<CoordinatorShard>,
     id: GroupId,
@@ -32,6 +32,16 @@ pub(crate) struct MemberSummary {
 }
 
 impl Members {
+    /// As [`Self::open`], for a caller that joins or leaves the group.
+    pub(crate) async fn open_as_member(
+        client: &Arc<Client>,
+        stream: &StreamId,
+        group: &str,
+    ) -> Result<Self, Failure> {
+        check_member(&client.principal, stream, &name("group", group)?)?;
+        Self::open(client, stream, group).await
+    }
+
     /// Fails with `not_leader` when another broker coordinates the group.
     pub(crate) async fn open(
         client: &Arc<Client>,

@@ -167,6 +167,7 @@ impl<D: OnGroupReply> Request for Call<D> {
         {
             return done(Err(append_failure(AppendRefused::StorageFull)));
         }
+        let request = schedule::limit_to_own(&to.client.principal, to.handle, request);
         let leadership = groups.leadership();
         let reply = Box::new(move |answer| done(Ok((answer, leadership))));
         if matches!(&request, GroupRequest::Poll(poll) | GroupRequest::Wait(poll) if poll.wait_ms > 0)

@@ -1,7 +1,10 @@
-//! Checks the id and the record of a schedule.
+//! Checks the id, the record and the owner of a schedule.
+
+use std::sync::Arc;
 
 use bytes::Bytes;
-use felix_engine::groups::ScheduleId;
+use felix_auth::{Action, Principal};
+use felix_engine::groups::{GroupRequest, ScheduleId};
 use felix_meta::STORAGE_QUOTAS;
 use felix_model::forms::schedule_record;
 use felix_model::{BatchBuilder, BatchOptions};
@@ -9,8 +12,9 @@ use felix_wire::error::{Code, Failure};
 use felix_wire::extension::requests::{Header, List, Text};
 
 use crate::clock::now;
-use crate::logs::stream::StreamSpec;
+use crate::logs::stream::{StreamHandle, StreamSpec};
 use crate::operations::client::Client;
+use crate::operations::permissions::may;
 use crate::operations::publish::records::{Content, measure};
 
 pub(crate) fn schedule_id(id: &Text) -> Result<ScheduleId, Failure> {
@@ -24,6 +28,23 @@ pub(crate) fn schedule_id(id: &Text) -> Result<ScheduleId, Failure> {
 pub(crate) fn owner(client: &Client) -> Option<&str> {
     let catalogue = client.shared.names.catalogue();
     (!catalogue.cluster().awaits_finalize(STORAGE_QUOTAS)).then_some(&client.principal.subject)
+}
+
+/// Limits a request to the principal's own schedules, unless the principal may manage the stream's groups.
+pub(super) fn limit_to_own(
+    principal: &Principal,
+    handle: &StreamHandle,
+    request: GroupRequest,
+) -> GroupRequest {
+    if request.changed_schedule().is_none()
+        || may(principal, Action::GroupManage, &handle.spec().id)
+    {
+        return request;
+    }
+    GroupRequest::AsOwner {
+        principal: Arc::clone(&principal.subject),
+        request: Box::new(request),
+    }
 }
 
 pub(crate) fn scheduled_batch(

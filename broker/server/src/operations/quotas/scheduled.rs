@@ -1,12 +1,14 @@
 //! Applies quotas to the work that a stream does without a client, such as the runs of recurring schedules.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use felix_model::Namespace;
+use parking_lot::Mutex;
 
 use super::{Purpose, TenantUse, User};
 use crate::logs::registry::spec::Spec as _;
 use crate::logs::stream::quota::StreamQuota;
+use crate::operations::schedule_owners::ScheduleOwners;
 use crate::operations::shared::BrokerContext;
 
 /// Lets the broker's streams find their quotas.
@@ -17,6 +19,8 @@ pub(crate) fn apply_to_streams(shared: &Arc<BrokerContext>) {
         Some(Box::new(OfStream {
             used: shared.used(&spec.id.tenant),
             namespace: spec.id.namespace.clone(),
+            broker: Weak::clone(&broker),
+            owners: Mutex::new(ScheduleOwners::of(spec.id.clone())),
             copies: shared.copies(&spec.resource()),
         }))
     }));
@@ -25,12 +29,19 @@ pub(crate) fn apply_to_streams(shared: &Arc<BrokerContext>) {
 struct OfStream {
     used: Arc<TenantUse>,
     namespace: Namespace,
+    broker: Weak<BrokerContext>,
+    owners: Mutex<ScheduleOwners>,
     copies: u64,
 }
 
 impl StreamQuota for OfStream {
     fn storage_percent(&self) -> u64 {
         self.used.storage_percent(self.namespace.as_str())
+    }
+
+    fn may_publish(&self, owner: &str) -> bool {
+        let catalogue = self.broker.upgrade().map(|it| it.names.catalogue());
+        catalogue.is_none_or(|it| self.owners.lock().may_publish(&it, owner))
     }
 
     fn charge_run(&self, owner: Option<&str>, bytes: u64) -> bool {

@@ -81,6 +81,7 @@ pub(super) async fn control(
     request: &ParticipantControl,
     control: Control,
     scheduled: &List<ScheduleWrite>,
+    owner: Option<&str>,
 ) -> Result<Option<ParticipantAnswer>, NotDone> {
     let Some(handle) = participant::stream(shared, names, request).await else {
         return Ok(None);
@@ -97,7 +98,9 @@ pub(super) async fn control(
     }
     let shard = handle.index(request.shard)?;
     let spec = handle.spec();
-    let scheduled = scheduled.iter().map(|it| schedules::decode(&spec, &it));
+    let scheduled = scheduled
+        .iter()
+        .map(|it| schedules::decode(&spec, owner, &it));
     let scheduled = scheduled.collect::<Result<_, _>>()?;
     send(shared, &handle, shard, control, acks, scheduled)
         .await

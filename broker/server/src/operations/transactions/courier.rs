@@ -62,6 +62,7 @@ fn encode(message: &Message, writes: Writes) -> Result<Call, Failure> {
             batch: request.batch,
             claims: request.claims,
             schedules: List::build(writes.schedules).map_err(|it| internal(&it))?,
+            owner: writes.owner.as_deref().map(Into::into),
         }),
     };
     Ok(Call {

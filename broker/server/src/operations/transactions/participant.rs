@@ -76,7 +76,7 @@ pub(crate) async fn serve(
 ) -> Result<ParticipantAnswer, NotDone> {
     match &call.ask {
         Ask::ParticipantControl(request) => {
-            control(shared, &call.names, request, &List::default()).await
+            control(shared, &call.names, request, &List::default(), None).await
         }
         Ask::ParticipantSchedule(request) => {
             let begin = ParticipantControl {
@@ -87,7 +87,8 @@ pub(crate) async fn serve(
                 caches: List::default(),
                 claims: request.claims.clone(),
             };
-            control(shared, &call.names, &begin, &request.schedules).await
+            let owner = request.owner.as_ref().map(|owner| owner.as_str());
+            control(shared, &call.names, &begin, &request.schedules, owner).await
         }
         Ask::TransactionKnown(request) => known(shared, request).await,
         Ask::TransactionExpire(request) => expire(shared, request).await,
@@ -134,6 +135,7 @@ async fn control(
     names: &Names,
     request: &ParticipantControl,
     schedules: &List<ScheduleWrite>,
+    owner: Option<&str>,
 ) -> Result<ParticipantAnswer, NotDone> {
     let control =
         Control::parse(&request.batch).ok_or_else(|| invalid("invalid control record"))?;
@@ -151,7 +153,7 @@ async fn control(
             None => None,
         },
         ParticipantKind::Groups => {
-            claims::control(shared, names, request, control, schedules).await?
+            claims::control(shared, names, request, control, schedules, owner).await?
         }
         ParticipantKind::Cache => caches::control(shared, names, request, control).await?,
     };

@@ -1,9 +1,11 @@
 //! Admits the records that a commit schedules, and decodes them for their shards.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use felix_engine::groups::{GroupRequest, NewSchedule};
 use felix_engine::transactions::{Participant, ParticipantKind};
+use felix_meta::SAFE_DEFAULTS;
 use felix_model::TimeMs;
 use felix_wire::error::Failure;
 use felix_wire::extension::requests::List;
@@ -36,11 +38,16 @@ pub(crate) async fn admit(
         let handle = client.shared.stream(&id, &client.principal).await?;
         let spec = handle.spec();
         check_durable(&spec)?;
-        decode(&spec, &sent)?;
+        decode(&spec, None, &sent)?;
         let kind = ParticipantKind::Groups;
         let shard = handle.index(sent.shard)?;
         let participant = Participant::new(kind, namespace, name, spec.incarnation, shard);
-        into.entry(participant).or_default().schedules.push(sent);
+        let writes = into.entry(participant).or_default();
+        writes.schedules.push(sent);
+        let catalogue = client.shared.names.catalogue();
+        if !catalogue.cluster().awaits_finalize(SAFE_DEFAULTS) {
+            writes.owner = Some(Arc::clone(&client.principal.subject));
+        }
     }
     Ok(())
 }
@@ -53,10 +60,14 @@ pub(super) fn cost(sent: &ScheduleWrite) -> Cost {
     }
 }
 
-pub(super) fn decode(spec: &StreamSpec, sent: &ScheduleWrite) -> Result<NewSchedule, Failure> {
+pub(super) fn decode(
+    spec: &StreamSpec,
+    owner: Option<&str>,
+    sent: &ScheduleWrite,
+) -> Result<NewSchedule, Failure> {
     Ok(NewSchedule {
         id: schedule_id(&sent.id)?,
         due: TimeMs(sent.due_ms),
-        batch: scheduled_batch(spec, None, sent.key.as_deref(), &sent.headers, &sent.value)?,
+        batch: scheduled_batch(spec, owner, sent.key.as_deref(), &sent.headers, &sent.value)?,
     })
 }

@@ -91,6 +91,11 @@ item! {
     }
 }
 
+impl Waiting {
+    /// The header that a listing adds to a recurring schedule whose runs are skipped. Its value says why.
+    pub const SUSPENDED_HEADER: &'static [u8] = b"felix-suspended";
+}
+
 layout! {
     /// One page of scheduled records.
     ScheduleListed {

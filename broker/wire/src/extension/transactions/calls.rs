@@ -328,6 +328,8 @@ layout! {
         claims: List<ClaimsOf>,
         /// The records to check and reserve.
         schedules: List<ScheduleWrite>,
+        /// The principal that adds the records.
+        owner: Option<Text> = 0x0001,
     }
 }
 

@@ -14,6 +14,7 @@ use crate::http::error::Refusal;
 use crate::http::issuers;
 use crate::http::rbac::{check_readable, permission};
 use crate::limits::{DEV_TOKEN_SECONDS_ANYWHERE, DEV_TOKEN_SECONDS_MAX};
+use crate::rule_migration;
 
 /// Gives a tenant its first key and administrators.
 pub(crate) async fn initialize(
@@ -53,6 +54,7 @@ pub(crate) async fn initialize(
             user,
             role: TENANT_ADMIN_ROLE.into(),
         });
+    let has_subscriptions = spec.policies.iter().any(Policy::is_subscription);
     let command = Command::InitializeTenant {
         tenant: TenantRecord {
             tenant_id: tenant.clone(),
@@ -67,6 +69,9 @@ pub(crate) async fn initialize(
         issuers: spec.idp_issuers,
     };
     app.authority.submit_with_key(command, tenant, &key).await?;
+    if has_subscriptions {
+        rule_migration::end(&app.authority, tenant).await?;
+    }
     Ok(InitializeAnswer {
         tenant_id: tenant.to_string(),
         kid: key.kid().to_owned(),

@@ -42,6 +42,7 @@ pub(super) fn token_life(app: &App, key_expiry: Option<TimeMs>) -> u64 {
 
 /// Returns the holder's permissions and roles under the current rules.
 pub(super) fn held(entry: &TenantEntry, holder: &Holder) -> Held {
+    let implied = entry.implied_rules();
     held_by(
         &holder.principal_id,
         holder.groups.iter().map(String::as_str),
@@ -49,11 +50,15 @@ pub(super) fn held(entry: &TenantEntry, holder: &Holder) -> Held {
             user: &grouping.user,
             role: &grouping.role,
         }),
-        entry.policies.iter().map(|policy| felix_auth::Policy {
-            subject: &policy.subject,
-            object: &policy.object,
-            action: &policy.action,
-        }),
+        entry
+            .policies
+            .iter()
+            .chain(&implied)
+            .map(|policy| felix_auth::Policy {
+                subject: &policy.subject,
+                object: &policy.object,
+                action: &policy.action,
+            }),
     )
 }
 

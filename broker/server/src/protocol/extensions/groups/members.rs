@@ -42,7 +42,7 @@ async fn one(
     origin: Origin,
     request: MemberCall,
 ) -> Result<Reply, Failure> {
-    let open = |group| Members::open(client, id, group);
+    let open = |group| Members::open_as_member(client, id, group);
     Ok(match &request {
         MemberCall::MemberJoin(request) => {
             let group = open(request.group.as_str()).await?;
@@ -88,7 +88,8 @@ async fn one(
             Reply::MemberLeave(MemberLeft { existed })
         }
         MemberCall::MemberList(request) => {
-            let members = open(request.group.as_str()).await?.list().into_iter();
+            let group = Members::open(client, id, request.group.as_str()).await?;
+            let members = group.list().into_iter();
             let members = members.map(|summary| MemberListing {
                 member: summary.member.as_str().into(),
                 silent_ms: summary.silent_ms,

@@ -32,6 +32,7 @@ use crate::operations::client::Client;
 use crate::operations::group::schedule::{owner, schedule_id, scheduled_batch};
 use crate::operations::group::{self, holder, name};
 use crate::operations::permissions::check_group;
+use crate::operations::schedule_owners::ScheduleOwners;
 use crate::protocol::group_errors::refused;
 use crate::protocol::stream::StreamState;
 
@@ -98,7 +99,7 @@ async fn one(state: &StreamState, handle: &Arc<StreamHandle>, request: GroupCall
                 read_settlement(state, request)
             }
             GroupCall::Manage(request) => read_management(&spec, request),
-            GroupCall::Schedule(request) => read_schedule(&spec, owner(&state.client), request),
+            GroupCall::Schedule(request) => read_schedule(&state.client, &spec, request),
             GroupCall::Job(request) => {
                 claimed_from = jobs::incarnation(&request);
                 jobs::read(state, &spec, request)
@@ -466,10 +467,11 @@ fn read_management(spec: &StreamSpec, request: ManageCall) -> Result<Question, F
 
 /// Decodes a call about schedules.
 fn read_schedule(
+    client: &Client,
     spec: &StreamSpec,
-    owner: Option<&str>,
     request: ScheduleCall,
 ) -> Result<Question, Failure> {
+    let owner = owner(client);
     match request {
         ScheduleCall::RecurringAdd(add) => recurring(spec, owner, add),
         ScheduleCall::RecurringList(list) => Ok(question(
@@ -487,7 +489,7 @@ fn read_schedule(
                 Form::Cancelled,
             ))
         }
-        ScheduleCall::ScheduleList(list) => list_schedules(spec, &list, |page| {
+        ScheduleCall::ScheduleList(list) => list_schedules(client, spec, &list, |page| {
             Reply::ScheduleList(ScheduleListed {
                 records: page.records,
                 cursor: page.cursor,
@@ -500,12 +502,13 @@ fn read_schedule(
                 cursor,
                 want_values: true,
             };
-            list_schedules(spec, &list, Reply::ScheduleOwnerList)
+            list_schedules(client, spec, &list, Reply::ScheduleOwnerList)
         }
     }
 }
 
 fn list_schedules(
+    client: &Client,
     spec: &StreamSpec,
     list: &ScheduleList,
     reply: fn(ScheduleOwnersListed) -> Reply,
@@ -523,7 +526,13 @@ fn list_schedules(
     Ok(question(
         shard,
         request,
-        Form::Schedules { shard, next, reply },
+        Form::Schedules {
+            shard,
+            next,
+            catalogue: client.shared.names.catalogue(),
+            owners: Box::new(ScheduleOwners::of(spec.id.clone())),
+            reply,
+        },
     ))
 }
 

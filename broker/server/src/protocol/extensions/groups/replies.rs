@@ -1,10 +1,13 @@
 //! Encodes the answers of consumer groups for the `requests` extension.
 
+use std::sync::Arc;
+
 use bytes::{BufMut as _, Bytes, BytesMut};
 use felix_engine::groups::{
     DeadLetterView, Delivery, Description, GroupReply, Item, Outcome, ScheduleView, SettleRefused,
     owner_of,
 };
+use felix_meta::Catalogue;
 use felix_model::forms::users_headers;
 use felix_model::{Record, TimeMs};
 use felix_wire::error::{Code, Failure};
@@ -17,6 +20,7 @@ use felix_wire::extension::requests::{
 use felix_wire::publish::PublishTooLong;
 
 use super::jobs::{self, JobForm};
+use crate::operations::schedule_owners::ScheduleOwners;
 use crate::protocol::group_errors::{refused, unsettled};
 
 /// The kind of reply that a call gets, with the request fields that the reply repeats.
@@ -49,6 +53,8 @@ pub(crate) enum Form {
     Schedules {
         shard: u32,
         next: Option<u32>,
+        catalogue: Arc<Catalogue>,
+        owners: Box<ScheduleOwners>,
         reply: fn(ScheduleOwnersListed) -> Reply,
     },
     Job {
@@ -144,14 +150,31 @@ pub(crate) fn reply(answer: GroupReply, form: Form) -> Result<Reply, Failure> {
         (GroupReply::Cancelled { existed }, _) => {
             Reply::ScheduleCancel(ScheduleCancelled { existed })
         }
-        (GroupReply::Schedules { schedules, more }, Form::Schedules { shard, next, reply }) => {
+        (
+            GroupReply::Schedules { schedules, more },
+            Form::Schedules {
+                shard,
+                next,
+                catalogue,
+                owners: mut rights,
+                reply,
+            },
+        ) => {
             let last = schedules.last().map(|view| (view.due, view.order));
             let owners = schedules
                 .iter()
                 .map(|view| view.record.as_ref().and_then(owner_of));
             let owners = List::build(owners.map(|it| Text::from(it.unwrap_or_default())))
                 .map_err(too_long)?;
-            let records = schedules.into_iter().map(|view| waiting(view, shard));
+            let records = schedules.into_iter().map(|view| {
+                let owner = view
+                    .record
+                    .as_ref()
+                    .filter(|_| view.is_recurring)
+                    .and_then(owner_of);
+                let is_suspended = owner.is_some_and(|it| !rights.may_publish(&catalogue, &it));
+                waiting(view, shard, is_suspended)
+            });
             let records = List::build(records).map_err(too_long)?;
             let cursor = match (more, next) {
                 (true, _) => Some(cursor(shard, last)),
@@ -282,15 +305,26 @@ fn letter(view: DeadLetterView) -> DeadLetter {
     }
 }
 
-fn waiting(view: ScheduleView, shard: u32) -> Waiting {
+fn waiting(view: ScheduleView, shard: u32, is_suspended: bool) -> Waiting {
     let record = view.record;
+    let mut headers = of(record.as_ref());
+    if is_suspended {
+        let notice = Header {
+            key: Bytes::from_static(Waiting::SUSPENDED_HEADER),
+            value: Some(Bytes::from_static(
+                b"its owner may no longer publish to the stream",
+            )),
+        };
+        let all: Vec<Header> = headers.iter().chain([notice]).collect();
+        headers = List::build(all).unwrap_or(headers);
+    }
     Waiting {
         id: String::from_utf8_lossy(view.id.as_bytes())
             .into_owned()
             .into(),
         shard,
         due_ms: view.due.0,
-        headers: of(record.as_ref()),
+        headers,
         key: record.as_ref().and_then(|record| record.key.clone()),
         value: record.and_then(|record| record.value),
     }

@@ -149,7 +149,13 @@ pub(super) fn may_in(
         namespace,
         stream,
     };
-    principal.allows(native, &of_stream)
+    let is_allowed = match using {
+        PositionUse::Describe => principal.permissions.allows_seeing_group(&of_stream),
+        PositionUse::Commit | PositionUse::Forget | PositionUse::DeleteGroup => {
+            principal.allows(native, &of_stream)
+        }
+    };
+    is_allowed
         || (principal.allows(operation, &Resource::KafkaGroup { tenant, group })
             && on_stream.is_none_or(|action| principal.allows(action, &stream)))
 }
@@ -168,7 +174,8 @@ pub(super) fn may(client: &Client, group: &str, using: Action) -> bool {
     {
         return true;
     }
-    let key = (action, group.to_owned());
+    let only_reads = matches!(using, Action::KafkaDescribe | Action::KafkaDescribeConfigs);
+    let key = (using, group.to_owned());
     if client.allowed.lock().kafka_groups.contains(&key) {
         return true;
     }
@@ -178,15 +185,16 @@ pub(super) fn may(client: &Client, group: &str, using: Action) -> bool {
     };
     let allowed = entry.namespaces.iter().any(|(namespace, contents)| {
         contents.streams.keys().any(|stream| {
-            client.principal.allows(
-                action,
-                &Resource::Group {
-                    tenant,
-                    namespace: namespace.as_ref(),
-                    stream: stream.as_ref(),
-                    group,
-                },
-            )
+            let resource = Resource::Group {
+                tenant,
+                namespace: namespace.as_ref(),
+                stream: stream.as_ref(),
+                group,
+            };
+            match only_reads {
+                true => client.principal.permissions.allows_seeing_group(&resource),
+                false => client.principal.allows(action, &resource),
+            }
         })
     });
     if allowed {
