@@ -18,9 +18,7 @@ def test_both_ends_name_the_limit_on_connections_from_one_address(start):
             # Takes every free place, including any that the node's own clients have given up since.
             with contextlib.suppress(OSError):
                 for _ in range(LIMIT):
-                    client = held.enter_context(
-                        contextlib.closing(TcpClient(node, node.brokers["dev"].address))
-                    )
+                    client = held.enter_context(contextlib.closing(TcpClient(node, node.brokers["dev"].address)))
                     client.log_in(node.ready["tenant"], node.ready["token"])
             done = node.attempt("pub", "orders", "one")
             return done.returncode != 0 and done.stderr
