@@ -47,6 +47,14 @@ def test_a_group_with_workers_is_deleted_only_by_force_and_then_they_stop(shared
     assert consume(shared, stream, 1) == ["0"]
 
 
+def test_the_right_to_manage_a_group_is_enough_to_delete_it_through_any_broker(shared):
+    stream = shared.create_stream()
+    token = shared.mint([f"group.manage:stream:{shared.tenant}/{shared.namespace}/{stream}"])
+    for broker in shared.brokers:
+        shared.run("group", "create", stream, "g")
+        shared.run("group", "delete", stream, "g", "--shard", 0, "--yes", "--token", token, *shared.via(broker))
+
+
 def test_a_worker_writes_into_a_pipe_only_if_told_whether_to_acknowledge(shared):
     stream = shared.create_stream()
     shared.publish(stream, ["job"])

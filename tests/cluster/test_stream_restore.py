@@ -192,7 +192,7 @@ def test_a_restore_outlasts_a_killed_broker_warns_of_the_quota_and_needs_room(st
     cluster.create_stream(name="large")
     cluster.publish("large", ["x" * (MIB // 2)] * 100)
     cluster.run("cluster", "backup", backup)
-    cluster.run("quota", "set", "--storage-bytes", MIB, "--stream-retention-bytes", 40 * MIB)
+    cluster.run("quota", "set", "--storage-bytes", MIB, "--stream-retention-bytes", 40 * MIB, "--yes")
     (cut, _) = cluster.json("stream", "restore", "large", "--from", backup, "--as", "copy", "--dry-run")["warnings"]
     assert "stream_retention_bytes" in cut
 
@@ -345,7 +345,7 @@ def test_only_the_restored_stream_holds_its_retention_until_the_operator_ends_th
     until(lambda: cluster.read("ledger") == [], "retention in the original")
     await_retention(cluster, cluster.leader("copy"))
     assert cluster.read("copy") == ["old"]
-    cluster.run("cluster", "hold-retention", "--stream", "copy", "--end")
+    cluster.run("cluster", "hold-retention", "--stream", "copy", "--end", "--yes")
     until(lambda: cluster.read("copy") == [], "retention to resume")
 
 
@@ -371,7 +371,7 @@ def test_a_dry_run_predicts_retention_and_a_rehearsal_pauses_schedules_until_the
     assert (days_held(), days_held("--for", "30d")) == (7, 30)
     assert ["copy" in it for it in findings(cluster, "retention hold")] == [True]
     assert cluster.attempt("cluster", "hold-retention", "--stream", "copy", "--for", 30).returncode == USAGE
-    assert "default/copy holds its retention" in cluster.run("cluster", "hold-retention", "--end")
+    assert "default/copy holds its retention" in cluster.run("cluster", "hold-retention", "--end", "--yes")
     await_copies(cluster, "copy")
     cluster.run("schedule", "run", "copy", "leap-day")
     await_schedules(cluster, "copy")

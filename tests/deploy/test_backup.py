@@ -122,7 +122,7 @@ def check(host, acknowledged):
 def await_copies(host):
     """Only the stream in memory is left with one copy."""
     assert json.loads(host.run("felixctl cluster hold-retention --json"))["until_ms"]
-    host.run("felixctl cluster hold-retention --end")
+    host.run("felixctl cluster hold-retention --end --yes")
     until(lambda: [found["detail"] for found in host.findings()] == ["1 shard with one copy, of ticks"], "the copies")
 
 

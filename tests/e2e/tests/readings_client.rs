@@ -236,6 +236,27 @@ async fn dead_letters_keep_their_bytes_and_are_redriven_or_discarded() {
     assert!(group.delete(0).await.unwrap());
 }
 
+#[tokio::test]
+async fn a_consumer_keeps_its_group_from_deletion_and_fails_if_that_is_forced() {
+    let (_home, _node, client) = started().await;
+    client.publish("orders", "job").await.unwrap();
+    let group = client.group("orders", "billing").unwrap();
+    let mut consumer = worker(&group, "only").await;
+    consumer.next().await.unwrap().unwrap().ack().await.unwrap();
+    let has_reason = |failed, reason| matches!(failed, felix_client::CallFailed::Refused(it) if it.reason.as_deref() == Some(reason));
+    assert!(has_reason(
+        group.delete(0).await.unwrap_err(),
+        "group_in_use"
+    ));
+    assert!(group.force_delete(0).await.unwrap());
+    for _ in 0..2 {
+        assert!(has_reason(
+            consumer.next().await.unwrap_err(),
+            "group_deleted"
+        ));
+    }
+}
+
 async fn worker(group: &Group, name: &str) -> felix_client::Consumer {
     let options = group.consumer(name).wait(Duration::from_millis(100));
     options.session(Duration::from_secs(3)).await.unwrap()

@@ -8,6 +8,7 @@
 )]
 
 mod bounds;
+mod deletion;
 mod jobs;
 mod random;
 mod retained;

@@ -106,6 +106,9 @@ every credentials file and every copy of ca.pem.")]
         /// Show or change only this stream's own hold, which `stream restore` starts
         #[arg(long, value_name = "STREAM")]
         stream: Option<String>,
+        /// Do not ask before a hold is ended or shortened
+        #[arg(short = 'y', long)]
+        yes: bool,
     },
     /// Copy a running cluster to a directory or an S3-compatible store
     #[command(

@@ -491,6 +491,9 @@ pub struct QuotaSet {
     /// Retention of new Kafka topics that set no retention.ms, as in 7d
     #[arg(long, value_name = "DURATION|none")]
     pub topic_retention: Option<String>,
+    /// Do not ask before a limit that deletes records
+    #[arg(short = 'y', long)]
+    pub yes: bool,
 }
 
 /// Commands on quotas.

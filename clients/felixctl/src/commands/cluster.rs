@@ -78,7 +78,8 @@ pub(super) async fn run(app: &App, command: ClusterCommand) -> Result<(), Failur
             duration,
             end,
             stream,
-        } => retention::hold(app, duration, end, stream.as_deref()).await,
+            yes,
+        } => retention::hold(app, duration, end, stream.as_deref(), yes.into()).await,
         ClusterCommand::Backup {
             to,
             options,

@@ -156,6 +156,7 @@ impl Request for BinaryCall<'_> {
                 | Ask::GroupPauseGet(_)
                 | Ask::JobList(_)
                 | Ask::JobCount(_)
+                | Ask::GroupSeekPlan(_)
                 | Ask::JobGet(_)
                 | Ask::ScheduleGet(_)
                 | Ask::MemberList(_)

@@ -49,13 +49,15 @@ impl Members {
         group: &str,
     ) -> Result<Self, Failure> {
         let principal = &client.principal;
-        check_group(
-            principal,
-            stream,
-            &GroupRequest::Describe {
-                group: name("group", group)?,
-            },
-        )?;
+        // A deletion must know whether there are members.
+        let delete = GroupRequest::Delete {
+            group: name("group", group)?,
+        };
+        let describe = GroupRequest::Describe {
+            group: name("group", group)?,
+        };
+        check_group(principal, stream, &delete)
+            .or_else(|_| check_group(principal, stream, &describe))?;
         let spec = client.shared.stream(stream, principal).await?.spec();
         check_durable(&spec)?;
         let name = TopicName {

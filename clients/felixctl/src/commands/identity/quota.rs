@@ -64,6 +64,16 @@ pub(in crate::commands) async fn run(app: &App, command: QuotaCommand) -> Result
             let retention = given.get("stream_retention_bytes").and_then(Value::as_u64);
             let limits_storage = given.get("storage_bytes").is_some_and(Value::is_u64);
             let mut limits = held(api.fetch_all(routes.quotas()).await?, &set.scope);
+            let before = limits.get("stream_retention_bytes").and_then(Value::as_u64);
+            if let Some(bytes) = retention.filter(|bytes| before.is_none_or(|it| *bytes < it)) {
+                let what = format!(
+                    "the oldest records of every shard of {} that holds more than about {}",
+                    name_of(&set.scope),
+                    parse::show_size(bytes)
+                );
+                let asked = set.scope.of_namespace.as_deref().unwrap_or("tenant");
+                confirm::destroy(&what, asked, set.yes.into())?;
+            }
             limits.extend(given);
             let route = match (&set.scope.of_namespace, &set.scope.of_principal) {
                 (Some(namespace), _) => routes.set_namespace_quota(namespace, &limits),
@@ -71,14 +81,6 @@ pub(in crate::commands) async fn run(app: &App, command: QuotaCommand) -> Result
                 (None, None) => routes.set_quota(&limits),
             };
             api.call(route).await?;
-            if let Some(bytes) = retention {
-                app.output.warn(&format!(
-                    "every shard of {} now keeps only about {}, and its older records will be deleted; if you did not \
-                     mean that, set the limit again at once",
-                    name_of(&set.scope),
-                    parse::show_size(bytes)
-                ));
-            }
             if limits_storage {
                 check_storage(app, &api, &routes, &set.scope).await?;
             }

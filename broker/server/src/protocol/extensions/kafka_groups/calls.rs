@@ -74,12 +74,11 @@ fn group_of<'a>(client: &Client, request: &'a OneGroupCall) -> (&'a Text, Action
         OneGroupCall::ShareConfigure(request) => {
             return (&request.group, Action::KafkaAlterConfigs);
         }
-        // Consumers need the settings too.
+        // Consumers need the settings too, and a deletion must know whether there are members.
         OneGroupCall::ShareGet(ShareGet { group }) => {
-            return match may(client, group.as_str(), Action::KafkaDescribe) {
-                true => (group, Action::KafkaDescribe),
-                false => (group, Action::KafkaDescribeConfigs),
-            };
+            let mut actions = [Action::KafkaDescribe, Action::GroupManage].into_iter();
+            let allowed = actions.find(|action| may(client, group.as_str(), *action));
+            return (group, allowed.unwrap_or(Action::KafkaDescribeConfigs));
         }
         OneGroupCall::ShareHeartbeat(request) => &request.group,
         OneGroupCall::ShareAttach(request) => &request.group,
