@@ -35,20 +35,9 @@ READS = {
     "see the cluster's audit log": ["GET /v1/audit"],
 }
 CHANGES = {
-    "publish": [
-        "pub jobs more",
-        "commit jobs entity event",
-        "schedule add jobs own tick --cron @yearly",
-    ],
-    "consume": [
-        "group poll jobs new",
-        "group consume jobs g --count 1 --exec true",
-    ],
-    "write caches": [
-        "cache put things k changed",
-        "counter add things n",
-        "cache rm things k --yes",
-    ],
+    "publish": ["pub jobs more", "commit jobs entity event", "schedule add jobs own tick --cron @yearly"],
+    "consume": ["group poll jobs new", "group consume jobs g --count 1 --exec true"],
+    "write caches": ["cache put things k changed", "counter add things n", "cache rm things k --yes"],
     "manage groups": [
         "group pause jobs g",
         "group policy jobs g --attempts 2",
@@ -57,31 +46,17 @@ CHANGES = {
         "schedule run jobs theirs",
         "schedule cancel jobs theirs",
     ],
-    "manage streams and caches": [
-        "stream create more",
-        "cache create more",
-        "stream purge jobs --yes",
-    ],
+    "manage streams and caches": ["stream create more", "cache create more", "stream purge jobs --yes"],
     "manage the tenant": ["namespace create more", "service-account create more"],
-    "write rules": [
-        "rbac policy add role:more stream:TENANT/default/jobs stream.publish"
-    ],
+    "write rules": ["rbac policy add role:more stream:TENANT/default/jobs stream.publish"],
     "set quotas": ["quota set --of-namespace default --subscriptions 1000"],
     "operate": ["POST /v1/fleet/finalize?dry_run=true"],
     "back up": ["POST /v1/system/backup/archive"],
-    "manage tenants": [
-        'POST /v1/tenants {"tenant_id":"TENANT-more","display_name":"more"}'
-    ],
+    "manage tenants": ['POST /v1/tenants {"tenant_id":"TENANT-more","display_name":"more"}'],
 }
 VIEWER = {"read streams", "see groups", "read caches"}
 WORKER = VIEWER | {"publish", "consume", "write caches"}
-TENANT_ADMIN = {
-    "see rules",
-    "manage groups",
-    "manage streams and caches",
-    "manage the tenant",
-    "write rules",
-}
+TENANT_ADMIN = {"see rules", "manage groups", "manage streams and caches", "manage the tenant", "write rules"}
 OPERATOR = {"see the cluster", "see the cluster's audit log", "operate", "set quotas"}
 TENANT_ROLES = {
     "role:publisher": {"publish"},
@@ -101,20 +76,14 @@ ROLES = TENANT_ROLES | CLUSTER_ROLES
 
 def built_in_actions(node: Cluster) -> list[tuple[str, str]]:
     """Each built-in role with each of its actions."""
-    return [
-        (role, row["action"])
-        for row in node.json("rbac", "actions")["items"]
-        for role in row["roles"]
-    ]
+    return [(role, row["action"]) for row in node.json("rbac", "actions")["items"] for role in row["roles"]]
 
 
 def signed_in(node: Cluster, tenant: str, principal: str) -> Cluster:
     """A view whose commands run as a principal of a tenant."""
     view = copy.copy(node)
     view.token, view.controlplane_token = (
-        node.bootstrap(
-            tenant, "dev-token", {"principal": principal, "audience": audience}
-        )["felix_token"]
+        node.bootstrap(tenant, "dev-token", {"principal": principal, "audience": audience})["felix_token"]
         for audience in ("felix-broker", "felix-controlplane")
     )
     view.tenant, view.namespace = tenant, "default"
@@ -136,20 +105,9 @@ def with_role(admin: Cluster, role: str, principal: str = "p:user") -> Cluster:
 def new_tenant(node: Cluster, cluster_role: str | None = None) -> Iterator[Cluster]:
     """Yields the administrator of a tenant with the stream `jobs`. `p:user` has the role on the cluster, if any."""
     tenant = f"t{uuid.uuid4().hex[:8]}"
-    actions = (
-        [action for role, action in built_in_actions(node) if role == cluster_role]
-        if cluster_role
-        else []
-    )
-    rules = [
-        {"subject": "p:user", "object": "cluster:*", "action": action}
-        for action in actions
-    ]
-    body = {
-        "display_name": tenant,
-        "initial_admin_principals": ["p:admin"],
-        "policies": rules,
-    }
+    actions = [action for role, action in built_in_actions(node) if role == cluster_role] if cluster_role else []
+    rules = [{"subject": "p:user", "object": "cluster:*", "action": action} for action in actions]
+    body = {"display_name": tenant, "initial_admin_principals": ["p:admin"], "policies": rules}
     node.bootstrap(tenant, "initialize", body)
     admin = signed_in(node, tenant, "p:admin")
     admin.request("POST", f"/v1/tenants/{tenant}/namespaces", {"namespace": "default"})
@@ -196,18 +154,9 @@ def state(admin: Cluster) -> list[str]:
         "cache ls-keys things --values",
     ]
     listings += ["counter ls things"]
-    paths = [
-        "rbac/policies",
-        "namespaces",
-        "namespaces/default/streams",
-        "namespaces/default/caches",
-        "quotas",
-    ]
+    paths = ["rbac/policies", "namespaces", "namespaces/default/streams", "namespaces/default/caches", "quotas"]
     found = [admin.run(*listing.split()) for listing in listings]
-    return found + [
-        str(admin.request("GET", f"/v1/tenants/{admin.tenant}/{path}"))
-        for path in paths
-    ]
+    return found + [str(admin.request("GET", f"/v1/tenants/{admin.tenant}/{path}")) for path in paths]
 
 
 def test_every_built_in_role_is_in_the_table(shared_single: Cluster) -> None:
@@ -215,9 +164,7 @@ def test_every_built_in_role_is_in_the_table(shared_single: Cluster) -> None:
 
 
 @pytest.mark.parametrize("role", ROLES)
-def test_a_role_can_do_what_its_name_says_and_no_more(
-    admin_beside: Cluster, role: str
-) -> None:
+def test_a_role_can_do_what_its_name_says_and_no_more(admin_beside: Cluster, role: str) -> None:
     admin = admin_beside
     admin.run("cache", "create", "things")
     for command in (
@@ -230,40 +177,19 @@ def test_a_role_can_do_what_its_name_says_and_no_more(
     user, before = with_role(admin, role), state(admin)
 
     def wrong(abilities: dict[str, list[str]]) -> list[str]:
-        commands = [
-            (command, name in ROLES[role])
-            for name, commands in abilities.items()
-            for command in commands
-        ]
-        return [
-            command
-            for command, expected in commands
-            if is_allowed(user, command) != expected
-        ]
+        commands = [(command, name in ROLES[role]) for name, commands in abilities.items() for command in commands]
+        return [command for command, expected in commands if is_allowed(user, command) != expected]
 
-    assert (
-        wrong(
-            READS
-            | {name: it for name, it in CHANGES.items() if name not in ROLES[role]}
-        )
-        == []
-    )
+    assert wrong(READS | {name: it for name, it in CHANGES.items() if name not in ROLES[role]}) == []
     assert state(admin) == before
-    assert (
-        wrong({name: it for name, it in CHANGES.items() if name in ROLES[role]}) == []
-    )
+    assert wrong({name: it for name, it in CHANGES.items() if name in ROLES[role]}) == []
 
 
 def test_a_viewer_cannot_join_a_kafka_group(admin: Cluster) -> None:
     viewer = with_role(admin, "role:viewer")
     with Wire(admin) as wire:
         assert wire.ask(SASL_HANDSHAKE, 1, text("PLAIN"))[:2] == b"\0\0"
-        assert (
-            wire.ask(
-                SASL_AUTHENTICATE, 1, blob(f"\0{admin.tenant}\0{viewer.token}".encode())
-            )[:2]
-            == b"\0\0"
-        )
+        assert wire.ask(SASL_AUTHENTICATE, 1, blob(f"\0{admin.tenant}\0{viewer.token}".encode()))[:2] == b"\0\0"
         assert Member("g").join(wire)["error"] == GROUP_AUTHORIZATION_FAILED
 
 
@@ -271,10 +197,7 @@ def test_a_new_rule_to_subscribe_allows_no_consuming(admin: Cluster) -> None:
     streams = f"stream:{admin.tenant}/default/*"
     for action, may_consume in (("stream.subscribe", False), ("group.consume", True)):
         admin.run("rbac", "policy", "add", "p:user", streams, action)
-        assert (
-            is_allowed(signed_in(admin, admin.tenant, "p:user"), "group poll jobs g")
-            == may_consume
-        )
+        assert is_allowed(signed_in(admin, admin.tenant, "p:user"), "group poll jobs g") == may_consume
 
 
 def test_a_publisher_changes_only_its_own_schedules(admin: Cluster) -> None:
@@ -283,25 +206,15 @@ def test_a_publisher_changes_only_its_own_schedules(admin: Cluster) -> None:
     add = "schedule add jobs cron tick --cron @yearly"
     ann.run(*add.split())
     commands = [add, f"schedule cancel jobs {job}", "schedule cancel jobs cron"]
-    assert [
-        it for it in [*commands, f"schedule run jobs {job}"] if is_allowed(bob, it)
-    ] == []
-    assert [it["added_by"] for it in admin.json("schedule", "ls", "jobs")["items"]] == [
-        "p:ann"
-    ] * 2
+    assert [it for it in [*commands, f"schedule run jobs {job}"] if is_allowed(bob, it)] == []
+    assert [it["added_by"] for it in admin.json("schedule", "ls", "jobs")["items"]] == ["p:ann"] * 2
     assert [it for it in commands if not is_allowed(ann, it)] == []
     assert admin.json("schedule", "ls", "jobs")["items"] == []
 
 
-def test_a_schedule_is_suspended_while_its_owner_may_not_publish(
-    admin: Cluster,
-) -> None:
+def test_a_schedule_is_suspended_while_its_owner_may_not_publish(admin: Cluster) -> None:
     def suspended() -> list[str]:
-        return [
-            it["id"]
-            for it in admin.json("schedule", "ls", "jobs")["items"]
-            if it.get("suspended")
-        ]
+        return [it["id"] for it in admin.json("schedule", "ls", "jobs")["items"] if it.get("suspended")]
 
     def runs(name: str) -> int:
         return admin.read("jobs").count(name)
@@ -310,10 +223,7 @@ def test_a_schedule_is_suspended_while_its_owner_may_not_publish(
         before = runs(name)
         until(lambda: runs(name) >= before + 2, f"two runs of {name}")
 
-    for name, owner in (
-        ("ann", with_role(admin, "role:publisher", "p:ann")),
-        ("admin", admin),
-    ):
+    for name, owner in (("ann", with_role(admin, "role:publisher", "p:ann")), ("admin", admin)):
         owner.run("schedule", "add", "jobs", name, name, "--cron", "* * * * * *")
     admin.run("rbac", "grouping", "rm", "p:ann", "role:publisher", "--yes")
     until(lambda: suspended() == ["ann"], "the suspension")

@@ -11,14 +11,7 @@ import subprocess
 import pytest
 
 from compat.release import RELEASES
-from compat.released_data import (
-    CLUSTER,
-    SINGLE_NODE,
-    Client,
-    await_migrated_rules,
-    differences,
-    unpack,
-)
+from compat.released_data import CLUSTER, SINGLE_NODE, Client, await_migrated_rules, differences, unpack
 from rig import faketime
 from rig.cluster import Cluster
 from rig.processes import PROGRAMS
@@ -36,15 +29,11 @@ WITH_HISTORY = RELEASES[2]
 
 
 @pytest.mark.parametrize("release", RELEASES, ids=str)
-def test_released_data_reads_the_same_at_the_first_and_the_second_start(
-    release, tmp_path
-):
+def test_released_data_reads_the_same_at_the_first_and_the_second_start(release, tmp_path):
     """The second start reads whatever the first one migrated."""
     written = unpack(release.folder / "data.tar.gz", tmp_path / "node")
     for start in (1, 2):
-        with serving(
-            tmp_path, written + start * HOUR, brokers=1 if release == SINGLE_NODE else 3
-        ) as client:
+        with serving(tmp_path, written + start * HOUR, brokers=1 if release == SINGLE_NODE else 3) as client:
             assert differences(client, release) == []
             if start == 2:
                 if release != SINGLE_NODE:
@@ -77,37 +66,19 @@ def test_a_released_backup_of_one_node_restores(release, tmp_path):
 @pytest.mark.parametrize("release", RELEASES[1:], ids=str)
 def test_a_released_backup_of_a_cluster_restores(release, tmp_path):
     unpack(release.folder / "cluster-backup.tar.gz", tmp_path / "backup")
-    written = (
-        json.loads((tmp_path / "backup/cluster-backup.json").read_text())["began_at_ms"]
-        / 1000
-    )
+    written = json.loads((tmp_path / "backup/cluster-backup.json").read_text())["began_at_ms"] / 1000
     store = [f"--history-store={tmp_path}/history"] if release == WITH_HISTORY else []
-    run(
-        "felixctl",
-        "cluster",
-        "restore",
-        tmp_path / "backup",
-        f"--data-dir={tmp_path}/node",
-        *store,
-    )
+    run("felixctl", "cluster", "restore", tmp_path / "backup", f"--data-dir={tmp_path}/node", *store)
     with serving(tmp_path, written + HOUR, brokers=2) as client:
         await_migrated_rules(client)
         assert differences(client, release, has_hosts=release == CLUSTER) == []
         if store:
-            assert [
-                row["value"] for row in client.rows("read events --namespace archive")
-            ] == ["old" * 40_000, "new"]
+            assert [row["value"] for row in client.rows("read events --namespace archive")] == ["old" * 40_000, "new"]
 
 
 @pytest.mark.parametrize("release", RELEASES, ids=str)
-def test_a_restored_ledger_begins_with_the_records_of_its_released_backup(
-    release, tmp_path
-):
-    old, new, data = (
-        tmp_path / "old.ledger",
-        tmp_path / "new.ledger",
-        f"--data-dir={tmp_path}/ledger",
-    )
+def test_a_restored_ledger_begins_with_the_records_of_its_released_backup(release, tmp_path):
+    old, new, data = tmp_path / "old.ledger", tmp_path / "new.ledger", f"--data-dir={tmp_path}/ledger"
     old.write_bytes(gzip.decompress((release.folder / "ledger-backup.gz").read_bytes()))
     run("felix-controlplane", data, "restore", old)
     run("felix-controlplane", data, "backup", new)
@@ -125,7 +96,5 @@ def serving(home, now, brokers=1):
 
 
 def run(program, *words):
-    done = subprocess.run(
-        [PROGRAMS / program, *map(str, words)], env={}, capture_output=True, text=True
-    )
+    done = subprocess.run([PROGRAMS / program, *map(str, words)], env={}, capture_output=True, text=True)
     assert done.returncode == 0, f"{program} {words}: {done.stderr}"
