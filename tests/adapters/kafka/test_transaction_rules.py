@@ -166,7 +166,8 @@ def test_a_fetch_session_gets_the_stable_offset_and_the_aborted_transactions(nod
 
 def test_every_step_needs_the_permission_for_its_transactional_id(nodes):
     node = nodes[0]
-    rights = [f"stream.{action}:stream:dev/{node.namespace}/*" for action in ("publish", "subscribe")]
+    actions = ("stream.publish", "stream.subscribe", "group.consume")
+    rights = [f"{action}:stream:dev/{node.namespace}/*" for action in actions]
     with open_transaction(node) as (owner, log), Wire(node) as wire:
         log_in(wire, node, node.mint([*rights, "transaction.use:transaction:dev/mine-*"]))
         other, its_log = dataclasses.replace(owner, wire=wire), Partition(wire, log.topic)

@@ -227,7 +227,8 @@ def test_a_missing_permission_or_an_in_memory_destination_stops_the_start(broker
     with Copier(brokers, "stream", source, node.create_stream(durable=False), letters=None) as pipeline:
         assert "in-memory stream cannot join a transaction" in pipeline.command("run", code=1)
     with Copier(brokers, "stream", source, brokers.kafka.topic(1), letters=None) as pipeline:
-        streams = [f"{action}:stream:dev/{node.namespace}/*" for action in ("stream.publish", "stream.subscribe")]
+        actions = ("stream.publish", "stream.subscribe", "group.consume")
+        streams = [f"{action}:stream:dev/{node.namespace}/*" for action in actions]
         pipeline.environment["FELIX_AUTH_TOKEN"] = node.mint(streams)
         assert f"grant transaction.use on the ids {pipeline.name}/*" in pipeline.command("run", code=1)
         own_ids = f"transaction.use:transaction:dev/{pipeline.name}/*"

@@ -84,4 +84,4 @@ def add_scram_user(cluster, user, password):
     hashing = ScramCredentialInfo(ScramMechanism.SCRAM_SHA_256, 4096)
     change = UserScramCredentialUpsertion(user, hashing, password.encode(), os.urandom(32))
     admin.alter_user_scram_credentials([change])[user].result(60)
-    cluster.run("rbac", "grouping", "add", f"sa:{user}", "role:viewer")
+    cluster.run("rbac", "grouping", "add", f"sa:{user}", "role:worker")
