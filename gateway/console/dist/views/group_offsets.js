@@ -3,7 +3,7 @@ import { bars, track } from "../charts.js";
 import { commandLine, felixctl, option } from "../command.js";
 import { fill, h } from "../dom.js";
 import { count, withTimeZone } from "../format.js";
-import { confirm, guarded, toast } from "../overlay.js";
+import { confirm, guarded, newest, toast } from "../overlay.js";
 import { badge, card, field, select, skeleton, table } from "../parts.js";
 import { setQuery } from "../router.js";
 import { state } from "../state.js";
@@ -58,12 +58,12 @@ function mover(part, first) {
         at.placeholder = kind.value === "time" ? "-10m or 2026-11-30 09:15" : "57";
         setQuery({ to: kind.value === "earliest" ? null : kind.value, at: at.classList.contains("hidden") ? null : at.value });
         shown.refresh();
-        fill(plan);
+        void newest(plan, signal, async () => fill(plan));
     };
     at.addEventListener("input", changed);
     const dry = (event) => {
-        event.preventDefault();
-        void guarded(plan, signal, async () => {
+        event?.preventDefault();
+        void newest(plan, signal, async (signal) => {
             const moves = (await get(["ns", space, "groups", stream, name, "plan"], { to: target(), shard: shard.value === "all" ? null : shard.value }, signal)).moves;
             const apply = h("button", { type: "button", class: "danger", disabled: !state.mayWrite, title: state.mayWrite ? "" : "Switch editing on at the top", onclick: () => void run(moves) }, "Apply");
             state.onEditing(() => (apply.disabled = !state.mayWrite), signal);
@@ -74,7 +74,10 @@ function mover(part, first) {
         const what = h("div", {}, h("p", {}, "Move group ", h("b", {}, name), " of stream ", h("b", {}, stream), ". Workers lose the records that they are working on."), moved(moves));
         if (!(await confirm({ title: "Move a group", what, button: "Move it", command: commandLine(line), typed: name, danger: true })))
             return;
+        let attempts = 0;
         await guarded(plan, signal, async () => {
+            if (attempts++ > 0)
+                return dry();
             const offsets = moves.map((move) => ({ shard: move.shard, offset: move.target }));
             const done = (await post(["ns", space, "groups", stream, name, "seek"], { offsets })).moves;
             fill(plan, h("p", { class: "notice good" }, "The group was moved."), moved(done));

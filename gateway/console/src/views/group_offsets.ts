@@ -5,7 +5,7 @@ import { bars, track } from "../charts.js";
 import { commandLine, felixctl, option } from "../command.js";
 import { fill, h } from "../dom.js";
 import { count, withTimeZone } from "../format.js";
-import { confirm, guarded, toast } from "../overlay.js";
+import { confirm, guarded, newest, toast } from "../overlay.js";
 import { badge, card, field, select, skeleton, table } from "../parts.js";
 import { setQuery } from "../router.js";
 import { state } from "../state.js";
@@ -66,12 +66,12 @@ function mover(part: GroupPart, first: Group): HTMLElement {
     at.placeholder = kind.value === "time" ? "-10m or 2026-11-30 09:15" : "57";
     setQuery({ to: kind.value === "earliest" ? null : kind.value, at: at.classList.contains("hidden") ? null : at.value });
     shown.refresh();
-    fill(plan);
+    void newest(plan, signal, async () => fill(plan));
   };
   at.addEventListener("input", changed);
-  const dry = (event: Event) => {
-    event.preventDefault();
-    void guarded(plan, signal, async () => {
+  const dry = (event?: Event) => {
+    event?.preventDefault();
+    void newest(plan, signal, async (signal) => {
       const moves = (await get<Moves>(["ns", space, "groups", stream, name, "plan"], { to: target(), shard: shard.value === "all" ? null : shard.value }, signal)).moves;
       const apply = h("button", { type: "button", class: "danger", disabled: !state.mayWrite, title: state.mayWrite ? "" : "Switch editing on at the top", onclick: () => void run(moves) }, "Apply");
       state.onEditing(() => (apply.disabled = !state.mayWrite), signal);
@@ -81,7 +81,10 @@ function mover(part: GroupPart, first: Group): HTMLElement {
   const run = async (moves: readonly Move[]) => {
     const what = h("div", {}, h("p", {}, "Move group ", h("b", {}, name), " of stream ", h("b", {}, stream), ". Workers lose the records that they are working on."), moved(moves));
     if (!(await confirm({ title: "Move a group", what, button: "Move it", command: commandLine(line), typed: name, danger: true }))) return;
+    let attempts = 0;
     await guarded(plan, signal, async () => {
+      // The first attempt may have moved the group, and a second would repeat the jobs that finished since.
+      if (attempts++ > 0) return dry();
       // The offsets that were shown, not the question again: what was agreed to is what happens.
       const offsets = moves.map((move) => ({ shard: move.shard, offset: move.target }));
       const done = (await post<Moves>(["ns", space, "groups", stream, name, "seek"], { offsets })).moves;
