@@ -18,8 +18,7 @@ pub struct BadTime {
     pub text: String,
 }
 
-/// Parses a time into Unix milliseconds. A date alone means midnight UTC on that date. A time of
-/// day without a zone is local, and so are `yesterday`, `today` and `tomorrow`.
+/// Parses a time into Unix milliseconds. Without a zone it is local, and a day alone means its midnight.
 ///
 /// # Errors
 /// When the text has another form, or names a day or an hour that does not exist.
@@ -69,8 +68,7 @@ fn parse(text: &str, now: &Zoned) -> Option<Timestamp> {
         "yesterday" => on(now.date().yesterday().ok()?)?,
         "today" => on(now.date())?,
         "tomorrow" => on(now.date().tomorrow().ok()?)?,
-        _ if text.contains(['t', ' ']) => text.parse::<DateTime>().ok()?,
-        _ => return TimeZone::UTC.to_timestamp(text.parse().ok()?).ok(),
+        _ => text.parse::<DateTime>().ok()?,
     };
     now.time_zone().to_timestamp(local).ok()
 }
@@ -97,7 +95,6 @@ mod tests {
             ("2026-11-30T03:45:00-05:30", 1_796_030_100_000),
             ("2026-11-30T09:15:00.5Z", 1_796_030_100_500),
             ("2026-11-30 09:15:00.123456Z", 1_796_030_100_123),
-            ("2026-11-30", 1_795_996_800_000),
             ("2000-02-29T12:00:00z", 951_825_600_000),
             ("1969-12-31T23:59:59.999Z", -1),
         ];
@@ -131,6 +128,7 @@ mod tests {
             ("10m ago", "2026-12-25T10:50Z"),
             ("Yesterday", "2026-12-23T23:00Z"),
             ("tomorrow 9:00", "2026-12-26T08:00Z"),
+            ("2026-12-24", "2026-12-23T23:00Z"),
             ("2026-12-24 20:00", "2026-12-24T19:00Z"),
             ("2026-12-26T09:00Z", "2026-12-26T09:00Z"),
             ("2026-12-26T09:00:00+0200", "2026-12-26T07:00Z"),

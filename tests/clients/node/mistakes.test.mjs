@@ -126,6 +126,7 @@ test("a lost option or a wrong type is a TypeError that names the right one, and
     [() => group.worker(() => {}, { attempts: 5 }), /setRetryPolicy/],
   ];
   for (const [mistake, message] of thrown) assert.throws(mistake, { name: "TypeError", message });
+  await assert.rejects(schedule.add(60_000, "x"), { name: "RangeError", message: /before the year 2000/ });
   await assert.rejects(cache.put("lost", "v", { ttlMs: -1 }), { name: "RangeError", message: /ttlMs must be from 0/ });
   assert.deepEqual([await cache.get("lost"), await counter.get("lost"), await schedule.waiting()], [null, null, []]);
   await client.publish(UNTOUCHED, "first");

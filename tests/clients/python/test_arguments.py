@@ -2,7 +2,7 @@
 
 import asyncio
 import time
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 
 import felix
 import pytest
@@ -115,3 +115,39 @@ def test_while_felix_is_down_a_call_ends_at_its_timeout_and_is_not_sent_later(si
         producer.publish("back", timeout=PATIENCE)
         assert (cache.get("k"), counter.get("k")) == (None, None)
     assert {record["value"] for record in Dev(single).records(stream)} - {"first"} == {"back"}
+
+
+def test_a_time_without_a_zone_or_before_the_year_2000_is_refused(dev):
+    stream = dev.stream(shards=1)
+    with felix.connect() as client:
+        schedule, queue = client.schedule(stream), client.queue(stream)
+        due = [
+            lambda at: schedule.add(at, "x"),
+            lambda at: schedule.add_many([felix.Delayed(at, "x")]),
+            lambda at: queue.add("x", at=at),
+            lambda at: client.transact(lambda txn: txn.schedule(stream, at, "x")),
+            lambda at: client.transact(lambda txn: txn.add_job(queue, "x", at=at)),
+        ]
+        past = [
+            lambda at: client.subscribe(stream, start=at),
+            lambda at: client.offset_for_time(stream, at),
+            lambda at: client.group(stream, "workers").seek(at),
+        ]
+        for call in due + past:
+            with pytest.raises(ValueError, match="no time zone"):
+                call(datetime.now())
+        for call in due:
+            with pytest.raises(ValueError, match="before the year 2000"):
+                call(datetime.fromtimestamp(60, UTC))
+        assert schedule.waiting() == []
+    assert dev.records(stream) == []
+
+
+def test_felixctl_reads_a_date_in_the_same_zone_as_a_time(dev, monkeypatch):
+    stream, day = dev.stream(shards=1), f"{datetime.now(UTC).year + 2}-01-01"
+    monkeypatch.setitem(dev.environment, "TZ", "JST-9")
+    for at in day, f"{day} 00:00", f"{day}T00:00+09:00":
+        dev.felixctl("pub", stream, "x", "--at", at)
+    assert dev.cluster.attempt("pub", stream, "x", "--at", "1970-01-02").returncode == 4
+    with felix.connect() as client:
+        assert len({it.due_ms for it in client.schedule(stream).waiting()}) == 1

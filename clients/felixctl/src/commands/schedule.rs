@@ -43,6 +43,7 @@ pub(super) fn due(app: &App, args: &Pub) -> Result<Option<SystemTime>, Failure> 
         (None, Some(after)) => ("--in", now + after),
         (None, None) => return Ok(None),
     };
+    felix_client::Refused::check_due(due).map_err(CallFailed::from)?;
     if args.at.is_some() && felix_process::is_zone_unknown() {
         app.output
             .warn("TZ names no known time zone, so a time without a zone is read as UTC");

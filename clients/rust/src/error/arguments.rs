@@ -1,5 +1,7 @@
 //! Refusals that the client makes itself, before it sends anything.
 
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
 use felix_wire::Failure;
 use felix_wire::error::{Code, NamedCode};
 use felix_wire::extension::requests::Ask;
@@ -19,6 +21,20 @@ impl Refused {
     /// The message names the argument.
     pub(crate) fn invalid_argument(message: impl Into<String>) -> Self {
         Self::by_client("invalid_argument", message)
+    }
+
+    /// Checks a due time as the client does before it schedules a record.
+    ///
+    /// # Errors
+    /// If it is before the year 2000. Such a time is nearly always a delay, or seconds that were taken for milliseconds.
+    pub fn check_due(due: SystemTime) -> Result<(), Self> {
+        const YEAR_2000: Duration = Duration::from_secs(946_684_800);
+        if due >= UNIX_EPOCH + YEAR_2000 {
+            return Ok(());
+        }
+        Err(Self::invalid_argument(
+            "the due time is before the year 2000; if it is a delay, add it to the current time",
+        ))
     }
 }
 

@@ -151,6 +151,7 @@ impl Schedule {
         due: SystemTime,
         record: impl Into<Record>,
     ) -> Result<ScheduledRecord, CallFailed> {
+        crate::Refused::check_due(due)?;
         let record = record.into();
         let request = ScheduleAdd {
             due_ms: unix_ms(due),

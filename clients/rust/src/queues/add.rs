@@ -87,6 +87,8 @@ impl Queue {
         let NewJob {
             record, id, due, ..
         } = job.into().without_id_header();
+        due.map_or(Ok(()), Refused::check_due)
+            .map_err(CallFailed::from)?;
         if id.is_none() && due.is_none() {
             return self.publish(record).await;
         }

@@ -36,6 +36,8 @@ impl Transaction {
         let is_named = id.is_some() && !is_id_new;
         let id = id.map_or_else(random_id, Ok)?;
         check_id(&id)?;
+        due.map_or(Ok(()), Refused::check_due)
+            .map_err(CallFailed::from)?;
         let added_ms = now_ms();
         let at = SystemTime::now().max(due.unwrap_or(SystemTime::UNIX_EPOCH));
         let store = Store {

@@ -458,6 +458,7 @@ impl Transaction {
     }
 
     fn scheduled(&self, stream: &str, delayed: Delayed) -> Result<Scheduled, CallFailed> {
+        Refused::check_due(delayed.due)?;
         Ok(Scheduled {
             publish: Publish {
                 stream: self.client().named(stream)?,
