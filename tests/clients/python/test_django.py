@@ -115,8 +115,7 @@ def test_a_value_is_gone_when_a_quota_refuses_its_successor(dev):
 
     cache = FelixCache(dev.cache(), {"OPTIONS": {"request_timeout": 5}})
     cache.set("session", "admin")
-    namespace = "--of-namespace", dev.cluster.namespace
-    dev.felixctl("quota", "set", *namespace, "--publish-records-per-second", 0)
+    dev.felixctl("quota", "set", "--of-namespace", dev.cluster.namespace, "--publish-bytes-per-second", 1)
     until(is_refused, "the quota")
     assert cache.get("session") is None
 

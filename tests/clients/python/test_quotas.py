@@ -14,8 +14,7 @@ from rig.kafka.wire import Wire
 from rig.processes import ROOT
 from rig.waiting import PATIENCE, nothing, until
 
-QUOTAS = [("--storage-bytes", 1), ("--publish-records-per-second", 0)]
-THROTTLING_QUOTA_EXCEEDED, ACCEPT = 89, 1
+NOT_LEADER_OR_FOLLOWER, THROTTLING_QUOTA_EXCEEDED, ACCEPT = 6, 89, 1
 HOUR = 3600
 
 # Reads, and the calls that only brokers make.
@@ -43,8 +42,8 @@ def row(table, calls):
 class Tenant:
     """A tenant with work of each kind under way."""
 
-    def __init__(self, cluster, client, wire):
-        self.cluster, self.client, self.wire = cluster, client, wire
+    def __init__(self, cluster, client, hasty, wire):
+        self.cluster, self.client, self.hasty, self.wire = cluster, client, hasty, wire
         for stream in "jobs", "spare", "topic":
             cluster.create_stream(name=stream)
             client.publish_batch(stream, ["first", "second", "third"])
@@ -56,6 +55,7 @@ class Tenant:
         for name in "cancelled", "run":
             client.schedule("spare").add(HOUR, "later", id=name)
         self.lock = client.lock("held", ttl=HOUR).acquire()
+        self.claimed = self.claim("adding")
         self.topic = Partition(wire, "topic")
         self.open = {name: self.producer(name) for name in ("committed", "aborted", "abandoned", "appending")}
         for producer in self.open.values():
@@ -187,7 +187,7 @@ def transaction(write):
 
 
 def add_a_job_while_finishing_one(it, txn):
-    txn.ack(*it.claimed)
+    txn.ack(it.hasty.group("jobs", "adding"), it.claimed[1])
     txn.schedule("jobs", HOUR, "new")
 
 
@@ -214,12 +214,12 @@ def kcat(it, *arguments, stdin):
     return subprocess.run(command, input=stdin, capture_output=True, text=True, timeout=PATIENCE, check=False)
 
 
-def refusal(write, it):
-    """The code with which a quota refuses a write. The client may give up before that, on a busy machine."""
+def outcome(write, it):
+    """None if the client gave up before it was answered, as it may on a busy machine."""
     try:
         write(it)
     except felix.FelixError as error:
-        return error.code if "quota" in str(error) else None
+        return "refused" if "quota" in str(error) else None
     return "accepted"
 
 
@@ -230,20 +230,26 @@ def test_every_call_of_the_brokers_has_a_row():
     assert set(" ".join(rows).split()) == {"Publish", *re.findall(r"^ +0x\w+ (\w+) =>", source, re.MULTILINE)}
 
 
-@pytest.mark.parametrize("quota", QUOTAS, ids=lambda quota: quota[0])
-def test_a_quota_refuses_only_new_work(single, monkeypatch, quota):
+@pytest.mark.parametrize(
+    ("quota", "kafka_error"),
+    [("--storage-bytes", THROTTLING_QUOTA_EXCEEDED), ("--publish-bytes-per-second", NOT_LEADER_OR_FOLLOWER)],
+)
+def test_a_quota_refuses_only_new_work(single, monkeypatch, quota, kafka_error):
     monkeypatch.setenv("HOME", single.environment["HOME"])
-    with felix.connect() as client, Wire(single) as wire:
-        it = Tenant(single, client, wire)
-        it.claimed = it.claim("adding")
-        single.run("quota", "set", *quota)
-        until(lambda: it.topic.produce(protocol.batch([(1, b"new")]))["error"], "the quota")
+    with felix.connect() as client, felix.connect(request_timeout=1) as hasty, Wire(single) as wire:
+        it = Tenant(single, client, hasty, wire)
+        single.run("quota", "set", quota, 1)
+        # One such record uses up the rate for hours.
+        until(lambda: outcome(lambda _: hasty.publish("topic", bytes(50_000)), it) == "refused", "the quota")
 
         for _, make in PASSES:
             make(it)
 
-        assert it.open["appending"].produce(it.topic, 0, b"new")["error"] == THROTTLING_QUOTA_EXCEEDED
-        assert "quota" in kcat(it, "-t", "topic", stdin="new\n").stderr
-        with felix.connect(request_timeout=1) as it.hasty, ThreadPoolExecutor(len(REFUSED)) as pool:
-            codes = pool.map(lambda row: (row[0], until(lambda: refusal(row[1], it), row[0])), REFUSED)
-            assert [calls for calls, code in codes if code == "accepted"] == []
+        with ThreadPoolExecutor(len(REFUSED)) as pool:
+            answers = pool.map(lambda row: until(lambda: outcome(row[1], it), row[0]), REFUSED)
+            assert [calls for (calls, _), answer in zip(REFUSED, answers, strict=True) if answer != "refused"] == []
+        with Wire(single) as other:
+            assert Partition(other, "topic").produce(protocol.batch([(1, b"new")]))["error"] == kafka_error
+        assert it.open["appending"].produce(it.topic, 0, b"new")["error"] == kafka_error
+        if kafka_error == THROTTLING_QUOTA_EXCEEDED:
+            assert "quota" in kcat(it, "-t", "topic", stdin="new\n").stderr

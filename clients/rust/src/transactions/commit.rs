@@ -76,6 +76,8 @@ struct Commit<'a> {
     deadline: Instant,
     /// Whether a quota has delayed an append.
     throttled: Arc<AtomicBool>,
+    /// The refusal of a quota that the transaction is waiting for, which is the cause if its time runs out.
+    over_quota: Option<CallFailed>,
 }
 
 /// Takes a commit's outcome before its id is cleaned up, for a caller that cannot wait for that.
@@ -126,6 +128,7 @@ async fn commit_with_id(
         timeout_ms: options.timeout_ms(),
         deadline,
         throttled: Arc::default(),
+        over_quota: None,
     };
     let outcome = Box::pin(commit.run(plan, early)).await;
     pool.give_back(session);
@@ -243,7 +246,10 @@ impl Commit<'_> {
             }
             Ok(Err(failed)) => Err(failed),
             _ if self.throttled.load(Ordering::Relaxed) => Err(too_large_for_quota()),
-            _ => Err(too_late()),
+            _ => Err(self
+                .over_quota
+                .take()
+                .map_or_else(too_late, TransactionFailed::before_commit)),
         };
         // The caller may have stopped waiting.
         drop(early.send(outcome.clone().map_err(fenced_as_aborted)));
@@ -389,7 +395,15 @@ impl Commit<'_> {
                 streams: streams.clone(),
                 group: None,
             };
-            let answer = ask(&self.raw, add).await?;
+            let answer = match self.raw.ask_coordinator(add.clone(), Repeat::Never).await {
+                Ok(answer) if answer.error != TransactionError::Busy.number() => answer,
+                first => {
+                    let is_overloaded = |it: &CallFailed| it.code() == Code::Overloaded.name();
+                    self.over_quota = first.err().filter(is_overloaded);
+                    ask(&self.raw, add).await?
+                }
+            };
+            self.over_quota = None;
             self.session.note_throttle(&answer);
             let is_stale = answer.error == TransactionError::StaleStamp.number();
             if is_stale && stamp_of(&answer) != self.session.stamp {

@@ -36,8 +36,9 @@ use crate::wire::api::{Api, flexible_request};
 use crate::wire::codes::{
     CORRUPT_MESSAGE, INVALID_PRODUCER_EPOCH, INVALID_RECORD, INVALID_REQUIRED_ACKS,
     INVALID_TIMESTAMP, KAFKA_STORAGE_ERROR, MESSAGE_TOO_LARGE, NONE, NOT_LEADER_OR_FOLLOWER,
-    POLICY_VIOLATION, REQUEST_TIMED_OUT, TRANSACTIONAL_ID_AUTHORIZATION_FAILED, UNKNOWN_TOPIC_ID,
-    UNKNOWN_TOPIC_OR_PARTITION, UNSUPPORTED_COMPRESSION_TYPE, UNSUPPORTED_VERSION, name,
+    POLICY_VIOLATION, REQUEST_TIMED_OUT, THROTTLING_QUOTA_EXCEEDED,
+    TRANSACTIONAL_ID_AUTHORIZATION_FAILED, UNKNOWN_TOPIC_ID, UNKNOWN_TOPIC_OR_PARTITION,
+    UNSUPPORTED_COMPRESSION_TYPE, UNSUPPORTED_VERSION, name,
 };
 use crate::wire::write::Writer;
 
@@ -54,6 +55,7 @@ const TIMEOUT_MIN: Duration = Duration::from_millis(100);
 const TIMEOUT_MAX: Duration = Duration::from_secs(120);
 
 const IN_MEMORY: &str = "the topic is in memory; a transaction needs a durable topic";
+const OVER_QUOTA: &str = "the storage quota is used up; free space, or raise the quota";
 const NO_KEY: &str = "every record of a compacted topic needs a key";
 
 /// The outcome of one partition's batch.
@@ -393,7 +395,9 @@ fn refusal(failed: &CallFailed) -> PartitionOutcome {
         return PartitionOutcome::refused(TRANSACTIONAL_ID_AUTHORIZATION_FAILED);
     }
     let error = failed.raw_error();
-    let error = if error == RawError::ThrottlingQuotaExceeded {
+    // The broker names this error itself only if waiting will not help. Then the producer must be told.
+    let is_named = matches!(failed, CallFailed::Refused(refused) if refused.reason.as_deref() == Some(error.word()));
+    let error = if error == RawError::ThrottlingQuotaExceeded && !is_named {
         // Nothing was appended, so use a retriable code. The client waits for the throttle time and resends the batch.
         NOT_LEADER_OR_FOLLOWER
     } else {
@@ -523,6 +527,7 @@ fn put_partition(
         };
         let why = match done.error {
             _ if !keyless.is_empty() => Some(NO_KEY),
+            THROTTLING_QUOTA_EXCEEDED => Some(OVER_QUOTA),
             POLICY_VIOLATION if is_transactional() => Some(IN_MEMORY),
             error => why(error),
         };
