@@ -2,6 +2,7 @@
 
 import json
 import os
+from pathlib import PurePosixPath
 
 import pytest
 
@@ -118,6 +119,14 @@ def test_other_tools_objects_and_an_archived_backup_stop_nothing_else(start, moc
     assert {key for key in foreign if key.startswith("backups/")} <= set(mock.keys())
 
 
+def test_folders_that_a_console_made_do_not_keep_a_removed_stream_in_the_store(start, mock):
+    single = with_history(start, S3, mock.environment, brokers=1)
+    upload(single)
+    mock.objects |= {f"{folder}/": b"" for folder in PurePosixPath(mock.keys(".piece")[0]).parents[:-1]}
+    single.run("stream", "rm", "events", "--yes")
+    until(lambda: single.attempt("history", "set", f"{S3}/other").returncode == 0, "the removal")
+
+
 def test_the_manuals_least_policy_is_enough_and_its_lifecycle_rule_has_old_versions_to_expire(start, mock):
     page = (ROOT / "docs/reference/buckets.md").read_text()
     policy = json.loads(page.partition("```json")[2].partition("```")[0].replace("acme-felix", BUCKET))
@@ -171,7 +180,7 @@ def test_doctor_blames_a_store_that_refuses_uploads_before_the_disks_that_it_fil
     until(lambda: any("AccessDenied" in it["detail"] for it in findings(cluster)), "the refusal")
     found = findings(cluster)
     assert found[0]["check"] == "history", found
-    assert all("delete" in it["advice"] for it in found if "--retention-size" in it["advice"])
+    assert not [it for it in found if "--retention-size" in it["advice"]]
 
 
 @pytest.mark.long
