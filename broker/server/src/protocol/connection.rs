@@ -50,6 +50,8 @@ pub(crate) struct ClientConnection {
     pub(crate) revocations: Notify,
     /// Whether a task is waiting to send this client the shutdown warning (the `goaway` extension).
     will_warn: AtomicBool,
+    /// Whether any of its streams was granted an extension. The first stream of our own clients always is.
+    pub(super) has_extensions: AtomicBool,
     /// Limits how many unauthenticated streams are read at once.
     pub(crate) unknown: Arc<Semaphore>,
     subscriptions: AtomicUsize,
@@ -97,6 +99,7 @@ impl ClientConnection {
             authenticated: CancellationToken::new(),
             revocations: Notify::new(),
             will_warn: AtomicBool::new(false),
+            has_extensions: AtomicBool::new(false),
             unknown: Arc::new(Semaphore::new(STREAMS_READ_BEFORE_LOGIN)),
             subscriptions: AtomicUsize::new(0),
             identities: Mutex::default(),

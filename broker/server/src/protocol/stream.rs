@@ -1,6 +1,7 @@
 //! Holds the state of one authenticated stream.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use felix_wire::error::Failure;
 use felix_wire::message::PublishWidth;
@@ -55,6 +56,9 @@ impl StreamState {
         used: Arc<TenantUse>,
         peer: Peer,
     ) -> Self {
+        if !peer.extensions.is_empty() {
+            connection.has_extensions.store(true, Ordering::Release);
+        }
         let dialer = connection.service.dialer.as_ref();
         let tunnels = dialer.map(|dialer| Box::new(ClientTunnels::new(dialer, Some(&login))) as _);
         let router = Router::new(tunnels, matches!(connection.transport, Transport::Tunnel));

@@ -10,6 +10,7 @@ mod watch;
 mod watch_events;
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use felix_meta::ResourceId;
 use felix_model::{CacheId, Routing, ShardIndex, StreamId};
@@ -319,7 +320,7 @@ fn stream_shards(
         Routing::Modulo => false,
         Routing::JumpHash => true,
         // The upstream client cannot decode this name. It assumes modulo, and brokers route its keys for it.
-        Routing::Murmur2 => !state.peer.extensions.is_empty(),
+        Routing::Murmur2 => state.connection.has_extensions.load(Ordering::Acquire),
     };
     let routing = is_told.then(|| spec.routing.to_string());
     StreamShardsView {
