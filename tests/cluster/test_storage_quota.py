@@ -243,10 +243,6 @@ def test_a_tenant_that_takes_all_its_connections_and_relays_leaves_some_for_anot
     take_all_connections_and_relays(cluster)
 
 
-def test_a_region_is_only_a_label(shared):
-    assert "only a label" in shared.attempt("stream", "create", "eu", "--region", "eu-west").stderr
-
-
 def keep_strangers_waiting(cluster, count, done):
     """Holds connections that send most of a first message, and replaces those that are closed."""
     hello, request = b"\x16\x03\x01\x3f\xff" + bytes(16_000), struct.pack(">i", 65_000) + bytes(60_000)

@@ -9,6 +9,7 @@ use axum::Json;
 use axum::extract::Path;
 use felix_controlplane_client::Api;
 use felix_meta::{CachePatch, CacheSpec, Consistency, Retention, StreamSpec, SyncMode};
+use felix_model::Routing;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -55,7 +56,11 @@ pub(super) async fn create_stream(
     let tenant = caller.app.console.tenant();
     let settings = new.settings.patch(Retention::default())?;
     let copies = copies(&api, settings.replication_factor, &new).await?;
+    let (namespace, stream) = (name(&namespace)?, name(&new.name)?);
+    // An existing stream keeps its routing, so that repeating a create succeeds.
+    let is_new = api.stream(tenant, &namespace, &stream).await.is_err();
     let spec = StreamSpec {
+        routing: is_new.then_some(Routing::Murmur2),
         shards: new.shards,
         durable: new.durable,
         replication_factor: copies,
@@ -63,9 +68,9 @@ pub(super) async fn create_stream(
             .consistency
             .unwrap_or_else(|| consistency_for(copies)),
         retention: settings.retention.unwrap_or_default(),
-        ..StreamSpec::new(name(&new.name)?).with_settings(&settings)
+        ..StreamSpec::new(stream).with_settings(&settings)
     };
-    let made = api.create_stream(tenant, &name(&namespace)?, &spec).await?;
+    let made = api.create_stream(tenant, &namespace, &spec).await?;
     Ok(Json(Creation {
         created: made.created,
     }))

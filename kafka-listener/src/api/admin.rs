@@ -244,6 +244,7 @@ pub(super) async fn create(
     spec.kafka_configs = written
         .filter_map(|(name, value)| Some((name, value?)))
         .collect();
+    spec.sync = super::settings::sync_mode(&topic.settings);
     spec.cleanup = topic.settings.cleanup;
     spec.timestamps = topic.settings.timestamps;
     spec.max_record_bytes = topic.settings.max_record_bytes;
@@ -302,6 +303,7 @@ pub(super) async fn change(
             retention_default(context, &stream.namespace),
         )),
         kafka_configs: settings.written.clone(),
+        sync: super::settings::sync_mode(settings),
         cleanup: settings.cleanup,
         timestamps: settings.timestamps,
         max_record_bytes: settings.max_record_bytes,

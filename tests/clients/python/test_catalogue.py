@@ -30,6 +30,7 @@ def test_a_created_stream_can_be_used_and_a_repeat_compares_only_the_given_setti
         (stream,) = client.list_streams()
         assert (stream.name, stream.shards, stream.retention, stream.sync) == ("orders", 2, 60, "on_commit")
         assert stream.replication == dev.cluster.copies
+        assert dev.cluster.json("stream", "info", "orders")["routing"] == "murmur2"
         assert dev.cluster.read("orders") == ["first"]
         assert [client.delete_stream("orders"), client.delete_stream("orders")] == [True, False]
         assert client.list_streams() == []

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use felix_auth::{Action, NamePattern, Object};
 use felix_controlplane_client::{CallFailed, Retry, routes};
 use felix_meta::{Consistency, Revision, StreamSpec};
-use felix_model::StreamName;
+use felix_model::{Routing, StreamName};
 use felix_wire::error::{Code, Failure};
 use felix_wire::extension::raw::{
     CATALOGUE_CONFLICT, CatalogueCreate, CatalogueCreated, CatalogueDelete, CatalogueDeleted,
@@ -248,7 +248,11 @@ impl<'a> Collection<'a> {
         }
         if !self.is_cache {
             let name = StreamName::new(name).map_err(|why| invalid(why.to_string()))?;
-            let defaults = json!(StreamSpec::new(name));
+            // An existing stream keeps its routing.
+            let defaults = json!(StreamSpec {
+                routing: self.record().is_none().then_some(Routing::Murmur2),
+                ..StreamSpec::new(name)
+            });
             for (setting, value) in defaults.as_object().into_iter().flatten() {
                 body.entry(setting).or_insert_with(|| value.clone());
             }

@@ -5,7 +5,7 @@ use felix_controlplane::{CallRefused, ControlPlane, DevTokens};
 use felix_controlplane_client::{Api, CallFailed};
 use felix_meta::http::{DevTokenSpec, InitializeSpec};
 use felix_meta::record::{CacheSpec, Consistency, Grouping, NamespaceSpec, Policy, StreamSpec};
-use felix_model::{BadName, Namespace, TenantId};
+use felix_model::{BadName, Namespace, Routing, TenantId};
 
 /// The tenant.
 pub const TENANT: &str = "dev";
@@ -184,6 +184,7 @@ fn ignore_conflict<T>(made: Result<T, CallFailed>) -> Result<(), SeedFailed> {
 pub(super) fn stream(name: &str, copies: u32) -> Result<StreamSpec, BadName> {
     Ok(StreamSpec {
         consistency: consistency(copies),
+        routing: Some(Routing::Murmur2),
         ..StreamSpec::new(name.parse()?)
     })
 }

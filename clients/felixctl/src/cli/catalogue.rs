@@ -82,7 +82,7 @@ pub struct StreamCreate {
     /// Keep records on disk (true) or only in memory (false)
     #[arg(long, default_value_t = true, action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true", value_name = "BOOL")]
     pub durable: bool,
-    /// Delivery guarantee recorded with the stream
+    /// Delivery guarantee; only an in-memory stream delivers at most once
     #[arg(
         long,
         default_value = "at-least-once",
@@ -128,13 +128,13 @@ pub struct StreamCreate {
     #[arg(long, value_parser = crate::parse::record_size, value_name = "SIZE")]
     #[serde(rename = "max_record_bytes")]
     pub max_record_size: Option<u64>,
-    /// How keys are mapped to shards; murmur2 matches Kafka's clients [default: modulo]
+    /// How keys are mapped to shards; murmur2 matches Kafka's Java client [default: murmur2]
     #[arg(long, value_parser = ["modulo", "jump_hash", "murmur2"], value_name = "HOW")]
     pub routing: Option<String>,
     /// Spread records without a key over all shards; otherwise they stay in order on shard 0 [default: false]
     #[arg(long, num_args = 0..=1, default_missing_value = "true", value_name = "BOOL")]
     pub spread_keyless: Option<bool>,
-    /// A label for the stream; it has no effect on where the records are kept
+    /// Region that must keep the records; any other than the cluster's own is refused
     #[arg(long, value_name = "REGION")]
     pub region: Option<String>,
 }
@@ -182,7 +182,7 @@ pub struct StreamSet {
     #[arg(long, value_parser = ["leader", "quorum"], value_name = "LEVEL")]
     #[serde(skip)]
     pub consistency: Option<String>,
-    /// Delivery guarantee recorded with the stream
+    /// Delivery guarantee; only an in-memory stream delivers at most once
     #[arg(long, value_parser = ["at-least-once", "at-most-once"], value_name = "GUARANTEE")]
     #[serde(skip)]
     pub delivery: Option<String>,

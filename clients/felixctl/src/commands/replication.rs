@@ -9,7 +9,6 @@ use super::Collection;
 use super::stream::{pascal, put};
 use crate::cli::Replication;
 use crate::exit::Failure;
-use crate::output::Output;
 
 /// The number of copies that a request states for durable data, if the user gave none.
 pub(super) async fn default_copies(all: &Collection) -> Result<Option<u32>, Failure> {
@@ -22,15 +21,6 @@ pub(super) async fn default_copies(all: &Collection) -> Result<Option<u32>, Fail
 struct Replicated {
     replication_factor: u32,
     consistency: Consistency,
-}
-
-/// Warns if an in-memory stream or cache asks for several copies, because brokers keep only one.
-pub(super) fn warn_of_unused_copies(output: Output, is_durable: bool, copies: u32) {
-    if copies > 1 && !is_durable {
-        output.warn(&format!(
-            "--replication {copies} has no effect: in-memory data has one copy, which is lost when its broker stops"
-        ));
-    }
 }
 
 impl Replication {

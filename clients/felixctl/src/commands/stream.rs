@@ -7,11 +7,12 @@ mod row;
 use std::slice;
 
 use felix_meta::StreamRecord;
+use felix_model::Routing;
 use serde_json::{Map, Value};
 
+pub(super) use self::body::check_delivery;
 use self::body::{create_body, set_body};
 use self::row::{INFO_FIELDS, LIST_FIELDS, Row, acknowledged_means};
-use super::replication::warn_of_unused_copies;
 use super::stream_stats::{Contents, add_contents};
 use super::{App, Collection, launch, restore_one};
 use crate::cli::{StreamCommand, StreamCreate, StreamSet};
@@ -109,7 +110,6 @@ impl Streams<'_> {
                 "records are limited to {limit} bytes, because a record must fit in one frame when it is delivered"
             ));
         }
-        warn_of_unused_copies(self.app.output, stream.durable, stream.replication_factor);
         if is_brief {
             let shards = counted(stream.shards.into(), "shard");
             let means = acknowledged_means(stream);
@@ -159,7 +159,15 @@ impl Streams<'_> {
     }
 
     async fn create(&self, create: &StreamCreate) -> Result<(), Failure> {
+        check_delivery(&create.delivery, create.durable)?;
         let mut body = create_body(create);
+        // An existing stream keeps its routing, so that repeating a create succeeds.
+        if create.routing.is_none()
+            && self.all.get::<Value>(&create.stream).await.is_err()
+            && let Some(body) = body.as_object_mut()
+        {
+            put(body, "routing", Some(Routing::Murmur2.as_str()));
+        }
         create
             .replication
             .complete(&self.all, &create.stream, create.durable, &mut body)
@@ -177,15 +185,15 @@ impl Streams<'_> {
                 "records without a key all go to shard 0; to use every shard, run `felixctl stream set {name} --spread-keyless`"
             ));
         }
-        if stream.region.is_some() {
-            self.app.output.warn("the region is only a label; it has no effect on where the stream's records are kept");
-        }
         self.warn_of_odd_retention(&stream);
         self.show(&stream, Contents::default(), self.app.output.is_brief())
     }
 
     async fn set(&self, set: &StreamSet) -> Result<(), Failure> {
         let found = self.find(&set.stream).await?;
+        if let Some(delivery) = &set.delivery {
+            check_delivery(delivery, set.durable.unwrap_or(found.durable))?;
+        }
         let body = set_body(set, &found)?;
         if let Some(lost) = losses::of_change(&found, &body) {
             confirm::destroy(&lost, &set.stream, set.yes.into())?;

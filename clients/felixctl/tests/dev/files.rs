@@ -109,14 +109,14 @@ fn paths_in_the_contexts_file_are_relative_to_it_or_to_home() {
 #[test]
 fn a_template_has_the_defaults_and_spellings_of_stream_create() {
     let node = Node::ephemeral();
-    let log = json!({"stream": "log", "delivery": "at-most-once", "retention-age": "1h"});
+    let log = json!({"stream": "log", "delivery": "at-least-once", "retention-age": "1h"});
     let template = json!({"prefix": "m-", "streams": [{"stream": "edits"}, log]});
     write(&node, "t.json", format!("\u{feff}{template}"));
     node.sh("namespace template set m --file t.json").ok();
     node.sh("namespace template open m a").ok();
     for same in [
         "m-a-edits",
-        "m-a-log --delivery at-most-once --retention-age 1h",
+        "m-a-log --delivery at-least-once --retention-age 1h",
     ] {
         assert!(
             node.sh(&format!("stream create {same}"))

@@ -58,7 +58,8 @@ fn a_cron_step_that_is_longer_than_its_field_gets_a_warning() {
 #[test]
 fn a_cron_schedule_that_replaces_one_on_another_shard_says_so_and_survives_a_race() {
     let node = Node::ephemeral();
-    node.sh("stream create jobs --shards 4").ok();
+    node.sh("stream create jobs --shards 4 --routing modulo")
+        .ok();
     let add = |key: &str| {
         let line = format!("schedule add jobs nightly x --cron @daily --key {key}");
         node.spawn(&line, Stdio::null())
@@ -176,11 +177,11 @@ fn a_retention_quota_says_that_it_deletes_records() {
 }
 
 #[test]
-fn copies_of_in_memory_data_get_a_warning() {
+fn copies_of_in_memory_data_are_refused() {
     let node = Node::steady_cluster();
     for kind in ["stream", "cache"] {
         node.sh(&format!("{kind} create m --durable false --replication 3"))
-            .says(0, &["--replication 3 has no effect"]);
+            .says(2, &[]);
     }
 }
 

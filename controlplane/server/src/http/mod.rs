@@ -36,6 +36,7 @@ mod revocations;
 mod routes;
 mod service_accounts;
 mod sessions;
+mod settings;
 mod status;
 mod storage;
 mod streams;

@@ -34,6 +34,7 @@ pub(crate) async fn create(
         return Err(Refusal::invalid(message));
     }
     must_manage_all(&caller, &tenant, &namespace, &spec)?;
+    super::settings::check_new(&app, &spec.streams, &spec.caches)?;
     let command = Command::CreateResources {
         tenant_id: name("tenant_id", &tenant)?,
         namespace: name("namespace", &namespace)?,

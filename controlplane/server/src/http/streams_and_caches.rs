@@ -18,6 +18,7 @@ use super::body::{Raw, name};
 use super::caller::{Caller, Credentials};
 use super::error::Refusal;
 use super::page::Paging;
+use super::settings;
 use crate::app::App;
 use crate::authority::WriteFailed;
 
@@ -124,6 +125,7 @@ impl Call {
         if !(matches!(kind, Kind::Stream) && caller.may(Action::KafkaCreate, &tenant)) {
             self.must_manage(&caller, kind, Some(Action::KafkaCreate))?;
         }
+        settings::check_new(&self.app, &streams, &caches)?;
         let command = Command::CreateResources {
             tenant_id: name("tenant_id", &self.path.tenant_id)?,
             namespace: name("namespace", &self.path.namespace)?,
@@ -161,6 +163,12 @@ impl Call {
         let tenant = name("tenant_id", &self.path.tenant_id)?;
         let namespace = name("namespace", &self.path.namespace)?;
         let own = &self.path.name;
+        match self.find(kind) {
+            Ok(Record::Stream(held)) => settings::check_stream_change(&held, &body.read()?)?,
+            Ok(Record::Cache(held)) => settings::check_cache_change(&held, &body.read()?)?,
+            // The command reports that it is missing.
+            Err(_) => {}
+        }
         let command = match kind {
             Kind::Stream => {
                 Command::UpdateStream(tenant, namespace, name("stream", own)?, body.read()?)

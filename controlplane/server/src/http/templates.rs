@@ -84,6 +84,7 @@ pub(crate) async fn set(
         Action::NamespaceManage,
     )?;
     let spec: TemplateSpec = body.read()?;
+    super::settings::check_new(&app, &spec.streams, &spec.caches)?;
     let record = spec.named(
         name("tenant_id", &tenant)?,
         name("namespace", &namespace)?,

@@ -5,7 +5,6 @@ pub(super) mod keys;
 use felix_meta::CacheRecord;
 use serde_json::json;
 
-use super::replication::warn_of_unused_copies;
 use super::stream::{pascal, put};
 use super::{App, Collection, launch, restore_one};
 use crate::cli::CacheCommand;
@@ -85,7 +84,6 @@ async fn catalogue(app: &App, command: CacheCommand) -> Result<(), Failure> {
                 .complete(&caches, &create.cache, create.durable, &mut body)
                 .await?;
             let (created, cache) = api.fetch_made(caches.routes.create_cache(&body)).await?;
-            warn_of_unused_copies(app.output, cache.durable, cache.replication_factor);
             app.output
                 .say(&format!("cache {} {}", create.cache, created.outcome()))?;
             if app.output.is_brief() {
@@ -107,7 +105,6 @@ async fn catalogue(app: &App, command: CacheCommand) -> Result<(), Failure> {
                 put(body, "sync", sync);
             }
             let cache = api.fetch(caches.routes.update_cache(&cache, &body)).await?;
-            warn_of_unused_copies(app.output, cache.durable, cache.replication_factor);
             Ok(app
                 .output
                 .report(&Report::one("felixctl.cache.info/1", FIELDS, &cache))?)

@@ -5,7 +5,7 @@ use serde::Serialize;
 use serde_json::{Map, Value, json};
 
 use super::{pascal, put};
-use crate::cli::{StreamCreate, StreamSet};
+use crate::cli::{StreamCreate, StreamSet, same_word};
 use crate::exit::Failure;
 use crate::parse::{retention_age, size};
 
@@ -14,6 +14,17 @@ fn plain_flags(flags: &impl Serialize) -> Map<String, Value> {
     let mut body = json!(flags).as_object().cloned().unwrap_or_default();
     body.retain(|_, value| !value.is_null());
     body
+}
+
+/// Refuses a guarantee that the stream would not keep. The HTTP API accepts it, because upstream's does.
+pub(in crate::commands) fn check_delivery(delivery: &str, is_durable: bool) -> Result<(), Failure> {
+    if is_durable && same_word(delivery, "at-most-once") {
+        let message = "a durable stream cannot deliver at most once, because its groups retry jobs";
+        return Err(Failure::usage(message).with_hint(
+            "to run no job twice, use `felixctl group policy STREAM GROUP --attempts 1`",
+        ));
+    }
+    Ok(())
 }
 
 pub(super) fn create_body(create: &StreamCreate) -> Value {

@@ -7,6 +7,7 @@ use felix_meta::{StreamSpec, TemplateSpec};
 use serde_json::{Map, Value};
 
 use crate::cli::same_word;
+use crate::commands::stream::check_delivery;
 use crate::exit::Failure;
 use crate::parse::{retention_age, size};
 
@@ -48,6 +49,9 @@ pub(in crate::commands) fn complete(
                     .map_err(|why| format!("{name}: {why}"))?;
             }
             let is_durable = part.get("durable") != Some(&Value::Bool(false));
+            if let Some(delivery) = part.get("delivery").and_then(Value::as_str) {
+                check_delivery(delivery, is_durable).map_err(|failure| failure.message)?;
+            }
             if let Some(copies) = if is_durable { copies } else { Some(1) } {
                 part.entry("replication_factor")
                     .or_insert_with(|| copies.into());

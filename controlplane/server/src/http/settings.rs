@@ -1,0 +1,84 @@
+//! Refuses the settings of a stream or cache that brokers would not obey.
+//!
+//! These checks look at the request alone, before defaults are filled in, so stored records and templates stay usable.
+
+use felix_meta::record::CACHE_MEMORY_BYTES_DEFAULT;
+use felix_meta::{
+    CachePatch, CacheRecord, CacheSpec, Cleanup, StreamPatch, StreamRecord, StreamSpec, SyncMode,
+};
+
+use super::error::Refusal;
+use crate::app::App;
+
+/// Checks the streams and caches that a request or a template creates.
+pub(super) fn check_new(
+    app: &App,
+    streams: &[StreamSpec],
+    caches: &[CacheSpec],
+) -> Result<(), Refusal> {
+    let own = &app.config.region_id;
+    for spec in streams {
+        check_storage(
+            spec.durable,
+            spec.replication_factor,
+            spec.sync,
+            spec.cleanup,
+        )?;
+        if spec.region.as_ref().is_some_and(|region| region != own) {
+            return Err(Refusal::invalid(format!(
+                "`region` must be `{own}`, because this cluster keeps all its records there; leave it out"
+            )));
+        }
+    }
+    for spec in caches {
+        let is_durable = spec.durable.unwrap_or(true);
+        check_storage(is_durable, spec.replication_factor, spec.sync, None)?;
+        if is_durable
+            && spec
+                .memory_bytes
+                .is_some_and(|bytes| bytes != CACHE_MEMORY_BYTES_DEFAULT)
+        {
+            return Err(Refusal::invalid(
+                "a durable cache evicts nothing; leave out `memory_bytes`, or set `durable` to false",
+            ));
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn check_stream_change(held: &StreamRecord, patch: &StreamPatch) -> Result<(), Refusal> {
+    let is_durable = patch.durable.unwrap_or(held.durable);
+    check_storage(
+        is_durable,
+        patch.replication_factor,
+        patch.sync,
+        patch.cleanup,
+    )
+}
+
+pub(super) fn check_cache_change(held: &CacheRecord, patch: &CachePatch) -> Result<(), Refusal> {
+    check_storage(held.durable, patch.replication_factor, patch.sync, None)
+}
+
+/// Refuses what only a log on disk can promise.
+fn check_storage(
+    is_durable: bool,
+    copies: Option<u32>,
+    sync: Option<SyncMode>,
+    cleanup: Option<Cleanup>,
+) -> Result<(), Refusal> {
+    let why = if is_durable {
+        return Ok(());
+    } else if copies > Some(1) {
+        "has one copy; leave out `replication_factor`"
+    } else if sync == Some(SyncMode::OnCommit) {
+        "is never flushed to disk; leave out `sync`"
+    } else if cleanup.is_some_and(|it| it != Cleanup::Delete) {
+        "keeps no records to compact; leave out `cleanup`"
+    } else {
+        return Ok(());
+    };
+    Err(Refusal::invalid(format!(
+        "data in memory {why}, or set `durable` to true"
+    )))
+}
