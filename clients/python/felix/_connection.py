@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, Generic, TypedDict, TypeVar
 
-from ._arguments import Duration, items_of, refuse_unknown
+from ._arguments import Duration, items_of, refuse_unknown, unix_time
 from ._callbacks import check_on_notice
 from ._calls import Async, AsyncHandle, Blocking, Handle, Receipt, operation
 from ._catalogue import Catalogue
@@ -201,7 +201,7 @@ class _Connection(Generic[S]):
         """Returns the offset of a shard's first record written at or after a time, or None if there is none."""
         if not isinstance(at, datetime):
             raise TypeError(f"at must be a datetime, not {type(at).__name__}")
-        args = {"stream": stream, "time": at.timestamp(), "shard": shard, "timeout": timeout}
+        args = {"stream": stream, "time": unix_time(at, "at"), "shard": shard, "timeout": timeout}
         return self._handle.call("offset_for_time", args)
 
     @operation
@@ -305,8 +305,10 @@ class Connection(_Connection[Subscription], Catalogue, Locks, Patterns, Blocking
         """Calls `body` with a new transaction, commits it, and returns what `body` returned.
 
         After a conflict or a temporary failure it calls `body` again, up to `attempts` times in all (20 by default).
-        `timeout` is how many seconds a commit may take, 15 by default. `id` is the transactional id, the name to which
-        permissions for transactions refer. A trailing `*` stands for a random suffix; the default is `felix-client-*`.
+        It also does so if `body` raises and something that it read has changed. `timeout` is how many seconds the call
+        may wait for Felix in all; by default, the connection's `request_timeout`. `id` is the transactional id, the
+        name to which permissions for transactions refer. A trailing `*` stands for a random suffix; the default is
+        `felix-client-*`.
         """
         return transact(self._handle, {"id": id, "timeout": timeout, "attempts": attempts}, body)
 
@@ -382,8 +384,10 @@ class AsyncConnection(_Connection[AsyncSubscription], Catalogue, AsyncLocks, Asy
         """Calls `body` with a new transaction, commits it, and returns what `body` returned.
 
         After a conflict or a temporary failure it calls `body` again, up to `attempts` times in all (20 by default).
-        `timeout` is how many seconds a commit may take, 15 by default. `id` is the transactional id, the name to which
-        permissions for transactions refer. A trailing `*` stands for a random suffix; the default is `felix-client-*`.
+        It also does so if `body` raises and something that it read has changed. `timeout` is how many seconds the call
+        may wait for Felix in all; by default, the connection's `request_timeout`. `id` is the transactional id, the
+        name to which permissions for transactions refer. A trailing `*` stands for a random suffix; the default is
+        `felix-client-*`.
         """
         return await transact_async(self._handle, {"id": id, "timeout": timeout, "attempts": attempts}, body)
 
