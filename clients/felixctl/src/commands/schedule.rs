@@ -330,6 +330,7 @@ fn list(app: &App, waiting: &[Waiting], next: Option<&str>) -> Result<(), Failur
         Field::plain("time_zone"),
         Field::plain("missed"),
         Field::plain("added_by"),
+        Field::plain("suspended"),
     ];
     let rows = waiting.iter().map(|record| {
         let recurrence = record.recurrence.as_ref();
@@ -348,6 +349,7 @@ fn list(app: &App, waiting: &[Waiting], next: Option<&str>) -> Result<(), Failur
             "time_zone": recurrence.map(|it| &it.time_zone),
             "missed": recurrence.map(|it| it.missed.to_string()),
             "added_by": record.added_by,
+            "suspended": record.is_suspended(),
         })
     });
     let report = Report::list("felixctl.schedule.ls/1", FIELDS, rows);
