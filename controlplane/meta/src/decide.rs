@@ -322,7 +322,8 @@ impl Catalogue {
     }
 
     fn check_tenant_case(&self, new: &TenantId) -> Result<(), Invalid> {
-        check::distinct_in_case(new.as_str(), self.tenants().map(|(id, _)| id.as_str()))
+        let others = self.tenants.spellings(new.as_str());
+        check::distinct_in_case(new.as_str(), others.iter().map(String::as_str))
     }
 
     fn create_namespace(
@@ -342,8 +343,8 @@ impl Catalogue {
                 .is_none_or(|name| *name == held.display_name);
             return same_or_conflict(alike, Kind::Namespace, spec.namespace.as_ref());
         }
-        let others = entry.namespaces.keys().map(Namespace::as_str);
-        check::distinct_in_case(spec.namespace.as_str(), others)?;
+        let others = entry.namespaces.spellings(spec.namespace.as_str());
+        check::distinct_in_case(spec.namespace.as_str(), others.iter().map(String::as_str))?;
         check_limit(
             "namespaces",
             entry.namespaces.len(),

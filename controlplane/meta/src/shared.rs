@@ -4,6 +4,7 @@
 //! instead of the whole collection. Their method names and JSON match `BTreeMap` and `BTreeSet`.
 
 use std::borrow::Borrow;
+use std::ops::Bound;
 
 use rpds::{RedBlackTreeMapSync, RedBlackTreeSetSync};
 use serde::{Deserialize, Serialize};
@@ -98,6 +99,37 @@ impl<K: Ord + Clone, V: Clone + PartialEq> SharedMap<K, V> {
         }
         changed.extend(old.map(|(removed, _)| (removed, None)));
         changed
+    }
+}
+
+impl<K: Ord + Borrow<str>, V> SharedMap<K, V> {
+    /// The keys that equal `name` if case is ignored. It follows only prefixes that exist, so it does not scan the map.
+    pub(crate) fn spellings(&self, name: &str) -> Vec<String> {
+        let begins_a_key = |prefix: &String| {
+            let from = (Bound::Included(prefix.as_str()), Bound::Unbounded);
+            let first = self.0.range::<str, _>(from).next();
+            first.is_some_and(|(key, _)| Borrow::<str>::borrow(key).starts_with(prefix.as_str()))
+        };
+        let mut found = vec![String::new()];
+        for character in name.chars() {
+            if character.is_ascii_alphabetic() {
+                let cases = [
+                    character.to_ascii_lowercase(),
+                    character.to_ascii_uppercase(),
+                ];
+                found = found
+                    .iter()
+                    .flat_map(|prefix| cases.map(|case| format!("{prefix}{case}")))
+                    .filter(begins_a_key)
+                    .collect();
+            } else {
+                for prefix in &mut found {
+                    prefix.push(character);
+                }
+            }
+        }
+        found.retain(|key| self.0.contains_key(key.as_str()));
+        found
     }
 }
 

@@ -6,7 +6,7 @@ use super::*;
 
 #[test]
 fn copies_that_nobody_chose_rise_to_three_as_brokers_join() {
-    let mut world = World::new(0);
+    let mut world = World::new(1);
     world.run(&create("default")).unwrap();
     world.run(&create("changed")).unwrap();
     world.replicate("changed", 1).unwrap();
