@@ -277,8 +277,9 @@ impl StateView {
     /// Whether a commit's record is still needed. It is needed if the commit holds a key's current value, deletes a key
     /// that has not been set since, or has an idempotency key that is still remembered.
     #[must_use]
-    pub fn keeps(&self, offset: Offset, commit: &Commit) -> bool {
-        let is_remembered = |id: &Bytes| self.once.needs(id, offset);
+    pub fn keeps(&self, now: TimeMs, offset: Offset, commit: &Commit) -> bool {
+        let is_remembered =
+            |id: &Bytes| self.once.needs(id, offset) && !self.once.is_spent(id, now);
         commit.idempotency.as_ref().is_some_and(is_remembered)
             || self.as_of.is_some_and(|as_of| as_of == offset)
             || commit.changes.iter().any(|change| {
@@ -356,6 +357,9 @@ impl StateView {
                 self.overlay.remove(&key);
             }
             fold::change(&mut self.index, key, offset, change);
+        }
+        if let Some(id) = &commit.idempotency {
+            self.once.replace_earlier(id);
         }
         self.hold(offset, &commit);
         self.as_of = Some(offset);

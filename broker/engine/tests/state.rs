@@ -659,7 +659,7 @@ mod tests {
             let mut fold = StateFold::new(OPTIONS.once);
             for (record, drop) in world.log.iter().flat_map(records).zip(drops) {
                 let commit = commit_in(&record).unwrap();
-                if !drop || world.view.keeps(record.offset, &commit) {
+                if !drop || world.view.keeps(TimeMs(world.now), record.offset, &commit) {
                     fold.observe(&record).unwrap();
                 }
             }

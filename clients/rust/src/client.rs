@@ -15,10 +15,11 @@ use tokio::time::timeout;
 
 use crate::address::Address;
 use crate::brokers::Brokers;
-use crate::calls::{MessageCall, Routes, Series};
+use crate::calls::{MessageCall, Routes, Series, Turns};
 use crate::config::{BadConfig, Config};
 use crate::error::{CallFailed, ConnectFailed, PublishFailed};
 use crate::groups::ActiveJobs;
+use crate::keyed::CommitSlots;
 use crate::limits::{CLOSE_TIMEOUT, GOODBYE_TIMEOUT};
 use crate::line::NearLine;
 use crate::publish::NumberedStreams;
@@ -44,10 +45,12 @@ pub(crate) struct Inner {
     pub(crate) near: tokio::sync::Mutex<Option<Arc<NearLine>>>,
     pub(crate) routes: Arc<Routes>,
     pub(crate) series: Arc<Series>,
+    pub(crate) turns: Arc<Turns>,
     pub(crate) numbered_streams: NumberedStreams,
     /// The leader that each shard's transaction calls were last redirected to, keyed by stream or cache name and shard.
     /// Transaction coordinators use an empty name.
     pub(crate) redirects: Mutex<HashMap<(Names, u32), Address>>,
+    pub(crate) commit_slots: CommitSlots,
     pub(crate) active_jobs: ActiveJobs,
     pub(crate) transactional_ids: Ids,
     pub(crate) widths: Widths,
@@ -177,10 +180,12 @@ impl Inner {
         Self {
             routes: Arc::new(Routes::new(Arc::clone(&brokers))),
             series: Series::new(&brokers),
+            turns: Arc::default(),
             numbered_streams: NumberedStreams::default(),
             brokers,
             near: tokio::sync::Mutex::default(),
             redirects: Mutex::default(),
+            commit_slots: CommitSlots::default(),
             active_jobs: ActiveJobs::default(),
             transactional_ids: Ids::default(),
             widths: Widths::default(),

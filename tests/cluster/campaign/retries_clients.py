@@ -173,7 +173,7 @@ def publish(client: felix.Connection, user: int) -> None:
                 client.commit(STREAM, key, payload, {"last": payload})
             note("published", [user, number])
         except felix.FelixError as error:
-            note("error", f"publish: {error!r}")
+            note("error", f"{'publish' if number % 3 else 'commit'}: {error!r}")
         note("step", 2 * USERS + 2 + user)
 
 

@@ -1,7 +1,9 @@
 //! Remembers idempotency keys, so that a repeated request takes effect only once.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Bound::{Excluded, Included, Unbounded};
 
+use felix_model::forms::slot_of_key;
 use felix_model::{Offset, TimeMs};
 
 use super::Key;
@@ -48,7 +50,7 @@ pub enum OnceVerdict<R> {
     New,
     /// The request is a repeat. Return the original result once its `offset` is committed.
     Again(FirstUse<R>),
-    /// A different request already used this key.
+    /// A different request already used this key, or a later one has used its slot.
     Reused {
         /// The offset of that request's record.
         offset: Offset,
@@ -104,6 +106,9 @@ impl<R: Copy> Once<R> {
             }
             None => {}
         }
+        if let Some(offset) = self.successor(id) {
+            return OnceVerdict::Reused { offset };
+        }
         self.forget(now);
         if self.len() >= self.bounds.keys_max {
             return OnceVerdict::Full { keys: self.len() };
@@ -111,14 +116,46 @@ impl<R: Copy> Once<R> {
         OnceVerdict::New
     }
 
-    /// Remembers an appended request. New keys must arrive in offset order. A key that is already known is ignored.
+    /// Remembers an appended request. New keys must arrive in offset order. A key that is already known, or
+    /// that a later key of its slot has replaced, is ignored.
     pub fn remember(&mut self, id: &[u8], what: FirstUse<R>) {
-        if self.by_key.contains_key(id) {
+        if self.by_key.contains_key(id) || self.successor(id).is_some() {
             return;
         }
         let key = Key::from(id);
         self.order.push_back((what.offset, Key::clone(&key)));
         self.by_key.insert(key, what);
+    }
+
+    /// Forgets the earlier keys of a [numbered key](felix_model::forms::numbered_key)'s slot. Call it once the request
+    /// with that key is committed.
+    pub fn replace_earlier(&mut self, id: &[u8]) {
+        let Some(slot) = slot_of_key(id) else { return };
+        let earlier = self.by_key.range::<[u8], _>((Included(slot), Excluded(id)));
+        let earlier: Vec<_> = earlier
+            .map(|(key, it)| (Key::clone(key), it.offset))
+            .collect();
+        for (key, offset) in earlier {
+            if let Ok(index) = self.order.binary_search_by_key(&offset, |(at, _)| *at) {
+                self.order.remove(index);
+                self.by_key.remove(&key);
+            }
+        }
+    }
+
+    /// The offset of a later request in the same slot. Its client has given up the request with this key.
+    fn successor(&self, id: &[u8]) -> Option<Offset> {
+        let slot = slot_of_key(id)?;
+        let mut later = self.by_key.range::<[u8], _>((Excluded(id), Unbounded));
+        let (key, known) = later.next()?;
+        key.starts_with(slot).then_some(known.offset)
+    }
+
+    /// Whether this is a numbered key that its client no longer repeats.
+    #[must_use]
+    pub fn is_spent(&self, id: &[u8], now: TimeMs) -> bool {
+        let is_old = |known: &FirstUse<R>| now.since(known.at) >= self.bounds.age_ms;
+        slot_of_key(id).is_some() && self.by_key.get(id).is_none_or(is_old)
     }
 
     /// Remembers keys whose records are no longer in the log. They may be older than the keys already in the table.
@@ -228,6 +265,36 @@ mod tests {
             OnceVerdict::Full { keys: 4 }
         );
         assert_eq!(once.judge(TimeMs(100), b"e", 7), OnceVerdict::New);
+    }
+
+    #[test]
+    fn numbered_keys_take_one_row_for_each_slot_and_a_late_copy_is_not_new() {
+        let key = felix_model::forms::numbered_key;
+        let mut once = Once::new(BOUNDS);
+        for sequence in 0..20 {
+            for slot in [1, 2] {
+                let id = key(slot, sequence);
+                assert_eq!(once.judge(TimeMs(0), &id, 7), OnceVerdict::New);
+                remember(
+                    &mut once,
+                    str::from_utf8(&id).unwrap(),
+                    2 * sequence + slot,
+                    0,
+                );
+                once.replace_earlier(&id);
+            }
+        }
+        assert_eq!((once.len(), once.walk(Offset::ZERO).count()), (2, 2));
+        let (newest, offset) = (key(1, 19), Offset(39));
+        assert!(matches!(
+            once.judge(TimeMs(0), &newest, 7),
+            OnceVerdict::Again(_)
+        ));
+        assert_eq!(
+            once.judge(TimeMs(0), &key(1, 3), 7),
+            OnceVerdict::Reused { offset }
+        );
+        assert!(!once.is_spent(&newest, TimeMs(99)) && once.is_spent(&newest, TimeMs(100)));
     }
 
     #[test]

@@ -85,6 +85,7 @@ impl StateFold {
         if let Some(id) = &commit.idempotency {
             let at = record_time(record.timestamp_ms);
             self.once.remember(id, remembered(&commit, offset, at));
+            self.once.replace_earlier(id);
             self.once.forget(at);
         }
         self.as_of = self.as_of.max(Some(offset));

@@ -8,6 +8,26 @@ use super::{
 };
 use crate::batch::{BatchBuilder, BatchRefused, BuildRefused, Record};
 
+/// The start of an idempotency key that a client made up. No argument of a command can contain it.
+const NUMBERED: &str = "\0n";
+
+/// The hexadecimal digits of a slot, and of a sequence.
+const DIGITS: usize = 16;
+
+/// Makes the idempotency key for a commit that its caller gave none. A slot has one commit in flight at a time, and its
+/// sequences rise, so a shard needs to remember only each slot's newest key. The keys of a slot sort by their sequence.
+#[must_use]
+pub fn numbered_key(slot: u64, sequence: u64) -> Bytes {
+    format!("{NUMBERED}{slot:0DIGITS$x}{sequence:0DIGITS$x}").into()
+}
+
+/// The prefix that a [`numbered_key`] shares with the other keys of its slot. `None` for any other key.
+#[must_use]
+pub fn slot_of_key(key: &[u8]) -> Option<&[u8]> {
+    let (slot, sequence) = key.split_at_checked(NUMBERED.len() + DIGITS)?;
+    (slot.starts_with(NUMBERED.as_bytes()) && sequence.len() == DIGITS).then_some(slot)
+}
+
 /// One change of an entity's state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {

@@ -35,7 +35,10 @@ mod series;
 mod shown;
 mod transaction;
 
-pub use commit::{Change, Commit, commit_record, schedule_id, schedule_record, users_headers};
+pub use commit::{
+    Change, Commit, commit_record, numbered_key, schedule_id, schedule_record, slot_of_key,
+    users_headers,
+};
 pub use keyed::{AddOnce, Keyed, KeyedBuilder};
 pub use series::{FirstAnswer, REMEMBERED_WRITE_BYTES_MAX, RememberedWrite, SeriesRecord, WriteId};
 pub use shown::shown;

@@ -198,7 +198,7 @@ fn is_condition(failed: &CallFailed) -> bool {
 /// Whether the refusal of a numbered write also holds for its earlier attempts.
 fn is_about_every_attempt(failed: &CallFailed) -> bool {
     matches!(failed, CallFailed::Refused(refused)
-        if matches!(refused.reason.as_deref(), Some(VERSION_MISMATCH | "overflow" | SERIES_UNKNOWN)))
+        if matches!(refused.reason.as_deref(), Some(VERSION_MISMATCH | "offset_mismatch" | "overflow" | SERIES_UNKNOWN)))
 }
 
 /// How long to wait before retrying a call, or `None` for no retry. The errors `not_found` and `stale_claim` (a stale

@@ -4,15 +4,21 @@ use std::future::{Future, IntoFuture};
 use std::pin::Pin;
 
 use bytes::Bytes;
+use felix_model::forms::numbered_key;
 use felix_wire::extension::requests::{
-    self as wire, Change, List, Precondition, StateGet, StateList, Text,
+    self as wire, Change, List, Precondition, Reply, StateGet, StateList, Text,
 };
 use felix_wire::publish::Names;
+use parking_lot::Mutex;
 
 use super::oversized;
 use crate::calls::{CallOptions, Repeat, UNKNOWN_VERSION};
 use crate::client::Client;
 use crate::error::{CallFailed, CommitFailed};
+
+/// The slots that no commit in flight holds, each with its next sequence. They make up the missing idempotency keys.
+#[derive(Debug, Default)]
+pub(crate) struct CommitSlots(Mutex<Vec<(u64, u64)>>);
 
 /// A commit being built. Await it to send it. Made by [`Client::commit`].
 #[derive(Clone, Debug)]
@@ -141,8 +147,8 @@ impl Commit {
         self
     }
 
-    /// Sets an idempotency key of 1 to 128 bytes. The commit is applied only once however often it is sent, so the
-    /// client retries it until it is answered. Needs a broker with the `requests` extension.
+    /// Sets an idempotency key of 1 to 128 bytes. The commit is then applied only once, however often the application
+    /// sends it. The client's own retries need none. Needs a broker with the `requests` extension.
     pub fn once(mut self, key: impl Into<Bytes>) -> Self {
         self.once = Some(key.into());
         self
@@ -150,12 +156,6 @@ impl Commit {
 
     async fn send(self) -> Result<Committed, CommitFailed> {
         let names = self.client.named(&self.stream)?;
-        let conditional = self.expected_offset.is_some() || !self.preconditions.is_empty();
-        let repeat = match (&self.once, conditional) {
-            (Some(_), _) => Repeat::Always,
-            (None, true) => Repeat::Conditional,
-            (None, false) => Repeat::Unapplied,
-        };
         let preconditions = (!self.preconditions.is_empty())
             .then(|| List::build(self.preconditions))
             .transpose();
@@ -168,16 +168,70 @@ impl Commit {
             once: self.once,
             shard: self.shard,
         };
-        let committed = self
-            .client
-            .inner
-            .ask(&names, request, CallOptions::new(repeat))
+        let (client, stream, entity) = (self.client.clone(), names.clone(), request.entity.clone());
+        let call = async move {
+            let committed = match request.once {
+                Some(_) => send_keyed(&client, &stream, request).await?,
+                None => send_numbered(&client, &stream, request).await?,
+            };
+            Ok(Reply::Commit(committed))
+        };
+        let inner = &self.client.inner;
+        let committed = inner
+            .in_entity_turn::<wire::Commit>(&names, entity, true, call)
             .await?;
         Ok(Committed {
             offset: committed.offset,
             repeated: committed.repeated,
         })
     }
+}
+
+/// Repeats a commit that has an idempotency key until it is answered.
+async fn send_keyed(
+    client: &Client,
+    names: &Names,
+    request: wire::Commit,
+) -> Result<wire::Committed, CallFailed> {
+    let how = CallOptions::new(Repeat::Numbered);
+    Box::pin(client.inner.ask(names, request, how)).await
+}
+
+/// Sends a commit under an idempotency key that the client makes up.
+async fn send_numbered(
+    client: &Client,
+    names: &Names,
+    request: wire::Commit,
+) -> Result<wire::Committed, CallFailed> {
+    let CommitSlots(free) = &client.inner.commit_slots;
+    let reused = free.lock().pop();
+    let slot = reused.map_or_else(|| getrandom::u64().map(|slot| (slot, 0)), Ok);
+    let (slot, sequence) = slot.map_err(|error| CallFailed::NotSent {
+        why: format!("the system gave no random bytes: {error}"),
+    })?;
+    let numbered = wire::Commit {
+        once: Some(numbered_key(slot, sequence)),
+        ..request.clone()
+    };
+    let outcome = send_keyed(client, names, numbered).await;
+    free.lock().push((slot, sequence + 1));
+    if !outcome.as_ref().is_err_and(takes_no_key) {
+        return outcome.map(|committed| wire::Committed {
+            repeated: false,
+            ..committed
+        });
+    }
+    let repeat = match request.expected_offset.is_some() || request.preconditions.is_some() {
+        true => Repeat::Conditional,
+        false => Repeat::Unapplied,
+    };
+    Box::pin(client.inner.ask(names, request, CallOptions::new(repeat))).await
+}
+
+/// Whether the broker lacks idempotency keys, or the shard has no room for another. Nothing was applied then.
+fn takes_no_key(failed: &CallFailed) -> bool {
+    matches!(failed, CallFailed::Unsupported { .. })
+        || matches!(failed, CallFailed::Refused(it) if it.reason.as_deref() == Some("idempotency_keys"))
 }
 
 impl IntoFuture for Commit {
@@ -211,9 +265,16 @@ impl State {
             key: key.into(),
             shard: self.shard,
         };
+        let (client, names) = (self.client.clone(), self.names.clone());
+        let call = async move {
+            let got = client
+                .inner
+                .ask(&names, request, CallOptions::new(Repeat::Always));
+            got.await.map(Reply::StateGet)
+        };
         let inner = &self.client.inner;
         let got = inner
-            .ask(&self.names, request, CallOptions::new(Repeat::Always))
+            .in_entity_turn::<StateGet>(&self.names, self.entity.clone(), false, call)
             .await?;
         let entry = got.value.map(|versioned| StateEntry {
             key: key.to_owned(),

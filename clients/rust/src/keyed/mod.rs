@@ -9,6 +9,7 @@ mod watch;
 use felix_wire::publish::PublishTooLong;
 
 pub use self::cache::{Cache, CachePage, Condition, Entry, KeyEntry, ListOptions};
+pub(crate) use self::commit::CommitSlots;
 pub use self::commit::{Commit, Committed, State, StateEntry, StateRead};
 pub(crate) use self::counter::ttl_ms;
 pub use self::counter::{Added, Counter, CounterPage};

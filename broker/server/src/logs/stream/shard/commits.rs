@@ -186,7 +186,7 @@ impl StreamActor {
         stream
             .view
             .as_ref()
-            .is_some_and(|view| view.keeps(offset, commit))
+            .is_some_and(|view| view.keeps(crate::clock::now(), offset, commit))
     }
 
     /// The bytes of log that the state snapshot does not cover. `None` if it covers every committed record, or there is
