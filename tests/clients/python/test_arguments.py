@@ -148,6 +148,6 @@ def test_felixctl_reads_a_date_in_the_same_zone_as_a_time(dev, monkeypatch):
     monkeypatch.setitem(dev.environment, "TZ", "JST-9")
     for at in day, f"{day} 00:00", f"{day}T00:00+09:00":
         dev.felixctl("pub", stream, "x", "--at", at)
-    assert dev.cluster.attempt("pub", stream, "x", "--at", "1970-01-02").returncode == 4
+    assert "invalid_argument" in dev.cluster.attempt("pub", stream, "x", "--at", "1970-01-02").stderr
     with felix.connect() as client:
         assert len({it.due_ms for it in client.schedule(stream).waiting()}) == 1
