@@ -132,8 +132,8 @@ def test_the_runs_of_schedules_are_charged_and_are_cancelled_by_principal(cluste
     assert len(cluster.read("ticks")) - before <= 2 * (time.monotonic() - began) + 4
 
     assert {it["added_by"] for it in cluster.json("schedule", "ls", "ticks", *follower)["items"]} == {"p:dev"}
-    assert cluster.attempt("schedule", "cancel", "ticks", "--added-by", "sa:other").returncode == 3
-    assert cluster.json("schedule", "cancel", "ticks", "--added-by", "p:dev", *follower)["count"] == 6
+    assert cluster.attempt("schedule", "cancel", "ticks", "--added-by", "sa:other", "--yes").returncode == 3
+    assert cluster.json("schedule", "cancel", "ticks", "--added-by", "p:dev", "--yes", *follower)["count"] == 6
     assert cluster.json("schedule", "ls", "ticks")["items"] == []
 
 
@@ -211,7 +211,7 @@ def test_no_way_of_creating_shards_passes_their_quota(cluster):
 
     cluster.run("quota", "set", "--shards", "9")
     assert refusal("stream", "create", "third") == "quota_exceeded"
-    cluster.run("stream", "set", "elsewhere", "--retention-age", "1d")
+    cluster.run("stream", "set", "elsewhere", "--retention-age", "1d", "--yes")
     cluster.run("stream", "rm", "elsewhere", "--yes")
     cluster.run("stream", "create", "third")
 

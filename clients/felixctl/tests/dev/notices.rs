@@ -41,7 +41,7 @@ fn a_worker_is_told_that_its_stream_was_created_again() {
 #[test]
 fn making_a_stream_in_memory_says_what_is_given_up() {
     let node = Node::ephemeral();
-    node.sh("stream set orders --durable false")
+    node.sh("stream set orders --durable false --yes")
         .says(0, &["waiting jobs", "--durable true"]);
 }
 
@@ -173,7 +173,7 @@ fn a_grant_or_revocation_that_cannot_work_gets_a_warning() {
 fn a_retention_quota_says_that_it_deletes_records() {
     Node::ephemeral()
         .sh("quota set --stream-retention-bytes 10")
-        .says(0, &["every shard of the tenant", "will be deleted"]);
+        .says(2, &["every shard of the tenant", "--yes"]);
 }
 
 #[test]
