@@ -211,7 +211,13 @@ impl Handles {
             (Object::Connection(it), _) => {
                 let client = it.client(&mut args)?;
                 let request = request(client, it.queues, name.to_owned(), args);
-                it.starter.start(take(reply).answer_with(request));
+                let request = take(reply).answer_with(request);
+                match name {
+                    "publish_if" => it
+                        .outbox
+                        .push(Command::PublishIf(Box::pin(request)), Reply::default()),
+                    _ => it.starter.start(request),
+                }
             }
             (Object::Reader(reader, closed), "read") => reply.spawn(async move {
                 Ok(tokio::select! {

@@ -14,6 +14,7 @@ use tokio_util::task::TaskTracker;
 use crate::args::{Args, FromValue};
 use crate::failure::{Failure, Outcome};
 use crate::results::Reply;
+use crate::starter::{Request, begin};
 use crate::value::Value;
 
 /// How long a flush waits for answers, and how long an at-least-once publish keeps retrying.
@@ -94,9 +95,10 @@ impl FromValue for Item {
     }
 }
 
-#[derive(Debug)]
 pub(crate) enum Command {
     Publish(Target, Vec<Record>),
+    /// A conditional publish, which answers its own call.
+    PublishIf(Request),
     /// Completes once all earlier publishes are answered.
     Flush,
     /// A flush that then closes the client.
@@ -127,6 +129,10 @@ async fn run(mut queue: mpsc::UnboundedReceiver<(Command, Reply)>) {
     let mut unreachable = Vec::<Failure>::new();
     while let Some((command, mut reply)) = queue.recv().await {
         let failure = unreachable.pop();
+        if let Command::PublishIf(request) = command {
+            begin(request);
+            continue;
+        }
         let Command::Publish(target, records) = command else {
             let _ = timeout(TIMEOUT, answers.wait()).await;
             if let Command::Close(client) = command {

@@ -6,7 +6,7 @@ use futures_util::FutureExt as _;
 use tokio::sync::mpsc;
 use tokio::task::unconstrained;
 
-type Request = Pin<Box<dyn Future<Output = ()> + Send>>;
+pub(crate) type Request = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// Polls each request once, and then leaves it to a task of its own. The client orders the calls on a key by their first
 /// poll, and tokio does not start tasks in the order in which they were spawned.
@@ -17,10 +17,8 @@ impl Starter {
     pub(crate) fn new() -> Self {
         let (sender, mut queue) = mpsc::unbounded_channel::<Request>();
         tokio::spawn(async move {
-            while let Some(mut request) = queue.recv().await {
-                if unconstrained(&mut request).now_or_never().is_none() {
-                    tokio::spawn(request);
-                }
+            while let Some(request) = queue.recv().await {
+                begin(request);
             }
         });
         Self(sender)
@@ -28,5 +26,11 @@ impl Starter {
 
     pub(crate) fn start(&self, request: impl Future<Output = ()> + Send + 'static) {
         let _ = self.0.send(Box::pin(request));
+    }
+}
+
+pub(crate) fn begin(mut request: Request) {
+    if unconstrained(&mut request).now_or_never().is_none() {
+        tokio::spawn(request);
     }
 }

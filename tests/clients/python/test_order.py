@@ -4,6 +4,7 @@ import asyncio
 
 import felix
 
+from clients.dev import ONE_COPY
 from rig.waiting import PATIENCE, until
 
 CALLS = 200
@@ -20,6 +21,15 @@ async def test_calls_that_are_not_awaited_one_by_one_take_effect_in_order(dev):
             assert versions == sorted(versions)
             offsets = await asyncio.gather(*[client.publish(stream, "x", key=key) for _ in numbers])
             assert offsets == sorted(offsets)
+
+
+async def test_conditional_publishes_keep_their_place_among_the_others(dev):
+    stream = dev.stream(shards=1, **ONE_COPY)
+    async with await felix.connect_async() as client:
+        calls = [
+            client.publish_batch(stream, ["x"], at_offset=offset if offset % 3 else None) for offset in range(CALLS)
+        ]
+        assert await asyncio.gather(*calls) == list(range(CALLS))
 
 
 async def test_a_read_sees_the_writes_before_it_and_none_after_it(dev):

@@ -24,7 +24,7 @@ use crate::record::Record;
 
 impl Client {
     /// Appends records as one batch, but only if the shard's next offset is `expected`. Each record may have its own key
-    /// and headers, but all keys must belong to one shard.
+    /// and headers, but all keys must belong to one shard. It waits for the answers to earlier publishes to that shard.
     ///
     /// # Errors
     /// [`PublishFailed::OffsetMismatch`] if the offset differs. The error holds the actual next offset, and nothing was
@@ -59,7 +59,7 @@ impl Client {
     async fn publish_if_to<I>(
         &self,
         stream: &str,
-        mut shard: Option<u32>,
+        shard: Option<u32>,
         expected: u64,
         records: I,
     ) -> Result<Published, PublishFailed>
@@ -68,6 +68,22 @@ impl Client {
     {
         let target = self.target(stream)?;
         let records: Vec<Record> = records.into_iter().map(Into::into).collect();
+        let key = records.first().and_then(|record| record.key.clone());
+        let publish = Box::pin(self.send_if(target.clone(), shard, expected, records));
+        if !self.inner.series.is_on(&self.inner.brokers) {
+            return publish.await;
+        }
+        let stream = self.inner.numbered_stream(&target, 0);
+        Box::pin(stream.in_turn(shard, key.as_deref(), publish)).await
+    }
+
+    async fn send_if(
+        &self,
+        target: Names,
+        mut shard: Option<u32>,
+        expected: u64,
+        records: Vec<Record>,
+    ) -> Result<Published, PublishFailed> {
         let granted = self.inner.brokers.granted(0).await?;
         if shard.is_none() && has_several_keys(&records) {
             let width = ask_width(&self.inner.brokers, &target).await?;

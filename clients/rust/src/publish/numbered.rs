@@ -9,6 +9,7 @@ use felix_model::Routing;
 use felix_wire::publish::Names;
 use parking_lot::Mutex;
 
+use super::Published;
 use super::lane::Batches;
 use super::prepared::{Prepared, Purpose, has_several_keys};
 use super::publisher::Receipt;
@@ -69,11 +70,7 @@ impl NumberedStream {
                 .send_to(shard, named, records, Purpose::Plain, place)
                 .await;
         }
-        let width = match self.to.width().await {
-            // The broker refuses the publish too, and explains why.
-            Err(CallFailed::Refused(_)) => Width::keyed(1, Routing::Modulo),
-            width => width?,
-        };
+        let width = self.width().await?;
         let key = records.first().and_then(|record| record.key.as_deref());
         let shard = self.choose_shard(width, key);
         // The broker sends a numbered batch without a key to shard 0.
@@ -81,6 +78,32 @@ impl NumberedStream {
         let named = is_spread.then_some(shard);
         self.send_to(shard, named, records, Purpose::Plain, place)
             .await
+    }
+
+    /// Runs a conditional publish in its turn among the publishes to the shard `named`, or else to that of `key`.
+    pub(super) async fn in_turn(
+        &self,
+        named: Option<u32>,
+        key: Option<&[u8]>,
+        publish: impl Future<Output = Result<Published, PublishFailed>>,
+    ) -> Result<Published, PublishFailed> {
+        let place = self.to.enter(Batches::Independent).await?;
+        let shard = match named {
+            Some(shard) => shard,
+            None => {
+                let width = self.width().await?;
+                width.routing.shard(key, width.shards).0
+            }
+        };
+        self.sender(shard).alone(place, publish).await
+    }
+
+    async fn width(&self) -> Result<Width, CallFailed> {
+        match self.to.width().await {
+            // The broker refuses the publish too, and explains why.
+            Err(CallFailed::Refused(_)) => Ok(Width::keyed(1, Routing::Modulo)),
+            width => width,
+        }
     }
 
     /// Sends a record, and also returns the shard that stores it.
@@ -111,6 +134,10 @@ impl NumberedStream {
             .await?
             .granted();
         let prepared = Prepared::new(records, named, purpose, &self.to.stream, granted)?;
+        self.sender(shard).send(prepared, place).await
+    }
+
+    fn sender(&self, shard: u32) -> Arc<Sender> {
         let new = || {
             Sender::new(
                 Arc::clone(&self.to),
@@ -119,8 +146,7 @@ impl NumberedStream {
                 temporary_id(),
             )
         };
-        let sender = Arc::clone(self.senders.lock().entry(shard).or_insert_with(new));
-        sender.send(prepared, place).await
+        Arc::clone(self.senders.lock().entry(shard).or_insert_with(new))
     }
 
     fn choose_shard(&self, width: Width, key: Option<&[u8]>) -> u32 {

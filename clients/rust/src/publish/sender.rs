@@ -228,6 +228,22 @@ impl Sender {
         Ok(Receipt::of_producer(outcome))
     }
 
+    /// Runs `publish` after the earlier batches are answered, and before the later ones are sent.
+    pub(super) async fn alone(
+        &self,
+        place: Place<'_>,
+        publish: impl Future<Output = Result<Published, PublishFailed>>,
+    ) -> Result<Published, PublishFailed> {
+        drop(place);
+        let idle = async {
+            let place = unconstrained(self.entrance.lock()).await;
+            (place, self.window.acquire_many(PRODUCER_WINDOW).await)
+        };
+        let idle = timeout(self.to.brokers.config.request_timeout, idle).await;
+        let _held = idle.map_err(|_| behind_unsent())?;
+        publish.await
+    }
+
     fn submit(
         self: &Arc<Self>,
         state: &mut State,
