@@ -32,6 +32,17 @@ test("import and require give the same classes", () => {
   assert.equal(createRequire(import.meta.url)("@felix/node").FelixError, felix.FelixError);
 });
 
+test("calls that are not awaited one by one take effect in order", async () => {
+  const name = create("cache");
+  const [cache, counter] = [client.cache(name), client.counter(name)];
+  const numbers = Array.from({ length: 200 }, (_, index) => BigInt(index + 1));
+  for (const key of "abcde") {
+    assert.deepEqual(await Promise.all(numbers.map(() => counter.add(key, 1))), numbers);
+    const calls = [...numbers.map((number) => cache.put(key, `${number}`)), cache.getText(key), cache.delete(key)];
+    assert.equal((await Promise.all(calls)).at(-2), "200");
+  }
+});
+
 test("bad arguments reject with the usual errors and write nothing", async () => {
   const [stream, counter] = [create("stream"), client.counter(create("cache"))];
   const endless = [];
@@ -194,6 +205,26 @@ test("a transaction runs again after a changed key, and one with a bad write cha
   for await (const event of client.subscribe(stream, { from: "earliest" })) {
     assert.equal(event.text(), "run 2");
     break;
+  }
+});
+
+test("a transaction's error counts only if its reads still hold, and a passed bound names its counter", async () => {
+  const cache = create("cache");
+  const reactions = [
+    [() => Promise.reject(new SyntaxError("own")), SyntaxError],
+    [(txn) => txn.abort(), { code: "transaction_ended" }],
+    [(txn) => txn.put(cache, "k", 7), TypeError],
+    [(txn) => txn.add(cache, "pens", -1, { min: 0 }), { name: "OutOfBoundsError", cache, key: "pens" }],
+  ];
+  for (const [react, error] of reactions) {
+    let runs = 0;
+    const failing = client.transact(async (txn) => {
+      await txn.get(cache, "read");
+      if (++runs === 1) await client.cache(cache).put("read", "changed");
+      return react(txn);
+    });
+    await assert.rejects(failing, error);
+    assert.equal(runs, 2);
   }
 });
 

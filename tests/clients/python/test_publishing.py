@@ -63,3 +63,12 @@ def test_the_request_timeout_ends_a_publish_while_no_broker_is_up(start, monkeyp
         with pytest.raises(felix.ConnectionError) as failed:
             client.publish(stream, "after")
         assert failed.value.code == "not_sent"
+
+
+async def test_a_burst_of_commits_keeps_its_order_and_a_read_sees_the_commits_before_it(dev):
+    stream = dev.stream()
+    async with await felix.connect_async() as client:
+        commits = [client.commit(stream, "order", str(number), {"last": str(number)}) for number in range(50)]
+        assert (await client.state_of(stream, "order", "last")).value == b"49"
+        offsets = await asyncio.gather(*commits)
+        assert offsets == sorted(offsets)

@@ -1,5 +1,6 @@
 //! The Rust client's transactions on three brokers.
 
+use std::cell::Cell;
 use std::time::Duration;
 
 use felix_client::{Client, Condition, Group, GroupRecord, PollOptions, Record, Transaction};
@@ -12,7 +13,9 @@ use futures_util::future::try_join_all;
 async fn start() -> Outcome<(Cluster, Client, usize)> {
     let cluster = Cluster::start(Home::new(env!("CARGO_BIN_EXE_felix-e2e"))?).await?;
     cluster.run("stream create jobs").await?;
-    cluster.run("stream create events --shards 3").await?;
+    cluster
+        .run("stream create events --shards 3 --routing modulo")
+        .await?;
     cluster.run("cache create bank --shards 3").await?;
     let leader = cluster.in_sync("events").await?;
     let client = cluster.client((leader + 1) % 3).await?;
@@ -118,6 +121,26 @@ async fn every_kind_of_write_takes_effect_together_or_not_at_all() -> Outcome {
         event.ok_or("the key is on another shard")?.headers,
         [("h".into(), Some("v".into()))]
     );
+    Ok(())
+}
+
+#[tokio::test]
+async fn an_error_or_a_panic_counts_only_if_the_reads_behind_it_hold() -> Outcome {
+    let (_cluster, client, _) = start().await?;
+    let (cache, runs) = (client.cache("bank")?, Cell::new(0));
+    let transactions = client.transactions();
+    let outcome: Outcome = transactions
+        .run(async |txn| {
+            runs.set(runs.get() + 1);
+            txn.get("bank", "k").await?;
+            if runs.get() < 3 {
+                cache.put("k", "changed").await?;
+            }
+            assert!(runs.get() > 1, "the first run panics");
+            Err(format!("run {}", runs.get()).into())
+        })
+        .await;
+    assert_eq!(outcome.err().ok_or("it committed")?.to_string(), "run 3");
     Ok(())
 }
 
