@@ -281,7 +281,14 @@ fn format_default(expression: &str, limits: &str) -> String {
     } else if let Some(number) = product {
         format!("`{number}`")
     } else if expression.contains("::") {
-        format!("`{}`", name.to_lowercase())
+        let mut word = String::new();
+        for letter in name.chars() {
+            if letter.is_ascii_uppercase() && word.ends_with(|last: char| last.is_lowercase()) {
+                word.push('_');
+            }
+            word.push(letter);
+        }
+        format!("`{}`", word.to_lowercase())
     } else {
         format!("`{expression}`")
     }
@@ -392,6 +399,7 @@ const ENVIRONMENT: &[(&str, &str)] = &[("FELIX_BIND", "listen"), ("FELIX_RATE", 
             ("String::new()", "unset"),
             ("LogFormat::Auto", "`auto`"),
             ("SyncMode::None", "`none`"),
+            ("SyncMode::OnCommit", "`on_commit`"),
             ("64 * 1024 * 1024", "64 MiB"),
             ("5000", "`5000`"),
             ("true", "`true`"),
