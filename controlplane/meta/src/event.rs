@@ -27,6 +27,10 @@ use crate::record::{
 use crate::template::TemplateRecord;
 
 /// An accepted change. It states the result, not the request, and carries no secret.
+#[expect(
+    clippy::large_enum_variant,
+    reason = "the large variant opens a session, which is the most common change"
+)]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
 pub enum Event {

@@ -10,9 +10,12 @@ use tokio::time::{Instant, sleep};
 
 use crate::limits::SHARD_COUNT_INTERVAL;
 
-/// The latest look-ups of the streams that browsers follow, by namespace and stream.
+/// The latest look-ups of the streams that browsers follow.
 #[derive(Debug, Default)]
-pub(crate) struct ShardCounts(Mutex<HashMap<(String, String), Weak<Mutex<LookUp>>>>);
+pub(crate) struct ShardCounts(Mutex<HashMap<StreamKey, Weak<Mutex<LookUp>>>>);
+
+/// A namespace and a stream.
+type StreamKey = (String, String);
 
 #[derive(Debug)]
 struct LookUp {

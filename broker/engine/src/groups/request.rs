@@ -237,7 +237,7 @@ pub enum GroupRequest {
     AsOwner {
         /// The caller.
         principal: Arc<str>,
-        request: Box<GroupRequest>,
+        request: Box<Self>,
     },
     /// Lists the scheduled records, soonest first. Answered by [`GroupReply::Schedules`].
     Schedules {

@@ -288,6 +288,7 @@ mod tests {
             shards: None,
             stream_retention_bytes: None,
             topic_retention: None,
+            yes: false,
         }
     }
 
