@@ -78,7 +78,9 @@ class Felix(Servers):
     def __init__(self, home: Path, cleanup: contextlib.ExitStack) -> None:
         super().__init__(home, cleanup)
         self.felixctl = felix_programs() / "felixctl"
-        self.cluster = cleanup.enter_context(Cluster(home, 3, failure_timeout=USUAL))
+        # The peers do not flush before they answer, unless a benchmark asks both sides to.
+        periodic = {"FELIX_DURABLE_FSYNC_MODE": "periodic"}
+        self.cluster = cleanup.enter_context(Cluster(home, 3, variables=periodic, failure_timeout=USUAL))
         self.brokers = self.cluster.brokers
 
     def run(self, *arguments: object) -> dict:
