@@ -44,6 +44,10 @@ pub(crate) const PUBLISH_WINDOW: u32 = 1_024;
 /// The most unanswered batches per shard for an idempotent producer. A broker remembers this many to detect duplicates.
 pub(crate) const PRODUCER_WINDOW: u32 = 64;
 
+/// The longest that a commit or a publish is repeated, whatever the request timeout. A shard recognises a repeat for ten
+/// minutes.
+pub(crate) const REPEAT_TIME_MAX: Duration = Duration::from_secs(9 * 60);
+
 /// Buffered frames on a busy stream are written once they reach this size.
 pub(crate) const COALESCE_BYTES: usize = 64 * 1024;
 

@@ -1,5 +1,6 @@
 """Checks that calls end at their deadlines while the cluster has no majority."""
 
+import asyncio
 from concurrent.futures import ThreadPoolExecutor, wait
 
 import felix
@@ -52,3 +53,19 @@ def test_every_call_ends_at_its_deadline_when_two_of_three_brokers_are_dead(clus
     assert [name for name, call in running.items() if not call.done()] == []
     outcomes = {name: call.exception() for name, call in running.items()}
     assert {name: it for name, it in outcomes.items() if not isinstance(it, felix.FelixError | None)} == {}
+
+
+async def test_publishes_that_a_dead_shard_never_answers_fail_no_publish_to_a_healthy_one(cluster, monkeypatch):
+    for name, value in cluster.environment.items():
+        monkeypatch.setenv(name, value)
+    dead, healthy = (cluster.create_stream(replication_factor=1) for _ in range(2))
+    cluster.make_leader("dev-2", dead)
+    cluster.make_leader("dev", healthy)
+    async with await felix.connect_async(brokers=[cluster.brokers["dev"].address], request_timeout=3) as client:
+        await asyncio.gather(client.publish(dead, "x"), client.publish(healthy, "x"))
+        with cluster.fault("pause", "dev-2"):
+            # These fill the shard's window, and are still resent after they have timed out.
+            await asyncio.gather(*[client.publish(dead, "x") for _ in range(64)], return_exceptions=True)
+            calls = client.publish(dead, "x"), client.publish(healthy, "x")
+            refused, offset = await asyncio.gather(*calls, return_exceptions=True)
+    assert isinstance(refused, felix.FelixError) and offset == 1, (refused, offset)

@@ -4,7 +4,6 @@
 //! sent together.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use felix_wire::extension::requests::{Asks, Reply};
@@ -16,10 +15,7 @@ use super::detachable::Detachable;
 use super::turns::Lead;
 use crate::client::Inner;
 use crate::error::CallFailed;
-use crate::limits::RETRY_TIME_MIN;
-
-/// The longest that a call takes, whatever the request timeout. A shard remembers a commit's key for ten minutes.
-const CALL_TIME_MAX: Duration = Duration::from_secs(9 * 60);
+use crate::limits::{REPEAT_TIME_MAX, RETRY_TIME_MIN};
 
 impl Inner {
     /// Runs `call`, which asks an `A`, behind the calls on `entity` that were polled earlier.
@@ -31,7 +27,7 @@ impl Inner {
         call: impl Future<Output = Result<Reply, CallFailed>> + Send + 'static,
     ) -> Result<A::Reply, CallFailed> {
         let (turns, key) = (Arc::clone(&self.turns), (names.clone(), entity));
-        let deadline = Instant::now() + self.brokers.config.request_timeout.min(CALL_TIME_MAX);
+        let deadline = Instant::now() + self.brokers.config.request_timeout.min(REPEAT_TIME_MAX);
         let ordered = Detachable::new(|handle| async move {
             let turns = turns.join(std::iter::once(key), &handle);
             for turn in &turns {

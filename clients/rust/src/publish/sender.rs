@@ -1,8 +1,12 @@
 //! Runs the [`Lane`] of one shard: sends its batches, takes their answers, and resends after a failure.
 
+use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::Arc;
 
 use felix_model::ProducerId;
+use felix_wire::Failure;
+use felix_wire::error::Code;
 use felix_wire::publish::{Names, Producer};
 use parking_lot::Mutex;
 use tokio::sync::{MutexGuard, Semaphore, oneshot};
@@ -19,8 +23,8 @@ use crate::backoff::{self, Backoff};
 use crate::brokers::Brokers;
 use crate::calls::{Routes, ShardChoice, Width, ask_width};
 use crate::client::Inner;
-use crate::error::{CallFailed, ConnectFailed, PublishFailed, Retry};
-use crate::limits::{METADATA_TTL, PRODUCER_WINDOW};
+use crate::error::{CallFailed, ConnectFailed, PublishFailed, Refused, Retry};
+use crate::limits::{METADATA_TTL, PRODUCER_WINDOW, REPEAT_TIME_MAX};
 
 /// A stream, and the way to it.
 pub(super) struct Destination {
@@ -178,10 +182,13 @@ impl Sender {
         place: Place<'_>,
     ) -> Result<Receipt, PublishFailed> {
         let accepted_at = Instant::now();
-        // A shard without room must not delay the others.
-        drop(place);
+        if self.is_full_of_abandoned() {
+            let why = "the shard has not answered earlier publishes; try again later";
+            let failure = Failure::new(Code::ShardUnavailable, why.to_owned());
+            return Err(CallFailed::Refused(Refused::from(failure)).into());
+        }
         let room = async {
-            let place = unconstrained(self.entrance.lock()).await;
+            let place = self.enter(place).await;
             // `acquire` fails if the producer has ended for this shard. `accept` below then returns the reason.
             (place, self.window.acquire().await.ok())
         };
@@ -234,14 +241,37 @@ impl Sender {
         place: Place<'_>,
         publish: impl Future<Output = Result<Published, PublishFailed>>,
     ) -> Result<Published, PublishFailed> {
-        drop(place);
         let idle = async {
-            let place = unconstrained(self.entrance.lock()).await;
+            let place = self.enter(place).await;
             (place, self.window.acquire_many(PRODUCER_WINDOW).await)
         };
         let idle = timeout(self.to.brokers.config.request_timeout, idle).await;
         let _held = idle.map_err(|_| behind_unsent())?;
         publish.await
+    }
+
+    /// Exchanges a place in the stream's queue for one in the shard's, so that a shard without room delays no other. It
+    /// joins this queue before it leaves that one, or a later publish on another thread could overtake it.
+    async fn enter(&self, in_stream: Place<'_>) -> Place<'_> {
+        let mut in_stream = Some(in_stream);
+        let mut entering = pin!(unconstrained(self.entrance.lock()));
+        poll_fn(|cx| {
+            let entered = entering.as_mut().poll(cx);
+            drop(in_stream.take());
+            entered
+        })
+        .await
+    }
+
+    /// Whether the window holds only batches that have timed out and are still being resent. Waiting for room would
+    /// then hold up the caller's publishes to healthy shards for the whole outage.
+    fn is_full_of_abandoned(&self) -> bool {
+        if self.window.available_permits() > 0 {
+            return false;
+        }
+        let State { lane, trouble, .. } = &mut *self.state.lock();
+        let abandoned = lane.doubts().filter(|(item, _)| item.told.is_none());
+        trouble.is_some() && abandoned.count() == PRODUCER_WINDOW as usize
     }
 
     fn submit(
@@ -360,13 +390,14 @@ impl Sender {
         }
     }
 
-    /// Fails every waiting caller. While the client is open, batches in doubt are still resent.
+    /// Fails every waiting caller. Batches in doubt are still resent, as long as the shard would recognise a repeat.
     async fn give_up(&self, why: &CallFailed) {
         let (failed, goes_on) = {
             let state = &mut *self.state.lock();
+            let oldest = state.lane.doubts().next().map(|(item, _)| item.accepted_at);
             let goes_on = self.batches == Batches::Independent
                 && why.retry() != Retry::Fatal
-                && state.lane.is_in_doubt();
+                && oldest.is_some_and(|accepted_at| accepted_at.elapsed() < REPEAT_TIME_MAX);
             state.trouble.take_if(|_| goes_on);
             let failed = match goes_on {
                 true => state.lane.expire(|_| true, Item::abandon),
