@@ -150,3 +150,21 @@ def test_creating_and_patterns_outlive_the_broker_that_the_client_uses(start: Ca
                 client.producer(f"sales.{broker}").publish("x")
                 assert take(events, 1) == [(f"sales.{broker}", "x")]
             cluster.await_shards()
+
+
+def test_a_program_creates_its_stream_and_cache_again_after_brokers_have_joined(single, monkeypatch):
+    for name, value in single.environment.items():
+        monkeypatch.setenv(name, value)
+
+    def create():
+        with felix.connect() as client:
+            client.create_stream("sales")
+            client.create_cache("prices")
+            client.publish("sales", "x")
+
+    create()
+    single.stop_all()
+    single.count = 3
+    single.start_all()
+    create()
+    assert single.read("sales") == ["x", "x"]

@@ -231,6 +231,13 @@ impl<'a> Collection<'a> {
             .map_err(|error| invalid(format!("the settings are not a JSON object: {error}")))?;
         let name = self.names.stream();
         body.insert(self.kind().to_owned(), name.into());
+        // These defaults change as brokers join, which must not make a repeated create conflict.
+        let existing = self.record();
+        for setting in ["replication_factor", "consistency"] {
+            if let Some(value) = existing.as_ref().and_then(|record| record.get(setting)) {
+                body.entry(setting).or_insert_with(|| value.clone());
+            }
+        }
         let catalogue = self.client.shared.names.catalogue();
         let cluster = catalogue.cluster();
         let is_durable = body.get("durable") != Some(&Value::Bool(false));
@@ -250,7 +257,7 @@ impl<'a> Collection<'a> {
             let name = StreamName::new(name).map_err(|why| invalid(why.to_string()))?;
             // An existing stream keeps its routing.
             let defaults = json!(StreamSpec {
-                routing: self.record().is_none().then_some(Routing::Murmur2),
+                routing: existing.is_none().then_some(Routing::Murmur2),
                 ..StreamSpec::new(name)
             });
             for (setting, value) in defaults.as_object().into_iter().flatten() {
