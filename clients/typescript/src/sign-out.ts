@@ -10,6 +10,7 @@ const RETRY_MS = 5_000;
  */
 export function signOutBrowser(sessionUrl: string): boolean {
   if (typeof document === "undefined" || new URL(sessionUrl, location.href).hostname !== location.hostname) return false;
+  // biome-ignore lint/suspicious/noDocumentCookie: the mark must be set before the page can close, and the Cookie Store API is asynchronous.
   document.cookie = SIGNED_OUT;
   void tellGateway(sessionUrl);
   return true;

@@ -11,7 +11,9 @@ async function threeShards(features = FEATURES) {
   const { client } = await connected(on, { features });
   const stream = on.gateway.room("r1").streams.get("edits");
   assert.ok(stream);
-  const appendToEach = (text: string) => stream.shards.forEach((shard, at) => shard.append(encode(`${text}${at}`)));
+  const appendToEach = (text: string) => {
+    for (const [at, shard] of stream.shards.entries()) shard.append(encode(`${text}${at}`));
+  };
   const rest = async (edits: Subscription) => {
     await on.clock.advance(60_000);
     edits.close();

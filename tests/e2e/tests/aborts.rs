@@ -10,7 +10,7 @@ use felix_e2e::cluster::{Outcome, PATIENCE, until};
 use felix_e2e::{Home, Node};
 use felix_model::batch::{BatchBuilder, BatchOptions, ProducerStamp, checksum};
 use felix_model::transaction::{
-    self, Control, IdHash, ProducerEpoch, Stamp, Step, set_transactional,
+    self, Control, IdHash, ProducerEpoch, Stamp, Step, is_native_producers, set_transactional,
 };
 use felix_model::{BatchHeader, Offset, ProducerId, ShardIndex, patch};
 use tokio::time::timeout;
@@ -235,7 +235,9 @@ async fn the_day_for_which_markers_stay_counts_across_a_restart() -> Outcome {
         let mut controls = 0;
         for segment in files(&written.shard.join("data"), "log")? {
             let batches = fs::read(segment)?;
-            controls += headers(&batches).filter(BatchHeader::is_control).count();
+            // The filler's overwritten batches leave stubs of their own.
+            let of_transactions = headers(&batches).filter(|it| !is_native_producers(it));
+            controls += of_transactions.filter(BatchHeader::is_control).count();
         }
         let is_done = controls == 2 * (written.committed.len() - 1);
         (is_done.then_some(())).ok_or_else(|| format!("{controls} control records remain").into())

@@ -180,8 +180,10 @@ async fn a_broker_speaks_only_for_itself() {
 async fn an_operator_moves_cancels_drains_and_removes_by_the_published_routes() {
     let world = World::new().await;
     let _first = Membership::join(world.api(), spec(1)).await.unwrap();
+    let mut single_copy = stream("s");
+    single_copy["replication_factor"] = json!(1);
     world
-        .post("/v1/tenants/acme/namespaces/ns/streams", &stream("s"))
+        .post("/v1/tenants/acme/namespaces/ns/streams", &single_copy)
         .await;
     let _second = Membership::join(world.api(), spec(2)).await.unwrap();
     let call = async |method: &str, path: &str, body: serde_json::Value| {

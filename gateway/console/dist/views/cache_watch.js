@@ -3,7 +3,7 @@ import { commandLine, felixctl, option } from "../command.js";
 import { preview } from "../decode.js";
 import { h } from "../dom.js";
 import { count } from "../format.js";
-import { LiveList } from "../live_list.js";
+import { LiveList } from "./live_list.js";
 import { guarded } from "../overlay.js";
 import { link, setQuery } from "../router.js";
 export async function watch({ root, space, cache, query, signal }) {

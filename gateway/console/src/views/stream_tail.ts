@@ -5,7 +5,7 @@ import { commandLine, felixctl, option } from "../command.js";
 import { preview } from "../decode.js";
 import { h } from "../dom.js";
 import { count, time } from "../format.js";
-import { LiveList } from "../live_list.js";
+import { LiveList } from "./live_list.js";
 import { dialog, guarded } from "../overlay.js";
 import { select } from "../parts.js";
 import { contains, detail } from "../record.js";

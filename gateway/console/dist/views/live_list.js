@@ -1,4 +1,4 @@
-import { h, s } from "./dom.js";
+import { h, s } from "../dom.js";
 const ROWS_MAX = 1000;
 const ROW_HEIGHT = 26;
 const ROWS_DRAWN = 30;

@@ -1,6 +1,6 @@
 /** Shows the newest items of a live view. Only visible rows are built, once a frame, so the cost does not grow with the rate. */
 
-import { h, s } from "./dom.js";
+import { h, s } from "../dom.js";
 
 const ROWS_MAX = 1000;
 /** Equals the height of `.tail > div` in console.css. */
