@@ -36,7 +36,7 @@ ADDITIONS = {
 CASES = [*((release, crate) for release in RELEASES[:-1] for crate in CRATES), (RELEASES[-1], CLIENT)]
 each_case = pytest.mark.parametrize(("released", "crate"), CASES, indirect=["released"], ids=str)
 # The signatures that were changed on purpose. The changelog has the step for each.
-CHANGED = ("TransactionFailed::OutOfBounds",)
+CHANGED = ("TransactionFailed::OutOfBounds", "ParticipantSchedule has exactly")
 
 
 def document(source: Path, into: Path) -> None:

@@ -61,7 +61,7 @@ async def test_publishes_that_a_dead_shard_never_answers_fail_no_publish_to_a_he
     dead, healthy = (cluster.create_stream(replication_factor=1) for _ in range(2))
     cluster.make_leader("dev-2", dead)
     cluster.make_leader("dev", healthy)
-    async with await felix.connect_async(brokers=[cluster.brokers["dev"].address], request_timeout=3) as client:
+    async with await felix.connect_async(request_timeout=3) as client:
         await asyncio.gather(client.publish(dead, "x"), client.publish(healthy, "x"))
         with cluster.fault("pause", "dev-2"):
             # These fill the shard's window, and are still resent after they have timed out.
