@@ -190,10 +190,10 @@ class Transaction(_Transaction, Blocking):
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(self, _kind: object, error: object, *_: object) -> None:
+    def __exit__(self, error: object, *_: object) -> None:
         if error is None and self._handle:
             self.commit()
-        elif isinstance(error, Exception) and self._handle:
+        elif isinstance(error, type) and issubclass(error, Exception) and self._handle:
             self._end().call("fail", {})
         self.abort()
 
@@ -207,10 +207,10 @@ class AsyncTransaction(_Transaction, Async):
     async def __aenter__(self) -> Self:
         return self
 
-    async def __aexit__(self, _kind: object, error: object, *_: object) -> None:
+    async def __aexit__(self, error: object, *_: object) -> None:
         if error is None and self._handle:
             await self.commit()
-        elif isinstance(error, Exception) and self._handle:
+        elif isinstance(error, type) and issubclass(error, Exception) and self._handle:
             checked: Any = self._end().call("fail", {})
             await checked
         self.abort()
