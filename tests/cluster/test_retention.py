@@ -146,7 +146,7 @@ def test_an_upgrade_removes_nothing_until_confirmed_and_a_backup_then_has_the_st
     (finding,) = (row for row in single.json("doctor")["items"] if row["check"] == "retention")
     assert "default/slow" in finding["detail"]
 
-    single.run(*finding["advice"].split("`")[-2].removeprefix("felixctl").split())
+    single.run(*finding["advice"].split("`")[-2].removeprefix("felixctl").split(), "--yes")
     until(lambda: nothing(single.run("read", "slow")), "the old events to go")
     assert "retention" not in single.run("doctor")
     single.run("backup", backup)
