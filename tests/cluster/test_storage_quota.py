@@ -216,6 +216,10 @@ def test_no_way_of_creating_shards_passes_their_quota(cluster):
     cluster.run("stream", "create", "third")
 
 
+# A broker relays half as many connections as it admits from one address.
+FEW_RELAYS = {"FELIX_MAX_CONNECTIONS_PER_IP": "512"}
+
+
 def take_all_connections_and_relays(cluster):
     """The tenant `dev` takes what one broker gives it, and the tenant `modest` must still get a connection and a relay."""
     entry, far = (broker.address for broker in list(cluster.brokers.values())[:2])
@@ -235,7 +239,8 @@ def take_all_connections_and_relays(cluster):
         assert modest.reaches(far)
 
 
-def test_a_tenant_that_takes_all_its_connections_and_relays_leaves_some_for_another(cluster):
+def test_a_tenant_that_takes_all_its_connections_and_relays_leaves_some_for_another(start):
+    cluster = start(3, variables=FEW_RELAYS)
     cluster.create_tenant("modest")
     cluster.run("quota", "set", "--connections", CONNECTIONS)
     # A broker that knows a later stream knows the quota too.
@@ -304,7 +309,7 @@ def pin_with_a_transaction(cluster):
 @pytest.mark.long
 def test_a_greedy_tenant_and_5000_strangers_leave_another_tenant_unharmed(start):
     resource.setrlimit(resource.RLIMIT_NOFILE, (16_384, resource.getrlimit(resource.RLIMIT_NOFILE)[1]))
-    cluster, done = start(3, disk_mib=64), threading.Event()
+    cluster, done = start(3, disk_mib=64, variables=FEW_RELAYS), threading.Event()
     cluster.create_tenant("modest")
     cluster.create_stream(name="orders", tenant="modest")
     cluster.run("history", "set", cluster.home / "history")
