@@ -125,7 +125,9 @@ def test_a_shard_forgets_the_errors_of_a_store_that_was_replaced(single):
     store_one_record(single)
     (single.home / "history").rename(single.home / "away")
     assert single.attempt("history", "verify", "events", timeout="60s").returncode != 0
-    assert "or mount it" in history_of(single)["problem"]
+    # The check stops at the missing owner, so it takes an upload to give the shard an error.
+    single.run("pub", "events", "more")
+    assert "or mount it" in until(lambda: history_of(single)["problem"], "the upload to fail")
     single.run("history", "set", single.home / "history", "--start-over", "--yes")
     until(lambda: history_of(single)["damaged"], "the shard to list the new store")
     assert "or mount it" not in single.attempt("doctor", timeout="60s").stdout
