@@ -7,6 +7,7 @@
 use felix_model::TimeMs;
 
 use super::core::Mode;
+use super::io::Moment;
 use super::log::Change;
 use super::request::{GroupName, GroupRefused, GroupReply, Poll, Ticket};
 use super::{Groups, limits};
@@ -16,6 +17,16 @@ use super::{Groups, limits};
 pub(super) struct Deletion {
     pub(super) known_at: TimeMs,
     pub(super) earlier_ms: u64,
+}
+
+impl Deletion {
+    fn age_ms(self, now: TimeMs) -> u64 {
+        now.since(self.known_at).saturating_add(self.earlier_ms)
+    }
+
+    pub(super) fn wall_time(self, moment: Moment) -> TimeMs {
+        TimeMs(moment.wall.0.saturating_sub(self.age_ms(moment.now)))
+    }
 }
 
 impl Groups {
@@ -58,8 +69,7 @@ impl Groups {
         let Some(deletion) = self.deletions.get(&poll.group) else {
             return Ok(());
         };
-        let known_ms = self.core.now().since(deletion.known_at);
-        if poll.worker_age_ms > known_ms.saturating_add(deletion.earlier_ms) {
+        if poll.worker_age_ms > deletion.age_ms(self.core.now()) {
             return Err(GroupRefused::Deleted);
         }
         self.deletions.remove(&poll.group);

@@ -310,13 +310,19 @@ impl Groups {
         if has_transactions {
             self.encode_reservations(&mut states);
         }
-        let now = self.core.now();
         let core = &mut self.core;
+        let deletions = self.deletions.iter();
+        let deleted_at: Vec<_> = deletions
+            .map(|(name, it)| (name, it.wall_time(core.moment)))
+            .collect();
         // Skip a checkpoint that is too large for a batch. The group log grows until the state shrinks.
-        if let Ok(at) =
-            core.group_log
-                .push_checkpoint(now, &states, has_transactions, &mut core.effects)
-        {
+        if let Ok(at) = core.group_log.push_checkpoint(
+            core.moment.wall,
+            &deleted_at,
+            &states,
+            has_transactions,
+            &mut core.effects,
+        ) {
             self.checkpoint = at;
         }
     }

@@ -13,13 +13,16 @@ fn poll_at_age(world: &mut World, worker_age_ms: u64) -> GroupReply {
 
 #[test]
 fn only_a_worker_that_joined_after_a_deletion_creates_the_group_again_even_after_a_crash() {
-    for has_crashed in [false, true] {
+    for (is_compacted, has_crashed) in [(false, false), (false, true), (true, true)] {
         let mut world = World::usual();
         world.publish(0, &[b"job"]);
         poll_at_age(&mut world, 0);
         world.at(1_000);
         world.asked(GroupRequest::Delete { group: name("g") });
         world.at(5_000);
+        if is_compacted {
+            world.compact();
+        }
         if has_crashed {
             world.crash(0);
         }

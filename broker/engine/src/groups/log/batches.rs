@@ -7,6 +7,7 @@ use felix_model::{BatchBuilder, BatchOptions, Generation, Offset, TimeMs, patch}
 
 use super::{Change, ScheduleChange, Writer, kind};
 use crate::groups::io::Effect;
+use crate::groups::request::GroupName;
 
 /// A batch is closed at this size, so that it stays well below the batch size limit even with a large last record.
 const BATCH_BYTES: usize = 1 << 20;
@@ -103,6 +104,7 @@ impl GroupLogWriter {
     pub(in crate::groups) fn push_checkpoint(
         &mut self,
         now: TimeMs,
+        deleted_at: &[(&GroupName, TimeMs)],
         states: &[(Bytes, Writer)],
         must_flush: bool,
         effects: &mut Vec<Effect>,
@@ -113,6 +115,12 @@ impl GroupLogWriter {
         let mut builder = BatchBuilder::new(options());
         let time = millis(now);
         builder.push(time, None, Some(&Writer::of(kind::CHECKPOINT).0), &[])?;
+        let mut deleted = Writer::new();
+        Change::Deleted.encode(&mut deleted);
+        for (name, at) in deleted_at {
+            let key = name.as_str().as_bytes();
+            builder.push(millis(*at), Some(key), Some(&deleted.0), &[])?;
+        }
         for (key, state) in states {
             builder.push(time, Some(key), Some(&state.0), &[])?;
         }
