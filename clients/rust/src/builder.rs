@@ -245,7 +245,7 @@ impl Builder {
         self
     }
 
-    /// How many connections to keep to each broker; 1 by default. Publishers and subscriptions are spread across them.
+    /// How many connections to keep to each broker; 1 by default. Streams and subscriptions are spread across them.
     /// Extra connections help only when one core cannot encrypt fast enough.
     #[must_use]
     pub fn connections(mut self, connections: usize) -> Self {

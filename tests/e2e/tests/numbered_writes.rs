@@ -1,4 +1,4 @@
-//! What a broker answers to the repeats of numbered writes.
+//! Tests the repeats of numbered writes, and their order.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -147,5 +147,23 @@ async fn another_principal_that_knows_a_writes_number_does_not_get_its_answer() 
         assert_eq!(refused.failure.retry(), Retry::OutcomeUnknown);
         assert!(refused.number.is_some());
     }
+    Ok(())
+}
+
+#[tokio::test]
+async fn the_publishers_of_one_client_keep_their_order_on_several_connections() -> Outcome {
+    let home = Home::new(env!("CARGO_BIN_EXE_felix-e2e"))?;
+    let node = home.start().await?;
+    home.ok(&["stream", "create", "s"]).await?;
+    let client = node.builder().connections(4).connect().await?;
+    let mut receipts = Vec::new();
+    for _ in 0..200 {
+        receipts.push(client.publisher("s")?.send("record").await?);
+    }
+    let mut offsets = Vec::new();
+    for receipt in receipts {
+        offsets.push(receipt.await?.offset.ok_or("no offset")?);
+    }
+    assert!(offsets.is_sorted(), "{offsets:?}");
     Ok(())
 }

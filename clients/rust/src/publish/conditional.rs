@@ -73,7 +73,7 @@ impl Client {
         if !self.inner.series.is_on(&self.inner.brokers) {
             return publish.await;
         }
-        let stream = self.inner.numbered_stream(&target, 0);
+        let stream = self.inner.numbered_stream(&target);
         Box::pin(stream.in_turn(shard, key.as_deref(), publish)).await
     }
 

@@ -20,9 +20,9 @@ use crate::client::Inner;
 use crate::error::{CallFailed, PublishFailed};
 use crate::record::Record;
 
-/// The streams to which a client has published, by name and connection.
+/// The streams to which a client has published. Each keeps to one connection, so that its publishes stay in order.
 #[derive(Default)]
-pub(crate) struct NumberedStreams(Mutex<HashMap<(Names, usize), Arc<NumberedStream>>>);
+pub(crate) struct NumberedStreams(Mutex<HashMap<Names, Arc<NumberedStream>>>);
 
 /// Sends independent batches to one stream. Each shard has a temporary producer of its own.
 pub(crate) struct NumberedStream {
@@ -33,21 +33,20 @@ pub(crate) struct NumberedStream {
 }
 
 impl Inner {
-    pub(crate) fn numbered_stream(&self, stream: &Names, slot: usize) -> Arc<NumberedStream> {
+    pub(crate) fn numbered_stream(&self, stream: &Names) -> Arc<NumberedStream> {
         let mut streams = self.numbered_streams.0.lock();
-        let key = (stream.clone(), slot);
-        if let Some(known) = streams.get(&key) {
+        if let Some(known) = streams.get(stream) {
             return Arc::clone(known);
         }
         if streams.len() == streams.capacity() {
             streams.retain(|_, it| Arc::strong_count(it) > 1 || it.is_in_use());
         }
         let new = Arc::new(NumberedStream {
-            to: Destination::new(self, stream.clone(), slot),
+            to: Destination::new(self, stream.clone(), self.next_slot()),
             senders: Mutex::default(),
             keyless_turn: AtomicU64::new(backoff::random()),
         });
-        Arc::clone(streams.entry(key).or_insert(new))
+        Arc::clone(streams.entry(stream.clone()).or_insert(new))
     }
 }
 

@@ -174,7 +174,7 @@ impl Publisher {
 
     async fn send_records(&self, records: Vec<Record>) -> Result<Receipt, PublishFailed> {
         if self.is_numbered() {
-            let stream = self.inner.numbered_stream(&self.target, self.slot);
+            let stream = self.inner.numbered_stream(&self.target);
             return Box::pin(stream.send(records, self.shard)).await;
         }
         let pipe = self.pipe().await?;

@@ -112,9 +112,7 @@ impl Queue {
                 is_open.store(true, Relaxed);
             }
         }
-        let stream = client
-            .inner
-            .numbered_stream(&client.target(self.name())?, 0);
+        let stream = client.inner.numbered_stream(&client.target(self.name())?);
         let published = async {
             let (shard, receipt) = stream.send_located(record).await?;
             Ok::<_, PublishFailed>((shard, receipt.await?))
