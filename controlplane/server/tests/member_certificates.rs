@@ -248,6 +248,50 @@ async fn every_message_is_answered_only_for_current_members() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_without_a_leader_refuses_a_removed_member_also_after_a_restart() {
+    let (http, authority) = (http(), Authority::new());
+    let cluster = Cluster::prepared(|member, home| authority.equip(member, home));
+    let mut cluster = cluster.formed(&http).await;
+    let token = tenant_with_operator(&http, cluster.process(1)).await;
+    let members = format!("http://{}/v1/controlplane/members", cluster.process(1).api);
+    settled(|| http.delete(format!("{members}/3")).bearer_auth(&token)).await;
+    cluster.kill(3);
+    // The removal may still have been in progress when member 3 was killed.
+    loop {
+        let listed = settled(|| http.get(&members).bearer_auth(&token)).await;
+        if listed.body["items"].as_array().unwrap().len() == 2 {
+            break;
+        }
+        settled(|| http.delete(format!("{members}/3")).bearer_auth(&token)).await;
+    }
+    made(&http, &cluster.process(1).api, &token, "after").await;
+    cluster.kill(2);
+    cluster.kill(1);
+    cluster.start(1);
+    let to: SocketAddr = cluster.binds[0].parse().unwrap();
+    let [removed, new] = [3, 4].map(|it| caller(&authority, Some(&authority.issue(it)), to));
+    let mut call = json!({ "cluster": "unknown", "from": 4, "to": 1, "ask": "hello" });
+    while ask(&new, to, &call).await.is_none() {
+        pause().await;
+    }
+    call["cluster"] = ask(&new, to, &call).await.unwrap()["refused"]["here"].take();
+    call["storage"] = ask(&new, to, &call).await.unwrap()["here"]["storage"].take();
+    for name in ["append", "vote", "pre_vote", "snapshot_begin"] {
+        call["ask"] = example(name);
+        for (client, from, is_refused) in [(&new, 4, false), (&removed, 3, true)] {
+            call["from"] = json!(from);
+            let answer = ask(client, to, &call).await.unwrap();
+            let code = &answer["refused"]["code"];
+            assert_eq!(
+                code == "not_a_member",
+                is_refused,
+                "{name} from {from}: {answer}"
+            );
+        }
+    }
+}
+
 /// Returns a harmless example of the named kind of message. A kind without an example fails the test.
 fn example(name: &str) -> Value {
     let vote = json!({ "leader_id": { "term": 0, "node_id": 2 }, "committed": true });

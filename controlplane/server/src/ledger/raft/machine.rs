@@ -134,7 +134,10 @@ impl Machine {
             }
             EntryPayload::Membership(membership) => {
                 let before = (held.membership.clone(), held.applied);
-                held.membership = StoredMembership::new(Some(entry.log_id), membership.clone());
+                held.set_membership(StoredMembership::new(
+                    Some(entry.log_id),
+                    membership.clone(),
+                ));
                 held.applied = Some(entry.log_id);
                 if let Err(failed) = held.checkpoint() {
                     (held.membership, held.applied) = before;
@@ -168,7 +171,7 @@ fn install(
     // Keep the applied position and membership if the snapshot is older, so that they never move back.
     if meta.last_log_id >= held.applied {
         held.applied = meta.last_log_id;
-        held.membership = meta.last_membership.clone();
+        held.set_membership(meta.last_membership.clone());
     }
     held.checkpoint()?;
     raft_dir.remove(INSTALLING)?;

@@ -85,6 +85,9 @@ pub(crate) struct Applied {
     pub(crate) log_id: Option<LogId>,
     #[serde(with = "frozen")]
     pub(crate) membership: StoredMembership,
+    /// The highest member number so far, if that member was removed. Older releases ignore it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    highest_removed: Option<u64>,
     /// The number of records that were durable at the checkpoint.
     pub(crate) revision: u64,
 }
@@ -126,6 +129,7 @@ pub(crate) struct RecordState {
     reader: Arc<Archive>,
     pub(crate) applied: Option<LogId>,
     pub(crate) membership: StoredMembership,
+    highest_removed: Option<u64>,
     /// Bytes added since the last checkpoint. After a crash, about this much must be applied again.
     pub(crate) unwritten: u64,
 }
@@ -162,6 +166,7 @@ impl RecordLog {
             reader: Arc::clone(&reader),
             applied: kept.log_id.max(last),
             membership: kept.membership,
+            highest_removed: kept.highest_removed,
             unwritten: 0,
         };
         Ok(Self {
@@ -281,6 +286,20 @@ impl RecordState {
         }
     }
 
+    /// The highest number in any membership that this member has applied.
+    pub(crate) fn highest_member(&self) -> Option<u64> {
+        let numbers = self.membership.nodes().map(|(number, _)| *number);
+        numbers.chain(self.highest_removed).max()
+    }
+
+    /// Replaces the membership, and keeps [`Self::highest_member`] from falling.
+    pub(crate) fn set_membership(&mut self, membership: StoredMembership) {
+        let highest = self.highest_member();
+        self.highest_removed =
+            highest.filter(|it| membership.nodes().all(|(number, _)| number < it));
+        self.membership = membership;
+    }
+
     /// Applies a committed proposal. The result depends only on the records and the proposal, so all members agree.
     pub(crate) fn apply(
         &mut self,
@@ -326,6 +345,7 @@ impl RecordState {
         let applied = Applied {
             log_id: self.applied,
             membership: self.membership.clone(),
+            highest_removed: self.highest_removed,
             revision: self.log.end().0,
         };
         self.raft_dir.write(APPLIED, &applied)?;

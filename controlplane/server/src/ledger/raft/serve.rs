@@ -10,7 +10,7 @@ use openraft::raft::{AppendEntriesRequest, AppendError, VoteRequest, VoteRespons
 use tokio::time::Instant;
 
 use super::codec;
-use super::core::Core;
+use super::core::{Core, Metrics};
 use super::machine::{self, Meta};
 use super::message::{self, Call, MemberHello, PeerRequest, Refused, Reply};
 use super::snapshot::Incoming;
@@ -77,7 +77,7 @@ impl Core {
         if self.stopping.is_cancelled() {
             return Err(Refused::not("stopping", "this member is stopping"));
         }
-        if !self.may_ask(call) {
+        if !self.may_ask(caller, call) {
             let detail = format!(
                 "member {} does not belong to this control plane; {}",
                 call.from,
@@ -90,7 +90,7 @@ impl Core {
 
     /// Whether the current membership allows the caller to make this call. Credentials are not enough, because a
     /// removed member keeps its certificate and the cluster's token.
-    fn may_ask(&self, call: &Call) -> bool {
+    fn may_ask(&self, caller: Option<u64>, call: &Call) -> bool {
         let metrics = self.metrics();
         let is_member = metrics
             .membership_config
@@ -106,10 +106,29 @@ impl Core {
                 .followed_at
                 .lock()
                 .is_some_and(|at| at.elapsed() <= lease);
-        // The caller is not in the membership. Accept its Raft RPCs if it is the leader, which may be committing its
-        // own removal. If this member has no leader, accept them from any caller: the new leader may have joined
-        // without this member's knowledge.
-        is_protocol(&call.ask) && (metrics.current_leader == Some(call.from) || !has_leader)
+        if !is_protocol(&call.ask) {
+            return false;
+        }
+        if has_leader {
+            // The leader may be committing its own removal.
+            return metrics.current_leader == Some(call.from);
+        }
+        // A new leader may have joined without this member's knowledge. Only a certificate proves a caller's number.
+        caller.is_none_or(|caller| self.may_have_joined(caller, &metrics))
+    }
+
+    /// Whether a caller outside the membership can be a new member, rather than a removed one. A new member has a higher
+    /// number than all before it. Only a voter can tell, because a member that still catches up sees old memberships.
+    fn may_have_joined(&self, caller: u64, metrics: &Metrics) -> bool {
+        let stored = &metrics.membership_config;
+        let own = self.options.member;
+        let record = stored.membership().get_node(&own);
+        let is_voter = record.is_some_and(|it| it.storage == self.identity.storage)
+            && stored.voter_ids().any(|it| it == own);
+        let is_expected = stored
+            .nodes()
+            .any(|(_, it)| it.expects.contains_key(&caller));
+        !is_voter || is_expected || Some(caller) > self.records.held().highest_member()
     }
 
     async fn dispatch(
