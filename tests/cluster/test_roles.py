@@ -235,3 +235,25 @@ def test_a_schedule_is_suspended_while_its_owner_may_not_publish(admin: Cluster)
     admin.run("rbac", "grouping", "add", "p:ann", "role:publisher")
     until(lambda: runs("ann") > before, "the schedule to resume")
     assert suspended() == []
+
+
+def test_a_schedule_of_a_disabled_or_removed_account_is_suspended_and_cannot_be_run(admin: Cluster) -> None:
+    def await_suspended(*names: str) -> None:
+        def suspended() -> set[str]:
+            return {it["id"] for it in admin.json("schedule", "ls", "jobs")["items"] if it.get("suspended")}
+
+        until(lambda: suspended() == set(names), f"the suspended schedules to be {names}")
+
+    for name in ("disabled", "removed"):
+        admin.request("POST", f"/v1/tenants/{admin.tenant}/service-accounts", {"name": name})
+        with_role(admin, "role:publisher", f"sa:{name}").run("schedule", "add", "jobs", name, name, "--cron", "@yearly")
+    admin.run("service-account", "disable", "disabled", "--yes")
+    admin.run("service-account", "rm", "removed", "--yes")
+    await_suspended("disabled", "removed")
+    for name in ("disabled", "removed"):
+        done = admin.attempt("schedule", "run", "jobs", name)
+        assert done.returncode != 0 and "is suspended" in done.stderr, done
+    admin.run("service-account", "enable", "disabled")
+    await_suspended("removed")
+    admin.run("schedule", "run", "jobs", "disabled")
+    assert until(lambda: admin.read("jobs"), "the run") == ["disabled"]

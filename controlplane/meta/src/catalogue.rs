@@ -1,6 +1,6 @@
 //! The catalogue's state, and how events change it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
@@ -127,6 +127,9 @@ pub struct TenantEntry {
     /// Its service accounts, by name. Not sent to nodes.
     #[serde(default, skip_serializing_if = "ServiceAccounts::is_empty")]
     pub service_accounts: ServiceAccounts,
+    /// The names of its disabled service accounts. Only nodes have these, in place of the accounts.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) disabled_accounts: BTreeSet<String>,
     /// Its sessions. Not sent to nodes.
     #[serde(default, skip_serializing_if = "Sessions::is_empty")]
     pub sessions: Sessions,
@@ -269,7 +272,11 @@ impl Catalogue {
     #[must_use]
     pub fn for_nodes(&self) -> Self {
         let tenants = self.tenants.iter().map(|(tenant, entry)| {
+            let disabled = entry.service_accounts.iter().filter(|(_, it)| it.disabled);
+            let mut disabled_accounts = entry.disabled_accounts.clone();
+            disabled_accounts.extend(disabled.map(|(name, _)| name.to_owned()));
             let stripped = TenantEntry {
+                disabled_accounts,
                 principals: Shelf::default(),
                 service_accounts: ServiceAccounts::default(),
                 sessions: Sessions::default(),

@@ -1,4 +1,4 @@
-//! Decides from the tenant's rules whether the owner of a recurring schedule may still publish.
+//! Decides from the tenant's rules and accounts whether the owner of a recurring schedule may still publish.
 
 use std::collections::HashMap;
 
@@ -43,8 +43,9 @@ fn rules_allow(catalogue: &Catalogue, id: &StreamId, owner: &str) -> bool {
         .strip_prefix(OPERATOR_PREFIX)
         .zip(catalogue.installation())
     {
-        return permissions(tenant, entry, operator)
-            .allows(Action::TenantManage, &Resource::Cluster);
+        return !entry.is_disabled(operator)
+            && permissions(tenant, entry, operator)
+                .allows(Action::TenantManage, &Resource::Cluster);
     }
     let stream = Resource::Stream {
         tenant,
@@ -52,7 +53,8 @@ fn rules_allow(catalogue: &Catalogue, id: &StreamId, owner: &str) -> bool {
         stream: id.stream.as_str(),
     };
     catalogue.tenant(tenant).is_none_or(|entry| {
-        permissions(tenant, entry, owner).allows_directly(Action::StreamPublish, &stream)
+        !entry.is_disabled(owner)
+            && permissions(tenant, entry, owner).allows_directly(Action::StreamPublish, &stream)
     })
 }
 

@@ -10,6 +10,15 @@ use crate::event::Event;
 use crate::shared::SharedSet;
 
 impl TenantEntry {
+    /// Whether a principal is a disabled service account. Nodes know this too.
+    #[must_use]
+    pub fn is_disabled(&self, principal: &str) -> bool {
+        principal.strip_prefix("sa:").is_some_and(|name| {
+            let account = self.service_accounts.get(name);
+            account.is_some_and(|it| it.disabled) || self.disabled_accounts.contains(name)
+        })
+    }
+
     /// Applies an identity event, and ignores any other.
     #[expect(
         clippy::wildcard_enum_match_arm,
@@ -123,6 +132,7 @@ impl TenantEntry {
                 name, revocations, ..
             } => {
                 self.service_accounts.remove(name);
+                self.disabled_accounts.remove(name);
                 self.forget_rules_of(&service_principal(name));
                 self.end_sessions_of_account(name);
                 self.add_revocations(revocations);
@@ -134,6 +144,11 @@ impl TenantEntry {
                 ..
             } => {
                 self.change_account(name, |account| account.disabled = *disabled);
+                if *disabled && self.service_accounts.get(name).is_none() {
+                    self.disabled_accounts.insert(name.clone());
+                } else {
+                    self.disabled_accounts.remove(name);
+                }
                 if *disabled {
                     self.end_sessions_of_account(name);
                 }

@@ -6,6 +6,7 @@ pub(crate) mod limits;
 pub(crate) mod members;
 pub(super) mod polls;
 pub(crate) mod schedule;
+mod suspended;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -95,13 +96,18 @@ impl Admitted {
                 return done(Err(failure));
             }
         }
-        let shard = self.shard;
+        let to = Target {
+            client,
+            handle,
+            shard: self.shard,
+        };
+        if let GroupRequest::RunSchedule { id } = &self.request
+            && let Err(failure) = Box::pin(suspended::check(to, id)).await
+        {
+            return done(Err(failure));
+        }
         submit(
-            Target {
-                client,
-                handle,
-                shard,
-            },
+            to,
             Call {
                 admitted: self,
                 done,
