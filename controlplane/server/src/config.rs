@@ -65,8 +65,8 @@ pub struct Config {
     pub bind: SocketAddr,
     /// The address that serves `/ready`, `/live` and `/metrics`, without authentication. Keep it private.
     pub metrics_bind: SocketAddr,
-    /// Allows an unencrypted API on a non-loopback address. Requests carry tokens, so use it only behind a proxy that
-    /// encrypts.
+    /// Allows the API and Raft to be unencrypted on a non-loopback address. They carry tokens and private keys, so use
+    /// it only if a proxy or the network encrypts.
     pub allow_plain_http: bool,
     /// The API's certificate chain (PEM, leaf first). It turns on HTTPS, and is reloaded when the file changes.
     pub tls_cert: Option<PathBuf>,

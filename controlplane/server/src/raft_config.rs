@@ -45,6 +45,14 @@ pub(crate) fn check(config: &Config) -> Result<(), ConfigRefused> {
              raft_tls_ca: otherwise any host that reaches the peer listener could write to the ledger",
         );
     }
+    let bind = config.raft_bind_addr;
+    if security.tls.is_none() && !bind.ip().is_loopback() && !config.allow_plain_http {
+        return contradiction(format!(
+            "raft_bind_addr = {bind} is reachable from other machines, and Raft would send its token and the \
+             tenants' private keys unencrypted; give it raft_tls_cert, raft_tls_key and raft_tls_ca, or set \
+             allow_plain_http = true if the network encrypts"
+        ));
+    }
     Ok(())
 }
 
@@ -185,6 +193,28 @@ mod tests {
         let (options, peers) = member(&config).unwrap();
         assert!(options.peers.is_empty());
         assert!(peers.is_none());
+    }
+
+    #[test]
+    fn raft_between_machines_is_encrypted_unless_plain_http_is_allowed() {
+        let exposed = || Config {
+            raft_bind_addr: "0.0.0.0:8444".parse().unwrap(),
+            ..with("1=a:1,2=b:1,3=c:1", TOKEN)
+        };
+        let refused = exposed().check().unwrap_err().to_string();
+        assert!(refused.contains("private keys unencrypted"), "{refused}");
+        let encrypted = Config {
+            raft_tls_cert: Some("cert.pem".into()),
+            raft_tls_key: Some("key.pem".into()),
+            raft_tls_ca: Some("ca.pem".into()),
+            ..exposed()
+        };
+        encrypted.check().unwrap();
+        let allowed = Config {
+            allow_plain_http: true,
+            ..exposed()
+        };
+        allowed.check().unwrap();
     }
 
     #[test]
