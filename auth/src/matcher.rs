@@ -357,6 +357,25 @@ mod tests {
     }
 
     #[test]
+    fn a_cache_prefix_covers_only_the_caches_that_begin_with_it() {
+        let grants = ["cache.write:cache:t/ns/doc-*"];
+        for (namespace, cache, expected) in [
+            ("ns", "doc-plans-seq", true),
+            ("ns", "doc", false),
+            ("ns", "locks", false),
+            ("other", "doc-plans-seq", false),
+        ] {
+            let key = Resource::CacheKey {
+                tenant: "t",
+                namespace,
+                cache,
+                key: "doc-1",
+            };
+            check(&grants, "cache.write", key, expected);
+        }
+    }
+
+    #[test]
     fn a_key_prefix_is_a_plain_string_prefix() {
         let grants = [
             "cache.read:cache:t/ns/c/user:1*",

@@ -4,7 +4,7 @@
 //! cluster:*                         node:{id}                      tenant:{t}
 //! namespace:{t}/{ns|*}
 //! stream:{t}/{ns}/{s|*|prefix*}     stream:{t}/*/*
-//! cache:{t}/{ns}/{c|*}              cache:{t}/*/*                  cache:{t}/{ns}/{c}/{key|prefix*}
+//! cache:{t}/{ns}/{c|*|prefix*}      cache:{t}/*/*                  cache:{t}/{ns}/{c}/{key|prefix*}
 //! group:{t}/{ns}/{s|*}/{g|*}        group:{t}/*/*/*                (after a `*` only `*`)
 //! transaction:{t}/{id|*|prefix*}    kafka-group:{t}/{g|*|prefix*}
 //! ```
@@ -122,7 +122,7 @@ pub enum Object {
         tenant: Box<str>,
         /// `Any` or `Exact`. It may be `Any` only if `cache` is `Any` too.
         namespace: NamePattern,
-        /// `Any` or `Exact`.
+        /// Which caches.
         cache: NamePattern,
     },
     /// Keys of one cache.
@@ -178,6 +178,18 @@ impl Object {
             | Self::Transaction { tenant, .. }
             | Self::KafkaGroup { tenant, .. } => Some(tenant),
         }
+    }
+
+    /// Whether the object names caches by a prefix, which older releases cannot parse.
+    #[must_use]
+    pub const fn is_prefix_of_caches(&self) -> bool {
+        matches!(
+            self,
+            Self::Cache {
+                cache: NamePattern::Prefix(_),
+                ..
+            }
+        )
     }
 
     /// Whether a grant over this object covers the resource.
@@ -568,6 +580,8 @@ mod tests {
         assert!(!holds("cluster:*", "tenant:t"));
         assert!(!holds("cluster:*", "node:n"));
         assert!(holds("namespace:t/ns", "cache:t/ns/c/k*"));
+        assert!(holds("cache:t/ns/doc-*", "cache:t/ns/doc-a/k*"));
+        assert!(!holds("cache:t/ns/doc-*", "cache:t/ns/*"));
         assert!(holds("namespace:t/*", "stream:t/*/*"));
         assert!(!holds("namespace:t/ns", "stream:t/*/*"));
         assert!(!holds("namespace:t/ns", "tenant:t"));

@@ -119,7 +119,7 @@ fn parse_cache(rest: &str) -> Result<Shape<'_>, BadObject> {
     let tenant = literal(tenant)?;
     let Some(key) = split.next() else {
         let namespace = name(namespace, Prefixes::Refused)?;
-        let cache = name(cache, Prefixes::Refused)?;
+        let cache = name(cache, Prefixes::Allowed)?;
         only_stars_after_a_star(&[namespace, cache])?;
         return Ok(Shape::Cache {
             tenant,
@@ -243,6 +243,7 @@ mod tests {
             "stream:t/ns/room.*",
             "cache:t/ns/c",
             "cache:t/ns/*",
+            "cache:t/ns/doc-*",
             "cache:t/*/*",
             "cache:t/ns/c/key",
             "cache:t/ns/c/room1/*",
@@ -287,6 +288,8 @@ mod tests {
             "cache:t/ns",
             "cache:t/*/c/key",
             "cache:t/ns/*/key",
+            "cache:t/ns/doc-*/key",
+            "cache:t/*/doc-*",
             "cache:t/ns/c/",
             "cache:t/ns/c/a*b",
             "group:t/ns/*/g",

@@ -88,6 +88,27 @@ async fn kafka_rules_and_scram_credentials_wait_for_finalize() {
     assert_eq!(attempts().await.map(|it| it.status), [204, 204]);
 }
 
+#[tokio::test]
+async fn a_prefix_of_caches_waits_for_finalize() {
+    let world = World::new().await;
+    register(&world, &[]).await;
+    register(&world, &felix_meta::FEATURES).await;
+    let rule = json!({"subject": "p:a", "object": "cache:acme/ns/doc-*", "action": "cache.read"});
+    let session =
+        json!({"principal": "p:admin", "permissions": ["cache.read:cache:acme/ns/doc-*"]});
+    let attempts = async || {
+        [
+            world.post("/v1/tenants/acme/rbac/policies", &rule).await,
+            world.bootstrap("acme/dev-token", BOOTSTRAP, &session).await,
+        ]
+    };
+    assert_eq!(attempts().await.map(|it| it.status), [409, 409]);
+    world
+        .call("POST", "/v1/fleet/finalize", &world.operator, None)
+        .await;
+    assert_eq!(attempts().await.map(|it| it.status), [204, 200]);
+}
+
 async fn add_rule(world: &World, object: &str) -> Answer {
     let rule = json!({"subject": "p:job", "object": object, "action": "transaction.use"});
     world.post("/v1/tenants/acme/rbac/policies", &rule).await

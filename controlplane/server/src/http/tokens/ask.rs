@@ -65,6 +65,11 @@ impl TokenScope {
             }
             expanded.retain(|grant| !grant.needs_finalize());
         }
+        let paired = self.narrowing.permissions.iter().map(|pair| &pair.object);
+        let mut objects = self.narrowing.resources.iter().chain(paired);
+        if objects.any(Object::is_prefix_of_caches) {
+            check_enabled(app, felix_meta::SAFE_DEFAULTS)?;
+        }
         narrow(&expanded, &self.narrowing).map_err(|refused| match refused {
             NarrowRefused::NothingLeft => nothing_left(),
             NarrowRefused::PairsNotAlone => Refusal::invalid(refused.to_string()),
