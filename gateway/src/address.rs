@@ -43,7 +43,7 @@ impl RequestOrigin {
     pub(crate) fn read(headers: &HeaderMap, peer: IpAddr, trusted_proxies: usize) -> Self {
         let secure = is_secure(headers, trusted_proxies);
         let named = named_ip(headers, trusted_proxies);
-        let relayed = RELAYED.iter().any(|name| headers.contains_key(name));
+        let relayed = is_relayed(headers);
         let ip = named.unwrap_or(peer).to_canonical();
         Self {
             ip: client_network(ip),
@@ -68,6 +68,11 @@ impl RequestOrigin {
         };
         name == "localhost" || name.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
     }
+}
+
+/// Whether a request has a header that proxies add.
+pub(crate) fn is_relayed(headers: &HeaderMap) -> bool {
+    RELAYED.iter().any(|name| headers.contains_key(name))
 }
 
 /// Reads the client's address from `X-Forwarded-For`. Each trusted proxy adds one entry, so a header with fewer

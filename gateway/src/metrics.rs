@@ -4,7 +4,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use axum::extract::State;
+use axum::extract::{Request, State};
+use axum::http::StatusCode;
+use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
@@ -13,6 +15,7 @@ use parking_lot::{Mutex, MutexGuard};
 use serde::Serialize;
 use serde_json::{Value, json};
 
+use crate::address::is_relayed;
 use crate::app::App;
 
 felix_process::metrics! {
@@ -191,6 +194,16 @@ pub(crate) fn routes() -> Router<App> {
     Router::new()
         .route("/metrics", get(as_json))
         .route("/metrics/prometheus", get(as_text))
+        .route_layer(middleware::from_fn(refuse_proxied))
+}
+
+/// Metrics need no token and share the browsers' port, so a proxy must not publish them.
+async fn refuse_proxied(request: Request, next: Next) -> Response {
+    if is_relayed(request.headers()) {
+        let advice = "metrics are not served through a proxy; ask the gateway's own address\n";
+        return (StatusCode::FORBIDDEN, advice).into_response();
+    }
+    next.run(request).await
 }
 
 async fn as_json(State(app): State<App>) -> Response {

@@ -52,6 +52,12 @@ def test_metrics_are_served_in_both_forms(world: World) -> None:
         assert "felix_gateway_sessions" in text and "felix_gateway_joins_total" in text
 
 
+def test_a_proxy_does_not_publish_the_metrics(world: World) -> None:
+    for header in ({"X-Forwarded-For": "127.0.0.1"}, {"Forwarded": "for=127.0.0.1"}):
+        for path, status in (("/metrics", 403), ("/metrics/prometheus", 403), ("/live", 200), ("/", 200)):
+            assert get(world.gateway.url + path, **header)[0] == status, (path, header)
+
+
 def test_pages_come_with_headers_that_protect_them(world: World) -> None:
     status, body, headers = get(world.gateway.url + "/")
     assert (status, body) == (200, b"<p>here</p>")
