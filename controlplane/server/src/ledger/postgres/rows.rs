@@ -90,7 +90,7 @@ impl Batch {
     }
 }
 
-/// Checks that the server accepts writes, and sets timeouts and durable commits on a new connection.
+/// Checks that the server accepts writes, and sets timeouts, logging and durable commits on a new connection.
 ///
 /// # Errors
 /// A message for operators.
@@ -108,6 +108,16 @@ pub(super) async fn prepare(connection: &mut PgConnection) -> Result<(), String>
              set_config('client_min_messages', 'warning', false)",
     )
     .bind(POSTGRES_STATEMENT_MS)
+    .execute(&mut *connection)
+    .await
+    .map_err(|error| error.to_string())?;
+    // Records hold private keys, so keep parameters out of the server's log. Not every user may change the second setting.
+    sqlx::query(
+        "DO $$ BEGIN \
+             SET log_parameter_max_length_on_error = 0; \
+             BEGIN SET log_parameter_max_length = 0; EXCEPTION WHEN insufficient_privilege THEN NULL; END; \
+         END $$",
+    )
     .execute(&mut *connection)
     .await
     .map_err(|error| error.to_string())?;

@@ -194,6 +194,28 @@ fn commits_are_synchronous_whatever_the_database_default() {
 }
 
 #[test]
+fn records_stay_out_of_the_statement_log() {
+    let Some(server) = TestServer::start() else {
+        return;
+    };
+    let url = server.database("felix");
+    server.sql("postgres", "ALTER DATABASE felix SET log_statement = 'all'");
+    append(&open(&url), 0, &["secret"]);
+    let log = server.host().replace("%2F", "/") + "/log";
+    let log = std::fs::read_to_string(log).unwrap();
+    assert!(log.contains("INSERT INTO felix_ledger_record"), "{log}");
+    let secret_in_hex = "736563726574";
+    assert!(!log.contains(secret_in_hex), "{log}");
+
+    // A user that may not change the logging can still use the ledger.
+    server.sql("postgres", "CREATE ROLE plain LOGIN");
+    server.sql("postgres", "CREATE DATABASE owned OWNER plain");
+    let ledger = open(&server.url("owned").replace("felix@", "plain@"));
+    append(&ledger, 0, &["a"]);
+    assert_eq!(read_all(&ledger, 0), ["a"]);
+}
+
+#[test]
 fn the_ledger_continues_on_a_promoted_standby() {
     let Some(mut primary) = TestServer::start() else {
         return;
