@@ -65,6 +65,7 @@ pub(crate) struct ListenerContext {
     pub(crate) draining: CancellationToken,
     /// The identity of local connections that have not logged in.
     pub(crate) anonymous: Option<AnonymousLogin>,
+    address: SocketAddr,
     secure: bool,
     serving: AtomicBool,
     broker_readiness: OnceLock<Readiness>,
@@ -194,6 +195,7 @@ async fn launch(config: Config, embedding: Embedding) -> Result<Running, StartRe
         share_sessions: Arc::default(),
         budgets: Budgets::new(config.inflight_bytes),
         draining: CancellationToken::new(),
+        address,
         secure: tls.is_some(),
         serving: AtomicBool::new(true),
         broker_readiness: OnceLock::new(),
@@ -314,11 +316,12 @@ impl ListenerContext {
         self.metrics.ready.set(ready);
     }
 
-    /// Returns the anonymous login, if one is set, the peer is on loopback and the listener has no TLS.
+    /// Returns the anonymous login, if one is set, the peer is this user on loopback, and the listener has no TLS.
     pub(crate) fn anonymous_for(&self, peer: SocketAddr) -> Option<Arc<SharedLogin>> {
         let near = peer.ip().to_canonical().is_loopback();
         let anonymous = self.anonymous.as_ref().filter(|_| near && !self.secure)?;
-        Some(anonymous.login(&self.names, &self.upstream))
+        let is_own = !felix_process::is_another_user(peer, self.address);
+        is_own.then(|| anonymous.login(&self.names, &self.upstream))
     }
 }
 

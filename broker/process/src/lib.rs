@@ -13,6 +13,7 @@ mod duration;
 mod export;
 pub mod http;
 mod lifecycle;
+mod local_user;
 mod private_file;
 mod settings;
 mod size;
@@ -28,6 +29,7 @@ pub use connections::{Admitted, ConnectionLimits, Connections, WAITING_MAX};
 pub use duration::{BadDuration, duration, show_duration};
 pub use export::Export;
 pub use lifecycle::{LogFormat, log_filter, log_to_stderr, log_to_stderr_as, serve, stop_signal};
+pub use local_user::is_another_user;
 pub use private_file::write_private;
 pub use settings::{
     LoadRefused, check_file_setting, check_file_settings, defaults_and_file, flag, list, load,

@@ -1,9 +1,10 @@
 //! The provider's HTTP endpoints.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use axum::extract::rejection::{FormRejection, QueryRejection};
-use axum::extract::{DefaultBodyLimit, Form, Query, Request, State as Shared};
+use axum::extract::{ConnectInfo, DefaultBodyLimit, Form, Query, Request, State as Shared};
 use axum::http::header::{
     ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN,
     AUTHORIZATION, CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HOST, LOCATION, ORIGIN,
@@ -42,11 +43,12 @@ const POLICY: HeaderValue = HeaderValue::from_static(
 type AppState = Arc<State>;
 
 pub(super) fn router(state: AppState) -> Router {
+    let own_user = from_fn_with_state(Arc::clone(&state), refuse_other_users);
     Router::new()
         .route("/", get(welcome))
         .route("/.well-known/openid-configuration", get(discovery))
         .route("/jwks.json", get(jwks))
-        .route("/authorize", get(authorize).post(decide))
+        .route("/authorize", get(authorize).post(decide).layer(own_user))
         .route("/token", axum::routing::post(token))
         .route("/end-session", get(end_session))
         .route("/style.css", get(style))
@@ -91,6 +93,19 @@ async fn guard(Shared(state): Shared<AppState>, request: Request, next: Next) ->
     answer.insert(X_FRAME_OPTIONS, HeaderValue::from_static("DENY"));
     answer.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
     response
+}
+
+async fn refuse_other_users(
+    Shared(state): Shared<AppState>,
+    ConnectInfo(peer): ConnectInfo<SocketAddr>,
+    request: Request,
+    next: Next,
+) -> Response {
+    if felix_process::is_another_user(peer, state.address) {
+        let text = "only programs of the user who runs `felixctl dev` can sign in here";
+        return (StatusCode::FORBIDDEN, text).into_response();
+    }
+    next.run(request).await
 }
 
 /// Returns the request's origin if it is on this machine. CORS lets only pages from these origins read responses.

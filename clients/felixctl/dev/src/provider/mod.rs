@@ -5,8 +5,8 @@
 //! a production provider.
 //!
 //! Other machines can never reach it. It binds a loopback address, accepts only loopback host names, and redirects
-//! only to loopback addresses. Any program on this machine can sign in as any user, and the sign-in page and the log
-//! warn of that.
+//! only to loopback addresses. A program can sign in under any name, so the programs of this machine's other users
+//! are refused.
 //!
 //! Start at [`Provider::start`]. [`request`] validates requests, and [`desk`] tracks codes and refresh tokens.
 
@@ -115,6 +115,7 @@ impl Provider {
         });
         let (stop, stopped) = oneshot::channel::<()>();
         let router = http::router(Arc::clone(&state));
+        let router = router.into_make_service_with_connect_info::<SocketAddr>();
         let serving = tokio::spawn(async move {
             let ended = async move {
                 // A dropped sender also stops the server.
@@ -127,7 +128,7 @@ impl Provider {
         });
         tracing::warn!(
             issuer = state.issuer,
-            "the development provider signs anybody on this machine in, without a password"
+            "the development provider signs you in under any name, without a password"
         );
         Ok(Self {
             state,
