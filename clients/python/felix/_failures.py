@@ -60,7 +60,7 @@ class FailedAttempt:
 
     * `retry`: it runs again after `retry_in` seconds.
     * `dead`: it is a dead letter.
-    * `released`: its transaction kept conflicting. It runs again, and this attempt does not count.
+    * `released`: its transaction kept conflicting, or met a quota. It runs again, and this attempt does not count.
     * `settled`: the handler had called `ack`, `nack` or `set_aside` before it failed.
     * `unknown`: the broker did not accept the outcome, so the job may run again.
     """

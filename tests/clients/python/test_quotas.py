@@ -253,3 +253,25 @@ def test_a_quota_refuses_only_new_work(single, monkeypatch, quota, kafka_error):
         assert it.open["appending"].produce(it.topic, 0, b"new")["error"] == kafka_error
         if kafka_error == THROTTLING_QUOTA_EXCEEDED:
             assert "quota" in kcat(it, "-t", "topic", stdin="new\n").stderr
+
+
+def test_a_job_whose_transaction_publishes_waits_for_room_without_using_an_attempt(single, monkeypatch):
+    monkeypatch.setenv("HOME", single.environment["HOME"])
+    for stream in "jobs", "results":
+        single.create_stream(name=stream)
+    with felix.connect(request_timeout=2) as client:
+        until(lambda: outcome(lambda _: client.publish("jobs", "job"), None) == "accepted", "the job")
+        single.run("quota", "set", "--storage-bytes", 1)
+        until(lambda: outcome(lambda _: client.publish("results", "filler"), None) == "refused", "the quota")
+        fates = []
+
+        def make_room(failure):
+            fates.append(failure.fate)
+            single.run("quota", "set", "--storage-bytes", "1GiB")
+
+        group = client.group("jobs", "workers")
+        group.set_retry_policy(attempts=1)
+        group.transactional_worker(
+            lambda txn, _: txn.publish("results", "done"), timeout=2, on_failure=make_room
+        ).run_until_empty()
+    assert (set(fates), single.read("results").count("done")) == ({"released"}, 1)

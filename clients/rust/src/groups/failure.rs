@@ -70,7 +70,7 @@ pub enum JobFate {
     Retry(Duration),
     /// The job is a dead letter.
     DeadLetter,
-    /// The job was given back, and the attempt does not count. Its transaction kept conflicting with others.
+    /// The job was given back, and the attempt does not count. Its transaction kept conflicting, or met a quota.
     Released,
     /// The handler had already settled the job.
     Settled,
@@ -98,7 +98,7 @@ impl Display for FailedAttempt {
         match &self.fate {
             JobFate::Retry(delay) => write!(f, "the job runs again in {delay:?}"),
             JobFate::DeadLetter => write!(f, "the job is now a dead letter"),
-            JobFate::Released => write!(f, "it met conflicts, so it does not count"),
+            JobFate::Released => write!(f, "it met conflicts or a quota, so it does not count"),
             JobFate::Settled => write!(f, "its handler had already settled the job"),
             JobFate::Unknown(failed) => write!(f, "the job may run again, because {failed}"),
         }

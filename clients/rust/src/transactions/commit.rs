@@ -246,10 +246,10 @@ impl Commit<'_> {
             }
             Ok(Err(failed)) => Err(failed),
             _ if self.throttled.load(Ordering::Relaxed) => Err(too_large_for_quota()),
-            _ => Err(self
-                .over_quota
-                .take()
-                .map_or_else(too_late, TransactionFailed::before_commit)),
+            // As a conflict, it costs a worker's job no attempt.
+            _ => Err(self.over_quota.take().map_or_else(too_late, |refused| {
+                TransactionFailed::Conflict(refused.to_string())
+            })),
         };
         // The caller may have stopped waiting.
         drop(early.send(outcome.clone().map_err(fenced_as_aborted)));
