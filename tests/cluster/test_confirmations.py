@@ -25,14 +25,14 @@ def table(text: str) -> set[str]:
 
 
 KEEPS_RECORDS = table("""
-    dev, install, console, doctor, login, logout, whoami, pipeline, pub, sub, read, restore, completions, version
-    audit: ls, tail, verify
+    dev, install, console, doctor, login, logout, whoami, pub, sub, read, completions, version
+    audit: ls, tail, verify, export
     auth: explain
     backup: ls, verify
     bench: latency, fanout, ingest, cache, counter, group, watch
     broker: ls, info, can-stop, drain, restore
     cache: ls, info, create, set, restore, get, ls-keys, watch
-    cluster: init, join, invite, names, rotate-ca, connect, finalize, restore
+    cluster: init, join, invite, names, rotate-ca, connect, finalize
     context: add, ls, use, show
     controlplane members: ls, add
     counter: add, get, ls
@@ -55,7 +55,7 @@ KEEPS_RECORDS = table("""
     session: ls
     shard: ls, info, move, moves, cancel, pause, resume, rebalance
     state: get, ls
-    stream: ls, info, create, restore
+    stream: ls, info, create
     tenant: ls, info, create
     token: show, decode, mint
     transaction: ls
@@ -70,6 +70,12 @@ CHANGES_WHAT_IT_NAMES = table("""
     group jobs: cancel
     schedule: add
 """)
+
+# These overwrite nothing, and say that jobs which were finished after the backup will run again.
+RESTORES = {"restore", "cluster restore", "stream restore"}
+
+# Another program. Its own tests cover `dlq drop --yes`, and `cutover --allow-missing` and `--allow-repeats`.
+PIPELINE = "pipeline"
 
 # These delete something only if they are given this option, which has no other purpose.
 NEEDS_AN_OPTION = {"backup": "--keep", "cluster backup": "--keep", "shard promote": "--accept-loss"}
@@ -95,6 +101,7 @@ ASKS_ABOUT_OTHER_THINGS = table("""
 
 # For each command that can destroy records or repeat work: every way in which it does so, and what it must say.
 ASKS = {
+    "audit retention": {"--keep 30d": "older than 30 days"},
     "cache rm": {"{cache}": "every entry"},
     "cluster hold-retention": {"--end": "are then deleted", "--for 1h": "are then deleted"},
     "group dead-letters discard": {"{stream} g": "dead letters"},
@@ -119,6 +126,7 @@ ASKS = {
 
 # The options that no line of ASKS uses, because they delete nothing.
 HARMLESS_SETTINGS = {
+    "audit retention": "--forever",
     "cache set": "--replication --consistency --sync",
     "group policy": "--attempts --backoff --backoff-max --multiplier --jitter --reset",
     "group settings": "--shared --max-running --rate --no-limits",
@@ -145,7 +153,8 @@ def options_of_commands(*path: str) -> dict[str, set[str]]:
 def test_every_command_and_setting_is_classified_and_those_that_ask_take_yes():
     commands = options_of_commands()
     asking = [*ASKS, *ASKS_ABOUT_OTHER_THINGS]
-    assert sorted(commands) == sorted([*KEEPS_RECORDS, *CHANGES_WHAT_IT_NAMES, *NEEDS_AN_OPTION, *asking])
+    others = [*KEEPS_RECORDS, *CHANGES_WHAT_IT_NAMES, *RESTORES, PIPELINE, *NEEDS_AN_OPTION]
+    assert sorted(commands) == sorted([*others, *asking])
     # `counter rm` accepts the option only to match the other rm commands.
     assert {name for name, options in commands.items() if "--yes" in options} == {*asking, "counter rm"}
     assert [name for name, option in NEEDS_AN_OPTION.items() if option not in commands[name]] == []
@@ -167,7 +176,7 @@ def test_without_yes_a_command_says_what_it_would_destroy_or_repeat_and_changes_
 
     def state():
         questions = "stream ls", "cache ls", "group ls", "quota ls", f"schedule ls {stream}", "cluster hold-retention"
-        return [single.json(*question.split()) for question in questions]
+        return [single.json(*question.split()) for question in (*questions, "audit retention")]
 
     before, silent = state(), []
     for command, ways in ASKS.items():

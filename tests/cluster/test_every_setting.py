@@ -167,6 +167,13 @@ def test_a_setting_that_would_not_be_obeyed_is_refused_on_every_route(shared, ki
             shared.request(method, f"{shared.path()}/{route}", request)
 
 
+def test_a_change_of_overflow_that_brokers_would_ignore_is_refused(shared):
+    route = f"{shared.path()}/streams/{shared.create_stream(durable=False)}"
+    with pytest.raises(Refused, match=": 400 "):
+        shared.request("PATCH", route, {"overflow": "block"})
+    assert shared.request("PATCH", route, {"overflow": "drop_new"})["overflow"] == "drop_new"
+
+
 def test_felixctl_refuses_at_most_once_where_jobs_are_retried(shared):
     stream = shared.create_stream()
     for command in ("create", "new"), ("set", stream):

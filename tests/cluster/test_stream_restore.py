@@ -362,7 +362,8 @@ def test_a_dry_run_predicts_retention_and_a_rehearsal_pauses_schedules_until_the
 
     assert removed(*restore) == {"daily": 2}
     assert removed("cluster", "restore", backup, "--data-dir", cluster.home / "new") == {"daily": 2, "monthly": 0}
-    cluster.run(*restore, "--pause-schedules")
+    done = cluster.attempt(*restore, "--pause-schedules", timeout="60s")
+    assert done.returncode == 0 and "will run again" in done.stderr, done
 
     def days_held(*options):
         until_ms = cluster.json("cluster", "hold-retention", "--stream", "copy", *options)["until_ms"]
@@ -386,7 +387,8 @@ def test_a_rehearsal_of_a_whole_cluster_appends_no_overdue_record_until_schedule
     cluster.run("cluster", "backup", backup)
     cluster.stop_all()
     shutil.rmtree(cluster.data)
-    cluster.run("cluster", "restore", backup, "--data-dir", cluster.data, "--pause-schedules")
+    done = cluster.attempt("cluster", "restore", backup, "--data-dir", cluster.data, "--pause-schedules", timeout="60s")
+    assert done.returncode == 0 and "will run again" in done.stderr, done
     clock = faketime.clock_at(time.time() + DAY)
     cluster.start_all(clock)
     cluster.environment |= clock

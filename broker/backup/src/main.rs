@@ -104,6 +104,9 @@ async fn main() -> ExitCode {
     }
 }
 
+/// What a restore of streams says, because groups and schedules go back to the time of the backup.
+const REPEATS_JOBS: &str = "Jobs that were finished after the backup will run again. To check them first, keep the workers stopped.";
+
 /// Shows the progress and the notices of one operation on standard error.
 fn events() -> Events {
     Events::with_progress(ProgressDrawTarget::stderr, |notice| eprintln!("{notice}"))
@@ -196,6 +199,7 @@ async fn execute(cli: Cli) -> Result<(), Failure> {
             backup
                 .restore_cluster(&dir, layout, share, &history, schedules)
                 .await?;
+            eprintln!("{REPEATS_JOBS}");
             if share.count > 1 {
                 let ShareOf { number, count } = share;
                 eprintln!(

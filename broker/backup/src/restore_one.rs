@@ -81,6 +81,9 @@ pub(crate) async fn run(arguments: &Arguments) -> Result<Report, Failure> {
         let restoring = restore(&cluster, &selection, &target, arguments.accept_loss);
         (target, uploaded) = Box::pin(restoring).await?;
     }
+    if matches!(target, ResourceRecord::Stream(_)) {
+        eprintln!("{}", crate::REPEATS_JOBS);
+    }
     warnings.extend(uploaded.warnings);
     Ok(Report {
         source: arguments.resource.clone(),

@@ -199,7 +199,7 @@ def test_a_group_that_reads_the_copy_is_never_moved_back_or_from_under_its_membe
 
 
 @from_both
-def test_what_cannot_be_translated_is_reported_and_not_skipped(sides: Sides) -> None:
+def test_what_cannot_be_translated_is_not_skipped_and_is_repeated_only_if_allowed(sides: Sides) -> None:
     with Mirror(sides) as mirror:
         mirror.copy_all(range(30))
         assert "no_offsets" in mirror.cutover(code=1)
@@ -207,12 +207,15 @@ def test_what_cannot_be_translated_is_reported_and_not_skipped(sides: Sides) -> 
         assert "offset_out_of_range" in mirror.cutover(code=1)
         sides.old.numbered(mirror.source, range(30, 60))
         mirror.read_at_source(15)
-        assert "mirror_behind" in mirror.cutover("--deny-warnings", code=3)
+        assert "mirror_behind" in mirror.cutover(code=1)
+        assert mirror.offsets() == [0] * 3
+        assert "mirror_behind" in mirror.cutover("--allow-repeats", "--deny-warnings", code=3)
         assert mirror.passed() == [10] * 3
         sides.new.numbered(mirror.copy, range(100, 103))
         instance = mirror.start()
         until(lambda: instance.metric("records_delivered_total") == 30)
-        assert "not_translated" in mirror.cutover("--deny-warnings", code=3)
+        assert "not_translated" in mirror.cutover(code=1)
+        assert "not_translated" in mirror.cutover("--allow-repeats", "--deny-warnings", code=3)
         assert mirror.passed() == [10] * 3
 
 

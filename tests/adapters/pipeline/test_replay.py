@@ -141,7 +141,7 @@ def test_dead_letters_are_listed_and_dropped_quietly_with_a_listed_broker_down(s
         brokers = f"127.0.0.1:{down.getsockname()[1]},{kafka.bootstrap}"
         pipeline.edit(kafka={"main": {"brokers": brokers, "properties": {"enable.sparse.connections": "false"}}})
         letter = kafka.place(source, 0, 0, "stream")
-        for words in (["ls"], ["drop", "--all"]):
+        for words in (["ls"], ["drop", "--all", "--yes"]):
             command = [PROGRAM, "dlq", *words, pipeline.file]
             done = subprocess.run(command, env=pipeline.environment, capture_output=True, text=True, timeout=SECONDS)
             assert (done.returncode, done.stdout.split()[:1], done.stderr) == (0, [letter], "")
@@ -155,3 +155,15 @@ def test_an_unreadable_line_is_not_replayed_as_a_value_and_hidden_letters_are_co
         assert "unreadable" in pipeline.command("dlq", "replay", "--all", code=1)
         pipeline.edit(dead_letters={"file": "dead", "header_prefix": "other-"})
         assert "left out 1 records" in pipeline.command("dlq", "ls", more=("in/0/1",), code=1)
+
+
+def test_dead_letters_that_are_not_named_are_dropped_only_with_yes() -> None:
+    file = {"source": {"file": "in", "format": "records"}, "destinations": [{"file": "out"}]}
+    with Pipeline(dead_letters={"file": "dead"}, **file) as pipeline:
+        (pipeline.directory / "in").write_text("no record\n")
+        pipeline.command("run")
+        for choice in ("--all", "--code=unreadable", "--filter=true"):
+            assert "--yes" in pipeline.command("dlq", "drop", choice, code=2)
+        assert "would be dropped" in pipeline.command("dlq", "drop", "--all", "--dry-run")
+        assert "dropped" in pipeline.command("dlq", "drop", "--all", "--yes")
+        assert pipeline.command("dlq", "ls") == ""

@@ -181,6 +181,13 @@ def test_register_adds_a_schema_file_to_its_subject(servers: Servers) -> None:
             codec.assert_holds(data, order, added.schema_id)
 
 
+def test_a_dry_run_of_a_replay_registers_no_schema(server, mock: registry.Mock) -> None:
+    codecs = orders(mock.url)
+    with with_files(Servers(server, kafka_of(server), mock.url), codecs, register=True) as flow:
+        assert "registers no schema" in flow.command("dlq", "replay", "--all", "--dry-run", code=1)
+        assert not mock.subjects
+
+
 def test_without_register_the_subject_must_have_the_schema_file(servers: Servers) -> None:
     codecs = orders(servers.url)
     with with_files(servers, codecs) as flow:

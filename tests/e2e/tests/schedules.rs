@@ -101,7 +101,7 @@ async fn a_new_leader_lists_cancels_and_recognises_jobs_that_are_years_ahead() -
         Delayed::new(due + Duration::from_secs(number), vec![7_u8; 1_700]).id(number.to_string())
     };
     schedule.add_many((0..10_500).map(job)).await?;
-    let noon = Recurrence::new("0 0 12 ? * 6");
+    let noon = Recurrence::new("0 0 12 ? * SAT");
     let noon = schedule.add_recurring("noon", &noon, "x").await?;
     let first = schedule.page(None, 3).await?;
 

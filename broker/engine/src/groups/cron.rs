@@ -44,6 +44,9 @@ pub enum BadRecurrence {
         "the cron expression is not valid ({0}); write minute, hour, day, month and weekday, as in \"30 2 * * *\""
     )]
     Expression(String),
+    /// The expression is valid, but would not run when its author expects.
+    #[error("the cron expression is misleading: {0}")]
+    Misleading(&'static str),
     /// The zone is unknown.
     #[error("unknown time zone \"{0:.64}\"; use an IANA name such as Europe/Berlin")]
     Zone(String),
@@ -75,6 +78,25 @@ impl Cron {
             pattern,
             zone,
         })
+    }
+
+    /// Refuses an expression that would not run when its author expects. Only new schedules are checked, because stored
+    /// ones must still open.
+    pub fn unless_misleading(self) -> Result<Self, BadRecurrence> {
+        let cron = &self.recurrence.cron;
+        if has_overlong_step(cron) {
+            return Err(BadRecurrence::Misleading(
+                "a step is longer than its field, so only the field's first value matches; \
+                 for example, */90 in the minutes would run every hour; list the times instead",
+            ));
+        }
+        if has_quartz_weekday(cron) {
+            return Err(BadRecurrence::Misleading(
+                "Quartz counts weekdays from Sunday = 1, but here Sunday is 0 and Saturday is 6; \
+                 write names such as FRI, which mean the same in both",
+            ));
+        }
+        Ok(self)
     }
 
     /// The first run after `time`, if there is any.
@@ -120,16 +142,6 @@ impl Cron {
             return Vec::new();
         };
         let mut meanings = Vec::new();
-        // The numbers after `/` and `#` are steps and counts.
-        let mut weekdays = weekday
-            .split(',')
-            .flat_map(|it| it.split(['/', '#']).next());
-        if day == "?" && weekdays.any(|it| it.contains(|c: char| c.is_ascii_digit())) {
-            meanings.push(
-                "Quartz counts weekdays from Sunday = 1, but here Sunday is 0 and Saturday is 6; \
-                 write names such as FRI, which mean the same in both",
-            );
-        }
         let pattern = &self.pattern.pattern;
         if pattern.is_dom_wildcard() || pattern.is_dow_wildcard() || pattern.matches_dom_and_dow() {
             return meanings;
@@ -196,6 +208,30 @@ impl Cron {
         let second = Timestamp::from_second((time.0 / 1_000).cast_signed()).ok()?;
         Some(LocalTime(second.to_zoned(self.zone.clone())))
     }
+}
+
+/// Whether a step exceeds the number of values in its field.
+fn has_overlong_step(cron: &str) -> bool {
+    // From the weekday back to the second, which is optional.
+    const VALUES: [u32; 6] = [7, 12, 31, 24, 60, 60];
+    let mut fields = cron.split_whitespace().rev().zip(VALUES);
+    fields.any(|(field, values)| {
+        let mut steps = field.split(',').filter_map(|it| it.split_once('/'));
+        steps.any(|(_, step)| step.parse::<u32>().is_ok_and(|step| step > values))
+    })
+}
+
+/// Whether a weekday is a number while the day is `?`, which is how Quartz writes it.
+fn has_quartz_weekday(cron: &str) -> bool {
+    let fields: Vec<&str> = cron.split_whitespace().collect();
+    let [.., "?", _, weekday] = fields[..] else {
+        return false;
+    };
+    // The numbers after `/` and `#` are steps and counts.
+    let mut weekdays = weekday
+        .split(',')
+        .flat_map(|it| it.split(['/', '#']).next());
+    weekdays.any(|it| it.contains(|c: char| c.is_ascii_digit()))
 }
 
 /// Describes the mistake in an expression that `parser` refused, if it is a common one.

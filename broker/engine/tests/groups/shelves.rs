@@ -239,9 +239,7 @@ fn cron(expression: &str) -> Cron {
 #[test]
 fn an_expression_that_means_something_else_in_another_dialect_names_that_dialect() {
     for (expression, dialects) in [
-        ("0 0 12 ? * 6", &["Quartz"][..]),
-        ("0 15 10 ? * 6#3", &["Quartz"]),
-        ("0 0 */2 * 1", &["Vixie"]),
+        ("0 0 */2 * 1", &["Vixie"][..]),
         ("0 0 1 * */2", &["Vixie"]),
         ("0 0 0 13 * FRI", &["Spring"]),
         ("0 0 12 ? * FRI#3", &[]),
@@ -258,6 +256,22 @@ fn an_expression_that_means_something_else_in_another_dialect_names_that_dialect
             .filter_map(|it| it.split(' ').next())
             .collect();
         assert_eq!(named, dialects, "{expression}");
+    }
+}
+
+#[test]
+fn a_misleading_expression_is_refused_for_a_new_schedule_but_a_stored_one_still_runs() {
+    for expression in ["0 0 12 ? * 6", "0 15 10 ? * 6#3", "*/90 * * * *"] {
+        assert!(cron(expression).after(TimeMs::ZERO).is_some());
+        cron(expression).unless_misleading().unwrap_err();
+    }
+    for expression in [
+        "0 0 12 ? * FRI#3",
+        "0 12 * * 6",
+        "*/60 */24 * * *",
+        "@daily",
+    ] {
+        cron(expression).unless_misleading().unwrap();
     }
 }
 

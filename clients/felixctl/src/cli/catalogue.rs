@@ -189,7 +189,7 @@ pub struct StreamSet {
     /// When written records are flushed to the disk
     #[arg(long, value_parser = ["on_commit", "periodic", "none"], value_name = "MODE")]
     pub sync: Option<String>,
-    /// How an in-memory stream handles a reader that cannot keep up
+    /// With --durable false: how to handle a reader that cannot keep up; fixed once the stream is in memory
     #[arg(long, value_parser = ["drop_new", "drop_old", "block"], value_name = "POLICY")]
     pub overflow: Option<String>,
     /// Delete old records by retention, or keep the latest record of each key

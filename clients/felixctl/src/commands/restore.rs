@@ -69,6 +69,8 @@ pub(super) async fn run(app: &App, restore: &Restore) -> Result<(), Failure> {
         warnings,
     } = done?;
     show(app, restore, &manifest, &contents, &warnings)?;
+    app.output
+        .say("jobs that were finished after the backup will run again; to check them first, keep the workers stopped")?;
     match expiries {
         Some(Ok(all)) => all
             .iter()

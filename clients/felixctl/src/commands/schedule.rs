@@ -268,11 +268,6 @@ fn report_added(app: &App, added: &ScheduledRecord, recurrence: Recurrence) -> R
         app.output
             .warn(&format!("this replaced the schedule or job named {id:?}"));
     }
-    if has_overlong_step(&recurrence.cron) {
-        app.output.warn(
-            "a step is longer than its field, so only the field's first value matches; for example, */90 in the minutes runs every hour",
-        );
-    }
     let mut row = row(added);
     let cron = match Cron::new(recurrence) {
         Ok(cron) => cron,
@@ -303,17 +298,6 @@ fn report_added(app: &App, added: &ScheduledRecord, recurrence: Recurrence) -> R
         app.output.say(&format!("  {run}"))?;
     }
     Ok(())
-}
-
-/// Whether a step of a cron expression exceeds the number of values in its field.
-fn has_overlong_step(cron: &str) -> bool {
-    // From the weekday back to the second, which is optional.
-    const VALUES: [u32; 6] = [7, 12, 31, 24, 60, 60];
-    let mut fields = cron.split_whitespace().rev().zip(VALUES);
-    fields.any(|(field, values)| {
-        let mut steps = field.split(',').filter_map(|it| it.split_once('/'));
-        steps.any(|(_, step)| step.parse::<u32>().is_ok_and(|step| step > values))
-    })
 }
 
 fn list(app: &App, waiting: &[Waiting], next: Option<&str>) -> Result<(), Failure> {

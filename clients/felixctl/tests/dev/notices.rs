@@ -46,12 +46,13 @@ fn making_a_stream_in_memory_says_what_is_given_up() {
 }
 
 #[test]
-fn a_cron_step_that_is_longer_than_its_field_gets_a_warning() {
+fn a_cron_step_that_is_longer_than_its_field_is_refused() {
     let node = Node::ephemeral();
-    for (id, cron, is_warned) in [("a", "*/90 * * * *", true), ("b", "*/60 */24 * * *", false)] {
+    for (id, cron, is_refused) in [("a", "*/90 * * * *", true), ("b", "*/60 */24 * * *", false)] {
         let ran = node.run(&["schedule", "add", "orders", id, "x", "--cron", cron]);
         let said = String::from_utf8_lossy(&ran.stderr);
-        assert_eq!(said.contains("longer than its field"), is_warned, "{said}");
+        assert_eq!(said.contains("longer than its field"), is_refused, "{said}");
+        assert_eq!(ran.status.success(), !is_refused, "{said}");
     }
 }
 
@@ -84,14 +85,16 @@ fn a_ready_role_that_has_only_kafka_acls_gets_a_warning() {
 }
 
 #[test]
-fn restoring_the_rules_of_a_ready_role_that_has_holders_gets_a_warning() {
+fn assigning_a_ready_role_does_not_give_its_holders_back_the_rules_that_were_removed() {
     let node = Node::ephemeral();
     node.sh("service-account create a --role role:publisher")
         .ok();
     node.sh("rbac policy rm role:publisher stream:dev/*/* stream.publish --yes")
         .ok();
     node.sh("service-account create b --role role:publisher")
-        .says(0, &["its earlier holders"]);
+        .says(2, &["its earlier holders"]);
+    let rules = node.sh("rbac policy ls --subject role:publisher");
+    assert!(!rules.stdout.contains("stream.publish"), "{}", rules.stdout);
 }
 
 #[test]

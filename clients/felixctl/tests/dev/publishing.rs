@@ -277,13 +277,15 @@ fn scheduled_records_are_listed_in_pages_with_the_ids_that_were_printed() {
 }
 
 #[test]
-fn a_cron_expression_from_quartz_shows_its_runs_and_a_warning() {
+fn a_cron_expression_from_quartz_is_refused_until_it_names_its_weekday() {
     let node = Node::ephemeral();
     let add = |cron| ["schedule", "add", "orders", "noon", "x", "--cron", cron];
-    let ran = node.run(&add("0 0 12 ? * 6"));
+    let refused = node.run(&add("0 0 12 ? * 6"));
+    assert!(!refused.status.success());
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("Quartz"));
+    let ran = node.run(&add("0 0 12 ? * SAT"));
     let shown = String::from_utf8_lossy(&ran.stdout);
     assert_eq!(shown.matches("  Sat ").count(), 3, "{shown}");
-    assert!(String::from_utf8_lossy(&ran.stderr).contains("Quartz"));
     let added = node.json(&add("0 0 12 ? * FRI"));
     assert_eq!(added["next_runs"][0], added["due"]);
     assert!(added["next_runs"][2].is_string());

@@ -26,6 +26,9 @@ pub(super) struct Cutover {
     /// Move a group even if the copy begins after records that it has not read
     #[arg(long)]
     allow_missing: bool,
+    /// Move a group even if it will read records a second time
+    #[arg(long)]
+    allow_repeats: bool,
     /// Exit with 3 if there are warnings
     #[arg(long)]
     deny_warnings: bool,
@@ -103,12 +106,16 @@ impl Cutover {
         if let Some(missing) = warnings.first().filter(|_| !self.allow_missing) {
             return Err(missing.clone());
         }
+        let repeats = moves.iter().find_map(|moved| moved.repeats.as_ref());
+        if let Some(repeats) = repeats.filter(|_| !self.allow_repeats) {
+            return Err(repeats.clone());
+        }
         if !self.dry_run {
             mover.commit(&moves)?;
         }
         for moved in moves {
             self.print(group, &moved);
-            warnings.extend(moved.warning);
+            warnings.extend(moved.repeats);
         }
         Ok(warnings)
     }

@@ -42,7 +42,13 @@ pub(super) enum Command {
         overwrite: bool,
     },
     /// Mark dead letters as resolved without replaying them
-    Drop(Change),
+    Drop {
+        #[command(flatten)]
+        change: Change,
+        /// Confirm that they can never be replayed; needed unless you name the records
+        #[arg(long, short)]
+        yes: bool,
+    },
 }
 
 #[derive(Args)]
@@ -115,8 +121,21 @@ impl Command {
             change: Change { choice, .. },
             ..
         }
-        | Self::Drop(Change { choice, .. })) = &self;
+        | Self::Drop {
+            change: Change { choice, .. },
+            ..
+        }) = &self;
+        if let Self::Drop { change, yes: false } = &self
+            && choice.ids.is_empty()
+            && !change.dry_run
+        {
+            let why = "dropped dead letters can never be replayed; see which they are with --dry-run, and confirm with --yes";
+            return Err(Exit(2, why.to_owned()));
+        }
         let plan = load(&choice.file)?;
+        if matches!(&self, Self::Replay { change, .. } if change.dry_run) {
+            find_without_registering(&plan).await?;
+        }
         let settings = plan
             .dead_letters
             .as_ref()
@@ -212,10 +231,24 @@ impl Command {
                     return Ok(false);
                 }
             },
-            Self::Drop(change) => letters.resolve(letter, change, "dropped", "").await?,
+            Self::Drop { change, .. } => letters.resolve(letter, change, "dropped", "").await?,
         }
         Ok(true)
     }
+}
+
+/// Looks up the schemas that a replay would register, so that a dry run leaves the registry as it is.
+async fn find_without_registering(plan: &Plan) -> Outcome {
+    for (name, schema) in Vec::from_iter(plan.fixed_schemas()) {
+        if schema.registers() {
+            schema.look_up(false).await.map_err(|failure| {
+                failure.during(format_args!(
+                    "{name}: a dry run registers no schema, so a new one needs a real replay or run first"
+                ))
+            })?;
+        }
+    }
+    Ok(())
 }
 
 /// Collects the ids of the dead letters that were replayed or dropped. This needs its own pass, because an audit entry

@@ -26,7 +26,7 @@ pub(crate) struct Moved {
     pub(crate) before: Option<u64>,
     pub(crate) after: u64,
     /// Why the group may receive records that it has already read.
-    pub(crate) warning: Option<Failure>,
+    pub(crate) repeats: Option<Failure>,
     /// The source offset of a record that the group would miss. The group has not read that record, and the copied
     /// topic starts at a later one.
     pub(crate) missing: Option<u64>,
@@ -105,7 +105,7 @@ impl<'a> GroupMove<'a> {
         let copied_to = translation
             .passed
             .map_or(mirrored, |passed| mirrored.max(passed + 1));
-        let (next_source, warning) = match next {
+        let (next_source, repeats) = match next {
             Some(Next::Unread(offset)) => (offset, None),
             Some(Next::Foreign) => (read_to, Some(foreign(&copy, translation.offset))),
             None => {
@@ -125,7 +125,7 @@ impl<'a> GroupMove<'a> {
             committed,
             copy,
             before,
-            warning,
+            repeats,
             missing,
         })
     }
@@ -168,7 +168,7 @@ fn foreign(copy: &Partition, offset: u64) -> Failure {
     Failure::rejected(
         "not_translated",
         format!(
-            "the group reads everything from {} on, because the next record was not copied by this pipeline with `cutover: true`",
+            "the group would read everything from {} on, because that record was not copied by this pipeline with `cutover: true`; copy the topic again, or accept repeats with --allow-repeats",
             copy.record_id(offset)
         ),
     )
@@ -178,7 +178,7 @@ fn behind(source: &Partition, offset: u64) -> Failure {
     Failure::unavailable(
         "mirror_behind",
         format!(
-            "the group has read {}, which is not copied yet and would be repeated; let the pipeline catch up, and try again",
+            "the group has read {}, which is not copied yet and would be repeated; let the pipeline catch up and try again, or accept repeats with --allow-repeats",
             source.record_id(offset)
         ),
     )

@@ -247,6 +247,11 @@ fn split(framed: &[u8]) -> Option<(u32, &[u8])> {
 impl FixedSchema {
     /// Asks the registry for the schema and its id, once.
     pub(crate) async fn find(&self) -> Outcome {
+        self.look_up(true).await
+    }
+
+    /// Like [`find`](Self::find), but without `may_register` it fails on a schema that the registry lacks.
+    pub(crate) async fn look_up(&self, may_register: bool) -> Outcome {
         let find = async || {
             let id = match (&self.choice, &self.registry.client) {
                 (Choice::Id(id), _) => *id,
@@ -262,7 +267,9 @@ impl FixedSchema {
                     },
                     Some(client),
                 ) => {
-                    let id = client.id_of_file(subject, file, *register).await;
+                    let id = client
+                        .id_of_file(subject, file, *register && may_register)
+                        .await;
                     id.map_err(|failure| {
                         failure.during(format_args!("`file` in subject {subject}"))
                     })?

@@ -197,6 +197,18 @@ fn a_missing_avro_field_gets_its_default_or_null() {
 }
 
 #[test]
+fn bytes_inside_an_avro_default_keep_their_values() {
+    let schema = avro(
+        r#"{"type":"record","name":"A","fields":[
+        {"name":"a","type":{"type":"array","items":"bytes"},"default":["\u00ff"]},
+        {"name":"b","type":{"type":"map","values":"bytes"},"default":{"k":"\u00ff"}},
+        {"name":"c","type":{"type":"record","name":"C","fields":[{"name":"d","type":"bytes"}]},"default":{"d":"\u00ff"}}]}"#,
+    );
+    let wanted = r#"{"a":["/w=="],"b":{"k":"/w=="},"c":{"d":"/w=="}}"#;
+    assert_eq!(round_trip(&schema, "{}"), wanted);
+}
+
+#[test]
 fn protobuf_refuses_a_value_that_would_change() {
     let schema = proto(PROTO);
     for given in [

@@ -48,6 +48,12 @@ pub(super) fn check_new(
 
 pub(super) fn check_stream_change(held: &StreamRecord, patch: &StreamPatch) -> Result<(), Refusal> {
     let is_durable = patch.durable.unwrap_or(held.durable);
+    // A broker would have to open the shards again, and that empties them.
+    if !held.durable && !is_durable && patch.overflow.is_some_and(|it| it != held.overflow) {
+        return Err(Refusal::invalid(
+            "an in-memory stream keeps the `overflow` that it was created with; remove the stream and create it again",
+        ));
+    }
     check_storage(
         is_durable,
         patch.replication_factor,

@@ -106,7 +106,8 @@ impl Roles {
             .with_hint(hint))
     }
 
-    /// Writes the rules of a built-in role, unless the tenant has its own role of that name.
+    /// Writes the rules of a built-in role, unless the tenant has its own role of that name. Refuses if the role has
+    /// holders but no rules, because somebody may have removed the rules to revoke them.
     pub(super) async fn define_if_ready(
         &self,
         output: Output,
@@ -142,6 +143,14 @@ impl Roles {
             return Err(Failure::usage(message)
                 .with_hint(format!("leave out --tenant, or give one of {roles}")));
         }
+        if self.assigned.iter().any(|name| name == role) {
+            let message = format!(
+                "{role} has no rules, and writing its built-in ones would also give them to its earlier holders"
+            );
+            return Err(Failure::usage(message).with_hint(format!(
+                "add rules with `felixctl rbac policy add`, or remove the holders that `felixctl rbac grouping ls --role {role}` shows"
+            )));
+        }
         let routes = felix_controlplane_client::routes::tenant(tenant);
         let add = |object: String, action: &Action| {
             api.call(routes.add_policy(&Policy {
@@ -154,12 +163,6 @@ impl Roles {
             for action in actions {
                 add(format!("{kind}:{tenant}/*/*"), action).await?;
             }
-        }
-        if self.assigned.iter().any(|name| name == role) {
-            output.warn(&format!(
-                "{role} had no rules, so it now has its built-in ones, and so do its earlier holders. \
-                 To take them from a holder, use `felixctl rbac grouping rm`"
-            ));
         }
         for action in on_ids {
             // An older control plane refuses this rule, and so does a cluster before `cluster finalize`.

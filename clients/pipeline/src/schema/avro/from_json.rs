@@ -9,6 +9,7 @@ use apache_avro::{Days, Decimal, Duration, Millis, Months, Schema};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde::Deserialize;
+use serde_json::Value as Json;
 
 use super::time::Unit;
 use super::{Names, decimal, is_tagged, lenient, needs_too_much_memory, type_name};
@@ -112,21 +113,41 @@ impl<'a> Reader<'_, 'a> {
         };
         // Estimate how many values the default holds. Each takes at least two characters.
         self.count_values(default.to_string().len().div_ceil(2))?;
-        let first = match &field.schema {
-            Schema::Union(union) => union.variants().first().unwrap_or(&field.schema),
-            schema => schema,
-        };
-        // In an Avro default, each character of the string is one byte. The library would convert the string to UTF-8
-        // instead.
-        let value = match (self.names.resolve(first), default.as_str()) {
-            (Schema::Bytes | Schema::Fixed(_), Some(text)) => {
-                Value::Bytes(text.chars().map(|char| char as u8).collect())
-            }
-            _ => Value::try_from(default.clone()).map_err(invalid_schema)?,
-        };
-        value
+        self.default_value(default, &field.schema)?
             .resolve_with_names(&field.schema, self.names.0.get_names())
             .map_err(|_| mismatch("the field is missing, and its default does not fit its type"))
+    }
+
+    /// Converts a default. Each character of a string for `bytes` is one byte, where the library would write UTF-8.
+    fn default_value(&self, default: &Json, schema: &'a Schema) -> Outcome<Value> {
+        let first = match schema {
+            Schema::Union(union) => union.variants().first().unwrap_or(schema),
+            schema => schema,
+        };
+        match (self.names.resolve(first), default) {
+            (Schema::Bytes | Schema::Fixed(_), Json::String(text)) => {
+                Ok(Value::Bytes(text.chars().map(|char| char as u8).collect()))
+            }
+            (Schema::Array(array), Json::Array(items)) => {
+                let items = items.iter().map(|it| self.default_value(it, &array.items));
+                items.collect::<Outcome<_>>().map(Value::Array)
+            }
+            (Schema::Map(map), Json::Object(entries)) => {
+                let entries = entries.iter().map(|(key, it)| {
+                    let value = self.default_value(it, &map.types);
+                    value.map(|value| (key.clone(), value))
+                });
+                entries.collect::<Outcome<_>>().map(Value::Map)
+            }
+            (Schema::Record(record), Json::Object(entries)) => {
+                let fields = record.fields.iter().filter_map(|field| {
+                    let value = self.default_value(entries.get(&field.name)?, &field.schema);
+                    Some(value.map(|value| (field.name.clone(), value)))
+                });
+                fields.collect::<Outcome<_>>().map(Value::Map)
+            }
+            _ => Value::try_from(default.clone()).map_err(invalid_schema),
+        }
     }
 
     fn union(&mut self, json: &str, variants: &'a [Schema]) -> Outcome<Value> {

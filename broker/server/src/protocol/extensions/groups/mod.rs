@@ -658,7 +658,8 @@ fn recurring(
     owner: Option<&str>,
     add: RecurringAdd,
 ) -> Result<Question, Failure> {
-    let cron = Cron::new(add.recurrence).map_err(|bad| {
+    let cron = Cron::new(add.recurrence).and_then(Cron::unless_misleading);
+    let cron = cron.map_err(|bad| {
         Failure::new(Code::InvalidRequest, bad.to_string()).with_reason("bad_recurrence")
     })?;
     // Search for a run here, so that a search without result does not hold up the shard.
