@@ -95,11 +95,12 @@ impl Routes<'_> {
         Some(self.catalogue.cluster().assignment(&stream, shard)?.leader)
     }
 
-    /// The group coordinators that this listener represents.
+    /// The group coordinators that this listener represents. They include those that are down: clients do not ask
+    /// their listeners, and must still learn that groups are missing.
     pub(crate) fn own_coordinators(&self) -> BTreeSet<Target> {
         let all = (0..felix_model::routing::KAFKA_GROUP_SHARDS)
             .map(|shard| self.coordinator_at(ShardIndex(shard)));
-        all.filter(|broker| self.listener(*broker) == *self.own)
+        all.filter(|broker| !self.is_live(*broker) || self.listener(*broker) == *self.own)
             .collect()
     }
 

@@ -10,7 +10,7 @@ import pytest
 
 from rig.api import Refused
 from rig.cluster import Cluster
-from rig.kafka.protocol import Member
+from rig.kafka.protocol import Member, Partition
 from rig.kafka.wire import SASL_AUTHENTICATE, SASL_HANDSHAKE, Wire, blob, text
 from rig.waiting import until
 
@@ -191,6 +191,23 @@ def test_a_viewer_cannot_join_a_kafka_group(admin: Cluster) -> None:
         assert wire.ask(SASL_HANDSHAKE, 1, text("PLAIN"))[:2] == b"\0\0"
         assert wire.ask(SASL_AUTHENTICATE, 1, blob(f"\0{admin.tenant}\0{viewer.token}".encode()))[:2] == b"\0\0"
         assert Member("g").join(wire)["error"] == GROUP_AUTHORIZATION_FAILED
+
+
+def test_a_right_on_one_stream_does_not_reach_the_kafka_groups_of_another(admin: Cluster) -> None:
+    admin.run("stream", "create", "own")
+    for action in ("stream.subscribe", "group.consume"):
+        admin.run("rbac", "policy", "add", "p:user", f"stream:{admin.tenant}/default/own", action)
+    user = signed_in(admin, admin.tenant, "p:user")
+    with Wire(admin) as trusted, Wire(admin) as wire:
+        for one, token in (trusted, admin.token), (wire, user.token):
+            assert one.ask(SASL_HANDSHAKE, 1, text("PLAIN"))[:2] == b"\0\0"
+            assert one.ask(SASL_AUTHENTICATE, 1, blob(f"\0{admin.tenant}\0{token}".encode()))[:2] == b"\0\0"
+        own = Partition(wire, "own")
+        until(lambda: Partition(trusted, "jobs").commit(Member("theirs"), 0) == {"error": 0})
+        until(lambda: own.commit(Member("ours"), 0) == {"error": 0})
+        assert Member("theirs").join(wire)["error"] == GROUP_AUTHORIZATION_FAILED
+        assert own.commit(Member("theirs"), 0) == {"error": GROUP_AUTHORIZATION_FAILED}
+        assert Member("ours").join(wire)["error"] == 0
 
 
 def test_a_new_rule_to_subscribe_allows_no_consuming(admin: Cluster) -> None:

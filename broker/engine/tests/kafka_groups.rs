@@ -34,6 +34,12 @@ pub(crate) const OPTIONS: GroupOptions = GroupOptions {
     groups_of_tenant_max: 40,
 };
 
+/// One group fills its tenant's limit.
+const CROWDED: GroupOptions = GroupOptions {
+    groups_of_tenant_max: 1,
+    ..OPTIONS
+};
+
 fn topic(name: &TopicName) -> Option<Topic> {
     let width = match name.stream.as_str() {
         "a" => 5,
@@ -331,8 +337,29 @@ fn a_generation_is_not_reused_after_a_restart() {
 }
 
 #[test]
-fn the_offsets_of_an_empty_group_expire_after_the_retention_time() {
+fn idle_groups_keep_their_offsets_until_room_is_short_and_then_the_oldest_goes() {
     let (mut coordinator, mut log) = (Coordinator::new(OPTIONS), Vec::new());
+    let of = |number: u64| GroupId {
+        tenant: "t".to_owned(),
+        group: format!("g{number}"),
+    };
+    let late = TimeMs(u64::MAX);
+    for number in 0..37 {
+        assert!(coordinator.sweep(late, &|_, _| true).is_empty());
+        let mut ask = commit(&nobody(), -1, 7);
+        ask.positions[0].1.committed_at = TimeMs(100 - number);
+        let changes = coordinator.commit(&of(number), &ask).unwrap();
+        write(&mut coordinator, &mut log, changes);
+    }
+    let changes = coordinator.sweep(late, &|_, _| true);
+    write(&mut coordinator, &mut log, changes);
+    let gone = (0..37).filter(|number| coordinator.positions(&of(*number)).is_none());
+    assert_eq!(gone.collect::<Vec<_>>(), [36]);
+}
+
+#[test]
+fn near_the_limit_the_offsets_of_an_empty_group_expire_after_the_retention_time() {
+    let (mut coordinator, mut log) = (Coordinator::new(CROWDED), Vec::new());
     let changes = coordinator
         .commit(&group_id(), &commit(&nobody(), -1, 7))
         .unwrap();
@@ -347,7 +374,7 @@ fn the_offsets_of_an_empty_group_expire_after_the_retention_time() {
 
 #[test]
 fn retention_starts_when_the_restored_members_expire() {
-    let (mut coordinator, mut log) = (Coordinator::new(OPTIONS), Vec::new());
+    let (mut coordinator, mut log) = (Coordinator::new(CROWDED), Vec::new());
     let changes = coordinator
         .commit(&group_id(), &commit(&nobody(), -1, 7))
         .unwrap();
@@ -356,7 +383,7 @@ fn retention_starts_when_the_restored_members_expire() {
     // The member stays for a long time without committing.
     let now = 1_000_000;
     assert!(coordinator.sweep(TimeMs(now), &|_, _| true).is_empty());
-    let mut replay = Replay::new(OPTIONS);
+    let mut replay = Replay::new(CROWDED);
     log.iter().for_each(|change| replay.take(change.clone()));
     let mut again = replay.done(TimeMs(now));
     let now = now + 1_000;

@@ -7,7 +7,7 @@ import subprocess
 
 from confluent_kafka.admin import AdminClient
 
-from adapters.kafka.brokers import OK, PARTITIONS, create, create_partitions, new_groups, set_history_store
+from adapters.kafka.brokers import OK, PARTITIONS, create, create_partitions, new_groups, set_history_store, views
 from adapters.kafka.clients import confluent, java, remote
 from adapters.kafka.clients.rows import end, fresh
 from rig.kafka import protocol
@@ -17,7 +17,7 @@ from rig.leaders import move_leaders
 from rig.processes import pause, stop
 from rig.waiting import until
 
-EARLIEST_LOCAL = -4
+EARLIEST_LOCAL, LIST_GROUPS = -4, 16
 
 
 def test_a_topic_gets_three_quorum_replicas_by_default(shared):
@@ -94,6 +94,17 @@ def test_topics_are_listed_while_the_control_plane_does_not_answer(start):
         assert topic in admin.list_topics(timeout=8).topics
     finally:
         cluster.dev.send_signal(signal.SIGCONT)
+
+
+def test_a_listing_of_groups_fails_while_a_coordinator_is_down(start):
+    cluster = start(3)
+    survivor, *victims = views(cluster)
+    until(lambda: len(new_groups(cluster)) > 1, "several coordinators")
+    for victim in victims:
+        cluster.kill(victim.entry)
+    with Wire(survivor) as wire:
+        until(lambda: len(protocol.listeners(wire)) == 1, "the brokers to be declared down")
+        assert wire.ask(LIST_GROUPS, 0, b"")[:2] != b"\0\0"
 
 
 def test_a_login_that_cannot_be_checked_is_closed_and_not_refused(cluster):

@@ -21,11 +21,12 @@ from adapters.kafka.test_exactly_once import WORDS, bootstrap, feeding
 from ci.docs.pages import blocks_of
 from rig.kafka import jvm, protocol, share
 from rig.kafka.share import ACCEPT, REJECT, RELEASE, ShareMember
-from rig.kafka.wire import Wire
+from rig.kafka.wire import Wire, array, text
 from rig.processes import ROOT
 from rig.waiting import until
 
 INVALID_GROUP_ID, TOPIC_REFUSED, GROUP_REFUSED, INVALID_CONFIG, INVALID_REQUEST = 24, 29, 30, 40, 42
+DELETE_GROUPS, NON_EMPTY_GROUP = 42, 68
 
 
 class Queue:
@@ -103,6 +104,24 @@ def test_rejected_and_exhausted_records_are_dead_letters_that_can_be_redriven(sh
     assert [one["offset"] for one in queue.felixctl("dead-letters ls")["items"]] == [0, 1]
     queue.felixctl("dead-letters redrive")
     assert member.take(2) == [(0, b"rejected", 1), (1, b"exhausted", 1)]
+
+
+def test_kafkas_deletion_of_a_group_is_refused_while_it_has_dead_letters(shared):
+    def delete() -> int:
+        return int.from_bytes(queue.log.wire.ask(DELETE_GROUPS, 0, array(text(queue.group)))[-2:], "big")
+
+    queue = Queue(shared)
+    member = queue.member()
+    member.fetch()
+    queue.add(b"rejected")
+    member.take(1)
+    member.acknowledge((0, 0, [REJECT]))
+    member.acknowledge(epoch=-1)
+    member.heartbeat(-1)
+    assert delete() == NON_EMPTY_GROUP
+    assert [one["offset"] for one in queue.felixctl("dead-letters ls")["items"]] == [0]
+    queue.felixctl("dead-letters discard", "--yes")
+    assert delete() == 0
 
 
 def test_a_pause_and_a_limit_on_running_jobs_apply(shared):

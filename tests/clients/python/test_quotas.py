@@ -14,7 +14,7 @@ from rig.kafka.wire import Wire
 from rig.processes import ROOT
 from rig.waiting import PATIENCE, nothing, until
 
-NOT_LEADER_OR_FOLLOWER, THROTTLING_QUOTA_EXCEEDED, ACCEPT = 6, 89, 1
+NOT_LEADER_OR_FOLLOWER, POLICY_VIOLATION, THROTTLING_QUOTA_EXCEEDED, ACCEPT = 6, 44, 89, 1
 HOUR = 3600
 
 # Reads, and the calls that only brokers make.
@@ -253,6 +253,8 @@ def test_a_quota_refuses_only_new_work(single, monkeypatch, quota, kafka_error):
         assert it.open["appending"].produce(it.topic, 0, b"new")["error"] == kafka_error
         if kafka_error == THROTTLING_QUOTA_EXCEEDED:
             assert "quota" in kcat(it, "-t", "topic", stdin="new\n").stderr
+            # A transaction is told too, and not left to retry until it times out.
+            assert it.open["appending"].add("spare", 0) == [POLICY_VIOLATION]
 
 
 def test_a_job_whose_transaction_publishes_waits_for_room_without_using_an_attempt(single, monkeypatch):

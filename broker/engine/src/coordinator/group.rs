@@ -61,7 +61,7 @@ pub struct GroupOptions {
     pub classic: ClassicOptions,
     /// The limits of groups whose partitions the broker assigns.
     pub consumer: ConsumerOptions,
-    /// How long positions of a group without members are kept, in milliseconds.
+    /// How long positions of a group without members are kept even if room is short, in milliseconds.
     pub retention_ms: u64,
     /// The most groups in one shard.
     pub groups_max: usize,
@@ -70,6 +70,13 @@ pub struct GroupOptions {
 }
 
 impl GroupOptions {
+    /// Whether more than nine tenths of a limit on groups are used.
+    pub(super) fn is_crowded(&self, of_tenant: usize, all: usize) -> bool {
+        let is_near =
+            |count: usize, limit: usize| count.saturating_mul(10) > limit.saturating_mul(9);
+        is_near(of_tenant, self.groups_of_tenant_max) || is_near(all, self.groups_max)
+    }
+
     /// Checks that there is room for one more group. The limit per tenant keeps one tenant from filling the shard.
     pub(super) fn check_room(&self, of_tenant: usize, all: usize) -> Result<(), MembershipRefused> {
         let limits = [

@@ -121,9 +121,12 @@ impl Coordinator {
         Ok(pending.chain(delete_group(id, known)).collect())
     }
 
-    /// The changes that delete expired groups, and positions in streams that no longer exist.
+    /// The changes that delete unused groups, and positions in streams that no longer exist. A group with positions is
+    /// deleted only to make room for new groups.
     pub fn sweep(&self, now: TimeMs, exists: &dyn Fn(&str, u64) -> bool) -> Vec<Change> {
         let mut changes = Vec::new();
+        let mut expired = Vec::new();
+        let mut of_tenants = BTreeMap::<&str, usize>::new();
         for (id, known) in &self.groups {
             let mut keep_ms = self.options().retention_ms;
             if known.positions.is_empty() {
@@ -131,12 +134,26 @@ impl Coordinator {
             }
             let is_unused = known.members.is_empty() && !self.pending.has(id);
             if is_unused && known.empty_since.0.saturating_add(keep_ms) <= now.0 {
-                changes.extend(delete_group(id, known));
-                continue;
+                if known.positions.is_empty() {
+                    changes.extend(delete_group(id, known));
+                    continue;
+                }
+                expired.push((id, known));
             }
+            *of_tenants.entry(id.tenant.as_str()).or_default() += 1;
             let gone = known.positions.keys();
             let gone = gone.filter(|partition| !exists(&id.tenant, partition.number));
             changes.extend(gone.map(|partition| deleted(id, *partition)));
+        }
+        let mut all: usize = of_tenants.values().sum();
+        expired.sort_by_key(|(_, known)| known.empty_since.0);
+        for (id, known) in expired {
+            let of_tenant = of_tenants.entry(id.tenant.as_str()).or_default();
+            if self.options().is_crowded(*of_tenant, all) {
+                changes.extend(delete_group(id, known));
+                *of_tenant = of_tenant.saturating_sub(1);
+                all = all.saturating_sub(1);
+            }
         }
         changes
     }

@@ -370,7 +370,7 @@ async fn delete_topics(
     Ok(responses)
 }
 
-/// Deletes a share group, with its native groups and their dead letters.
+/// Deletes a share group, with its native groups.
 pub(in super::super) async fn delete_group(
     context: &RequestContext,
     group: &str,
@@ -393,6 +393,25 @@ async fn existing(context: &RequestContext, group: &Text) -> Result<ShareState, 
     state.ok_or_else(|| Refused::new(GROUP_ID_NOT_FOUND, "there is no such share group"))
 }
 
+/// A dead letter may be the only copy of its record, and Kafka's tools cannot ask before they delete it.
+async fn check_no_dead_letters(
+    context: &RequestContext,
+    group: &Text,
+    topics: &[Arc<Topic>],
+) -> Result<(), Refused> {
+    for topic in topics {
+        let standings = each_shard(topic, |shard| standing(context, group, topic, shard)).await?;
+        if standings.iter().any(|it| it.dead_letters > 0) {
+            let message = format!(
+                "the group has dead letters on {}; redrive or discard them first with `felixctl group dead-letters`",
+                topic.name
+            );
+            return Err(Refused::new(NON_EMPTY_GROUP, message));
+        }
+    }
+    Ok(())
+}
+
 /// Deletes the native groups first, so that a request that fails can be repeated.
 async fn remove(
     context: &RequestContext,
@@ -402,6 +421,7 @@ async fn remove(
     streams: Option<List<u64>>,
 ) -> Result<(), Refused> {
     check_idle(context, &group, state, topics).await?;
+    check_no_dead_letters(context, &group, topics).await?;
     for topic in topics {
         each_shard(topic, |shard| {
             leader(

@@ -17,8 +17,8 @@ use felix_engine::transactions::{
 };
 use felix_meta::QuotaScope;
 use felix_model::transaction::Stamp;
-use felix_wire::error::Failure;
-use felix_wire::extension::raw::OffsetsOf;
+use felix_wire::error::{Code, Failure};
+use felix_wire::extension::raw::{OffsetsOf, RawError};
 use felix_wire::extension::requests::List;
 
 use super::{caches, schedules};
@@ -78,7 +78,7 @@ pub(crate) fn charge(
     {
         purpose = Purpose::Start;
         let stored = store(client, id, stream, own_records(2).bytes, purpose);
-        stored.map_err(|exceeded| client.shared.exceeded(exceeded))?;
+        stored.map_err(|exceeded| storage_refusal(client, call, exceeded))?;
     }
     let costs = || {
         let mut costs = Costs::from([("", own_records(records))]);
@@ -94,6 +94,17 @@ pub(crate) fn charge(
         throttle_ms: charged.map_err(|exceeded| client.shared.exceeded(exceeded))?,
         rejection: None,
     })
+}
+
+/// The refusal of a call at the storage quota. An `Add` without a stamp is Kafka's AddPartitionsToTxn. Java's producer
+/// would retry a quota's error until it timed out, so it gets one that makes it abort.
+fn storage_refusal(client: &Client, call: &Call, exceeded: Exceeded) -> Failure {
+    let failure = client.shared.exceeded(exceeded);
+    match matches!(call, Call::Add { stamp: None, .. }) {
+        true => Failure::new(Code::LimitExceeded, failure.message)
+            .with_reason(RawError::PolicyViolation.word()),
+        false => failure,
+    }
 }
 
 /// Charges a transaction's offsets, as one record each. The offsets are never refused, because the Kafka listener would

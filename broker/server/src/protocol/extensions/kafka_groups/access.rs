@@ -1,5 +1,6 @@
 //! Checks the permission for a Kafka group, and finds its coordinator.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use felix_auth::{Action, Resource};
@@ -8,7 +9,7 @@ use felix_wire::error::{Code, Failure};
 use felix_wire::extension::raw::RawError;
 use felix_wire::extension::requests::Text;
 
-use crate::logs::coordinator::{CoordinatorShard, shard_of};
+use crate::logs::coordinator::{CoordinatorShard, number, shard_of};
 use crate::operations::client::Client;
 use crate::operations::group::coordinators;
 use crate::operations::raw::shards::failure;
@@ -70,6 +71,57 @@ pub(super) async fn coordinator(
     let coordinator = coordinators::of_shard(client, shard_of(&id)).await;
     let coordinator = coordinator.map_err(no_coordinator)?;
     Ok(Group { id, coordinator })
+}
+
+/// Checks that the caller may take part in a group: by an ACL on the group, or by a permission on a stream in which
+/// the group has positions. A group without positions belongs to no stream yet, so [`allow`] is enough for it.
+pub(super) fn check_member(client: &Client, group: &Group) -> Result<(), Failure> {
+    let id = &group.id;
+    let by_name = Resource::KafkaGroup {
+        tenant: id.tenant.as_str(),
+        group: id.group.as_str(),
+    };
+    let key = (Action::KafkaRead, id.group.clone());
+    if client.principal.allows(Action::KafkaRead, &by_name)
+        || client.allowed.lock().kafka_groups.contains(&key)
+    {
+        return Ok(());
+    }
+    let numbers: BTreeSet<u64> = group.coordinator.with_state(|core| {
+        let partitions = core.positions(id).into_iter().flat_map(|it| it.keys());
+        partitions.map(|partition| partition.number).collect()
+    });
+    if numbers.is_empty() {
+        return Ok(());
+    }
+    let catalogue = client.shared.names.catalogue();
+    let tenant = catalogue.tenant(id.tenant.as_str());
+    let namespaces = tenant.into_iter().flat_map(|it| it.namespaces.values());
+    let mut has_streams = false;
+    for record in namespaces.flat_map(|it| it.streams.values()) {
+        if !numbers.contains(&number(record)) {
+            continue;
+        }
+        has_streams = true;
+        let namespace = record.namespace.as_str();
+        let stream = record.stream.as_str();
+        if may_in(client, id, namespace, stream, PositionUse::Commit) {
+            remember(client, key);
+            return Ok(());
+        }
+    }
+    if !has_streams {
+        return Ok(());
+    }
+    let message = format!(
+        "group {} reads only streams on which the token does not allow group.consume; use another group name",
+        id.group
+    );
+    Err(failure(
+        Code::Forbidden,
+        RawError::GroupAuthorizationFailed,
+        message,
+    ))
 }
 
 /// Maps a failure to reach a coordinator to its Kafka error.
@@ -161,7 +213,7 @@ pub(super) fn may_in(
 }
 
 /// Whether the caller may act on a group. A Kafka group does not belong to one stream, so a native permission for this
-/// group name on any stream of the tenant is enough.
+/// group name on any stream of the tenant is enough. Members must also pass [`check_member`].
 pub(super) fn may(client: &Client, group: &str, using: Action) -> bool {
     let Alternatives {
         on_stream: action,
@@ -198,11 +250,16 @@ pub(super) fn may(client: &Client, group: &str, using: Action) -> bool {
         })
     });
     if allowed {
-        let known = &mut client.allowed.lock().kafka_groups;
-        if known.len() >= ALLOWED_MAX {
-            known.clear();
-        }
-        known.insert(key);
+        remember(client, key);
     }
     allowed
+}
+
+/// Caches a successful check.
+fn remember(client: &Client, key: (Action, String)) {
+    let known = &mut client.allowed.lock().kafka_groups;
+    if known.len() >= ALLOWED_MAX {
+        known.clear();
+    }
+    known.insert(key);
 }

@@ -15,7 +15,7 @@ use felix_wire::extension::raw::{
 };
 use felix_wire::extension::requests::{List, Reply as WireReply, Text};
 
-use super::access::{Group, NAME_BYTES_MAX, allow, may, no_coordinator};
+use super::access::{Group, NAME_BYTES_MAX, allow, check_member, may, no_coordinator};
 use super::answers::{Parked, held, not_held, refuse_join};
 use super::pattern::{READS_MAX, resolve};
 use super::topics::Topics;
@@ -132,6 +132,21 @@ impl CoordinatorCall for Call {
             id: self.id,
             coordinator,
         };
+        // Commits count too. Otherwise a caller could make any group read its own stream, and then join it.
+        let takes_part = matches!(
+            self.request,
+            OneGroupCall::KafkaJoin(_)
+                | OneGroupCall::KafkaSync(_)
+                | OneGroupCall::KafkaHeartbeat(_)
+                | OneGroupCall::KafkaLeave(_)
+                | OneGroupCall::KafkaCommit(_)
+                | OneGroupCall::TransactionOffsets(_)
+                | OneGroupCall::ConsumerHeartbeat(_)
+                | OneGroupCall::PatternHeartbeat(_)
+        );
+        if takes_part && let Err(failure) = check_member(client, &group) {
+            return caller.fail(failure);
+        }
         match self.request {
             OneGroupCall::KafkaJoin(request) => join(client, &group, &request, caller),
             OneGroupCall::KafkaSync(request) => sync(client, &group, &request, caller),
