@@ -373,6 +373,19 @@ impl Api {
         self.caller.read(route).await
     }
 
+    /// As [`Api::exchange`], for a caller that never refreshes. A service account's key then opens no session.
+    ///
+    /// # Errors
+    /// [`CallFailed`]; the refusal does not say whether the tenant exists.
+    pub async fn exchange_without_session(
+        &self,
+        tenant: &TenantId,
+        spec: &ExchangeSpec,
+    ) -> Result<TokenAnswer, CallFailed> {
+        let route = routes::tenant(tenant).exchange_token(spec);
+        self.caller.read(route.without_session()).await
+    }
+
     /// The rules that the caller may see.
     pub async fn policies(&self, tenant: &TenantId) -> Result<Vec<Policy>, CallFailed> {
         self.all(routes::tenant(tenant).policies()).await

@@ -58,6 +58,28 @@ impl Exchanger {
         spec: &ExchangeSpec,
     ) -> Result<TokenAnswer, CallFailed> {
         let route = routes::tenant(&self.tenant).exchange_token(spec);
+        self.send_exchange(credential, route).await
+    }
+
+    /// As [`Exchanger::exchange`], for a caller that never refreshes. A service account's key then opens no session.
+    ///
+    /// # Errors
+    /// [`CallFailed`]; the refusal does not say whether the tenant exists.
+    pub async fn exchange_without_session(
+        &self,
+        credential: &str,
+        spec: &ExchangeSpec,
+    ) -> Result<TokenAnswer, CallFailed> {
+        let route = routes::tenant(&self.tenant).exchange_token(spec);
+        self.send_exchange(credential, route.without_session())
+            .await
+    }
+
+    async fn send_exchange(
+        &self,
+        credential: &str,
+        route: routes::Route<TokenAnswer>,
+    ) -> Result<TokenAnswer, CallFailed> {
         let answer = self.with(credential).read(route).await?;
         self.caller.learn_addresses(&answer.felix_token);
         Ok(answer)

@@ -60,6 +60,13 @@ impl<T> Route<T> {
         self.query("consistency", "linearizable")
     }
 
+    /// Makes the exchange of a service account's key open no session. Older control planes open one anyway.
+    pub(crate) fn without_session(mut self) -> Self {
+        let (name, value) = felix_meta::http::NO_SESSION_HEADER;
+        self.request.header = Some((name, value.into()));
+        self
+    }
+
     pub(crate) fn body(mut self, body: &impl Serialize) -> Self {
         // The bodies are plain records with string keys, which always have a JSON form.
         self.request.body = serde_json::to_value(body).ok();

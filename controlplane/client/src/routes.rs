@@ -7,10 +7,10 @@
 
 use felix_meta::health::{BrokerReport, LaggingCopies, SelfCheck};
 use felix_meta::http::{
-    AuditPage, CatalogueSnapshot, ClusterAddresses, DelegateAnswer, DelegateSpec, DevTokenSpec,
-    ExchangeSpec, Heartbeat, HeartbeatAnswer, HistoryOverview, HistoryReport, HistoryStoreSpec,
-    InitializeAnswer, InitializeSpec, Issuers, Page, QuotaItem, RefreshSpec, Registered,
-    ResourcesAnswer, ResourcesSpec, RestoreEnd, RestoreItem, RestoreList, RestorePatch,
+    AuditPage, AuditRetention, CatalogueSnapshot, ClusterAddresses, DelegateAnswer, DelegateSpec,
+    DevTokenSpec, ExchangeSpec, Heartbeat, HeartbeatAnswer, HistoryOverview, HistoryReport,
+    HistoryStoreSpec, InitializeAnswer, InitializeSpec, Issuers, Page, QuotaItem, RefreshSpec,
+    Registered, ResourcesAnswer, ResourcesSpec, RestoreEnd, RestoreItem, RestoreList, RestorePatch,
     RetentionHold, RetentionHoldSpec, RevocationSpec, RevokeTokenSpec, ScramChallenge,
     ScramChallengeSpec, ScramLogin, ScramLoginSpec, ScramSpec, ServiceAccountItem,
     ServiceAccountPatch, ServiceAccountSpec, ServiceKeyAnswer, ServiceKeySpec, SessionItem,
@@ -51,6 +51,8 @@ table! {
     backup(to): POST "/v1/system/backup?to={to}" => Value;
     authorize_host(): POST "/v1/hosts/authorize" with request: Value => Value;
     audit(after, limit): GET "/v1/audit?after={after}&limit={limit}" => AuditPage;
+    audit_retention(): GET "/v1/audit/retention" => AuditRetention;
+    set_audit_retention(): PUT "/v1/audit/retention" with retention: AuditRetention => AuditRetention;
     catalogue(): GET "/v1/catalogue/snapshot" => CatalogueSnapshot;
     changes(since): GET "/v1/catalogue/changes?since={since}" => Value;
     tenants(): GET "/v1/tenants" => Page<TenantRecord>;

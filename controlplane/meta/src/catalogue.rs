@@ -7,7 +7,7 @@ use std::sync::Arc;
 use felix_model::{CacheName, Incarnation, Namespace, StreamName, TenantId, TimeMs};
 use serde::{Deserialize, Serialize};
 
-use crate::audit::ChainHead;
+use crate::audit::{ChainHead, Retention};
 use crate::certificates::Certificates;
 use crate::change::{Changed, changes};
 use crate::cluster::{Cluster, Position};
@@ -66,6 +66,8 @@ pub struct Catalogue {
     pub(crate) remote: Remote,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) retention_held_until: Option<TimeMs>,
+    #[serde(default, skip_serializing_if = "crate::cluster::is_default")]
+    pub(crate) audit_retention: Retention,
     #[serde(skip)]
     pub(crate) recent: Recent,
 }
@@ -294,6 +296,7 @@ impl Catalogue {
             certificates: None,
             remote: self.remote.clone(),
             retention_held_until: self.retention_held_until,
+            audit_retention: Retention::default(),
             recent: Recent::default(),
             chain: ChainHead::default(),
         }
@@ -318,6 +321,9 @@ impl Catalogue {
 
     /// Applies an entry's event and advances the audit chains.
     pub fn apply_entry(&mut self, entry: &Entry) {
+        if entry.audit_retention_seconds.is_some() {
+            self.audit_retention.seconds = entry.audit_retention_seconds;
+        }
         self.apply(&entry.event);
         let Some(audit) = &entry.audit else { return };
         self.chain = audit.cluster.head();
@@ -361,6 +367,8 @@ impl Catalogue {
         self.remote.apply(event);
         match event {
             Event::RetentionHeld { until_ms } => self.retention_held_until = *until_ms,
+            Event::AuditRetentionSet { seconds } => self.audit_retention.seconds = *seconds,
+            Event::AuditExpired { through } => self.audit_retention.expired_through = *through,
             Event::TenantCreated { tenant } => {
                 self.ensure_tenant(&tenant.tenant_id);
                 self.change_tenant(&tenant.tenant_id, |entry| {

@@ -139,6 +139,8 @@ pub fn changes(before: &Catalogue, event: &Event) -> Vec<Change> {
         | Event::HistoryStoreSet { .. }
         | Event::HistoryEmptied { .. }
         | Event::RetentionHeld { .. }
+        | Event::AuditRetentionSet { .. }
+        | Event::AuditExpired { .. }
         | Event::Withheld { .. } => Vec::new(),
     }
 }

@@ -248,6 +248,8 @@ pub enum Command {
     History(HistoryCommand),
     /// Hold retention by age until a time, or end the hold.
     HoldRetention(Option<TimeMs>),
+    /// Change the audit log's retention, or expire rows.
+    RetainAudit(crate::audit::RetentionCommand),
     /// Restore one stream or cache, or change what a restore left on a stream.
     Restore(RestoreCommand),
     /// Take a step in the migration of a tenant's rules.

@@ -303,6 +303,7 @@ impl Catalogue {
             }),
             Command::History(command) => self.decide_history(command),
             Command::HoldRetention(until) => self.hold_retention(*until),
+            Command::RetainAudit(command) => self.retain_audit(command),
             Command::MigrateRules(tenant, step) => self.migrate_rules(tenant, step),
             Command::Restore(command) => self.decide_restore(command),
             other => self.decide_identity(other),

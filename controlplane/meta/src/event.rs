@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) use self::entry::STANDALONE_VERSION;
 pub use self::entry::{ENTRY_VERSION, Entry, EntryRefused};
 use crate::audit::AuditRecord;
+use crate::catalogue::Revision;
 use crate::certificates::Certificates;
 use crate::cluster::{Assigned, BrokerRecord, PlacementStatus, ResourceId};
 use crate::history::HistoryStore;
@@ -419,6 +420,16 @@ pub enum Event {
     RetentionHeld {
         /// When the hold ends, or `None` if it was ended.
         until_ms: Option<TimeMs>,
+    },
+    /// The audit log's retention was changed.
+    AuditRetentionSet {
+        /// The age at which a row expires, or `None` if rows are kept for ever.
+        seconds: Option<u32>,
+    },
+    /// Audit rows have passed their retention.
+    AuditExpired {
+        /// The revision of the last of them.
+        through: Revision,
     },
     /// A deleted stream has no objects left in the history store.
     HistoryEmptied {

@@ -53,9 +53,10 @@ pub use system::{
     LedgerCopied, MemberItem, MemberList, MemberSpec, ProbeAnswer, SystemFeatures, SystemInfo,
 };
 pub use tokens::{
-    DelegateAnswer, DelegateSpec, ExchangeSpec, GRANT_TYPE_EXCHANGE, Hidden, Issuers, RefreshSpec,
-    RevokeTokenSpec, ServiceAccountItem, ServiceAccountPatch, ServiceAccountSpec, ServiceKeyAnswer,
-    ServiceKeyItem, ServiceKeySpec, ServiceKeys, SessionItem, TOKEN_TYPE_JWT,
+    DelegateAnswer, DelegateSpec, ExchangeSpec, GRANT_TYPE_EXCHANGE, Hidden, Issuers,
+    NO_SESSION_HEADER, RefreshSpec, RevokeTokenSpec, ServiceAccountItem, ServiceAccountPatch,
+    ServiceAccountSpec, ServiceKeyAnswer, ServiceKeyItem, ServiceKeySpec, ServiceKeys, SessionItem,
+    TOKEN_TYPE_JWT,
 };
 
 /// The reason of a refusal when a known principal has none of the permissions that it asked for.
@@ -122,6 +123,18 @@ pub struct AuditPage {
     pub next_after: Option<u64>,
     /// The current head of the chain.
     pub head: ChainHead,
+    /// The sequence number of the last item that has passed the retention. Present only if the request asked for such
+    /// items. The page then starts after it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub expired: Option<u64>,
+}
+
+/// How long the audit log keeps its items.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct AuditRetention {
+    /// The age at which an item is deleted, or null if items are kept for ever.
+    pub seconds: Option<u32>,
 }
 
 /// A batch of streams and caches to create atomically.

@@ -156,6 +156,9 @@ pub const NAMESPACES_PER_TENANT_MAX: usize = 100_000;
 /// Quotas in one tenant.
 pub const QUOTAS_PER_TENANT_MAX: usize = 100_000;
 
+/// How long a new installation keeps audit rows. 400 days cover a yearly audit, and the time that it takes.
+pub const AUDIT_RETENTION_SECONDS_DEFAULT: u32 = 400 * 24 * 3600;
+
 /// Records in one `Audited` event.
 pub const AUDITED_RECORDS_MAX: usize = 256;
 

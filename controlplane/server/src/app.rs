@@ -10,7 +10,7 @@ use felix_meta::{Command, Observed};
 use tokio::sync::{Mutex, Notify};
 use tokio_util::sync::CancellationToken;
 
-use crate::audit::{AuditBuffer, Index};
+use crate::audit::{AuditBuffer, Index, Note};
 use crate::authority::Authority;
 use crate::config::Config;
 use crate::ledger::raft::Core;
@@ -26,6 +26,8 @@ pub(crate) struct App {
     pub(crate) stats: Arc<Stats>,
     /// Buffers audit records of events that change nothing, such as refusals and logins.
     pub(crate) audit_buffer: Arc<AuditBuffer>,
+    /// Buffers the audit records of routine logins; see [`crate::request::mark_routine`].
+    pub(crate) login_buffer: Arc<AuditBuffer>,
     /// Maps each audit line to its ledger revision.
     pub(crate) index: Arc<Index>,
     /// This process's Raft member, if the ledger uses Raft. Weak, so that it does not keep the ledger open.
@@ -61,6 +63,7 @@ impl App {
             config: Arc::new(config),
             stats: Arc::default(),
             audit_buffer: Arc::default(),
+            login_buffer: Arc::new(AuditBuffer::for_routine_logins()),
             index: Arc::default(),
             member: None,
             heartbeats: Arc::default(),
@@ -76,6 +79,20 @@ impl App {
             heartbeats: Arc::new(member.map(Heartbeats::of_member).unwrap_or_default()),
             ..self
         }
+    }
+
+    /// Audits an event of the current request that changes nothing.
+    pub(crate) fn audit(&self, note: Note<'_>) {
+        match crate::request::is_routine() {
+            true => self.login_buffer.note(note),
+            false => self.audit_buffer.note(note),
+        }
+    }
+
+    /// Writes all buffered audit records.
+    pub(crate) async fn flush_audit(&self) {
+        self.audit_buffer.write(&self.authority).await;
+        self.login_buffer.write(&self.authority).await;
     }
 
     /// Executes a command that creates streams or caches. Their shards avoid full disks.

@@ -23,6 +23,7 @@ use crate::limits::{COMMANDS_WAITING_MAX, CONFIRM_TIME, READS_WAITING_MAX, REFRE
 use crate::request;
 use crate::vault::{StoredKey, Vault};
 
+mod expired;
 mod instance;
 mod reader;
 mod record;

@@ -4,35 +4,44 @@ use std::collections::BTreeMap;
 use std::error::Error;
 use std::sync::{Arc, Weak};
 
+use felix_meta::limits::SCRAM_NONCE_SLACK_MS;
 use felix_meta::{Catalogue, Command, HOST_KEYS};
 use felix_model::TimeMs;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::app::App;
+use crate::audit::AuditBuffer;
 use crate::clock::now;
-use crate::ledger::RefreshChange;
+use crate::ledger::{NONCE_PREFIX, RefreshChange};
 use crate::limits::{AUDIT_NEW_PAUSE, EXPIRY_PAUSE, REFRESHES_PER_CHANGE};
 
 /// Writes buffered audit events: new ones almost at once, repeats after each flush interval, and the rest at shutdown.
 pub(crate) async fn write_audit(app: App) {
-    let mut round_ends = Instant::now() + app.audit_buffer.pause();
+    tokio::join!(
+        write_buffer(&app, &app.audit_buffer),
+        write_buffer(&app, &app.login_buffer)
+    );
+}
+
+async fn write_buffer(app: &App, buffer: &AuditBuffer) {
+    let mut round_ends = Instant::now() + buffer.pause();
     loop {
         tokio::select! {
             () = app.stopping.cancelled() => break,
             () = sleep_until(round_ends) => {
-                app.audit_buffer.write(&app.authority).await;
-                round_ends = Instant::now() + app.audit_buffer.pause();
+                buffer.write(&app.authority).await;
+                round_ends = Instant::now() + buffer.pause();
             }
-            () = app.audit_buffer.news() => {
+            () = buffer.news() => {
                 // Wait briefly, so that a burst of audit events goes into one write.
                 tokio::select! {
                     () = app.stopping.cancelled() => break,
-                    () = sleep(AUDIT_NEW_PAUSE) => app.audit_buffer.write_new(&app.authority).await,
+                    () = sleep(AUDIT_NEW_PAUSE) => buffer.write_new(&app.authority).await,
                 }
             }
         }
     }
-    app.audit_buffer.write(&app.authority).await;
+    buffer.write(&app.authority).await;
 }
 
 /// Enables Raft's pre-vote once the cluster is finalized.
@@ -62,10 +71,14 @@ pub(crate) async fn expire_sessions(app: App) {
     }
 }
 
-async fn expire_once(app: &App) -> Result<(), Box<dyn Error + Send + Sync>> {
-    // A session goes only once it has expired by both the brokers' time and this machine's.
+/// The earlier of the brokers' time and this machine's, so that nothing is deleted until it has expired by both.
+pub(crate) fn earliest_now() -> TimeMs {
     let own = TimeMs(felix_process::clock::system_time().as_millis() as u64);
-    let now_ms = now().min(own);
+    now().min(own)
+}
+
+async fn expire_once(app: &App) -> Result<(), Box<dyn Error + Send + Sync>> {
+    let now_ms = earliest_now();
     let authority = &app.authority;
     authority.confirmed().await?;
     let refreshes = authority.refreshes(None).await?;
@@ -101,6 +114,10 @@ async fn expire_once(app: &App) -> Result<(), Box<dyn Error + Send + Sync>> {
     for command in commands {
         authority.submit(command).await?;
     }
+    // A nonce has no session, and stays for as long as any instance could accept it.
+    expiries.retain(|id, expires| {
+        !id.starts_with(NONCE_PREFIX) || expires.plus(SCRAM_NONCE_SLACK_MS) < now_ms
+    });
     for ended in Vec::from_iter(expiries.into_keys()).chunks(REFRESHES_PER_CHANGE) {
         authority
             .change_refreshes(RefreshChange::Forget(ended.to_vec()))
@@ -170,6 +187,20 @@ mod tests {
         }
         let kept = app.authority.refreshes(None).await;
         assert_eq!(kept, Ok(vec![refresh("refreshed", 1)]));
+    }
+
+    #[tokio::test]
+    async fn a_nonce_is_forgotten_only_once_it_has_expired() {
+        let app = with_refreshes(&["nonce:new"]).await;
+        let old = crate::ledger::Refresh {
+            expires_at_ms: TimeMs(2),
+            ..refresh("nonce:old", 1)
+        };
+        let change = RefreshChange::Store(vec![old]);
+        app.authority.change_refreshes(change).await.unwrap();
+        expire_once(&app).await.unwrap();
+        let kept = app.authority.refreshes(None).await;
+        assert_eq!(kept, Ok(vec![refresh("nonce:new", 1)]));
     }
 
     #[tokio::test]

@@ -145,6 +145,18 @@ pub const AUDIT_PAUSE: Duration = Duration::from_secs(10);
 /// The audit flush interval after the buffer has overflowed.
 pub const AUDIT_PAUSE_CROWDED: Duration = Duration::from_secs(60);
 
+/// The flush interval for logins with a key or a password that open no session. Programs repeat those every few minutes.
+pub const AUDIT_LOGINS_PAUSE: Duration = Duration::from_secs(24 * 3600);
+
+/// The most distinct such logins per tenant in one flush interval. Each combination of account and address is one.
+pub const AUDIT_LOGINS_PER_TENANT_MAX: usize = 8192;
+
+/// The most distinct such logins across all tenants. Each takes a few hundred bytes of memory.
+pub const AUDIT_LOGINS_MAX: usize = 32_768;
+
+/// How long an audit row may outlive its retention, so that rows expire together, about once a day.
+pub const AUDIT_OVERDUE_MS_MAX: u64 = 24 * 3600 * 1000;
+
 /// The most audit lines that one request examines, including those that its filter drops.
 pub const AUDIT_LINES_LOOKED_AT: usize = 10_000;
 
@@ -190,7 +202,7 @@ pub const REFRESHES_PER_CHANGE: usize = 1000;
 /// The most threads that read or write refreshes at once. A stalled ledger must not take all of the process's.
 pub const REFRESH_THREADS_MAX: usize = 32;
 
-/// How often expired sessions are deleted.
+/// How often expired sessions and audit rows are deleted.
 pub const EXPIRY_PAUSE: Duration = Duration::from_secs(3600);
 
 /// The default lifetime of a session, in seconds: 30 days.

@@ -5,6 +5,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use axum::extract::{ConnectInfo, Request};
 use axum::http::HeaderMap;
@@ -34,6 +35,7 @@ pub(crate) struct Current {
     from: Option<IpAddr>,
     connection: Option<Arc<Connection>>,
     who: Mutex<Option<AuthenticatedCaller>>,
+    is_routine: AtomicBool,
 }
 
 /// A request's authenticated caller.
@@ -54,6 +56,7 @@ impl Current {
             from: peer.map(|ConnectInfo(peer)| peer.ip().to_canonical()),
             connection: request.extensions().get().cloned(),
             who: Mutex::new(None),
+            is_routine: AtomicBool::new(false),
         })
     }
 
@@ -132,6 +135,19 @@ pub(crate) fn identify_as(principal: &str, tenant: &TenantId, session: Option<&s
         session: session.map(str::to_owned),
         actor: None,
     });
+}
+
+/// Marks the request as a routine login: it has a valid key or password, and opens no session. The audit log counts the
+/// repeats of such a login for a whole day, whether or not it yields a token.
+pub(crate) fn mark_routine() {
+    if let Some(current) = current() {
+        current.is_routine.store(true, Ordering::Relaxed);
+    }
+}
+
+/// Whether [`mark_routine`] was called for this task's request.
+pub(crate) fn is_routine() -> bool {
+    current().is_some_and(|current| current.is_routine.load(Ordering::Relaxed))
 }
 
 fn set_caller(who: AuthenticatedCaller) {

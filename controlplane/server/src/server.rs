@@ -248,6 +248,7 @@ impl ControlPlane {
         let probes = tokio::spawn(probes);
         listeners.spawn(housekeeping::write_audit(app.clone()));
         listeners.spawn(housekeeping::expire_sessions(app.clone()));
+        listeners.spawn(crate::audit::expire_rows(app.clone()));
         listeners.spawn(housekeeping::enable_pre_vote(app.clone()));
         listeners.spawn(crate::rule_migration::run(app.clone()));
         listeners.spawn(placement::run(app.clone()));
@@ -323,7 +324,7 @@ impl ControlPlane {
 
     /// Writes the buffered audit events now instead of a few seconds later.
     pub async fn write_audit(&self) {
-        self.app.audit_buffer.write(&self.app.authority).await;
+        self.app.flush_audit().await;
     }
 
     /// Reports not ready but keeps serving, so that load balancers send callers elsewhere.
@@ -348,7 +349,7 @@ impl ControlPlane {
             let _ = probes.await;
             // Flush the audit buffer once more, because requests may have been refused after the audit task's last
             // write.
-            app.audit_buffer.write(&app.authority).await;
+            app.flush_audit().await;
             app.into_authority().ended().await;
         };
         if tokio::time::timeout(DRAIN_TIME, ended).await.is_err() {

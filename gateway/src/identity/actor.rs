@@ -91,7 +91,10 @@ impl Actor {
                 ))
             })?;
         let credential = Secret::new(credential);
-        let answer = self.exchanger.exchange(credential.reveal(), spec).await;
+        let answer = self
+            .exchanger
+            .exchange_without_session(credential.reveal(), spec)
+            .await;
         let answer = answer.map_err(|failed| {
             tracing::warn!(%failed, "the gateway cannot get a token with its own credential; check credential_file");
             match Failed::from(failed) {

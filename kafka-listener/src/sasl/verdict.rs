@@ -157,7 +157,7 @@ async fn exchange(
         audience: Some(audience.name().to_owned()),
         ..ExchangeSpec::default()
     };
-    let answer = api.exchange(tenant, &spec).await?;
+    let answer = api.exchange_without_session(tenant, &spec).await?;
     Ok(answer.felix_token.into())
 }
 

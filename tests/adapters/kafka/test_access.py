@@ -34,7 +34,7 @@ from rig.api import Refused
 from rig.cluster import USUAL
 from rig.kafka import protocol, scram
 from rig.kafka.protocol import Member, Partition, Reader
-from rig.kafka.wire import JOIN_GROUP, Wire, array, blob, text
+from rig.kafka.wire import JOIN_GROUP, SASL_AUTHENTICATE, SASL_HANDSHAKE, Wire, array, blob, text
 from rig.waiting import until
 
 PASSWORD = "correct-horse"
@@ -370,6 +370,28 @@ def test_a_listener_gets_tokens_only_once_for_each_proof(nodes):
     nonce, rest = challenge.split(",", 1)
     assert status(login.final(f"{nonce[:-8]}AAAAAAAA,{rest}")) == 409
     assert [status(login.final(challenge)) for _ in range(2)] == [200, 403]
+
+
+@pytest.mark.parametrize("mechanism", ["PLAIN", "SCRAM"])
+def test_repeated_logins_are_audited_once_and_do_not_grow_the_ledger(nodes, mechanism):
+    node = nodes[0]
+    user = Admin(node).new_user(("WRITE", "TOPIC", "orders"))
+    key = node.request("POST", f"/v1/tenants/dev/service-accounts/{user}/keys", {})["key"]
+    for _ in range(100):
+        with Wire(node) as wire:
+            if mechanism == "SCRAM":
+                assert scram.Login(user, PASSWORD).run(wire)[0] == 0
+            else:
+                assert wire.ask(SASL_HANDSHAKE, 1, text("PLAIN"))[:2] == b"\0\0"
+                assert wire.ask(SASL_AUTHENTICATE, 1, blob(f"\0dev\0{key}".encode()))[:2] == b"\0\0"
+
+    def rows() -> list[str]:
+        found = node.json("audit", "ls", "--principal", f"sa:{user}", "--limit", 1000)["items"]
+        return [row["what"] for row in found if row["what"] != "policy_added"]
+
+    until(lambda: "login" in rows() or len(rows()) > 2, "the first login's row")
+    # The listener also asks for a token for the control plane, which an account may have no rights for.
+    assert sorted(rows()) in (["login"], ["login", "refused"])
 
 
 def test_a_users_publish_quota_is_described(nodes):

@@ -189,7 +189,7 @@ pub struct ProgramArgs {
 }
 
 /// A bare number would mean seconds, and so end a hold that was meant to last for days.
-fn duration_with_unit(text: &str) -> Result<Duration, String> {
+pub(super) fn duration_with_unit(text: &str) -> Result<Duration, String> {
     if text.trim().parse::<f64>().is_ok() {
         return Err("give a unit, as in 30d".into());
     }

@@ -441,6 +441,27 @@ pub enum AuditCommand {
         #[arg(long)]
         cluster: bool,
     },
+    /// Print all events with their hashes, one JSON document per line
+    Export {
+        /// Use the audit log of the whole cluster instead of the tenant's log
+        #[arg(long)]
+        cluster: bool,
+        /// Only events after this sequence number, to continue an earlier export
+        #[arg(long, value_name = "SEQ", default_value_t = 0)]
+        after: u64,
+    },
+    /// Show or change how long the events of all tenants are kept
+    Retention {
+        /// Delete events that are older than this, as in 90d
+        #[arg(long, value_parser = super::host::duration_with_unit, value_name = "TIME")]
+        keep: Option<Duration>,
+        /// Keep events for ever
+        #[arg(long, conflicts_with = "keep")]
+        forever: bool,
+        /// Do not ask before a retention is set or shortened
+        #[arg(short = 'y', long)]
+        yes: bool,
+    },
 }
 
 /// The owner of a quota. Without a flag, it is the tenant.

@@ -358,7 +358,7 @@ pub enum Command {
     Session(SessionCommand),
     /// Revoke the existing tokens of a principal, session, role, issuer or tenant, or a single token
     Revoke(Revoke),
-    /// Read and verify the audit log
+    /// Read, verify and export the audit log, and set its retention
     #[command(subcommand)]
     Audit(AuditCommand),
     /// Show and change what a tenant, a namespace or a principal may use

@@ -140,7 +140,7 @@ impl AuditItem {
     /// Returns the audit item that `entry` adds to the cluster's chain, or `None` if the entry is not audited.
     #[must_use]
     pub fn of_cluster(entry: &Entry) -> Option<Self> {
-        let audit = entry.audit.as_ref()?;
+        let audit = entry.audit.as_ref().filter(|_| entry.has_row())?;
         Some(Self::new(entry, &audit.row, &audit.cluster, None))
     }
 
@@ -148,7 +148,7 @@ impl AuditItem {
     /// audited.
     #[must_use]
     pub fn of_tenant(entry: &Entry) -> Option<Self> {
-        let audit = entry.audit.as_ref()?;
+        let audit = entry.audit.as_ref().filter(|_| entry.has_row())?;
         let link = audit.tenant.as_ref()?;
         let tenant = entry.event.tenant_id()?;
         Some(Self::new(entry, &audit.row, link, Some(tenant)))

@@ -5,17 +5,20 @@
 //! earlier ones.
 
 mod chain;
+mod retention;
 mod row;
 
 pub use chain::{AuditItem, ChainBroken, ChainHead, Link, verify};
+pub use retention::{Retention, RetentionCommand};
 
 use felix_model::TimeMs;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use utoipa::ToSchema;
 
-use crate::catalogue::Catalogue;
+use crate::catalogue::{Catalogue, Revision};
 use crate::event::{Entry, Event};
+use crate::limits::AUDIT_RETENTION_SECONDS_DEFAULT;
 
 /// The caller that made a change.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -64,7 +67,7 @@ pub struct AuditRecord {
 }
 
 /// Describes an entry's change for the audit log. The caller and the time are in the entry itself.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditRow {
     /// The type of the event.
     pub what: String,
@@ -90,12 +93,25 @@ pub struct Audit {
     pub tenant: Option<Link>,
 }
 
+impl Entry {
+    /// Whether the entry has an audit row. If the row has expired, the entry may still have its links.
+    #[must_use]
+    pub fn has_row(&self) -> bool {
+        self.audit
+            .as_ref()
+            .is_some_and(|audit| !audit.row.what.is_empty())
+    }
+}
+
 impl Catalogue {
     /// Builds the next ledger entry for an event, with its audit row and links. The entry is valid only for this state.
     #[must_use]
     pub fn entry(&self, at_ms: TimeMs, event: Event, by: Option<By>) -> Entry {
         let mut entry = Entry::new(self.revision().next(), at_ms, event);
         entry.by = by;
+        if entry.revision == Revision(1) {
+            entry.audit_retention_seconds = Some(AUDIT_RETENTION_SECONDS_DEFAULT);
+        }
         let row = row::of(self, &entry.event);
         let in_tenant = entry
             .event

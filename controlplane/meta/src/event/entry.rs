@@ -32,6 +32,9 @@ pub struct Entry {
     /// The audit row and its links. Absent in version 1 and in entries sent to brokers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub audit: Option<Audit>,
+    /// The audit log's first retention. Only a ledger's first entry has it, and not if an older release wrote that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub audit_retention_seconds: Option<u32>,
 }
 
 /// Why this build cannot read an entry.
@@ -63,6 +66,7 @@ impl Entry {
             event,
             by: None,
             audit: None,
+            audit_retention_seconds: None,
         }
     }
 

@@ -50,6 +50,8 @@ impl Event {
             | Self::HistoryStoreSet { .. }
             | Self::HistoryEmptied { .. }
             | Self::RetentionHeld { .. }
+            | Self::AuditRetentionSet { .. }
+            | Self::AuditExpired { .. }
             | Self::ShardsAssigned { .. } => None,
             Self::TemplateSet { template } => Some(&template.tenant_id),
             Self::StreamUpdated { stream, .. } => Some(&stream.tenant_id),

@@ -19,6 +19,8 @@ impl Event {
             | Self::SessionRefreshed { .. }
             | Self::SessionsExpired { .. }
             | Self::CertificatesChanged { .. }
+            | Self::AuditRetentionSet { .. }
+            | Self::AuditExpired { .. }
             | Self::Audited { .. } => self.withheld(&[]),
             Self::TenantCreated { .. }
             | Self::TenantDeleted { .. }

@@ -22,6 +22,9 @@ impl fmt::Debug for Hidden {
 /// The `token_type` of JWTs in token exchanges (RFC 8693).
 pub const TOKEN_TYPE_JWT: &str = "urn:ietf:params:oauth:token-type:jwt";
 
+/// The header and value with which an exchange of a service account's key asks for a token without a session.
+pub const NO_SESSION_HEADER: (&str, &str) = ("x-felix-session", "none");
+
 /// The `grant_type` of a delegation (RFC 8693).
 pub const GRANT_TYPE_EXCHANGE: &str = "urn:ietf:params:oauth:grant-type:token-exchange";
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use felix_meta::limits::AUDITED_RECORDS_MAX;
 use felix_meta::{AuditRecord, Command};
 use felix_model::TenantId;
 use parking_lot::{Mutex, MutexGuard};
@@ -11,7 +12,8 @@ use tokio::sync::Notify;
 use crate::authority::{Authority, WriteFailed};
 use crate::clock::now;
 use crate::limits::{
-    AUDIT_NOTES_MAX, AUDIT_NOTES_PER_TENANT_MAX, AUDIT_PAUSE, AUDIT_PAUSE_CROWDED,
+    AUDIT_LOGINS_MAX, AUDIT_LOGINS_PAUSE, AUDIT_LOGINS_PER_TENANT_MAX, AUDIT_NOTES_MAX,
+    AUDIT_NOTES_PER_TENANT_MAX, AUDIT_PAUSE, AUDIT_PAUSE_CROWDED,
 };
 use crate::request;
 
@@ -44,6 +46,8 @@ pub(crate) struct AuditBuffer {
 
 #[derive(Debug, Default)]
 struct Notes {
+    /// Whether this buffer holds routine logins. It then has a longer flush interval and more room.
+    is_routine: bool,
     /// The audit events of the current flush interval, by tenant.
     tenants: BTreeMap<Option<TenantId>, BTreeMap<Key, Tally>>,
     different: usize,
@@ -78,6 +82,13 @@ struct Page {
 }
 
 impl AuditBuffer {
+    /// A buffer for the logins that programs repeat for as long as they run.
+    pub(crate) fn for_routine_logins() -> Self {
+        let buffer = Self::default();
+        buffer.guard().is_routine = true;
+        buffer
+    }
+
     /// Records an event for the current request.
     pub(crate) fn note(&self, note: Note<'_>) {
         let current = request::current();
@@ -148,6 +159,9 @@ impl AuditBuffer {
     /// Returns the length of the next flush interval, which is longer after an overflow.
     pub(crate) fn pause(&self) -> Duration {
         let notes = self.guard();
+        if notes.is_routine {
+            return AUDIT_LOGINS_PAUSE;
+        }
         match notes.overflowed || notes.overflowed_before {
             true => AUDIT_PAUSE_CROWDED,
             false => AUDIT_PAUSE,
@@ -164,8 +178,11 @@ impl Notes {
     fn add(&mut self, tenant: Option<&TenantId>, key: Key, record: AuditRecord) -> bool {
         let held = self.tenants.get(&tenant.cloned());
         let known = held.is_some_and(|notes| notes.contains_key(&key));
-        let room = held.map_or(0, BTreeMap::len) < AUDIT_NOTES_PER_TENANT_MAX
-            && self.different < AUDIT_NOTES_MAX;
+        let (per_tenant_max, max) = match self.is_routine {
+            true => (AUDIT_LOGINS_PER_TENANT_MAX, AUDIT_LOGINS_MAX),
+            false => (AUDIT_NOTES_PER_TENANT_MAX, AUDIT_NOTES_MAX),
+        };
+        let room = held.map_or(0, BTreeMap::len) < per_tenant_max && self.different < max;
         let (tenant, key) = match known || room {
             true => (tenant.cloned(), key),
             false => {
@@ -216,13 +233,14 @@ impl Notes {
     fn take_all(&mut self) -> Vec<Page> {
         let pages = self.pages(|kept| kept.waiting.take());
         *self = Self {
+            is_routine: self.is_routine,
             overflowed_before: self.overflowed,
             ..Self::default()
         };
         pages
     }
 
-    /// Groups the records into one `Page` per tenant and kind, so that the audit log can be filtered by kind.
+    /// Groups the records into pages by tenant and kind, so that the audit log can be filtered by kind.
     fn pages(&mut self, mut take: impl FnMut(&mut Tally) -> Option<AuditRecord>) -> Vec<Page> {
         let mut pages = Vec::new();
         for (tenant, notes) in &mut self.tenants {
@@ -233,9 +251,10 @@ impl Notes {
                     page.push((key.clone(), record));
                 }
             }
-            pages.extend(kinds.into_values().map(|records| Page {
+            let chunks = kinds.values().flat_map(|it| it.chunks(AUDITED_RECORDS_MAX));
+            pages.extend(chunks.map(|records| Page {
                 tenant: tenant.clone(),
-                records,
+                records: records.to_vec(),
             }));
         }
         pages

@@ -76,16 +76,23 @@ impl Index {
         tenant: Option<&TenantId>,
         asked: &AuditQuery,
     ) -> Result<AuditPage, ReadFailed> {
-        let Lines { at, more, head } = self.lines(authority, tenant, asked.after).await?;
+        let Lines {
+            at,
+            more,
+            head,
+            expired,
+        } = self.lines(authority, tenant, asked.after).await?;
+        let after = expired.unwrap_or(asked.after);
         let mut page = AuditPage {
             items: Vec::new(),
             next_after: None,
             head,
+            expired,
         };
         let mut done = 0;
         let mut read = 0;
         while let Some(next) = at.get(done).copied() {
-            let looked_at = asked.after + done as u64;
+            let looked_at = after + done as u64;
             if page.items.len() == asked.limit || read >= AUDIT_ENTRIES_READ {
                 page.next_after = Some(looked_at);
                 return Ok(page);
@@ -107,7 +114,7 @@ impl Index {
                 }
             }
         }
-        page.next_after = more.then_some(asked.after + done as u64);
+        page.next_after = more.then_some(after + done as u64);
         Ok(page)
     }
 
@@ -123,20 +130,24 @@ impl Index {
         // than this catalogue has.
         let catalogue = authority.catalogue();
         known.catch_up(authority, catalogue.revision()).await?;
+        let floor = catalogue.audit_retention().expired_through;
+        known.forget_through(floor);
         let head = tenant.map_or_else(
             || catalogue.cluster_chain().clone(),
             |tenant| catalogue.chain_of(tenant.as_ref()),
         );
         let wanted = usize::try_from(head.seq.saturating_sub(after)).unwrap_or(usize::MAX);
         let key = tenant.cloned();
-        while known.chains.get(&key).map_or(0, VecDeque::len) < wanted && known.read_from.0 > 0 {
-            known.read_back(authority).await?;
+        while known.chains.get(&key).map_or(0, VecDeque::len) < wanted && known.read_from > floor {
+            known.read_back(authority, floor).await?;
         }
         let chain = known.chains.entry(key).or_default();
         let rest = chain.range(chain.len().saturating_sub(wanted)..);
+        let has_expired = floor > Revision(0) && chain.len() < wanted;
         Ok(Lines {
+            expired: has_expired.then(|| head.seq - chain.len() as u64),
             at: rest.take(AUDIT_LINES_LOOKED_AT).copied().collect(),
-            more: wanted > AUDIT_LINES_LOOKED_AT,
+            more: wanted.min(chain.len()) > AUDIT_LINES_LOOKED_AT,
             head,
         })
     }
@@ -150,6 +161,8 @@ struct Lines {
     more: bool,
     /// The end of the audit log's hash chain.
     head: ChainHead,
+    /// The number of the last expired line, if any of the wanted lines have expired.
+    expired: Option<u64>,
 }
 
 impl IndexedRange {
@@ -168,8 +181,21 @@ impl IndexedRange {
         Ok(())
     }
 
-    async fn read_back(&mut self, authority: &Authority) -> Result<(), ReadFailed> {
-        let from = Revision(self.read_from.0.saturating_sub(AUDIT_INDEX_STEP));
+    fn forget_through(&mut self, floor: Revision) {
+        if self.read_from < floor {
+            self.read_from = floor;
+            for lines in self.chains.values_mut() {
+                lines.retain(|at| *at > floor);
+            }
+        }
+    }
+
+    async fn read_back(
+        &mut self,
+        authority: &Authority,
+        floor: Revision,
+    ) -> Result<(), ReadFailed> {
+        let from = Revision(self.read_from.0.saturating_sub(AUDIT_INDEX_STEP)).max(floor);
         let lines = lines_between(authority, from, self.read_from).await?;
         for (chain, at) in lines.into_iter().rev() {
             self.chains.entry(chain).or_default().push_front(at);
@@ -196,7 +222,9 @@ async fn lines_between(
         }
         for entry in entries.iter().take_while(|entry| entry.revision <= upto) {
             after = entry.revision;
-            let Some(audit) = &entry.audit else { continue };
+            let Some(audit) = entry.audit.as_ref().filter(|_| entry.has_row()) else {
+                continue;
+            };
             lines.push((None, after));
             if let (Some(_), Some(tenant)) = (&audit.tenant, entry.event.tenant_id()) {
                 lines.push((Some(tenant.clone()), after));

@@ -122,7 +122,11 @@ pub(super) fn keep_snapshot(ledger: &dyn Ledger, catalogue: &Catalogue, vault: &
         };
         let state = serde_json::to_vec(&state).map_err(|error| ReadFailed(error.to_string()))?;
         ledger.keep_snapshot(at, &state)?;
-        ledger.trim()
+        ledger.trim()?;
+        let through = catalogue.audit_retention().expired_through;
+        ledger.rewrite_archive(through, &|records| {
+            super::expired::strip(catalogue, records)
+        })
     });
     if let Err(error) = kept {
         tracing::warn!(%error, "cannot snapshot and trim the ledger; the next start will take longer");

@@ -105,12 +105,16 @@ impl Writer {
         // Pick up records that were appended since the replay.
         moved.mark_changed();
         let mut snapshot_at = self.staged.revision();
+        let mut expired = self.staged.audit_retention().expired_through;
         let mut snapshots = None::<JoinHandle<()>>;
         loop {
-            let is_due =
-                self.staged.revision().0 / SNAPSHOT_ENTRIES > snapshot_at.0 / SNAPSHOT_ENTRIES;
+            // Expired audit rows leave the disk after a snapshot.
+            let is_due = self.staged.revision().0 / SNAPSHOT_ENTRIES
+                > snapshot_at.0 / SNAPSHOT_ENTRIES
+                || self.staged.audit_retention().expired_through > expired;
             if is_due && snapshots.as_ref().is_none_or(JoinHandle::is_finished) {
                 snapshot_at = self.staged.revision();
+                expired = self.staged.audit_retention().expired_through;
                 snapshots = self.snapshot();
             }
             match self.next(&mut waiting, &mut moved) {

@@ -1,4 +1,4 @@
-//! Routes that read the audit log. They need their own permission, because the log shows who did what from where.
+//! Routes that read the audit log and set its retention. Reading needs its own permission, because the log shows who did what from where.
 
 use std::convert::Infallible;
 
@@ -6,11 +6,13 @@ use axum::Json;
 use axum::extract::{FromRequestParts, Path, Query, State};
 use axum::http::request::Parts;
 use felix_auth::{Action, Resource};
-use felix_meta::http::AuditPage;
+use felix_meta::Command;
+use felix_meta::audit::RetentionCommand;
+use felix_meta::http::{AuditPage, AuditRetention};
 use felix_model::TenantId;
 use serde::Deserialize;
 
-use super::body::name;
+use super::body::{Raw, name};
 use super::caller::Credentials;
 use super::error::Refusal;
 use crate::app::App;
@@ -48,6 +50,41 @@ pub(crate) async fn of_cluster(
     app.caller(&credentials)?
         .must(Action::AuditView, &Resource::Cluster)?;
     page(&app, None, &lines).await
+}
+
+/// Returns how long audit lines are kept. Needs `audit.view` over the cluster.
+#[utoipa::path(get, path = "/v1/audit/retention", tag = "audit", operation_id = "get_audit_retention",
+    responses((status = 200, body = AuditRetention)))]
+pub(crate) async fn retention(
+    State(app): State<App>,
+    credentials: Credentials,
+) -> Result<Json<AuditRetention>, Refusal> {
+    app.caller(&credentials)?
+        .must(Action::AuditView, &Resource::Cluster)?;
+    let seconds = app.authority.catalogue().audit_retention().seconds;
+    Ok(Json(AuditRetention { seconds }))
+}
+
+/// Sets how long the audit lines of all tenants are kept. Older lines are deleted for good. Needs `tenant.manage` over
+/// the cluster.
+#[utoipa::path(put, path = "/v1/audit/retention", tag = "audit", operation_id = "set_audit_retention",
+    request_body = AuditRetention, responses((status = 200, body = AuditRetention)))]
+pub(crate) async fn set_retention(
+    State(app): State<App>,
+    credentials: Credentials,
+    body: Raw,
+) -> Result<Json<AuditRetention>, Refusal> {
+    app.caller(&credentials)?
+        .must(Action::TenantManage, &Resource::Cluster)?;
+    let wanted: AuditRetention = body.read()?;
+    if wanted.seconds == Some(0) {
+        return Err(Refusal::invalid(
+            "`seconds` must be at least 1, or null to keep lines for ever",
+        ));
+    }
+    let command = Command::RetainAudit(RetentionCommand::Set(wanted.seconds));
+    app.authority.submit(command).await?;
+    Ok(Json(wanted))
 }
 
 async fn page(

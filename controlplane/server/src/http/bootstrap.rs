@@ -74,7 +74,7 @@ async fn dev_token(
         let spec: DevTokenSpec = body.read()?;
         request::identify_as(&spec.principal, &tenant, None);
         let minted = tokens::dev_session(&app, &tenant, &spec).await?;
-        app.audit_buffer.note(Note {
+        app.audit(Note {
             tenant: Some(&tenant),
             what: "login",
             reason: "dev_token",

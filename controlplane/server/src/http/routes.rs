@@ -25,7 +25,7 @@ macro_rules! handlers {
 const HANDLERS: &[fn() -> UtoipaMethodRouter<App>] = handlers! {
     addresses: list;
     assignments: list, change, adopt, promote;
-    audit: of_cluster, of_tenant;
+    audit: of_cluster, of_tenant, retention, set_retention;
     brokers: list, register, get, heartbeat, update, remove, drain;
     caches: list, create, get, update, delete;
     feeds: catalogue_snapshot, catalogue_changes, tenants_snapshot, tenants_changes, namespaces_snapshot,

@@ -76,7 +76,7 @@ fn note(app: &App, asked: &RequestLine, response: &Response) {
         return;
     }
     let tenant = tenant_of(app, &asked.path);
-    app.audit_buffer.note(Note {
+    app.audit(Note {
         tenant: tenant.as_ref(),
         what: "refused",
         reason: code(response),

@@ -18,7 +18,7 @@ use felix_model::codec::{Encoding, ToEnd, encode_array};
 use felix_model::{BatchHeader, Offset, Records};
 use parking_lot::{Mutex, MutexGuard};
 
-use super::ReadFailed;
+use super::{ReadFailed, Rewrite};
 use crate::limits::ARCHIVE_CHUNK_BYTES;
 
 /// Reads records from a log, or from its archive if they were trimmed from the log.
@@ -73,11 +73,37 @@ impl Archive {
         while first < end.0 {
             let batches = self.batches(first, ARCHIVE_CHUNK_BYTES, end.0)?;
             let next = next_offset(batches.last().ok_or_else(|| self.missing(first))?)?;
-            let path = self.path(first, next);
-            let packed = pack(&batches).map_err(|error| failed(&path, error))?;
-            durable::replace(&*self.disk, &path, &packed).map_err(|error| failed(&path, error))?;
+            self.write_file(first, next, &batches)?;
             self.files().insert(first, next);
             first = next;
+        }
+        Ok(())
+    }
+
+    /// Rewrites the archived records before offset `upto`. `rebuild` gives a batch new records.
+    pub(crate) fn rewrite(
+        &self,
+        upto: u64,
+        rewrite: Rewrite<'_>,
+        rebuild: impl Fn(&Bytes, Vec<Bytes>) -> Result<Bytes, ReadFailed>,
+    ) -> Result<(), ReadFailed> {
+        let files = self.files().clone();
+        for (&first, &end) in files.range(..upto) {
+            let batches = self.read_file(first, end)?;
+            let mut records = values(&batches, first)?;
+            if !rewrite(first_of(&mut records, upto - first))? {
+                continue;
+            }
+            let mut records = records.into_iter();
+            let mut rebuilt = Vec::new();
+            let mut at = first;
+            for batch in &batches {
+                let next = next_offset(batch)?;
+                let own = (at..next).filter_map(|_| records.next());
+                rebuilt.push(rebuild(batch, own.collect())?);
+                at = next;
+            }
+            self.write_file(first, end, &rebuilt)?;
         }
         Ok(())
     }
@@ -106,12 +132,8 @@ impl Archive {
         let (first, end) = file
             .filter(|(_, end)| from < *end)
             .ok_or_else(|| self.missing(from))?;
-        let path = self.path(first, end);
-        let packed = durable::read(&*self.disk, &path).map_err(|error| failed(&path, error))?;
-        let batches = unpack(&packed.ok_or_else(|| self.missing(from))?)
-            .map_err(|error| failed(&path, error))?;
         let mut wanted = Vec::new();
-        for batch in batches {
+        for batch in self.read_file(first, end)? {
             let next = next_offset(&batch)?;
             if from < next && next <= upto {
                 wanted.push(batch);
@@ -127,17 +149,19 @@ impl Archive {
         bytes_max: usize,
         upto: u64,
     ) -> Result<Vec<Bytes>, ReadFailed> {
-        let unreadable = |error| ReadFailed(format!("record {}: {error}", from + 1));
-        let mut found = Vec::new();
-        for batch in &self.batches(from, bytes_max, upto)? {
-            for record in Records::new(batch).map_err(unreadable)? {
-                let record = record.map_err(unreadable)?;
-                if record.offset.0 >= from {
-                    found.push(record.value.unwrap_or_default());
-                }
-            }
-        }
-        Ok(found)
+        values(&self.batches(from, bytes_max, upto)?, from)
+    }
+
+    fn read_file(&self, first: u64, end: u64) -> Result<Vec<Bytes>, ReadFailed> {
+        let path = self.path(first, end);
+        let packed = durable::read(&*self.disk, &path).map_err(|error| failed(&path, error))?;
+        unpack(&packed.ok_or_else(|| self.missing(first))?).map_err(|error| failed(&path, error))
+    }
+
+    fn write_file(&self, first: u64, end: u64, batches: &[Bytes]) -> Result<(), ReadFailed> {
+        let path = self.path(first, end);
+        let packed = pack(batches).map_err(|error| failed(&path, error))?;
+        durable::replace(&*self.disk, &path, &packed).map_err(|error| failed(&path, error))
     }
 
     fn files(&self) -> MutexGuard<'_, BTreeMap<u64, u64>> {
@@ -157,6 +181,27 @@ impl Archive {
             ),
         )
     }
+}
+
+/// Returns the records of some batches, from offset `from` on.
+fn values(batches: &[Bytes], from: u64) -> Result<Vec<Bytes>, ReadFailed> {
+    let unreadable = |error| ReadFailed(format!("record {}: {error}", from + 1));
+    let mut found = Vec::new();
+    for batch in batches {
+        for record in Records::new(batch).map_err(unreadable)? {
+            let record = record.map_err(unreadable)?;
+            if record.offset.0 >= from {
+                found.push(record.value.unwrap_or_default());
+            }
+        }
+    }
+    Ok(found)
+}
+
+/// Returns the first `count` records, or all if there are fewer.
+pub(super) fn first_of(records: &mut [Bytes], count: u64) -> &mut [Bytes] {
+    let count = usize::try_from(count).unwrap_or(usize::MAX);
+    records.split_at_mut(count.min(records.len())).0
 }
 
 /// Compresses a list of byte strings.

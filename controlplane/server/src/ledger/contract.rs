@@ -51,6 +51,7 @@ promises!(
     an_older_snapshot_does_not_replace_a_newer_one
     a_ledger_opened_again_holds_what_was_appended
     a_trimmed_ledger_keeps_its_records_and_accepts_appends
+    a_rewrite_changes_only_the_records_up_to_its_revision
     a_writer_from_before_a_trim_loses_the_race
     a_follower_is_notified_of_every_revision
     another_instance_can_confirm_and_read_an_append
@@ -244,6 +245,24 @@ pub(crate) fn a_trimmed_ledger_keeps_its_records_and_accepts_appends(stand: &dyn
         let page = ledger.read_after(Revision(after), 1).unwrap();
         assert_eq!(page[0], all[after as usize]);
     }
+    assert!(read_all(&*ledger, 0) == [&all[..], &["last"]].concat());
+}
+
+pub(crate) fn a_rewrite_changes_only_the_records_up_to_its_revision(stand: &dyn Stand) {
+    let all: Vec<String> = (0..5000).map(|n| format!("{n:0600}")).collect();
+    let mut all: Vec<&str> = all.iter().map(String::as_str).collect();
+    let ledger = stand.open();
+    for (n, records) in (0..).zip(all.chunks(500)) {
+        append(&*ledger, n * 500, records);
+    }
+    ledger.trim().unwrap();
+    let shorten = |records: &mut [Bytes]| {
+        records.fill(Bytes::from("short"));
+        Ok(true)
+    };
+    ledger.rewrite_archive(Revision(2700), &shorten).unwrap();
+    append(&*ledger, 5000, &["last"]);
+    all[..2700].fill("short");
     assert!(read_all(&*ledger, 0) == [&all[..], &["last"]].concat());
 }
 

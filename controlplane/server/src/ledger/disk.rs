@@ -15,7 +15,7 @@ use bytes::Bytes;
 use felix_journal::{AppendFailed, DataDir, Disk, DiskError, Log, LogOptions, OpenRefused};
 use felix_meta::Revision;
 use felix_model::batch::BuildRefused;
-use felix_model::{BatchBuilder, BatchOptions, Generation, Offset, patch};
+use felix_model::{BatchBuilder, BatchHeader, BatchOptions, Generation, Offset, patch};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
@@ -23,7 +23,7 @@ use super::archive::Archive;
 use super::refresh_log::RefreshLog;
 use super::{
     AppendRefused, ConfirmFailed, Ledger, LedgerStatus, NotWhole, ReadFailed, Refresh,
-    RefreshChange, snapshot_file, whole,
+    RefreshChange, Rewrite, snapshot_file, whole,
 };
 
 /// The directory of the log.
@@ -199,6 +199,14 @@ impl Ledger for DiskLedger {
             .log
             .forget_before(end)
             .map_err(ReadFailed::from_error)
+    }
+
+    fn rewrite_archive(&self, through: Revision, rewrite: Rewrite<'_>) -> Result<(), ReadFailed> {
+        self.reader.rewrite(through.0, rewrite, |batch, records| {
+            let header = BatchHeader::parse(batch).map_err(ReadFailed::from_error)?;
+            let generation = header.generation().unwrap_or(Generation(0));
+            batch_of(&records, header.base(), generation).map_err(ReadFailed::from_error)
+        })
     }
 
     fn change_refreshes(&self, change: &RefreshChange) -> Result<(), AppendRefused> {

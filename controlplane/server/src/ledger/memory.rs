@@ -8,7 +8,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
 use super::refreshes::{Refresh, RefreshChange, RefreshTable};
-use super::{AppendRefused, ConfirmFailed, Ledger, LedgerStatus, ReadFailed};
+use super::{AppendRefused, ConfirmFailed, Ledger, LedgerStatus, ReadFailed, Rewrite};
 
 /// Holds records in a vector. Clones share them, like instances that share one database.
 #[derive(Clone, Debug)]
@@ -84,6 +84,11 @@ impl Ledger for MemoryLedger {
             *snapshot = Some((at, state.to_vec()));
         }
         Ok(())
+    }
+
+    fn rewrite_archive(&self, through: Revision, rewrite: Rewrite<'_>) -> Result<(), ReadFailed> {
+        let mut kept = self.kept();
+        rewrite(super::archive::first_of(&mut kept.records, through.0)).map(drop)
     }
 
     fn snapshot(&self) -> Result<Option<(Revision, Vec<u8>)>, ReadFailed> {

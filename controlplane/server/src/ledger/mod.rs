@@ -28,7 +28,7 @@ mod whole;
 pub use disk::{DiskLedger, OpenFailed};
 pub use memory::MemoryLedger;
 pub use postgres::{Address, AddressRefused, PostgresLedger, PostgresRefused};
-pub(crate) use refreshes::store_refreshes;
+pub(crate) use refreshes::{NONCE_PREFIX, store_refreshes};
 pub use refreshes::{Refresh, RefreshChange};
 pub use whole::NotWhole;
 
@@ -56,6 +56,9 @@ pub struct ReportExchange {
     /// The broker and sequence number of each report that this instance already has.
     pub known: Vec<(BrokerId, u64)>,
 }
+
+/// Changes consecutive records in place. Returns whether it changed any.
+pub type Rewrite<'a> = &'a dyn Fn(&mut [Bytes]) -> Result<bool, ReadFailed>;
 
 /// Durably stores one record per revision, for any number of writers. The methods block, so call them from dedicated
 /// threads and never from an async task.
@@ -101,6 +104,15 @@ pub trait Ledger: Send + Sync + Debug + 'static {
     /// # Errors
     /// [`ReadFailed`]. Every record is then still in the ledger or in its archive.
     fn trim(&self) -> Result<(), ReadFailed> {
+        Ok(())
+    }
+
+    /// Passes the archived records up to a revision to `rewrite`, a chunk at a time and oldest first. Each changed
+    /// chunk is replaced atomically. This method is called only after [`Ledger::trim`], on the same thread.
+    ///
+    /// # Errors
+    /// [`ReadFailed`]. The remaining chunks are unchanged.
+    fn rewrite_archive(&self, _through: Revision, _rewrite: Rewrite<'_>) -> Result<(), ReadFailed> {
         Ok(())
     }
 

@@ -1,6 +1,7 @@
 //! Holds the latest refresh of each session, beside the ledger's records.
 //!
 //! Records are kept for ever, and a session refreshes its token every few minutes. So a refresh overwrites the one before.
+//! The nonces of recent SCRAM logins are kept here for the same reason.
 
 use std::collections::BTreeMap;
 
@@ -10,6 +11,9 @@ use serde::{Deserialize, Serialize};
 
 use super::{AppendRefused, Ledger};
 use crate::limits::REFRESHES_PER_CHANGE;
+
+/// Starts the id of an entry that is no refresh, but the nonce of a SCRAM login. No session's id has a colon.
+pub(crate) const NONCE_PREFIX: &str = "nonce:";
 
 /// The fields of a session that a refresh changes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,6 +1,8 @@
 //! Tests service accounts and trusted identity providers.
 
 use felix_auth::{Audience, RefreshToken, Secret};
+use felix_controlplane_client::Exchanger;
+use felix_meta::http::ExchangeSpec;
 use felix_meta::{Command, ServiceKey, SessionAsk, SessionRecord};
 use felix_model::TimeMs;
 use serde_json::{Value, json};
@@ -46,6 +48,46 @@ async fn a_program_signs_in_with_a_key_that_is_shown_once() {
         let shown = shown.body.to_string();
         assert!(shown.contains(&key.0) && !shown.contains(secret) && !shown.contains("sha256"));
     }
+}
+
+#[tokio::test]
+async fn logins_without_a_session_are_counted_in_two_rows_and_end_with_their_key() {
+    let login = Login::new().await;
+    let world = &login.world;
+    world.post(ACCOUNTS, &json!({"name": "ingest"})).await;
+    login.give("sa:ingest", "role:tenant-admin").await;
+    let (id, key) = new_key(world, &json!({})).await;
+    world.plane.write_audit().await;
+    let before = world.plane.authority().catalogue().chain_of("acme").seq;
+    let url = format!("http://{}", world.plane.addresses().api);
+    let exchanger = Exchanger::new(&url, common::tenant("acme"), None).unwrap();
+    let spec = ExchangeSpec {
+        audience: Some("felix-controlplane".into()),
+        ..ExchangeSpec::default()
+    };
+    let mut token = String::new();
+    for _ in 0..100 {
+        let answer = exchanger
+            .exchange_without_session(&key, &spec)
+            .await
+            .unwrap();
+        assert_eq!(answer.refresh_token, None);
+        token = answer.felix_token;
+    }
+    world.plane.write_audit().await;
+    let page = world
+        .get(&format!("/v1/tenants/acme/audit?after={before}"))
+        .await;
+    let rows = page.body["items"].as_array().unwrap();
+    assert!(rows.len() <= 2, "{rows:?}");
+    let count = |row: &Value| row["after"]["records"][0]["count"].as_u64().unwrap();
+    assert_eq!(rows.iter().map(count).sum::<u64>(), 100);
+    assert_eq!(world.call("GET", ACCOUNTS, &token, None).await.status, 200);
+    world.delete(&format!("{ACCOUNTS}/ingest/keys/{id}")).await;
+    assert_eq!(
+        world.call("GET", ACCOUNTS, &token, None).await.code(),
+        "revoked"
+    );
 }
 
 #[tokio::test]

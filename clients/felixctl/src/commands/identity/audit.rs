@@ -1,11 +1,11 @@
-//! `audit ls | tail | verify`.
+//! `audit ls | tail | verify | export | retention`.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use felix_controlplane_client::routes::{self, TenantRoutes};
 use felix_meta::audit::{By, ChainHead, verify};
-use felix_meta::http::AuditPage;
+use felix_meta::http::{AuditPage, AuditRetention};
 use serde::Deserialize as _;
 use serde_json::{Value, json};
 
@@ -13,8 +13,9 @@ use super::{show_ms, tenant};
 use crate::api::Api;
 use crate::cli::{AuditCommand, AuditFilter, AuditLs};
 use crate::commands::App;
+use crate::confirm::{self, Confirmation};
 use crate::exit::{Exit, Failure};
-use crate::output::{Field, Report};
+use crate::output::{Field, Report, counted, escape_json};
 
 /// The number of records to request per page.
 const PAGE_LINES: usize = 1_000;
@@ -38,15 +39,21 @@ pub(in crate::commands) async fn run(app: &App, command: AuditCommand) -> Result
         tenant,
         filter,
     };
+    let everything = |cluster| AuditFilter {
+        cluster,
+        ..AuditFilter::default()
+    };
     match command {
         AuditCommand::Ls(args) => list(app, &log(args.filter.clone()), &args).await,
         AuditCommand::Tail(filter) => tail(app, &log(filter)).await,
-        AuditCommand::Verify { cluster } => {
-            let filter = AuditFilter {
-                cluster,
-                ..AuditFilter::default()
-            };
-            check(app, &log(filter)).await
+        AuditCommand::Verify { cluster } => check(app, &log(everything(cluster))).await,
+        AuditCommand::Export { cluster, after } => {
+            export(app, &log(everything(cluster)), after).await
+        }
+        AuditCommand::Retention { keep, forever, yes } => {
+            let seconds = keep.map(whole_seconds).transpose()?;
+            let wanted = (forever || seconds.is_some()).then_some(AuditRetention { seconds });
+            retain(app, wanted, yes.into()).await
         }
     }
 }
@@ -147,6 +154,17 @@ async fn check(app: &App, log: &Log) -> Result<(), Failure> {
     let mut said = ChainHead::default();
     while let Some(from) = after {
         let page = log.page(from).await?;
+        if let Some(seq) = page.expired {
+            let hash = page
+                .items
+                .first()
+                .map_or(&page.head.hash, |it| &it.prev)
+                .clone();
+            app.output.say(&format!(
+                "lines up to {seq} have passed the retention; the last had the hash {hash}"
+            ))?;
+            head = ChainHead { seq, hash };
+        }
         head = verify(&head, &page.items).map_err(|why| broken(&why.to_string()))?;
         after = page.next_after;
         said = page.head;
@@ -163,6 +181,75 @@ async fn check(app: &App, log: &Log) -> Result<(), Failure> {
     Ok(app
         .output
         .say("the hash chain is intact; keep a copy of the head hash, so that you can detect truncation later")?)
+}
+
+/// Prints whole items, so that their hashes can be checked without Felix.
+async fn export(app: &App, log: &Log, after: u64) -> Result<(), Failure> {
+    let mut after = Some(after);
+    while let Some(from) = after {
+        let page = log.page(from).await?;
+        if let Some(seq) = page.expired {
+            let first = from + 1;
+            app.output.warn(&format!(
+                "lines {first} to {seq} have passed the retention, and are not exported"
+            ));
+        }
+        for item in &page.items {
+            let line = json!(item).to_string();
+            app.output.text(&format!("{}\n", escape_json(&line)))?;
+        }
+        after = page.next_after;
+    }
+    Ok(())
+}
+
+fn whole_seconds(keep: Duration) -> Result<u32, Failure> {
+    let seconds = u32::try_from(keep.as_secs()).ok().filter(|it| *it > 0);
+    seconds.ok_or_else(|| {
+        Failure::usage(
+            "--keep must be between one second and 136 years; --forever keeps every event",
+        )
+    })
+}
+
+/// Sets the retention if one is wanted, and shows it.
+async fn retain(
+    app: &App,
+    wanted: Option<AuditRetention>,
+    asking: Confirmation,
+) -> Result<(), Failure> {
+    const FIELDS: &[Field] = &[Field::plain("seconds")];
+    let api = app.controlplane(&app.settings()?).await?;
+    let mut retention = api.fetch(routes::audit_retention().linearizable()).await?;
+    if let Some(wanted) = wanted {
+        if let Some(seconds) = wanted.seconds
+            && retention.seconds.is_none_or(|before| seconds < before)
+        {
+            let what = format!(
+                "deletes the audit events of all tenants that are older than {}. \
+                 `felixctl audit export --cluster` saves them first",
+                age(seconds)
+            );
+            confirm::accept(&what, "audit", asking)?;
+        }
+        retention = api.fetch(routes::set_audit_retention(&wanted)).await?;
+    }
+    if app.output.is_json() {
+        let report = Report::one("felixctl.audit.retention/1", FIELDS, &retention);
+        return Ok(app.output.report(&report)?);
+    }
+    let kept = retention.seconds.map_or_else(|| "ever".into(), age);
+    Ok(app
+        .output
+        .text(&format!("The audit log keeps events for {kept}.\n"))?)
+}
+
+fn age(seconds: u32) -> String {
+    const DAY: u64 = 24 * 3600;
+    match u64::from(seconds) {
+        seconds if seconds.is_multiple_of(DAY) => counted(seconds / DAY, "day"),
+        seconds => counted(seconds, "second"),
+    }
 }
 
 fn broken(why: &str) -> Failure {

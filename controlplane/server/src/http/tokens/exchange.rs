@@ -7,12 +7,15 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use axum::extract::{Path, State};
+use axum::http::HeaderMap;
 use felix_auth::oidc::{Trust, UpstreamToken, VerifyFailed, Vouched};
 use felix_auth::{
     Action, Audience, NoRandomness, RefreshToken, Resource, SERVICE_KEY_PREFIX, Secret,
     ServiceCredential, random_id,
 };
-use felix_meta::http::{ExchangeSpec, GROUPS_OMITTED, NO_PERMISSIONS, TOKEN_TYPE_JWT, TokenAnswer};
+use felix_meta::http::{
+    ExchangeSpec, GROUPS_OMITTED, NO_PERMISSIONS, NO_SESSION_HEADER, TOKEN_TYPE_JWT, TokenAnswer,
+};
 use felix_meta::{
     Command, IssuerRecord, PrincipalRecord, SAFE_DEFAULTS, SessionAsk, SessionRecord, TenantEntry,
 };
@@ -33,6 +36,7 @@ const LIMIT_GROUPS: &str = ": the provider left your groups out of the token bec
     groups claim to \"Groups assigned to the application\", or use app roles with --groups-claim roles";
 
 /// Exchanges the bearer token for a Felix token. The bearer is a provider's token or a service account's key.
+/// With the header `X-Felix-Session: none`, a key opens no session and gets no refresh token.
 #[utoipa::path(post, path = "/v1/tenants/{tenant_id}/token/exchange", tag = "tokens",
     params(("tenant_id" = String, Path)), request_body = ExchangeSpec,
     responses((status = 200, body = TokenAnswer)))]
@@ -40,6 +44,7 @@ pub(crate) async fn exchange(
     State(app): State<App>,
     Path(tenant): Path<String>,
     credentials: Credentials,
+    headers: HeaderMap,
     body: Raw,
 ) -> Result<NoStore<TokenAnswer>, Refusal> {
     let exchanging = async {
@@ -63,6 +68,7 @@ pub(crate) async fn exchange(
                     "`actor_token` cannot be used with an operator's key",
                 ));
             }
+            request::mark_routine();
             let operator = &identity.holder;
             let life = token_life(&app, identity.key_expiry);
             return super::operator::token(
@@ -76,6 +82,17 @@ pub(crate) async fn exchange(
             );
         }
         let may_act = actor(&app, &credentials, &tenant, &spec)?;
+        let (header, none) = NO_SESSION_HEADER;
+        if identity.service_account.is_some() && headers.get(header).is_some_and(|it| it == none) {
+            return without_session(
+                &app,
+                &tenant,
+                &entry,
+                &identity,
+                &wanted,
+                may_act.as_deref(),
+            );
+        }
         let groups_omitted = identity.groups_omitted;
         let opening = Opening {
             identity,
@@ -92,6 +109,31 @@ pub(crate) async fn exchange(
         })
     };
     login(&app, &tenant, exchanging).await.map(NoStore)
+}
+
+/// Mints a service account's token without storing anything. Removing the key or the account revokes it.
+fn without_session(
+    app: &App,
+    tenant: &TenantId,
+    entry: &TenantEntry,
+    identity: &Identity,
+    wanted: &TokenScope,
+    may_act: Option<&str>,
+) -> Result<TokenAnswer, Refusal> {
+    request::identify_as(&identity.holder.principal_id, tenant, None);
+    request::mark_routine();
+    let terms = Terms {
+        may_act,
+        life: token_life(app, identity.key_expiry),
+        ..Terms::default()
+    };
+    Ok(TokenAnswer {
+        felix_token: mint_for(app, tenant, entry, &identity.holder, wanted, &terms)?,
+        expires_in: terms.life,
+        token_type: "Bearer".into(),
+        refresh_token: None,
+        refresh_expires_in: None,
+    })
 }
 
 /// The identity that a verified credential proves.

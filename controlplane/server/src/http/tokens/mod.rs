@@ -6,6 +6,7 @@ mod exchange;
 mod local;
 mod mint;
 mod node;
+mod nonce;
 mod operator;
 mod refresh;
 mod scram;
@@ -95,7 +96,7 @@ async fn login(
     act: impl Future<Output = Result<TokenAnswer, Refusal>>,
 ) -> Result<TokenAnswer, Refusal> {
     let answer = throttled(app, act).await?;
-    app.audit_buffer.note(Note {
+    app.audit(Note {
         tenant: tenant.parse().ok().as_ref(),
         what: "login",
         reason: match answer.refresh_token {

@@ -284,7 +284,9 @@ async fn spend(app: &App, found: &FoundSession, refresh: &Refresh) -> Result<boo
     let id = &refresh.session_id;
     let generation = found.session.generation;
     let recorded = found.entry.sessions.get(id);
-    if recorded.is_some_and(|it| it.generation == generation) && may_have_older_instances(app) {
+    if recorded.is_some_and(|it| it.generation == generation)
+        && may_have_older_instances(app, HOST_KEYS)
+    {
         let command = Command::RefreshSession {
             tenant_id: found.tenant.clone(),
             session_id: id.clone(),
@@ -316,11 +318,11 @@ async fn is_latest(app: &App, found: &FoundSession, refresh: &Refresh) -> Result
     Ok(session.is_some_and(|it| it.secret_sha256 == refresh.secret_sha256))
 }
 
-/// Whether an older release may read this ledger. It finds refreshes only among the records.
-fn may_have_older_instances(app: &App) -> bool {
+/// Whether a release without a feature may read this ledger. It finds refreshes or nonces only among the records.
+pub(super) fn may_have_older_instances(app: &App, feature: &str) -> bool {
     let catalogue = app.authority.catalogue();
     if catalogue.cluster().is_formed() {
-        return catalogue.cluster().awaits_finalize(HOST_KEYS);
+        return catalogue.cluster().awaits_finalize(feature);
     }
     match app.member.as_ref().and_then(Weak::upgrade) {
         Some(member) => member.members().len() > 1,

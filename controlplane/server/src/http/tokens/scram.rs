@@ -1,7 +1,7 @@
 //! Routes that manage SCRAM credentials, and that run SCRAM logins for Kafka listeners.
 //!
-//! A listener only relays the messages. The control plane chooses the nonce, checks the proof, and records the nonce in
-//! the ledger, so a listener gets a user's tokens only once for each proof, at any instance.
+//! A listener only relays the messages. The control plane chooses the nonce, checks the proof, and stores the
+//! nonce, so a listener gets a user's tokens only once for each proof, at any instance.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -28,8 +28,9 @@ use felix_model::TenantId;
 use serde::Deserialize;
 
 use super::mint::{Holder, held, sign, token_life};
-use super::{not_accepted, pass, submitted};
+use super::{not_accepted, pass};
 use crate::app::App;
+use crate::audit::Note;
 use crate::clock::now;
 use crate::http::body::{NoStore, Raw};
 use crate::http::caller::Credentials;
@@ -173,14 +174,7 @@ async fn log_in(app: &App, spec: &ScramLoginSpec) -> Result<ScramLogin, Refusal>
         return Err(not_accepted());
     };
     request::identify_as(&service_principal(user.name), &tenant, None);
-    let command = Command::UseScramNonce {
-        tenant_id: tenant,
-        name: user.name.to_owned(),
-        nonce: last.server_nonce.to_owned(),
-        expires_at_ms,
-        now_ms: now(),
-    };
-    submitted(app, command).await?;
+    super::nonce::spend(app, &tenant, user.name, last.server_nonce, expires_at_ms).await?;
     // Look again, because the password or the rules may have changed during the write.
     let current = User::find(app, mechanism, first.user)?;
     let is_same = current.verifier == user.verifier;
@@ -188,6 +182,12 @@ async fn log_in(app: &App, spec: &ScramLoginSpec) -> Result<ScramLogin, Refusal>
         .tenant
         .filter(|_| is_same)
         .ok_or_else(not_accepted)?;
+    request::mark_routine();
+    app.audit(Note {
+        tenant: Some(&tenant),
+        what: "login",
+        reason: "scram",
+    });
     let holder = Holder {
         principal_id: service_principal(user.name),
         ..Holder::default()

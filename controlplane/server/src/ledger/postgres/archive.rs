@@ -1,12 +1,15 @@
 //! Moves old records into the table `felix_ledger_archive`, and reads them there.
 
+use std::ops::RangeInclusive;
+
 use bytes::Bytes;
 use felix_meta::Revision;
 use sqlx::{Connection, Error, PgConnection};
 
 use super::core::Chain;
 use super::rows::{self, signed};
-use crate::ledger::archive::{pack, page, unpack};
+use crate::ledger::Rewrite;
+use crate::ledger::archive::{first_of, pack, page, unpack};
 use crate::limits::ARCHIVE_CHUNK_BYTES;
 
 /// Archives one chunk of the records up to `last`, in one transaction. Returns `false` if no records were left to move.
@@ -15,11 +18,7 @@ pub(super) async fn move_chunk(
     last: Revision,
 ) -> Result<bool, Error> {
     let mut transaction = connection.begin().await?;
-    // The lock lets only one instance trim at a time.
-    sqlx::query("SELECT pg_advisory_xact_lock($1), set_config('felix.archiving', 'on', true)")
-        .bind(super::schema::LOCK)
-        .execute(&mut *transaction)
-        .await?;
+    lock(&mut transaction).await?;
     let mut chunk = rows::read_after(&mut transaction, Revision(0), ARCHIVE_CHUNK_BYTES).await?;
     chunk.retain(|(revision, _)| *revision <= last.0);
     let (revisions, records): (Vec<u64>, Vec<Bytes>) = chunk.into_iter().unzip();
@@ -48,6 +47,57 @@ pub(super) async fn move_chunk(
     .await?;
     transaction.commit().await?;
     Ok(true)
+}
+
+/// Rewrites the records in `range` of the chunk that starts where the range does. Returns the chunk's last revision,
+/// or `None` if there is no such chunk.
+pub(super) async fn rewrite_chunk(
+    connection: &mut PgConnection,
+    range: RangeInclusive<Revision>,
+    rewrite: Rewrite<'_>,
+) -> Result<Option<Revision>, Error> {
+    if range.is_empty() || !exists(connection).await? {
+        return Ok(None);
+    }
+    let (first, last) = range.into_inner();
+    let mut transaction = connection.begin().await?;
+    lock(&mut transaction).await?;
+    let chunk: Option<(Vec<u8>, Vec<u8>)> = sqlx::query_as(
+        "SELECT records, chains FROM felix_ledger_archive WHERE first_revision = $1",
+    )
+    .bind(signed(first))
+    .fetch_optional(&mut *transaction)
+    .await?;
+    let Some((packed, chains)) = chunk else {
+        transaction.rollback().await?;
+        return Ok(None);
+    };
+    let mut records = unpack(&packed)?;
+    let is_changed = rewrite(first_of(&mut records, last.0 - first.0 + 1));
+    if is_changed.map_err(|error| Error::Protocol(error.0))? {
+        // The table's trigger refuses every `UPDATE`.
+        sqlx::query("DELETE FROM felix_ledger_archive WHERE first_revision = $1")
+            .bind(signed(first))
+            .execute(&mut *transaction)
+            .await?;
+        sqlx::query("INSERT INTO felix_ledger_archive VALUES ($1, $2, $3)")
+            .bind(signed(first))
+            .bind(pack(&records)?)
+            .bind(chains)
+            .execute(&mut *transaction)
+            .await?;
+    }
+    transaction.commit().await?;
+    Ok(Some(Revision(first.0 + records.len() as u64 - 1)))
+}
+
+/// Lets this transaction delete rows, and makes it the only one that changes the archive.
+async fn lock(transaction: &mut PgConnection) -> Result<(), Error> {
+    sqlx::query("SELECT pg_advisory_xact_lock($1), set_config('felix.archiving', 'on', true)")
+        .bind(super::schema::LOCK)
+        .execute(transaction)
+        .await
+        .map(drop)
 }
 
 /// Reads archived records after a revision. Returns an empty list if the next revision is not in the archive.

@@ -21,7 +21,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::{
     AppendRefused, ConfirmFailed, DiskReports, HeartbeatCounts, Ledger, LedgerStatus, Measure,
-    PooledReport, ReadFailed, Refresh, RefreshChange, ReportExchange,
+    PooledReport, ReadFailed, Refresh, RefreshChange, ReportExchange, Rewrite,
 };
 use crate::limits::{
     POSTGRES_APPEND_BYTES_MAX, POSTGRES_PAUSE_MAX, POSTGRES_PAUSE_MIN, POSTGRES_READ_TIME,
@@ -437,6 +437,20 @@ impl Ledger for PostgresLedger {
             self.block_on(self.read(async |connection| archive::move_chunk(connection, last).await))
         };
         while step().unwrap_or(Ok(false)).map_err(ReadFailed)? {}
+        Ok(())
+    }
+
+    fn rewrite_archive(&self, through: Revision, rewrite: Rewrite<'_>) -> Result<(), ReadFailed> {
+        let mut next = Some(Revision(0));
+        while let Some(after) = next {
+            let step = self.read(async |connection| {
+                archive::rewrite_chunk(connection, after.next()..=through, rewrite).await
+            });
+            next = self
+                .block_on(step)
+                .unwrap_or(Ok(None))
+                .map_err(ReadFailed)?;
+        }
         Ok(())
     }
 

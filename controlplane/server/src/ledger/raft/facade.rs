@@ -18,7 +18,7 @@ use super::peers::{HttpTransport, PeerListener, PeerSecurity, ServeFailed, TlsRe
 use super::transport::Transport;
 use crate::ledger::{
     AppendRefused, ConfirmFailed, DiskReports, HeartbeatCounts, Ledger, LedgerStatus, Measure,
-    PooledReport, ReadFailed, Refresh, RefreshChange, ReportExchange, snapshot_file,
+    PooledReport, ReadFailed, Refresh, RefreshChange, ReportExchange, Rewrite, snapshot_file,
 };
 
 /// Worker threads of a member's runtime. The log, the records and RPCs may each block one.
@@ -265,6 +265,10 @@ impl Ledger for RaftLedger {
 
     fn trim(&self) -> Result<(), ReadFailed> {
         self.core.records.trim()
+    }
+
+    fn rewrite_archive(&self, through: Revision, rewrite: Rewrite<'_>) -> Result<(), ReadFailed> {
+        self.core.records.rewrite_archive(through, rewrite)
     }
 
     fn snapshot(&self) -> Result<Option<(Revision, Vec<u8>)>, ReadFailed> {

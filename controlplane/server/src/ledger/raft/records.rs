@@ -31,7 +31,7 @@ use super::types::{ApplyOutcome, LogId, Proposal, ProposalId, StoredMembership, 
 use crate::ledger::archive::Archive;
 use crate::ledger::disk::REFRESHES;
 use crate::ledger::refresh_log::RefreshLog;
-use crate::ledger::{AppendRefused, ReadFailed};
+use crate::ledger::{AppendRefused, ReadFailed, Rewrite};
 
 pub(crate) const APPLIED: &str = "applied.json";
 const HEADER: &[u8] = b"raft";
@@ -195,6 +195,23 @@ impl RecordLog {
             .log
             .forget_before(end)
             .map_err(ReadFailed::from_error)
+    }
+
+    /// Rewrites archived records on this member only. Each batch keeps its `raft` header.
+    pub(crate) fn rewrite_archive(
+        &self,
+        through: Revision,
+        rewrite: Rewrite<'_>,
+    ) -> Result<(), ReadFailed> {
+        self.reader.rewrite(through.0, rewrite, |batch, records| {
+            let stamp = stamp_of(batch).map_err(ReadFailed::from_error)?;
+            let proposal = Proposal {
+                id: stamp.proposal,
+                expected: stamp.base,
+                records,
+            };
+            batch_of(stamp.log_id, &proposal, stamp.base).map_err(ReadFailed::from_error)
+        })
     }
 
     /// Subscribes to changes of the revision.

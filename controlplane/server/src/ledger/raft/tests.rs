@@ -304,6 +304,15 @@ impl Ledger for Shared {
         self.1.snapshot()
     }
 
+    fn rewrite_archive(
+        &self,
+        through: Revision,
+        rewrite: crate::ledger::Rewrite<'_>,
+    ) -> Result<(), ReadFailed> {
+        self.0.trim()?;
+        self.0.rewrite_archive(through, rewrite)
+    }
+
     fn pool_heartbeats(
         &self,
         heard: &[felix_meta::BrokerId],
