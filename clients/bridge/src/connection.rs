@@ -9,6 +9,7 @@ use crate::args::Args;
 use crate::failure::{Failure, Outcome};
 use crate::publish::{Command, Outbox, records};
 use crate::queues::Queues;
+use crate::read::require_one_shard;
 use crate::results::Reply;
 use crate::starter::Starter;
 use crate::value::Value;
@@ -95,8 +96,12 @@ pub(crate) async fn call(client: Client, name: &str, mut args: Args) -> Outcome 
     Ok(match name {
         "shards" => client.stream_shards(&stream).await?.shards.into(),
         "offset_for_time" => {
-            let shard = args.or_default("shard")?;
+            let shard: Option<u32> = args.optional("shard")?;
             let time = args.required("time")?;
+            if shard.is_none() {
+                require_one_shard(client.stream_shards(&stream).await?.shards)?;
+            }
+            let shard = shard.unwrap_or(0);
             client.offset_for_time(&stream, shard, time).await?.into()
         }
         "publish_if" => {

@@ -2,11 +2,12 @@
 
 use felix_client::{
     ActiveJob, Claim, Client, DeadLetter, Group, GroupRecord, Origin, PollOptions, Rate,
-    RetryPolicy,
+    RetryPolicy, Start,
 };
 
 use crate::args::Args;
 use crate::failure::{Failure, Outcome};
+use crate::read::require_one_shard;
 use crate::value::{Value, fields, row};
 
 pub(crate) fn group(client: &Client, args: &mut Args) -> Outcome<Group> {
@@ -138,13 +139,19 @@ async fn configure(group: &Group, mut args: Args) -> Outcome {
 
 /// Runs a call on the given `shard`, or on every shard if none is given, and lists the results.
 async fn on_shards(group: &Group, name: &str, mut args: Args) -> Outcome {
+    let start: Start = args.or_default("start")?;
     let shards = match args.optional::<u32>("shard")? {
         Some(shard) => shard..=shard,
-        None => 0..=group.shards().await?.saturating_sub(1),
+        None => {
+            let shards = group.shards().await?;
+            if matches!(start, Start::Offset(1..)) {
+                require_one_shard(shards)?;
+            }
+            0..=shards.saturating_sub(1)
+        }
     };
     let offsets: Option<Vec<u64>> = args.optional("offsets")?;
     let limit = args.optional("limit")?.unwrap_or(usize::MAX);
-    let start = args.or_default("start")?;
     let is_forced: bool = args.or_default("force")?;
     let policy = retry_policy(&mut args)?;
     let mut results = Vec::new();

@@ -52,6 +52,9 @@ impl Reader {
             let begins = row![beginning(&one)];
             return Ok((Self::Shard(Box::new(one)), begins));
         }
+        if !plain && positions.is_none() && matches!(start, Start::Offset(1..)) {
+            require_one_shard(Box::pin(client.stream_shards(&stream)).await?.shards)?;
+        }
         let mut all = client.subscribe_all(&stream).from(start);
         all = args.apply(all, "resume", |all, offsets: Vec<(u32, u64)>| {
             all.resume(offsets.into_iter().collect())
@@ -135,6 +138,16 @@ impl Reader {
             },
         })
     }
+}
+
+/// Refuses a call about an offset that names no shard, unless the stream has only one.
+pub(crate) fn require_one_shard(shards: u32) -> Outcome<()> {
+    if shards > 1 {
+        return Err(Failure::wrong_value(format!(
+            "the stream has {shards} shards, each with its own offsets; say which one with `shard`"
+        )));
+    }
+    Ok(())
 }
 
 /// Appends `signal` to `signals`. Events that continue the previous signal's log are merged into that signal, because a

@@ -264,7 +264,7 @@ export class FelixClient implements AsyncDisposable {
     return this.#handle.call("shards", { stream }, options?.signal);
   }
 
-  /** Finds the offset of a shard's first record written at or after a time, or null. The default shard is 0. */
+  /** Finds the offset of a shard's first record written at or after a time, or null. Several shards need `shard`. */
   offsetForTime(stream: string, at: Date, options?: CallOptions & { readonly shard?: number }): Promise<bigint | null> {
     return this.#handle.call("offset_for_time", { stream, time: seconds(at), shard: options?.shard }, options?.signal);
   }

@@ -179,7 +179,11 @@ export class Group {
     return this.#call("describe", {}, options);
   }
 
-  /** Moves the group to another place, to replay or skip records, on one `shard` or on all. Current claims end. */
+  /**
+   * Moves the group to another place, to replay or skip records, on one `shard` or on all. Current claims end.
+   *
+   * On a stream of several shards, an offset above 0 needs `shard`.
+   */
   async seek(to: From, options?: CallOptions & { readonly shard?: number }): Promise<void> {
     await this.#call("seek", { start: startOf(to), shard: options?.shard }, options);
   }

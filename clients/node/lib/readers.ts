@@ -43,7 +43,11 @@ export interface ReaderOptions {
 
 /** The options of `FelixClient.subscribe`. */
 export interface SubscribeOptions extends ReaderOptions {
-  /** Where to begin. The default, `live`, delivers only new records. */
+  /**
+   * Where to begin. The default, `live`, delivers only new records.
+   *
+   * On a stream of several shards, an offset above 0 needs `shard`.
+   */
   readonly from?: From | undefined;
   /** The `position` of an earlier subscription, to resume where it stopped. It overrides `from`. */
   readonly position?: string | null | undefined;

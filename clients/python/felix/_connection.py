@@ -182,7 +182,7 @@ class _Connection(Generic[S]):
 
         By default it delivers only new records; `start` can also be `"earliest"`, an offset or a `datetime`. To resume
         an earlier subscription, pass its `position`, which overrides `start`. `on_notice` is called with a `Notice`
-        after a reconnect or a gap. Without it, gaps are logged.
+        after a reconnect or a gap. Without it, gaps are logged. On several shards, an offset above 0 needs `shard`.
         """
         args = {"stream": stream, "start": start_of(start), "position": position, "shard": shard, "timeout": timeout}
         source = Source("", "", stream)
@@ -196,9 +196,12 @@ class _Connection(Generic[S]):
 
     @operation
     def offset_for_time(
-        self, stream: str, at: datetime, *, shard: int = 0, timeout: Duration | None = None
+        self, stream: str, at: datetime, *, shard: int | None = None, timeout: Duration | None = None
     ) -> int | None:
-        """Returns the offset of a shard's first record written at or after a time, or None if there is none."""
+        """Returns the offset of a shard's first record written at or after a time, or None if there is none.
+
+        On a stream of several shards, it needs `shard`.
+        """
         if not isinstance(at, datetime):
             raise TypeError(f"at must be a datetime, not {type(at).__name__}")
         args = {"stream": stream, "time": unix_time(at, "at"), "shard": shard, "timeout": timeout}

@@ -131,7 +131,10 @@ class _Group(Generic[H, W]):
 
     @operation
     def seek(self, start: Start, *, shard: int | None = None) -> None:
-        """Moves the group to `start`, to replay or skip records, on one `shard` or on all. Current claims end."""
+        """Moves the group to `start`, to replay or skip records, on one `shard` or on all. Current claims end.
+
+        On a stream of several shards, an offset above 0 needs `shard`.
+        """
         return self._call("seek", nothing, start=start_of(start), shard=shard)
 
     @operation

@@ -7,7 +7,7 @@ from datetime import UTC, datetime, timedelta
 import felix
 import pytest
 
-from clients.dev import Dev
+from clients.dev import ONE_COPY, Dev
 from rig.waiting import PATIENCE
 
 HOUR, BRIEF = timedelta(hours=1), timedelta(milliseconds=50)
@@ -141,6 +141,26 @@ def test_a_time_without_a_zone_or_before_the_year_2000_is_refused(dev):
                 call(datetime.fromtimestamp(60, UTC))
         assert schedule.waiting() == []
     assert dev.records(stream) == []
+
+
+def test_an_offset_needs_its_shard_on_a_stream_of_several(dev):
+    stream, earlier = dev.stream(shards=2, **ONE_COPY), datetime.now(UTC) - HOUR
+    with felix.connect() as client:
+        group = client.group(stream, "g")
+        for shard in 0, 1:
+            client.publish_batch(stream, ["a", "b"], shard=shard)
+        group.seek(0)
+        for call in (
+            lambda: group.seek(1),
+            lambda: client.subscribe(stream, start=1),
+            lambda: client.offset_for_time(stream, earlier),
+        ):
+            with pytest.raises(ValueError, match="has 2 shards"):
+                call()
+        group.seek(1, shard=1)
+        assert [group.poll(shard, wait=PATIENCE)[0].offset for shard in (0, 1)] == [0, 1]
+        assert next(client.subscribe(stream, start=1, shard=1)).offset == 1
+        assert client.offset_for_time(stream, earlier, shard=1) == 0
 
 
 def test_felixctl_reads_a_date_in_the_same_zone_as_a_time(dev, monkeypatch):
