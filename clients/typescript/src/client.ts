@@ -299,7 +299,7 @@ export class FelixClient extends Emitter<ClientEvents> implements AsyncDisposabl
     return this.#reads.state(stream, key, options);
   }
 
-  /** First offset of a shard (0 by default) written at `at` or later; `null` when there is none yet (feature `time`). */
+  /** First offset written at `at` or later; `null` when there is none yet (feature `time`). A stream of several shards requires `shard`. */
   async offsetForTime(stream: string, at: Date, options: { shard?: number; signal?: AbortSignal } = {}): Promise<number | null> {
     checkArgument(stream, "stream", TEXT);
     checkArgument(at, "at", DATE);

@@ -56,6 +56,18 @@ test("an offset needs a shard", async () => {
   assert.equal(await rest(client.subscribe("edits", { from: 1, shard: 2 })), "b2");
 });
 
+test("read and offsetForTime need a shard", async () => {
+  const { client, stream } = await threeShards();
+  stream.shards[2]?.append(encode("a"));
+  const refusal = { code: "bad_request", message: /has 3 shards/ };
+  await assert.rejects(client.read("edits", { from: 0 }), refusal);
+  await assert.rejects(client.offsetForTime("edits", new Date(0)), refusal);
+  for (const [shard, count, offset] of [[0, 0, null], [2, 1, 0]] as const) {
+    assert.equal((await client.read("edits", { from: 0, shard })).records.length, count);
+    assert.equal(await client.offsetForTime("edits", new Date(0), { shard }), offset);
+  }
+});
+
 test("a reset of one shard leaves the records of the others", async () => {
   const { client, stream, appendToEach, rest } = await threeShards();
   appendToEach("a");

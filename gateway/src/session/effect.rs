@@ -67,13 +67,15 @@ pub(crate) enum ReadRequest {
         from: u64,
         end: Option<u64>,
         most: u32,
-        shard: u32,
+        /// `None` requires a stream of one shard.
+        shard: Option<u32>,
         id: u64,
     },
     OffsetForTime {
         stream: usize,
         at_us: u64,
-        shard: u32,
+        /// `None` requires a stream of one shard.
+        shard: Option<u32>,
         id: u64,
     },
 }

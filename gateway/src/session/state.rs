@@ -338,7 +338,7 @@ impl Session {
             } => {
                 self.needs(Feature::Read, "read", Some(id))?;
                 let stream = self.readable(&stream, shard, id)?;
-                let shard = shard.unwrap_or(0);
+                let shard = self.shard_to_read(shard);
                 self.read(
                     ReadRequest::Read {
                         stream,
@@ -359,7 +359,7 @@ impl Session {
             } => {
                 self.needs(Feature::Time, "offset_for_time", Some(id))?;
                 let stream = self.readable(&stream, shard, id)?;
-                let shard = shard.unwrap_or(0);
+                let shard = self.shard_to_read(shard);
                 self.read(
                     ReadRequest::OffsetForTime {
                         stream,
@@ -450,6 +450,14 @@ impl Session {
         let stream = self.stream(alias, "subscribe", |rights| &rights.subscribe);
         let stream = stream.and_then(|stream| self.shard_named(shard).map(|()| stream));
         stream.map_err(|fault| tell(fault.stream(alias).id(Some(id))))
+    }
+
+    /// Pages without `shard_counts` rely on an absent `shard` meaning shard 0.
+    fn shard_to_read(&self, named: Option<u32>) -> Option<u32> {
+        match named {
+            None if !self.features.has(Feature::ShardCounts) => Some(0),
+            _ => named,
+        }
     }
 
     fn shard_named(&self, shard: Option<u32>) -> Result<(), Fault> {

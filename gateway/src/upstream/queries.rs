@@ -3,7 +3,7 @@
 use std::pin::Pin;
 use std::time::{Duration, UNIX_EPOCH};
 
-use felix_client::{ListOptions, PageLimits};
+use felix_client::{Client, ListOptions, PageLimits};
 
 use super::calls::{Calls, fault, read_fault};
 use crate::session::ReadRequest;
@@ -65,21 +65,7 @@ impl Calls {
                 at_us,
                 shard,
                 id,
-            } => {
-                let client = self.client.clone();
-                let name = self.stream_name(stream);
-                Box::pin(async move {
-                    let time = UNIX_EPOCH + Duration::from_micros(at_us);
-                    let text = match client.offset_for_time(&name, shard, time).await {
-                        Ok(offset) => ServerMessage::Offset { id, offset }.to_text(),
-                        Err(failed) => fault(Code::ReadFailed, &failed).id(Some(id)).to_text(),
-                    };
-                    QueryReply {
-                        was_read: true,
-                        text,
-                    }
-                })
-            }
+            } => self.offset_for_time(stream, shard, at_us, id),
         }
     }
 
@@ -173,7 +159,7 @@ impl Calls {
     fn read(
         &self,
         place: usize,
-        shard: u32,
+        shard: Option<u32>,
         from: u64,
         limits: PageLimits,
         id: u64,
@@ -182,7 +168,14 @@ impl Calls {
         let name = self.stream_name(place);
         let past_end = self.past_end;
         Box::pin(async move {
-            let text = match client.stream_read(&name, shard, from, limits).await {
+            let page = match named_or_only_shard(&client, &name, shard).await {
+                Ok(shard) => {
+                    let page = client.stream_read(&name, shard, from, limits).await;
+                    page.map_err(|failed| read_fault(&failed, Code::ReadFailed, past_end))
+                }
+                Err(refusal) => Err(refusal),
+            };
+            let text = match page {
                 Ok(page) => {
                     let records = page.records.into_iter().map(|record| RecordRead {
                         offset: record.offset,
@@ -195,14 +188,55 @@ impl Calls {
                     }
                     .to_text()
                 }
-                Err(failed) => read_fault(&failed, Code::ReadFailed, past_end)
-                    .id(Some(id))
-                    .to_text(),
+                Err(refusal) => refusal.id(Some(id)).to_text(),
             };
             QueryReply {
                 was_read: true,
                 text,
             }
         })
+    }
+
+    fn offset_for_time(
+        &self,
+        place: usize,
+        shard: Option<u32>,
+        at_us: u64,
+        id: u64,
+    ) -> PendingQuery {
+        let client = self.client.clone();
+        let name = self.stream_name(place);
+        Box::pin(async move {
+            let time = UNIX_EPOCH + Duration::from_micros(at_us);
+            let text = match named_or_only_shard(&client, &name, shard).await {
+                Ok(shard) => match client.offset_for_time(&name, shard, time).await {
+                    Ok(offset) => ServerMessage::Offset { id, offset }.to_text(),
+                    Err(failed) => fault(Code::ReadFailed, &failed).id(Some(id)).to_text(),
+                },
+                Err(refusal) => refusal.id(Some(id)).to_text(),
+            };
+            QueryReply {
+                was_read: true,
+                text,
+            }
+        })
+    }
+}
+
+/// Refuses a request about offsets that names no shard, unless the stream has only one.
+async fn named_or_only_shard(
+    client: &Client,
+    stream: &str,
+    named: Option<u32>,
+) -> Result<u32, Fault> {
+    if let Some(shard) = named {
+        return Ok(shard);
+    }
+    match client.stream_shards(stream).await.map(|width| width.shards) {
+        Ok(1) => Ok(0),
+        Ok(shards) => Err(Fault::bad_request(format!(
+            "the stream has {shards} shards, each with its own offsets; say which one with `shard`"
+        ))),
+        Err(failed) => Err(fault(Code::ReadFailed, &failed)),
     }
 }

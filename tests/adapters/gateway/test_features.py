@@ -88,6 +88,29 @@ def test_subscribers_are_told_when_a_stream_gains_shards(world: World) -> None:
             browser.expect("shards", stream="edits", shards=3)
 
 
+@pytest.mark.parametrize(
+    ("kind", "fields", "answer"), [("read", {"from": 0}, "records"), ("offset_for_time", {"at_us": 0}, "offset")], ids=["read", "time"],
+)
+def test_offsets_need_a_shard_once_a_stream_has_several(world: World, kind: str, fields: dict, answer: str) -> None:
+    board = world.board(but=("edits",))
+    world.cluster.create_stream(name=f"board-{board}-edits", shards=2)
+    features = ("read", "time", "shards")
+    with world.join(board, features=(*features, "shard_counts")) as browser:
+        # More refusals than reads may wait, so each must free its place.
+        for number in range(5):
+            browser.say(kind, stream="edits", id=number, **fields)
+            assert "has 2 shards" in browser.error("bad_request", id=number)["message"]
+        for shard in (0, 1):
+            browser.say(kind, stream="edits", shard=shard, id=5, **fields)
+            browser.expect(answer, id=5)
+    with world.join(board, features=features) as older:
+        older.say(kind, stream="edits", id=1, **fields)
+        older.expect(answer, id=1)
+    with world.join(world.board(), features=(*features, "shard_counts")) as of_one_shard:
+        of_one_shard.say(kind, stream="edits", id=1, **fields)
+        of_one_shard.expect(answer, id=1)
+
+
 def test_cache_writes_are_answered_by_id(world: World) -> None:
     with world.join(world.board(but=("brief",)), features=("cache_acks",)) as browser:
         for kind in ("cache_put", "cache_delete"):
