@@ -148,6 +148,10 @@ pub(crate) const EXPIRY_WARNING_PAUSE_MS: u64 = 500;
 /// client that runs further ahead is refused.
 pub(crate) const AHEAD_MS_MAX: u64 = 10_000;
 
+/// The longest wait for a rate, in milliseconds, that a throttled client is left to retry through. By default librdkafka
+/// gives up after five minutes and reports only a timeout, so a longer wait is reported as an exceeded quota.
+pub(crate) const THROTTLED_WAIT_MS_MAX: u64 = 240_000;
+
 /// The size that quotas count for each record that brokers write for a transaction, such as a marker.
 pub(crate) const TRANSACTION_RECORD_BYTES: u64 = 128;
 

@@ -230,11 +230,8 @@ def test_every_call_of_the_brokers_has_a_row():
     assert set(" ".join(rows).split()) == {"Publish", *re.findall(r"^ +0x\w+ (\w+) =>", source, re.MULTILINE)}
 
 
-@pytest.mark.parametrize(
-    ("quota", "kafka_error"),
-    [("--storage-bytes", THROTTLING_QUOTA_EXCEEDED), ("--publish-bytes-per-second", NOT_LEADER_OR_FOLLOWER)],
-)
-def test_a_quota_refuses_only_new_work(single, monkeypatch, quota, kafka_error):
+@pytest.mark.parametrize("quota", ["--storage-bytes", "--publish-bytes-per-second"])
+def test_a_quota_refuses_only_new_work(single, monkeypatch, quota):
     monkeypatch.setenv("HOME", single.environment["HOME"])
     with felix.connect() as client, felix.connect(request_timeout=1) as hasty, Wire(single) as wire:
         it = Tenant(single, client, hasty, wire)
@@ -249,12 +246,25 @@ def test_a_quota_refuses_only_new_work(single, monkeypatch, quota, kafka_error):
             answers = pool.map(lambda row: until(lambda: outcome(row[1], it), row[0]), REFUSED)
             assert [calls for (calls, _), answer in zip(REFUSED, answers, strict=True) if answer != "refused"] == []
         with Wire(single) as other:
-            assert Partition(other, "topic").produce(protocol.batch([(1, b"new")]))["error"] == kafka_error
-        assert it.open["appending"].produce(it.topic, 0, b"new")["error"] == kafka_error
-        if kafka_error == THROTTLING_QUOTA_EXCEEDED:
-            assert "quota" in kcat(it, "-t", "topic", stdin="new\n").stderr
+            answer = Partition(other, "topic").produce(protocol.batch([(1, b"new")]))
+            assert answer["error"] == THROTTLING_QUOTA_EXCEEDED
+        assert it.open["appending"].produce(it.topic, 0, b"new")["error"] == THROTTLING_QUOTA_EXCEEDED
+        assert "quota" in kcat(it, "-t", "topic", stdin="new\n").stderr
+        if quota == "--storage-bytes":
             # A transaction is told too, and not left to retry until it times out.
             assert it.open["appending"].add("spare", 0) == [POLICY_VIOLATION]
+
+
+def test_a_kafka_producer_that_is_a_minute_or_two_ahead_of_its_rate_is_told_to_retry(single):
+    single.create_stream(name="topic")
+    single.run("quota", "set", "--publish-bytes-per-second", 1000)
+
+    def produce():
+        # A new connection escapes the pause.
+        with Wire(single) as wire:
+            return Partition(wire, "topic").produce(protocol.batch([(1, bytes(100_000))]))["error"]
+
+    assert until(produce, "the quota") == NOT_LEADER_OR_FOLLOWER
 
 
 def test_a_job_whose_transaction_publishes_waits_for_room_without_using_an_attempt(single, monkeypatch):

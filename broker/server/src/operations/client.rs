@@ -18,7 +18,9 @@ use super::permissions::{check_stream, may};
 use super::quotas::{Exceeded, Purpose, TenantUse, User};
 use super::shared::BrokerContext;
 use super::submit::Router;
-use crate::limits::{FETCHED_REMEMBERED_MAX, RECORD_OVERHEAD_BYTES, ROUTES_REMEMBERED_MAX};
+use crate::limits::{
+    FETCHED_REMEMBERED_MAX, RECORD_OVERHEAD_BYTES, ROUTES_REMEMBERED_MAX, THROTTLED_WAIT_MS_MAX,
+};
 use crate::logs::cache::CacheHandle;
 use crate::logs::stream::{StreamHandle, StreamSpec};
 
@@ -114,7 +116,7 @@ impl Client {
     }
 
     /// Like [`Self::charge`], for a client that throttles itself after the write. Returns how many milliseconds it must
-    /// pause. If waiting will not help, the refusal's reason is `throttling_quota_exceeded`.
+    /// pause. If waiting will not help soon, the refusal's reason is `throttling_quota_exceeded`.
     pub(crate) fn charge_ahead(
         &self,
         stream: &StreamSpec,
@@ -131,7 +133,8 @@ impl Client {
         let charged =
             charged.and_then(|pause_ms| self.store(stream, bytes, purpose).map(|()| pause_ms));
         charged.map_err(|exceeded| {
-            let is_lasting = purpose == Purpose::Start && exceeded.refills_in_ms().is_none();
+            let wait_ms = exceeded.refills_in_ms().unwrap_or(u64::MAX);
+            let is_lasting = purpose == Purpose::Start && wait_ms > THROTTLED_WAIT_MS_MAX;
             let failure = self.shared.exceeded(exceeded);
             match is_lasting {
                 true => failure.with_reason(RawError::ThrottlingQuotaExceeded.word()),

@@ -55,7 +55,8 @@ const TIMEOUT_MIN: Duration = Duration::from_millis(100);
 const TIMEOUT_MAX: Duration = Duration::from_secs(120);
 
 const IN_MEMORY: &str = "the topic is in memory; a transaction needs a durable topic";
-const OVER_QUOTA: &str = "the storage quota is used up; free space, or raise the quota";
+const OVER_QUOTA: &str =
+    "the storage or publish quota is used up; free space, slow down, or raise the quota";
 const NO_KEY: &str = "every record of a compacted topic needs a key";
 
 /// The outcome of one partition's batch.
@@ -395,7 +396,7 @@ fn refusal(failed: &CallFailed) -> PartitionOutcome {
         return PartitionOutcome::refused(TRANSACTIONAL_ID_AUTHORIZATION_FAILED);
     }
     let error = failed.raw_error();
-    // The broker names this error itself only if waiting will not help. Then the producer must be told.
+    // The broker names this error itself only if waiting will not help soon. Then the producer must be told.
     let is_named = matches!(failed, CallFailed::Refused(refused) if refused.reason.as_deref() == Some(error.word()));
     let error = if error == RawError::ThrottlingQuotaExceeded && !is_named {
         // Nothing was appended, so use a retriable code. The client waits for the throttle time and resends the batch.
