@@ -7,6 +7,8 @@ from pathlib import Path
 import pytest
 from confluent_kafka.admin import AdminClient, NewTopic
 
+from compat import released_data
+from rig import faketime
 from rig.api import Refused, stream_of
 from rig.cluster import Cluster
 from rig.waiting import PATIENCE, nothing, until
@@ -79,6 +81,30 @@ def test_copies_that_nobody_chose_rise_to_three_when_brokers_join(single: Cluste
     until(lambda: {"1 shard with one copy, of chosen", "1 shard with two copies, of felixctl"} <= advice(), "doctor")
     single.kill("dev")
     assert single.read("http") == ["before"]
+
+
+def test_a_stream_of_an_earlier_release_keeps_its_one_copy_and_doctor_names_it(start, tmp_path: Path) -> None:
+    written = released_data.unpack(released_data.SINGLE_NODE.folder / "data.tar.gz", tmp_path / "node")
+    clock = faketime.clock_at(written + 3600)
+    node = start(1, variables=clock)
+    node.environment |= clock
+    before = settings(node, "replication_factor")
+    # Streams gain copies in the order of their names, so the earlier ones would have theirs before this one.
+    node.run("stream", "create", "young")
+    node.stop_all()
+    node.count = 3
+    node.start_all()
+    node.environment |= clock
+    until(lambda: len(holders(node.assignments("young")[0])) == 3, "three copies")
+    assert set(before.values()) == {1}
+    assert settings(node, "replication_factor") == before | {"stream young": 3}
+
+    def named() -> set[str]:
+        details = [it["detail"] for it in json.loads(node.attempt("doctor", "--json").stdout)["items"]]
+        return {name for it in details for name in it.partition("with one copy, of ")[2].replace(",", "").split()}
+
+    # It names only the first few.
+    until(lambda: named() & {it.split()[1] for it in before}, "doctor")
 
 
 def test_a_new_stream_avoids_a_full_disk(start) -> None:

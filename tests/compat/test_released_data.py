@@ -15,6 +15,7 @@ from compat.released_data import CLUSTER, SINGLE_NODE, Client, await_migrated_ru
 from rig import faketime
 from rig.cluster import Cluster
 from rig.processes import PROGRAMS
+from rig.waiting import until
 
 pytestmark = pytest.mark.quick
 
@@ -39,6 +40,21 @@ def test_released_data_reads_the_same_at_the_first_and_the_second_start(release,
                 if release != SINGLE_NODE:
                     client.rows("cluster finalize")
                 await_migrated_rules(client)
+
+
+def test_a_recurring_schedule_without_a_recorded_owner_keeps_running(start, tmp_path):
+    """The second release recorded no owners. Its schedule is due on leap days, so the test asks for a run."""
+    clock = faketime.clock_at(unpack(CLUSTER.folder / "data.tar.gz", tmp_path / "node") + HOUR)
+    cluster = start(3, variables=clock)
+    cluster.environment |= clock
+    cluster.await_shards()
+    cluster.run("cluster", "finalize")
+    [schedule] = [it for it in cluster.json("schedule", "ls", "jobs")["items"] if it["id"] == "leap-day"]
+    assert not schedule.get("added_by") and not schedule.get("suspended"), schedule
+    assert "report" not in cluster.read("jobs")
+    # The shard refuses until it hears that the upgrade is finalized.
+    until(lambda: cluster.attempt("schedule", "run", "jobs", "leap-day").returncode == 0, "the request for a run")
+    until(lambda: "report" in cluster.read("jobs"), "the run")
 
 
 def test_a_new_backup_of_migrated_data_reads_the_same(tmp_path):

@@ -15,3 +15,4 @@ mod log;
 mod mend;
 mod replica;
 mod retention;
+mod spelling;
