@@ -120,7 +120,50 @@ impl<'a> Balancer<'a> {
         };
         if self.cluster.brokers().any(is_leaving) {
             self.choose(|_| true, Self::evacuation);
+            self.interrupt_moves();
         }
+    }
+
+    /// Plans rebuilds in place of running moves. A shard has one move at a time, and that move may never finish.
+    fn interrupt_moves(&mut self) {
+        let cluster = self.cluster;
+        for (resource, index, shard) in cluster.shards() {
+            let Some(running) = shard.moving else {
+                continue;
+            };
+            let rebuild = self.rebuild_instead_of(shard, running);
+            if let Some(step) = rebuild.filter(|step| self.is_within_limits(*step)) {
+                self.loads.count(&outcome(shard, running), -1);
+                self.loads.count(shard, 1);
+                self.count(shard, step);
+                self.incoming.add(step.to, shard);
+                self.moves.push(ProposedMove {
+                    resource,
+                    index,
+                    step,
+                });
+            }
+        }
+    }
+
+    /// The rebuild that a running move holds up, if a broker other than that move's destination can take the copy.
+    fn rebuild_instead_of(&self, shard: &Assignment, running: Move) -> Option<Move> {
+        let cluster = self.cluster;
+        let is_lost = |id: &BrokerId| {
+            cluster
+                .broker(*id)
+                .is_some_and(|broker| broker.state == BrokerState::Lost)
+        };
+        let lost = shard.replicas.iter().copied().find(is_lost)?;
+        let restores_copy = running
+            .replaces
+            .is_some_and(|from| is_lost(&from) || shard.replicas.contains(&running.to));
+        if restores_copy || !cluster.is_live(shard.leader) || !cluster.has_majority(&shard.replicas)
+        {
+            return None;
+        }
+        let to = self.best_spare(shard, lost)?;
+        Some(Move::new(shard, lost, to, MoveReason::Restore))
     }
 
     /// Plans moves that even out the load. In-memory shards are not moved, because they would lose their content.
@@ -276,10 +319,11 @@ impl<'a> Balancer<'a> {
         followers.min_by_key(|id| (self.own.of(*id).leaders, self.loads.of(*id).leaders))
     }
 
-    /// The best broker to take over the copy that `from` holds.
+    /// The best broker to take over the copy that `from` holds. It is never the destination of a running move.
     fn best_spare(&self, shard: &Assignment, from: BrokerId) -> Option<BrokerId> {
         self.cluster
             .spares(shard)
+            .filter(|id| !shard.joining.contains(id))
             .filter(|id| self.cluster.has_room(*id, shard, &self.incoming))
             .min_by_key(|id| (self.zone_mates(shard, from, *id), self.weight(*id)))
     }

@@ -258,6 +258,36 @@ fn four_stuck_moves_do_not_hold_up_the_rebuild_of_lost_copies() {
 }
 
 #[test]
+fn a_shards_own_stuck_move_does_not_hold_up_the_rebuild_of_its_lost_copy() {
+    // Broker 1 has a copy and only takes over the leadership. Broker 4 needs a copy first.
+    for destination in [1, 4] {
+        let mut world = with_spare(3);
+        world.register(broker(5)).unwrap();
+        world.start_move(destination).unwrap();
+        world.down(3);
+        // No leader takes a step, so no move finishes.
+        for command in [
+            ClusterCommand::MarkLost(BrokerId(3)),
+            ClusterCommand::Repair,
+            ClusterCommand::StartMoves { copies_max: 1000 },
+            ClusterCommand::Repair,
+        ] {
+            world.cluster(command).unwrap();
+        }
+        let shard = world.shard();
+        let step = shard.moving.unwrap();
+        assert_eq!(step.reason, MoveReason::Restore);
+        assert_ne!(step.to, BrokerId(destination));
+        assert_eq!(shard.joining, ids(&[1, 2, step.to.0]));
+
+        world
+            .cluster(ClusterCommand::StartMoves { copies_max: 1000 })
+            .unwrap();
+        assert_eq!(world.shard(), shard, "a rebuild is not interrupted");
+    }
+}
+
+#[test]
 fn a_rebalance_spreads_copies_over_zones_and_leaders_over_brokers() {
     let mut world = World::new(3);
     world.create("s", 60, 3).unwrap();
