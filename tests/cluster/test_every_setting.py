@@ -31,7 +31,7 @@ FIELDS = {
     "cache": NAME,
     "cleanup": Field("e2e/tests/compaction.rs::compaction_keeps_each_keys_newest_record_at_its_offset_across_kills"),
     "consistency": Field(reason="Felix exceeds `Leader`: at either level, a write waits for a majority"),
-    "delivery": Field(reason="upstream's API requires it and ignores it too; felixctl refuses what would not hold"),
+    "delivery": Field(reason="upstream's API requires it; `AtMostOnce` is refused for a stream that can have groups"),
     "display_name": NAME,
     "durable": Field("e2e/tests/failover.rs::an_in_memory_stream_restarts_empty_on_another_broker"),
     "grow_shards_to": Field(
@@ -106,6 +106,8 @@ CONTRADICTIONS = [
     ("stream", {"durable": False}, {"sync": "on_commit"}),
     ("stream", {"durable": False}, {"cleanup": "compact"}),
     ("stream", {}, {"region": "eu-west"}),
+    ("stream", {}, {"delivery": "AtMostOnce"}),
+    ("stream", {"durable": False, "delivery": "AtMostOnce"}, {"durable": True}),
     ("cache", {"durable": False}, {"replication_factor": 2}),
     ("cache", {"durable": False}, {"sync": "on_commit"}),
     ("cache", {}, {"memory_bytes": 2**20}),

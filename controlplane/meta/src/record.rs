@@ -72,8 +72,8 @@ pub enum Consistency {
     Quorum,
 }
 
-/// Accepted for compatibility with the published API. It has no effect: delivery guarantees depend on how a client
-/// reads.
+/// The guarantee that a stream's creator expects. Brokers do not read it: an in-memory stream delivers at most once, and
+/// a durable stream's groups at least once. So `AtMostOnce` is refused for a durable stream.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub enum Delivery {
     /// At most once.

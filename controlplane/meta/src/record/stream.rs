@@ -53,7 +53,7 @@ macro_rules! stream_settings {
             pub retention: Retention,
             /// When a record counts as written.
             pub consistency: Consistency,
-            /// Accepted for compatibility with the published API. It has no effect.
+            /// The guarantee that its creator expects. Brokers do not read it.
             pub delivery: Delivery,
             /// Whether it is kept on disk.
             pub durable: bool,
@@ -172,7 +172,7 @@ macro_rules! stream_settings {
             pub retention: Retention,
             /// When a record counts as written.
             pub consistency: Consistency,
-            /// Accepted for compatibility with the published API. It has no effect.
+            /// The expected guarantee. `AtMostOnce` is refused for a durable stream.
             pub delivery: Delivery,
             /// Whether it is kept on disk.
             pub durable: bool,
@@ -247,7 +247,7 @@ macro_rules! stream_settings {
             /// When a record counts as written.
             #[serde(default, skip_serializing_if = "Option::is_none")]
             pub consistency: Option<Consistency>,
-            /// Accepted for compatibility with the published API. It has no effect.
+            /// The expected guarantee. `AtMostOnce` is refused for a durable stream.
             #[serde(default, skip_serializing_if = "Option::is_none")]
             pub delivery: Option<Delivery>,
             /// Whether it is kept on disk.

@@ -4,7 +4,8 @@
 
 use felix_meta::record::CACHE_MEMORY_BYTES_DEFAULT;
 use felix_meta::{
-    CachePatch, CacheRecord, CacheSpec, Cleanup, StreamPatch, StreamRecord, StreamSpec, SyncMode,
+    CachePatch, CacheRecord, CacheSpec, Cleanup, Delivery, StreamPatch, StreamRecord, StreamSpec,
+    SyncMode,
 };
 
 use super::error::Refusal;
@@ -24,6 +25,9 @@ pub(super) fn check_new(
             spec.sync,
             spec.cleanup,
         )?;
+        if spec.durable {
+            check_durable_delivery(spec.delivery)?;
+        }
         if spec.region.as_ref().is_some_and(|region| region != own) {
             return Err(Refusal::invalid(format!(
                 "`region` must be `{own}`, because this cluster keeps all its records there; leave it out"
@@ -54,6 +58,9 @@ pub(super) fn check_stream_change(held: &StreamRecord, patch: &StreamPatch) -> R
             "an in-memory stream keeps the `overflow` that it was created with; remove the stream and create it again",
         ));
     }
+    if is_durable && (patch.delivery.is_some() || !held.durable) {
+        check_durable_delivery(patch.delivery.unwrap_or(held.delivery))?;
+    }
     check_storage(
         is_durable,
         patch.replication_factor,
@@ -64,6 +71,16 @@ pub(super) fn check_stream_change(held: &StreamRecord, patch: &StreamPatch) -> R
 
 pub(super) fn check_cache_change(held: &CacheRecord, patch: &CachePatch) -> Result<(), Refusal> {
     check_storage(held.durable, patch.replication_factor, patch.sync, None)
+}
+
+fn check_durable_delivery(delivery: Delivery) -> Result<(), Refusal> {
+    match delivery {
+        Delivery::AtLeastOnce => Ok(()),
+        Delivery::AtMostOnce => Err(Refusal::invalid(
+            "a durable stream cannot deliver at most once, because its groups retry jobs; set `delivery` to \
+             `AtLeastOnce`, and give a group one attempt if it must run no job twice",
+        )),
+    }
 }
 
 /// Refuses what only a log on disk can promise.

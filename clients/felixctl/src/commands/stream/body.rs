@@ -16,7 +16,7 @@ fn plain_flags(flags: &impl Serialize) -> Map<String, Value> {
     body
 }
 
-/// Refuses a guarantee that the stream would not keep. The HTTP API accepts it, because upstream's does.
+/// Refuses a guarantee that the stream would not keep. The control plane of an older release accepts it.
 pub(in crate::commands) fn check_delivery(delivery: &str, is_durable: bool) -> Result<(), Failure> {
     if is_durable && same_word(delivery, "at-most-once") {
         let message = "a durable stream cannot deliver at most once, because its groups retry jobs";
