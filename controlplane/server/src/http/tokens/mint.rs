@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use felix_auth::{
-    Claims, Held, LEEWAY_SECONDS, MintFailed, held_by, issuer_digest, mint, random_id,
+    Action, Claims, Held, LEEWAY_SECONDS, MintFailed, SigningKey, held_by, issuer_digest, mint,
+    random_id,
 };
 use felix_meta::TenantEntry;
 use felix_model::{TenantId, TimeMs};
@@ -144,7 +145,7 @@ pub(super) fn sign(app: &App, entry: &TenantEntry, mut claims: Claims) -> Result
         }
         claims.issued_at_ms = good_from;
     }
-    let token = mint(&key, &claims).map_err(|failed| match failed {
+    let token = mint_to_fit(&key, claims).map_err(|failed| match failed {
         MintFailed::TooLarge { .. } => Refusal::invalid(failed.to_string()),
         MintFailed::LifeTooLong { .. } | MintFailed::Signing => {
             tracing::error!(error = %failed, "a token could not be minted");
@@ -153,4 +154,64 @@ pub(super) fn sign(app: &App, entry: &TenantEntry, mut claims: Claims) -> Result
     })?;
     app.stats.token_minted();
     Ok(token)
+}
+
+/// Mints a token. If it is too large, leaves out the `stream.subscribe` grants that a tenant-wide one covers.
+///
+/// The migration of rules gives each of those grants a `group.consume` beside it. [`mint`] can leave these out only if
+/// the holder may consume all that it may read, which is not so with `role:viewer`.
+fn mint_to_fit(key: &SigningKey, mut claims: Claims) -> Result<String, MintFailed> {
+    let minted = mint(key, &claims);
+    if !matches!(minted, Err(MintFailed::TooLarge { .. })) {
+        return minted;
+    }
+    let text = format!("stream.subscribe:stream:{}/*/*", claims.tenant.as_str());
+    let mut grants = claims.permissions.iter();
+    let Some(widest) = grants.find(|grant| grant.to_string() == text).cloned() else {
+        return minted;
+    };
+    claims.permissions.retain(|grant| {
+        grant.action != Action::StreamSubscribe
+            || *grant == widest
+            || !widest.object.holds(&grant.object)
+    });
+    mint(key, &claims)
+}
+
+#[cfg(test)]
+mod tests {
+    use felix_auth::{Audience, KeySet, Resource, verify};
+
+    use super::*;
+
+    #[test]
+    fn a_viewer_with_many_migrated_rules_still_gets_a_token_with_the_same_rights() {
+        let own = (0..300).flat_map(|number| {
+            ["stream.subscribe", "group.consume"]
+                .map(|action| format!("{action}:stream:t/n/s{number}"))
+        });
+        let grants = own.chain(["stream.subscribe:stream:t/*/*".to_owned()]);
+        let grants = grants.map(|text| text.parse().unwrap()).collect();
+        let tenant: TenantId = "t".parse().unwrap();
+        let at = TimeMs(1_000_000);
+        let audience = Audience::Broker;
+        let claims = Claims::new(tenant.clone(), "p".into(), audience, (at, 60), grants);
+        let key = SigningKey::generate().unwrap();
+
+        let token = mint_to_fit(&key, claims).unwrap();
+
+        let keys = KeySet::new([key.public()]);
+        let principal = verify(&token, &tenant, audience, &keys, at).unwrap();
+        for (stream, may_consume) in [("s299", true), ("other", false)] {
+            let group = Resource::Group {
+                tenant: "t",
+                namespace: "n",
+                stream,
+                group: "g",
+            };
+            let rights = &principal.permissions;
+            assert!(rights.allows_seeing_group(&group));
+            assert_eq!(rights.allows(Action::GroupConsume, &group), may_consume);
+        }
+    }
 }
