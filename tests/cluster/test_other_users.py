@@ -35,6 +35,17 @@ def sign_in_status(node, user):
         return browser.getresponse().status
 
 
+def admin_status(node, user, path, token=None):
+    admin = urlsplit(node.brokers["dev"].admin_url)
+    with socket.socket() as connection:
+        os.fchown(connection.fileno(), user, -1)
+        connection.connect((admin.hostname, admin.port))
+        client = http.client.HTTPConnection(admin.netloc)
+        client.sock = connection
+        client.request("GET", path, headers={"Authorization": f"Bearer {token}"} if token else {})
+        return client.getresponse().status
+
+
 def lists_topics(node, user, seconds):
     command = ["kcat", "-L", "-b", node.kafka_bootstrap, "-m", str(seconds)]
     return subprocess.run(command, user=user, capture_output=True, check=False).returncode == 0
@@ -42,6 +53,21 @@ def lists_topics(node, user, seconds):
 
 def test_another_user_cannot_sign_in(shared_single):
     assert [sign_in_status(shared_single, user) for user in (ROOT_USER, NOBODY)] == [200, 403]
+
+
+@pytest.mark.parametrize("path", ["/shards", "/groups", "/quotas"])
+def test_another_user_needs_node_view_for_a_brokers_listings(shared_single, path):
+    def token_for(permission):
+        wanted = {"principal": "p:dev", "audience": "felix-controlplane", "requested": [], "permissions": [permission]}
+        return shared_single.bootstrap("dev", "dev-token", wanted)["felix_token"]
+
+    tokens = None, "nonsense", token_for("stream.manage:stream:dev/*/*"), token_for("node.view:cluster:*")
+    assert [admin_status(shared_single, NOBODY, path, token) for token in tokens] == [401, 401, 403, 200]
+    assert admin_status(shared_single, ROOT_USER, path) == 200
+
+
+def test_another_user_needs_no_token_for_health_and_metrics(shared_single):
+    assert [admin_status(shared_single, NOBODY, path) for path in ("/live", "/ready", "/metrics")] == [200] * 3
 
 
 def test_another_users_kafka_client_must_log_in(shared_single):

@@ -90,6 +90,14 @@ impl Api {
         self.caller.send_only(routes::ready()).await
     }
 
+    /// Succeeds if this token may look at the state of hosts and brokers.
+    pub async fn authorize_view(&self) -> Result<(), CallFailed> {
+        let request = serde_json::json!({ "operation": "view", "target": "" });
+        self.caller
+            .send_only(routes::authorize_host(&request))
+            .await
+    }
+
     /// Succeeds if this token may download `target` for a backup. The control plane audits the download.
     pub async fn authorize_download(
         &self,

@@ -1,11 +1,13 @@
 //! The operator's listener: `/live`, `/ready`, `/metrics`, `/shards`, `/groups`, `/quotas`, `/backup`. It is plain HTTP,
-//! and only `/backup` needs a token.
+//! and the first three are open to everybody who can reach it.
 
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use axum::extract::{Query, State};
+use axum::extract::{ConnectInfo, Query, Request, State};
 use axum::http::StatusCode;
+use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
@@ -28,20 +30,46 @@ pub(crate) async fn serve(
     api: Api,
     stop: CancellationToken,
 ) {
+    let access = ControlPlaneAccess { api };
+    let address = listener.local_addr().ok();
+    let loopback = address.filter(|address| address.ip().is_loopback());
+    let guard = from_fn_with_state((loopback, access.clone()), guard_listing);
+    let listings = Router::new()
+        .route("/shards", get(shards))
+        .route("/groups", get(groups))
+        .route("/quotas", get(quotas))
+        .route_layer(guard)
+        .with_state(Arc::clone(&shared));
     let backups = Router::new()
         .route("/backup", post(backup))
         .route("/backup/step", post(backup_step))
-        .with_state((Arc::clone(&shared), ControlPlaneAccess { api }));
+        .with_state((Arc::clone(&shared), access));
     let app = Router::new()
         .route("/live", get(|| async { "ok\n" }))
         .route("/ready", get(ready))
         .route("/metrics", get(metrics))
-        .route("/shards", get(shards))
-        .route("/groups", get(groups))
-        .route("/quotas", get(quotas))
         .with_state(shared)
+        .merge(listings)
         .merge(backups);
     Listener::plain(listener).serve(app, stop, drop).await;
+}
+
+/// Asks for a token, because the listings name every tenant's streams, groups and principals.
+///
+/// The broker's own user and root can read its data directory anyway. They need no token if the listener is on a
+/// `loopback` address, so that they can look at a broker whose control plane is down.
+async fn guard_listing(
+    State((loopback, access)): State<(Option<SocketAddr>, ControlPlaneAccess)>,
+    ConnectInfo(peer): ConnectInfo<SocketAddr>,
+    caller: Requester,
+    request: Request,
+    next: Next,
+) -> Response {
+    let is_own_user = loopback.is_some_and(|own| !felix_process::is_another_user(peer, own));
+    if !is_own_user && let Some(refusal) = access.refuse_view(&caller).await {
+        return refusal;
+    }
+    next.run(request).await
 }
 
 async fn ready(State(shared): State<Arc<BrokerContext>>) -> Response {

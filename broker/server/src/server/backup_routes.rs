@@ -193,6 +193,16 @@ impl BackupAccess for ControlPlaneAccess {
 }
 
 impl ControlPlaneAccess {
+    /// The answer to a caller that may not look at this broker. `None` if its token has `node.view`.
+    pub(super) async fn refuse_view(&self, caller: &Requester) -> Option<Response> {
+        let Some(api) = self.api_of(caller) else {
+            return Some(no_token());
+        };
+        let asked = Box::pin(api.authorize_view()).await;
+        let asked = asked.inspect(|()| caller.note_login());
+        asked.err().as_ref().map(not_authorized)
+    }
+
     fn api_of(&self, caller: &Requester) -> Option<Api> {
         let token = caller.token.as_ref()?;
         Some(self.api.with_token(TokenSource::fixed(token)))

@@ -2,10 +2,10 @@
 
 mod moves;
 
-use felix_controlplane_client::routes;
+use felix_controlplane_client::{Addresses, routes};
 use felix_meta::ResourceId;
 use felix_meta::health::{CopyState, ShardState};
-use felix_meta::http::{AssignmentItem, CopyItem, LogItem, Promotion};
+use felix_meta::http::{AssignmentItem, BrokerLogs, CopyItem, LogItem, Promotion};
 use serde::{Deserialize as _, Serialize};
 use serde_json::Value;
 
@@ -131,7 +131,7 @@ async fn list(
         Some(name) => full_name == name || full_name.rsplit('/').next() == Some(name),
         None => has_problem || !(hides_internal && full_name.starts_with("_felix/")),
     };
-    // Listing a broker's own logs needs neither the control plane nor a token.
+    // The broker's own user can list its logs without the control plane or a token.
     let assigned = if local {
         Vec::new()
     } else {
@@ -147,7 +147,7 @@ async fn list(
         }
     };
     if assigned.is_empty() {
-        let mut logs = logs(app, settings).await?;
+        let mut logs = broker_logs(app, settings).await?.shards;
         logs.retain(|log| is_shown(&log.stream, log.detail.is_some()));
         warn_if(logs.is_empty());
         return Ok(Report::list("felixctl.shard.ls/1", LOG_FIELDS, logs));
@@ -167,14 +167,23 @@ async fn assignments(app: &App, settings: &Settings) -> Result<Vec<AssignmentIte
     api.fetch_all(settled(routes::cluster::assignments())).await
 }
 
-async fn logs(app: &App, settings: &Settings) -> Result<Vec<LogItem>, Failure> {
-    let api = admin_api(app, settings)?;
-    Ok(api.fetch(routes::cluster::broker_logs()).await?.shards)
-}
-
-pub(super) fn admin_api(app: &App, settings: &Settings) -> Result<Api, Failure> {
+/// Lists the logs of the broker at `--broker-admin-url`. It sends a token only if the broker asks for one.
+pub(super) async fn broker_logs(app: &App, settings: &Settings) -> Result<BrokerLogs, Failure> {
     let url = settings.broker_admin_url()?;
-    Api::new(url, None, &Tls::default(), app.timeout(), "the broker")
+    let broker = Api::new(url, None, &Tls::default(), app.timeout(), "the broker")?;
+    let refusal = match broker.fetch(routes::cluster::broker_logs()).await {
+        Err(failure) if failure.code.as_deref() == Some("unauthorized") => failure,
+        answer => return answer,
+    };
+    // The token must not cross the network in plain HTTP.
+    if !Addresses::split(url).all(Addresses::is_loopback) {
+        return Err(refusal.with_hint(
+            "run this on the broker's machine, with --broker-admin-url http://127.0.0.1:PORT",
+        ));
+    }
+    let controlplane = Box::pin(app.controlplane(settings)).await?;
+    let broker = broker.with_credential_of(&controlplane);
+    broker.fetch(routes::cluster::broker_logs()).await
 }
 
 /// Adds the query parameter that makes the control plane wait briefly for new leaders before it answers.

@@ -1,6 +1,5 @@
 //! Runs the `shards` and `moves` checks, and checks the brokers' disks.
 
-use felix_controlplane_client::routes;
 use felix_meta::health::{CopyState, Reason, ShardState};
 use felix_meta::http::{
     AssignmentItem, BrokerItem, BrokerPlacement, BrokerStatus, CopyItem, Ineligible, LogProblem,
@@ -10,7 +9,7 @@ use felix_meta::http::{
 use super::hosts::{is_unreachable, still_runs};
 use super::{Findings, Status};
 use crate::commands::App;
-use crate::commands::shard::admin_api;
+use crate::commands::shard::broker_logs;
 use crate::older_releases::{self, OLD_RELEASE};
 use crate::output::counted;
 use crate::parse::show_size;
@@ -286,12 +285,7 @@ fn check_losses(check: &str, losses: &[String], findings: &mut Findings) {
 
 /// Checks a standalone broker. It sends no reports to the control plane, so this asks its admin listener.
 pub(super) async fn check_single_node(app: &App, settings: &Settings, findings: &mut Findings) {
-    let listing = async {
-        admin_api(app, settings)?
-            .fetch(routes::cluster::broker_logs())
-            .await
-    };
-    let listing = match listing.await {
+    let listing = match broker_logs(app, settings).await {
         Ok(listing) => listing,
         Err(failure) => {
             let detail = format!("they were not checked: {}", failure.message);
