@@ -187,7 +187,7 @@ impl Journal {
         completions: Arc<dyn Completions>,
     ) -> Result<(LogHandle, Recovered), OpenRefused> {
         let claim = self.pool.open_dirs().claim(dir)?;
-        spelling::claim(self.pool.files().disk().as_ref(), self.room().root(), dir)?;
+        self.claim_spelling(dir)?;
         // Limit the segment size. Compacting or trimming a segment copies it, and the copy must fit even on a nearly
         // full disk.
         let options = LogOptions {
@@ -202,6 +202,14 @@ impl Journal {
             pool: Arc::clone(&self.pool),
         });
         Ok((LogHandle { owner, reader }, recovered))
+    }
+
+    /// Makes sure that a new `dir` will not be created below a directory whose name differs only in case.
+    ///
+    /// # Errors
+    /// If the disk ignores case, and such a directory holds logs.
+    pub fn claim_spelling(&self, dir: &Path) -> Result<(), DiskError> {
+        spelling::claim(self.pool.files().disk().as_ref(), self.room().root(), dir)
     }
 
     /// How many logs may be compacted at once.

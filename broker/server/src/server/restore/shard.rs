@@ -73,6 +73,7 @@ fn install(
         log_start::store(disk, &checked.join("log"), start, &[])?;
     }
     let resource = target.parent().unwrap_or(&target);
+    store.journal.claim_spelling(&target)?;
     durable::create_dirs(disk, resource)?;
     durable::rename(disk, &checked, &target)?;
     remove_if_deleted(shared, store, wanted, resource)
