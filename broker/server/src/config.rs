@@ -19,8 +19,8 @@ pub struct Config {
     /// The `host:port` that the broker advertises to clients. Defaults to the listen address. Set it when clients reach
     /// the broker under another name or through a NAT.
     pub advertise: Option<String>,
-    /// The address for `/live`, `/ready`, `/metrics` and `/backup`. They use plain HTTP, and only `/backup` needs a
-    /// token, so keep it private.
+    /// The address for `/live`, `/ready`, `/metrics` and the operator's other paths. They use plain HTTP, and the first
+    /// three need no token, so keep it private.
     pub metrics_listen: SocketAddr,
     /// The directory for logs. Without it, the broker serves only in-memory streams.
     pub data_dir: Option<PathBuf>,

@@ -108,7 +108,7 @@ export declare class FelixClient extends Emitter<ClientEvents> implements AsyncD
         entity?: string;
         signal?: AbortSignal;
     }): Promise<StateValue>;
-    /** First offset of a shard (0 by default) written at `at` or later; `null` when there is none yet (feature `time`). */
+    /** First offset written at `at` or later; `null` when there is none yet (feature `time`). A stream of several shards requires `shard`. */
     offsetForTime(stream: string, at: Date, options?: {
         shard?: number;
         signal?: AbortSignal;

@@ -231,7 +231,7 @@ export class FelixClient extends Emitter {
         checkOptions("stateOf", options, { entity: TEXT, signal: SIGNAL });
         return this.#reads.state(stream, key, options);
     }
-    /** First offset of a shard (0 by default) written at `at` or later; `null` when there is none yet (feature `time`). */
+    /** First offset written at `at` or later; `null` when there is none yet (feature `time`). A stream of several shards requires `shard`. */
     async offsetForTime(stream, at, options = {}) {
         checkArgument(stream, "stream", TEXT);
         checkArgument(at, "at", DATE);

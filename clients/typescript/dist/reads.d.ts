@@ -15,7 +15,7 @@ export interface ReadOptions {
     readonly end?: number;
     /** Records at most; the broker's own bound when absent. */
     readonly max?: number;
-    /** The shard that the offsets belong to; 0 when absent. */
+    /** The shard that the offsets belong to. A stream of several shards requires it. */
     readonly shard?: number;
     readonly signal?: AbortSignal;
 }

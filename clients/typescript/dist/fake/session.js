@@ -359,6 +359,9 @@ export class Session {
     }
     #read(message, room) {
         const stream = this.#shard(message, room, "read_failed");
+        if (message["shard"] === undefined && this.has("shard_counts") && stream.shards.length > 1) {
+            bad(`the stream has ${stream.shards.length} shards, each with its own offsets; say which one with \`shard\``);
+        }
         const { id } = message;
         if (message["type"] === "offset_for_time") {
             if (!this.has("time"))

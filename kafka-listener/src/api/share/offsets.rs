@@ -403,7 +403,7 @@ async fn check_no_dead_letters(
         let standings = each_shard(topic, |shard| standing(context, group, topic, shard)).await?;
         if standings.iter().any(|it| it.dead_letters > 0) {
             let message = format!(
-                "the group has dead letters on {}; redrive or discard them first with `felixctl group dead-letters`",
+                "the group has dead letters on {}; redrive or discard them first",
                 topic.name
             );
             return Err(Refused::new(NON_EMPTY_GROUP, message));
