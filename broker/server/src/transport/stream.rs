@@ -69,10 +69,11 @@ async fn open(
                 Ok((login, used)) => {
                     let grant = connection.service.grant(offer);
                     session.open(grant.peer);
+                    // This comes before the answer, because the client's next stream relies on what it notes.
+                    let state = StreamState::new(connection, login, used, grant.peer);
                     if !wire.write(&mut vec![grant.answer.encode()]).await {
                         return None;
                     }
-                    let state = StreamState::new(connection, login, used, grant.peer);
                     if grant.peer.extensions.contains(Extension::Reauth) {
                         connection
                             .register_for_expiry_warnings(&state.answers, &state.client.principal);
