@@ -252,7 +252,7 @@ def test_a_quota_refuses_only_new_work(single, monkeypatch, quota):
         assert "quota" in kcat(it, "-t", "topic", stdin="new\n").stderr
         if quota == "--storage-bytes":
             # A transaction is told too, and not left to retry until it times out.
-            assert it.open["appending"].add("spare", 0) == [POLICY_VIOLATION]
+            assert it.open["appending"].add("jobs", 0) == [POLICY_VIOLATION]
 
 
 def test_a_kafka_producer_that_is_a_minute_or_two_ahead_of_its_rate_is_told_to_retry(single):
