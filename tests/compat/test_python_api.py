@@ -21,6 +21,8 @@ Bindings = dict[str, str]
 MARKERS = {"Blocking", "Async"}
 # Only the package can call a constructor that takes one of these.
 INTERNAL_PARAMETERS = {"handle", "row"}
+# CHANGELOG.md has the upgrade step for this.
+CHANGED = "Connection.offset_for_time(shard=0)"
 
 
 class Package:
@@ -160,5 +162,6 @@ def is_public(name: str) -> bool:
 @pytest.mark.parametrize("release", RELEASES[1:], ids=str)
 def test_the_python_package_keeps_the_released_api(release, tmp_path):
     release.check_out(tmp_path, PACKAGE)
-    found = breaks(set(Package(tmp_path).lines()), set(Package(ROOT / PACKAGE).lines()))
+    released = {line for line in Package(tmp_path).lines() if not line.endswith(CHANGED)}
+    found = breaks(released, set(Package(ROOT / PACKAGE).lines()))
     assert not found, "\n".join(found)

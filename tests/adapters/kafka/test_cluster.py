@@ -7,7 +7,16 @@ import subprocess
 
 from confluent_kafka.admin import AdminClient
 
-from adapters.kafka.brokers import OK, PARTITIONS, create, create_partitions, new_groups, set_history_store, views
+from adapters.kafka.brokers import (
+    OK,
+    PARTITIONS,
+    coordinator_of_new_groups,
+    create,
+    create_partitions,
+    new_groups,
+    set_history_store,
+    views,
+)
 from adapters.kafka.clients import confluent, java, remote
 from adapters.kafka.clients.rows import end, fresh
 from rig.kafka import protocol
@@ -98,10 +107,10 @@ def test_topics_are_listed_while_the_control_plane_does_not_answer(start):
 
 def test_a_listing_of_groups_fails_while_a_coordinator_is_down(start):
     cluster = start(3)
-    survivor, *victims = views(cluster)
-    until(lambda: len(new_groups(cluster)) > 1, "several coordinators")
-    for victim in victims:
-        cluster.kill(victim.entry)
+    _, survivor, _ = coordinator_of_new_groups(cluster)
+    for view in views(cluster):
+        if view.entry != survivor.entry:
+            cluster.kill(view.entry)
     with Wire(survivor) as wire:
         until(lambda: len(protocol.listeners(wire)) == 1, "the brokers to be declared down")
         assert wire.ask(LIST_GROUPS, 0, b"")[:2] != b"\0\0"
