@@ -82,7 +82,6 @@ def fill(cluster, kind):
 
 @pytest.mark.parametrize("scope", ["tenant", pytest.param("namespace", marks=pytest.mark.long)])
 def test_past_the_quota_records_are_refused_and_everything_that_frees_space_goes_on(cluster, scope):
-    cluster.run("quota", "set", "--storage-bytes", QUOTA, *["--of-namespace", "default"] * (scope == "namespace"))
     for stream in "big", "small":
         cluster.create_stream(name=stream)
     cluster.make_leader(cluster.others(cluster.leader("big"))[0], "small")
@@ -91,7 +90,10 @@ def test_past_the_quota_records_are_refused_and_everything_that_frees_space_goes
     cluster.publish("small", ["job"])
     producer = producer_of(cluster.kafka_bootstrap, "open")
     begin(producer, "small", [("key", "committed")])
-    until(lambda: is_refused(cluster, "pub", "big", stdin="\n".join(records(90))), "the quota")
+    # Three copies of these exceed the quota even after the idle log has freed the space that it reserved ahead.
+    cluster.publish("big", records(450))
+    cluster.run("quota", "set", "--storage-bytes", QUOTA, *["--of-namespace", "default"] * (scope == "namespace"))
+    until(lambda: is_refused(cluster, "pub", "big", "more"), "the quota")
     until(lambda: usage(cluster, scope)["bytes"] >= QUOTA, "the usage")
     follower = through_follower(cluster, "small")
     until(lambda: is_refused(cluster, "cache", "put", "keys", "new", "value", *follower), "the cache's leader")
