@@ -7,16 +7,7 @@ import subprocess
 
 from confluent_kafka.admin import AdminClient
 
-from adapters.kafka.brokers import (
-    OK,
-    PARTITIONS,
-    coordinator_of_new_groups,
-    create,
-    create_partitions,
-    new_groups,
-    set_history_store,
-    views,
-)
+from adapters.kafka.brokers import OK, PARTITIONS, create, create_partitions, new_groups, set_history_store, views
 from adapters.kafka.clients import confluent, java, remote
 from adapters.kafka.clients.rows import end, fresh
 from rig.kafka import protocol
@@ -26,7 +17,7 @@ from rig.leaders import move_leaders
 from rig.processes import pause, stop
 from rig.waiting import until
 
-EARLIEST_LOCAL, LIST_GROUPS = -4, 16
+EARLIEST_LOCAL, LIST_GROUPS, COORDINATOR_NOT_AVAILABLE = -4, 16, 15
 
 
 def test_a_topic_gets_three_quorum_replicas_by_default(shared):
@@ -106,14 +97,15 @@ def test_topics_are_listed_while_the_control_plane_does_not_answer(start):
 
 
 def test_a_listing_of_groups_fails_while_a_coordinator_is_down(start):
-    cluster = start(3)
-    _, survivor, _ = coordinator_of_new_groups(cluster)
-    for view in views(cluster):
-        if view.entry != survivor.entry:
-            cluster.kill(view.entry)
+    """Every copy of one coordinator's shard is down, so no other broker takes over."""
+    cluster = start(4)
+    shard = cluster.json("shard", "ls", "_felix/_system/_groups")["items"][0]
+    victims = {shard["leader"], *shard["replicas"]}
+    [survivor] = [view for view in views(cluster) if view.entry not in victims]
+    cluster.kill(*victims)
     with Wire(survivor) as wire:
         until(lambda: len(protocol.listeners(wire)) == 1, "the brokers to be declared down")
-        assert wire.ask(LIST_GROUPS, 0, b"")[:2] != b"\0\0"
+        assert struct.unpack_from(">h", wire.ask(LIST_GROUPS, 0, b"")) == (COORDINATOR_NOT_AVAILABLE,)
 
 
 def test_a_login_that_cannot_be_checked_is_closed_and_not_refused(cluster):

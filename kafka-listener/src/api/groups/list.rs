@@ -10,7 +10,7 @@ use kafka_protocol::messages::{GroupId, ListGroupsRequest, ListGroupsResponse};
 
 use super::super::{Head, RequestContext};
 use super::{call_at, to_kafka, to_text};
-use crate::wire::codes::INVALID_REQUEST;
+use crate::wire::codes::{COORDINATOR_NOT_AVAILABLE, INVALID_REQUEST};
 
 pub(in super::super) async fn answer(
     context: Arc<RequestContext>,
@@ -26,6 +26,10 @@ pub(in super::super) async fn answer(
     let broker_request = KafkaList { states, types };
     let mut listed = Vec::new();
     let coordinators = context.routes().own_coordinators();
+    // Check first, because a live coordinator may wait long for the same brokers.
+    if !coordinators.iter().all(|it| context.routes().is_live(*it)) {
+        return refused(COORDINATOR_NOT_AVAILABLE);
+    }
     for broker in coordinators {
         match call_at(&context, broker, broker_request.clone(), Duration::ZERO).await {
             Ok(reply) if reply.error == 0 => listed.extend(reply.groups.iter()),
