@@ -86,6 +86,20 @@ def test_a_seek_says_which_jobs_it_repeats_and_drops_and_then_does_that(shared):
     shared.run("group", "seek", stream, "g", "--to", "latest")
 
 
+def test_an_offset_moves_no_group_on_a_stream_of_several_shards_without_its_shard(shared):
+    stream = shared.create_stream(shards=2)
+    add(shared, stream, "a", "b", "c", shard=0)
+    add(shared, stream, "d", "e", "f", shard=1)
+    consume(shared, stream, 6)
+
+    assert shared.attempt("group", "seek", stream, "g", "--to", 1, "--yes").returncode == USAGE
+    assert shared.attempt("group", "create", stream, "other", "--at", 1).returncode == USAGE
+    plans = shared.json("group", "seek", stream, "g", "--to", "latest", "--dry-run")["items"]
+    assert [row["dropped"] for row in plans] == [0, 0]
+    (moved,) = shared.json("group", "seek", stream, "g", "--to", 1, "--shard", 1, "--yes")["items"]
+    assert (moved["shard"], moved["offset"]) == (1, 1)
+
+
 def test_a_shard_that_is_added_gets_the_groups_retry_policy_and_its_pause(shared):
     stream = shared.create_stream()
     shared.run("group", "policy", stream, "g", "--attempts", 1)

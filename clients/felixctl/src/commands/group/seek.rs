@@ -94,9 +94,15 @@ pub(super) async fn dry_run(app: &App, args: &GroupOf, to: Start) -> Result<(), 
 impl<'a> Move<'a> {
     async fn new(app: &App, args: &'a GroupOf, to: Start) -> Result<Self, Failure> {
         let open = Open::new(app).await?;
+        let shards = open.shards(app, &args.stream, args.shard).await?;
+        if shards.len() > 1 && matches!(to, Start::Offset(1..) | Start::Position(_)) {
+            return Err(Failure::usage(
+                "an offset needs --shard, because each shard has its own offsets",
+            ));
+        }
         Ok(Self {
             group: open.group(&args.stream, &args.group)?,
-            shards: open.shards(app, &args.stream, args.shard).await?,
+            shards,
             open,
             args,
             to,
