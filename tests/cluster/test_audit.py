@@ -32,6 +32,8 @@ def test_expired_rows_are_gone_and_the_log_still_verifies_after_a_restart(start)
     last = export(cluster)[-1]["seq"]
     assert cluster.json("audit", "retention")["seconds"] == 400 * DAY
     assert cluster.json("audit", "retention", "--keep", "500d")["seconds"] == 500 * DAY
+    (change,) = [row for row in export(cluster) if row["what"] == "audit_retention_set"]
+    assert (change["before"], change["after"]) == ({"seconds": 400 * DAY}, {"seconds": 500 * DAY})
 
     def has_expired() -> bool:
         # Each change of the retention starts a sweep.

@@ -178,6 +178,9 @@ fn path(namespace: &impl std::fmt::Display, name: &impl std::fmt::Display) -> St
     reason = "`earlier_identity` handles the other events"
 )]
 fn earlier(before: &Catalogue, event: &Event) -> Option<Value> {
+    if let Event::AuditRetentionSet { .. } = event {
+        return Some(serde_json::json!({"seconds": before.audit_retention().seconds}));
+    }
     let tenant = event.tenant_id()?.as_ref();
     let entry = before.tenant(tenant)?;
     match event {
