@@ -100,6 +100,11 @@ async fn a_copy_that_cannot_be_mended_is_kept_until_its_replacement_has_caught_u
 async fn a_full_disk_keeps_a_damaged_copy_until_the_leaders_is_intact() {
     let mut cluster = Cluster::start(SyncMode::OnCommit).await;
     let mut writer = cluster.elect(0).await;
+    // The damage lies beyond what the leader can send to a full disk, so only the follower's check finds it.
+    let large = "x".repeat(1 << 19);
+    for _ in 0..16 {
+        writer.send(&[("large", Some(&large))]);
+    }
     writer.commit(100).await;
     for follower in [1, 2] {
         cluster.caught_up(follower, &writer).await;
@@ -108,13 +113,12 @@ async fn a_full_disk_keeps_a_damaged_copy_until_the_leaders_is_intact() {
     let (disk, dir) = (cluster.disks[2].clone(), cluster.storage.dir.clone());
     replica::keep_damaged_copy(&disk, &dir).unwrap();
     let kept = replica::damaged_copy(&dir);
-    disk.full(1 << 20);
-    let segment = dir.join("00000000000000000000.log");
+    disk.full(9 << 20);
+    let segment = dir.join("00000000000000000015.log");
     cluster.disks[0].flip(&segment, 500, 0).unwrap();
     cluster.restart(2).await;
     let leader = cluster.reader(0).await;
-    until(async || leader.damage().is_some()).await;
-    until(async || disk.list(&dir).is_ok()).await;
+    until(async || leader.damage().is_some() || disk.list(&kept).is_err()).await;
     assert!(disk.list(&kept).is_ok());
 
     let removed_early = Arc::new(AtomicBool::new(false));
