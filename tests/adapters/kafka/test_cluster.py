@@ -14,8 +14,8 @@ from rig.kafka import protocol
 from rig.kafka.protocol import Member, Partition
 from rig.kafka.wire import FETCH, SASL_AUTHENTICATE, SASL_HANDSHAKE, Wire, array, blob, text
 from rig.leaders import move_leaders
-from rig.processes import pause, stop
-from rig.waiting import until
+from rig.processes import pause
+from rig.waiting import PATIENCE, until
 
 EARLIEST_LOCAL, LIST_GROUPS, COORDINATOR_NOT_AVAILABLE = -4, 16, 15
 
@@ -112,12 +112,20 @@ def test_a_login_that_cannot_be_checked_is_closed_and_not_refused(cluster):
     accounts = f"/v1/tenants/{cluster.tenant}/service-accounts"
     cluster.request("POST", accounts, {"name": "worker"})
     key = cluster.request("POST", f"{accounts}/worker/keys", {})["key"]
-    stop(cluster.dev, how=signal.SIGKILL)
-    for mechanism, message in {
+    messages = {
         "PLAIN": f"\0{cluster.tenant}\0{key}",
         "OAUTHBEARER": f"n,,\1auth=Bearer {key}\1tenant={cluster.tenant}\1\1",
-    }.items():
-        with Wire(cluster) as wire:
+    }
+    with Wire(cluster) as plain, Wire(cluster) as bearer:
+        wires = {"PLAIN": plain, "OAUTHBEARER": bearer}
+        for mechanism, wire in wires.items():
+            wire.socket.settimeout(PATIENCE)
             assert wire.ask(SASL_HANDSHAKE, 1, text(mechanism))[:2] == b"\0\0"
-            wire.send(SASL_AUTHENTICATE, 1, blob(message.encode()))
-            assert wire.is_closed(), mechanism
+        # A killed `felixctl dev` would take its brokers with it.
+        pause(cluster.dev)
+        try:
+            for mechanism, wire in wires.items():
+                wire.send(SASL_AUTHENTICATE, 1, blob(messages[mechanism].encode()))
+            assert [wire.is_closed() for wire in wires.values()] == [True, True]
+        finally:
+            cluster.dev.send_signal(signal.SIGCONT)
