@@ -1,6 +1,6 @@
 """Describes the HTTP API, commands and their output, configuration keys, metrics and pipeline keys as lists of lines.
 
-    tests/python -m compat.interfaces    writes the lists into the folder of the newest release
+    tests/python -m compat.interfaces    writes the lists into the folder of the last release
 """
 
 import json
@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from compat.felixctl_output import felixctl_output
-from compat.release import RELEASES, REQUIRES, ROOT
+from compat.release import LAST_RELEASE, REQUIRES, ROOT
 from rig import processes
 from rig.cluster import Cluster
 from rig.help import listed_commands
@@ -136,4 +136,4 @@ INTERFACES = {
 
 if __name__ == "__main__":
     for name, describe in INTERFACES.items():
-        (RELEASES[-1].folder / f"{name}.txt").write_text("".join(f"{line}\n" for line in sorted(set(describe()))))
+        (LAST_RELEASE.folder / f"{name}.txt").write_text("".join(f"{line}\n" for line in sorted(set(describe()))))

@@ -11,7 +11,7 @@ REQUIRES = " requires "
 
 @dataclass(frozen=True)
 class Release:
-    """A released commit. Its folder holds its recorded interfaces and the data that it wrote."""
+    """A released commit. Its folder holds the data that it wrote, and for the last release its interfaces too."""
 
     name: str
 
@@ -44,6 +44,7 @@ class Release:
 
 # Oldest first.
 RELEASES = (Release("c56c73d"), Release("74363e14"), Release("3e0af850"), Release("55996a6f"))
+LAST_RELEASE = RELEASES[-1]
 
 
 def missing(released: set[str], current: set[str]) -> list[str]:

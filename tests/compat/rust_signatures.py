@@ -11,11 +11,10 @@ UNSTABLE_TRAITS = {"Freeze", "UnsafeUnpin", "StructuralPartialEq", "TrivialClone
 
 @dataclass
 class Api:
-    """The public API of one crate. Unless it `may_grow`, the member lists of exhaustive types are part of it."""
+    """The public API of one crate. The member lists of exhaustive types are part of it."""
 
     documents: dict[str, Json]
     crate: str
-    may_grow: bool
 
     def lines(self) -> Iterator[str]:
         return self.describe(self.crate, self.item(self.documents[self.crate]["root"]))
@@ -38,9 +37,6 @@ class Api:
             yield f"{path}({self.show(inputs)}) -> {self.show([inner['sig']['output'], inner['generics'], header])}"
         elif kind == "struct_field":
             yield f"{path}: {self.show(inner)}"
-        elif kind == "assoc_const" and self.may_grow and item["name"] == "ALL" and "array" in inner["type"]:
-            # The list of an enum's variants grows with the enum.
-            yield f"{path}: array({self.show(inner['type']['array']['type'])})"
         elif kind in ("constant", "static", "type_alias", "assoc_const", "assoc_type"):
             yield f"{path}: {self.show(inner['type'])}"
         elif kind == "trait":
@@ -60,7 +56,7 @@ class Api:
         public = [member for member in map(self.item, numbers) if kind != "struct" or member["visibility"] == "public"]
         for member in public:
             yield from self.describe(f"{path}::{member['name']}", member)
-        if not self.may_grow and len(public) == len(numbers) and "non_exhaustive" not in item["attrs"]:
+        if len(public) == len(numbers) and "non_exhaustive" not in item["attrs"]:
             yield f"{path} has exactly {sorted(member['name'] for member in public)}"
 
     def implementation(self, path: str, block: Json) -> Iterator[str]:

@@ -1,4 +1,4 @@
-"""Compares the Python package with each release that had it.
+"""Compares the Python package with the last release.
 
 The source becomes one line for each export, member, parameter and type. Parameters may accept more types, and results
 may gain literal values. Nothing is imported, so no native library has to be built.
@@ -9,9 +9,7 @@ import re
 from collections.abc import Iterator
 from pathlib import Path
 
-import pytest
-
-from compat.release import RELEASES, REQUIRES, ROOT, breaks
+from compat.release import LAST_RELEASE, REQUIRES, ROOT, breaks
 
 PACKAGE = "clients/python/felix"
 Function = ast.FunctionDef | ast.AsyncFunctionDef
@@ -159,9 +157,8 @@ def is_public(name: str) -> bool:
     return not name.startswith("_") or (name.endswith("__") and name not in ("__slots__", "__del__"))
 
 
-@pytest.mark.parametrize("release", RELEASES[1:], ids=str)
-def test_the_python_package_keeps_the_released_api(release, tmp_path):
-    release.check_out(tmp_path, PACKAGE)
+def test_the_python_package_keeps_the_released_api(tmp_path):
+    LAST_RELEASE.check_out(tmp_path, PACKAGE)
     released = {line for line in Package(tmp_path).lines() if not line.endswith(CHANGED)}
     found = breaks(released, set(Package(ROOT / PACKAGE).lines()))
     assert not found, "\n".join(found)

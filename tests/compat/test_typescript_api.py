@@ -1,4 +1,4 @@
-"""Lets the TypeScript compiler check that the browser and Node.js packages can stand in for each released one.
+"""Lets the TypeScript compiler check that the browser and Node.js packages can stand in for those of the last release.
 
 Every export must still exist. Functions and classes must be assignable to the released ones. Types may gain members,
 but keep those they had, and options may gain only optional ones.
@@ -13,10 +13,9 @@ from pathlib import Path
 
 import pytest
 
-from compat.release import RELEASES, ROOT, Release
+from compat.release import LAST_RELEASE, ROOT
 
-# Each package with the releases that had it.
-PACKAGES = {"clients/typescript": RELEASES, "clients/node": RELEASES[1:]}
+PACKAGES = ("clients/typescript", "clients/node")
 # The endings of the names of the types that users fill in.
 INPUTS = ("Options", "Settings", "Policy")
 HELPERS = """
@@ -84,8 +83,8 @@ def entry_points(package: Path) -> dict[str, str]:
     }
 
 
-def compare(release: Release, package: str, work: Path) -> dict[str, list[str]]:
-    release.check_out(work / "Old", package)
+def compare(package: str, work: Path) -> dict[str, list[str]]:
+    LAST_RELEASE.check_out(work / "Old", package)
     shutil.copytree(ROOT / package, work / "New", ignore=shutil.ignore_patterns("node_modules", "*.node"))
     (work / "node_modules").symlink_to(ROOT / package / "node_modules")
     # The compiled files of the Node.js package are not committed.
@@ -100,8 +99,8 @@ def compare(release: Release, package: str, work: Path) -> dict[str, list[str]]:
     return {name: check(work, old[name], new[name]) if name in new else ["removed"] for name in old}
 
 
-@pytest.mark.parametrize(("package", "release"), [(name, one) for name in PACKAGES for one in PACKAGES[name]], ids=str)
-def test_a_package_can_stand_in_for_the_released_one(package, release, tmp_path):
-    entry_points = compare(release, package, tmp_path)
+@pytest.mark.parametrize("package", PACKAGES)
+def test_a_package_can_stand_in_for_the_released_one(package, tmp_path):
+    entry_points = compare(package, tmp_path)
     found = [f"{name}: {problem}" for name, problems in entry_points.items() for problem in problems]
     assert entry_points and not found, "\n".join(found)
