@@ -51,7 +51,3 @@ pub use metrics::CATALOGUE as METRICS;
 pub use pages::{Page, Pages};
 pub use scope::{ScopeRefused, SharedStreams};
 pub use upstream::reach::RootsRefused;
-
-/// The former name of [`AuthRefused`].
-#[deprecated(note = "use `AuthRefused`")]
-pub type DoorRefused = AuthRefused;

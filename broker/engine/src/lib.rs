@@ -19,7 +19,6 @@
 mod batch;
 pub mod cache;
 pub mod coordinator;
-mod deprecated;
 mod effect;
 pub mod groups;
 mod input;
@@ -44,7 +43,6 @@ pub use felix_model::native::payload_digest;
 pub use crate::producers::kafka::{KafkaObserved, KafkaProduced};
 pub use crate::producers::snapshot::ProducerSnapshot;
 pub use batch::{BATCH_FRAME_SLOTS, Batch, BatchKind, Draft, Run};
-pub use deprecated::teams;
 pub use effect::{Appended, Effect};
 pub use input::{AckWhen, Append, CloseReason, Input, Page, Produced, ReaderId, Start, Ticket};
 pub use options::{CommitWhen, Limits, Overflow, ShardOptions, Storage};

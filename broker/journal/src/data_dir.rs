@@ -111,14 +111,6 @@ pub struct DataDir {
     _lock: Arc<dyn DiskFile>,
 }
 
-/// The former name of [`LogLocation`].
-#[deprecated]
-pub type LogPlace = LogLocation;
-
-/// The former name of [`CacheLocation`].
-#[deprecated]
-pub type CachePlace = CacheLocation;
-
 /// A log found in a data directory.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LogLocation {
@@ -317,31 +309,6 @@ pub fn group_logs(disk: &dyn Disk, root: &Path) -> Result<Vec<LogLocation>, Disk
         }
     }
     Ok(found)
-}
-
-/// The former name of [`group_log_dir`].
-#[deprecated]
-#[must_use]
-pub fn lane_dir(
-    root: &Path,
-    id: &StreamId,
-    incarnation: Incarnation,
-    shard: ShardIndex,
-) -> PathBuf {
-    group_log_dir(root, id, incarnation, shard)
-}
-
-/// The former name of [`group_log_beside`].
-#[deprecated]
-#[must_use]
-pub fn lane_beside(log_dir: &Path) -> PathBuf {
-    group_log_beside(log_dir)
-}
-
-/// The former name of [`group_logs`].
-#[deprecated]
-pub fn lanes(disk: &dyn Disk, root: &Path) -> Result<Vec<LogLocation>, DiskError> {
-    group_logs(disk, root)
 }
 
 /// The path of a cache shard's log under `root`, which need not exist yet.

@@ -114,10 +114,6 @@ pub struct Inspection {
     pub segments: Vec<SegmentReport>,
 }
 
-/// The former name of [`DamageLocation`].
-#[deprecated]
-pub type Place = DamageLocation;
-
 /// The byte of a segment at which damage begins.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct DamageLocation {
@@ -160,10 +156,6 @@ pub struct SegmentReport {
     /// The state of its seal, the summary file of a finished segment.
     pub seal: Derived,
 }
-
-/// The former name of [`BadBatch`].
-#[deprecated]
-pub type BadPlace = BadBatch;
 
 /// The first place in a segment that does not hold a valid batch.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]

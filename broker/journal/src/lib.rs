@@ -41,10 +41,6 @@ pub use log::{
 };
 pub use reader::{LogReader, Page, ReadRefused, Scrubbed, TimePoint, TimeScope};
 
-/// The former name of [`LogLocation`].
-#[deprecated]
-pub type LogPlace = LogLocation;
-
 #[cfg(test)]
 #[path = "../../model/src/golden.rs"]
 mod golden;

@@ -34,13 +34,6 @@ pub use server::{Embedding, OwnProblems, Running, StartRefused, Stopped, start};
 pub use transport::in_process::{InProcess, InProcessCall};
 pub use transport::tls::{Identity, TlsRefused};
 
-/// The former name of [`InProcess`].
-#[deprecated]
-pub type Near = InProcess;
-/// The former name of [`InProcessCall`].
-#[deprecated]
-pub type NearCall = InProcessCall;
-
 #[cfg(test)]
 #[path = "../../model/src/golden.rs"]
 mod golden;

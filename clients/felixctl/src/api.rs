@@ -6,7 +6,7 @@ use std::time::Duration;
 use felix_controlplane_client::Addresses;
 use felix_controlplane_client::http::{self, HttpFailed};
 use felix_controlplane_client::limits::ANSWER_BYTES_MAX;
-use felix_controlplane_client::routes::{self, Request, Route};
+use felix_controlplane_client::routes::{Request, Route};
 use felix_meta::http::{ErrorBody, Page};
 use reqwest::header::{HeaderName, HeaderValue};
 use reqwest::{Client, Method, StatusCode};
@@ -350,65 +350,10 @@ pub(crate) fn unreachable_hint(reason: &str) -> &'static str {
 pub(crate) const CERTIFICATE_HINT: &str =
     "give --client-cert-file and --client-key-file, signed by an authority that the server trusts";
 
-#[deprecated(note = "send a request of `felix_controlplane_client::routes`")]
-#[doc(hidden)]
-impl Api {
-    pub async fn get(&self, path: &str) -> Result<Value, Failure> {
-        self.call(by_path(Method::GET, path, None)).await
-    }
-    pub async fn list(&self, path: &str) -> Result<Vec<Value>, Failure> {
-        self.fetch_all(by_path(Method::GET, path, None)).await
-    }
-    pub async fn list_whole(&self, path: &str) -> Result<Vec<Value>, Failure> {
-        #[derive(serde::Deserialize)]
-        #[serde(untagged)]
-        enum WholeList {
-            Bare(Vec<Value>),
-            Wrapped { items: Vec<Value> },
-        }
-        let route = by_path(Method::GET, path, None);
-        let list = serde_json::from_value(self.call(route).await?);
-        let (WholeList::Bare(items) | WholeList::Wrapped { items }) =
-            list.map_err(|_| Failure::failed(format!("{} did not answer with a list", self.who)))?;
-        Ok(items)
-    }
-    pub async fn create(&self, path: &str, body: &Value) -> Result<(Created, Value), Failure> {
-        self.make(by_path(Method::POST, path, Some(body))).await
-    }
-    pub async fn post(&self, path: &str, body: Option<&Value>) -> Result<Value, Failure> {
-        self.call(by_path(Method::POST, path, body)).await
-    }
-    pub async fn patch(&self, path: &str, body: &Value) -> Result<Value, Failure> {
-        self.call(by_path(Method::PATCH, path, Some(body))).await
-    }
-    pub async fn put(&self, path: &str, body: &Value) -> Result<Value, Failure> {
-        self.call(by_path(Method::PUT, path, Some(body))).await
-    }
-    pub async fn delete(&self, path: &str) -> Result<(), Failure> {
-        let route = by_path(Method::DELETE, path, None);
-        self.call(route).await.map(drop)
-    }
-    pub async fn delete_this(&self, path: &str, body: &Value) -> Result<(), Failure> {
-        let route = by_path(Method::DELETE, path, Some(body));
-        self.call(route).await.map(drop)
-    }
-}
-
-fn by_path(method: Method, path: &str, body: Option<&Value>) -> Route<Page<Value>> {
-    let mut route = Route::new(method, path);
-    route.request.body = body.cloned();
-    route
-}
-
-/// Percent-encodes one part of a path, or one value of a query.
-#[deprecated(note = "use `felix_controlplane_client::routes::quote`")]
-pub fn quote(text: &str) -> String {
-    routes::quote(text)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use felix_controlplane_client::routes;
 
     fn api() -> Api {
         let timeout = Duration::from_secs(1);

@@ -4,10 +4,6 @@ use std::io::{self, BufRead, IsTerminal as _, Write};
 
 use crate::exit::{Exit, Failure};
 
-#[deprecated(note = "renamed to `Confirmation`")]
-#[doc(hidden)]
-pub type Asking = Confirmation;
-
 /// Whether to ask for confirmation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Confirmation {

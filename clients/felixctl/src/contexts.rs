@@ -12,10 +12,6 @@ use serde::{Deserialize, Serialize};
 use crate::cli::Connection;
 use crate::exit::{Exit, Failure};
 
-#[deprecated(note = "renamed to `OnNameClash`")]
-#[doc(hidden)]
-pub type Taken = OnNameClash;
-
 /// All contexts, and which one is selected.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]

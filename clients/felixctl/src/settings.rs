@@ -19,10 +19,6 @@ use crate::secret::Secret;
 use crate::sign_in::SignIn;
 use crate::trust::{Identity, Tls};
 
-#[deprecated(note = "renamed to `SettingOrigins`")]
-#[doc(hidden)]
-pub type Given = SettingOrigins;
-
 /// The largest token that a server accepts.
 pub(crate) const TOKEN_BYTES_MAX: u64 = 16 * 1024;
 

@@ -51,10 +51,6 @@ pub const POLLS_MAX: usize = 10_000;
 /// waits until there is room for its dead letter.
 pub const DEAD_LETTERS_MAX: usize = 20_000;
 
-/// The former name of [`DEAD_LETTERS_MAX`].
-#[deprecated]
-pub const LETTERS_MAX: usize = DEAD_LETTERS_MAX;
-
 /// The pause before another attempt to store a dead letter, in milliseconds.
 pub const BURY_AGAIN_MS: u64 = 30_000;
 

@@ -59,7 +59,6 @@ use std::ops::Range;
 
 use felix_model::{Generation, Offset, TimeMs};
 
-pub use crate::deprecated::groups::*;
 pub use added::InheritedSettings;
 pub use counts::JobCounts;
 pub use cron::{BadRecurrence, Cron};

@@ -11,8 +11,6 @@ use std::sync::Arc;
 use felix_model::TimeMs;
 use felix_model::codec::layout;
 
-pub use crate::deprecated::membership::*;
-
 pub use classic::{
     ClassicAnswer, ClassicEffect, ClassicGroup, ClassicInput, ClassicJoin, ClassicOptions,
     ClassicSnapshot, ClassicState, ClassicSync, Client, Joined, JoinedMember, MemberIdentity,

@@ -288,13 +288,6 @@ impl Running {
         InProcess::new(Arc::clone(&self.service))
     }
 
-    /// The former name of [`Self::in_process`].
-    #[deprecated]
-    #[must_use]
-    pub fn near(&self) -> InProcess {
-        self.in_process()
-    }
-
     /// The address that clients connect to.
     pub fn address(&self) -> SocketAddr {
         self.address

@@ -69,10 +69,6 @@ use crate::output::Shape;
 use crate::secret::Secret;
 use crate::sign_in::SignIn;
 
-#[deprecated(note = "renamed to `ProgramArgs`")]
-#[doc(hidden)]
-pub type Passed = ProgramArgs;
-
 /// Felix from the command line: start a node, publish, subscribe and administer.
 #[derive(Debug, Parser)]
 #[command(

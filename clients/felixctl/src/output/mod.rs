@@ -21,10 +21,6 @@ use std::io::{self, IsTerminal as _, Write};
 
 use clap::ValueEnum;
 
-#[deprecated(note = "renamed to `ReadRecord`")]
-#[doc(hidden)]
-pub type Seen = ReadRecord;
-
 /// How results are printed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum Shape {

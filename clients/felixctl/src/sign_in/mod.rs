@@ -17,10 +17,6 @@ use std::path::PathBuf;
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 
-#[deprecated(note = "renamed to `SubjectToken`")]
-#[doc(hidden)]
-pub type Chosen = SubjectToken;
-
 /// The default scopes.
 pub const SCOPE: &str = "openid profile email";
 

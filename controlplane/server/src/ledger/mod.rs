@@ -168,10 +168,6 @@ pub trait Ledger: Send + Sync + Debug + 'static {
     fn close(self: Box<Self>);
 }
 
-/// The former name of [`LedgerStatus`].
-#[deprecated]
-pub type Standing = LedgerStatus;
-
 /// Whether a ledger is ready, and who leads it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LedgerStatus {

@@ -52,7 +52,3 @@ pub use records::{Reach, RecordLog, RecordsFailed};
 pub use snapshot::StageFailed;
 pub use transport::{CallFailed, CallFuture, Peer, SingleVoter, Transport};
 pub use types::{ApplyOutcome, Member, Proposal, ProposalId, StorageId, Types, Write};
-
-/// The former name of [`RaftDirRefused`].
-#[deprecated]
-pub type PlaceRefused = RaftDirRefused;
