@@ -8,13 +8,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use felix_wire::error::Code;
-use felix_wire::extension::Extension;
 use felix_wire::extension::requests::{Ask, Asks, Call, List, Reply, Settled, WriteNumber};
 use felix_wire::publish::Names;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
-use super::published;
 use super::retry::{self, Attempt, CallOptions, Repeat, Request, timed_out};
 use super::routes::Lease;
 use crate::address::Address;
@@ -81,10 +79,7 @@ impl Inner {
             CallChannel::Near(request.send_near(near, deadline).await?)
         } else {
             let link = self.brokers.reach(at, how.slot, deadline).await?;
-            let Some(sent) = send_on(&link, &self.brokers.config, &request.call, deadline) else {
-                let feature = request.call.ask.kind().extension().name();
-                return Err(CallFailed::Unsupported { feature });
-            };
+            let sent = send_on(&link, &self.brokers.config, &request.call, deadline)?;
             sent.accepted().await.map_err(unsent)?;
             CallChannel::Stream(sent)
         };
@@ -297,18 +292,9 @@ impl<'a> BinaryCall<'a> {
             let answer = sent.answer().await;
             return outcome_of(answer, how.repeat, !brokers.config.token.is_fixed());
         }
-        let placed = match self.place_now(at.as_ref(), how, deadline) {
-            Some(placed) => Some(placed),
+        let mut placed = match self.place_now(at.as_ref(), how, deadline) {
+            Some(placed) => placed,
             None => Box::pin(self.place(at, how, deadline)).await?,
-        };
-        let Some(mut placed) = placed else {
-            // A published message has no room for the number.
-            if how.repeat == Repeat::Numbered {
-                let feature = Extension::WriteSeries.name();
-                return Err(CallFailed::Unsupported { feature });
-            }
-            let reply = published::ask(brokers, &self.call, how).await;
-            return reply.map(Attempt::Answered);
         };
         on_placed();
         let answer = (&mut placed.sent).await;
@@ -381,21 +367,20 @@ impl<'a> BinaryCall<'a> {
             Some(leader) => Arc::clone(leader),
             None => brokers.open_link(at, how.slot)?,
         };
-        place_on(link, lease, &brokers.config, &self.call, deadline)
+        place_on(link, lease, &brokers.config, &self.call, deadline).ok()
     }
 
-    /// Waits for the call's route and connection, and puts it there. Returns `None` if the broker lacks the call's
-    /// extension.
+    /// Waits for the call's route and connection, and puts it there.
     async fn place(
         &self,
         at: Option<Address>,
         how: CallOptions,
         deadline: Instant,
-    ) -> Result<Option<Placed>, CallFailed> {
+    ) -> Result<Placed, CallFailed> {
         let brokers = Arc::clone(&self.inner.brokers);
         let Some(key) = self.routed_key(at.as_ref()).cloned() else {
             let link = brokers.reach(at, how.slot, deadline).await?;
-            return Ok(place_on(link, None, &brokers.config, &self.call, deadline));
+            return place_on(link, None, &brokers.config, &self.call, deadline);
         };
         let routes = Arc::clone(&self.inner.routes);
         let call = self.call.clone();
@@ -407,13 +392,7 @@ impl<'a> BinaryCall<'a> {
                 Some(leader) => Arc::clone(leader),
                 None => brokers.reach(None, how.slot, deadline).await?,
             };
-            Ok(place_on(
-                link,
-                Some(lease),
-                &brokers.config,
-                &call,
-                deadline,
-            ))
+            place_on(link, Some(lease), &brokers.config, &call, deadline)
         };
         let (mut sender, placed) = oneshot::channel();
         let held = async move {
@@ -435,27 +414,27 @@ fn place_on(
     config: &Config,
     call: &Call,
     deadline: Instant,
-) -> Option<Placed> {
-    Some(Placed {
+) -> Result<Placed, CallFailed> {
+    Ok(Placed {
         sent: send_on(&link, config, call, deadline)?,
         lease,
         _link: link,
     })
 }
 
-/// Puts a call behind the earlier ones of a connection. Returns `None` if the broker lacks the call's extension.
-fn send_on(link: &Link, config: &Config, call: &Call, deadline: Instant) -> Option<CallInFlight> {
-    let granted = link.granted.extensions;
-    if !granted.contains(call.ask.kind().extension()) {
-        return None;
+/// Puts a call behind the earlier ones of a connection.
+fn send_on(
+    link: &Link,
+    config: &Config,
+    call: &Call,
+    deadline: Instant,
+) -> Result<CallInFlight, CallFailed> {
+    let extension = call.ask.kind().extension();
+    if !link.granted.extensions.contains(extension) {
+        let feature = extension.name();
+        return Err(CallFailed::Unsupported { feature });
     }
-    if granted.contains(Extension::Incarnations) {
-        return Some(link.call(config, call, deadline));
-    }
-    // An older broker would refuse the `incarnation` field as malformed.
-    let mut older = call.clone();
-    older.ask.take_incarnation();
-    Some(link.call(config, &older, deadline))
+    Ok(link.call(config, call, deadline))
 }
 
 /// Returns the cache key, if the call concerns a single shard of a cache.

@@ -114,12 +114,6 @@ impl Request for MessageCall<'_> {
     fn is_read(&self) -> bool {
         self.how.repeat == Repeat::Always
     }
-
-    fn shorten_wait(&mut self, wait_ms: u32) {
-        if let Message::GroupPoll(poll) = &mut self.request {
-            poll.wait_ms = poll.wait_ms.min(wait_ms.into());
-        }
-    }
 }
 
 pub(crate) fn next_request_id() -> u64 {

@@ -248,8 +248,6 @@ impl Request for OrderedCall<'_> {
         !self.is_write
     }
 
-    fn shorten_wait(&mut self, _: u32) {}
-
     fn note_unknown_outcome(&mut self) {
         self.call.note_unknown_outcome();
     }

@@ -75,7 +75,7 @@ pub(crate) trait Request {
     fn is_read(&self) -> bool;
 
     /// Limits how long the broker may wait for records, so that a repeated poll ends by the deadline.
-    fn shorten_wait(&mut self, wait_ms: u32);
+    fn shorten_wait(&mut self, _wait_ms: u32) {}
 
     /// Called before a retry, if the last attempt may have been applied.
     fn note_unknown_outcome(&mut self) {}

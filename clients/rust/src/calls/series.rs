@@ -162,19 +162,16 @@ impl Series {
     /// Whether a write of the series `refused_id` failed because of its number. If so, this changes the numbering.
     #[cold]
     pub(super) fn adapt(&self, refused_id: u64, failed: &CallFailed) -> bool {
-        let next = if let CallFailed::Refused(refused) = failed {
-            match (refused.reason.as_deref(), refused.number) {
-                // The usual cause is that this machine's clock differs from the cluster's.
-                (Some(SERIES_UNKNOWN), Some(sequence)) => Numbering::start(sequence),
-                // An older broker does not know the number's flag.
-                (Some("malformed"), _) => Numbering::off(),
-                _ if refused.code == Code::FeatureNotEnabled.name() => Numbering::off(),
-                _ => return false,
-            }
-        } else if matches!(failed, CallFailed::Unsupported { .. }) {
-            Numbering::off()
-        } else {
+        let CallFailed::Refused(refused) = failed else {
             return false;
+        };
+        let next = match (refused.reason.as_deref(), refused.number) {
+            // The usual cause is that this machine's clock differs from the cluster's.
+            (Some(SERIES_UNKNOWN), Some(sequence)) => Numbering::start(sequence),
+            // An older broker does not know the number's flag.
+            (Some("malformed"), _) => Numbering::off(),
+            _ if refused.code == Code::FeatureNotEnabled.name() => Numbering::off(),
+            _ => return false,
         };
         let mut state = self.0.lock();
         if matches!(state.numbering, Numbering::On { id, .. } if id == refused_id) {

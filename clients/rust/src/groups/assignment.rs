@@ -164,7 +164,7 @@ impl Assignment {
         let mut state = self.lock();
         state.expelled = false;
         state.assigned = answer.shards;
-        state.expires = answer.holds.map(|holds| now + holds);
+        state.expires = Some(now + answer.holds);
         // If this worker no longer holds a shard that it just reported as held, send another heartbeat at once. Another
         // worker is waiting for that shard.
         let freed = !held.is_subset(&state.held(now));

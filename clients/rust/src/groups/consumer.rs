@@ -253,7 +253,7 @@ impl Supervisor {
         let held: BTreeSet<u32> = self.pollers.keys().copied().collect();
         let asked = Instant::now();
         let assigned = self.member.renew(&held).await?;
-        self.holds_until = assigned.holds.map(|holds| asked + holds);
+        self.holds_until = Some(asked + assigned.holds);
         self.renew_at = Instant::now() + assigned.again;
         for (shard, held) in &self.pollers {
             if !assigned.shards.contains(shard) {

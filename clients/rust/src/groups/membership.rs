@@ -67,8 +67,6 @@ enum State {
         generation: u64,
         connection: Option<usize>,
     },
-    /// The broker does not assign shards. Every consumer polls every shard, and claims prevent double delivery.
-    Alone,
 }
 
 /// The shards that a member may poll, and when to send the next heartbeat.
@@ -78,7 +76,7 @@ pub(super) struct Assigned {
     pub(super) again: Duration,
     /// How long the assignment is valid, counted from the request. After that, the shards may be assigned to another
     /// member.
-    pub(super) holds: Option<Duration>,
+    pub(super) holds: Duration,
 }
 
 impl Membership {
@@ -96,7 +94,6 @@ impl Membership {
     pub(super) async fn renew(&mut self, held: &BTreeSet<u32>) -> Result<Assigned, CallFailed> {
         loop {
             let answered = match self.state {
-                State::Alone => return self.alone().await,
                 State::Out => self.ask_to_join(held).await,
                 State::In { generation, .. } => self.heartbeat(generation, held).await,
             };
@@ -111,12 +108,8 @@ impl Membership {
                     return Ok(Assigned {
                         shards: assigned.assigned.iter().collect(),
                         again: again.max(HEARTBEAT_MIN),
-                        holds: Some(self.session),
+                        holds: self.session,
                     });
-                }
-                Err(CallFailed::Unsupported { .. }) => self.state = State::Alone,
-                Err(CallFailed::Refused(refused)) if refused.code == "feature_not_enabled" => {
-                    self.state = State::Alone;
                 }
                 Err(CallFailed::Refused(refused))
                     if refused.code == "stale_claim"
@@ -144,7 +137,7 @@ impl Membership {
     fn last_connection(&self) -> Option<usize> {
         match self.state {
             State::In { connection, .. } => connection,
-            State::Out | State::Alone => None,
+            State::Out => None,
         }
     }
 
@@ -179,15 +172,6 @@ impl Membership {
             held: List::build(held.iter().copied()).map_err(unsendable)?,
         };
         self.group.ask(request).await
-    }
-
-    async fn alone(&self) -> Result<Assigned, CallFailed> {
-        let shards = self.group.shards().await?;
-        Ok(Assigned {
-            shards: (0..shards).collect(),
-            again: self.session,
-            holds: None,
-        })
     }
 
     /// Leaves the group, so that other members get the shards at once.

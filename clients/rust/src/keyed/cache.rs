@@ -10,7 +10,7 @@ use felix_wire::publish::Names;
 
 use super::oversized;
 use super::watch::Watch;
-use crate::calls::{CallOptions, Repeat, UNKNOWN_VERSION};
+use crate::calls::{CallOptions, Repeat};
 use crate::client::Client;
 use crate::error::{CacheFailed, CallFailed};
 
@@ -33,10 +33,9 @@ pub struct Cache {
 pub struct Entry {
     /// The value. Empty if values were not requested.
     pub value: Bytes,
-    /// The version of the write that set the value. Versions increase within a shard. `None` if the broker does not
-    /// report it.
+    /// The version of the write that set the value. Versions increase within a shard. It is never `None`.
     pub version: Option<u64>,
-    /// The expiry time in Unix milliseconds. `None` if it never expires, or the broker does not report it.
+    /// The expiry time in Unix milliseconds. `None` if it never expires.
     pub expires_at_ms: Option<u64>,
 }
 
@@ -104,7 +103,7 @@ impl Cache {
     }
 
     /// Reads many keys and returns their entries in the same order. This takes one request, or a few if the values are
-    /// large. A broker that speaks only the published protocol needs one request per key.
+    /// large.
     pub async fn get_many<K>(
         &self,
         keys: impl IntoIterator<Item = K>,
@@ -117,13 +116,9 @@ impl Cache {
         while let Some(rest) = keys.get(entries.len()..).filter(|rest| !rest.is_empty()) {
             let keys = List::build(rest.iter().take(GET_MANY_KEYS).cloned());
             let keys = keys.map_err(oversized("keys"))?;
-            let got = match self
+            let got = self
                 .ask_in_turn(CacheGetMany { keys }, Repeat::Always)
-                .await
-            {
-                Err(CallFailed::Unsupported { .. }) => return self.get_each(&keys_of(rest)).await,
-                got => got?,
-            };
+                .await?;
             if got.slots.is_empty() {
                 let what = "the broker answered none of the requested keys".to_owned();
                 return Err(CallFailed::Protocol { what }.into());
@@ -134,15 +129,7 @@ impl Cache {
         Ok(entries)
     }
 
-    async fn get_each(&self, keys: &[&str]) -> Result<Vec<Option<Entry>>, CacheFailed> {
-        let mut entries = Vec::with_capacity(keys.len());
-        for key in keys {
-            entries.push(self.get(key).await?);
-        }
-        Ok(entries)
-    }
-
-    /// Sets a key with no expiry. Returns the new version, or `None` if the broker does not report it.
+    /// Sets a key with no expiry. Returns the new version, which is never `None`.
     ///
     /// # Errors
     /// [`CacheFailed::Call`]. With [`Retry::OutcomeUnknown`](crate::Retry::OutcomeUnknown) the key may have been set:
@@ -202,7 +189,7 @@ impl Cache {
             follows: None,
         };
         let stored = self.ask_in_turn(request, repeat).await?;
-        Ok(known(stored.version))
+        Ok(Some(stored.version))
     }
 
     /// Removes a key. Returns the removed entry, or `None` if the key did not exist.
@@ -292,19 +279,11 @@ impl Cache {
 /// The most keys in one request.
 const GET_MANY_KEYS: usize = 1_000;
 
-fn keys_of(keys: &[Text]) -> Vec<&str> {
-    keys.iter().map(Text::as_str).collect()
-}
-
-fn known(version: u64) -> Option<u64> {
-    Some(version).filter(|&version| version != UNKNOWN_VERSION)
-}
-
 impl From<wire::Entry> for Entry {
     fn from(entry: wire::Entry) -> Self {
         Self {
             value: entry.value,
-            version: known(entry.version),
+            version: Some(entry.version),
             expires_at_ms: Some(entry.expires_at_ms).filter(|&at| at != 0),
         }
     }

@@ -12,7 +12,7 @@ use felix_wire::publish::Names;
 use parking_lot::Mutex;
 
 use super::oversized;
-use crate::calls::{CallOptions, Repeat, UNKNOWN_VERSION};
+use crate::calls::{CallOptions, Repeat};
 use crate::client::Client;
 use crate::error::{CallFailed, CommitFailed};
 
@@ -62,7 +62,7 @@ pub struct StateEntry {
     pub key: String,
     /// The value.
     pub value: Bytes,
-    /// Offset of the commit that wrote it; `None` if the broker does not report it.
+    /// Offset of the commit that wrote it. It is never `None`.
     pub version: Option<u64>,
 }
 
@@ -228,10 +228,9 @@ async fn send_numbered(
     Box::pin(client.inner.ask(names, request, CallOptions::new(repeat))).await
 }
 
-/// Whether the broker lacks idempotency keys, or the shard has no room for another. Nothing was applied then.
+/// Whether the shard has no room for another idempotency key. Nothing was applied then.
 fn takes_no_key(failed: &CallFailed) -> bool {
-    matches!(failed, CallFailed::Unsupported { .. })
-        || matches!(failed, CallFailed::Refused(it) if it.reason.as_deref() == Some("idempotency_keys"))
+    matches!(failed, CallFailed::Refused(it) if it.reason.as_deref() == Some("idempotency_keys"))
 }
 
 impl IntoFuture for Commit {
@@ -279,7 +278,7 @@ impl State {
         let entry = got.value.map(|versioned| StateEntry {
             key: key.to_owned(),
             value: versioned.value,
-            version: Some(versioned.version).filter(|&version| version != UNKNOWN_VERSION),
+            version: Some(versioned.version),
         });
         let as_of = got.as_of;
         Ok(StateRead { entry, as_of })

@@ -192,8 +192,6 @@ impl Request for RecordsIf<'_> {
     fn is_read(&self) -> bool {
         false
     }
-
-    fn shorten_wait(&mut self, _: u32) {}
 }
 
 fn read_publish_if(

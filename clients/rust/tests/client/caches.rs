@@ -1,4 +1,4 @@
-//! Tests caches, counters and commits, both as binary calls and as JSON messages.
+//! Tests caches, counters and commits.
 
 #![expect(
     clippy::wildcard_enum_match_arm,
@@ -7,14 +7,13 @@
 
 use std::time::Duration;
 
-use felix_client::{CacheFailed, CommitFailed, Condition, ListOptions, Retry};
+use felix_client::{CacheFailed, CallFailed, CommitFailed, Condition, ListOptions, Retry};
 use felix_wire::error::{Code, Failure};
 use felix_wire::extension::Refused;
 use felix_wire::extension::requests::{
     self as wire, Ask, CacheGot, CacheGotMany, CacheListed, CacheStored, Committed, CounterValue,
     Entry, List, Listed, Reply, Slot,
 };
-use felix_wire::message::{self, CacheCondition, Message};
 
 use super::fake::FakeBroker;
 
@@ -205,59 +204,14 @@ async fn without_a_number_a_version_mismatch_after_a_lost_answer_is_an_unknown_o
 }
 
 #[tokio::test]
-async fn calls_fall_back_to_published_messages_without_the_extension() {
+async fn a_broker_without_the_extension_is_refused_by_name() {
     let broker = FakeBroker::start();
-    let (client, conn, _pipe) = broker.client().await;
+    let (client, _conn, _pipe) = broker.client().await;
     let cache = client.cache("sessions").unwrap();
-    let answer = async {
-        let (Message::CacheGet(get), mut stream) = conn.asked().await else {
-            panic!()
-        };
-        let value = message::CacheValue {
-            tenant_id: get.tenant_id,
-            namespace: get.namespace,
-            cache: get.cache,
-            key: get.key,
-            value: Some("v".into()),
-            request_id: get.request_id,
-            version: Some(7),
-        };
-        stream.say(value).await;
-        let (Message::CachePutIf(put), mut stream) = conn.asked().await else {
-            panic!()
-        };
-        assert_eq!(put.condition, CacheCondition::Absent);
-        let request_id = put.request_id;
-        let (applied, version) = (false, Some(42));
-        stream
-            .say(message::CacheConditionResult {
-                applied,
-                version,
-                request_id,
-            })
-            .await;
-        let (Message::CounterAdd(add), mut stream) = conn.asked().await else {
-            panic!()
-        };
-        let request_id = add.request_id;
-        let value = Some(add.delta);
-        stream
-            .say(message::CounterValue { value, request_id })
-            .await;
-    };
-    let ask = async {
-        let read = cache.get("a").await.unwrap().unwrap();
-        let put = cache.put_if("a", "b", Condition::Absent, None).await;
-        let counter = client.counter("sessions").unwrap();
-        (read, put, counter.add("hits", 3).await)
-    };
-    let ((read, put, sum), ()) = tokio::join!(ask, answer);
-    assert_eq!((&read.value[..], read.version), (b"v".as_slice(), Some(7)));
-    let current_version = Some(42);
-    assert_eq!(put, Err(CacheFailed::VersionMismatch { current_version }));
-    assert_eq!(sum, Ok(3));
-    let listed = cache.list(ListOptions::default()).await;
-    assert_eq!(listed.unwrap_err().code(), "unsupported");
+    let feature = "requests";
+    let refusal = CacheFailed::Call(CallFailed::Unsupported { feature });
+    assert_eq!(cache.get("a").await.unwrap_err(), refusal);
+    assert_eq!(cache.put("a", "b").await.unwrap_err(), refusal);
 }
 
 #[tokio::test]

@@ -10,15 +10,13 @@ use std::time::Duration;
 
 use felix_client::{Claim, Client, ConsumerOptions, Origin, PollOptions, ReconnectPolicy};
 use felix_wire::error::{Code, Failure};
-use felix_wire::extension::Extension;
 use felix_wire::extension::requests::{
     self as wire, Ask, GroupPoll, GroupPolled, List, MemberAssigned, MemberLeft, Reply, Settled,
     Unsettled,
 };
-use felix_wire::message::{self, Message};
 use tokio::sync::mpsc;
 
-use super::fake::{FakeBroker, FakeStream, serving_calls};
+use super::fake::{FakeBroker, FakeStream};
 
 fn claimed(offset: u64) -> wire::Claimed {
     wire::Claimed {
@@ -133,28 +131,23 @@ async fn a_poll_hands_out_whole_records_and_an_ack_names_deliveries() {
 }
 
 #[tokio::test]
-async fn an_ack_names_the_incarnation_only_to_a_broker_with_the_extension() {
-    for (extension, expected) in [(Extension::Incarnations, Some(9)), (Extension::Raw, None)] {
-        let (broker, mut served) = (FakeBroker::start(), serving_calls());
-        served.extensions = [Extension::Requests, extension].into_iter().collect();
-        let serve = async {
-            let conn = broker.accept().await;
-            let pipe = conn.welcome_with(&served).await;
-            let mut line = conn.welcome_with(&served).await;
-            let (id, mut ask) = line.call().await;
-            assert_eq!(ask.take_incarnation(), expected);
-            line.reply(id, Reply::GroupAck(settled(Vec::new()))).await;
-            (conn, pipe, line)
+async fn an_ack_of_a_pinned_group_names_the_incarnation() {
+    let broker = FakeBroker::start();
+    let (client, conn, _pipe) = broker.calling(broker.builder()).await;
+    let serve = async {
+        let mut line = conn.line().await;
+        let (id, Ask::GroupAck(ack)) = line.call().await else {
+            panic!()
         };
-        let work = async {
-            let client = broker.builder().connect().await.unwrap();
-            let (group, incarnation) = (0, 9);
-            let origin = Origin { group, incarnation };
-            let group = client.group("orders", "billing").unwrap().pinned(origin);
-            group.ack(0, &[], None).await.unwrap();
-        };
-        tokio::join!(work, serve);
-    }
+        assert_eq!(ack.incarnation, Some(9));
+        line.reply(id, Reply::GroupAck(settled(Vec::new()))).await;
+        line
+    };
+    let (group, incarnation) = (0, 9);
+    let origin = Origin { group, incarnation };
+    let group = client.group("orders", "billing").unwrap().pinned(origin);
+    let (acked, _line) = tokio::join!(group.ack(0, &[], None), serve);
+    acked.unwrap();
 }
 
 #[tokio::test]
@@ -391,65 +384,4 @@ async fn a_closing_consumer_releases_prefetched_records_and_leaves() {
     };
     let ((), back) = tokio::join!(work, serve);
     assert_eq!(back, [1, 2]);
-}
-
-#[tokio::test]
-async fn without_the_extension_a_consumer_polls_every_shard() {
-    let broker = FakeBroker::start();
-    let (client, conn, _pipe) = broker.client().await;
-    let serve = async {
-        loop {
-            let (asked, mut stream) = conn.asked().await;
-            match asked {
-                Message::StreamShards(ask) => {
-                    let request_id = ask.request_id;
-                    stream
-                        .say(message::StreamShardsView {
-                            shards: 2,
-                            request_id,
-                            routing: None,
-                            spread_keyless: false,
-                        })
-                        .await;
-                }
-                Message::GroupPoll(poll) => {
-                    let request_id = poll.request_id;
-                    let records = (poll.shard == 1 && poll.reclaim).then(|| message::GroupRecord {
-                        offset: 4,
-                        payload: "p".into(),
-                        attempts: 2,
-                        skipped_before: None,
-                        publisher: None,
-                        timestamp_micros: Some(5_000),
-                    });
-                    let records = records.into_iter().collect();
-                    stream
-                        .say(message::GroupRecords {
-                            records,
-                            request_id,
-                        })
-                        .await;
-                }
-                Message::GroupAck(ack) => {
-                    assert_eq!((ack.shard, ack.offset), (1, 4));
-                    let request_id = ack.request_id;
-                    stream.say(message::CacheOk { request_id }).await;
-                }
-                other => panic!("{other:?}"),
-            }
-        }
-    };
-    let work = async {
-        let mut consumer = options(&client).await.unwrap();
-        let record = consumer.next().await.unwrap().unwrap();
-        assert_eq!(
-            (record.shard, record.attempts, record.timestamp_ms),
-            (1, 2, 5)
-        );
-        record.ack().await.unwrap();
-    };
-    tokio::select! {
-        () = serve => {}
-        () = work => {}
-    }
 }

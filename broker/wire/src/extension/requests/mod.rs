@@ -454,25 +454,6 @@ calls! {
     0x037f GroupShare => ParticipantAnswer,
 }
 
-impl Ask {
-    /// Removes the `incarnation` field from a call that settles claims, and returns its value.
-    #[expect(
-        clippy::wildcard_enum_match_arm,
-        reason = "other calls settle no claims"
-    )]
-    pub fn take_incarnation(&mut self) -> Option<u64> {
-        match self {
-            Self::GroupAck(GroupAck { incarnation, .. })
-            | Self::GroupNack(GroupNack { incarnation, .. })
-            | Self::GroupExtend(GroupExtend { incarnation, .. })
-            | Self::GroupSetAside(GroupSetAside { incarnation, .. })
-            | Self::GroupRelease(GroupRelease { incarnation, .. })
-            | Self::GroupFail(GroupFail { incarnation, .. }) => incarnation.take(),
-            _ => None,
-        }
-    }
-}
-
 impl CallKind {
     /// The extension that this kind of call belongs to.
     pub const fn extension(self) -> Extension {
