@@ -20,7 +20,6 @@ pub mod credentials;
 pub mod dev;
 pub mod exit;
 mod logging;
-mod older_releases;
 pub mod output;
 pub mod parse;
 pub mod progress;

@@ -6,7 +6,6 @@ use rustls::ClientConfig;
 
 use crate::Addresses;
 use crate::limits::{ERROR_BYTES_MAX, IDLE_TIME};
-use crate::older_releases::with_reason;
 
 /// Why a request gave no successful answer.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -63,7 +62,7 @@ pub async fn send(
     }
     let body = read(response, ERROR_BYTES_MAX).await?;
     let body = body.and_then(|body| serde_json::from_slice(&body).ok());
-    Err(HttpFailed::Refused(status, body.map(with_reason)))
+    Err(HttpFailed::Refused(status, body))
 }
 
 /// Reads a body, and gives up with `None` as soon as it is over the limit.

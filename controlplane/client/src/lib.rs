@@ -26,7 +26,6 @@ pub mod http;
 pub mod limits;
 mod lookups;
 mod membership;
-mod older_releases;
 mod relay;
 mod renew;
 mod route;

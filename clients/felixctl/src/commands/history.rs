@@ -156,13 +156,17 @@ pub(super) async fn check_brokers(
         prefixes &= answer.fault.is_some();
         // A call to a broker that cannot be reached goes to another one.
         if checked.iter().any(|it| it.broker == answer.broker) {
-            let message = "a broker cannot be reached; `felixctl broker ls` shows which are down";
-            return Err(Failure::new(Exit::Unavailable, message));
+            return Err(unreachable_broker());
         }
         checked.push(answer);
     }
     checked.sort_by(|one, other| one.broker.cmp(&other.broker));
     Ok(checked)
+}
+
+fn unreachable_broker() -> Failure {
+    let message = "a broker cannot be reached; `felixctl broker ls` shows which are down";
+    Failure::new(Exit::Unavailable, message)
 }
 
 /// Names the brokers that [`check_brokers`] leaves out because they are down, if there are any.

@@ -4,8 +4,8 @@ mod moves;
 
 use felix_controlplane_client::{Addresses, routes};
 use felix_meta::ResourceId;
-use felix_meta::health::{CopyState, ShardState};
-use felix_meta::http::{AssignmentItem, BrokerLogs, CopyItem, LogItem, Promotion};
+use felix_meta::health::{CopyState, Reason, ShardState};
+use felix_meta::http::{AssignmentItem, BrokerLogs, CopyItem, LogItem, ProblemItem, Promotion};
 use serde::{Deserialize as _, Serialize};
 use serde_json::Value;
 
@@ -14,7 +14,6 @@ use super::App;
 use crate::api::Api;
 use crate::cli::{ShardCommand, ShardName};
 use crate::exit::{Exit, Failure};
-use crate::older_releases;
 use crate::output::{Field, Report, optional_field};
 use crate::settings::Settings;
 use crate::trust::Tls;
@@ -242,6 +241,20 @@ fn resource_id(settings: &Settings, shard: &ShardName) -> Result<ResourceId, Fai
     ResourceId::try_from(resource(settings, shard)?).map_err(Failure::usage)
 }
 
+/// The state and the problem of a listed shard. A listing without its health must not pass for a healthy one.
+pub(super) fn state_of(shard: &AssignmentItem) -> (ShardState, Option<ProblemItem>) {
+    if let Some(health) = &shard.health {
+        return (health.state, health.problem.clone());
+    }
+    let problem = ProblemItem {
+        code: Reason::OldRelease.code().to_owned(),
+        reason: "the control plane's release does not support health reports".to_owned(),
+        advice: "upgrade it".to_owned(),
+        cause: None,
+    };
+    (ShardState::Unknown, Some(problem))
+}
+
 #[derive(Serialize)]
 struct Row<'a> {
     stream: String,
@@ -264,7 +277,7 @@ struct Row<'a> {
 impl<'a> Row<'a> {
     fn of(shard: &'a AssignmentItem) -> Self {
         let health = shard.health.as_ref();
-        let (state, problem) = older_releases::state_of(shard);
+        let (state, problem) = state_of(shard);
         let problem = problem.or_else(|| health?.stuck.clone());
         let replicas: Vec<_> = shard.replica_set().collect();
         let joining = shard.joining.iter().filter(|name| !replicas.contains(name));

@@ -275,20 +275,12 @@ impl Log for Shard {
                 Err(CallFailed::Refused(refused))
                     if refused.reason.as_deref() == Some(RawError::OutOfOrderSequence.word()) =>
                 {
-                    let next = expected_sequence(refused.number, &refused.message);
+                    let next = refused.number.and_then(|it| u32::try_from(it).ok());
                     next.map(Some).ok_or_else(|| bad_call(refused))
                 }
                 Err(error) => Err(failure(PublishFailed::Call(error))),
             }
         }))
-    }
-}
-
-/// The sequence number that a broker expected. An older release gives it only as the last word of its message.
-fn expected_sequence(number: Option<u64>, message: &str) -> Option<u32> {
-    match number {
-        Some(number) => number.try_into().ok(),
-        None => message.rsplit(' ').next()?.parse().ok(),
     }
 }
 
@@ -331,19 +323,4 @@ pub(super) fn build_batch<'a>(
 
 pub(super) fn is_out_of_range(failure: &Failure) -> bool {
     failure.code == RawError::OffsetOutOfRange.word()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_message_gives_the_expected_sequence_only_if_the_refusal_has_no_number() {
-        assert_eq!(
-            expected_sequence(Some(7), "reworded for release 2"),
-            Some(7)
-        );
-        assert_eq!(expected_sequence(None, "the next sequence is 45"), Some(45));
-        assert_eq!(expected_sequence(None, "out of sequence"), None);
-    }
 }

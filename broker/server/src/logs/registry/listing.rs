@@ -69,8 +69,7 @@ impl<S: Spec> Registry<S> {
                 row.state = LogState::Corrupt;
                 Some((LogProblem::Damaged, damage.to_string()))
             } else if let Some(damage) = group_damage {
-                // Older releases of `doctor` match this prefix.
-                Some((LogProblem::GroupLogDamaged, format!("group lane: {damage}")))
+                Some((LogProblem::GroupLogDamaged, format!("group log: {damage}")))
             } else if spec.is_retention_suspended(&actor) {
                 Some((LogProblem::RetentionSuspended, retention_suspended()))
             } else {

@@ -188,7 +188,7 @@ item! {
     }
 }
 
-/// The line that `HistoryVerified` and `ShardHistory` carry. Released programs parse it, so it must not change.
+/// The line that `HistoryVerified` and `ShardHistory` carry.
 impl fmt::Display for ObjectFault {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self {

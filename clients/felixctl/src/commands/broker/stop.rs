@@ -1,8 +1,7 @@
 //! Drains a broker, and says whether it can be stopped.
 
-use std::sync::atomic::{AtomicBool, Ordering};
-
 use felix_controlplane_client::routes::cluster;
+use felix_meta::health::Reason;
 use felix_meta::http::{Lifecycle, ObstacleItem};
 use serde_json::json;
 
@@ -10,8 +9,7 @@ use crate::api::Api;
 use crate::cli::CanStop;
 use crate::commands::App;
 use crate::commands::shard::{Obstacle, wait_until};
-use crate::exit::{Exit, Failure};
-use crate::older_releases::OLD_RELEASE;
+use crate::exit::Failure;
 use crate::output::{Field, Report, counted};
 
 const FIELDS: &[Field] = &[Field::plain("name"), Field::plain("can_stop")];
@@ -49,22 +47,13 @@ pub(super) async fn drain(app: &App, api: &Api, name: &str, wait: bool) -> Resul
             "Broker {name} is draining. `felixctl shard moves` shows the progress."
         ))?);
     }
-    let is_known = AtomicBool::new(true);
     let stuck = Obstacle::default();
     wait_until(app, api, async |_| {
         if let Some(left) = shards_left(api, name, &stuck).await? {
             return Ok(Some(left));
         }
-        let found = match obstacles(api, name).await {
-            // A control plane of an older release lacks this route.
-            Err(failure) if failure.exit == Exit::NotFound => {
-                is_known.store(false, Ordering::Relaxed);
-                return shards_left(api, name, &stuck).await;
-            }
-            found => found?,
-        };
-        is_known.store(found.is_empty(), Ordering::Relaxed);
-        match found.iter().find(|it| it.problem.code != OLD_RELEASE) {
+        let found = obstacles(api, name).await?;
+        match found.first() {
             Some(obstacle) if is_lasting(obstacle) => Err(refusal(name, &found)),
             Some(obstacle) => Ok(Some(waiting(obstacle))),
             // The check took a few seconds, so make sure that the drain was not cancelled meanwhile.
@@ -72,14 +61,8 @@ pub(super) async fn drain(app: &App, api: &Api, name: &str, wait: bool) -> Resul
         }
     })
     .await?;
-    if is_known.into_inner() {
-        app.output
-            .say(&format!("Broker {name} is drained and can be stopped."))?;
-    } else {
-        app.output.warn(&format!(
-            "broker {name} is drained, but an older release does not report whether the other copies are current"
-        ));
-    }
+    app.output
+        .say(&format!("Broker {name} is drained and can be stopped."))?;
     let broker = api.fetch(cluster::broker(name)).await?;
     let kept = broker.placement.load.replicas;
     if kept > 0 {
@@ -120,7 +103,7 @@ async fn obstacles(api: &Api, name: &str) -> Result<Vec<ObstacleItem>, Failure> 
 
 /// Whether waiting does not help.
 fn is_lasting(obstacle: &ObstacleItem) -> bool {
-    matches!(obstacle.problem.code.as_str(), TOO_FEW_COPIES | OLD_RELEASE)
+    obstacle.problem.code == TOO_FEW_COPIES || obstacle.problem.code == Reason::OldRelease.code()
 }
 
 fn waiting(obstacle: &ObstacleItem) -> String {

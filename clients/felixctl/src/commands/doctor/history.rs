@@ -35,7 +35,7 @@ pub(super) async fn check(api: &Api, client: &Client, findings: &mut Findings) {
         return;
     };
     let diagnoses = faults::diagnose(client, &brokers).await;
-    let Some(diagnoses) = findings.expect(CHECK, diagnoses.map_err(Into::into), advice) else {
+    let Some(diagnoses) = findings.expect(CHECK, diagnoses, advice) else {
         return;
     };
     for (broker, diagnosis) in brokers.iter().zip(&diagnoses) {
@@ -175,7 +175,6 @@ mod tests {
 
     use super::*;
     use crate::commands::doctor::shards;
-    use crate::older_releases::diagnosis_of;
 
     #[test]
     fn no_time_is_predicted_for_a_disk_that_is_already_full() {
@@ -191,6 +190,11 @@ mod tests {
             fault: Some("the store is down".into()),
             seconds_left: Some(3),
         };
+        let diagnosis = HistoryDiagnosed {
+            broker: "one".into(),
+            damaged: Default::default(),
+            lacks_key: false,
+        };
         let full = BrokerStatus {
             disk_full: Some(true),
             ..BrokerStatus::default()
@@ -198,7 +202,7 @@ mod tests {
         for (check, predicts) in [("broker one", false), ("broker two", true)] {
             let mut findings = Findings::default();
             shards::check_disk(check, &full, &mut findings);
-            check_broker(&failing, &diagnosis_of(&failing), &mut findings);
+            check_broker(&failing, &diagnosis, &mut findings);
             assert_eq!(findings.0[1].detail.contains("full in"), predicts);
         }
     }

@@ -8,7 +8,6 @@ use felix_meta::http::{BrokerItem, LogItem, LogProblem};
 use super::{Findings, Status};
 use crate::api::Api;
 use crate::exit::{Exit, Failure};
-use crate::older_releases::problem_of;
 
 pub(super) async fn check_hold(api: &Api, findings: &mut Findings) -> Result<(), Failure> {
     let until_ms = match api.fetch(routes::retention_hold()).await {
@@ -40,7 +39,7 @@ pub(super) fn check_brokers(brokers: &[BrokerItem], findings: &mut Findings) {
 pub(super) fn check_logs(logs: &[LogItem], findings: &mut Findings) {
     let streams = logs
         .iter()
-        .filter(|log| problem_of(log) == Some(LogProblem::RetentionSuspended))
+        .filter(|log| log.problem == Some(LogProblem::RetentionSuspended))
         .map(|log| log.stream.as_str());
     name(streams.collect(), "", findings);
 }

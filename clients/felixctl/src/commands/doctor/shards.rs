@@ -9,8 +9,7 @@ use felix_meta::http::{
 use super::hosts::{is_unreachable, still_runs};
 use super::{Findings, Status};
 use crate::commands::App;
-use crate::commands::shard::broker_logs;
-use crate::older_releases::{self, OLD_RELEASE};
+use crate::commands::shard::{broker_logs, state_of};
 use crate::output::counted;
 use crate::parse::show_size;
 use crate::settings::Settings;
@@ -85,11 +84,11 @@ fn check_shard(
     findings: &Findings,
 ) -> Option<ShardFinding> {
     let health = shard.health.as_ref();
-    match older_releases::state_of(shard) {
+    match state_of(shard) {
         (state, Some(problem)) => {
             let copies = health.map_or(&[][..], |health| &health.copies);
             Some(ShardFinding {
-                status: match problem.code == OLD_RELEASE {
+                status: match problem.code == Reason::OldRelease.code() {
                     true => Status::Warning,
                     false => Status::Problem,
                 },
@@ -298,9 +297,7 @@ pub(super) async fn check_single_node(app: &App, settings: &Settings, findings: 
         findings.add_known(Status::Problem, SHARDS, NODE_FULL, Reason::BrokerFull);
     }
     for log in &listing.shards {
-        if let Some(LogProblem::Damaged | LogProblem::GroupLogDamaged) =
-            older_releases::problem_of(log)
-        {
+        if let Some(LogProblem::Damaged | LogProblem::GroupLogDamaged) = log.problem {
             let fault = log.detail.as_deref().unwrap_or_default();
             let detail = format!("shard {} of {} is damaged: {fault}", log.shard, log.stream);
             let directory = log.directory.clone().unwrap_or_default();

@@ -1,6 +1,6 @@
 //! Finds and skips damaged objects, and resumes deletion after a loss.
 
-use felix_client::raw::{ObjectFault, RawStream};
+use felix_client::raw::{HistoryFaults, ObjectFault, RawStream};
 use serde_json::json;
 
 use super::faults::{self, may_reach};
@@ -124,9 +124,12 @@ impl History<'_> {
                 let progress = format!("{stream}/{shard}: checked to offset {from} of {end}");
                 self.app.output.note(&progress);
             }
-            let page = faults::verify(raw, shard, from).await?;
+            let verify_from = Some(from);
+            let page = raw
+                .history_faults(HistoryFaults { shard, verify_from })
+                .await?;
             pieces += page.pieces;
-            found.extend(page.faults);
+            found.extend(page.faults.iter());
             next = page.next;
         }
         Ok((pieces, found))

@@ -46,7 +46,7 @@ async fn answer(mut caller: TcpStream, status: &str, number: usize) {
             r#"{{"felix_token":"t{number}","expires_in":900,"token_type":"Bearer","refresh_token":"r{number}","refresh_expires_in":9000}}"#
         )
     } else {
-        r#"{"code":"forbidden","message":"no permissions","request_id":null}"#.to_owned()
+        r#"{"code":"forbidden","reason":"no_permissions","message":"no permissions","request_id":null}"#.to_owned()
     };
     let head = format!(
         "HTTP/1.1 {status}\r\ncontent-length: {}\r\nconnection: close\r\n\r\n",

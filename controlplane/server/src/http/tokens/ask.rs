@@ -99,7 +99,6 @@ impl TokenScope {
 }
 
 pub(super) fn nothing_left() -> Refusal {
-    // Released gateways and felixctl look for these words.
     Refusal {
         reason: Some(NO_PERMISSIONS),
         ..Refusal::forbidden("no permissions")
