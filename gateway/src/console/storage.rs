@@ -28,10 +28,7 @@ pub(super) async fn list(
 ) -> Result<Json<Listing<Storage>>, Refusal> {
     let api = caller.api().await?;
     let mut items = match api.storage(caller.app.console.tenant()).await {
-        // A control plane of an older release lacks the route.
-        Err(CallFailed::Refused {
-            status: 403 | 404, ..
-        }) => Vec::new(),
+        Err(CallFailed::Refused { status: 403, .. }) => Vec::new(),
         listed => listed?,
     };
     items.retain(|item| item.scope == "tenant" || item.name == namespace);

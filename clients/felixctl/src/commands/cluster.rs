@@ -164,11 +164,7 @@ async fn invite(
     role: Option<String>,
     ttl: Duration,
 ) -> Result<(), Failure> {
-    let mut body = json!({ "replace": replace, "ttl_seconds": ttl.as_secs() });
-    // Send `role` only if it was given, because hosts of older releases refuse the field.
-    if let (Some(role), Some(fields)) = (role, body.as_object_mut()) {
-        fields.insert("role".into(), role.into());
-    }
+    let body = json!({ "replace": replace, "role": role, "ttl_seconds": ttl.as_secs() });
     let api = member_api(app, &app.settings()?).await?;
     let answer = api
         .fetch_secret(routes::cluster::host_invite(&body), "invitation")

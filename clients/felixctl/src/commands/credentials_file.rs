@@ -7,7 +7,6 @@ use std::path::{Path, PathBuf};
 use felix_auth::Audience;
 use felix_client::CredentialsFile;
 use felix_controlplane_client::{Addresses, routes};
-use felix_meta::http::ClusterAddresses;
 use felix_meta::installation;
 use serde_json::{Map, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -34,11 +33,7 @@ pub(super) async fn run(app: &App, command: CredentialsCommand) -> Result<(), Fa
 
 /// Builds a credentials file, apart from its key, from the settings and the addresses that the cluster reports.
 pub(super) async fn describe(settings: &Settings, api: &Api) -> Result<CredentialsFile, Failure> {
-    let told = match api.fetch(routes::addresses()).await {
-        // An older control plane lacks the route.
-        Err(failure) if failure.exit == Exit::NotFound => ClusterAddresses::default(),
-        told => told?,
-    };
+    let told = api.fetch(routes::addresses()).await?;
     let urls: Vec<String> = Addresses::split(settings.controlplane_urls()?)
         .map(str::to_owned)
         .collect();

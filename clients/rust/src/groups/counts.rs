@@ -42,7 +42,7 @@ impl Group {
     pub async fn job_counts(&self) -> Result<DayOfJobs, CallFailed> {
         let count = |shard| {
             let group = self.name.clone();
-            self.operate(JobCount { shard, group })
+            self.ask(JobCount { shard, group })
         };
         let first = count(0).await?;
         let period_ms = first.period_ms.max(PERIOD_MS_MIN);

@@ -4,8 +4,8 @@ use std::fmt;
 use std::str::FromStr;
 
 use felix_wire::extension::requests::{
-    self as wire, Asks, GroupPauseGet, GroupPauseSet, JobCancel, JobFinish, JobGet, JobList,
-    JobRetry, JobState, Text,
+    self as wire, GroupPauseGet, GroupPauseSet, JobCancel, JobFinish, JobGet, JobList, JobRetry,
+    JobState, Text,
 };
 
 use super::retry::settled;
@@ -71,14 +71,11 @@ impl Client {
         let names = self.named(stream)?;
         let request = GroupPauseGet { shard, group: None };
         let how = CallOptions::new(Repeat::Always);
-        let paused = self.inner.ask(&names, request, how).await;
-        let groups = paused.map_err(job_control_failure)?.groups;
+        let groups = self.inner.ask(&names, request, how).await?.groups;
         Ok(groups.iter().map(|name| name.to_string()).collect())
     }
 }
 
-/// These calls fail with [`CallFailed::Unsupported`] on an older broker. In an upgraded cluster, those that store
-/// something new fail with the reason `not_finalized` until the upgrade is finalized.
 impl Group {
     /// Stops handing out jobs on every shard. Running jobs can still be renewed and settled. If the group does not
     /// exist, it is created at the oldest record.
@@ -99,7 +96,7 @@ impl Group {
 
     async fn set_paused(&self, paused: bool) -> Result<(), CallFailed> {
         let set = |shard| {
-            self.operate(GroupPauseSet {
+            self.ask(GroupPauseSet {
                 shard,
                 group: self.name.clone(),
                 paused,
@@ -114,7 +111,7 @@ impl Group {
     /// Whether the group is paused on a shard.
     pub async fn is_paused(&self, shard: u32) -> Result<bool, CallFailed> {
         let group = Some(self.name.clone());
-        let paused = self.operate(GroupPauseGet { shard, group }).await?;
+        let paused = self.ask(GroupPauseGet { shard, group }).await?;
         Ok(!paused.groups.is_empty())
     }
 
@@ -143,7 +140,7 @@ impl Group {
                 limit: u32::try_from(left).unwrap_or(u32::MAX),
                 after,
             };
-            let listed = self.operate(request).await?;
+            let listed = self.ask(request).await?;
             let before = jobs.len();
             jobs.extend(listed.jobs.iter().map(|job| status(shard, job)));
             if listed.more && jobs.len() > before {
@@ -169,7 +166,7 @@ impl Group {
             offset: job.offset,
             incarnation: self.incarnation,
         };
-        Ok(status(job.shard, self.operate(request).await?.job))
+        Ok(status(job.shard, self.ask(request).await?.job))
     }
 
     /// Ends the delay of a retrying job, and returns its status. A job in any other state is left as it is.
@@ -180,7 +177,7 @@ impl Group {
             offset: job.offset,
             incarnation: self.incarnation,
         };
-        Ok(status(job.shard, self.operate(request).await?.job))
+        Ok(status(job.shard, self.ask(request).await?.job))
     }
 
     /// Cancels a waiting, retrying or running job, so that it is not delivered again and no longer blocks its key. A
@@ -194,7 +191,7 @@ impl Group {
             offset: job.offset,
             incarnation: self.incarnation,
         };
-        Ok(status(job.shard, self.operate(request).await?.job))
+        Ok(status(job.shard, self.ask(request).await?.job))
     }
 
     /// Acknowledges a claim. If that finishes the job, its status shows `receipt`. Attempt numbers can repeat, so only a
@@ -215,22 +212,8 @@ impl Group {
             consumer: consumer.map(Text::from),
             incarnation: self.incarnation,
         };
-        settled(unsettled(&self.operate(request).await?.unsettled))
+        settled(unsettled(&self.ask(request).await?.unsettled))
     }
-
-    pub(super) async fn operate<A: Asks>(&self, request: A) -> Result<A::Reply, CallFailed> {
-        self.ask(request).await.map_err(job_control_failure)
-    }
-}
-
-/// Turns an older broker's refusal of an unknown call into [`CallFailed::Unsupported`].
-pub(crate) fn job_control_failure(failed: CallFailed) -> CallFailed {
-    let is_unknown = matches!(&failed, CallFailed::Refused(refused) if refused.reason.as_deref() == Some("unknown_kind"));
-    if is_unknown {
-        let feature = "job_control";
-        return CallFailed::Unsupported { feature };
-    }
-    failed
 }
 
 fn status(shard: u32, job: wire::JobStatus) -> JobStatus {

@@ -49,8 +49,7 @@ impl Group {
         .map(drop)
     }
 
-    /// Returns records for immediate redelivery, without counting this delivery as an attempt. A broker that does not
-    /// support retry policies counts the attempt anyway.
+    /// Returns records for immediate redelivery, without counting this delivery as an attempt.
     pub async fn release(
         &self,
         shard: u32,
@@ -64,16 +63,11 @@ impl Group {
             consumer: consumer.map(Text::from),
             incarnation: self.incarnation,
         };
-        match self.ask(release).await {
-            Err(failed) if is_unsupported(&failed) => {
-                self.nack(shard, claims, Duration::ZERO, consumer).await
-            }
-            released => Ok(unsettled(&released?.unsettled)),
-        }
+        Ok(unsettled(&self.ask(release).await?.unsettled))
     }
 
     /// Reports a failed attempt. The record is retried after `delay`, or else after the policy's backoff. After the
-    /// last attempt it becomes a dead letter with the first 4 KiB of `reason`, or 512 bytes on an older broker.
+    /// last attempt it becomes a dead letter with the first 4 KiB of `reason`.
     pub async fn fail(
         &self,
         shard: u32,
@@ -98,17 +92,6 @@ impl Group {
                 let delay = failed.retry_ms.map(Duration::from_millis);
                 Ok(delay.map_or(AfterFailure::DeadLetter, AfterFailure::Retry))
             }
-            // The broker has no retry policies, so the client applies the default one.
-            Err(failed) if is_unsupported(&failed) => {
-                let policy = RetryPolicy::default();
-                if attempts >= policy.attempts {
-                    settled(self.set_aside(shard, &[claim], &reason, consumer).await?)?;
-                    return Ok(AfterFailure::DeadLetter);
-                }
-                let delay = delay.unwrap_or_else(|| policy.delay(attempts));
-                settled(self.nack(shard, &[claim], delay, consumer).await?)?;
-                Ok(AfterFailure::Retry(delay))
-            }
             // These errors concern only this record: its claim has ended, or the dead letter limit is reached.
             Err(failed) if matches!(failed.code(), "stale_claim" | "limit_exceeded") => {
                 let code = failed.code().to_owned();
@@ -121,11 +104,6 @@ impl Group {
             Err(failed) => Err(failed.into()),
         }
     }
-}
-
-/// Whether the broker does not support the call.
-pub(crate) fn is_unsupported(failed: &CallFailed) -> bool {
-    matches!(failed.code(), "unsupported" | "feature_not_enabled")
 }
 
 pub(super) fn shortened(reason: &str) -> String {

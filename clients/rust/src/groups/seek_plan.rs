@@ -36,7 +36,15 @@ impl Group {
             group: self.name.clone(),
             start: self.start(shard, to).await?,
         };
-        let plan = self.operate(request).await?;
+        let plan = match self.ask(request).await {
+            Err(CallFailed::Refused(refused))
+                if refused.reason.as_deref() == Some("unknown_kind") =>
+            {
+                let feature = "plans of seeks";
+                return Err(CallFailed::Unsupported { feature });
+            }
+            plan => plan?,
+        };
         let ranges = plan.dropped_offsets.iter();
         Ok(SeekPlan {
             offset: plan.offset,

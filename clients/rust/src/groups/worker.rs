@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep};
 use super::assignment::{Assignment, WaitGuard};
 use super::delivery::Acks;
 use super::membership::Membership;
-use super::{Group, GroupRecord, Job, PollOptions, is_unsupported, records};
+use super::{Group, GroupRecord, Job, PollOptions, records};
 use crate::calls::{CallOptions, Repeat, millis_u32};
 use crate::error::{CallFailed, Retry};
 
@@ -127,12 +127,8 @@ impl WorkerOptions {
         self.group.joined = Some(Instant::now());
         let mut member = Membership::new(self.group.clone(), &self.name, self.session);
         let assignment = Arc::new(Assignment::default());
-        match self.group.find_settings().await {
-            Ok((settings, shards)) => assignment.set_shared(settings.shared.then_some(shards)),
-            // A broker without settings cannot order claims either.
-            Err(failed) if is_unsupported(&failed) => self.key_order = KeyOrder::Ignore,
-            Err(failed) => return Err(failed),
-        }
+        let (settings, shards) = self.group.find_settings().await?;
+        assignment.set_shared(settings.shared.then_some(shards));
         let pause = assignment.heartbeat(&mut member).await?;
         let (close, closed) = oneshot::channel();
         Ok(Worker {
@@ -355,8 +351,7 @@ impl Worker {
             {
                 tracing::debug!(%failed, shard, "waiting for records failed");
                 sleep(PAUSE).await;
-                // On a fatal error, go back to polling, which reports the error if it persists. A broker that does not
-                // support the wait call also takes this path.
+                // On a fatal error, go back to polling, which reports the error if it persists.
                 if failed.retry() == Retry::Fatal {
                     break;
                 }

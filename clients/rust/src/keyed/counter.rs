@@ -115,16 +115,7 @@ impl Counter {
             number: None,
             follows: None,
         };
-        let counted = match self.0.ask_in_turn(request, repeat).await {
-            // An older broker does not know the TTL's flag.
-            Err(CallFailed::Refused(refused))
-                if ttl.is_some() && refused.reason.as_deref() == Some("malformed") =>
-            {
-                let feature = "counters with a TTL";
-                Err(CallFailed::Unsupported { feature })
-            }
-            outcome => outcome,
-        }?;
+        let counted = self.0.ask_in_turn(request, repeat).await?;
         Ok(Added {
             value: counted.value.ok_or_else(without_a_sum)?,
             repeated: counted.repeated,

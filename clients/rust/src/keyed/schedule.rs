@@ -9,8 +9,7 @@ use bytes::Bytes;
 use felix_model::Recurrence;
 use felix_wire::extension::requests::{
     Asks, Header, List, RecurringAdd, RecurringList, ScheduleAdd, ScheduleCancel, ScheduleFound,
-    ScheduleGet, ScheduleList, ScheduleOwnerList, ScheduleOwnersListed, ScheduleRun, Scheduled,
-    Text,
+    ScheduleGet, ScheduleList, ScheduleOwnerList, ScheduleRun, Scheduled, Text,
 };
 use felix_wire::publish::Names;
 use felix_wire::{Code, Failure};
@@ -21,7 +20,6 @@ use crate::calls::{CallOptions, Repeat};
 use crate::client::Client;
 use crate::clock::now_ms;
 use crate::error::CallFailed;
-use crate::groups::{is_unsupported, job_control_failure};
 use crate::record::Record;
 
 /// How many records [`Schedule::add_many`] keeps in flight.
@@ -294,8 +292,8 @@ impl Schedule {
     /// Like [`Self::due_ms`], if the record's shard is known.
     pub(crate) async fn due_on(&self, shard: u32, id: &str) -> Result<Option<u64>, CallFailed> {
         let id = id.into();
-        let found = self.ask(ScheduleGet { shard, id }, Repeat::Always).await;
-        Ok(found.map_err(job_control_failure)?.due_ms)
+        let found = self.ask(ScheduleGet { shard, id }, Repeat::Always).await?;
+        Ok(found.due_ms)
     }
 
     /// Appends a scheduled record now. A recurring schedule gets one extra run, and keeps its other runs. Returns
@@ -320,8 +318,7 @@ impl Schedule {
     ) -> Result<Option<u64>, CallFailed> {
         let mut shard = 0;
         loop {
-            let found = self.ask(request(shard), repeat).await;
-            let found = found.map_err(job_control_failure)?;
+            let found = self.ask(request(shard), repeat).await?;
             shard += 1;
             if found.due_ms.is_some() || shard >= found.shards {
                 return Ok(found.due_ms);
@@ -342,7 +339,8 @@ impl Schedule {
         while records.len() < most {
             let left = most - records.len();
             let limit = u32::try_from(left).unwrap_or(u32::MAX);
-            let listed = self.list_with_owners(limit, cursor.take()).await?;
+            let request = ScheduleOwnerList { limit, cursor };
+            let listed = self.ask(request, Repeat::Always).await?;
             let mut owners = listed.owners.iter().map(|owner| owner.to_string());
             records.extend(listed.records.iter().take(left).map(|record| Waiting {
                 id: record.id.to_string(),
@@ -367,42 +365,12 @@ impl Schedule {
         Ok(SchedulePage { records, next })
     }
 
-    /// A broker of an older release knows no owners.
-    async fn list_with_owners(
-        &self,
-        limit: u32,
-        cursor: Option<Bytes>,
-    ) -> Result<ScheduleOwnersListed, CallFailed> {
-        let request = ScheduleOwnerList {
-            limit,
-            cursor: cursor.clone(),
-        };
-        match self.ask(request, Repeat::Always).await {
-            Err(failed) if is_unsupported(&failed) => {}
-            listed => return listed,
-        }
-        let request = ScheduleList {
-            limit,
-            shard: None,
-            cursor,
-            want_values: true,
-        };
-        let listed = self.ask(request, Repeat::Always).await?;
-        Ok(ScheduleOwnersListed {
-            records: listed.records,
-            owners: List::default(),
-            cursor: listed.cursor,
-        })
-    }
-
     /// Fills in the `recurrence` field of `records`, which must all belong to the same shard.
     async fn add_recurrences(&self, records: &mut [Waiting]) -> Result<(), CallFailed> {
         let shard = records.first().map_or(0, |record| record.shard);
-        let listed = match self.ask(RecurringList { shard }, Repeat::Always).await {
-            Err(failed) if is_unsupported(&failed) => return Ok(()),
-            listed => listed?.schedules,
-        };
+        let listed = self.ask(RecurringList { shard }, Repeat::Always).await?;
         let mut by_id: HashMap<_, _> = listed
+            .schedules
             .iter()
             .map(|it| (it.id.to_string(), it.recurrence))
             .collect();

@@ -22,7 +22,6 @@ use super::writes::{Publish, Scheduled, Writes, within_limit};
 use crate::calls::{Repeat, Width, ask_width};
 use crate::client::Inner;
 use crate::error::{CallFailed, Retry, TransactionFailed};
-use crate::groups::job_control_failure;
 use crate::keyed::{checked_headers, oversized, unsendable};
 use crate::limits::METADATA_TTL;
 use crate::publish::batch_with;
@@ -490,8 +489,7 @@ impl Commit<'_> {
             claims: end.claims,
             schedules: plan.schedules.clone(),
         };
-        let answer = self.raw.ask_coordinator(commit, Repeat::Never).await;
-        answer.map_err(job_control_failure)
+        self.raw.ask_coordinator(commit, Repeat::Never).await
     }
 
     /// Whether every shard is known to have the outcome of the id's last transaction.

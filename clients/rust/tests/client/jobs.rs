@@ -1,13 +1,13 @@
 //! Tests the operations on jobs.
 
-use felix_client::{CallFailed, JobAddress, JobState};
+use felix_client::{JobAddress, JobState, Start};
 use felix_wire::error::{Code, Failure};
 use felix_wire::extension::requests::{Ask, JobListed, JobStatus, List, Reply};
 
 use super::fake::FakeBroker;
 
 #[tokio::test]
-async fn a_pause_is_unsupported_on_an_older_broker() {
+async fn the_plan_of_a_seek_is_unsupported_on_an_older_broker() {
     let broker = FakeBroker::start();
     let (client, conn, _pipe) = broker.calling(broker.builder()).await;
     let serve = async {
@@ -18,13 +18,8 @@ async fn a_pause_is_unsupported_on_an_older_broker() {
         line
     };
     let group = client.group("orders", "billing").unwrap();
-    let (paused, _line) = tokio::join!(group.pause(), serve);
-    assert!(matches!(
-        paused,
-        Err(CallFailed::Unsupported {
-            feature: "job_control"
-        })
-    ));
+    let (plan, _line) = tokio::join!(group.plan_seek(0, Start::Offset(1)), serve);
+    assert_eq!(plan.unwrap_err().code(), "unsupported");
 }
 
 #[tokio::test]

@@ -25,8 +25,8 @@ const UPLOAD_FIRST: &str = "first repair the history store, because uploads free
 pub(super) async fn check(api: &Api, client: &Client, findings: &mut Findings) {
     let overview = match overview(api).await {
         Ok(overview) => overview,
-        // An older control plane has no history. A missing permission is already reported for the cluster.
-        Err(failure) if matches!(failure.exit, Exit::NotFound | Exit::Refused) => return,
+        // A missing permission is already reported for the cluster.
+        Err(failure) if failure.exit == Exit::Refused => return,
         Err(failure) => return findings.add(Status::Problem, CHECK, failure.message, "try again"),
     };
     let Some(store) = overview.store else { return };

@@ -5,14 +5,10 @@ use felix_meta::http::RestoreItem;
 
 use super::{Findings, Status};
 use crate::api::Api;
-use crate::exit::{Exit, Failure};
+use crate::exit::Failure;
 
 pub(super) async fn check(api: &Api, findings: &mut Findings) -> Result<(), Failure> {
-    let items = match api.fetch(routes::restores()).await {
-        // Older releases restore no single streams.
-        Err(failure) if failure.exit == Exit::NotFound => return Ok(()),
-        list => list?.items,
-    };
+    let items = api.fetch(routes::restores()).await?.items;
     for item in &items {
         let [kind, tenant, namespace, name] = item.resource.parts();
         let subject = format!("{kind} {tenant}/{namespace}/{name}");

@@ -7,15 +7,10 @@ use felix_meta::http::{BrokerItem, LogItem, LogProblem};
 
 use super::{Findings, Status};
 use crate::api::Api;
-use crate::exit::{Exit, Failure};
+use crate::exit::Failure;
 
 pub(super) async fn check_hold(api: &Api, findings: &mut Findings) -> Result<(), Failure> {
-    let until_ms = match api.fetch(routes::retention_hold()).await {
-        // Older releases have no holds.
-        Err(failure) if failure.exit == Exit::NotFound => None,
-        hold => hold?.until_ms,
-    };
-    if let Some(until) = until_ms {
+    if let Some(until) = api.fetch(routes::retention_hold()).await?.until_ms {
         let until = felix_process::show_time(until.cast_signed());
         let detail = format!("no record is removed for its age until {until}");
         let advice = "read or copy the old records that you need by then; `felixctl cluster hold-retention` extends or ends the hold";

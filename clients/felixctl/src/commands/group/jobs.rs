@@ -1,6 +1,6 @@
 //! `group pause`, `group resume` and `group jobs`: operates on a group's jobs.
 
-use felix_client::{CallFailed, Group, JobAddress, JobCounts, JobState, JobStatus};
+use felix_client::{Group, JobAddress, JobCounts, JobState, JobStatus};
 use serde_json::{Value, json};
 
 use super::Open;
@@ -77,14 +77,6 @@ pub(super) async fn switch(app: &App, of: &WholeGroup, to: Switch) -> Result<(),
         return Ok(app.output.report(&report)?);
     }
     Ok(app.output.say(&format!("{word} {}", of.group))?)
-}
-
-/// Lets a listing go on with an older broker, which has no paused groups.
-pub(super) fn or_unpaused<T: Default>(asked: Result<T, CallFailed>) -> Result<T, CallFailed> {
-    match asked {
-        Err(CallFailed::Unsupported { .. }) => Ok(T::default()),
-        asked => asked,
-    }
 }
 
 pub(super) async fn run(app: &App, command: JobsCommand) -> Result<(), Failure> {

@@ -22,7 +22,7 @@ use felix_model::close_matches;
 use serde::Serialize;
 use serde_json::json;
 
-use self::jobs::{Switch, or_unpaused};
+use self::jobs::Switch;
 use self::partial::Partial;
 use self::removals::Removals;
 use super::connect::connect;
@@ -294,7 +294,7 @@ async fn ls(app: &App, stream: Option<&str>, shard: Option<u32>) -> Result<(), F
 
 async fn standings(open: &Open, stream: &str, shard: u32) -> Result<Vec<StandingRow>, Failure> {
     let groups = open.client.groups(stream, shard).await?;
-    let paused = or_unpaused(open.client.paused_groups(stream, shard).await)?;
+    let paused = open.client.paused_groups(stream, shard).await?;
     let rows = groups
         .iter()
         .map(|(group, found)| standing(stream, group, shard, found, paused.contains(group)));
@@ -322,7 +322,7 @@ async fn describe(app: &App, args: &GroupOf) -> Result<(), Failure> {
     let shards = open.shards_of(app, &args.stream, args.shard).await?;
     let found = Partial::gather(shards, |stream, shard| async move {
         let found = group.describe(shard).await?;
-        let paused = or_unpaused(group.is_paused(shard).await)?;
+        let paused = group.is_paused(shard).await?;
         Ok(vec![standing(stream, group.name(), shard, &found, paused)])
     })
     .await?;

@@ -5,8 +5,8 @@ use std::io::{self, Write as _};
 use std::time::{Duration, UNIX_EPOCH};
 
 use felix_client::{
-    Batch, CallFailed, Client, Event, LogId, LogPosition, MergedSubscription, PageLimits,
-    ReadFailed, Signal, SubscribeAll, Subscription,
+    Batch, Client, Event, LogId, LogPosition, MergedSubscription, PageLimits, ReadFailed, Signal,
+    SubscribeAll, Subscription,
 };
 
 use crate::cli::Presentation;
@@ -147,8 +147,7 @@ pub(super) enum Reader {
 }
 
 impl Reader {
-    /// Subscribes to the named shard, or to all shards. Asks for whole records, with keys and headers. If the broker
-    /// does not support that, falls back to values with timestamps.
+    /// Subscribes to the named shard, or to all shards. Asks for whole records, with keys and headers.
     pub(in crate::commands) async fn open(
         app: &App,
         settings: &Settings,
@@ -161,12 +160,8 @@ impl Reader {
         let attempt = || async {
             let opened = match show.shard {
                 Some(shard) => {
-                    let whole = client.subscribe(stream).shard(shard).from(start);
-                    match whole.clone().records().await {
-                        Err(failed) if is_unsupported(&failed) => whole.timestamps().await,
-                        opened => opened,
-                    }
-                    .map(|one| Self::One(Box::new(one)))
+                    let one = client.subscribe(stream).shard(shard).from(start).records();
+                    one.await.map(|one| Self::One(Box::new(one)))
                 }
                 None => Self::open_all(client.subscribe_all(stream).from(start)).await,
             };
@@ -176,11 +171,7 @@ impl Reader {
     }
 
     pub(super) async fn open_all(whole: SubscribeAll) -> Result<Self, ReadFailed> {
-        match whole.clone().records().await {
-            Err(failed) if is_unsupported(&failed) => whole.timestamps().await,
-            opened => opened,
-        }
-        .map(Self::All)
+        whole.records().await.map(Self::All)
     }
 
     /// The next offset. `None` when reading several shards or an in-memory stream.
@@ -250,10 +241,6 @@ pub(in crate::commands) async fn existing<T, F: Future<Output = Result<T, Failur
         failure.hint = None;
     }
     answer
-}
-
-fn is_unsupported(failed: &ReadFailed) -> bool {
-    matches!(failed, ReadFailed::Call(CallFailed::Unsupported { .. }))
 }
 
 pub(in crate::commands) fn client_start(from: Start) -> felix_client::Start {
