@@ -16,13 +16,13 @@ def affected_by():
 
 
 def test_a_change_to_the_journal_runs_the_crates_above_it_and_every_test_of_a_server(affected_by):
-    found = affected_by("broker/journal/src/lib.rs")
+    found = affected_by("broker/core/journal/src/lib.rs")
     assert {"rust\tpackage(=felix-broker)", "sim-crashes", "kills", "python", "our-package", "browsers"} <= found
     assert "rust\tpackage(=felix-model)" not in found
 
 
 def test_a_rust_test_runs_only_its_own_crate(affected_by):
-    found = affected_by("broker/journal/tests/main.rs")
+    found = affected_by("broker/core/journal/tests/main.rs")
     assert found == {"tidy", "format", "clippy", "rust\tpackage(=felix-journal)"}
 
 
@@ -59,7 +59,7 @@ def test_a_file_that_no_rule_knows_runs_everything(affected_by, file):
 def test_the_rules_name_every_step_of_ci_and_no_other(affected_by):
     listed = subprocess.check_output([changed.ROOT / "tests/run", "--list"], text=True).splitlines()
     steps = {name for name, suite in map(str.split, listed) if suite in ("quick", "full")}
-    files = ["broker/model/Cargo.toml", "gateway/console/index.html", "tests/sim/model/run", "tests/ci/site/build"]
+    files = ["broker/base/model/Cargo.toml", "gateway/console/index.html", "tests/sim/model/run", "tests/ci/site/build"]
     assert {line.partition("\t")[0] for file in files for line in affected_by(file)} == steps
 
 

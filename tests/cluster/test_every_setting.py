@@ -51,7 +51,7 @@ FIELDS = {
     "region": Field(reason="any other than the cluster's own is refused"),
     "replication_factor": COPIES,
     "retention": Field("e2e/tests/retention.rs::lowered_bounds_free_the_disk_whatever_the_timestamps_and_commits"),
-    "retention_covers_commits": Field("../broker/engine/tests/groups/retained.rs"),
+    "retention_covers_commits": Field("../broker/core/engine/tests/groups/retained.rs"),
     "routing": Field("adapters/kafka/test_keys.py"),
     "shards": Field("clients/published/test_streams.py::test_keys_choose_the_shards_that_the_protocol_says"),
     "spread_keyless": Field(

@@ -142,7 +142,7 @@ def test_each_credential_has_only_its_own_rights(network):
         "invitation": one.run("felixctl cluster invite").split()[-1],
     }
     tested = {*PROBES, *(path.partition("?")[0] for path, _, _ in HOST_ROUTES)}
-    assert routes_in("broker/host/src", *(f"broker/server/src/server/{it}" for it in ("backup_routes.rs", "restore"))) == tested
+    assert routes_in("broker/programs/host/src", *(f"broker/server/src/server/{it}" for it in ("backup_routes.rs", "restore"))) == tested
     for path, body, admitted in HOST_ROUTES:
         url = f"https://{one.address}:8445{path}"
         codes = statuses(one, url, tokens, body)

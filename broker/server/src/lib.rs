@@ -35,5 +35,5 @@ pub use transport::in_process::{InProcess, InProcessCall};
 pub use transport::tls::{Identity, TlsRefused};
 
 #[cfg(test)]
-#[path = "../../model/src/golden.rs"]
+#[path = "../../base/model/src/golden.rs"]
 mod golden;

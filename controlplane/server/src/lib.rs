@@ -48,5 +48,5 @@ pub use placement::Supervisor;
 pub use server::{Addresses, CallRefused, ControlPlane, DevTokens, RunFailed};
 
 #[cfg(test)]
-#[path = "../../../broker/model/src/golden.rs"]
+#[path = "../../../broker/base/model/src/golden.rs"]
 mod golden;

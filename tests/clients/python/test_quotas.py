@@ -224,7 +224,7 @@ def outcome(write, it):
 
 
 def test_every_call_of_the_brokers_has_a_row():
-    source = (ROOT / "broker/wire/src/extension/requests/mod.rs").read_text()
+    source = (ROOT / "broker/base/wire/src/extension/requests/mod.rs").read_text()
     rows = [STORES_NOTHING, NEVER_CHARGED, REFUSED_TO_KAFKA, *(calls for calls, _ in PASSES + REFUSED)]
     # A publish has frames of its own. The upstream client's messages become the same operations as these calls.
     assert set(" ".join(rows).split()) == {"Publish", *re.findall(r"^ +0x\w+ (\w+) =>", source, re.MULTILINE)}

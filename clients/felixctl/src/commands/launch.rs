@@ -48,9 +48,9 @@ pub(super) fn find(name: &str) -> Result<Command, Failure> {
 fn source_of(program: &str) -> &'static str {
     match program {
         "felix-pipeline" => "clients/pipeline",
-        "felix-backup" => "broker/backup",
+        "felix-backup" => "broker/programs/backup",
         "felix-gateway" => "gateway",
-        _ => "broker/host",
+        _ => "broker/programs/host",
     }
 }
 

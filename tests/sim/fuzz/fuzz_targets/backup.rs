@@ -1,7 +1,7 @@
-//! See `broker/backup/src/tests/entry.rs`.
+//! See `broker/programs/backup/src/tests/entry.rs`.
 #![no_main]
 
-#[path = "../../../../broker/backup/src/tests/entry.rs"]
+#[path = "../../../../broker/programs/backup/src/tests/entry.rs"]
 mod entry;
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| entry::backup(data));

@@ -1,7 +1,7 @@
-//! See `frame` in `broker/wire/tests/wire/entry.rs`.
+//! See `frame` in `broker/base/wire/tests/wire/entry.rs`.
 #![no_main]
 
-#[path = "../../../../broker/wire/tests/wire/entry.rs"]
+#[path = "../../../../broker/base/wire/tests/wire/entry.rs"]
 #[allow(dead_code, reason = "each target uses one function of it")]
 mod entry;
 

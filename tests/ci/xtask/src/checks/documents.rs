@@ -230,7 +230,7 @@ pub(crate) fn metric_names(text: &str) -> BTreeSet<String> {
 
 /// Checks that protocol.md lists every error code.
 pub(crate) fn error_codes(tree: &Tree) -> Vec<Complaint> {
-    let path = "broker/wire/src/error.rs";
+    let path = "broker/base/wire/src/error.rs";
     code_names(tree.text(path))
         .into_iter()
         .filter(|name| !tree.text(PROTOCOL).contains(&format!("`{name}`")))
@@ -394,12 +394,12 @@ mod tests {
     fn an_undocumented_error_code_is_refused() {
         let code = "match self {\n    Self::NotFound => \"not_found\",\n    Self::Odd => \"odd\",\n}\nlet x = \"other\";\n";
         let tree = Tree::of(&[
-            ("broker/wire/src/error.rs", code),
+            ("broker/base/wire/src/error.rs", code),
             (PROTOCOL, "`not_found`"),
         ]);
         assert_eq!(
             whats(&error_codes(&tree)),
-            format!("broker/wire/src/error.rs: the error code odd is not in {PROTOCOL}")
+            format!("broker/base/wire/src/error.rs: the error code odd is not in {PROTOCOL}")
         );
     }
 }

@@ -5,44 +5,44 @@ use crate::tree::{Complaint, Tree};
 
 /// The sources of the crates that store data.
 const STORING: [&str; 9] = [
-    "broker/backup/src/",
-    "broker/engine/src/",
-    "broker/host/src/",
-    "broker/journal/src/",
-    "broker/model/src/",
-    "broker/replication/src/",
+    "broker/programs/backup/src/",
+    "broker/core/engine/src/",
+    "broker/programs/host/src/",
+    "broker/core/journal/src/",
+    "broker/base/model/src/",
+    "broker/core/replication/src/",
     "broker/server/src/",
-    "broker/store/src/",
+    "broker/core/store/src/",
     "controlplane/server/src/",
 ];
 
 /// The only files that write a stored format's integers by hand: the codec itself, and the writers of the record batch.
 const BY_HAND: [&str; 5] = [
-    "broker/model/src/codec/field.rs",
-    "broker/model/src/batch/build.rs",
-    "broker/model/src/batch/header.rs",
-    "broker/model/src/batch/pack.rs",
-    "broker/model/src/native/encode.rs",
+    "broker/base/model/src/codec/field.rs",
+    "broker/base/model/src/batch/build.rs",
+    "broker/base/model/src/batch/header.rs",
+    "broker/base/model/src/batch/pack.rs",
+    "broker/base/model/src/native/encode.rs",
 ];
 
 /// The files and folders that turn integers into bytes for another purpose than a stored format.
 const NOT_STORED: [&str; 12] = [
     // Wire protocols.
-    "broker/model/src/native/payloads.rs",
-    "broker/replication/src/probe.rs",
+    "broker/base/model/src/native/payloads.rs",
+    "broker/core/replication/src/probe.rs",
     "broker/server/src/protocol/",
     // The inputs of hashes.
-    "broker/engine/src/cache/counters.rs",
-    "broker/engine/src/groups/retry.rs",
-    "broker/model/src/ids.rs",
+    "broker/core/engine/src/cache/counters.rs",
+    "broker/core/engine/src/groups/retry.rs",
+    "broker/base/model/src/ids.rs",
     "broker/server/src/logs/stream/producers/mod.rs",
     "controlplane/server/src/transfer.rs",
     // Ids that are made from a number.
-    "broker/engine/src/remote/name.rs",
-    "broker/journal/src/disk/real.rs",
-    "broker/journal/src/disk/sim.rs",
+    "broker/core/engine/src/remote/name.rs",
+    "broker/core/journal/src/disk/real.rs",
+    "broker/core/journal/src/disk/sim.rs",
     // The unit tests' helper.
-    "broker/model/src/golden.rs",
+    "broker/base/model/src/golden.rs",
 ];
 
 /// Refuses `to_be_bytes`, `put_u32` and their like in product code that stores data.
@@ -116,7 +116,7 @@ mod tests {
 
     #[test]
     fn integers_are_refused_only_in_product_code_that_stores_data() {
-        const STORED: &str = "broker/journal/src/a.rs";
+        const STORED: &str = "broker/core/journal/src/a.rs";
         for (path, code, refused) in [
             (STORED, "fn f() { to.put_u64(1); to.put_i16_le(2); }", 2),
             (STORED, "fn f() { [n].map(u64::to_be_bytes); }", 1),
@@ -132,8 +132,8 @@ mod tests {
                 "#[cfg(test)] mod tests { fn f() { to.put_u8(1) } }",
                 0,
             ),
-            ("broker/journal/src/a/tests.rs", "to.put_u8(1)", 0),
-            ("broker/wire/src/a.rs", "to.put_u8(1)", 0),
+            ("broker/core/journal/src/a/tests.rs", "to.put_u8(1)", 0),
+            ("broker/base/wire/src/a.rs", "to.put_u8(1)", 0),
             ("broker/server/src/protocol/a.rs", "to.put_u8(1)", 0),
             (BY_HAND[0], "to.put_u8(1)", 0),
         ] {

@@ -6,10 +6,10 @@ use crate::rust::{Source, line_of};
 use crate::tree::{Complaint, Tree};
 
 const COMMANDS: &str = "docs/reference/commands.md";
-const TABLE: &str = "broker/model/src/remedy.rs";
+const TABLE: &str = "broker/base/model/src/remedy.rs";
 
 /// The programs for operators, which turn problems into commands.
-const TOOLS: &[&str] = &["clients/felixctl/", "broker/backup/src/main.rs"];
+const TOOLS: &[&str] = &["clients/felixctl/", "broker/programs/backup/src/main.rs"];
 
 /// Outside the table of remedies, the source of servers and libraries names no command of felixctl.
 pub(crate) fn commands_only_in_the_table(tree: &Tree) -> Vec<Complaint> {

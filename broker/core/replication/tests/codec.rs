@@ -13,7 +13,7 @@ use felix_replication::codec::{
 use crate::cluster::{batch, log};
 
 /// One frame of each kind. Brokers of different versions rely on these bytes.
-const FRAMES: &[u8] = include_bytes!("../../../tests/sim/fuzz/inputs/replication/every-message");
+const FRAMES: &[u8] = include_bytes!("../../../../tests/sim/fuzz/inputs/replication/every-message");
 
 #[test]
 fn every_message_matches_its_fixture_and_decodes_byte_by_byte() {

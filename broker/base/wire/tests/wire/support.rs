@@ -20,7 +20,7 @@ pub(crate) fn all_extensions() -> Extensions {
 
 pub(crate) fn vector_path(name: &str) -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR"))
-        .join("../../tests/compat/vectors/wire")
+        .join("../../../tests/compat/vectors/wire")
         .join(name)
 }
 

@@ -43,5 +43,5 @@ pub use reader::{CACHE_BYTES_DEFAULT, CACHE_BYTES_MIN, Reader, ReaderStats, Remo
 pub use store::{BACKUP_PATIENCE, OBJECT_BYTES_MAX, OWNER, Store, StoreStats};
 
 #[cfg(test)]
-#[path = "../../model/src/golden.rs"]
+#[path = "../../../base/model/src/golden.rs"]
 mod golden;

@@ -73,7 +73,7 @@ impl Vector {
 
 fn folder(below_tests: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("../../tests")
+        .join("../../../tests")
         .join(below_tests)
 }
 

@@ -7,7 +7,7 @@ use felix_wire::extension::{Extension, Kind};
 use felix_wire::{Code, Message, Retry};
 
 fn document() -> String {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/protocol.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../docs/reference/protocol.md");
     fs::read_to_string(path).unwrap()
 }
 

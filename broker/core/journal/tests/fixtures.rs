@@ -18,7 +18,7 @@ use felix_model::{BatchHeader, Compression, Generation, Incarnation, Offset, Rec
 fn copy_of_v1() -> tempfile::TempDir {
     let to = tempfile::tempdir().unwrap();
     copy(
-        &Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/compat/data/v1"),
+        &Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../tests/compat/data/v1"),
         to.path(),
     );
     to

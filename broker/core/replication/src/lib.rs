@@ -48,5 +48,5 @@ pub use replicas::{Replicas, StartFailed};
 pub use tls::SERVICES;
 
 #[cfg(test)]
-#[path = "../../model/src/golden.rs"]
+#[path = "../../../base/model/src/golden.rs"]
 mod golden;

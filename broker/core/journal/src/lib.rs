@@ -42,5 +42,5 @@ pub use log::{
 pub use reader::{LogReader, Page, ReadRefused, Scrubbed, TimePoint, TimeScope};
 
 #[cfg(test)]
-#[path = "../../model/src/golden.rs"]
+#[path = "../../../base/model/src/golden.rs"]
 mod golden;

@@ -15,7 +15,7 @@ mod tests {
     /// Runs every corpus input of a target, and checks that there are at least `least`.
     fn replay(target: &str, least: usize, run: fn(&[u8])) {
         let directory = PathBuf::from(env!("CARGO_MANIFEST_DIR"))
-            .join("../../tests/sim/fuzz/inputs")
+            .join("../../../tests/sim/fuzz/inputs")
             .join(target);
         let mut seen = 0;
         for entry in fs::read_dir(&directory).unwrap() {

@@ -52,5 +52,5 @@ pub use shard::{ReaderView, Shard};
 pub use stats::Stats;
 
 #[cfg(test)]
-#[path = "../../model/src/golden.rs"]
+#[path = "../../../base/model/src/golden.rs"]
 mod golden;

@@ -5,13 +5,11 @@
 //! become stricter or more lenient unnoticed.
 
 use std::fmt::Debug;
+use std::path::Path;
 
 use felix_model::batch::checksum;
 
-const DIRECTORY: &str = concat!(
-    env!("CARGO_MANIFEST_DIR"),
-    "/../../tests/compat/vectors/stored"
-);
+const DIRECTORY: &str = "tests/compat/vectors/stored";
 
 /// Checks that `encoded` is the recorded bytes, and that these bytes decode to `value`.
 #[track_caller]
@@ -22,7 +20,9 @@ pub(crate) fn check<T: Debug + PartialEq>(
     decode: impl Fn(&[u8]) -> Option<T>,
 ) {
     let path = format!("{DIRECTORY}/{name}.txt");
-    let recorded = std::fs::read_to_string(&path).unwrap_or_default();
+    let mut folders = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors();
+    let root = folders.find(|folder| folder.join(DIRECTORY).is_dir());
+    let recorded = std::fs::read_to_string(root.unwrap().join(&path)).unwrap_or_default();
     let found = describe(encoded, |bytes| decode(bytes).is_some());
     assert!(found == recorded, "{path} differs from:\n{found}");
     assert_eq!(decode(encoded).as_ref(), Some(value), "{name}");
