@@ -11,7 +11,6 @@
 //! [`Permissions`] for how a check is answered without allocating.
 
 #![warn(clippy::print_stdout, clippy::print_stderr)]
-#![warn(missing_docs)]
 
 mod action;
 mod certificate;

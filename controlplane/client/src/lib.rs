@@ -11,7 +11,6 @@
 //! Begin with [`Api::new`], then [`Follower::start`].
 
 #![warn(clippy::print_stdout, clippy::print_stderr)]
-#![warn(missing_docs)]
 
 mod addresses;
 mod api;

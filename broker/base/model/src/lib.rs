@@ -9,7 +9,6 @@
 //! batches and back. [`codec`] encodes every other stored format. [`limits`] holds every bound with its reason.
 
 #![warn(clippy::print_stdout, clippy::print_stderr)]
-#![warn(missing_docs)]
 
 pub mod batch;
 pub mod codec;

@@ -8,7 +8,6 @@
 //! what each client may be sent, and [`session`] combines these into the broker's view of one stream.
 
 #![warn(clippy::print_stdout, clippy::print_stderr)]
-#![warn(missing_docs)]
 
 pub mod ack;
 mod cursor;
