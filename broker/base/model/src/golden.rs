@@ -22,6 +22,7 @@ pub(crate) fn check<T: Debug + PartialEq>(
     let path = format!("{DIRECTORY}/{name}.txt");
     let mut folders = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors();
     let root = folders.find(|folder| folder.join(DIRECTORY).is_dir());
+    // Every crate that includes this module lies in the repository, whose root holds the directory.
     let recorded = std::fs::read_to_string(root.unwrap().join(&path)).unwrap_or_default();
     let found = describe(encoded, |bytes| decode(bytes).is_some());
     assert!(found == recorded, "{path} differs from:\n{found}");
