@@ -14,7 +14,7 @@ use crate::config::Config;
 use crate::console::Console;
 use crate::metrics::Metrics;
 use crate::rooms::Rooms;
-use crate::scope::buckets::People;
+use crate::scope::buckets::PrincipalRates;
 use crate::scope::{Scope, SharedStreams};
 use crate::upstream::cache_feed::CacheKey;
 use crate::upstream::feed::Feeds;
@@ -36,7 +36,7 @@ pub(crate) struct AppState {
     pub(crate) metrics: Metrics,
     pub(crate) shared_streams: OnceLock<Box<dyn SharedStreams>>,
     /// Each user's write rate limiter, shared by all of that user's sessions.
-    pub(crate) people: People,
+    pub(crate) principals: PrincipalRates,
     /// Remembers the scopes whose streams and caches are known to exist.
     pub(crate) rooms: Rooms,
     /// Counts sessions by client address. The next field, `of_person`, counts them by user.

@@ -24,7 +24,7 @@ use crate::limits::{
 use crate::metrics::Metrics;
 use crate::pages::Pages;
 use crate::rooms::Rooms;
-use crate::scope::buckets::People;
+use crate::scope::buckets::PrincipalRates;
 use crate::scope::{Scope, ScopeRefused, SharedStreams};
 use crate::upstream::reach::{Reach, RootsRefused};
 use crate::upstream::shard_count::ShardCounts;
@@ -46,7 +46,7 @@ pub enum StartRefused {
     Config(#[from] ConfigRefused),
     /// Authentication could not be set up.
     #[error(transparent)]
-    Door(#[from] AuthRefused),
+    Auth(#[from] AuthRefused),
     /// The scope file cannot be read.
     #[error("scope_file: {}: {source}", path.display())]
     ScopeFile {
@@ -129,7 +129,7 @@ async fn launch(
     console.local = user.map(|user| LocalConsole::new(user, address));
     let shared = AppState {
         metrics: Metrics::new(),
-        people: People::new(&scope.limits),
+        principals: PrincipalRates::new(&scope.limits),
         rooms: Rooms::default(),
         at_ip: Arc::default(),
         of_person: Arc::default(),
@@ -253,7 +253,7 @@ async fn upkeep(app: App, stop: CancellationToken) {
                 app.metrics.export.upkeep();
                 app.metrics.feeds.set((app.feeds.len() + app.watches.len()) as f64);
             }
-            _ = sweeps.tick() => app.people.sweep(app.uptime()),
+            _ = sweeps.tick() => app.principals.sweep(app.uptime()),
         }
     }
 }

@@ -80,7 +80,7 @@ pub(crate) const SHARD_COUNT_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The most users on one shared connection. A broker allows 1,024 QUIC streams per connection, and a user needs
 /// up to five.
-pub(crate) const PEOPLE_PER_CONNECTION: usize = 200;
+pub(crate) const USERS_PER_CONNECTION: usize = 200;
 
 /// The most events that a feed (a subscription shared by browsers) keeps for slow browsers.
 pub(crate) const EVENTS_HELD_MAX: usize = 1_024;

@@ -123,7 +123,7 @@ impl Topics {
     }
 
     /// Finds a topic by the number that brokers use for its stream.
-    pub(crate) fn numbered(&self, number: u64) -> Option<&Arc<Topic>> {
+    pub(crate) fn by_number(&self, number: u64) -> Option<&Arc<Topic>> {
         self.by_number.get(&number)
     }
 
@@ -265,7 +265,7 @@ pub(crate) mod tests {
             ("shop", "a"),
         ]));
         for topic in topics.iter() {
-            assert_eq!(topics.numbered(topic.number).unwrap().name, topic.name);
+            assert_eq!(topics.by_number(topic.number).unwrap().name, topic.name);
             assert_eq!(topics.with_id(&topic.id).unwrap().name, topic.name);
         }
     }

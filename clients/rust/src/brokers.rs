@@ -46,7 +46,7 @@ const STAGGER: Duration = Duration::from_millis(250);
 pub(crate) struct Brokers {
     pub(crate) config: Config,
     way: ConnectionSource,
-    state: Mutex<State>,
+    state: Mutex<BrokersState>,
     is_direct: AtomicBool,
     /// Every address that the cluster has listed as live at some time.
     advertised: watch::Sender<BTreeSet<Address>>,
@@ -56,7 +56,7 @@ type ConnectResult = Result<Arc<Link>, ConnectFailed>;
 type ConnectFuture<'a> = Pin<Box<dyn Future<Output = ConnectResult> + Send + 'a>>;
 
 #[derive(Debug, Default)]
-struct State {
+struct BrokersState {
     candidates: Candidates,
     /// Every live connection, by broker address and connection index (slot).
     links: BTreeMap<(Address, usize), Arc<Link>>,
@@ -67,7 +67,7 @@ struct State {
     closed: bool,
 }
 
-impl State {
+impl BrokersState {
     fn live_link(&self, broker: &Address, slot: usize) -> Option<Arc<Link>> {
         let link = self.links.get(&(broker.clone(), slot))?;
         link.is_alive().then(|| Arc::clone(link))
@@ -84,9 +84,9 @@ enum DialFailed {
 impl Brokers {
     pub(crate) fn new(config: Config, dialer: Dialer) -> Arc<Self> {
         let candidates = Candidates::given(&config.brokers);
-        let state = Mutex::new(State {
+        let state = Mutex::new(BrokersState {
             candidates,
-            ..State::default()
+            ..BrokersState::default()
         });
         Arc::new(Self {
             config,
@@ -512,7 +512,7 @@ impl Brokers {
         Some(self.open_link(None, 0)?.connection.id())
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, BrokersState> {
         self.state.lock()
     }
 }

@@ -22,7 +22,7 @@ use crate::groups::ActiveJobs;
 use crate::keyed::CommitSlots;
 use crate::limits::{CLOSE_TIMEOUT, GOODBYE_TIMEOUT};
 use crate::line::NearLine;
-use crate::publish::NumberedStreams;
+use crate::publish::OwnProducers;
 use crate::token::TokenSource;
 use crate::transactions::{Ids, Widths};
 use crate::transport::Dialer;
@@ -46,7 +46,7 @@ pub(crate) struct Inner {
     pub(crate) routes: Arc<Routes>,
     pub(crate) series: Arc<Series>,
     pub(crate) turns: Arc<Turns>,
-    pub(crate) numbered_streams: NumberedStreams,
+    pub(crate) numbered_streams: OwnProducers,
     /// The leader that each shard's transaction calls were last redirected to, keyed by stream or cache name and shard.
     /// Transaction coordinators use an empty name.
     pub(crate) redirects: Mutex<HashMap<(Names, u32), Address>>,
@@ -181,7 +181,7 @@ impl Inner {
             routes: Arc::new(Routes::new(Arc::clone(&brokers))),
             series: Series::new(&brokers),
             turns: Arc::default(),
-            numbered_streams: NumberedStreams::default(),
+            numbered_streams: OwnProducers::default(),
             brokers,
             near: tokio::sync::Mutex::default(),
             redirects: Mutex::default(),

@@ -12,7 +12,7 @@ use crate::certificates::Certificates;
 use crate::change::{Changed, changes};
 use crate::cluster::{Cluster, Position};
 use crate::event::{ENTRY_VERSION, Entry, Event, STANDALONE_VERSION};
-use crate::history::Remote;
+use crate::history::History;
 use crate::identity::{
     IssuerRecord, PrincipalRecord, QuotaLimits, QuotaScope, Quotas, Revocations, ServiceAccounts,
     Sessions,
@@ -63,7 +63,7 @@ pub struct Catalogue {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) certificates: Option<Arc<Certificates>>,
     #[serde(default, skip_serializing_if = "crate::cluster::is_default")]
-    pub(crate) remote: Remote,
+    pub(crate) remote: History,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) retention_held_until: Option<TimeMs>,
     #[serde(default, skip_serializing_if = "crate::cluster::is_default")]

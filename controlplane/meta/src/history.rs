@@ -60,7 +60,7 @@ pub enum HistoryCommand {
 
 /// The catalogue's state for history.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Remote {
+pub(crate) struct History {
     store: Option<Arc<HistoryStore>>,
     deleted: SharedSet<(StreamId, Incarnation)>,
 }
@@ -219,7 +219,7 @@ impl Catalogue {
     }
 }
 
-impl Remote {
+impl History {
     pub(crate) fn apply(&mut self, event: &Event) {
         if let Event::HistoryStoreSet { store } = event {
             self.store = Some(Arc::new(store.clone()));

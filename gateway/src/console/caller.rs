@@ -14,9 +14,9 @@ use felix_controlplane_client::Api;
 use felix_process::Slot;
 
 use super::limits::{BODY_BYTES, CALLS, LIVES};
-use super::people::{Credential, Person, Via};
 use super::refusal::Refusal;
 use super::user_limits::BodyReservation;
+use super::users::{Credential, User, Via};
 use crate::address::RequestOrigin;
 use crate::app::App;
 use crate::identity::Secret;
@@ -30,7 +30,7 @@ const HEADER: HeaderName = HeaderName::from_static("x-felix-console");
 #[derive(Debug)]
 pub(super) struct Caller {
     pub(super) app: App,
-    pub(super) person: Arc<Person>,
+    pub(super) person: Arc<User>,
     _place: Slot<Arc<str>>,
     _room: Option<BodyReservation>,
 }
@@ -39,7 +39,7 @@ pub(super) struct Caller {
 #[derive(Debug)]
 pub(super) struct Viewer {
     pub(super) app: App,
-    pub(super) person: Arc<Person>,
+    pub(super) person: Arc<User>,
     _place: Slot<Arc<str>>,
 }
 
@@ -114,7 +114,7 @@ fn body_bytes(headers: &HeaderMap) -> usize {
     })
 }
 
-async fn person(parts: &Parts, app: &App) -> Result<Arc<Person>, Refusal> {
+async fn person(parts: &Parts, app: &App) -> Result<Arc<User>, Refusal> {
     if let Some(local) = &app.console.local {
         return local.person(&parts.headers);
     }

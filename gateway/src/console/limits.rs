@@ -14,7 +14,7 @@ pub(super) const BODIES_BYTES: usize = 256 * 1024 * 1024;
 /// that, the user's least recently used token is evicted.
 pub(super) const TOKENS: usize = 8;
 /// The most users whose connections are kept open. The least recently active user is evicted first.
-pub(super) const PEOPLE: usize = 256;
+pub(super) const USERS: usize = 256;
 /// The most unverified tokens that brokers may be checking at once, for all client addresses together. Each check
 /// opens a broker connection, so this limit bounds the cost of invalid tokens.
 pub(super) const NEW_TOKENS: usize = 64;

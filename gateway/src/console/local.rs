@@ -23,8 +23,8 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use super::caller::bearer;
-use super::people::Person;
 use super::refusal::Refusal;
+use super::users::User;
 use crate::app::App;
 use crate::identity::Secret;
 
@@ -52,7 +52,7 @@ pub struct LocalUser {
 #[derive(Debug)]
 pub(crate) struct LocalConsole {
     user: Arc<LocalUser>,
-    person: Arc<Person>,
+    person: Arc<User>,
     port: u16,
     is_link_used: AtomicBool,
 }
@@ -61,7 +61,7 @@ impl LocalConsole {
     pub(crate) fn new(user: LocalUser, address: SocketAddr) -> Self {
         let user = Arc::new(user);
         Self {
-            person: Arc::new(Person::local(Arc::clone(&user))),
+            person: Arc::new(User::local(Arc::clone(&user))),
             user,
             port: address.port(),
             is_link_used: AtomicBool::new(false),
@@ -69,7 +69,7 @@ impl LocalConsole {
     }
 
     /// Returns the local user if the request carries the access key.
-    pub(super) fn person(&self, headers: &HeaderMap) -> Result<Arc<Person>, Refusal> {
+    pub(super) fn person(&self, headers: &HeaderMap) -> Result<Arc<User>, Refusal> {
         if !carries(headers, &self.user.key) {
             return Err(link_needed(
                 "this browser has not opened the console's link",

@@ -13,8 +13,8 @@ use utoipa::ToSchema;
 
 use super::caller::Caller;
 use super::limits::ITEMS;
-use super::people::Via;
 use super::refusal::Refusal;
+use super::users::Via;
 
 /// The most permissions that are listed.
 const GRANTS: usize = 1_000;

@@ -24,7 +24,6 @@ mod live;
 mod local;
 mod manage;
 mod me;
-mod people;
 mod publish;
 mod raw_errors;
 mod records;
@@ -44,6 +43,7 @@ mod transactions;
 #[path = "tests/typescript.rs"]
 mod typescript;
 mod user_limits;
+mod users;
 
 use axum::extract::DefaultBodyLimit;
 use axum::routing::{any, get, post};
@@ -53,8 +53,8 @@ use crate::app::App;
 
 pub use local::LocalUser;
 pub(crate) use local::{LocalConsole, check_host};
-pub(crate) use people::Console;
 use refusal::Refusal;
+pub(crate) use users::Console;
 
 /// The console's routes.
 pub(crate) fn routes(app: &App) -> Router<App> {

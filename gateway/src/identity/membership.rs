@@ -40,14 +40,14 @@ pub(super) struct TokenServices {
 pub(super) struct Membership {
     shared: TokenServices,
     requested: RequestedPermissions,
-    state: Mutex<State>,
+    state: Mutex<MembershipState>,
     /// Held during a renewal, so that an older token never replaces a newer one.
     turn: tokio::sync::Mutex<()>,
     ended: watch::Sender<Option<SessionEnd>>,
 }
 
 #[derive(Debug)]
-struct State {
+struct MembershipState {
     credential: Credential,
     minted: Minted,
     /// Whether the current token still has to be handed to the token source.
@@ -69,7 +69,7 @@ impl Membership {
         let membership = Self {
             shared,
             requested,
-            state: Mutex::new(State {
+            state: Mutex::new(MembershipState {
                 credential,
                 minted: first.minted,
                 unspent: true,
@@ -189,7 +189,7 @@ impl Membership {
     fn put<T>(
         &self,
         issued: Issued,
-        put: impl FnOnce(&mut State, Issued) -> T,
+        put: impl FnOnce(&mut MembershipState, Issued) -> T,
     ) -> Result<T, Refused> {
         let fits = self.fits(&issued.minted);
         let mut state = self.state();
@@ -275,23 +275,23 @@ impl Membership {
         }
     }
 
-    fn remember(&self, state: &State) {
+    fn remember(&self, state: &MembershipState) {
         let until = state.credential.until();
         let key = self.key(state);
         self.shared.reuse.remember(key, &state.minted, until, now());
     }
 
-    fn key(&self, state: &State) -> [u8; 32] {
+    fn key(&self, state: &MembershipState) -> [u8; 32] {
         self.requested.key(&state.credential.digest())
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, MembershipState> {
         self.state.lock()
     }
 }
 
 /// Stores a new token and refresh token, and returns the old ones.
-fn replace(state: &mut State, issued: Issued, unspent: bool) -> (Minted, Option<Secret>) {
+fn replace(state: &mut MembershipState, issued: Issued, unspent: bool) -> (Minted, Option<Secret>) {
     state.unspent = unspent;
     (
         std::mem::replace(&mut state.minted, issued.minted),

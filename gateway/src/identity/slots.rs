@@ -10,7 +10,7 @@ use futures_util::future::BoxFuture;
 use parking_lot::RwLock;
 use tokio::sync::Mutex;
 
-use crate::limits::PEOPLE_PER_CONNECTION;
+use crate::limits::USERS_PER_CONNECTION;
 
 type Open = dyn Fn() -> BoxFuture<'static, Result<Client, ConnectFailed>> + Send + Sync;
 
@@ -24,7 +24,7 @@ pub(crate) struct Slots {
 struct Slot {
     /// The connection, once open. The lock is held while connecting, so that concurrent callers share one attempt.
     client: Mutex<Option<Client>>,
-    people: Arc<AtomicUsize>,
+    users: Arc<AtomicUsize>,
 }
 
 /// One user's broker client. If its connection is shared, `place` keeps the user counted on that connection.
@@ -115,15 +115,15 @@ impl Slots {
 
 /// The connection with the fewest users, or `None` if all are full.
 fn emptiest(slots: &[Arc<Slot>]) -> Option<Arc<Slot>> {
-    let people = |slot: &&Arc<Slot>| slot.people.load(Ordering::Relaxed);
-    let slot = slots.iter().min_by_key(people)?;
-    (people(&slot) < PEOPLE_PER_CONNECTION).then(|| Arc::clone(slot))
+    let users = |slot: &&Arc<Slot>| slot.users.load(Ordering::Relaxed);
+    let slot = slots.iter().min_by_key(users)?;
+    (users(&slot) < USERS_PER_CONNECTION).then(|| Arc::clone(slot))
 }
 
 impl Slot {
     fn taken(self: Arc<Self>) -> (Arc<Self>, SlotGuard) {
-        self.people.fetch_add(1, Ordering::Relaxed);
-        let place = SlotGuard(Arc::clone(&self.people));
+        self.users.fetch_add(1, Ordering::Relaxed);
+        let place = SlotGuard(Arc::clone(&self.users));
         (self, place)
     }
 }
@@ -144,8 +144,8 @@ mod tests {
         let slots = Slots::new(3, closed);
         let counts = || {
             let slots = slots.slots.read();
-            let people = slots.iter().map(|slot| &slot.people);
-            people
+            let users = slots.iter().map(|slot| &slot.users);
+            users
                 .map(|one| one.load(Ordering::Relaxed))
                 .collect::<Vec<_>>()
         };
@@ -159,10 +159,10 @@ mod tests {
         assert_eq!(counts(), [1, 1, 0]);
         drop((second, places));
         assert_eq!(counts(), [0, 0, 0]);
-        let many: Vec<_> = (0..=3 * PEOPLE_PER_CONNECTION)
+        let many: Vec<_> = (0..=3 * USERS_PER_CONNECTION)
             .map(|_| slots.take())
             .collect();
-        let full = PEOPLE_PER_CONNECTION;
+        let full = USERS_PER_CONNECTION;
         assert_eq!(
             counts(),
             [full, full, full, 1],
@@ -176,6 +176,6 @@ mod tests {
         let slots = Slots::new(1, || Box::pin(async { Err(ConnectFailed::Closed) }));
         let refused = slots.attach(TokenSource::fixed("t")).await;
         assert!(matches!(refused, Err(ConnectFailed::Closed)));
-        assert_eq!(slots.take().0.people.load(Ordering::Relaxed), 1);
+        assert_eq!(slots.take().0.users.load(Ordering::Relaxed), 1);
     }
 }

@@ -133,12 +133,12 @@ impl Buckets {
 /// Each user's write rate limiter, shared by all of the user's sessions. An entry is kept until its buckets have
 /// refilled, so reconnecting does not reset the limit.
 #[derive(Debug)]
-pub(crate) struct People {
+pub(crate) struct PrincipalRates {
     rates: Rates,
     left: Mutex<HashMap<Arc<str>, Buckets>>,
 }
 
-impl People {
+impl PrincipalRates {
     pub(crate) fn new(limits: &Limits) -> Self {
         Self {
             rates: limits.principal,
@@ -159,9 +159,9 @@ impl People {
         [session, alias]: [&mut Buckets; 2],
     ) -> Result<(), RateExceeded> {
         let bytes = bytes as u64;
-        let mut people = self.lock();
+        let mut principals = self.lock();
         let fresh = || Buckets::new(self.rates, now);
-        let person = people.entry(Arc::clone(who)).or_insert_with(fresh);
+        let person = principals.entry(Arc::clone(who)).or_insert_with(fresh);
         let waits = [
             (Limited::SessionRate, session.wait(now, bytes)),
             (Limited::AliasRate, alias.wait(now, bytes)),
@@ -216,8 +216,8 @@ mod tests {
         }
     }
 
-    fn people(principal: Rates) -> People {
-        People {
+    fn principals(principal: Rates) -> PrincipalRates {
+        PrincipalRates {
             rates: principal,
             left: Mutex::default(),
         }
@@ -225,11 +225,11 @@ mod tests {
 
     #[test]
     fn a_burst_passes_and_then_the_rate_holds() {
-        let people = people(Rates::default());
+        let principals = principals(Rates::default());
         let who: Arc<str> = "ann".into();
         let mut session = Buckets::new(rates(10, 3, 1_000), ms(0));
         let mut alias = Buckets::default();
-        let mut write = |now| people.charge(&who, ms(now), 1, [&mut session, &mut alias]);
+        let mut write = |now| principals.charge(&who, ms(now), 1, [&mut session, &mut alias]);
         for _ in 0..3 {
             assert_eq!(write(0), Ok(()));
         }
@@ -242,11 +242,11 @@ mod tests {
 
     #[test]
     fn a_refused_write_takes_nothing_from_any_bucket() {
-        let people = people(rates(1, 1, 1_000));
+        let principals = principals(rates(1, 1, 1_000));
         let who: Arc<str> = "ann".into();
         let mut session = Buckets::new(rates(1, 5, 1_000), ms(0));
         let mut alias = Buckets::new(rates(1, 5, 1_000), ms(0));
-        let mut write = || people.charge(&who, ms(0), 10, [&mut session, &mut alias]);
+        let mut write = || principals.charge(&who, ms(0), 10, [&mut session, &mut alias]);
         assert_eq!(write(), Ok(()));
         let before = write().unwrap_err();
         assert_eq!(before.why, Limited::PrincipalRate);
@@ -257,11 +257,11 @@ mod tests {
 
     #[test]
     fn the_longest_wait_is_the_one_reported() {
-        let people = people(rates(10, 1, 100));
+        let principals = principals(rates(10, 1, 100));
         let who: Arc<str> = "ann".into();
         let mut session = Buckets::new(rates(1, 1, 100), ms(0));
         let mut alias = Buckets::default();
-        let mut write = || people.charge(&who, ms(0), 1, [&mut session, &mut alias]);
+        let mut write = || principals.charge(&who, ms(0), 1, [&mut session, &mut alias]);
         write().unwrap();
         assert_eq!(
             write().unwrap_err(),
@@ -274,13 +274,13 @@ mod tests {
 
     #[test]
     fn a_users_budget_is_kept_until_it_has_refilled() {
-        let people = people(rates(1, 2, 1_000));
+        let principals = principals(rates(1, 2, 1_000));
         let who: Arc<str> = "ann".into();
-        assert_eq!(people.charge_alone(&who, ms(0)), Ok(()));
-        assert_eq!(people.charge_alone(&who, ms(0)), Ok(()));
-        people.sweep(ms(500));
-        assert!(people.charge_alone(&who, ms(500)).is_err());
-        people.sweep(ms(3_000));
-        assert!(people.lock().is_empty());
+        assert_eq!(principals.charge_alone(&who, ms(0)), Ok(()));
+        assert_eq!(principals.charge_alone(&who, ms(0)), Ok(()));
+        principals.sweep(ms(500));
+        assert!(principals.charge_alone(&who, ms(500)).is_err());
+        principals.sweep(ms(3_000));
+        assert!(principals.lock().is_empty());
     }
 }

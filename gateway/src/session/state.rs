@@ -13,7 +13,7 @@ use super::message::{Message, Named, Publish};
 use super::once::Page;
 use super::writes::{Kind, Write, Writes};
 use crate::limits::{ASKS_WAITING_MAX, BEGINS_BURST, BEGINS_PER_SECOND, READS_WAITING_MAX};
-use crate::scope::buckets::{Buckets, People, Rate, RateExceeded, Rates};
+use crate::scope::buckets::{Buckets, PrincipalRates, Rate, RateExceeded, Rates};
 use crate::scope::{Resource, Scope};
 
 mod beginning;
@@ -112,7 +112,7 @@ impl Session {
         &mut self,
         message: Result<Message, Fault>,
         now: Duration,
-        people: &People,
+        principals: &PrincipalRates,
     ) -> Vec<Effect> {
         let message = match message {
             Ok(message) => message,
@@ -121,13 +121,18 @@ impl Session {
         if let Message::SubscribeMany { wanted } = message {
             return self.subscribe_many(wanted, now);
         }
-        match self.dispatch(message, now, people) {
+        match self.dispatch(message, now, principals) {
             Ok(effect) => effect.into_iter().collect(),
             Err(refusal) => vec![refusal],
         }
     }
 
-    fn dispatch(&mut self, message: Message, now: Duration, people: &People) -> Outcome {
+    fn dispatch(
+        &mut self,
+        message: Message,
+        now: Duration,
+        principals: &PrincipalRates,
+    ) -> Outcome {
         match message {
             Message::Subscribe { wanted } => self.subscribe(wanted, now).map(Some),
             Message::SubscribeMany { .. } => Ok(None),
@@ -159,7 +164,7 @@ impl Session {
             | Message::CachePut { .. }
             | Message::CacheDelete { .. }
             | Message::CachePutIf { .. }
-            | Message::CacheDeleteIf { .. } => self.queue_write(message, now, people),
+            | Message::CacheDeleteIf { .. } => self.queue_write(message, now, principals),
             Message::CacheGet { .. }
             | Message::CounterList { .. }
             | Message::StateGet { .. }
@@ -172,9 +177,14 @@ impl Session {
         clippy::wildcard_enum_match_arm,
         reason = "`dispatch` passes only writes to this function"
     )]
-    fn queue_write(&mut self, message: Message, now: Duration, people: &People) -> Outcome {
+    fn queue_write(
+        &mut self,
+        message: Message,
+        now: Duration,
+        principals: &PrincipalRates,
+    ) -> Outcome {
         match message {
-            Message::Publish(publish) => self.publish(publish, now, people),
+            Message::Publish(publish) => self.publish(publish, now, principals),
             Message::CounterAdd {
                 counter,
                 key,
@@ -186,7 +196,7 @@ impl Session {
                 let ttl_ms = self.counter_ttl(counter, ttl_ms, id)?;
                 plain_key(&key).map_err(|fault| tell(fault.id(Some(id))))?;
                 let fault = Fault::new(Code::CounterFailed, "").id(Some(id));
-                self.charge(Kind::Counter, counter, 0, fault, now, people)?;
+                self.charge(Kind::Counter, counter, 0, fault, now, principals)?;
                 self.writes.push(Write::Add {
                     counter,
                     key,
@@ -201,7 +211,7 @@ impl Session {
                 let counter = self.counter(&counter, "delete", &self.rights.delete, id)?;
                 plain_key(&key).map_err(|fault| tell(fault.id(Some(id))))?;
                 let fault = Fault::new(Code::CounterFailed, "").id(Some(id));
-                self.charge(Kind::Counter, counter, 0, fault, now, people)?;
+                self.charge(Kind::Counter, counter, 0, fault, now, principals)?;
                 self.writes.push(Write::DeleteCounter { counter, key, id });
                 Ok(None)
             }
@@ -212,7 +222,8 @@ impl Session {
                 id,
             } => {
                 let id = id.filter(|_| self.features.has(Feature::CacheAcks));
-                let cache = self.admit_cache_write(&cache, &key, payload.len(), id, now, people)?;
+                let cache =
+                    self.admit_cache_write(&cache, &key, payload.len(), id, now, principals)?;
                 self.writes.push(Write::Put {
                     cache,
                     key,
@@ -223,7 +234,7 @@ impl Session {
             }
             Message::CacheDelete { cache, key, id } => {
                 let id = id.filter(|_| self.features.has(Feature::CacheAcks));
-                let cache = self.admit_cache_write(&cache, &key, 0, id, now, people)?;
+                let cache = self.admit_cache_write(&cache, &key, 0, id, now, principals)?;
                 self.writes.push(Write::Delete { cache, key, id });
                 Ok(None)
             }
@@ -236,7 +247,7 @@ impl Session {
             } => {
                 self.needs(Feature::CacheVersions, "cache_put_if", Some(id))?;
                 let cache =
-                    self.admit_cache_write(&alias, &key, payload.len(), Some(id), now, people)?;
+                    self.admit_cache_write(&alias, &key, payload.len(), Some(id), now, principals)?;
                 self.writes.push(Write::PutIf {
                     cache,
                     key,
@@ -253,7 +264,7 @@ impl Session {
                 id,
             } => {
                 self.needs(Feature::CacheVersions, "cache_delete_if", Some(id))?;
-                let cache = self.admit_cache_write(&alias, &key, 0, Some(id), now, people)?;
+                let cache = self.admit_cache_write(&alias, &key, 0, Some(id), now, principals)?;
                 self.writes.push(Write::DeleteIf {
                     cache,
                     key,
@@ -374,7 +385,7 @@ impl Session {
         }
     }
 
-    fn publish(&mut self, publish: Publish, now: Duration, people: &People) -> Outcome {
+    fn publish(&mut self, publish: Publish, now: Duration, principals: &PrincipalRates) -> Outcome {
         let Publish {
             stream,
             payload,
@@ -397,7 +408,7 @@ impl Session {
             .map_or(0, |one| one.payload_bytes_max);
         fits(payload.len(), most).map_err(|refusal| refusal.with(|fault| fault.id(Some(id))))?;
         let fault = Fault::new(Code::PublishFailed, "").id(Some(id));
-        self.charge(Kind::Stream, stream, payload.len(), fault, now, people)?;
+        self.charge(Kind::Stream, stream, payload.len(), fault, now, principals)?;
         self.writes.push(Write::Publish {
             stream,
             payload,
@@ -482,13 +493,13 @@ impl Session {
         bytes: usize,
         id: Option<u64>,
         now: Duration,
-        people: &People,
+        principals: &PrincipalRates,
     ) -> Result<usize, Effect> {
         let marked = |fault: Fault| fault.cache(alias).id(id);
         let cache = self.cache_to_write(alias, key, bytes);
         let cache = cache.map_err(|refusal| refusal.with(marked))?;
         let fault = marked(Fault::new(Code::CacheFailed, ""));
-        self.charge(Kind::Cache, cache, bytes, fault, now, people)?;
+        self.charge(Kind::Cache, cache, bytes, fault, now, principals)?;
         Ok(cache)
     }
 
@@ -566,7 +577,7 @@ impl Session {
         bytes: usize,
         fault: Fault,
         now: Duration,
-        people: &People,
+        principals: &PrincipalRates,
     ) -> Result<(), Effect> {
         if !self.writes.has_room_for(kind, place) {
             let message =
@@ -588,7 +599,7 @@ impl Session {
             }
             None => &mut none,
         };
-        let charged = people.charge(&self.principal, now, bytes, [&mut self.buckets, alias]);
+        let charged = principals.charge(&self.principal, now, bytes, [&mut self.buckets, alias]);
         charged.map_err(|over| Effect::Limited(over.why, self.over(over, fault)))
     }
 

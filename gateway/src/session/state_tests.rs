@@ -30,7 +30,7 @@ const SCOPE: &str = r#"
 
 struct Talk {
     session: Session,
-    people: People,
+    principals: PrincipalRates,
 }
 
 impl Talk {
@@ -47,24 +47,27 @@ impl Talk {
             list: vec![false],
             delete: vec![false],
         };
-        let people = People::new(&scope.limits);
+        let principals = PrincipalRates::new(&scope.limits);
         let features = Features::agree(&features, true).0;
         let page = features
             .has(Feature::IdempotentPublish)
             .then(|| Page::new("ann", "tab"));
         let who = "ann".into();
         let session = Session::new(scope, features, who, rights, page, Duration::ZERO);
-        Self { session, people }
+        Self {
+            session,
+            principals,
+        }
     }
 
     fn say(&mut self, text: &str) -> Vec<Effect> {
         self.session
-            .handle_message(Message::read(text), Duration::ZERO, &self.people)
+            .handle_message(Message::read(text), Duration::ZERO, &self.principals)
     }
 
     fn say_at(&mut self, text: &str, now: Duration) -> Vec<Effect> {
         self.session
-            .handle_message(Message::read(text), now, &self.people)
+            .handle_message(Message::read(text), now, &self.principals)
     }
 
     fn fault(&mut self, text: &str) -> Fault {
@@ -220,7 +223,7 @@ fn a_feature_that_was_not_negotiated_is_unsupported() {
     let heard = talk.session.handle_message(
         Message::read_binary(frame.into()),
         Duration::ZERO,
-        &talk.people,
+        &talk.principals,
     );
     assert!(matches!(&heard[..], [Effect::Tell(fault)] if fault.code == Code::Unsupported));
 }

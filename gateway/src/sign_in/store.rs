@@ -46,14 +46,14 @@ pub(crate) struct Session {
     name: Option<String>,
     ends_at: TimeMs,
     provider: Arc<Provider>,
-    state: Mutex<State>,
+    state: Mutex<StoreState>,
     /// Held while the token is renewed, so that concurrent callers share one renewal.
     turn: tokio::sync::Mutex<()>,
     over: watch::Sender<bool>,
 }
 
 #[derive(Debug)]
-struct State {
+struct StoreState {
     id_token: Secret,
     until: TimeMs,
     refresh_token: Option<Secret>,
@@ -190,7 +190,7 @@ impl Session {
             && at.0 < used_at.0.saturating_add(idle_ms)
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, StoreState> {
         self.state.lock()
     }
 }
@@ -220,7 +220,7 @@ impl Sessions {
             name: user.name,
             ends_at: TimeMs(at.0.saturating_add(life_ms)),
             provider,
-            state: Mutex::new(State {
+            state: Mutex::new(StoreState {
                 until,
                 id_token: user.id_token,
                 refresh_token,

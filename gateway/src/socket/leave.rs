@@ -94,7 +94,7 @@ async fn delete(app: &App, caller: Caller, body: &[u8]) -> Result<(), Fault> {
         .admit(presented, requested)
         .await
         .map_err(refused)?;
-    app.people
+    app.principals
         .charge_alone(&granted.principal, app.uptime())
         .map_err(|over| {
             app.metrics.limited(Limited::PrincipalRate);

@@ -111,7 +111,9 @@ impl Live {
         let metrics = &self.app.metrics;
         metrics.messages.increment(1);
         let now = self.app.uptime();
-        let effects = self.session.handle_message(message, now, &self.app.people);
+        let effects = self
+            .session
+            .handle_message(message, now, &self.app.principals);
         effects
             .into_iter()
             .filter_map(|effect| self.apply(effect))

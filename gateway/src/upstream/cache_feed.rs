@@ -11,7 +11,7 @@ use axum::extract::ws::Utf8Bytes;
 use bytes::Bytes;
 use felix_client::{Cache, Change, WatchSignal};
 
-use super::feed::{Feed, Source, State, Stopped};
+use super::feed::{Feed, FeedState, Source, Stopped};
 use super::ring::{End, RingRead, Weighed};
 use crate::limits::WATCHED_BYTES_MAX;
 use crate::session::answer::{Base64, CacheEntry, ServerMessage};
@@ -106,7 +106,7 @@ impl Feed<CacheKey> {
 /// Returns the cache's entries, or `None` while they are still loading. Advances `position` past the changes that
 /// the entries already reflect.
 pub(super) fn entries(
-    state: &State<CacheKey>,
+    state: &FeedState<CacheKey>,
     position: &mut u64,
 ) -> Option<Result<Vec<CacheEntry>, End>> {
     *position = state.ring.tail();

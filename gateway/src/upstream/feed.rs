@@ -35,12 +35,12 @@ pub(crate) struct Feeds<S: Source>(Mutex<HashMap<S, Arc<Feed<S>>>>);
 #[derive(Debug)]
 pub(super) struct Feed<S: Source> {
     pub(super) source: S,
-    pub(super) state: Mutex<State<S>>,
+    pub(super) state: Mutex<FeedState<S>>,
     reader_left: Notify,
 }
 
 #[derive(Debug)]
-pub(super) struct State<S: Source> {
+pub(super) struct FeedState<S: Source> {
     pub(super) ring: Ring<S::Item>,
     pub(super) snapshot: S::Snapshot,
     /// Each reading browser's client, by reader id. The feed reads through one of them.
@@ -173,7 +173,7 @@ impl<S: Source> Feed<S> {
     pub(super) fn new(source: S, offset: Option<u64>) -> Self {
         Self {
             source,
-            state: Mutex::new(State {
+            state: Mutex::new(FeedState {
                 ring: Ring::starting_at(offset),
                 snapshot: S::Snapshot::default(),
                 handles: BTreeMap::new(),
@@ -202,7 +202,7 @@ impl<S: Source> Reader<S> {
     pub(super) fn poll_with<T>(
         &mut self,
         cx: &mut Context<'_>,
-        look: impl Fn(&State<S>, &mut u64) -> Option<T>,
+        look: impl Fn(&FeedState<S>, &mut u64) -> Option<T>,
     ) -> Poll<T> {
         poll_take(&self.waker, cx, || {
             look(&self.feed.state.lock(), &mut self.position)

@@ -7,7 +7,7 @@
 //! The crate never reimplements the code under test, and uses no real clock, thread, socket or unseeded randomness.
 //! [`cluster`] simulates a network for the replicas of a log, and [`ledger`] for the members of a raft ledger.
 //! [`moves`] runs the control plane's planner, and [`transactions`] the coordinators and participants of transactions.
-//! [`hosts`] runs the whole control plane over faulty links, and [`remote`] keeps a log's history in a faulty object store.
+//! [`hosts`] runs the whole control plane over faulty links, and [`uploads`] keeps a log's history in a faulty object store.
 //!
 //! Start with [`Plan`], which holds a seed's settings, and [`run`], which runs it. `world/steps.rs` lists the
 //! events, `world/lives.rs` stops and restarts the broker, and `oracle.rs` checks the results. [`Twin`] lists the
@@ -28,13 +28,13 @@ mod pool;
 mod publisher;
 mod random;
 pub mod readings;
-pub mod remote;
 pub mod routing;
 mod subscriber;
 mod tally;
 pub mod transactions;
 mod transcript;
 mod twin;
+pub mod uploads;
 mod world;
 
 pub use check::{Check, Violation};

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use clap::{Parser, Subcommand, ValueEnum};
 use felix_sim::campaign::Campaign;
 use felix_sim::readings::{self, Kind};
-use felix_sim::{Mode, Plan, cluster, hosts, ledger, moves, remote, run_twice, transactions};
+use felix_sim::{Mode, Plan, cluster, hosts, ledger, moves, run_twice, transactions, uploads};
 
 /// Simulates a broker from seeds and checks every promise it makes about its log.
 #[derive(Debug, Parser)]
@@ -248,13 +248,13 @@ fn main() -> ExitCode {
             let seeds = (seed..=u64::MAX).take(if print { 1 } else { seeds });
             let plans = seeds.flat_map(|seed| {
                 [
-                    remote::Plan::of,
-                    remote::Plan::with_loss,
-                    remote::Plan::with_lost_pieces,
+                    uploads::Plan::of,
+                    uploads::Plan::with_loss,
+                    uploads::Plan::with_lost_pieces,
                 ]
                 .map(|plan| plan(seed))
             });
-            keep_history(plans.map(|plan| remote::Plan {
+            keep_history(plans.map(|plan| uploads::Plan {
                 is_printed: print,
                 ..plan
             }))
@@ -370,10 +370,10 @@ fn transact(plans: impl Iterator<Item = transactions::Plan>) -> ExitCode {
     ExitCode::SUCCESS
 }
 
-fn keep_history(plans: impl Iterator<Item = remote::Plan>) -> ExitCode {
+fn keep_history(plans: impl Iterator<Item = uploads::Plan>) -> ExitCode {
     let mut tally = BTreeMap::<_, u64>::new();
     for plan in plans {
-        let outcome = remote::run(plan);
+        let outcome = uploads::run(plan);
         if let Some(violation) = outcome.violation {
             println!("{violation}");
             println!(

@@ -27,10 +27,10 @@ pub struct ConnectionLimits {
 
 /// The open connections of one listener.
 #[derive(Debug, Default)]
-pub struct Connections(Mutex<State>);
+pub struct Connections(Mutex<ConnectionsState>);
 
 #[derive(Debug, Default)]
-struct State {
+struct ConnectionsState {
     last_id: u64,
     total: usize,
     by_address: HashMap<IpAddr, usize>,
@@ -80,7 +80,7 @@ impl Connections {
     }
 }
 
-impl State {
+impl ConnectionsState {
     /// The address with the most waiting connections. Of several, the one that has waited longest.
     fn busiest(&self) -> Option<IpAddr> {
         let addresses = self.waiting.iter();

@@ -37,12 +37,12 @@ pub struct Traffic {
 /// A handle to a connection, at either end. Dropping the last clone closes the connection.
 #[derive(Clone, Debug)]
 pub struct Connection {
-    state: Arc<State>,
+    state: Arc<ConnectionState>,
     _close_on_drop: Arc<DropGuard>,
 }
 
 #[derive(Debug)]
-struct State {
+struct ConnectionState {
     activity: Arc<Activity>,
     closing: CancellationToken,
     /// Cancelled only after the driver has stopped. Tasks react by dropping their streams. If the driver were still
@@ -61,7 +61,7 @@ impl Connection {
         activity: Arc<Activity>,
         liveness: Liveness,
     ) -> Self {
-        let state = Arc::new(State {
+        let state = Arc::new(ConnectionState {
             activity,
             closing: CancellationToken::new(),
             closed: CancellationToken::new(),
@@ -148,7 +148,7 @@ impl Connection {
     }
 }
 
-impl State {
+impl ConnectionState {
     /// Pings the peer regularly and on request. Never returns, because a failed ping means that the driver has failed
     /// too, which closes the connection.
     async fn keep_alive(&self, mut pings: Option<PingPong>, interval: Duration) {

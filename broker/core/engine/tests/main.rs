@@ -10,6 +10,8 @@ mod cache_transactions;
 mod classic_restart;
 mod consumer_restart;
 mod groups;
+#[cfg(test)]
+mod history;
 mod kafka_groups;
 mod membership;
 mod mixed_groups;
@@ -17,8 +19,6 @@ mod mixed_groups;
 mod model;
 mod producer_snapshot;
 mod random;
-#[cfg(test)]
-mod remote;
 #[cfg(test)]
 mod script;
 mod scripts;

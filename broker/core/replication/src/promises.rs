@@ -23,7 +23,7 @@ use tokio::sync::{Notify, mpsc, oneshot};
 
 pub(crate) use self::table::Change;
 use self::table::{Entry, Table, read_entry};
-use self::writer::{Request, State, Writer};
+use self::writer::{Request, Writer, WriterState};
 use crate::options::{LogId, Sets};
 
 const FILE: &str = "promises";
@@ -65,7 +65,7 @@ impl Stored {
 /// A broker's open promises file.
 #[derive(Debug)]
 pub(crate) struct Promises {
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<WriterState>>,
     /// Write requests. The channel is unbounded, but each log has at most one request waiting.
     requests: mpsc::UnboundedSender<Request>,
     notes: Mutex<Notes>,
@@ -97,7 +97,7 @@ impl Promises {
     ) -> Result<Self, DiskError> {
         let path = dir.join(FILE);
         let boot = disk.boot().map_or(UNKNOWN_BOOT, u128::from_be_bytes);
-        let mut state = State::default();
+        let mut state = WriterState::default();
         if let Some(Stored { head, mut table }) = stored {
             if boot == UNKNOWN_BOOT || head.is_none_or(|head| head.boot != boot) {
                 table

@@ -84,7 +84,7 @@ impl Tenant {
 }
 
 #[derive(Default)]
-struct State {
+struct CacheState {
     capacity: u64,
     used: u64,
     entries: HashMap<Key, Entry>,
@@ -94,7 +94,7 @@ struct State {
 }
 
 pub(crate) struct Cache {
-    state: Mutex<State>,
+    state: Mutex<CacheState>,
     freed: Notify,
 }
 
@@ -110,9 +110,9 @@ pub(crate) struct Reservation {
 
 impl Cache {
     pub(crate) fn new(capacity: u64) -> Arc<Self> {
-        let state = State {
+        let state = CacheState {
             capacity,
-            ..State::default()
+            ..CacheState::default()
         };
         Arc::new(Self {
             state: Mutex::new(state),
@@ -202,7 +202,7 @@ impl Cache {
 
     fn reserve(
         self: &Arc<Self>,
-        state: &mut State,
+        state: &mut CacheState,
         tenant: &str,
         key: &Key,
         bytes: u64,
@@ -225,7 +225,7 @@ impl Cache {
     }
 }
 
-impl State {
+impl CacheState {
     fn held(&self, tenant: &str) -> u64 {
         self.tenants.get(tenant).map_or(0, |tenant| tenant.held)
     }

@@ -1,7 +1,7 @@
 //! The object store that history and backups share: locations, retries, encryption, the format of pieces, and the cache
 //! through which a broker reads them.
 //!
-//! This crate does not decide what is uploaded or deleted, or which manifest is current. `felix_engine::remote` does that.
+//! This crate does not decide what is uploaded or deleted, or which manifest is current. `felix_engine::history` does that.
 //!
 //! Begin with [`Store`]. [`PieceBuilder`] makes the objects that hold records, and [`Reader`] reads them.
 
@@ -36,10 +36,10 @@ pub use envelope::key_of;
 pub use error::{ErrorKind, StoreError};
 pub use keys::{Keys, random_id};
 pub use pace::Pace;
-pub use piece::{BuiltPiece, PIECE_BYTES, PieceBuilder, PieceRef, RemoteBatch, verify_piece};
+pub use piece::{BuiltPiece, HistoryBatch, PIECE_BYTES, PieceBuilder, PieceRef, verify_piece};
 pub use prefetch::PIECES_AHEAD;
 pub use prefix::stream_prefix;
-pub use reader::{CACHE_BYTES_DEFAULT, CACHE_BYTES_MIN, Reader, ReaderStats, RemotePage};
+pub use reader::{CACHE_BYTES_DEFAULT, CACHE_BYTES_MIN, HistoryPage, Reader, ReaderStats};
 pub use store::{BACKUP_PATIENCE, OBJECT_BYTES_MAX, OWNER, Store, StoreStats};
 
 #[cfg(test)]

@@ -58,7 +58,7 @@ pub struct BuiltPiece {
 
 /// A batch that was read from a piece.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RemoteBatch {
+pub struct HistoryBatch {
     /// The batch, as the log had it.
     pub bytes: Bytes,
     /// Whether its transaction was aborted.

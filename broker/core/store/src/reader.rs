@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use crate::cache::{Cache, EvictionClass, Key, Reservation};
 use crate::envelope::Envelope;
 use crate::error::{Result, StoreError};
-use crate::piece::{Block, FOOTER_BYTES_MAX, Footer, PieceRef, RemoteBatch, batches};
+use crate::piece::{Block, FOOTER_BYTES_MAX, Footer, HistoryBatch, PieceRef, batches};
 use crate::prefetch::{PIECES_AHEAD, RANGES, Runs};
 use crate::store::{OBJECT_BYTES_MAX, PATIENCE, Store};
 
@@ -52,9 +52,9 @@ struct ReaderState {
 
 /// Consecutive batches of one piece.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RemotePage {
+pub struct HistoryPage {
     /// At least one batch. The first may begin below the requested offset.
-    pub batches: Vec<RemoteBatch>,
+    pub batches: Vec<HistoryBatch>,
     /// The end of the last batch.
     pub next: Offset,
 }
@@ -133,7 +133,7 @@ impl Reader {
         pieces: &[PieceRef],
         from: Offset,
         max_bytes: usize,
-    ) -> Result<RemotePage> {
+    ) -> Result<HistoryPage> {
         let outside = || StoreError::invalid(format!("no piece holds offset {from}"));
         let piece = pieces.first().ok_or_else(outside)?;
         let (footer, mut plain, has_waited) = limited(async {
@@ -151,7 +151,7 @@ impl Reader {
             run.widen();
             self.0.runs.lock().set(&piece.name, start, run);
         }
-        let mut page = RemotePage {
+        let mut page = HistoryPage {
             batches: Vec::new(),
             next: from,
         };
@@ -173,7 +173,7 @@ impl Reader {
                     break;
                 }
                 page.next = header.next_offset();
-                page.batches.push(RemoteBatch {
+                page.batches.push(HistoryBatch {
                     bytes: batch,
                     is_aborted: footer.is_aborted(header.base()),
                 });

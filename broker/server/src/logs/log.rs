@@ -8,7 +8,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use felix_engine::remote::RemoteRecord;
+use felix_engine::history::HistoryRecord;
 use felix_engine::replica::{History, StartRecord};
 use felix_engine::transactions::KafkaEnds;
 use felix_engine::{Batch, CommitWhen, Input, Page, Shard, ShardOptions};
@@ -29,7 +29,7 @@ use super::cluster::{Cluster, LOG_KINDS, NotServed, Role, ShardKey};
 use super::disk::space::SpaceGate;
 use super::losses::Losses;
 use super::losses::single_copies::SingleCopies;
-use super::registry::holds::Holds;
+use super::registry::backup_holds::BackupHolds;
 pub(crate) use super::registry::open_failed::RecoveryError;
 use super::stream::history::object_store::ObjectStore;
 use crate::direct_answer;
@@ -49,7 +49,7 @@ pub(crate) struct Store {
     pub(crate) root: PathBuf,
     /// Set at startup if this broker belongs to a cluster.
     pub(crate) cluster: OnceLock<Arc<Cluster>>,
-    pub(crate) holds: Arc<Holds>,
+    pub(crate) holds: Arc<BackupHolds>,
     pub(crate) remote: ObjectStore,
     pub(super) losses: Losses,
     pub(super) single_copies: SingleCopies,
@@ -109,7 +109,7 @@ impl RecoveredLog {
     pub(crate) fn end_before_takeovers(&self) -> Offset {
         end_without(&self.log.reader(), self.start..self.end, |header, batch| {
             header.offsets() == 1
-                && (StartRecord::parse(batch).is_some() || RemoteRecord::parse(batch).is_some())
+                && (StartRecord::parse(batch).is_some() || HistoryRecord::parse(batch).is_some())
         })
     }
 
@@ -480,7 +480,7 @@ struct Progress {
     core: OnceLock<Weak<dyn Core>>,
     failed: AtomicBool,
     on_failure: Box<dyn Fn() + Send + Sync>,
-    holds: Arc<Holds>,
+    holds: Arc<BackupHolds>,
     metrics: Arc<Metrics>,
 }
 

@@ -7,13 +7,13 @@ pub(crate) mod cluster;
 pub(crate) mod coordinator;
 pub(crate) mod disk;
 pub(crate) mod driver;
+pub(crate) mod groups;
 pub(crate) mod log;
 mod losses;
 pub(crate) mod readers;
 pub(crate) mod registry;
 pub(crate) mod stream;
 pub(crate) mod transactions;
-pub(crate) mod work_queue;
 
 use felix_journal::SyncMode;
 use tokio_util::task::TaskTracker;

@@ -13,7 +13,7 @@ use felix_wire::extension::raw::RawError;
 use felix_wire::publish::Names;
 use parking_lot::Mutex;
 
-use super::group::polls::Polls;
+use super::groups::polls::Polls;
 use super::permissions::{check_stream, may};
 use super::quotas::{Exceeded, Purpose, TenantUse, User};
 use super::shared::BrokerContext;

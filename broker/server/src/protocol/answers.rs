@@ -21,14 +21,14 @@ const REPLIES_RESERVED_MAX: usize = 64 * 1024;
 /// The answers of one stream.
 #[derive(Debug)]
 pub(crate) struct AnswerQueue {
-    state: Mutex<State>,
+    state: Mutex<AnswerState>,
     ready: Notify,
     /// Set if a journal thread may write to the stream.
     sender: OnceLock<Weak<dyn AnswerSender>>,
 }
 
 #[derive(Debug)]
-struct State {
+struct AnswerState {
     window: Window<Bytes>,
     ready: Vec<Bytes>,
     /// Encoded replies to calls, concatenated.
@@ -63,7 +63,7 @@ pub(crate) struct Abandoned;
 
 impl AnswerQueue {
     pub(crate) fn new(peer: &Peer) -> Arc<Self> {
-        let state = State {
+        let state = AnswerState {
             window: Window::new(peer),
             ready: Vec::new(),
             replies: BytesMut::new(),
@@ -224,7 +224,7 @@ impl AnswerQueue {
 
     fn fill(&self, slot: Slot, answer: Bytes, is_stored: bool) {
         let mut state = self.lock();
-        let State { window, ready, .. } = &mut *state;
+        let AnswerState { window, ready, .. } = &mut *state;
         let before = ready.len();
         if is_stored {
             window.acknowledge(slot, answer, ready);
@@ -238,7 +238,7 @@ impl AnswerQueue {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, AnswerState> {
         self.state.lock()
     }
 }

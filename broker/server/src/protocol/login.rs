@@ -30,7 +30,7 @@ pub(crate) struct Login {
     /// Increases with every renewal, and when the login ends.
     serial: AtomicU64,
     changed: Notify,
-    state: Mutex<State>,
+    state: Mutex<LoginsState>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -41,7 +41,7 @@ struct DueKey {
 }
 
 #[derive(Debug)]
-struct State {
+struct LoginsState {
     holder: Holder,
     over: Option<LoginEnded>,
     /// Whether the client was warned that the token is about to expire.
@@ -155,7 +155,7 @@ impl Login {
         self.changed.notify_waiters();
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, LoginsState> {
         self.state.lock()
     }
 }
@@ -210,7 +210,7 @@ impl Logins {
             registry: Arc::clone(self),
             serial: AtomicU64::new(0),
             changed: Notify::new(),
-            state: Mutex::new(State {
+            state: Mutex::new(LoginsState {
                 holder,
                 over: None,
                 warned: false,

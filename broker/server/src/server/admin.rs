@@ -85,7 +85,7 @@ async fn metrics(State(shared): State<Arc<BrokerContext>>) -> Response {
     let own = shared.storage.lock().own().unwrap_or_default();
     let text = shared
         .metrics
-        .render(crate::operations::group::lags(&shared))
+        .render(crate::operations::groups::lags(&shared))
         + &render_storage(
             &own.shortened(&shared.names.catalogue()),
             &shared.storage_quotas(),
@@ -112,7 +112,7 @@ async fn shards(State(shared): State<Arc<BrokerContext>>) -> Response {
 
 /// Every consumer group of every open shard, with its position, lag and dead letters.
 async fn groups(State(shared): State<Arc<BrokerContext>>) -> Response {
-    let groups = crate::operations::group::listing(&shared);
+    let groups = crate::operations::groups::listing(&shared);
     Json(json!({ "version": 1, "node_id": shared.config.node_id, "groups": groups }))
         .into_response()
 }

@@ -47,7 +47,7 @@ use crate::logs::transactions::Transactions;
 use crate::metrics::Metrics;
 use crate::operations::catalogue::Names;
 use crate::operations::fair_queue::FairQueue;
-use crate::operations::group::limits;
+use crate::operations::groups::limits;
 use crate::operations::quotas::{self, Quotas};
 use crate::operations::shared::BrokerContext;
 use crate::operations::subscribe::subscriptions::Subscriptions;

@@ -81,8 +81,8 @@ impl Node {
         };
         let provider = Provider::start(ports.provider, &home.path().join("provider")).await?;
         let issuer = provider.issuer().to_owned();
-        let people = seed::people(controlplane, &issuer, count).await;
-        let first_tokens = people.map_err(seed_failed)?;
+        let accounts = seed::accounts(controlplane, &issuer, count).await;
+        let first_tokens = accounts.map_err(seed_failed)?;
         let api = Api::new(
             &controlplane_url,
             TokenSource::fixed(&first_tokens.controlplane),
@@ -95,7 +95,7 @@ impl Node {
             .zip(ports.of_brokers(count)?)
             .map(|(index, ports)| BrokerPlan {
                 name: seed::broker_name(index),
-                data_dir: home.path().join(seed::numbered("broker", index)),
+                data_dir: home.path().join(seed::with_index("broker", index)),
                 ports,
                 tls: tls.clone(),
                 controlplane_url: controlplane_url.clone(),

@@ -67,7 +67,7 @@ impl std::fmt::Debug for Tokens {
 ///
 /// # Errors
 /// When the control plane refuses.
-pub(super) async fn people(
+pub(super) async fn accounts(
     controlplane: &ControlPlane,
     issuer: &str,
     brokers: u16,
@@ -205,12 +205,12 @@ const fn consistency(copies: u32) -> Consistency {
 }
 
 pub(super) fn broker_name(index: u16) -> String {
-    numbered("dev", index)
+    with_index("dev", index)
 }
 
 /// Returns `name`, `name-2`, `name-3` and so on. The first broker has no suffix, so it keeps its name and directory
 /// when a single broker grows into a cluster.
-pub(super) fn numbered(name: &str, index: u16) -> String {
+pub(super) fn with_index(name: &str, index: u16) -> String {
     match index {
         0 => name.to_owned(),
         _ => format!("{name}-{}", index + 1),

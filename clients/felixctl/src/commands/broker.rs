@@ -112,7 +112,7 @@ fn waits_for_data(broker: &BrokerItem) -> bool {
 struct Row<'a> {
     name: &'a str,
     id: u32,
-    state: State,
+    state: BrokerStatus,
     address: &'a str,
     zone: Option<&'a str>,
     leaders: u32,
@@ -132,7 +132,7 @@ impl<'a> Row<'a> {
         Self {
             name: &node.node_id,
             id: node.broker_id.0,
-            state: State::of(node.status.lifecycle, placement.moves_left, is_json),
+            state: BrokerStatus::of(node.status.lifecycle, placement.moves_left, is_json),
             address: &node.spec.client_addr,
             zone: node.spec.zone.as_deref(),
             leaders: placement.load.leaders,
@@ -150,13 +150,13 @@ impl<'a> Row<'a> {
 
 #[derive(Serialize)]
 #[serde(rename_all = "snake_case")]
-enum State {
+enum BrokerStatus {
     Drained,
     #[serde(untagged)]
     Reported(Lifecycle),
 }
 
-impl State {
+impl BrokerStatus {
     /// A table shows `drained` once a draining broker has no moves left. The control plane reports `draining` until the
     /// broker is restored. JSON keeps that name, because scripts compare it.
     fn of(lifecycle: Lifecycle, moves_left: usize, is_json: bool) -> Self {
@@ -181,7 +181,7 @@ mod tests {
             (Lifecycle::Live, 0, "live"),
             (Lifecycle::Down, 0, "down"),
         ] {
-            let state = |is_json| json!(State::of(lifecycle, moves_left, is_json));
+            let state = |is_json| json!(BrokerStatus::of(lifecycle, moves_left, is_json));
             assert_eq!(state(false), shown);
             assert_eq!(state(true), json!(lifecycle));
         }

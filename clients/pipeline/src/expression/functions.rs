@@ -56,7 +56,7 @@ pub(crate) struct Lookups {
     pub(crate) wanted: BTreeMap<Table, BTreeSet<String>>,
 }
 
-struct State {
+struct FunctionState {
     secrets: Arc<Secrets>,
     lookups: Arc<Mutex<Lookups>>,
     meter: Arc<Meter>,
@@ -91,7 +91,7 @@ pub(super) fn add(
     meter: &Arc<Meter>,
     patterns: &Arc<Patterns>,
 ) {
-    let state = Arc::new(State {
+    let state = Arc::new(FunctionState {
         secrets: secrets.clone(),
         lookups: lookups.clone(),
         meter: meter.clone(),
@@ -129,7 +129,7 @@ fn item_at<'b, 'v>(arguments: &[CowVal<'b, 'v>], place: fn(usize) -> usize) -> C
     CowVal::owned(CelOptional::from(item.cloned()))
 }
 
-impl State {
+impl FunctionState {
     fn call(&self, name: &str, arguments: &[Value]) -> Outcome<Value> {
         use Value::{Int, List, String as Text};
         let bytes = |value: &Value| bytes_of(value).map_err(|failure| failed(&failure.message));

@@ -24,10 +24,10 @@ pub(crate) struct Limits {
 }
 
 #[derive(Default)]
-pub(crate) struct Meter(Mutex<State>);
+pub(crate) struct Meter(Mutex<MeterState>);
 
 #[derive(Default)]
-struct State {
+struct MeterState {
     /// The limits for the current record, or `None` between records.
     limits: Option<Limits>,
     spent: u64,
@@ -56,9 +56,9 @@ pub(crate) fn too_large(why: String) -> Failure {
 impl Meter {
     /// Runs `work` under the limits. Returns its result and its cost.
     pub(crate) fn within<T>(&self, limits: Limits, work: impl FnOnce() -> T) -> (T, u64) {
-        *self.0.lock() = State {
+        *self.0.lock() = MeterState {
             limits: Some(limits),
-            ..State::default()
+            ..MeterState::default()
         };
         let result = work();
         (result, std::mem::take(&mut *self.0.lock()).spent)
@@ -97,7 +97,7 @@ impl Meter {
     }
 }
 
-impl State {
+impl MeterState {
     fn exceed(&mut self, code: &str, message: String) -> Outcome {
         Err(self
             .exceeded

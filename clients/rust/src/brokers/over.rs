@@ -6,7 +6,7 @@ use felix_wire::extension::Extension;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::{Brokers, DialFailed, State, attempt};
+use super::{Brokers, BrokersState, DialFailed, attempt};
 use crate::address::Address;
 use crate::candidates::Candidate;
 use crate::config::Config;
@@ -51,9 +51,9 @@ impl Brokers {
                 ..carrier.config.clone()
             },
             way: ConnectionSource::Over(Arc::clone(carrier)),
-            state: Mutex::new(State {
+            state: Mutex::new(BrokersState {
                 candidates,
-                ..State::default()
+                ..BrokersState::default()
             }),
             is_direct: false.into(),
             advertised: watch::Sender::default(),

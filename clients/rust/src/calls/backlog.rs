@@ -15,10 +15,10 @@ type QueuedCall = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// Futures that one task polls, always from the oldest to the newest.
 #[derive(Default)]
-pub(super) struct Backlog(Mutex<State>);
+pub(super) struct Backlog(Mutex<BacklogState>);
 
 #[derive(Default)]
-struct State {
+struct BacklogState {
     arrived: Vec<QueuedCall>,
     is_running: bool,
     task: Option<Waker>,
@@ -50,7 +50,7 @@ impl Backlog {
                 let mut state = self.0.lock();
                 held.append(&mut state.arrived);
                 if held.is_empty() {
-                    *state = State::default();
+                    *state = BacklogState::default();
                     return Poll::Ready(());
                 }
                 state.task = Some(cx.waker().clone());

@@ -18,10 +18,10 @@ use crate::limits::SERIES_PROBE_INTERVAL;
 
 /// The numbers of one client's writes.
 #[derive(Debug)]
-pub(crate) struct Series(Mutex<State>);
+pub(crate) struct Series(Mutex<SeriesState>);
 
 #[derive(Debug)]
-struct State {
+struct SeriesState {
     numbering: Numbering,
     free: Vec<Slot>,
     /// How many slots exist, free or held.
@@ -88,7 +88,7 @@ impl Series {
             true => Numbering::start_now(),
             false => Numbering::off(),
         };
-        Arc::new(Self(Mutex::new(State {
+        Arc::new(Self(Mutex::new(SeriesState {
             numbering,
             free: Vec::new(),
             slots: 0,
@@ -181,7 +181,7 @@ impl Series {
     }
 }
 
-impl State {
+impl SeriesState {
     /// Takes a slot, and gives it a sequence of at least `time`.
     fn next_slot(&mut self, series: u64, time: u64) -> Option<Slot> {
         let (index, sequence) = match self.free.pop() {

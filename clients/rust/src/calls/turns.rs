@@ -18,11 +18,11 @@ use super::detachable::Detach;
 #[derive(Debug, Default)]
 pub(crate) struct Turns {
     hasher: RandomState,
-    state: Mutex<State>,
+    state: Mutex<TurnState>,
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct TurnState {
     /// Keyed by hash. Two keys with one hash share a queue, which only orders more calls than necessary.
     queues: HashMap<u64, VecDeque<Queued>>,
     last_id: u64,

@@ -29,11 +29,11 @@ struct Shared {
     record: GroupRecord,
     served: Arc<Served>,
     slot: Weak<Slot>,
-    state: Mutex<State>,
+    state: Mutex<ActiveState>,
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct ActiveState {
     /// `None` once the job is settled, or is being settled.
     job: Option<Job>,
     cancelled_by: Option<Cancelled>,
@@ -279,9 +279,9 @@ impl JobSlot {
                 record: GroupRecord::clone(&job),
                 served: Arc::clone(served),
                 slot: Weak::clone(slot),
-                state: Mutex::new(State {
+                state: Mutex::new(ActiveState {
                     job: Some(job),
-                    ..State::default()
+                    ..ActiveState::default()
                 }),
             })))
         }));

@@ -26,14 +26,14 @@ const SETTINGS_INTERVAL: Duration = Duration::from_secs(3);
 /// A worker's assigned shards and running jobs. The worker, its jobs and its heartbeat task all use it.
 #[derive(Debug, Default)]
 pub(super) struct Assignment {
-    state: Mutex<State>,
+    state: Mutex<AssignmentState>,
     /// Wakes the worker after a heartbeat.
     pub(super) changed: Notify,
     heartbeat_now: Notify,
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct AssignmentState {
     /// The stream's shard count, if the group is shared (all workers claim from all shards).
     shared: Option<u32>,
     /// The coordinator refused the last heartbeat with a fatal error.
@@ -172,7 +172,7 @@ impl Assignment {
     }
 
     /// Locks the state, first dropping the shards whose assignment has expired.
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, AssignmentState> {
         let mut state = self.state.lock();
         if state.expires.is_some_and(|at| at <= Instant::now()) {
             state.assigned.clear();
@@ -181,7 +181,7 @@ impl Assignment {
     }
 }
 
-impl State {
+impl AssignmentState {
     fn may_claim(&self, shard: u32) -> bool {
         (self.shared.is_some() && !self.expelled) || self.assigned.contains(&shard)
     }

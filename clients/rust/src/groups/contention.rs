@@ -15,12 +15,12 @@ const CALM_JOBS_PER_RAISE: u32 = 4;
 #[derive(Debug)]
 pub(super) struct Contention {
     concurrency: usize,
-    state: Mutex<State>,
+    state: Mutex<ContentionState>,
     reruns: Arc<Semaphore>,
 }
 
 #[derive(Debug)]
-struct State {
+struct ContentionState {
     limit: usize,
     calm_jobs: u32,
 }
@@ -29,7 +29,7 @@ impl Contention {
     pub(super) fn new(concurrency: usize) -> Self {
         Self {
             concurrency,
-            state: Mutex::new(State {
+            state: Mutex::new(ContentionState {
                 limit: concurrency,
                 calm_jobs: 0,
             }),

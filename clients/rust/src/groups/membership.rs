@@ -56,11 +56,11 @@ pub(super) struct Membership {
     group: Group,
     member: Text,
     session: Duration,
-    state: State,
+    state: MemberState,
 }
 
 #[derive(Clone, Copy, Debug)]
-enum State {
+enum MemberState {
     Out,
     /// The member has joined. `connection` is the connection on which the last answer arrived.
     In {
@@ -85,7 +85,7 @@ impl Membership {
             group,
             member: member.into(),
             session,
-            state: State::Out,
+            state: MemberState::Out,
         }
     }
 
@@ -94,13 +94,13 @@ impl Membership {
     pub(super) async fn renew(&mut self, held: &BTreeSet<u32>) -> Result<Assigned, CallFailed> {
         loop {
             let answered = match self.state {
-                State::Out => self.ask_to_join(held).await,
-                State::In { generation, .. } => self.heartbeat(generation, held).await,
+                MemberState::Out => self.ask_to_join(held).await,
+                MemberState::In { generation, .. } => self.heartbeat(generation, held).await,
             };
             let connection = self.group.client.inner.brokers.current_connection();
             match answered {
                 Ok(assigned) => {
-                    self.state = State::In {
+                    self.state = MemberState::In {
                         generation: assigned.generation,
                         connection,
                     };
@@ -115,7 +115,7 @@ impl Membership {
                     if refused.code == "stale_claim"
                         && self.may_join_again(&refused, connection) =>
                 {
-                    self.state = State::Out;
+                    self.state = MemberState::Out;
                 }
                 // The call may have timed out waiting for a token. If no token is available yet, report the token error
                 // instead of the timeout.
@@ -136,8 +136,8 @@ impl Membership {
 
     fn last_connection(&self) -> Option<usize> {
         match self.state {
-            State::In { connection, .. } => connection,
-            State::Out => None,
+            MemberState::In { connection, .. } => connection,
+            MemberState::Out => None,
         }
     }
 
@@ -146,7 +146,7 @@ impl Membership {
     /// unchanged connection, which means that another process took the member's name.
     fn may_join_again(&self, refused: &Refused, connection: Option<usize>) -> bool {
         let replaced = refused.reason.as_deref() == Some("member_replaced");
-        matches!(self.state, State::In { .. })
+        matches!(self.state, MemberState::In { .. })
             && (!replaced || self.last_connection() != connection)
     }
 
@@ -176,10 +176,10 @@ impl Membership {
 
     /// Leaves the group, so that other members get the shards at once.
     pub(super) async fn leave(&mut self) {
-        if !matches!(self.state, State::In { .. }) || self.check_token().await.is_err() {
+        if !matches!(self.state, MemberState::In { .. }) || self.check_token().await.is_err() {
             return;
         }
-        self.state = State::Out;
+        self.state = MemberState::Out;
         let request = MemberLeave {
             group: self.group.name.clone(),
             member: self.member.clone(),

@@ -40,7 +40,7 @@ pub(super) struct Settlement {
 /// Queues the settlements of one shard, and counts the records that are delivered but not yet settled (outstanding).
 #[derive(Debug, Default)]
 pub(super) struct Settler {
-    state: Mutex<State>,
+    state: Mutex<SettleState>,
     work: Notify,
     /// Notified when `outstanding` or `unanswered` drops to zero.
     quieter: Notify,
@@ -50,7 +50,7 @@ pub(super) struct Settler {
 impl std::panic::RefUnwindSafe for Settler {}
 
 #[derive(Debug, Default)]
-struct State {
+struct SettleState {
     waiting: Vec<Settlement>,
     outstanding: usize,
     /// The number of operations that are queued or in flight.
@@ -251,7 +251,7 @@ impl Settler {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, SettleState> {
         self.state.lock()
     }
 }

@@ -3,21 +3,21 @@
 mod answer;
 mod conditional;
 mod lane;
-mod numbered;
 mod outbox;
 mod pipe;
 mod prepared;
 mod producer;
+mod producers;
 mod publisher;
 mod rich;
 mod sender;
 
 use felix_wire::message::AckMode;
 
-pub(crate) use self::numbered::NumberedStreams;
 pub(crate) use self::outbox::Outbox;
 pub(crate) use self::pipe::Pipe;
 pub use self::producer::IdempotentProducer;
+pub(crate) use self::producers::OwnProducers;
 pub use self::publisher::{Publisher, Receipt};
 pub(crate) use self::rich::batch_with;
 

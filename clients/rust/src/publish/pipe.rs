@@ -32,7 +32,7 @@ pub(crate) struct Pipe {
 }
 
 struct SharedPipe {
-    state: Mutex<State>,
+    state: Mutex<PipeState>,
     /// Limits the number of unanswered publishes.
     window: Semaphore,
     window_size: u32,
@@ -42,7 +42,7 @@ struct SharedPipe {
     deadline_ticks: u32,
 }
 
-struct State {
+struct PipeState {
     send: SendStream,
     outbox: Outbox,
     /// The number of `room` permits held by the `Ack::None` publishes in `outbox`. The permits are released once those
@@ -92,7 +92,7 @@ impl Pipe {
         let tick = (timeout / 4).clamp(Duration::from_millis(10), Duration::from_secs(1));
         let deadline_ticks = timeout.as_millis().div_ceil(tick.as_millis().max(1));
         let shared = Arc::new(SharedPipe {
-            state: Mutex::new(State {
+            state: Mutex::new(PipeState {
                 send,
                 outbox: Outbox::default(),
                 unanswered_room: 0,
@@ -288,7 +288,7 @@ impl std::fmt::Debug for Pipe {
 }
 
 impl SharedPipe {
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, PipeState> {
         self.state.lock()
     }
 
@@ -305,14 +305,18 @@ impl SharedPipe {
     }
 
     /// Writes as much as possible without waiting. If the transport is full or the stream ended, wakes the driver.
-    fn flush_inline(&self, state: &mut State) {
+    fn flush_inline(&self, state: &mut PipeState) {
         let mut cx = Context::from_waker(Waker::noop());
         if !matches!(self.poll_flush(state, &mut cx), Poll::Ready(Ok(()))) {
             state.wake_driver();
         }
     }
 
-    fn poll_flush(&self, state: &mut State, cx: &mut Context<'_>) -> Poll<Result<(), StreamLost>> {
+    fn poll_flush(
+        &self,
+        state: &mut PipeState,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<(), StreamLost>> {
         while !state.outbox.is_empty() {
             let Written { chunks, bytes } =
                 ready!(state.send.poll_write(cx, state.outbox.chunks()))?;
@@ -353,7 +357,7 @@ impl SharedPipe {
     }
 }
 
-impl State {
+impl PipeState {
     fn next_id(&self) -> u64 {
         self.first_id + self.pending.len() as u64
     }

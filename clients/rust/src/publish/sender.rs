@@ -49,10 +49,10 @@ pub(super) struct Sender {
     /// Lets one batch at a time wait for room, in the order of the calls.
     entrance: tokio::sync::Mutex<()>,
     window: Semaphore,
-    state: Mutex<State>,
+    state: Mutex<SenderState>,
 }
 
-struct State {
+struct SenderState {
     lane: Lane<Item>,
     /// The current publish stream. While batches are unanswered, only the recovery task replaces it.
     pipe: Option<Pipe>,
@@ -165,7 +165,7 @@ impl Sender {
             batches,
             entrance: tokio::sync::Mutex::default(),
             window: Semaphore::new(PRODUCER_WINDOW as usize),
-            state: Mutex::new(State {
+            state: Mutex::new(SenderState {
                 lane: Lane::new(batches, id),
                 pipe: None,
                 is_recovering: false,
@@ -200,7 +200,7 @@ impl Sender {
         };
         // A shard with no unacknowledged batches switches to the current route. Otherwise it keeps its publish stream
         // until a batch fails.
-        let may_switch = |state: &State| !state.is_recovering && state.lane.is_empty();
+        let may_switch = |state: &SenderState| !state.is_recovering && state.lane.is_empty();
         let kept = {
             let state = self.state.lock();
             let is_outdated = |pipe: &Pipe| self.to.brokers.is_direct() || pipe.is_lost();
@@ -269,14 +269,14 @@ impl Sender {
         if self.window.available_permits() > 0 {
             return false;
         }
-        let State { lane, trouble, .. } = &mut *self.state.lock();
+        let SenderState { lane, trouble, .. } = &mut *self.state.lock();
         let abandoned = lane.doubts().filter(|(item, _)| item.told.is_none());
         trouble.is_some() && abandoned.count() == PRODUCER_WINDOW as usize
     }
 
     fn submit(
         self: &Arc<Self>,
-        state: &mut State,
+        state: &mut SenderState,
         pipe: &Pipe,
         reserved: Result<Reserved<'_>, Lost>,
         prepared: &Prepared,
@@ -360,7 +360,7 @@ impl Sender {
         next
     }
 
-    fn recover_if_needed(self: &Arc<Self>, state: &mut State) {
+    fn recover_if_needed(self: &Arc<Self>, state: &mut SenderState) {
         if !state.is_recovering && matches!(state.lane.need(), Need::Settle) {
             state.is_recovering = true;
             tokio::spawn(Arc::clone(self).recover());

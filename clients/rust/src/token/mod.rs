@@ -60,11 +60,11 @@ enum Kind {
 struct Refreshing {
     provider: Box<Provider>,
     on_failure: OnceLock<FailureHandler>,
-    state: Mutex<State>,
+    state: Mutex<TokenState>,
 }
 
 #[derive(Default)]
-struct State {
+struct TokenState {
     policy: Policy,
     /// The fetch in progress. It runs in its own task, so cancelling a caller does not cancel it.
     flight: Option<Flight<Fetched>>,
@@ -73,7 +73,7 @@ struct State {
     last_report_ms: u64,
 }
 
-impl State {
+impl TokenState {
     /// Whether to report a failed fetch now. Reports are rate-limited, because every request tries a fetch while there
     /// is no token.
     fn take_report(&mut self, now_ms: u64) -> bool {
@@ -214,7 +214,7 @@ impl Refreshing {
         fetched
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, TokenState> {
         self.state.lock()
     }
 }

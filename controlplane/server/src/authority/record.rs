@@ -27,7 +27,7 @@ pub(super) struct LedgerRecord {
 
 /// A snapshot in the ledger.
 #[derive(Debug, Serialize, Deserialize)]
-struct State {
+struct RecordState {
     version: u16,
     catalogue: Catalogue,
     secrets: Vec<StoredKey>,
@@ -88,8 +88,8 @@ fn read_snapshot(ledger: &dyn Ledger) -> (Catalogue, Vault) {
             return Default::default();
         }
     };
-    let state = serde_json::from_slice::<State>(&bytes);
-    let usable = |state: &State| {
+    let state = serde_json::from_slice::<RecordState>(&bytes);
+    let usable = |state: &RecordState| {
         state.version == state.catalogue.version()
             && state.catalogue.revision() == revision
             && revision <= ledger.revision()
@@ -114,7 +114,7 @@ fn read_snapshot(ledger: &dyn Ledger) -> (Catalogue, Vault) {
 pub(super) fn keep_snapshot(ledger: &dyn Ledger, catalogue: &Catalogue, vault: &Vault) {
     let at = catalogue.revision();
     let kept = digest_at(ledger, at).and_then(|record| {
-        let state = State {
+        let state = RecordState {
             version: catalogue.version(),
             catalogue: catalogue.clone(),
             secrets: vault.secrets(),

@@ -14,10 +14,10 @@ use crate::limits::{REPORT_AGE_MAX, REPORT_ROUND};
 
 /// The latest report of each broker. Reports are not durable.
 #[derive(Debug, Default)]
-pub(crate) struct Reports(Mutex<State>);
+pub(crate) struct Reports(Mutex<ReportsState>);
 
 #[derive(Debug, Default)]
-struct State {
+struct ReportsState {
     health: ClusterHealth,
     /// The sequence number of each broker's latest report, and when this instance learned of it.
     latest: BTreeMap<BrokerId, (u64, Instant)>,
@@ -89,7 +89,7 @@ impl Reports {
 
     /// Returns the cluster's health, built from the newest catalogue and the reports that have not expired.
     pub(crate) fn health(&self, instance: &impl Instance) -> ClusterHealth {
-        let State { health, latest, .. } = &mut *self.lock();
+        let ReportsState { health, latest, .. } = &mut *self.lock();
         health.follow(&instance.catalogue());
         for (broker, (_, at)) in &*latest {
             if at.elapsed() > REPORT_AGE_MAX {
@@ -156,12 +156,12 @@ impl Reports {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, ReportsState> {
         self.0.lock()
     }
 }
 
-impl State {
+impl ReportsState {
     fn insert(&mut self, broker: BrokerId, mut report: BrokerReport) {
         if let Some(storage) = report.storage.take() {
             self.storage.insert(Some(broker), (storage, Instant::now()));

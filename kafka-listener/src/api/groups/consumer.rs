@@ -267,7 +267,7 @@ pub(in super::super) async fn assignment(
 /// Converts an assignment to Kafka's form. Returns `None` if one of its topics is still unknown.
 fn shares(topics: &Topics, assigned: &List<ConsumerTopic>) -> Option<Vec<TopicPartitions>> {
     let shares = assigned.iter().map(|share| {
-        let topic = topics.numbered(share.number)?;
+        let topic = topics.by_number(share.number)?;
         let shards = share.shards.iter();
         let shards = shards.map(|shard| i32::try_from(shard).unwrap_or(i32::MAX));
         Some(
@@ -317,7 +317,7 @@ pub(in super::super) fn names_any(
     let is_hidden = |topic: Option<&Arc<Topic>>| topic.is_some_and(|topic| hidden(topic));
     let shares = |shares: &List<ConsumerTopic>| {
         let mut shares = shares.iter();
-        shares.any(|share| is_hidden(topics.numbered(share.number)))
+        shares.any(|share| is_hidden(topics.by_number(share.number)))
     };
     group.members.iter().any(|member| {
         let mut streams = member.streams.iter();
@@ -389,7 +389,7 @@ fn shown_member(head: &Head, topics: &Topics, member: &ConsumerMember) -> Member
 
 pub(in super::super) fn shown_share(topics: &Topics, share: &List<ConsumerTopic>) -> Shown {
     let partitions = share.iter().filter_map(|share| {
-        let topic = topics.numbered(share.number)?;
+        let topic = topics.by_number(share.number)?;
         let shards = share.shards.iter();
         let shards = shards.map(|shard| i32::try_from(shard).unwrap_or(i32::MAX));
         Some(

@@ -148,7 +148,7 @@ async fn topics_of(context: &RequestContext, state: &ShareState) -> Vec<Arc<Topi
     state
         .streams
         .iter()
-        .filter_map(|it| topics.numbered(it.number).cloned())
+        .filter_map(|it| topics.by_number(it.number).cloned())
         .collect()
 }
 

@@ -252,7 +252,7 @@ async fn set_attempts(
 ) -> Result<(), Refused> {
     let topics = context.topics();
     for stream in state.streams.iter() {
-        let Some(topic) = topics.numbered(stream.number) else {
+        let Some(topic) = topics.by_number(stream.number) else {
             continue;
         };
         each_shard(topic, |shard| async move {

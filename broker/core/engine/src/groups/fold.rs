@@ -60,7 +60,7 @@ pub(super) struct Open {
     pub(super) attempts: u32,
     /// For a dead letter that was queued for redelivery, the offset of its copy in the group log.
     pub(super) kept: Option<u64>,
-    pub(super) state: State,
+    pub(super) state: Phase,
     /// When this leader first saw the latest delivery claimed, by the wall clock. It is not stored.
     pub(super) claimed_at: Option<TimeMs>,
 }
@@ -68,7 +68,7 @@ pub(super) struct Open {
 /// The state of an unfinished record. Only `Resting` (delayed) and `Reserved` survive a restart. The other states
 /// become `Owed` (waiting for redelivery).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum State {
+pub(super) enum Phase {
     Owed,
     Resting(TimeMs),
     /// The record is being read for a poll.
@@ -97,7 +97,7 @@ impl Open {
         Self {
             attempts,
             kept: None,
-            state: State::Owed,
+            state: Phase::Owed,
             claimed_at: None,
         }
     }
@@ -173,7 +173,7 @@ impl Fold {
                     if let Some(open) = self.open.get_mut(&offset) {
                         open.attempts = attempts;
                         open.claimed_at = None;
-                        open.state = State::Owed;
+                        open.state = Phase::Owed;
                     }
                 }
             }
@@ -186,8 +186,8 @@ impl Fold {
                 for &(offset, due) in list {
                     if let Some(open) = self.open.get_mut(&offset) {
                         open.state = match due {
-                            0 => State::Owed,
-                            due => State::Resting(TimeMs(due)),
+                            0 => Phase::Owed,
+                            due => Phase::Resting(TimeMs(due)),
                         };
                     }
                 }
@@ -325,7 +325,7 @@ impl Fold {
         self.open
             .range(..below)
             .filter(|(_, open)| {
-                open.kept.is_none() && matches!(open.state, State::Owed | State::Resting(_))
+                open.kept.is_none() && matches!(open.state, Phase::Owed | Phase::Resting(_))
             })
             .map(|(&offset, _)| offset)
     }
@@ -348,13 +348,13 @@ impl Fold {
             before = offset;
             out.number(u64::from(open.attempts));
             out.number(match open.state {
-                State::Resting(due) => due.0,
+                Phase::Resting(due) => due.0,
                 // A checkpoint stores reservations in separate records.
-                State::Owed
-                | State::Fetching(_)
-                | State::Claimed(_)
-                | State::Burying
-                | State::Reserved(_) => 0,
+                Phase::Owed
+                | Phase::Fetching(_)
+                | Phase::Claimed(_)
+                | Phase::Burying
+                | Phase::Reserved(_) => 0,
             });
             out.number(open.kept.map_or(0, |group_log| group_log + 1));
         }
@@ -402,8 +402,8 @@ impl Fold {
             offset = offset.checked_add(fields.number()?)?;
             let attempts = fields.small()?;
             let state = match fields.number()? {
-                0 => State::Owed,
-                due => State::Resting(TimeMs(due)),
+                0 => Phase::Owed,
+                due => Phase::Resting(TimeMs(due)),
             };
             let kept = fields.number()?.checked_sub(1);
             let open = Open {
@@ -462,8 +462,8 @@ impl Fold {
     /// Drops all claims, as a restart does.
     pub(super) fn forget_holders(&mut self) {
         for open in self.open.values_mut() {
-            if !matches!(open.state, State::Resting(_) | State::Reserved(_)) {
-                open.state = State::Owed;
+            if !matches!(open.state, Phase::Resting(_) | Phase::Reserved(_)) {
+                open.state = Phase::Owed;
             }
         }
     }

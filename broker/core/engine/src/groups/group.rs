@@ -8,7 +8,7 @@ use felix_model::{Offset, TimeMs};
 use super::added::Inheritance;
 use super::core::{Core, GroupId, LeaseId, PendingDeadLetter, Reading, Timer, WaitingPoll};
 use super::feed::Feed;
-use super::fold::{Fold, State};
+use super::fold::{Fold, Phase};
 use super::io::Effect;
 use super::limits;
 use super::log::Change;
@@ -105,18 +105,18 @@ impl Group {
         let latest = core.now().plus(limits::DELAY_MS_MAX);
         for (&offset, open) in &mut self.fold.open {
             match &mut open.state {
-                State::Resting(due) => {
+                Phase::Resting(due) => {
                     *due = (*due).min(latest);
                     core.set_timer(*due, Timer::Rest(self.id, offset));
                 }
-                State::Reserved(_) => {
+                Phase::Reserved(_) => {
                     let ms = u64::from(keeps_claims) * limits::RESTORED_CLAIM_MS;
                     let claim = ParkedClaim::of_unknown_holder(core.now().plus(ms));
                     self.parked.insert(offset, claim);
                     self.claimed += 1;
                 }
-                State::Owed if keeps_claims && open.attempts > 0 => running.push(offset),
-                State::Owed | State::Fetching(_) | State::Claimed(_) | State::Burying => {
+                Phase::Owed if keeps_claims && open.attempts > 0 => running.push(offset),
+                Phase::Owed | Phase::Fetching(_) | Phase::Claimed(_) | Phase::Burying => {
                     owed.push(offset);
                 }
             }
@@ -139,7 +139,7 @@ impl Group {
         let lease = core.lease(self.id, holder, ms, offsets.to_vec());
         for offset in offsets {
             if let Some(open) = self.fold.open.get_mut(offset) {
-                open.state = State::Claimed(lease);
+                open.state = Phase::Claimed(lease);
                 open.claimed_at.get_or_insert(core.moment.wall);
             }
         }
@@ -175,18 +175,18 @@ impl Group {
         let Some(open) = self.fold.open.get_mut(&offset) else {
             return;
         };
-        match std::mem::replace(&mut open.state, State::Owed) {
-            State::Owed => {
+        match std::mem::replace(&mut open.state, Phase::Owed) {
+            Phase::Owed => {
                 self.owed.remove(&offset);
                 self.blocked.remove(&offset);
             }
-            State::Resting(due) => core.clear_timer(due, Timer::Rest(self.id, offset)),
-            State::Claimed(lease) => self.unclaim(core, lease),
-            State::Reserved(_) => {
+            Phase::Resting(due) => core.clear_timer(due, Timer::Rest(self.id, offset)),
+            Phase::Claimed(lease) => self.unclaim(core, lease),
+            Phase::Reserved(_) => {
                 self.parked.remove(&offset);
                 self.claimed = self.claimed.saturating_sub(1);
             }
-            State::Fetching(_) | State::Burying => {}
+            Phase::Fetching(_) | Phase::Burying => {}
         }
     }
 
@@ -214,7 +214,7 @@ impl Group {
                     waiter: None,
                 });
             } else {
-                open.state = State::Owed;
+                open.state = Phase::Owed;
                 match self.fold.order.previous(offset) {
                     Some(_) => self.blocked.insert(offset),
                     None => self.owed.insert(offset),
@@ -232,7 +232,7 @@ impl Group {
     /// Delays a record's redelivery until `due`.
     pub(super) fn rest(&mut self, core: &mut Core, offset: u64, due: TimeMs) {
         if let Some(open) = self.fold.open.get_mut(&offset) {
-            open.state = State::Resting(due);
+            open.state = Phase::Resting(due);
             core.set_timer(due, Timer::Rest(self.id, offset));
         }
     }
@@ -240,7 +240,7 @@ impl Group {
     /// Queues a record whose delay has ended.
     pub(super) fn rested(&mut self, core: &mut Core, offset: u64) {
         let open = self.fold.open.get(&offset);
-        if open.is_some_and(|open| matches!(open.state, State::Resting(_))) {
+        if open.is_some_and(|open| matches!(open.state, Phase::Resting(_))) {
             self.owe(core, [offset]);
             self.serve(core);
         }
@@ -250,7 +250,7 @@ impl Group {
     pub(super) fn lapse(&mut self, core: &mut Core, lease: LeaseId, offsets: Vec<u64>) {
         let mut lapsed = Vec::with_capacity(offsets.len());
         for offset in offsets {
-            let claimed = State::Claimed(lease);
+            let claimed = Phase::Claimed(lease);
             if self.fold.open.get(&offset).map(|open| open.state) == Some(claimed) {
                 self.leave(core, offset);
                 lapsed.push(offset);

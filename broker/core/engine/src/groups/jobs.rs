@@ -6,7 +6,7 @@ use std::sync::Arc;
 use felix_model::{Offset, TimeMs};
 
 use super::core::{Core, Settled};
-use super::fold::{Open, State};
+use super::fold::{Open, Phase};
 use super::group::Group;
 use super::log::Change;
 use super::ranges::Run;
@@ -196,24 +196,24 @@ impl Group {
         job.attempts = open.attempts;
         job.error = self.fold.notes.errors.get(&offset).cloned();
         match open.state {
-            State::Claimed(lease) => {
+            Phase::Claimed(lease) => {
                 job.member = core.lease_of(lease).and_then(|lease| lease.worker());
                 job.at = open.claimed_at;
             }
-            State::Reserved(_) => {
+            Phase::Reserved(_) => {
                 let claim = self.parked.get(&offset);
                 job.member = claim.and_then(|claim| claim.holder.member.clone());
                 job.at = open.claimed_at;
             }
-            State::Resting(due) => job.at = Some(core.wall().plus(due.since(core.now()))),
-            State::Owed | State::Fetching(_) | State::Burying => {}
+            Phase::Resting(due) => job.at = Some(core.wall().plus(due.since(core.now()))),
+            Phase::Owed | Phase::Fetching(_) | Phase::Burying => {}
         }
         job
     }
 
     fn retry_now(&mut self, core: &mut Core, offset: u64) -> JobView {
         if let Some(&Open {
-            state: State::Resting(_),
+            state: Phase::Resting(_),
             attempts,
             ..
         }) = self.fold.open.get(&offset)
@@ -304,9 +304,9 @@ impl Group {
 impl Open {
     fn job_state(&self) -> JobState {
         match self.state {
-            State::Claimed(_) | State::Reserved(_) | State::Burying => JobState::Running,
-            State::Owed | State::Fetching(_) if self.attempts == 0 => JobState::Waiting,
-            State::Owed | State::Fetching(_) | State::Resting(_) => JobState::Retrying,
+            Phase::Claimed(_) | Phase::Reserved(_) | Phase::Burying => JobState::Running,
+            Phase::Owed | Phase::Fetching(_) if self.attempts == 0 => JobState::Waiting,
+            Phase::Owed | Phase::Fetching(_) | Phase::Resting(_) => JobState::Retrying,
         }
     }
 }

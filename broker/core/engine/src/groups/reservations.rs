@@ -15,7 +15,7 @@ use felix_model::transaction::{Control, Outcome, Step};
 use felix_model::{Offset, ProducerId, TimeMs};
 
 use super::core::Core;
-use super::fold::{Fold, State};
+use super::fold::{Fold, Phase};
 use super::group::{Group, UNKNOWN_HOLDER};
 use super::log::{Fields, Writer, kind};
 use super::ranges::Run;
@@ -144,13 +144,13 @@ impl Reservations {
         let producer = record.control.producer.id;
         for (group, runs) in &record.records {
             if let Some(fold) = folds.get_mut(group) {
-                fold.set_state(offsets(runs), State::Reserved(producer));
+                fold.set_state(offsets(runs), Phase::Reserved(producer));
             }
         }
         for (group, runs) in self.apply(record, schedules) {
             if let Some(fold) = folds.get_mut(&group) {
                 let reserved = fold.reserved_by(producer, &runs);
-                fold.set_state(offsets(&reserved), State::Owed);
+                fold.set_state(offsets(&reserved), Phase::Owed);
             }
         }
     }
@@ -306,11 +306,11 @@ impl Group {
             let (kind, why) = match current.map(|open| open.state) {
                 None if open.is_none() => (ClaimLost, "is finished, or was not handed out"),
                 None => (ClaimLost, "was released or handed out again"),
-                Some(State::Resting(_) | State::Burying) => (ClaimLost, "has failed"),
-                Some(State::Reserved(_)) => (Conflict, "is reserved by another transaction"),
-                Some(State::Claimed(_)) if is_early => (Conflict, AFTER_UNFINISHED),
-                Some(State::Owed | State::Fetching(_)) if is_early => (ClaimLost, AFTER_UNFINISHED),
-                Some(State::Claimed(_) | State::Owed | State::Fetching(_)) => continue,
+                Some(Phase::Resting(_) | Phase::Burying) => (ClaimLost, "has failed"),
+                Some(Phase::Reserved(_)) => (Conflict, "is reserved by another transaction"),
+                Some(Phase::Claimed(_)) if is_early => (Conflict, AFTER_UNFINISHED),
+                Some(Phase::Owed | Phase::Fetching(_)) if is_early => (ClaimLost, AFTER_UNFINISHED),
+                Some(Phase::Claimed(_) | Phase::Owed | Phase::Fetching(_)) => continue,
             };
             let message = format!("record {offset} of group `{}` {why}", self.name);
             return Err(Rejection { kind, message });
@@ -322,7 +322,7 @@ impl Group {
         self.used = core.now();
         for offset in offsets(runs) {
             let mut claim = ParkedClaim::of_unknown_holder(core.now());
-            if let Some(State::Claimed(lease)) = self.fold.open.get(&offset).map(|it| it.state)
+            if let Some(Phase::Claimed(lease)) = self.fold.open.get(&offset).map(|it| it.state)
                 && let Some(lease) = core.lease_of(lease)
             {
                 claim.holder = lease.holder.clone();
@@ -332,7 +332,7 @@ impl Group {
             self.parked.insert(offset, claim);
             self.claimed += 1;
         }
-        let reserved = State::Reserved(producer);
+        let reserved = Phase::Reserved(producer);
         self.fold.set_state(offsets(runs), reserved);
     }
 
@@ -358,7 +358,7 @@ impl Group {
     pub(super) fn must_defer(&self, core: &Core, settle: &Settle) -> bool {
         let is_reserved = |item: &Item| {
             let state = self.record_state(core, *item, settle.holder.as_ref());
-            matches!(state, Ok(RecordState::Open(State::Reserved(_))))
+            matches!(state, Ok(RecordState::Open(Phase::Reserved(_))))
         };
         !self.parked.is_empty()
             && !matches!(settle.verb, Verb::Extend { .. })
@@ -391,10 +391,10 @@ impl Fold {
     /// The records among `runs` that a producer has reserved.
     fn reserved_by(&self, producer: ProducerId, runs: &[Run]) -> Vec<Run> {
         let state = |offset: &u64| self.open.get(offset).map(|open| open.state);
-        runs_of(offsets(runs).filter(|offset| state(offset) == Some(State::Reserved(producer))))
+        runs_of(offsets(runs).filter(|offset| state(offset) == Some(Phase::Reserved(producer))))
     }
 
-    fn set_state(&mut self, offsets: impl Iterator<Item = u64>, state: State) {
+    fn set_state(&mut self, offsets: impl Iterator<Item = u64>, state: Phase) {
         for offset in offsets {
             if let Some(open) = self.open.get_mut(&offset) {
                 open.state = state;

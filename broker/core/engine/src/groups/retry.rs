@@ -6,7 +6,7 @@ use std::sync::Arc;
 use felix_model::{RetryPolicy, TimeMs, key_hash};
 
 use super::core::{Core, PendingDeadLetter, Settled, SettlingSlot};
-use super::fold::State;
+use super::fold::Phase;
 use super::group::{Group, attempts_reason};
 use super::log::Change;
 use super::request::{GroupName, GroupRefused, GroupReply, Holder, Item, Outcome, Ticket};
@@ -71,7 +71,7 @@ impl Group {
                         Outcome::DeadLetter
                     }
                     RecordState::Claimed(_)
-                    | RecordState::Open(State::Owed | State::Resting(_)) => {
+                    | RecordState::Open(Phase::Owed | Phase::Resting(_)) => {
                         let ms = delay_ms.unwrap_or_else(|| self.backoff_ms(core, offset));
                         let ms = ms.min(limits::DELAY_MS_MAX);
                         retries.insert(offset, if ms == 0 { 0 } else { core.now().plus(ms).0 });
@@ -120,7 +120,7 @@ impl Group {
             let record_state = self.record_state(core, item, holder);
             // Release a record whose claim has expired only if the request gives the attempt's number. Otherwise a
             // repeated request would lower the attempt count twice.
-            let lapsed = record_state == Ok(RecordState::Open(State::Owed)) && item.attempts > 0;
+            let lapsed = record_state == Ok(RecordState::Open(Phase::Owed)) && item.attempts > 0;
             if lapsed || matches!(record_state, Ok(RecordState::Claimed(_))) {
                 let offset = item.offset.0;
                 released.insert(offset, self.attempts(offset).saturating_sub(1));

@@ -6,7 +6,7 @@ use felix_model::{Offset, Record};
 
 use super::core::{Core, Mode, Reading, Timer, WaitingPoll};
 use super::feed::{Demand, Feed};
-use super::fold::{Open, State};
+use super::fold::{Open, Phase};
 use super::group::Group;
 use super::io::{Effect, FeedEnd, FeedId, LogKind, ReadId, RecordRead, RecordToRead};
 use super::limits;
@@ -149,14 +149,14 @@ impl Group {
             .open
             .iter()
             .filter(|(_, open)| match open.state {
-                State::Claimed(lease) => core.holder(lease).is_some_and(|held| {
+                Phase::Claimed(lease) => core.holder(lease).is_some_and(|held| {
                     held.member.as_ref() == Some(member) && held.connection < holder.connection
                 }),
-                State::Owed
-                | State::Resting(_)
-                | State::Fetching(_)
-                | State::Burying
-                | State::Reserved(_) => false,
+                Phase::Owed
+                | Phase::Resting(_)
+                | Phase::Fetching(_)
+                | Phase::Burying
+                | Phase::Reserved(_) => false,
             })
             .map(|(&offset, _)| offset)
             .collect();
@@ -206,7 +206,7 @@ impl Group {
                 continue;
             };
             self.answer_empty(core, &waiting);
-            let fetching = State::Fetching(read);
+            let fetching = Phase::Fetching(read);
             let back = offsets.into_iter().filter(|offset| {
                 let open = self.fold.open.get(offset);
                 open.is_some_and(|open| open.state == fetching)
@@ -224,7 +224,7 @@ impl Group {
             self.owed.remove(offset);
             self.blocked.remove(offset);
             if let Some(open) = self.fold.open.get_mut(offset) {
-                open.state = State::Fetching(read);
+                open.state = Phase::Fetching(read);
                 wants.push(want(*offset, open));
             }
         }
@@ -259,7 +259,7 @@ impl Group {
             let Some(open) = self.fold.open.get(&offset) else {
                 continue;
             };
-            if open.state != State::Fetching(read) {
+            if open.state != Phase::Fetching(read) {
                 continue;
             }
             let attempts = open.attempts;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use felix_model::Record;
 
 use super::core::{Core, LeaseId, PendingDeadLetter, Reading, Settled, SettlingSlot};
-use super::fold::{Open, State};
+use super::fold::{Open, Phase};
 use super::group::Group;
 use super::io::{RecordRead, RecordToRead};
 use super::limits;
@@ -21,7 +21,7 @@ pub(super) enum RecordState {
     /// Claimed under this lease.
     Claimed(LeaseId),
     /// Delivered and unfinished, but not claimed now.
-    Open(State),
+    Open(Phase),
     /// Finished, or the offset never held a record.
     Done,
     /// The group knows of no delivery, but the record may have been delivered before a restart.
@@ -91,7 +91,7 @@ impl Group {
             };
         };
         match open.state {
-            State::Claimed(lease) => {
+            Phase::Claimed(lease) => {
                 let other = named && item.attempts != open.attempts;
                 let foreign = holder.is_some_and(|holder| {
                     !core.holder(lease).is_some_and(|held| same(held, holder))
@@ -102,7 +102,7 @@ impl Group {
                     Ok(RecordState::Claimed(lease))
                 }
             }
-            State::Reserved(_) => {
+            Phase::Reserved(_) => {
                 let held = self.parked.get(&offset).map(|claim| &claim.holder);
                 let foreign = held.zip(holder).is_some_and(|(held, by)| !same(held, by));
                 if foreign || (named && item.attempts != open.attempts) {
@@ -111,21 +111,21 @@ impl Group {
                     Ok(RecordState::Open(open.state))
                 }
             }
-            State::Owed if open.attempts == 0 && self.blocked.contains(&offset) => {
+            Phase::Owed if open.attempts == 0 && self.blocked.contains(&offset) => {
                 Err(SettleRefused::NotHandedOut)
             }
             // The claim expired or was lost in a restart, but this is still the record's latest delivery.
-            state @ (State::Owed | State::Resting(_) | State::Fetching(_))
+            state @ (Phase::Owed | Phase::Resting(_) | Phase::Fetching(_))
                 if holder.is_some() && named && item.attempts == open.attempts =>
             {
                 Ok(RecordState::Open(state))
             }
-            State::Owed | State::Resting(_) | State::Fetching(_) | State::Burying
+            Phase::Owed | Phase::Resting(_) | Phase::Fetching(_) | Phase::Burying
                 if named || holder.is_some() =>
             {
                 Err(SettleRefused::Stale)
             }
-            state @ (State::Owed | State::Resting(_) | State::Fetching(_) | State::Burying) => {
+            state @ (Phase::Owed | Phase::Resting(_) | Phase::Fetching(_) | Phase::Burying) => {
                 Ok(RecordState::Open(state))
             }
         }
@@ -181,7 +181,7 @@ impl Group {
             }
             let owner = match self.record_state(core, item, holder) {
                 Ok(RecordState::Claimed(lease)) => core.holder(lease),
-                Ok(RecordState::Open(State::Reserved(_))) => {
+                Ok(RecordState::Open(Phase::Reserved(_))) => {
                     if let Some(claim) = self.parked.get_mut(&item.offset.0) {
                         claim.deadline = core.now().plus(granted);
                     }
@@ -189,7 +189,7 @@ impl Group {
                     continue;
                 }
                 // The claim expired or was lost in a restart. No other worker has the record, so the caller keeps it.
-                Ok(RecordState::Open(State::Owed)) => {
+                Ok(RecordState::Open(Phase::Owed)) => {
                     holder.filter(|holder| holder.member.is_some())
                 }
                 Ok(RecordState::Open(_) | RecordState::Done | RecordState::Inherited) | Err(_) => {
@@ -254,7 +254,7 @@ impl Group {
         let mut wants = Vec::with_capacity(burials.len());
         for burial in &burials {
             if let Some(open) = self.fold.open.get_mut(&burial.offset) {
-                open.state = State::Burying;
+                open.state = Phase::Burying;
                 wants.push(want(burial.offset, open));
             }
         }
@@ -280,7 +280,7 @@ impl Group {
                 core.tell(burial.waiter, Ok(Outcome::Done));
                 continue;
             };
-            if open.state != State::Burying {
+            if open.state != Phase::Burying {
                 core.tell(burial.waiter, Ok(Outcome::Done));
                 continue;
             }

@@ -14,9 +14,9 @@ use felix_model::{BatchHeader, Offset, ProducerId};
 
 use self::kafka::{KafkaObserved, KafkaProduced, KafkaProducers};
 use crate::batch::Batch;
+use crate::history::HistoryRecord;
 use crate::input::Produced;
 use crate::refused::AppendRefused;
-use crate::remote::RemoteRecord;
 use crate::transactions::{TransactionTable, Writer};
 
 /// How many committed batches are remembered for each producer. This is more than any existing Felix client has in
@@ -68,7 +68,7 @@ pub struct ProducerTable {
     pub transactions: TransactionTable,
     /// The newest committed record of the log's history, and its offset. It is kept here because the table's snapshots
     /// spare a new leader a scan of the log.
-    pub remote: Option<(Offset, RemoteRecord)>,
+    pub remote: Option<(Offset, HistoryRecord)>,
 }
 
 /// Each kind of producer has its own limit, so that many short-lived clients cannot evict a lasting producer.
@@ -156,7 +156,7 @@ impl ProducerTable {
     #[inline(never)]
     pub fn observe_control(&mut self, batch: &Batch) {
         let own = batch.log().filter(|_| !batch.is_transactional);
-        if let Some(record) = own.and_then(RemoteRecord::parse) {
+        if let Some(record) = own.and_then(HistoryRecord::parse) {
             self.remote = Some((batch.base, record));
         }
     }

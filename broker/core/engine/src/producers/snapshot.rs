@@ -14,10 +14,10 @@ use std::collections::BTreeMap;
 use felix_model::codec::{Cursor, Envelope, Field, layout};
 use felix_model::{Generation, Offset, ProducerId};
 
+use crate::history::HistoryRecord;
 use crate::input::Produced;
 use crate::producers::kafka::{KafkaObserved, KafkaProduced};
 use crate::producers::{Observed, ProducerTable};
-use crate::remote::RemoteRecord;
 use crate::shard::Shard;
 use crate::transactions::{Aborts, TransactionTable};
 
@@ -37,7 +37,7 @@ pub struct ProducerSnapshot {
     native: Vec<Observed>,
     kafka: Vec<KafkaObserved>,
     transactions: Option<TransactionTable>,
-    remote: Option<(Offset, RemoteRecord)>,
+    remote: Option<(Offset, HistoryRecord)>,
 }
 
 /// One batch, as the file stores it.
@@ -51,7 +51,7 @@ struct Row {
 enum RowKind {
     Native { sequence: u64, digest: u64 },
     Kafka { epoch: i16, first: i32, last: i32 },
-    History(RemoteRecord),
+    History(HistoryRecord),
 }
 
 layout! { Row { producer, base, end, kind } }
@@ -286,7 +286,7 @@ mod tests {
         };
         let full = ProducerSnapshot {
             transactions: Some(TransactionTable::default()),
-            remote: Some((Offset(40), RemoteRecord::from_value(&history).unwrap())),
+            remote: Some((Offset(40), HistoryRecord::from_value(&history).unwrap())),
             ..plain.clone()
         };
         for (name, snapshot) in [("producers-fxp1", plain), ("producers-fxp3", full)] {

@@ -20,7 +20,7 @@ const CHUNK_ANSWER_MS: u64 = 30_000;
 #[derive(Debug)]
 pub(super) struct Sender {
     to: MemberId,
-    state: State,
+    state: SendState,
     /// The member's latest answer to [`Downstream::Fence`].
     pub(super) answer: Option<ReplicaReport>,
     /// The offset up to which the member has acknowledged the log in this generation. `None` until it has saved the
@@ -42,7 +42,7 @@ pub(super) struct Sender {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum State {
+enum SendState {
     Probing(Backoff),
     Answered,
     Offered,
@@ -55,7 +55,7 @@ impl Sender {
     pub(super) fn new(to: MemberId) -> Self {
         Self {
             to,
-            state: State::Probing(Backoff::default()),
+            state: SendState::Probing(Backoff::default()),
             answer: None,
             matched: None,
             confirmed: 0,
@@ -71,10 +71,10 @@ impl Sender {
 
     /// Stops sending and asks for the member's position.
     pub(super) fn probe(&mut self) {
-        self.enter(State::Probing(Backoff::default()));
+        self.enter(SendState::Probing(Backoff::default()));
     }
 
-    fn enter(&mut self, state: State) {
+    fn enter(&mut self, state: SendState) {
         self.state = state;
         self.in_flight.clear();
         self.in_flight_bytes = 0;
@@ -82,16 +82,17 @@ impl Sender {
     }
 
     pub(super) fn is_probing(&self) -> bool {
-        matches!(self.state, State::Probing(_))
+        matches!(self.state, SendState::Probing(_))
     }
 
     pub(super) fn is_copying(&self) -> bool {
-        matches!(self.state, State::Copying { .. })
+        matches!(self.state, SendState::Copying { .. })
     }
 
     /// Whether the member gets new batches straight from memory.
     pub(super) fn is_in_sync(&self, local: &Local) -> bool {
-        self.state == State::Streaming && (self.next == local.end || local.tail.covers(self.next))
+        self.state == SendState::Streaming
+            && (self.next == local.end || local.tail.covers(self.next))
     }
 
     /// The next offset to send, or `None` while the sender is probing the member or sending it a copy of the log.
@@ -100,7 +101,7 @@ impl Sender {
     }
 
     pub(super) fn next_timeout(&self) -> Option<TimeMs> {
-        if let State::Probing(retry) = self.state {
+        if let SendState::Probing(retry) = self.state {
             Some(retry.due)
         } else {
             self.expires
@@ -109,17 +110,17 @@ impl Sender {
 
     pub(super) fn handle(&mut self, local: &mut Local, body: Upstream) {
         let known_run = self.answer.map(|answer| answer.run);
-        let is_streaming = matches!(self.state, State::Streaming | State::Reading { .. });
+        let is_streaming = matches!(self.state, SendState::Streaming | SendState::Reading { .. });
         match body {
             Upstream::Hello(run) if self.is_probing() || is_streaming || known_run != Some(run) => {
                 self.probe()
             }
             Upstream::Promised(answer) if self.is_probing() || known_run != Some(answer.run) => {
                 self.answer = Some(answer);
-                self.enter(State::Answered);
+                self.enter(SendState::Answered);
             }
             Upstream::Resume { end, cleaned_to } if !is_streaming && end <= local.end => {
-                self.enter(State::Streaming);
+                self.enter(SendState::Streaming);
                 self.matched = Some(end);
                 self.next = end;
                 self.start = Offset::ZERO;
@@ -132,7 +133,7 @@ impl Sender {
                 copy: ticket,
                 index,
             } if self.state
-                == (State::Copying {
+                == (SendState::Copying {
                     ticket,
                     index: index.wrapping_sub(1),
                 }) =>
@@ -164,7 +165,7 @@ impl Sender {
         let is_listing = self.listing.take_if(|listing| *listing == ticket).is_some();
         let is_awaited = matches!(
             self.state,
-            State::Reading { ticket: awaited } | State::Copying { ticket: awaited, .. } if awaited == ticket
+            SendState::Reading { ticket: awaited } | SendState::Copying { ticket: awaited, .. } if awaited == ticket
         );
         match loaded {
             // The follower may compact once it reaches the leader's current end. By then it has every record that
@@ -174,7 +175,7 @@ impl Sender {
             }
             _ if !is_awaited => {}
             Loaded::Batches(batches, end) => {
-                self.state = State::Streaming;
+                self.state = SendState::Streaming;
                 if end > self.next {
                     self.append(local, batches, end);
                 }
@@ -192,7 +193,7 @@ impl Sender {
     }
 
     fn read_chunk(&mut self, local: &mut Local, ticket: u64, index: u32) {
-        self.enter(State::Copying { ticket, index });
+        self.enter(SendState::Copying { ticket, index });
         local
             .effects
             .push(Effect::Read(self.to, ticket, Read::Chunk(index)));
@@ -200,8 +201,8 @@ impl Sender {
 
     /// Describes the log to a member that has answered [`Downstream::Fence`].
     pub(super) fn offer(&mut self, local: &mut Local) {
-        if let (State::Answered, Some(ReplicaReport { run, .. })) = (self.state, self.answer) {
-            self.state = State::Offered;
+        if let (SendState::Answered, Some(ReplicaReport { run, .. })) = (self.state, self.answer) {
+            self.state = SendState::Offered;
             self.expires = Some(local.now.plus(ANSWER_MS));
             let history = local.promise.history.clone();
             let end = local.end;
@@ -213,12 +214,12 @@ impl Sender {
         if self.expires.is_some_and(|expires| expires <= local.now) {
             self.probe();
         }
-        if let State::Probing(retry) = &mut self.state
+        if let SendState::Probing(retry) = &mut self.state
             && retry.fire(local.now)
         {
             self.send(local, Downstream::Fence);
         }
-        if self.state == State::Streaming {
+        if self.state == SendState::Streaming {
             self.fill_window(local);
             self.share_extent(local);
         }
@@ -228,7 +229,7 @@ impl Sender {
         while self.next < local.end && self.in_flight_bytes < local.limits.window_bytes {
             let Some((batches, end)) = local.tail.read(self.next, local.limits.append_bytes) else {
                 let ticket = local.ticket();
-                self.state = State::Reading { ticket };
+                self.state = SendState::Reading { ticket };
                 let read = Read::Batches(self.next..local.held);
                 return local.effects.push(Effect::Read(self.to, ticket, read));
             };

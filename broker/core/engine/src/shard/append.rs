@@ -9,12 +9,12 @@ use super::commit::{AnswerSlot, Outcome, PendingAck};
 use super::{Shard, Status};
 use crate::batch::{Batch, BatchKind, Draft, Part};
 use crate::effect::Effect;
+use crate::history::HistoryRecord;
 use crate::input::{Append, CloseReason, Produced};
 use crate::options::{Overflow, Storage};
 use crate::producers::kafka::KafkaObserved;
 use crate::producers::{Observed, Verdict};
 use crate::refused::AppendRefused;
-use crate::remote::RemoteRecord;
 use crate::transactions::Ruling;
 
 /// Appends that wait for slow readers, in order. Each already has its slot in the queue of answers.
@@ -250,7 +250,7 @@ impl Shard {
 
     #[cold]
     fn admit_control(&mut self, batch: &Batch) {
-        if batch.log().and_then(RemoteRecord::parse).is_some() {
+        if batch.log().and_then(HistoryRecord::parse).is_some() {
             if self.start_records.end != batch.base {
                 self.start_records.start = batch.base;
             }

@@ -25,7 +25,7 @@ pub(super) struct Reader {
     pub(super) id: ReaderId,
     /// The next offset to deliver. At most the committed mark.
     pub(super) position: Offset,
-    pub(super) state: State,
+    pub(super) state: ReaderState,
     max_bytes: u32,
     /// How many offsets the reader has skipped since the last delivery, because they hold control batches or aborted
     /// records, or were compacted away.
@@ -40,7 +40,7 @@ pub(super) struct Reader {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum State {
+pub(super) enum ReaderState {
     /// The reader has not asked for more.
     Idle,
     /// The reader waits for the next commit.
@@ -111,12 +111,12 @@ impl Readers {
         let reader = self.slots.get_mut(slot as usize)?.take()?;
         self.by_id.remove(&reader.id);
         self.free.push(slot);
-        if let State::Parked { place } = reader.state {
+        if let ReaderState::Parked { place } = reader.state {
             self.parked.swap_remove(place);
             if let Some(&moved) = self.parked.get(place)
                 && let Some(moved) = self.get(moved)
             {
-                moved.state = State::Parked { place };
+                moved.state = ReaderState::Parked { place };
             }
         }
         Some(reader)
@@ -125,7 +125,7 @@ impl Readers {
     fn park(&mut self, slot: u32) {
         let place = self.parked.len();
         if let Some(reader) = self.get(slot) {
-            reader.state = State::Parked { place };
+            reader.state = ReaderState::Parked { place };
             self.parked.push(slot);
         }
     }
@@ -158,7 +158,7 @@ impl Shard {
             position: reader.position,
             lag: self.committed.0 - reader.position.0,
             lost: reader.lost_total + self.lost_so_far_by(reader),
-            waiting: matches!(reader.state, State::Parked { .. }),
+            waiting: matches!(reader.state, ReaderState::Parked { .. }),
         }
     }
 
@@ -170,7 +170,7 @@ impl Shard {
         self.readers.insert(Reader {
             id,
             position,
-            state: State::Idle,
+            state: ReaderState::Idle,
             max_bytes: 0,
             skipped: 0,
             lost: 0,
@@ -224,7 +224,7 @@ impl Shard {
             return;
         };
         reader.max_bytes = max_bytes;
-        if reader.state != State::Idle {
+        if reader.state != ReaderState::Idle {
             return;
         }
         self.serve(slot, &mut Memo::default(), effects);
@@ -238,7 +238,7 @@ impl Shard {
         effects.reserve(parked.len());
         for slot in parked.drain(..) {
             if let Some(reader) = self.readers.get(slot) {
-                reader.state = State::Idle;
+                reader.state = ReaderState::Idle;
                 self.serve(slot, &mut memo, effects);
             }
         }
@@ -280,7 +280,7 @@ impl Shard {
         } else if want.position < start {
             self.overtake(slot, start, effects);
         } else {
-            reader.state = State::Reading;
+            reader.state = ReaderState::Reading;
             self.stats.reads += 1;
             effects.push(Effect::Read {
                 reader: reader.id,
@@ -324,11 +324,11 @@ impl Shard {
         };
         let stable = self.stable();
         let is_meant =
-            |reader: &&mut Reader| reader.state == State::Reading && reader.position == from;
+            |reader: &&mut Reader| reader.state == ReaderState::Reading && reader.position == from;
         let Some(reader) = self.readers.get(slot).filter(is_meant) else {
             return;
         };
-        reader.state = State::Idle;
+        reader.state = ReaderState::Idle;
         let position = reader.position;
         let transactions = &self.producers.transactions;
         match page {

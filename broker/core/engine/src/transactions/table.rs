@@ -7,7 +7,7 @@ use super::aborts::{AbortBlock, AbortList, Aborts};
 use super::gate::Gate;
 use super::visibility::Visibility;
 use crate::batch::{Batch, BatchKind};
-use crate::remote::RemoteRecord;
+use crate::history::HistoryRecord;
 
 /// The transactions of one log. It can be rebuilt by observing the log's batches in order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -51,7 +51,7 @@ impl TransactionTable {
         }
     }
 
-    pub(crate) fn recall_ends(&mut self, record: &RemoteRecord) {
+    pub(crate) fn recall_ends(&mut self, record: &HistoryRecord) {
         if self.visibility.visible_end() <= record.end {
             self.visibility.set_visible_end(record.visible_end);
         }

@@ -11,12 +11,12 @@ use crate::log::OpenRefused;
 /// The directories of the logs that are open.
 #[derive(Debug, Default)]
 pub(super) struct OpenDirs {
-    dirs: Mutex<HashMap<PathBuf, State>>,
+    dirs: Mutex<HashMap<PathBuf, OpenState>>,
     released: Condvar,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum State {
+enum OpenState {
     Open,
     /// The last handle was dropped, and the log is closing in the background.
     Closing,
@@ -35,23 +35,23 @@ impl OpenDirs {
         let mut dirs = self.dirs();
         loop {
             match dirs.get(dir) {
-                Some(State::Open) => {
+                Some(OpenState::Open) => {
                     return Err(OpenRefused::InUse {
                         dir: dir.to_owned(),
                     });
                 }
-                Some(State::Closing) => self.released.wait(&mut dirs),
+                Some(OpenState::Closing) => self.released.wait(&mut dirs),
                 None => break,
             }
         }
-        dirs.insert(dir.to_owned(), State::Open);
+        dirs.insert(dir.to_owned(), OpenState::Open);
         Ok(Claim {
             dir: dir.to_owned(),
             open: Arc::clone(self),
         })
     }
 
-    fn dirs(&self) -> MutexGuard<'_, HashMap<PathBuf, State>> {
+    fn dirs(&self) -> MutexGuard<'_, HashMap<PathBuf, OpenState>> {
         self.dirs.lock()
     }
 }
@@ -60,7 +60,7 @@ impl Claim {
     /// Marks the log as closing, so that a new claim waits instead of failing.
     pub(super) fn closing(&self) {
         if let Some(state) = self.open.dirs().get_mut(&self.dir) {
-            *state = State::Closing;
+            *state = OpenState::Closing;
         }
     }
 }

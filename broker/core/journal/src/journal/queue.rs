@@ -13,14 +13,14 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 /// succession, one idle thread spins briefly before it sleeps. It can then take the next item without being woken.
 #[derive(Debug)]
 pub(super) struct Queue<T> {
-    state: Mutex<State<T>>,
+    state: Mutex<QueueState<T>>,
     /// The number of items, for reading without the lock.
     waiting: AtomicUsize,
     spinning: AtomicBool,
 }
 
 #[derive(Debug)]
-struct State<T> {
+struct QueueState<T> {
     items: VecDeque<T>,
     sleeping: Vec<Arc<Condvar>>,
     stopped: bool,
@@ -40,7 +40,7 @@ const SPIN: Duration = Duration::from_micros(20);
 impl<T> Queue<T> {
     pub(super) fn new() -> Self {
         Self {
-            state: Mutex::new(State {
+            state: Mutex::new(QueueState {
                 items: VecDeque::new(),
                 sleeping: Vec::new(),
                 stopped: false,

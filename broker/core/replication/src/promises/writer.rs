@@ -19,7 +19,7 @@ pub(super) type Request = (Vec<Entry>, oneshot::Sender<Result<(), DiskError>>);
 
 /// The state that the writer shares with its callers.
 #[derive(Debug, Default)]
-pub(super) struct State {
+pub(super) struct WriterState {
     /// The file's contents. Promises and this broker's progress counter appear here only after they are flushed.
     pub(super) table: Table,
     /// Whether the next write starts the progress counter.
@@ -35,7 +35,7 @@ pub(super) struct Writer {
     disk: Arc<dyn Disk>,
     path: PathBuf,
     boot: u128,
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<WriterState>>,
     /// The open file. It is `None` after a failure, so that the next write creates a new file: a failed flush must not
     /// be retried on the same one.
     file: Option<Arc<dyn DiskFile>>,
@@ -49,7 +49,7 @@ impl Writer {
         disk: Arc<dyn Disk>,
         path: PathBuf,
         boot: u128,
-        state: Arc<Mutex<State>>,
+        state: Arc<Mutex<WriterState>>,
     ) -> Result<mpsc::UnboundedSender<Request>, DiskError> {
         let mut writer = Self {
             disk,

@@ -1,7 +1,7 @@
 //! The function that the `store` fuzz target calls.
 
 use bytes::BufMut as _;
-use felix_engine::remote::{Manifest, ObjectName, RemoteRecord, Section};
+use felix_engine::history::{HistoryRecord, Manifest, ObjectName, Section};
 use felix_model::batch::checksum;
 use felix_store::{Keys, key_of, verify_piece};
 
@@ -10,7 +10,7 @@ pub(crate) fn store(data: &[u8]) {
     let keys = Keys::default();
     let text = String::from_utf8_lossy(data);
     let _ = (Keys::parse(&text), ObjectName::parse(&text));
-    let _ = RemoteRecord::from_value(data);
+    let _ = HistoryRecord::from_value(data);
     let _ = (key_of("name", data), keys.unseal("name", data));
     let _ = verify_piece(&keys, "name", data);
 

@@ -13,7 +13,9 @@ use super::faulty::{Fault, Faulty, ROUND_TRIP, faulty};
 use super::{batch, keys, piece};
 use crate::error::Result;
 use crate::reader::RESENDS_MAX;
-use crate::{CACHE_BYTES_DEFAULT, CACHE_BYTES_MIN, ErrorKind, PieceRef, Reader, RemotePage, Store};
+use crate::{
+    CACHE_BYTES_DEFAULT, CACHE_BYTES_MIN, ErrorKind, HistoryPage, PieceRef, Reader, Store,
+};
 
 /// Two such records fill a block.
 const HALF_BLOCK: usize = 130_000;
@@ -41,7 +43,7 @@ fn log(
     stored.collect()
 }
 
-async fn read(reader: &Reader, pieces: &[PieceRef], from: u64) -> Result<RemotePage> {
+async fn read(reader: &Reader, pieces: &[PieceRef], from: u64) -> Result<HistoryPage> {
     let earlier = pieces.partition_point(|piece| piece.offsets.end.0 <= from);
     let tenant = pieces[0].name.split('/').next().unwrap();
     let pieces = &pieces[earlier..];

@@ -9,12 +9,12 @@ use parking_lot::{Condvar, Mutex};
 #[derive(Debug, Default)]
 pub(in crate::logs) struct CommitWait {
     written: AtomicU64,
-    state: Mutex<State>,
+    state: Mutex<WaitState>,
     changed: Condvar,
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct WaitState {
     committed: Offset,
     ended: bool,
     waiters: usize,

@@ -161,7 +161,7 @@ pub(crate) struct Cluster {
     /// The queue of stalled take-overs, which this broker will resign from. Each replica adds at most a few entries per
     /// generation.
     stalled: mpsc::UnboundedSender<Stalled>,
-    pub(super) state: Mutex<State>,
+    pub(super) state: Mutex<ReplicatedShards>,
     pub(super) followers: Mutex<Followers>,
     pub(crate) reachability: Mutex<Reachability>,
     pub(crate) ports: Mutex<Ports>,
@@ -175,7 +175,7 @@ pub(crate) struct Cluster {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct State {
+pub(super) struct ReplicatedShards {
     pub(super) shards: HashMap<ShardKey, Replicated>,
     pub(super) by_log: HashMap<LogId, ShardKey>,
     /// Shards whose replicas were closed since [`Cluster::take_changed`].
@@ -417,7 +417,7 @@ impl Cluster {
     /// The shards whose replicas were opened, written or closed since the last call.
     pub(crate) fn take_changed(&self) -> HashSet<ShardKey> {
         let logs = self.replicas.take_changed();
-        let State {
+        let ReplicatedShards {
             by_log, stopped, ..
         } = &mut *self.state.lock();
         let changed = logs.iter().filter_map(|log| by_log.get(log).cloned());
@@ -449,7 +449,7 @@ impl Cluster {
         let leader = assignment.leader;
         let catalogue = self.catalogue.current();
         let assignment = for_replicas(assignment);
-        let State { shards, by_log, .. } = &mut *self.state.lock();
+        let ReplicatedShards { shards, by_log, .. } = &mut *self.state.lock();
         let shard = shards.entry(key.clone()).or_default();
         let previous = shard.leader.replace(leader);
         if previous == Some(self.me) && leader != self.me && shard.leads(shard.generation) {
@@ -528,7 +528,7 @@ impl Cluster {
 
     /// Acts on a replica's event. Returns the shard if this broker's role in it may have changed.
     pub(crate) fn on_event(&self, log: &LogId, event: Event) -> Option<ShardKey> {
-        let State { shards, by_log, .. } = &mut *self.state.lock();
+        let ReplicatedShards { shards, by_log, .. } = &mut *self.state.lock();
         let key = by_log.get(log)?;
         let shard = shards.get_mut(key)?;
         let current = shard.generation;

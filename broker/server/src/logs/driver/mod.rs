@@ -145,7 +145,7 @@ pub(crate) struct Driver<M: StateMachine> {
     /// Whether the thread that is running the machine will check the inbox again. The flag is read and cleared under
     /// the inbox's lock.
     is_inbox_watched: AtomicBool,
-    state: Mutex<State<M>>,
+    state: Mutex<DriverState<M>>,
     log: Option<Log>,
     /// For a shard without a log: a random incarnation, which readers' positions carry instead of the incarnation in
     /// the catalogue.
@@ -154,7 +154,7 @@ pub(crate) struct Driver<M: StateMachine> {
     timers: Arc<Timers>,
 }
 
-struct State<M: StateMachine> {
+struct DriverState<M: StateMachine> {
     machine: M,
     io: Io<M>,
     /// The timeouts that are registered with [`Timers`].
@@ -168,7 +168,7 @@ impl<M: StateMachine> Driver<M> {
         let driver = Arc::new_cyclic(|driver| Self {
             inbox: Mutex::default(),
             is_inbox_watched: AtomicBool::new(false),
-            state: Mutex::new(State {
+            state: Mutex::new(DriverState {
                 machine,
                 io: Io {
                     log: log.clone(),
@@ -257,7 +257,7 @@ impl<M: StateMachine> Driver<M> {
         woken: &mut Vec<Arc<dyn Run>>,
     ) -> T {
         let mut state = self.state.lock();
-        let State { machine, io, due } = &mut *state;
+        let DriverState { machine, io, due } = &mut *state;
         if M::LEAVES_INPUTS {
             self.is_inbox_watched.store(true, Ordering::Relaxed);
         }
@@ -318,7 +318,7 @@ impl<M: StateMachine> Core for Driver<M> {
 
 impl<M: StateMachine> Drop for Driver<M> {
     fn drop(&mut self) {
-        let State { io, due, .. } = self.state.get_mut();
+        let DriverState { io, due, .. } = self.state.get_mut();
         let driver = Weak::clone(&io.driver) as _;
         self.timers.set(&driver, *due, Deadlines::default());
     }

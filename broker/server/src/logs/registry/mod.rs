@@ -3,8 +3,8 @@
 //! A replicated shard opens when this broker becomes its leader. Any other shard opens on first
 //! use. Each shard has one lock for opening and closing, so its log is never open twice.
 
+pub(super) mod backup_holds;
 pub(crate) mod handle;
-pub(super) mod holds;
 mod leftovers;
 mod listing;
 pub(crate) mod open_failed;

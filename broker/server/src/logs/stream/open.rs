@@ -5,7 +5,7 @@ use std::sync::Arc;
 use felix_engine::{Overflow, ProducerTable, Shard, ShardOptions};
 use felix_model::ShardIndex;
 
-use super::history::Remote;
+use super::history::ShardHistory;
 use super::marker::Marker;
 use super::retention::log_start::recover_start;
 use super::shard::{Stream, StreamActor};
@@ -70,7 +70,7 @@ impl Streams {
             .with_start_records(opened.end_before_takeovers());
         let mut stream = Stream::new(core, state);
         stream.abort_files = Some(Arc::new(AbortFiles::new(&store.disk, &directory)));
-        let remote = |store| Arc::new(Remote::new(store, &self.metrics, &spec, shard));
+        let remote = |store| Arc::new(ShardHistory::new(store, &self.metrics, &spec, shard));
         stream.remote = self.store.as_ref().map(remote);
         let actor = StreamActor::start(stream, Some(log.clone()), &self.timers);
         self.open_group_log_if_there(handle, &spec, shard, end, &actor)?;

@@ -18,15 +18,15 @@ use slab::Slab;
 use tokio::sync::Notify;
 
 pub(crate) use self::commits::{BegunSnapshot, KeptState, Saved, StateListing, read_commit};
-use super::history::Remote;
+use super::history::ShardHistory;
 use super::transactions::aborts::AbortFiles;
 use crate::clock::now;
 use crate::logs::driver::timers::Deadlines;
 use crate::logs::driver::{self, Driver, Io, Link, StateMachine};
+use crate::logs::groups::shard::GroupsActor;
 use crate::logs::log::{Log, Marks};
 use crate::logs::readers::mailbox::ReaderEvent;
 use crate::logs::readers::{PageAsk, Readable, Reader, Readers};
-use crate::logs::work_queue::shard::QueueActor;
 
 /// A stream shard in service.
 pub(crate) type StreamActor = Driver<Stream>;
@@ -106,7 +106,7 @@ pub(crate) struct Stream {
     watched: Offset,
     feeds: HashMap<FeedId, Feed>,
     /// The shard's consumer groups. This field changes only under the lock that opens and closes the shard.
-    pub(in crate::logs) groups: Option<Arc<QueueActor>>,
+    pub(in crate::logs) groups: Option<Arc<GroupsActor>>,
     /// Whether the shard has consumer groups that failed to open and must be retried.
     pub(in crate::logs) owes_groups: bool,
     /// Whether the broker has logged that this shard's commits suspend retention.
@@ -116,7 +116,7 @@ pub(crate) struct Stream {
     /// The files that hold older aborted transactions. `None` for an in-memory shard.
     pub(super) abort_files: Option<Arc<AbortFiles>>,
     /// The shard's part of the history store. `None` for an in-memory shard.
-    pub(super) remote: Option<Arc<Remote>>,
+    pub(super) remote: Option<Arc<ShardHistory>>,
 }
 
 impl StateMachine for Stream {
@@ -390,7 +390,7 @@ impl StreamActor {
     }
 
     /// The shard's groups, if they are open.
-    pub(crate) fn groups(&self) -> Option<Arc<QueueActor>> {
+    pub(crate) fn groups(&self) -> Option<Arc<GroupsActor>> {
         self.lock().groups.clone()
     }
 

@@ -19,10 +19,10 @@ use super::retention::has_uncovered_commits;
 use super::shard::{Stream, StreamActor};
 use super::{Kind, StreamHandle, StreamSpec, Streams, drops, state_snapshot};
 use crate::logs::cluster::standby::{FollowerLog, Standby};
+use crate::logs::groups::post::SharePost;
 use crate::logs::log::{LogSpec, RecoveryError, Store};
 use crate::logs::registry::open_failed::OpenFailed;
 use crate::logs::registry::spec::{OnDisk, Spec};
-use crate::logs::work_queue::post::SharePost;
 use crate::metrics::Metrics;
 
 impl Spec for StreamSpec {

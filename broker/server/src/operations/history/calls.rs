@@ -18,8 +18,8 @@ use crate::logs::registry::OpenShard;
 use crate::logs::stream::StreamSpec;
 use crate::operations::client::Client;
 use crate::operations::history;
+use crate::operations::kafka::shards::{list, open_for};
 use crate::operations::permissions::may;
-use crate::operations::raw::shards::{list, open_for};
 use crate::operations::shared::BrokerContext;
 
 /// The most items in each list of a reply.

@@ -24,7 +24,7 @@ use crate::errors::{append_failure, closed};
 use crate::logs::stream::StreamHandle;
 use crate::logs::transactions::Writes;
 use crate::operations::client::Client;
-use crate::operations::group::{self, check_durable};
+use crate::operations::groups::{self, check_durable};
 use crate::operations::permissions::check_group;
 use crate::operations::shared::BrokerContext;
 
@@ -39,7 +39,7 @@ pub(crate) async fn admit(
         let name = shard_claims.stream.as_str();
         let id = client.stream_id(client.principal.tenant.as_str(), namespace, name)?;
         let plain_ack = GroupRequest::Settle(Settle {
-            group: group::name(&shard_claims.group)?,
+            group: groups::name(&shard_claims.group)?,
             verb: Verb::Ack,
             items: Vec::new(),
             holder: None,
@@ -92,7 +92,7 @@ pub(super) async fn control(
             offset: Offset(claim.offset),
             attempts: claim.attempts,
         });
-        acks.entry(group::name(&shard_claims.group)?)
+        acks.entry(groups::name(&shard_claims.group)?)
             .or_default()
             .extend(items);
     }

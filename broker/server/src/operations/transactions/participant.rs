@@ -30,7 +30,7 @@ use crate::logs::stream::StreamHandle;
 use crate::logs::stream::marker::Marker;
 use crate::logs::stream::shard::Reply;
 use crate::logs::transactions::TransactionShard;
-use crate::operations::group::limits;
+use crate::operations::groups::limits;
 use crate::operations::shared::BrokerContext;
 
 /// Why this broker did not carry out a call. The caller tries again.

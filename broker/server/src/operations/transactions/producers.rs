@@ -15,7 +15,7 @@ use super::hanging::{abort_marker, hangs, is_overdue};
 use super::{failure, participant};
 use crate::logs::registry::OpenShard;
 use crate::operations::client::Client;
-use crate::operations::raw::shards::open_for;
+use crate::operations::kafka::shards::open_for;
 
 pub(crate) async fn producers(
     client: &Arc<Client>,

@@ -15,8 +15,8 @@ use super::check_job_control;
 use crate::logs::stream::StreamSpec;
 use crate::logs::transactions::Writes;
 use crate::operations::client::Client;
-use crate::operations::group::check_durable;
-use crate::operations::group::schedule::{schedule_id, scheduled_batch};
+use crate::operations::groups::check_durable;
+use crate::operations::groups::schedule::{schedule_id, scheduled_batch};
 use crate::operations::permissions::check_group;
 use crate::operations::quotas::Cost;
 

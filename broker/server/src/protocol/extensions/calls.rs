@@ -13,7 +13,7 @@ use felix_wire::publish::PublishTooLong;
 use tokio::sync::oneshot;
 
 use crate::operations::cache::{Origin, reply};
-use crate::operations::raw::fetch::Fetched;
+use crate::operations::kafka::fetch::Fetched;
 use crate::protocol::answers::AnswerQueue;
 
 /// Answers one call. Dropping it unanswered tells the client that the outcome is unknown.

@@ -16,7 +16,7 @@ use felix_wire::negotiate::{Features, Peer};
 
 use crate::logs::cluster::leadership::Leadership;
 use crate::operations::batches::micros;
-use crate::operations::group::{self, holder};
+use crate::operations::groups::{self, holder};
 use crate::protocol::group_errors::{refused, unsettled};
 use crate::protocol::stream::StreamState;
 
@@ -63,7 +63,7 @@ pub(crate) async fn answer(state: &StreamState, message: Message) -> Result<(), 
     let request_id = target.request_id;
     let client = &state.client;
     let handle = client.shared.stream(&id, &client.principal).await?;
-    let admitted = group::admit(client, &handle, target.shard, request)?;
+    let admitted = groups::admit(client, &handle, target.shard, request)?;
     let slot = state.answers.reserve();
     let done = move |outcome: Result<(GroupReply, Leadership), Failure>| match outcome {
         Ok((answer, leadership)) if is_large(&answer) => {

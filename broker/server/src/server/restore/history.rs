@@ -6,7 +6,7 @@ use std::io::Read as _;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use felix_engine::remote::ObjectName;
+use felix_engine::history::ObjectName;
 use felix_meta::backup::ShardUpload;
 use felix_process::http::Upload;
 use felix_store::OBJECT_BYTES_MAX;

@@ -6,8 +6,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use sha2::{Digest as _, Sha256};
 
-use super::people::Person;
 use super::request::Grantable;
+use super::users::User;
 
 /// A code's lifetime in seconds. It is short, because a browser redeems a code at once.
 const CODE_SECONDS: u64 = 60;
@@ -36,7 +36,7 @@ pub(super) enum NoTokens {
 /// A sign-in, with the details that go into its ID tokens.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct SignedIn {
-    pub(super) person: Person,
+    pub(super) person: User,
     pub(super) sign_in: String,
     pub(super) at: u64,
     pub(super) scope: String,
@@ -81,7 +81,7 @@ impl Desk {
         &mut self,
         code: &str,
         sign_in: &str,
-        person: Person,
+        person: User,
         grantable: Grantable,
         now: u64,
     ) {

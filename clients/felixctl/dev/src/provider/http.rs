@@ -22,10 +22,10 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::desk::{NoTokens, SignedIn, refresh_token};
-use super::people::Person;
 use super::request::{
     AuthorizeParams, Choice, Denied, Grantable, HOSTS, Request as Authorize, loopback,
 };
+use super::users::User;
 use super::{CLIENT_ID, State, pages};
 
 /// The largest form, in bytes.
@@ -199,7 +199,7 @@ async fn decide(
     }
 }
 
-fn grant(state: &State, request: &Authorize, person: Person, grantable: Grantable) -> Response {
+fn grant(state: &State, request: &Authorize, person: User, grantable: Grantable) -> Response {
     let (Some(code), Some(sign_in)) = (random(SECRET_BYTES), random(SIGN_IN_BYTES)) else {
         return internal_error();
     };

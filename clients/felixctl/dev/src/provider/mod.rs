@@ -14,10 +14,10 @@ mod desk;
 mod http;
 mod keys;
 mod pages;
-mod people;
 mod request;
 #[cfg(test)]
 mod tests;
+mod users;
 
 use std::io;
 use std::net::SocketAddr;
@@ -29,7 +29,7 @@ use tokio::net::TcpListener;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
-pub(super) use people::{ADMINS, PEOPLE};
+pub(super) use users::{ADMINS, PEOPLE};
 
 /// The only client id, shared by the web pages, the gateway and `felixctl`. The client has no secret, because these
 /// programs could not keep it private.

@@ -1,7 +1,7 @@
 //! The pages: plain HTML without scripts.
 
-use super::people::KNOWN;
 use super::request::AuthorizeParams;
+use super::users::KNOWN;
 
 /// The style sheet. It is served as a separate file, so that no page needs inline styles.
 pub(super) const STYLE: &str = include_str!("style.css");

@@ -7,7 +7,7 @@ use reqwest::Url;
 use serde::Deserialize;
 
 use super::CLIENT_ID;
-use super::people::Person;
+use super::users::User;
 
 /// The longest parameter value, in bytes. It is generous because `state` may hold a return address.
 const VALUE_BYTES_MAX: usize = 2048;
@@ -119,7 +119,7 @@ pub(super) struct Grantable {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Choice {
     /// Sign this user in without showing a page.
-    Made(Person),
+    Made(User),
     /// Show the sign-in page.
     Open,
 }
@@ -193,16 +193,16 @@ impl AuthorizeParams {
             return Err(Denied::Prompt);
         }
         let hint = self.login_hint.as_deref().ok_or(Denied::LoginRequired)?;
-        let person = Person::named(hint).map_err(|_| Denied::LoginRequired)?;
+        let person = User::named(hint).map_err(|_| Denied::LoginRequired)?;
         Ok(Choice::Made(person))
     }
 
     /// Returns the user chosen on the sign-in page, either with a button or by typing a name.
-    pub(super) fn chosen(&self) -> Result<Person, Denied> {
+    pub(super) fn chosen(&self) -> Result<User, Denied> {
         match self.person.as_deref() {
             Some("") => Err(Denied::Cancelled),
-            Some(person) => Person::named(person).map_err(|_| Denied::InvalidName),
-            None => Person::named(self.name.as_deref().unwrap_or_default())
+            Some(person) => User::named(person).map_err(|_| Denied::InvalidName),
+            None => User::named(self.name.as_deref().unwrap_or_default())
                 .map_err(|_| Denied::InvalidName),
         }
     }

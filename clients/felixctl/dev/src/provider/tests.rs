@@ -10,8 +10,8 @@ use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
 use super::desk::{Desk, NoTokens};
-use super::people::Person;
 use super::request::{Grantable, loopback};
+use super::users::User;
 use super::{CLIENT_ID, Provider, ProviderFailed};
 
 const BACK: &str = "http://127.0.0.1:4567/callback";
@@ -491,7 +491,7 @@ fn codes_and_sign_ins_are_bounded_and_expire() {
             scope: "openid".into(),
             challenge: challenge(),
         };
-        let person = Person::named("Ada").expect("a person");
+        let person = User::named("Ada").expect("a person");
         desk.give_code(
             &format!("c{number}"),
             &format!("s{number}"),
@@ -536,16 +536,16 @@ fn codes_and_sign_ins_are_bounded_and_expire() {
 
 #[test]
 fn user_names_are_normalised_and_validated() {
-    let ada = Person::named(" ada ").expect("a person");
+    let ada = User::named(" ada ").expect("a person");
     assert_eq!((ada.name(), ada.subject().as_str()), ("Ada", "ada"));
     assert_eq!(ada.groups(), ["people", "admins"]);
-    let other = Person::named("Mary Ann").expect("a person");
+    let other = User::named("Mary Ann").expect("a person");
     assert_eq!(
         (other.subject().as_str(), other.groups()),
         ("mary-ann", vec!["people"])
     );
     for name in ["", " ", "<b>", "a\nb", "-a", &"x".repeat(65)] {
-        assert!(Person::named(name).is_err(), "{name:?}");
+        assert!(User::named(name).is_err(), "{name:?}");
     }
 }
 

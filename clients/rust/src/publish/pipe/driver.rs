@@ -11,7 +11,7 @@ use felix_wire::frame::Incoming;
 use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::super::answer::{Lost, NotPublished, Outcome, Waiter, answer_in};
-use super::{Pending, SharedPipe, State};
+use super::{Pending, PipeState, SharedPipe};
 use crate::frames::{Frames, FramesEnded};
 use crate::session::{is_about_token, is_token_expired};
 use crate::token::TokenUsed;
@@ -154,7 +154,7 @@ impl Driver {
         unknown
     }
 
-    fn poll_timer(&mut self, state: &mut State, cx: &mut Context<'_>) -> Poll<Lost> {
+    fn poll_timer(&mut self, state: &mut PipeState, cx: &mut Context<'_>) -> Poll<Lost> {
         loop {
             if !state.ticking {
                 if state.pending.is_empty() {

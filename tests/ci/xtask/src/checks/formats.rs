@@ -38,7 +38,7 @@ const NOT_STORED: [&str; 12] = [
     "broker/server/src/logs/stream/producers/mod.rs",
     "controlplane/server/src/transfer.rs",
     // Ids that are made from a number.
-    "broker/core/engine/src/remote/name.rs",
+    "broker/core/engine/src/history/name.rs",
     "broker/core/journal/src/disk/real.rs",
     "broker/core/journal/src/disk/sim.rs",
     // The unit tests' helper.

@@ -105,14 +105,14 @@ fn widen([a, b, c, d, e, f]: [u8; 6]) -> u64 {
 
 /// The kind of entry on a shelf. The discriminants are stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Holds {
+pub(super) enum ShelfKind {
     /// Jobs that wait for their time.
     Waiting = 0,
     /// The ids of jobs that were appended. `due` is the time of the append.
     Fired = 1,
 }
 
-impl Holds {
+impl ShelfKind {
     pub(super) fn decode(fields: &mut Fields) -> Option<Self> {
         match fields.number()? {
             0 => Some(Self::Waiting),
@@ -125,7 +125,7 @@ impl Holds {
 /// The group log record that creates a shelf.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct ShelfRecord {
-    pub(super) holds: Holds,
+    pub(super) kind: ShelfKind,
     /// The offsets of the shelves that were merged into this one.
     pub(super) replaces: Vec<u64>,
     pub(super) jobs: Arc<[Job]>,
@@ -134,7 +134,7 @@ pub(super) struct ShelfRecord {
 impl ShelfRecord {
     pub(super) fn encode(&self) -> Writer {
         let mut out = Writer::of(kind::SHELF);
-        out.number(self.holds as u64);
+        out.number(self.kind as u64);
         out.number(self.replaces.len() as u64);
         for shelf in &self.replaces {
             out.number(*shelf);
@@ -148,13 +148,13 @@ impl ShelfRecord {
     }
 
     pub(super) fn decode(mut fields: Fields) -> Option<Self> {
-        let holds = Holds::decode(&mut fields)?;
+        let kind = ShelfKind::decode(&mut fields)?;
         let replaces = fields.pairs(Fields::number)?;
         let bytes = fields.bytes()?;
         let (jobs, rest) = bytes.as_chunks::<JOB_BYTES>();
         let is_valid = rest.is_empty() && (1..=POSITIONS_MAX).contains(&jobs.len());
         is_valid.then(|| Self {
-            holds,
+            kind,
             replaces,
             // A new leader decodes millions of jobs. This writes them straight to their final place.
             jobs: jobs.iter().map(Job::decode).collect(),
@@ -319,7 +319,7 @@ impl Shelves {
 
     /// Plans a shelf for `jobs`. It absorbs the shelves that are no larger than itself, up to `most` jobs in all. This
     /// keeps the number of shelves low, and frees the memory of shelves that are nearly empty.
-    pub(super) fn plan(&self, holds: Holds, mut jobs: Vec<Job>, most: usize) -> ShelfRecord {
+    pub(super) fn plan(&self, kind: ShelfKind, mut jobs: Vec<Job>, most: usize) -> ShelfRecord {
         let mut smallest: Vec<_> = self.shelves.iter().collect();
         smallest.sort_by_key(|(_, shelf)| shelf.left);
         let mut replaces = Vec::new();
@@ -334,7 +334,7 @@ impl Shelves {
         }
         jobs.sort_by_key(Job::rank);
         ShelfRecord {
-            holds,
+            kind,
             replaces,
             jobs: jobs.into(),
         }
@@ -394,10 +394,10 @@ impl Shelves {
     }
 
     /// The state of each shelf as one record of a checkpoint.
-    pub(super) fn encode(&self, holds: Holds, states: &mut Vec<(Bytes, Writer)>) {
+    pub(super) fn encode(&self, kind: ShelfKind, states: &mut Vec<(Bytes, Writer)>) {
         for (at, shelf) in &self.shelves {
             let mut out = Writer::of(kind::SHELF_STATE);
-            out.number(holds as u64);
+            out.number(kind as u64);
             out.number(*at);
             out.number(shelf.count as u64);
             out.number(shelf.bytes);
@@ -490,7 +490,7 @@ mod tests {
             )
         };
         let shelf = ShelfRecord {
-            holds: Holds::Fired,
+            kind: ShelfKind::Fired,
             replaces: vec![3, 400],
             jobs: [job("a", 1_800_000_000_000), job("b", u64::MAX)].into(),
         };

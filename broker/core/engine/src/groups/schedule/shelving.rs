@@ -10,7 +10,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use felix_model::{Offset, TimeMs};
 
-use super::shelf::{Holds, IdHash, Job, POSITIONS_MAX, ShelfRecord, ShelvedRecords, Shelves, Slot};
+use super::shelf::{
+    IdHash, Job, POSITIONS_MAX, ShelfKind, ShelfRecord, ShelvedRecords, Shelves, Slot,
+};
 use super::{ScheduleRead, Schedules, count_in_one_read, want};
 use crate::groups::core::{Core, Reading};
 use crate::groups::log::{self, Entry, Fields, ScheduleChange, Writer};
@@ -38,10 +40,10 @@ pub(super) struct Shelved {
 }
 
 impl Shelved {
-    fn of(&mut self, holds: Holds) -> &mut Shelves {
-        match holds {
-            Holds::Waiting => &mut self.waiting,
-            Holds::Fired => &mut self.fired,
+    fn of(&mut self, kind: ShelfKind) -> &mut Shelves {
+        match kind {
+            ShelfKind::Waiting => &mut self.waiting,
+            ShelfKind::Fired => &mut self.fired,
         }
     }
 
@@ -79,8 +81,8 @@ impl Shelved {
     }
 
     pub(super) fn encode(&self, states: &mut Vec<(Bytes, Writer)>) {
-        self.waiting.encode(Holds::Waiting, states);
-        self.fired.encode(Holds::Fired, states);
+        self.waiting.encode(ShelfKind::Waiting, states);
+        self.fired.encode(ShelfKind::Fired, states);
     }
 }
 
@@ -131,7 +133,7 @@ impl Schedules {
         let mut unreadable = None;
         for (at, found) in found {
             let is_loaded =
-                shelf_of(found).and_then(|shelf| self.shelved.of(shelf.holds).load(at, shelf.jobs));
+                shelf_of(found).and_then(|shelf| self.shelved.of(shelf.kind).load(at, shelf.jobs));
             if is_loaded.is_some() {
                 continue;
             }
@@ -237,7 +239,7 @@ impl Schedules {
             Some(Job::new(id, *due, *at, schedule.bytes))
         });
         let jobs = jobs.take(size).collect();
-        self.shelve(core, Holds::Waiting, jobs, size);
+        self.shelve(core, ShelfKind::Waiting, jobs, size);
     }
 
     /// Moves the ids of appended records to a new shelf, if there are enough to fill it.
@@ -245,13 +247,13 @@ impl Schedules {
         if let Some(size) = self.shelved.size.filter(|size| self.fired.len() >= *size) {
             let jobs = self.fired.iter().map(|(id, at)| Job::new(id, *at, 0, 0));
             let jobs = jobs.collect();
-            self.shelve(core, Holds::Fired, jobs, size);
+            self.shelve(core, ShelfKind::Fired, jobs, size);
         }
     }
 
-    fn shelve(&mut self, core: &mut Core, holds: Holds, jobs: Vec<Job>, size: usize) {
+    fn shelve(&mut self, core: &mut Core, kind: ShelfKind, jobs: Vec<Job>, size: usize) {
         let most = (size * MERGED_FACTOR).min(POSITIONS_MAX);
-        let record = self.shelved.of(holds).plan(holds, jobs, most);
+        let record = self.shelved.of(kind).plan(kind, jobs, most);
         let at = core.group_log.end();
         let now = core.wall();
         core.group_log
@@ -260,8 +262,8 @@ impl Schedules {
     }
 
     fn add_shelf(&mut self, at: u64, record: ShelfRecord) {
-        match record.holds {
-            Holds::Waiting => {
+        match record.kind {
+            ShelfKind::Waiting => {
                 let mut offsets: Vec<u64> = record.jobs.iter().map(Job::at).collect();
                 offsets.sort_unstable();
                 let moved: Vec<ScheduleId> = self
@@ -274,12 +276,12 @@ impl Schedules {
                     self.remove(id);
                 }
             }
-            Holds::Fired => {
+            ShelfKind::Fired => {
                 self.fired.clear();
                 self.fired_order.clear();
             }
         }
-        self.shelved.of(record.holds).add(at, record);
+        self.shelved.of(record.kind).add(at, record);
     }
 
     /// Replays the record at offset `at`, which creates a shelf. Returns `None` if it is malformed.
@@ -290,8 +292,8 @@ impl Schedules {
 
     /// Restores a shelf from a checkpoint. Returns `None` if the record is malformed.
     pub(in crate::groups) fn decode_shelf(&mut self, mut fields: Fields) -> Option<()> {
-        let holds = Holds::decode(&mut fields)?;
-        self.shelved.of(holds).decode(fields)
+        let kind = ShelfKind::decode(&mut fields)?;
+        self.shelved.of(kind).decode(fields)
     }
 }
 

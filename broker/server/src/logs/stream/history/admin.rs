@@ -5,8 +5,8 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Instant;
 
-use felix_engine::remote::{
-    DeletionPause, MANIFEST_BYTES_MAX, Manifest, ObjectKind, ObjectName, Planner, RemoteRecord,
+use felix_engine::history::{
+    DeletionPause, HistoryRecord, MANIFEST_BYTES_MAX, Manifest, ObjectKind, ObjectName, Planner,
     RoundLimits, Span,
 };
 use felix_model::Offset;
@@ -16,7 +16,7 @@ use felix_wire::extension::raw::ObjectFault;
 
 use super::objects::Miss;
 use super::worker::{Job, Worker};
-use super::{Damage, Remote};
+use super::{Damage, ShardHistory};
 use crate::logs::log::RecoveryError;
 use crate::logs::registry::OpenShard;
 use crate::logs::stream::read::{ReadFailed, blocking};
@@ -43,7 +43,7 @@ pub(super) struct Intact {
     key: Option<String>,
 }
 
-impl Remote {
+impl ShardHistory {
     /// Downloads an object and checks it, without the read cache. Returns `None` for a gap, which has no object.
     pub(super) async fn verify(&self, object: Damage) -> Result<Option<Intact>, Miss> {
         let Some(name) = object.object else {
@@ -68,7 +68,7 @@ impl Remote {
     }
 
     /// Checks a damaged object again. A manifest or section that is still in memory is written again.
-    pub(super) async fn mend(&self, record: RemoteRecord, damage: &Damage) -> Result<(), Miss> {
+    pub(super) async fn mend(&self, record: HistoryRecord, damage: &Damage) -> Result<(), Miss> {
         let Some(name) = damage.object else {
             return Err(Miss::gap(damage.offsets.clone()));
         };
@@ -237,8 +237,8 @@ fn next_span(manifest: &Manifest, from: Offset) -> Option<Span> {
 
 /// Checks the first piece that ends above `from`, and returns it with its end.
 async fn verify_next(
-    remote: Arc<Remote>,
-    record: RemoteRecord,
+    remote: Arc<ShardHistory>,
+    record: HistoryRecord,
     from: Offset,
 ) -> Result<Option<(Intact, Offset)>, Miss> {
     let Some(span) = remote.next_piece(record, from).await? else {

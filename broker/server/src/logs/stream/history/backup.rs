@@ -2,13 +2,13 @@
 
 use std::ops::Range;
 
-use felix_engine::remote::RemoteRecord;
+use felix_engine::history::HistoryRecord;
 use felix_journal::LogReader;
 use felix_model::{BatchHeader, Offset};
 use felix_store::PieceRef;
 use felix_wire::error::Failure;
 
-use super::Remote;
+use super::ShardHistory;
 use super::admin::failed;
 use super::objects::Miss;
 use crate::logs::log::replay_all;
@@ -52,8 +52,8 @@ impl StreamActor {
     }
 }
 
-impl Remote {
-    async fn objects(&self, record: RemoteRecord) -> Result<HistoryObjects, Miss> {
+impl ShardHistory {
+    async fn objects(&self, record: HistoryRecord) -> Result<HistoryObjects, Miss> {
         let manifest = self.manifest(record).await?;
         let listing = self.ask(&manifest, |known| {
             let pieces = manifest.pieces_from(manifest.start, known);
@@ -72,11 +72,11 @@ impl Remote {
 fn last_history_record(
     log: &LogReader,
     offsets: Range<Offset>,
-) -> Result<Option<RemoteRecord>, Failure> {
+) -> Result<Option<HistoryRecord>, Failure> {
     let mut last = None;
     let mut needed_from = offsets.start;
     let scanned = replay_all(log, offsets, |batch| {
-        if let Some(record) = RemoteRecord::parse(batch) {
+        if let Some(record) = HistoryRecord::parse(batch) {
             last = Some(record);
             needed_from = BatchHeader::parse(batch)?.base();
         }
@@ -109,14 +109,14 @@ fn missed(
 mod tests {
     use std::sync::Arc;
 
-    use felix_engine::remote::{DeletionPause, ObjectName};
+    use felix_engine::history::{DeletionPause, ObjectName};
     use felix_journal::{Log, LogOptions, RealDisk};
     use felix_model::{Generation, TimeMs, patch};
 
     use super::*;
 
-    fn record(end: u64) -> RemoteRecord {
-        RemoteRecord {
+    fn record(end: u64) -> HistoryRecord {
+        HistoryRecord {
             manifest: ObjectName::parse(&format!("1-1-{end:032x}.manifest")).unwrap(),
             start: Offset::ZERO,
             end: Offset(end),

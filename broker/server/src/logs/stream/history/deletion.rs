@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use felix_engine::remote::{Garbage, ObjectName};
+use felix_engine::history::{Garbage, ObjectName};
 
 use super::worker::{Job, StoreIdentity, Worker};
 use crate::logs::log::RecoveryError;

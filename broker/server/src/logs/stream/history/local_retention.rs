@@ -3,13 +3,13 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use felix_engine::remote::RemoteRecord;
+use felix_engine::history::HistoryRecord;
 use felix_journal::RetentionPolicy;
 use felix_model::{Offset, Remedy, TimeMs};
 
 use super::objects::Miss;
 use super::worker::{Job, Worker};
-use super::{Damage, Remote};
+use super::{Damage, ShardHistory};
 use crate::clock::now;
 use crate::logs::log::RecoveryError;
 use crate::logs::stream::read::{ReadFailed, blocking};
@@ -209,8 +209,8 @@ impl Job {
 /// Checks the footer of the first piece that ends above `from`, and the manifest and the section that list it. Returns
 /// the piece's end, or `None` if it is not due.
 async fn check_next(
-    remote: Arc<Remote>,
-    record: RemoteRecord,
+    remote: Arc<ShardHistory>,
+    record: HistoryRecord,
     from: Offset,
     due: RemovableRecords,
 ) -> Result<Option<Offset>, Miss> {

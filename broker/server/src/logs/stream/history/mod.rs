@@ -1,4 +1,4 @@
-//! Keeps a stream shard's old records in the history store. [`felix_engine::remote`] decides what to upload and delete.
+//! Keeps a stream shard's old records in the history store. [`felix_engine::history`] decides what to upload and delete.
 //!
 //! The shard's **start** is the first offset that readers can get. Its **local start** is the first offset from which
 //! the disk has every record. Outside this module, only reads and retention see the local start.
@@ -21,8 +21,8 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use felix_engine::remote::{
-    Manifest, NeedsSection, ObjectKind, ObjectName, RemoteRecord, Sections,
+use felix_engine::history::{
+    HistoryRecord, Manifest, NeedsSection, ObjectKind, ObjectName, Sections,
 };
 use felix_journal::RetentionPolicy;
 use felix_model::{Incarnation, Offset, ShardIndex, StreamId, TimeMs};
@@ -47,20 +47,20 @@ use crate::metrics::Metrics;
 const READ_ERROR_SHOWN: Duration = Duration::from_secs(60);
 
 /// One open shard's part of the history store.
-pub(crate) struct Remote {
+pub(crate) struct ShardHistory {
     store: Arc<Store>,
     metrics: Arc<Metrics>,
     tenant: String,
     prefix: String,
     /// `None` in a cluster.
     stamp: Option<Stamp>,
-    state: Mutex<State>,
+    state: Mutex<HistoryState>,
     /// Locked by the one task that uploads and deletes.
     worker: Arc<tokio::sync::Mutex<Worker>>,
 }
 
 #[derive(Default)]
-struct State {
+struct HistoryState {
     /// Whether the stream's history is turned on.
     is_on: bool,
     /// The newest manifest that was written or downloaded, and those of its sections that were needed.
@@ -80,7 +80,7 @@ struct State {
     damage: Vec<Damage>,
 }
 
-impl State {
+impl HistoryState {
     /// Why the last read from the store failed, if that was recent.
     fn recent_read_error(&self) -> Option<&String> {
         let (error, at) = self.read_error.as_ref()?;
@@ -167,7 +167,7 @@ pub(crate) fn shard_prefix(id: &StreamId, incarnation: Incarnation, shard: Shard
     format!("{}/{}", stream_prefix(id, incarnation), shard.0)
 }
 
-impl Remote {
+impl ShardHistory {
     /// Also records a loss if a single broker's files are a copy, which pauses deletion. Blocking.
     pub(super) fn new(
         store: &Arc<Store>,
@@ -187,9 +187,9 @@ impl Remote {
             metrics: Arc::clone(metrics),
             tenant: spec.id.tenant.to_string(),
             prefix: shard_prefix(&spec.id, spec.incarnation, shard),
-            state: Mutex::new(State {
+            state: Mutex::new(HistoryState {
                 is_on: spec.local_retention.is_some(),
-                ..State::default()
+                ..HistoryState::default()
             }),
             worker: Arc::default(),
         }
@@ -216,9 +216,9 @@ impl Remote {
     }
 
     /// The damage that readers of the log can still run into.
-    fn damage(&self, start: Offset, record: &RemoteRecord) -> Vec<Damage> {
+    fn damage(&self, start: Offset, record: &HistoryRecord) -> Vec<Damage> {
         let mut state = self.state.lock();
-        let State {
+        let HistoryState {
             damage,
             manifest,
             sections,
@@ -234,17 +234,17 @@ impl Remote {
 }
 
 impl StreamActor {
-    fn remote(&self) -> Option<Arc<Remote>> {
+    fn remote(&self) -> Option<Arc<ShardHistory>> {
         self.lock().remote.clone()
     }
 
     /// The newest committed history record, and its offset.
-    fn newest_history_record(&self) -> Option<(Offset, RemoteRecord)> {
+    fn newest_history_record(&self) -> Option<(Offset, HistoryRecord)> {
         self.lock().shard().producers().remote
     }
 
     /// The newest committed history record.
-    pub(crate) fn history_record(&self) -> Option<RemoteRecord> {
+    pub(crate) fn history_record(&self) -> Option<HistoryRecord> {
         self.newest_history_record().map(|(_, record)| record)
     }
 
@@ -324,7 +324,7 @@ impl StreamActor {
     }
 
     /// Blocking.
-    fn waiting(&self, remote: &Remote) -> UploadBacklog {
+    fn waiting(&self, remote: &ShardHistory) -> UploadBacklog {
         let uploaded = self.history_record().map(|it| it.end);
         let marks = self.marks();
         let from = uploaded.unwrap_or_default().max(marks.start);

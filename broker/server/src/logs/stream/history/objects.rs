@@ -5,15 +5,15 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
-use felix_engine::remote::{
-    Manifest, NeedsSection, ObjectKind, ObjectName, OffsetLocation, RemoteRecord, Section,
+use felix_engine::history::{
+    HistoryRecord, Manifest, NeedsSection, ObjectKind, ObjectName, OffsetLocation, Section,
     Sections, Span,
 };
 use felix_journal::{Page, TimePoint, TimeScope};
 use felix_model::{BatchHeader, Generation, Offset, Remedy};
 use felix_store::{ErrorKind, PIECES_AHEAD, PieceRef, StoreError};
 
-use super::{Damage, Remote};
+use super::{Damage, ShardHistory};
 use crate::logs::stream::history::object_store::OpenStore;
 use crate::logs::stream::read::ReadFailed;
 use crate::logs::stream::shard::StreamActor;
@@ -90,7 +90,7 @@ impl Damage {
         }
     }
 
-    pub(super) fn of_manifest(record: &RemoteRecord) -> Self {
+    pub(super) fn of_manifest(record: &HistoryRecord) -> Self {
         Self {
             object: Some(record.manifest),
             offsets: record.start..record.end,
@@ -102,7 +102,7 @@ impl Damage {
     /// Whether the log still depends on the object. `manifest` is the one that `record` names, if it is loaded.
     pub(super) fn is_listed(
         &self,
-        record: &RemoteRecord,
+        record: &HistoryRecord,
         manifest: Option<&Manifest>,
         sections: &Sections,
     ) -> bool {
@@ -127,7 +127,7 @@ impl Damage {
     }
 }
 
-impl Remote {
+impl ShardHistory {
     fn note_unavailable(&self, why: String) -> ReadFailed {
         self.metrics.history_read_failures.increment(1);
         self.state.lock().read_error = Some((why.clone(), Instant::now()));
@@ -193,7 +193,7 @@ impl Remote {
         }
     }
 
-    pub(super) async fn manifest(&self, record: RemoteRecord) -> Result<Arc<Manifest>, Miss> {
+    pub(super) async fn manifest(&self, record: HistoryRecord) -> Result<Arc<Manifest>, Miss> {
         let known = self.state.lock().manifest.clone();
         if let Some((_, manifest)) = known.filter(|(name, _)| *name == record.manifest) {
             return Ok(manifest);
@@ -248,7 +248,7 @@ impl Remote {
     /// The first piece that ends above `from`, or `None` at the uploaded end.
     pub(super) async fn next_piece(
         &self,
-        record: RemoteRecord,
+        record: HistoryRecord,
         from: Offset,
     ) -> Result<Option<Span>, Miss> {
         let manifest = self.manifest(record).await?;
@@ -264,7 +264,7 @@ impl Remote {
     /// Reads a page at `from`. The disk began at `on_disk` before `record` was looked up.
     async fn read(
         self: Arc<Self>,
-        record: RemoteRecord,
+        record: HistoryRecord,
         from: Offset,
         max_bytes: usize,
         on_disk: Offset,
@@ -309,7 +309,7 @@ impl Remote {
     /// Finds the first record in `offsets` whose timestamp is at least `time`.
     pub(in crate::logs::stream) async fn find_time(
         self: Arc<Self>,
-        record: RemoteRecord,
+        record: HistoryRecord,
         scope: TimeScope,
         time: i64,
         mut offsets: Range<Offset>,
@@ -343,7 +343,7 @@ impl Remote {
     /// The larger of `time` and the largest timestamp in `offsets`.
     pub(in crate::logs::stream) async fn max_time(
         self: Arc<Self>,
-        record: RemoteRecord,
+        record: HistoryRecord,
         scope: TimeScope,
         mut time: i64,
         offsets: Range<Offset>,
@@ -379,7 +379,7 @@ impl StreamActor {
     /// and no newer manifest or start has dropped the object.
     pub(in crate::logs::stream) async fn in_store<T, F: Future<Output = Result<T, Miss>>>(
         &self,
-        question: impl Fn(Arc<Remote>, RemoteRecord) -> F,
+        question: impl Fn(Arc<ShardHistory>, HistoryRecord) -> F,
     ) -> Result<T, ReadFailed> {
         let mut has_seen_owner = false;
         loop {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
-use felix_engine::remote::{LogView, ObjectKind, ObjectName, Upload};
+use felix_engine::history::{LogView, ObjectKind, ObjectName, Upload};
 use felix_model::{Offset, Remedy};
 
 use super::Damage;

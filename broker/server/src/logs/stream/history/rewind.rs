@@ -4,22 +4,22 @@
 //! manifest is in the store, and lists the same old pieces. A lost round may also have replaced and deleted the last
 //! piece, which must then be uploaded again.
 
-use felix_engine::remote::{
-    LogView, MANIFEST_BYTES_MAX, Manifest, ObjectKind, ObjectName, RemoteRecord,
+use felix_engine::history::{
+    HistoryRecord, LogView, MANIFEST_BYTES_MAX, Manifest, ObjectKind, ObjectName,
 };
 use felix_model::Generation;
 
 use super::objects::Miss;
-use super::{Damage, Remote};
+use super::{Damage, ShardHistory};
 use crate::logs::log::RecoveryError;
 use crate::logs::stream::history::object_store::OpenStore;
 
-impl Remote {
+impl ShardHistory {
     /// The manifest that must replace the one that `record` names. Returns `None` if that one needs no change, or is
     /// gone and cannot be rebuilt. `generation` began after the loss.
     pub(super) async fn rebuild_manifest(
         &self,
-        record: RemoteRecord,
+        record: HistoryRecord,
         generation: Generation,
         log: &LogView,
     ) -> Result<Option<Manifest>, RecoveryError> {
@@ -45,7 +45,7 @@ impl Remote {
     async fn rewind(
         &self,
         open: &OpenStore,
-        record: RemoteRecord,
+        record: HistoryRecord,
         generation: Generation,
     ) -> Result<Option<Manifest>, RecoveryError> {
         let listed = open.store.list(&self.prefix).await?;

@@ -6,7 +6,7 @@
 //! Freeing part of a segment copies the rest of it on every broker. A busy shard will soon release that rest too, so it
 //! waits and frees the whole segment.
 
-use felix_engine::remote::RoundLimits;
+use felix_engine::history::RoundLimits;
 use felix_model::{Offset, TimeMs};
 
 /// A shard is busy from this many bytes a second on. Below it, a flush has little to write.

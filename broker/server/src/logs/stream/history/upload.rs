@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use felix_engine::remote::{Finished, GenerationStart, NewPiece, ObjectName, PIECE_BYTES, Upload};
+use felix_engine::history::{Finished, GenerationStart, NewPiece, ObjectName, PIECE_BYTES, Upload};
 use felix_engine::replica::StartRecord;
 use felix_model::codec::encode_array;
 use felix_model::{BatchHeader, Generation, Offset};

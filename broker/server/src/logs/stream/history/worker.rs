@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use felix_engine::remote::{DeletionPause, LogView, Manifest, Planner, RemoteRecord, RoundLimits};
+use felix_engine::history::{
+    DeletionPause, HistoryRecord, LogView, Manifest, Planner, RoundLimits,
+};
 use felix_engine::{AppendRefused, Draft};
 use felix_model::batch::checksum;
 use felix_model::{Offset, Remedy};
@@ -14,7 +16,7 @@ use super::budget::{Backlog, has_room};
 use super::deletion::LIST_FIRST_AFTER;
 use super::local_retention::CheckFailure;
 use super::repair::Repairs;
-use super::{Damage, HistoryStatus, Remote};
+use super::{Damage, HistoryStatus, ShardHistory};
 use crate::clock::now;
 use crate::logs::log::{Log, RecoveryError};
 use crate::logs::registry::OpenShard;
@@ -58,7 +60,7 @@ pub(super) struct Worker {
 pub(super) struct Job {
     pub(super) streams: Arc<Streams>,
     pub(super) served: OpenShard<StreamSpec>,
-    pub(super) remote: Arc<Remote>,
+    pub(super) remote: Arc<ShardHistory>,
     pub(super) log: Log,
     /// A checksum of this broker's noted losses in the shard, or zero.
     noted: u32,
@@ -405,7 +407,7 @@ impl Job {
     }
 
     /// The manifest on which this leader's first round builds.
-    async fn first_manifest(&self, record: RemoteRecord) -> Result<Arc<Manifest>, RecoveryError> {
+    async fn first_manifest(&self, record: HistoryRecord) -> Result<Arc<Manifest>, RecoveryError> {
         // No reader needs a manifest whose pieces have all expired, so its loss must not stop the uploads.
         if record.end <= self.actor().marks().start
             && let Err(miss) = self.remote.manifest(record).await
@@ -475,11 +477,11 @@ impl Job {
     /// Appends a history record, and waits until it is committed.
     pub(super) async fn append(
         &self,
-        record: RemoteRecord,
+        record: HistoryRecord,
         pause: DeletionPause,
     ) -> Result<(), RecoveryError> {
         let actor = self.actor();
-        let record = RemoteRecord {
+        let record = HistoryRecord {
             visible_end: actor.visible_end(),
             listed_end: actor.marks().stable_kafka.listed,
             pause,

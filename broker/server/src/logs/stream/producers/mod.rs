@@ -4,7 +4,7 @@ pub(super) mod snapshot;
 
 use std::ops::Range;
 
-use felix_engine::remote::RemoteRecord;
+use felix_engine::history::HistoryRecord;
 use felix_engine::transactions::AbortList;
 use felix_engine::{BatchKind, KafkaObserved, KafkaProduced, Observed, Produced, ProducerTable};
 use felix_journal::LogReader;
@@ -47,7 +47,7 @@ pub(super) fn rebuild(
         }
         if batch.kind == BatchKind::Control {
             producers.observe_control(&batch);
-            if let Some(uploaded) = RemoteRecord::producers(bytes) {
+            if let Some(uploaded) = HistoryRecord::producers(bytes) {
                 uploaded.merge_into(producers);
             }
         }

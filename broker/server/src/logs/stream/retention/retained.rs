@@ -12,12 +12,12 @@ use tokio::sync::oneshot;
 use crate::clock::now;
 use crate::logs::cluster::Role;
 use crate::logs::cluster::leadership::Leadership;
+use crate::logs::groups::shard::GroupsActor;
 use crate::logs::log::{Log, RecoveryError};
 use crate::logs::registry::OpenShard;
 use crate::logs::registry::spec::Spec;
 use crate::logs::stream::shard::StreamActor;
 use crate::logs::stream::{StreamHandle, StreamSpec, Streams};
-use crate::logs::work_queue::shard::QueueActor;
 
 /// The longest interval between two recordings of append times. A replica that copied records late
 /// may treat them as up to this much newer than they are.
@@ -33,7 +33,7 @@ pub(super) struct Recording {
 }
 
 impl Recording {
-    fn begin(groups: &Arc<QueueActor>, change: Retained) -> Self {
+    fn begin(groups: &Arc<GroupsActor>, change: Retained) -> Self {
         let (done, answer) = oneshot::channel();
         // The receiver may be gone, because no caller waits for a write that only records append times.
         let reply = Box::new(move |answer| drop(done.send(answer)));

@@ -16,7 +16,7 @@ use super::replies::{Form, Settles, mismatch, too_long};
 use super::{Question, Settling, page, question, schedule_id, seek_to};
 use crate::clock::now;
 use crate::logs::stream::StreamSpec;
-use crate::operations::group::{consumer_of, name};
+use crate::operations::groups::{consumer_of, name};
 use crate::protocol::extensions::families::JobCall;
 use crate::protocol::stream::StreamState;
 

@@ -10,7 +10,7 @@ use felix_wire::extension::requests::{
 };
 
 use crate::operations::client::Client;
-use crate::operations::group::members::Members;
+use crate::operations::groups::members::Members;
 use crate::protocol::extensions::families::{MemberCall, Turn};
 use crate::protocol::stream::StreamState;
 

@@ -29,8 +29,8 @@ use crate::clock::now;
 use crate::logs::cluster::leadership::Leadership;
 use crate::logs::stream::{StreamHandle, StreamSpec};
 use crate::operations::client::Client;
-use crate::operations::group::schedule::{owner, schedule_id, scheduled_batch};
-use crate::operations::group::{self, holder, name};
+use crate::operations::groups::schedule::{owner, schedule_id, scheduled_batch};
+use crate::operations::groups::{self, holder, name};
 use crate::operations::permissions::check_group;
 use crate::operations::schedule_owners::ScheduleOwners;
 use crate::protocol::group_errors::refused;
@@ -110,7 +110,7 @@ async fn one(state: &StreamState, handle: &Arc<StreamHandle>, request: GroupCall
                  shard,
                  request,
                  form,
-             }| { Ok((group::admit(&state.client, handle, shard, request)?, form)) },
+             }| { Ok((groups::admit(&state.client, handle, shard, request)?, form)) },
         );
         (
             admitted,
@@ -157,7 +157,7 @@ async fn cancel_anywhere(
     let mut answers = Vec::new();
     for shard in shards {
         let (sender, answer) = oneshot::channel();
-        let mut admitted = group::admit(client, handle, shard, cancel())?;
+        let mut admitted = groups::admit(client, handle, shard, cancel())?;
         admitted.may_forward = true;
         let done = |outcome| drop(sender.send(encode(outcome, Form::Cancelled)));
         admitted.submit(client, handle, done).await;

@@ -11,8 +11,8 @@ use felix_wire::extension::requests::Text;
 
 use crate::logs::coordinator::{CoordinatorShard, number, shard_of};
 use crate::operations::client::Client;
-use crate::operations::group::coordinators;
-use crate::operations::raw::shards::failure;
+use crate::operations::groups::coordinators;
+use crate::operations::kafka::shards::failure;
 
 /// The longest name of a group, a member or an instance, as in Kafka's logs.
 pub(super) const NAME_BYTES_MAX: usize = 255;

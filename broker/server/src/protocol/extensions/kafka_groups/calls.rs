@@ -22,7 +22,7 @@ use super::topics::Topics;
 use super::{describe, offsets, share};
 use crate::logs::coordinator::{CoordinatorShard, OPTIONS, shard_of};
 use crate::operations::client::Client;
-use crate::operations::group::coordinators::{self, CoordinatorCall};
+use crate::operations::groups::coordinators::{self, CoordinatorCall};
 use crate::protocol::extensions::calls::Caller;
 use crate::protocol::extensions::families::{KafkaGroupCall, ManyGroupsCall, OneGroupCall, Turn};
 

@@ -21,7 +21,7 @@ use super::access::{Group, PositionUse, coordinator, may, may_in};
 use super::answers::{instance, list, text, topics};
 use crate::clock::steady;
 use crate::operations::client::Client;
-use crate::operations::group::coordinators;
+use crate::operations::groups::coordinators;
 use crate::protocol::extensions::calls::Caller;
 
 fn state_name(state: GroupState) -> &'static str {

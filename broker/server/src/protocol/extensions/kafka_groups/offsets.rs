@@ -29,7 +29,7 @@ use crate::operations::transactions::writer;
 use crate::protocol::extensions::calls::Caller;
 
 /// Returns a stream's number and shard count, if the caller may use the group on that stream.
-async fn numbered(
+async fn usable_stream(
     client: &Client,
     group_id: &GroupId,
     namespace: &Text,
@@ -59,7 +59,7 @@ async fn admit(
     let mut errors = Vec::new();
     let mut positions = Vec::new();
     for stream in request.streams.iter() {
-        let found = numbered(
+        let found = usable_stream(
             client,
             group_id,
             &stream.namespace,
@@ -209,7 +209,7 @@ pub(super) async fn fetch(client: &Client, group: Group, request: &KafkaOffsets,
         Some(named) => {
             let mut streams = Vec::with_capacity(named.len());
             for stream_shards in named.iter() {
-                let found = numbered(
+                let found = usable_stream(
                     client,
                     &group_id,
                     &stream_shards.namespace,
@@ -339,7 +339,7 @@ pub(super) async fn forget(client: &Client, group: Group, request: &KafkaForget,
     let mut errors = Vec::new();
     let mut partitions = Vec::new();
     for stream in request.streams.iter() {
-        let found = numbered(
+        let found = usable_stream(
             client,
             &group_id,
             &stream.namespace,

@@ -17,8 +17,8 @@ use super::calls::Caller;
 use super::families::{LogCall, LookupCall, RawCall, Turn};
 use crate::operations::client::Client;
 use crate::operations::history::calls;
-use crate::operations::raw::view::View;
-use crate::operations::raw::{describe, fetch, lookup, trim};
+use crate::operations::kafka::view::View;
+use crate::operations::kafka::{describe, fetch, lookup, trim};
 use crate::protocol::stream::StreamState;
 
 /// Carries out, in order, the calls on one stream that were read together.

@@ -31,12 +31,12 @@ use crate::logs::stream::{StreamHandle, StreamSpec};
 const FULL_RECHECK_MS: u64 = 1_000;
 
 /// The groups of one shard in service.
-pub(crate) type QueueActor = Driver<WorkQueue>;
+pub(crate) type GroupsActor = Driver<ShardGroups>;
 
 /// A callback for the answer. It may run on any thread and must not block.
 pub(crate) type Reply = Box<dyn FnOnce(GroupReply) + Send>;
 
-pub(crate) struct WorkQueue {
+pub(crate) struct ShardGroups {
     core: Groups,
     group_log: Log,
     /// The stream shard, which owns this machine.
@@ -58,7 +58,7 @@ pub(crate) struct WorkQueue {
     quota: Option<Box<dyn StreamQuota>>,
 }
 
-impl StateMachine for WorkQueue {
+impl StateMachine for ShardGroups {
     type Request = (Input, Option<Reply>);
     type Answer = (Reply, GroupReply);
     const SURVIVES_FULL_DISK: bool = false;
@@ -135,7 +135,7 @@ impl StateMachine for WorkQueue {
         self.due
     }
 
-    fn answer(_: &Arc<QueueActor>, answers: Vec<Self::Answer>) {
+    fn answer(_: &Arc<GroupsActor>, answers: Vec<Self::Answer>) {
         for (reply, answer) in answers {
             reply(answer);
         }
@@ -168,7 +168,7 @@ fn next_ticket() -> Ticket {
     Ticket(TICKETS.fetch_add(1, Ordering::Relaxed))
 }
 
-impl WorkQueue {
+impl ShardGroups {
     pub(super) fn new(
         core: Groups,
         group_log: Log,
@@ -324,7 +324,7 @@ fn feed_input(feed: FeedId, event: ReaderEvent) -> Option<Input> {
     Some(Input::FeedEnded { feed, why })
 }
 
-impl QueueActor {
+impl GroupsActor {
     /// Carries out a request. `reply` may be called before this returns.
     pub(crate) fn ask(self: &Arc<Self>, request: GroupRequest, reply: Reply) -> Ticket {
         let ticket = next_ticket();

@@ -13,7 +13,7 @@ const NAME_CHARS_MAX: usize = 64;
 
 /// A user who signs in.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Person {
+pub(super) struct User {
     name: String,
 }
 
@@ -25,7 +25,7 @@ pub(super) struct Person {
 )]
 pub(super) struct BadPerson;
 
-impl Person {
+impl User {
     /// Parses a user's name. Surrounding spaces are ignored, and so is the case of a built-in name.
     pub(super) fn named(name: &str) -> Result<Self, BadPerson> {
         let name = name.trim();

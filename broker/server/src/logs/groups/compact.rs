@@ -7,7 +7,7 @@ use felix_engine::groups::LiveRecords;
 use felix_journal::{CompactOptions, Keep};
 use felix_model::{BatchHeader, Record};
 
-use super::shard::QueueActor;
+use super::shard::GroupsActor;
 use crate::limits::COMPACT_WHEN_FULL_BYTES;
 use crate::logs::log::Log;
 use crate::logs::registry::OpenShard;
@@ -73,7 +73,7 @@ impl Streams {
     }
 }
 
-fn compact(groups: &Arc<QueueActor>, group_log: &Log) -> Result<Sizes, NotCompacted> {
+fn compact(groups: &Arc<GroupsActor>, group_log: &Log) -> Result<Sizes, NotCompacted> {
     let before = group_log.reader().bytes();
     let keeping = groups.checkpoint();
     // The checkpoint replaces the records that compaction drops, so it must be on disk first.

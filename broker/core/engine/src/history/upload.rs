@@ -9,7 +9,7 @@ use felix_model::{Offset, TimeMs};
 
 use super::manifest::{GenerationStart, Manifest, Section, Sections, Span, total_bytes};
 use super::name::{ObjectKind, ObjectName, Round};
-use super::record::{DeletionPause, RemoteRecord};
+use super::record::{DeletionPause, HistoryRecord};
 
 /// A round in progress.
 #[derive(Debug)]
@@ -48,7 +48,7 @@ pub struct Finished {
     /// The new manifest.
     pub manifest: Arc<Manifest>,
     /// The record, which has the manifest's name. The caller fills in the readers' ends and the pause.
-    pub record: RemoteRecord,
+    pub record: HistoryRecord,
     /// The objects that may be deleted once the record is committed. Pieces of sections that were not downloaded are
     /// left for the next listing.
     pub dropped: Vec<ObjectName>,
@@ -133,7 +133,7 @@ impl Upload {
         let mut known = sections.clone();
         known.extend(new_sections.clone());
         let bytes = self.manifest.bytes_from(self.manifest.start, &known);
-        let record = RemoteRecord {
+        let record = HistoryRecord {
             manifest: self.name(ObjectKind::Manifest, random()),
             start: self.manifest.start,
             end: self.manifest.end,

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use felix_engine::remote::{Manifest, ObjectName, Section, Sections, Span};
+use felix_engine::history::{Manifest, ObjectName, Section, Sections, Span};
 use felix_model::Offset;
 
 #[derive(Clone, Debug)]

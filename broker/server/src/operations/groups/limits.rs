@@ -14,7 +14,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::logs::registry::OpenShard;
 use crate::logs::stream::StreamSpec;
-use crate::operations::group;
+use crate::operations::groups;
 use crate::operations::shared::BrokerContext;
 use crate::operations::transactions::courier;
 use crate::operations::transactions::participant::{NotDone, done};
@@ -144,7 +144,7 @@ pub(in crate::operations) async fn receive(
         None => ShareKind::Permits,
     };
     let message = ShareMessage {
-        group: group::name(&request.group)?,
+        group: groups::name(&request.group)?,
         from: request.from_shard,
         to: request.to_shard,
         kind,

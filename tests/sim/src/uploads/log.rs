@@ -1,6 +1,6 @@
 //! Models a replicated log in which every batch takes one offset.
 
-use felix_engine::remote::RemoteRecord;
+use felix_engine::history::HistoryRecord;
 use felix_model::{Offset, TimeMs};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -8,7 +8,7 @@ pub(super) struct Batch {
     /// Differs between any two batches, even at one offset.
     pub(super) id: u64,
     pub(super) appended: TimeMs,
-    pub(super) record: Option<RemoteRecord>,
+    pub(super) record: Option<HistoryRecord>,
 }
 
 #[derive(Debug, Default)]
@@ -31,7 +31,7 @@ impl Log {
         self.batches.get(offset.0 as usize).copied()
     }
 
-    pub(super) fn append(&mut self, appended: TimeMs, record: Option<RemoteRecord>) {
+    pub(super) fn append(&mut self, appended: TimeMs, record: Option<HistoryRecord>) {
         self.last_id += 1;
         self.batches.push(Batch {
             id: self.last_id,
@@ -47,7 +47,7 @@ impl Log {
     }
 
     /// The committed records that name a manifest, oldest first.
-    pub(super) fn records(&self) -> impl Iterator<Item = RemoteRecord> {
+    pub(super) fn records(&self) -> impl Iterator<Item = HistoryRecord> {
         self.committed_from(Offset::ZERO)
             .filter_map(|batch| batch.record)
     }

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use felix_engine::remote::{ObjectName, OffsetLocation, Span};
+use felix_engine::history::{ObjectName, OffsetLocation, Span};
 use felix_model::Offset;
 
 use super::world::World;

@@ -22,7 +22,7 @@ const VERSION: u16 = 0;
 
 /// Ends a round of uploads. The newest committed one decides which manifest is current.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct RemoteRecord {
+pub struct HistoryRecord {
     /// The manifest's name.
     pub manifest: ObjectName,
     /// The log's start when the round began.
@@ -51,7 +51,7 @@ pub struct DeletionPause {
 }
 
 layout! {
-    RemoteRecord [VERSION] {
+    HistoryRecord [VERSION] {
         manifest as ManifestName,
         start as ValidOffset,
         end as ValidOffset,
@@ -79,7 +79,7 @@ impl DeletionPause {
     }
 }
 
-impl RemoteRecord {
+impl HistoryRecord {
     /// Encodes the record as a control batch.
     ///
     /// # Errors
@@ -135,10 +135,10 @@ impl RemoteRecord {
 mod tests {
     use super::*;
     use crate::golden;
-    use crate::remote::{ObjectKind, Round};
+    use crate::history::{ObjectKind, Round};
 
-    fn sample() -> RemoteRecord {
-        RemoteRecord {
+    fn sample() -> HistoryRecord {
+        HistoryRecord {
             manifest: ObjectName {
                 round: Round {
                     generation: Generation(3),
@@ -166,7 +166,7 @@ mod tests {
             "history-record",
             &sample(),
             &sample().value(),
-            RemoteRecord::from_value,
+            HistoryRecord::from_value,
         );
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use felix_engine::remote::{Manifest, ObjectName, Sections, Span};
+use felix_engine::history::{Manifest, ObjectName, Sections, Span};
 use felix_model::{Generation, Offset, TimeMs};
 
 use super::check::{self, Check, Violation};

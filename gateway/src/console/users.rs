@@ -22,7 +22,7 @@ use utoipa::ToSchema;
 
 use super::claims::Claims;
 use super::limits::{
-    CALL_TIMEOUT, CONNECT_TIMEOUT, IDLE, NEW_TOKENS, NEW_TOKENS_PER_ADDRESS, PEOPLE, TOKENS,
+    CALL_TIMEOUT, CONNECT_TIMEOUT, IDLE, NEW_TOKENS, NEW_TOKENS_PER_ADDRESS, TOKENS, USERS,
 };
 use super::local::{LocalConsole, LocalUser};
 use super::refusal::Refusal;
@@ -61,7 +61,7 @@ pub(super) enum Credential {
 pub(crate) struct Console {
     tenant: TenantId,
     api: Api,
-    people: Mutex<BTreeMap<[u8; 32], Arc<Person>>>,
+    users: Mutex<BTreeMap<[u8; 32], Arc<User>>>,
     /// Per-user limits on requests in progress.
     pub(super) places: UserLimits,
     /// Counts the new tokens that brokers are checking, by client address.
@@ -71,7 +71,7 @@ pub(crate) struct Console {
 }
 
 /// One user of the console.
-pub(super) struct Person {
+pub(super) struct User {
     pub(super) via: Via,
     pub(super) name: Option<String>,
     /// Cancelled when the sign-in ends, which ends the user's live views.
@@ -103,7 +103,7 @@ impl Console {
         Ok(Self {
             tenant,
             api,
-            people: Mutex::default(),
+            users: Mutex::default(),
             places: UserLimits::default(),
             new_tokens: Arc::default(),
             local: None,
@@ -126,7 +126,7 @@ impl Console {
         app: &App,
         seen: &RequestOrigin,
         credential: Credential,
-    ) -> Result<Arc<Person>, Refusal> {
+    ) -> Result<Arc<User>, Refusal> {
         match credential {
             Credential::Token(token) => self.of_token(app, seen, &token).await,
             Credential::Session(id) => {
@@ -150,7 +150,7 @@ impl Console {
         app: &App,
         seen: &RequestOrigin,
         token: &Secret,
-    ) -> Result<Arc<Person>, Refusal> {
+    ) -> Result<Arc<User>, Refusal> {
         let claims = Claims::read(token.reveal())?;
         self.check_claims(&claims, seen)?;
         let key = key_of("token", &token.digest());
@@ -163,7 +163,7 @@ impl Console {
         let _place =
             place.ok_or_else(|| Refusal::too_many("new tokens", NEW_TOKENS_PER_ADDRESS))?;
         let principal = claims.principal.into();
-        let person = Person::new(Via::Token, principal, TokenSource::fixed(token.reveal()));
+        let person = User::new(Via::Token, principal, TokenSource::fixed(token.reveal()));
         person.client(app, &app.config.namespace).await?;
         self.keep(key, Arc::new(person))
     }
@@ -197,11 +197,11 @@ impl Console {
         Ok(())
     }
 
-    fn known(&self, key: &[u8; 32]) -> Option<Arc<Person>> {
-        let mut people = self.lock();
-        let found = people.get(key)?;
+    fn known(&self, key: &[u8; 32]) -> Option<Arc<User>> {
+        let mut users = self.lock();
+        let found = users.get(key)?;
         if found.over.is_cancelled() {
-            people.remove(key);
+            users.remove(key);
             return None;
         }
         found.touch();
@@ -211,25 +211,25 @@ impl Console {
     /// Caches a user, or returns the entry that another request cached first. When the table is full, entries for
     /// pasted tokens are evicted first. A pasted token never evicts a signed-in user. If a user already has too
     /// many pasted tokens, that user's least recently used entry is evicted.
-    fn keep(&self, key: [u8; 32], person: Arc<Person>) -> Result<Arc<Person>, Refusal> {
-        let mut people = self.lock();
-        if let Some(other) = people.get(&key).filter(|one| !one.over.is_cancelled()) {
+    fn keep(&self, key: [u8; 32], person: Arc<User>) -> Result<Arc<User>, Refusal> {
+        let mut users = self.lock();
+        if let Some(other) = users.get(&key).filter(|one| !one.over.is_cancelled()) {
             return Ok(Arc::clone(other));
         }
-        people.retain(|_, person| {
+        users.retain(|_, person| {
             // A live view also holds a reference to its user.
             let idle = person.last_used().elapsed() > IDLE && Arc::strong_count(person) == 1;
             !idle && !person.over.is_cancelled()
         });
-        let own = |one: &Person| one.via == Via::Token && one.principal == person.principal;
+        let own = |one: &User| one.via == Via::Token && one.principal == person.principal;
         let evicted = if person.via == Via::Token
-            && people.values().filter(|one| own(one)).count() >= TOKENS
+            && users.values().filter(|one| own(one)).count() >= TOKENS
         {
-            oldest(&people, own)
-        } else if people.len() >= PEOPLE {
-            let evicted = oldest(&people, |one| one.via == Via::Token);
+            oldest(&users, own)
+        } else if users.len() >= USERS {
+            let evicted = oldest(&users, |one| one.via == Via::Token);
             let evicted = evicted.or_else(|| match person.via {
-                Via::Session => oldest(&people, |_| true),
+                Via::Session => oldest(&users, |_| true),
                 Via::Token | Via::Context => None,
             });
             let full = || Refusal::full("the console has too many users; try again later");
@@ -238,30 +238,30 @@ impl Console {
             None
         };
         if let Some(evicted) = evicted {
-            people.remove(&evicted);
+            users.remove(&evicted);
         }
-        people.insert(key, Arc::clone(&person));
+        users.insert(key, Arc::clone(&person));
         Ok(person)
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<[u8; 32], Arc<Person>>> {
-        self.people.lock()
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<[u8; 32], Arc<User>>> {
+        self.users.lock()
     }
 }
 
 /// Returns the key of the least recently active user that matches the filter `among`.
 fn oldest(
-    people: &BTreeMap<[u8; 32], Arc<Person>>,
-    among: impl Fn(&Person) -> bool,
+    users: &BTreeMap<[u8; 32], Arc<User>>,
+    among: impl Fn(&User) -> bool,
 ) -> Option<[u8; 32]> {
-    let among = people.iter().filter(|(_, one)| among(one));
+    let among = users.iter().filter(|(_, one)| among(one));
     let oldest = among.min_by_key(|(_, one)| one.last_used());
     oldest.map(|(key, _)| *key)
 }
 
 /// Admits a signed-in user. Fetches a token for the brokers and, if the user has a role at the control plane, a
 /// token for the control plane too.
-async fn of_session(app: &App, id: &SessionId, name: Option<String>) -> Result<Person, Refusal> {
+async fn of_session(app: &App, id: &SessionId, name: Option<String>) -> Result<User, Refusal> {
     let admit = |audience| {
         let presented = PresentedCredential::Session(id.clone());
         app.auth
@@ -276,7 +276,7 @@ async fn of_session(app: &App, id: &SessionId, name: Option<String>) -> Result<P
     };
     let mut ended = broker.ended();
     let principal = Arc::clone(&broker.principal);
-    let mut person = Person::new(Via::Session, principal, broker.tokens.clone());
+    let mut person = User::new(Via::Session, principal, broker.tokens.clone());
     let over = person.over.clone();
     person.name = name;
     person.broker = Some(broker);
@@ -308,7 +308,7 @@ fn key_of(kind: &str, what: &[u8; 32]) -> [u8; 32] {
     digest.finalize().into()
 }
 
-impl Person {
+impl User {
     fn new(via: Via, principal: Arc<str>, tokens: TokenSource) -> Self {
         Self {
             via,
@@ -411,7 +411,7 @@ fn end_of(granted: &Granted) -> Option<SessionEnd> {
     *granted.ended().borrow()
 }
 
-impl Drop for Person {
+impl Drop for User {
     fn drop(&mut self) {
         self.over.cancel();
         if let Some(watch) = &self.watch {
@@ -420,9 +420,9 @@ impl Drop for Person {
     }
 }
 
-impl fmt::Debug for Person {
+impl fmt::Debug for User {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Person")
+        f.debug_struct("User")
             .field("via", &self.via)
             .finish_non_exhaustive()
     }
@@ -449,7 +449,7 @@ mod tests {
         token: &str,
     ) -> Result<[u8; 32], Refusal> {
         let key = key_of("test", &Secret::new(token).digest());
-        let person = Person::new(via, principal.into(), TokenSource::fixed("t"));
+        let person = User::new(via, principal.into(), TokenSource::fixed("t"));
         console.keep(key, Arc::new(person)).map(|_| key)
     }
 
@@ -458,7 +458,7 @@ mod tests {
         let console = console();
         let ann = kept(&console, Via::Token, "ann", "ann's").unwrap();
         let first = kept(&console, Via::Token, "eve", "eve's").unwrap();
-        for number in 0..2 * PEOPLE {
+        for number in 0..2 * USERS {
             kept(&console, Via::Token, "eve", &number.to_string()).unwrap();
         }
         assert!(console.known(&ann).is_some());
@@ -469,29 +469,29 @@ mod tests {
     #[tokio::test]
     async fn a_failed_token_renewal_does_not_sign_the_user_out() {
         let tokens = TokenSource::provider(|| async { Err::<String, _>("away") });
-        let person = Person::new(Via::Session, "ann".into(), tokens);
+        let person = User::new(Via::Session, "ann".into(), tokens);
         assert_eq!(person.claims().await.unwrap_err().code(), "unavailable");
     }
 
     #[test]
     fn a_token_user_never_evicts_a_signed_in_user() {
         let console = console();
-        let signed_in: Vec<_> = (0..PEOPLE - 1)
+        let signed_in: Vec<_> = (0..USERS - 1)
             .map(|number| comes(&console, Via::Session, number))
             .collect();
         let mut last = [0; 32];
-        for number in 0..2 * PEOPLE {
+        for number in 0..2 * USERS {
             last = comes(&console, Via::Token, number);
         }
         assert!(signed_in.iter().all(|key| console.known(key).is_some()));
         assert!(console.known(&last).is_some(), "the newest token is kept");
         // One more sign-in evicts the last pasted token. The table then holds only sign-ins, so a new pasted token
         // is refused.
-        comes(&console, Via::Session, PEOPLE);
+        comes(&console, Via::Session, USERS);
         assert!(console.known(&last).is_none());
         let stranger = kept(&console, Via::Token, "stranger", "stranger's");
         assert_eq!(stranger.unwrap_err().code(), "full");
-        assert_eq!(console.lock().len(), PEOPLE);
+        assert_eq!(console.lock().len(), USERS);
     }
 
     #[test]

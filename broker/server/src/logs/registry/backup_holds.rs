@@ -13,14 +13,14 @@ const HOLD: Duration = Duration::from_millis(HOLD_MS);
 
 /// The running backups that have paused compaction and retention on this broker. Each pause is called a hold.
 #[derive(Debug, Default)]
-pub(crate) struct Holds {
+pub(crate) struct BackupHolds {
     /// When each hold was last renewed. A hold that has ended cannot be renewed.
     renewed: Mutex<BTreeMap<BackupId, Instant>>,
     /// Every job that removes records takes this lock for reading while it runs.
     jobs: RwLock<()>,
 }
 
-impl Holds {
+impl BackupHolds {
     /// Starts a hold, and waits until the running jobs have stopped. Blocking.
     pub(crate) fn take(&self, backup: BackupId) {
         self.current().insert(backup, Instant::now());

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use felix_sim::remote::{Check, Plan, Twin, run};
+use felix_sim::uploads::{Check, Plan, Twin, run};
 
 #[test]
 fn history_keeps_every_rule_in_a_sample_of_seeds() {

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use felix_model::{Generation, Offset, TimeMs};
 
 use super::name::{ObjectKind, ObjectName, Round};
-use super::record::RemoteRecord;
+use super::record::HistoryRecord;
 use crate::replica::StartRecord;
 
 /// Describes a piece, or all the pieces of a section together.
@@ -89,7 +89,7 @@ pub enum OffsetLocation {
 impl Manifest {
     /// Stands in for a manifest that is missing from the store, so that an operator can skip its offsets.
     #[must_use]
-    pub fn instead_of(record: &RemoteRecord) -> Self {
+    pub fn instead_of(record: &HistoryRecord) -> Self {
         Self {
             start: record.start,
             end: record.end.max(record.start),
@@ -104,7 +104,7 @@ impl Manifest {
     /// A section has to be downloaded first.
     pub fn rewind_to(
         &self,
-        record: &RemoteRecord,
+        record: &HistoryRecord,
         sections: &Sections,
     ) -> Result<Self, NeedsSection> {
         // A later generation may have put other records at the log's offsets.

@@ -12,7 +12,7 @@ use felix_journal::{DiskError, LogReader, ReadRefused, SyncMode, data_dir, spare
 use felix_model::codec;
 use felix_model::{BatchHeader, Generation, Offset, Records, ShardIndex};
 
-use super::shard::{QueueActor, WorkQueue, moment};
+use super::shard::{GroupsActor, ShardGroups, moment};
 use crate::logs::cluster::Role;
 use crate::logs::log::{self, Log, LogSpec, RecoveryError, Store};
 use crate::logs::readers::Readable;
@@ -44,7 +44,7 @@ impl Streams {
         self: &Arc<Self>,
         handle: &Arc<StreamHandle>,
         shard: ShardIndex,
-    ) -> Result<Arc<QueueActor>, OpenFailed> {
+    ) -> Result<Arc<GroupsActor>, OpenFailed> {
         let actor = self.open(handle, shard).await?;
         if let Some(groups) = actor.groups() {
             return Ok(groups);
@@ -166,7 +166,7 @@ impl Streams {
         spec: &StreamSpec,
         shard: ShardIndex,
         actor: &Arc<StreamActor>,
-    ) -> Result<Arc<QueueActor>, OpenFailed> {
+    ) -> Result<Arc<GroupsActor>, OpenFailed> {
         self.recover_groups(handle, shard, actor)
             .map_err(|error| OpenFailed::recovery(spec.id.to_string(), shard, error))
     }
@@ -190,7 +190,7 @@ impl Streams {
         handle: &Arc<StreamHandle>,
         shard: ShardIndex,
         actor: &Arc<StreamActor>,
-    ) -> Result<Arc<QueueActor>, RecoveryError> {
+    ) -> Result<Arc<GroupsActor>, RecoveryError> {
         let store = self.store()?;
         let spec = self.group_log_spec(&handle.spec(), shard)?;
         let state_options = state_snapshot::options(&handle.spec());
@@ -245,7 +245,7 @@ impl Streams {
         // rewind but keep the stream's new records, and the groups would skip them.
         let needs_flush =
             cut.is_some() || (replicated.is_none() && core.group_log_end() > opened.end);
-        let machine = WorkQueue::new(
+        let machine = ShardGroups::new(
             core,
             group_log.clone(),
             actor,
@@ -255,7 +255,7 @@ impl Streams {
             quota,
         )
         .held_by(stream);
-        let groups = QueueActor::start(machine, Some(group_log.clone()), &self.timers);
+        let groups = GroupsActor::start(machine, Some(group_log.clone()), &self.timers);
         actor.lock().groups = Some(Arc::clone(&groups));
         actor.lock().owes_groups = false;
         // Recovery may have rewound group positions that pointed into a lost tail of the data log. Wait for that rewind

@@ -1,9 +1,9 @@
 //! The manifest of a log's history, and the timing of its rounds.
 
 use bytes::Bytes;
-use felix_engine::remote::{
-    BadObject, Finished, GenerationStart, LogView, Manifest, NeedsSection, NewPiece, ObjectName,
-    OffsetLocation, Planner, RemoteRecord, RoundLimits, Section, Sections,
+use felix_engine::history::{
+    BadObject, Finished, GenerationStart, HistoryRecord, LogView, Manifest, NeedsSection, NewPiece,
+    ObjectName, OffsetLocation, Planner, RoundLimits, Section, Sections,
 };
 use felix_engine::replica::StartRecord;
 use felix_model::batch::checksum;
@@ -375,7 +375,7 @@ fn names_records_and_manifests_read_back() {
     assert_eq!(ObjectName::parse(&name.to_string()), Some(name));
     assert_eq!(ObjectName::parse(&format!("0{name}")), None);
     let batch = round.record.encode(TimeMs(1)).unwrap().freeze();
-    assert_eq!(RemoteRecord::parse(&batch), Some(round.record));
+    assert_eq!(HistoryRecord::parse(&batch), Some(round.record));
     let mut bytes = round.manifest.encode();
     assert_eq!(Manifest::decode(&bytes).as_ref(), Ok(&*round.manifest));
     assert_eq!(Section::decode(&bytes), Err(BadObject::UnknownFormat));

@@ -8,7 +8,7 @@ use felix_model::{Generation, Offset, TimeMs};
 
 use super::manifest::{Manifest, NeedsSection, Sections, Span};
 use super::name::Round;
-use super::record::RemoteRecord;
+use super::record::HistoryRecord;
 use super::upload::{Finished, Upload};
 
 /// The batches of one piece take at most this many bytes, unless there is only one.
@@ -97,7 +97,7 @@ struct Failures {
 #[derive(Debug)]
 pub struct Planner {
     limits: RoundLimits,
-    record: Option<RemoteRecord>,
+    record: Option<HistoryRecord>,
     manifest: Arc<Manifest>,
     generation: Generation,
     last_began: Option<TimeMs>,
@@ -118,7 +118,7 @@ impl Planner {
     #[must_use]
     pub fn new(
         generation: Generation,
-        committed: Option<(RemoteRecord, Arc<Manifest>)>,
+        committed: Option<(HistoryRecord, Arc<Manifest>)>,
         limits: RoundLimits,
     ) -> Self {
         let (record, manifest) = committed.unzip();
@@ -138,7 +138,7 @@ impl Planner {
 
     /// The newest committed record.
     #[must_use]
-    pub fn record(&self) -> Option<RemoteRecord> {
+    pub fn record(&self) -> Option<HistoryRecord> {
         self.record
     }
 

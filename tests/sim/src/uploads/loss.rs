@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use felix_engine::remote::{NeedsSection, ObjectName, OffsetLocation, RemoteRecord};
+use felix_engine::history::{HistoryRecord, NeedsSection, ObjectName, OffsetLocation};
 use felix_model::Offset;
 
 use super::log::Log;
@@ -13,7 +13,7 @@ use super::store::Store;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Survivor {
     /// The copy's newest history record.
-    pub(super) record: RemoteRecord,
+    pub(super) record: HistoryRecord,
     start: Offset,
     local_start: Offset,
     end: Offset,

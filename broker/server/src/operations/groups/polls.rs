@@ -7,23 +7,23 @@ use felix_engine::groups::GroupRequest;
 use felix_engine::groups::Ticket;
 use parking_lot::Mutex;
 
-use crate::logs::work_queue::shard::{QueueActor, Reply};
+use crate::logs::groups::shard::{GroupsActor, Reply};
 
 /// When the list of polls reaches this length, the answered ones are removed.
 const KEPT_MAX: usize = 16;
 
 /// The polls of one client stream.
 #[derive(Default)]
-pub(crate) struct Polls(Mutex<State>);
+pub(crate) struct Polls(Mutex<PollState>);
 
 struct WaitingPoll {
-    groups: Arc<QueueActor>,
+    groups: Arc<GroupsActor>,
     ticket: Ticket,
     is_answered: Arc<AtomicBool>,
 }
 
 #[derive(Default)]
-struct State {
+struct PollState {
     /// Each poll, with a flag that is set once it is answered.
     polls: Vec<WaitingPoll>,
     has_ended: bool,
@@ -33,7 +33,7 @@ impl Polls {
     /// Sends a poll that may wait.
     pub(in crate::operations) fn ask(
         &self,
-        groups: Arc<QueueActor>,
+        groups: Arc<GroupsActor>,
         poll: GroupRequest,
         reply: Reply,
     ) {

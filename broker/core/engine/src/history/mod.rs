@@ -1,7 +1,7 @@
 //! Decides what a log keeps in an object store: what to upload, where an offset is, and what may be deleted.
 //!
 //! The leader's [`Planner`] starts one [`Upload`] at a time. An upload ends in a [`Manifest`], which lists the log's
-//! pieces, and in a [`RemoteRecord`] for the log, which names that manifest. The newest committed record decides which
+//! pieces, and in a [`HistoryRecord`] for the log, which names that manifest. The newest committed record decides which
 //! manifest is current, so a deposed leader can leave only orphans. [`Garbage`] finds those.
 
 mod codec;
@@ -17,5 +17,5 @@ pub use manifest::{
 };
 pub use name::{ObjectKind, ObjectName, Round};
 pub use planner::{LogView, PIECE_BYTES, Planner, RoundLimits};
-pub use record::{DeletionPause, REMOTE_RECORD, RemoteRecord};
+pub use record::{DeletionPause, HistoryRecord, REMOTE_RECORD};
 pub use upload::{Finished, NewPiece, Upload};

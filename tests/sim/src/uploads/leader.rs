@@ -3,8 +3,8 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use felix_engine::remote::{
-    Finished, Garbage, LogView, Manifest, NewPiece, ObjectKind, ObjectName, Planner, RemoteRecord,
+use felix_engine::history::{
+    Finished, Garbage, HistoryRecord, LogView, Manifest, NewPiece, ObjectKind, ObjectName, Planner,
     RoundLimits, Sections, Upload,
 };
 use felix_model::{Generation, Offset, TimeMs};
@@ -151,7 +151,7 @@ impl Leader {
         if world.is_paused() {
             return;
         }
-        let Some(RemoteRecord {
+        let Some(HistoryRecord {
             manifest: mut name, ..
         }) = self.planner.record()
         else {
@@ -294,8 +294,8 @@ impl Leader {
 }
 
 /// The record from which a new leader starts.
-fn first_record(world: &World) -> Option<RemoteRecord> {
-    let is_readable = |it: &RemoteRecord| world.store.read_manifest(&it.manifest).is_some();
+fn first_record(world: &World) -> Option<HistoryRecord> {
+    let is_readable = |it: &HistoryRecord| world.store.read_manifest(&it.manifest).is_some();
     if world.is(Twin::KeepsOldManifest) {
         return world.log.records().find(is_readable);
     }
@@ -306,7 +306,7 @@ fn first_record(world: &World) -> Option<RemoteRecord> {
             .objects
             .keys()
             .rfind(|it| it.kind == ObjectKind::Manifest)?;
-        let listed = newest.map(|it| RemoteRecord {
+        let listed = newest.map(|it| HistoryRecord {
             manifest: name,
             ..it
         });
@@ -317,7 +317,7 @@ fn first_record(world: &World) -> Option<RemoteRecord> {
 
 /// The manifest that must replace the one that `record` names after a loss, if any, and its sections.
 fn rebuild(
-    record: &RemoteRecord,
+    record: &HistoryRecord,
     generation: Generation,
     world: &World,
 ) -> Option<(Arc<Manifest>, Sections)> {
@@ -330,7 +330,7 @@ fn rebuild(
 }
 
 /// Rebuilds the manifest that `record` names from the newest usable one that an earlier generation stored.
-fn rewind(record: &RemoteRecord, generation: Generation, world: &World) -> Option<Manifest> {
+fn rewind(record: &HistoryRecord, generation: Generation, world: &World) -> Option<Manifest> {
     let names = world.store.objects.keys().rev().filter(|it| {
         let is_between = it.round > record.manifest.round && it.round.generation < generation;
         it.kind == ObjectKind::Manifest && is_between

@@ -22,10 +22,10 @@ use crate::record::Record;
 
 /// The streams to which a client has published. Each keeps to one connection, so that its publishes stay in order.
 #[derive(Default)]
-pub(crate) struct NumberedStreams(Mutex<HashMap<Names, Arc<NumberedStream>>>);
+pub(crate) struct OwnProducers(Mutex<HashMap<Names, Arc<OwnProducer>>>);
 
 /// Sends independent batches to one stream. Each shard has a temporary producer of its own.
-pub(crate) struct NumberedStream {
+pub(crate) struct OwnProducer {
     to: Arc<Destination>,
     senders: Mutex<BTreeMap<u32, Arc<Sender>>>,
     /// Starts at random, so that short-lived clients spread their records too.
@@ -33,7 +33,7 @@ pub(crate) struct NumberedStream {
 }
 
 impl Inner {
-    pub(crate) fn numbered_stream(&self, stream: &Names) -> Arc<NumberedStream> {
+    pub(crate) fn numbered_stream(&self, stream: &Names) -> Arc<OwnProducer> {
         let mut streams = self.numbered_streams.0.lock();
         if let Some(known) = streams.get(stream) {
             return Arc::clone(known);
@@ -41,7 +41,7 @@ impl Inner {
         if streams.len() == streams.capacity() {
             streams.retain(|_, it| Arc::strong_count(it) > 1 || it.is_in_use());
         }
-        let new = Arc::new(NumberedStream {
+        let new = Arc::new(OwnProducer {
             to: Destination::new(self, stream.clone(), self.next_slot()),
             senders: Mutex::default(),
             keyless_turn: AtomicU64::new(backoff::random()),
@@ -50,13 +50,13 @@ impl Inner {
     }
 }
 
-impl fmt::Debug for NumberedStreams {
+impl fmt::Debug for OwnProducers {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("NumberedStreams").finish_non_exhaustive()
+        f.debug_struct("OwnProducers").finish_non_exhaustive()
     }
 }
 
-impl NumberedStream {
+impl OwnProducer {
     /// Sends a batch to the shard `named`, or else to that of its key.
     pub(super) async fn send(
         &self,
