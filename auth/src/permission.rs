@@ -56,14 +56,6 @@ impl Permission {
         matches!(self.action, Action::TransactionUse)
             || matches!(self.object, Object::Transaction { .. })
     }
-
-    /// Whether older releases cannot parse the action or the object.
-    #[must_use]
-    pub fn needs_finalize(&self) -> bool {
-        self.names_transactions()
-            || self.action.is_kafka()
-            || matches!(self.object, Object::KafkaGroup { .. })
-    }
 }
 
 /// A borrowed [`Permission`] that sorts the same way.

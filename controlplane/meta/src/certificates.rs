@@ -10,7 +10,7 @@ use felix_model::NodeId;
 use serde::{Deserialize, Serialize};
 
 use crate::catalogue::Catalogue;
-use crate::cluster::{BrokerMode, HOST_KEYS};
+use crate::cluster::BrokerMode;
 use crate::decide::{Conflict, Refused, check_limit};
 
 /// The limit on [`Certificates::names`], the names that appear in every host's certificate.
@@ -258,7 +258,7 @@ impl Catalogue {
         command: &CertificateCommand,
     ) -> Result<Option<Certificates>, Refused> {
         if let CertificateCommand::Enrol(name, _) = command
-            && (!self.cluster.enabled_features().contains(HOST_KEYS) || self.has_left(name))
+            && (self.certificates().is_none() || self.has_left(name))
         {
             return Ok(None);
         }

@@ -9,7 +9,7 @@ use felix_model::{
 use crate::QuotaScope;
 use crate::catalogue::{Catalogue, TenantEntry};
 use crate::check::{self, Invalid};
-use crate::cluster::{ClusterCommand, ClusterConflict, DISK_RECOVERY, ResourceId, TRANSACTIONS};
+use crate::cluster::{ClusterCommand, ClusterConflict, ResourceId};
 use crate::command::Command;
 use crate::event::Event;
 use crate::limits::{
@@ -405,7 +405,6 @@ impl Catalogue {
         }
         for stream in &new_streams {
             self.check_history(stream)?;
-            self.check_finalized(stream.needed_features())?;
         }
         let streams = new_streams;
         let caches = new_caches;
@@ -414,17 +413,6 @@ impl Catalogue {
             caches,
             assigned: Vec::new(),
         }))
-    }
-
-    /// Refuses settings that need `features` while the cluster may have brokers that do not know them.
-    pub(crate) fn check_finalized(
-        &self,
-        mut features: impl Iterator<Item = &'static str>,
-    ) -> Result<(), Refused> {
-        match features.find(|feature| self.cluster().awaits_finalize(feature)) {
-            Some(feature) => Err(ClusterConflict::NotFinalized(feature).into()),
-            None => Ok(()),
-        }
     }
 
     fn update_stream(
@@ -452,16 +440,10 @@ impl Catalogue {
         set(&mut now.local_retention, patch.local_retention);
         now.may_have_history |= now.history;
         self.check_history(&now)?;
-        self.check_finalized(now.needed_features())?;
-        if let Some(covers) = patch.retention_covers_commits {
-            let cluster = self.cluster();
-            if cluster.brokers().next().is_some()
-                && !cluster.enabled_features().contains(DISK_RECOVERY)
-            {
-                return Err(ClusterConflict::NotFinalized(DISK_RECOVERY).into());
-            }
-            now.retention_covers_commits = covers;
-        }
+        set(
+            &mut now.retention_covers_commits,
+            patch.retention_covers_commits,
+        );
         for (name, value) in &patch.kafka_configs {
             match value {
                 Some(value) => now.kafka_configs.insert(name.clone(), value.clone()),
@@ -480,7 +462,7 @@ impl Catalogue {
                 let why = "a compacted stream cannot gain shards, because a key would have values in two shards";
                 return Err(Invalid::Contradiction(why).into());
             }
-            if shards > held.shards && !self.cluster().awaits_finalize(TRANSACTIONS) {
+            if shards > held.shards {
                 now.first_added_shard.get_or_insert(held.shards);
             }
             now.shards = shards;

@@ -10,7 +10,6 @@ use utoipa::ToSchema;
 use crate::catalogue::Catalogue;
 use crate::change::Changed;
 use crate::check::{self, Invalid};
-use crate::cluster::{ClusterConflict, TRANSACTIONS};
 use crate::decide::{Conflict, Decision, Refused, check_limit};
 use crate::event::Event;
 use crate::limits::TEXT_BYTES_MAX;
@@ -103,10 +102,9 @@ impl Catalogue {
     /// Checks that a store may be named now.
     ///
     /// # Errors
-    /// [`Refused`] if the URL is invalid, the cluster is not finalized, or streams use another store.
+    /// [`Refused`] if the URL is invalid, or streams use another store.
     pub fn check_history_store(&self, url: &str) -> Result<(), Refused> {
         HistoryStore::check_url(url)?;
-        self.check_history_finalized()?;
         if self.history_store().is_some_and(|held| held.url != url) && self.uses_history_store() {
             return Err(Conflict::HistoryStoreInUse.into());
         }
@@ -115,13 +113,6 @@ impl Catalogue {
 
     fn uses_history_store(&self) -> bool {
         !self.remote.deleted.is_empty() || self.streams().any(|it| it.may_have_history)
-    }
-
-    fn check_history_finalized(&self) -> Result<(), Refused> {
-        if self.cluster.awaits_finalize(TRANSACTIONS) {
-            return Err(ClusterConflict::NotFinalized(TRANSACTIONS).into());
-        }
-        Ok(())
     }
 
     pub(crate) fn decide_history(&self, command: &HistoryCommand) -> Result<Decision, Refused> {
@@ -140,14 +131,11 @@ impl Catalogue {
                 }
             }
             HistoryCommand::Replace(store) => store.clone(),
-            HistoryCommand::Adopt { url, owner } => {
-                self.check_history_finalized()?;
-                HistoryStore {
-                    url: url.clone(),
-                    owner: owner.clone(),
-                    keys: held.map(|held| held.keys.clone()).unwrap_or_default(),
-                }
-            }
+            HistoryCommand::Adopt { url, owner } => HistoryStore {
+                url: url.clone(),
+                owner: owner.clone(),
+                keys: held.map(|held| held.keys.clone()).unwrap_or_default(),
+            },
             HistoryCommand::ForgetKey(name) => {
                 let mut store = held.ok_or(Conflict::NoHistoryStore)?.clone();
                 store.keys.remove(name);
@@ -193,9 +181,6 @@ impl Catalogue {
                 "a stream that has or had history must be durable"
             })
             .into());
-        }
-        if stream.may_have_history || stream.local_retention != crate::Retention::default() {
-            self.check_history_finalized()?;
         }
         if stream.history && self.history_store().is_none() {
             return Err(Invalid::NoHistoryStore.into());

@@ -47,12 +47,10 @@ pub use certificates::{
 pub use change::{Change, Changed, Op, changes};
 pub use check::Invalid;
 pub use cluster::{
-    Assigned, Assignment, BrokerId, BrokerMode, BrokerRecord, BrokerSpec, BrokerState,
-    COMPACTION_STUBS, Cluster, ClusterCommand, ClusterConflict, DENSE_OFFSETS, DISK_RECOVERY,
-    FEATURES, HOST_KEYS, INSTALLATION_TENANT, Impairment, JOB_CONTROL, Load, Move, MoveReason,
-    Observed, Placement, PlacementStatus, Position, ProposedMove, REASSIGNMENTS, Registration,
-    ResourceId, SAFE_DEFAULTS, SHARE_GROUPS, STORAGE_QUOTAS, STREAM_RESTORE, ShardChange,
-    ShardRequest, Share, Shares, TRANSACTIONS, WRITE_SERIES,
+    Assigned, Assignment, BrokerId, BrokerMode, BrokerRecord, BrokerSpec, BrokerState, Cluster,
+    ClusterCommand, ClusterConflict, Impairment, Load, Move, MoveReason, Observed, Placement,
+    PlacementStatus, Position, ProposedMove, Registration, ResourceId, SAFE_DEFAULTS, ShardChange,
+    ShardRequest, Share, Shares, features,
 };
 pub use command::Command;
 pub use decide::{Conflict, Decision, Refused};

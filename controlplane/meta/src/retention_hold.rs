@@ -4,7 +4,6 @@
 use felix_model::TimeMs;
 
 use crate::catalogue::Catalogue;
-use crate::cluster::{ClusterConflict, HOST_KEYS};
 use crate::command::Command;
 use crate::decide::{Decision, Refused};
 use crate::event::Event;
@@ -30,9 +29,6 @@ impl Catalogue {
     pub(crate) fn hold_retention(&self, until_ms: Option<TimeMs>) -> Result<Decision, Refused> {
         if until_ms == self.retention_held_until {
             return Ok(Decision::Unchanged);
-        }
-        if self.cluster.awaits_finalize(HOST_KEYS) {
-            return Err(ClusterConflict::NotFinalized(HOST_KEYS).into());
         }
         Ok(Decision::Change(Event::RetentionHeld { until_ms }))
     }

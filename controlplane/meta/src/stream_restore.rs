@@ -11,7 +11,7 @@ use utoipa::ToSchema;
 
 use crate::catalogue::Catalogue;
 use crate::check::{self, Invalid};
-use crate::cluster::{ClusterConflict, ResourceId, STREAM_RESTORE};
+use crate::cluster::{ClusterConflict, ResourceId};
 use crate::decide::{Decision, Refused};
 use crate::event::Event;
 use crate::limits::SHARDS_MAX;
@@ -161,9 +161,7 @@ impl Catalogue {
             )
             .into());
         }
-        self.check_finalized([STREAM_RESTORE].into_iter())?;
         if let ResourceRecord::Stream(stream) = wanted {
-            self.check_finalized(stream.needed_features())?;
             self.check_history(stream)?;
             if stream.history && !stream.may_have_history {
                 return Err(Invalid::Contradiction(
@@ -213,12 +211,10 @@ impl Catalogue {
                 Ok(held.map_or(Decision::Unchanged, |it| Decision::Change(deletion(&it))))
             }
             RestoreCommand::HoldRetention(id, until) => {
-                self.check_finalized(until.map(|_| STREAM_RESTORE).into_iter())?;
                 self.check_not_restoring(&ResourceId::Stream(id.clone()))?;
                 self.change_stream(id, |stream| stream.retention_held_until_ms = *until)
             }
             RestoreCommand::PauseSchedules(id) => {
-                self.check_finalized([STREAM_RESTORE].into_iter())?;
                 self.change_stream(id, |stream| stream.schedules_paused = true)
             }
             RestoreCommand::ResumeSchedules(id) => {

@@ -1,11 +1,10 @@
-//! Runs the background tasks that write the audit log, delete expired sessions and enable pre-vote.
+//! Runs the background tasks that write the audit log and delete expired sessions.
 
 use std::collections::BTreeMap;
 use std::error::Error;
-use std::sync::{Arc, Weak};
 
+use felix_meta::Command;
 use felix_meta::limits::SCRAM_NONCE_SLACK_MS;
-use felix_meta::{Catalogue, Command, HOST_KEYS};
 use felix_model::TimeMs;
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -42,20 +41,6 @@ async fn write_buffer(app: &App, buffer: &AuditBuffer) {
         }
     }
     buffer.write(&app.authority).await;
-}
-
-/// Enables Raft's pre-vote once the cluster is finalized.
-pub(crate) async fn enable_pre_vote(app: App) {
-    let is_finalized =
-        |catalogue: &Arc<Catalogue>| catalogue.cluster().enabled_features().contains(HOST_KEYS);
-    let enable = async {
-        if app.authority.watch().wait_for(is_finalized).await.is_ok()
-            && let Some(member) = app.member.as_ref().and_then(Weak::upgrade)
-        {
-            member.enable_pre_vote();
-        }
-    };
-    app.stopping.run_until_cancelled(enable).await;
 }
 
 /// Periodically deletes expired sessions.

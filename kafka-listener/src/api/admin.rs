@@ -83,14 +83,13 @@ impl Settings {
         }
     }
 
-    /// The new local retention, if these changes differ from `before`. A cluster that awaits `cluster finalize` has no
-    /// history, and cannot store it.
-    fn local_retention(&self, context: &RequestContext, before: Retention) -> Option<Retention> {
+    /// The new local retention, if these changes differ from `before`.  
+    fn local_retention(&self, before: Retention) -> Option<Retention> {
         let after = Retention {
             max_age_seconds: self.local_max_age.unwrap_or(before.max_age_seconds),
             max_size_bytes: self.local_max_size.unwrap_or(before.max_size_bytes),
         };
-        (after != before && context.has_transactions()).then_some(after)
+        (after != before).then_some(after)
     }
 
     /// Refuses `remote.storage.enable` without a store or for a compacted topic, and a local retention above the whole
@@ -249,9 +248,7 @@ pub(super) async fn create(
     spec.timestamps = topic.settings.timestamps;
     spec.max_record_bytes = topic.settings.max_record_bytes;
     spec.history = topic.settings.history.filter(|is_on| *is_on);
-    spec.local_retention = topic
-        .settings
-        .local_retention(context, Retention::default());
+    spec.local_retention = topic.settings.local_retention(Retention::default());
     let made = control(context)?
         .create_stream(context.login.tenant(), &place.namespace, &spec)
         .await
@@ -308,7 +305,7 @@ pub(super) async fn change(
         timestamps: settings.timestamps,
         max_record_bytes: settings.max_record_bytes,
         history: settings.history.filter(|is_on| *is_on != stream.history),
-        local_retention: settings.local_retention(context, stream.local_retention),
+        local_retention: settings.local_retention(stream.local_retention),
         ..StreamPatch::default()
     };
     update(context, stream, &patch).await

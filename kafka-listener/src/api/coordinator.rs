@@ -2,27 +2,18 @@
 //! represents that broker (see `routes.rs`).
 
 use std::sync::Arc;
-use std::sync::LazyLock;
 
-use felix_model::Remedy;
 use felix_model::routing::transaction_shard;
 use kafka_protocol::messages::find_coordinator_response::Coordinator;
 use kafka_protocol::messages::{BrokerId, FindCoordinatorRequest, FindCoordinatorResponse};
 
 use super::{Head, RequestContext, text};
 use crate::routes::Node;
-use crate::wire::codes::{
-    COORDINATOR_NOT_AVAILABLE, INVALID_GROUP_ID, INVALID_REQUEST,
-    TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
-};
+use crate::wire::codes::{COORDINATOR_NOT_AVAILABLE, INVALID_GROUP_ID, INVALID_REQUEST};
 
 /// Kafka's coordinator key types.
 const GROUP: i8 = 0;
 const TRANSACTION: i8 = 1;
-
-/// The error message for a cluster without transactions. It is sent with an error code that no client retries.
-static NO_TRANSACTIONS: LazyLock<String> =
-    LazyLock::new(|| format!("transactions are not enabled yet; {}", Remedy::Finalize));
 
 pub(super) async fn answer(
     context: Arc<RequestContext>,
@@ -61,15 +52,7 @@ fn find(context: &RequestContext, kind: i8, key: &str) -> Result<Node, (i16, &'s
     let broker = match kind {
         GROUP if key.is_empty() => return Err((INVALID_GROUP_ID, "the group id is empty")),
         GROUP => routes.coordinator(tenant, key),
-        TRANSACTION if context.has_transactions() => {
-            routes.transaction_coordinator(transaction_shard(tenant.as_str(), key))
-        }
-        TRANSACTION => {
-            return Err((
-                TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
-                NO_TRANSACTIONS.as_str(),
-            ));
-        }
+        TRANSACTION => routes.transaction_coordinator(transaction_shard(tenant.as_str(), key)),
         _ => {
             return Err((
                 INVALID_REQUEST,

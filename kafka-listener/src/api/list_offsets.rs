@@ -3,14 +3,14 @@
 use std::sync::Arc;
 
 use felix_client::raw::transactions::KafkaListOffsets;
-use felix_client::raw::{List, OffsetAsk, OffsetFound, RawOffsets};
+use felix_client::raw::{List, OffsetAsk, OffsetFound};
 use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use kafka_protocol::messages::list_offsets_response::{
     ListOffsetsPartitionResponse, ListOffsetsTopicResponse,
 };
 use kafka_protocol::messages::{ListOffsetsRequest, ListOffsetsResponse};
 
-use super::{Head, RequestContext, gather, metadata, transactions};
+use super::{Head, RequestContext, gather, metadata};
 use crate::topics::Topic;
 use crate::wire::codes::{INVALID_REQUEST, NONE, UNKNOWN_TOPIC_OR_PARTITION};
 
@@ -136,17 +136,9 @@ async fn ask(
     let found = context.scatter(asks, |broker, asks: Vec<OffsetAsk>| async move {
         let stream = context.stream(topic, broker).await?;
         let asks = List::build(asks).map_err(super::too_long)?;
-        if context.has_transactions() {
-            let asks = asks.clone();
-            match stream
-                .kafka_offsets(KafkaListOffsets { asks, committed })
-                .await
-            {
-                Err(failed) if transactions::is_not_enabled(&failed) => {}
-                reply => return Ok(reply?.found.iter().collect()),
-            }
-        }
-        let reply = stream.offsets(RawOffsets { asks, committed }).await?;
+        let reply = stream
+            .kafka_offsets(KafkaListOffsets { asks, committed })
+            .await?;
         Ok(reply.found.iter().collect())
     });
     found

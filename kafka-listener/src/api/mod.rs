@@ -134,15 +134,6 @@ impl RequestContext {
         })
     }
 
-    /// Whether the brokers support transactions. Always true for a standalone broker, because the catalogue does not
-    /// list its features. If that broker is too old, it refuses the calls itself.
-    fn has_transactions(&self) -> bool {
-        let catalogue = self.shared.names.catalogue();
-        !catalogue
-            .cluster()
-            .awaits_finalize(felix_meta::TRANSACTIONS)
-    }
-
     /// The tenant's topics in the listener's copy of the catalogue.
     pub(crate) fn topics(&self) -> Arc<Topics> {
         self.shared.names.topics(self.login.tenant())

@@ -51,8 +51,8 @@ remedies! {
 
     // Upgrades
     Finalize => "upgrade every broker, then run `felixctl cluster finalize`",
-    FinishUpgrade { leader } => "finish the upgrade; until then, watch felix_broker_shards_under_replicated on {leader}",
-    ConfirmRetention => "after `felixctl cluster finalize`, confirm with `felixctl stream set STREAM --retention-covers-commits`",
+    UpgradeStopped => "upgrade to release 55996a6f first, or stop all hosts and start them with the new release",
+    ConfirmRetention => "confirm with `felixctl stream set STREAM --retention-covers-commits`",
 
     // Setting hosts up
     SetUpHost => "`felixctl cluster init` or `felixctl cluster join`",

@@ -121,8 +121,8 @@ impl Replicas {
         self.context.peers.announced(peer)
     }
 
-    /// Starts to store and exchange the progress counter, committed marks and disk state. Earlier releases cannot read
-    /// these, so call it only once every broker of the cluster supports them. The setting survives restarts.
+    /// Starts to store and exchange the progress counter, committed marks and disk state. Call it after
+    /// [`Replicas::check_progress`]. The setting survives restarts.
     pub fn enable_progress(&self) {
         self.context.promises.start_progress();
     }
@@ -173,8 +173,7 @@ impl Replicas {
         std::mem::take(&mut self.context.shortfalls.lock())
     }
 
-    /// Spreads the logs over this many connections to each peer, from now on. Call it only once every broker of the
-    /// cluster accepts them.
+    /// Spreads the logs over this many connections to each peer, from now on.
     pub fn use_lanes(&self, lanes: usize) {
         self.context.peers.use_lanes(lanes);
     }

@@ -134,9 +134,6 @@ pub(crate) fn spec(record: &StreamRecord, catalogue: &Catalogue, config: &Config
         timestamps: record.timestamps,
         retention_covers_commits: record.retention_covers_commits,
         compaction: record.compaction(),
-        may_leave_stubs: !catalogue
-            .cluster()
-            .awaits_finalize(felix_meta::COMPACTION_STUBS),
         may_leave_native_stubs: !catalogue
             .cluster()
             .awaits_finalize(felix_meta::SAFE_DEFAULTS),

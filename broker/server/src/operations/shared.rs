@@ -7,8 +7,8 @@ use std::sync::{Arc, OnceLock};
 use felix_auth::{Action, Principal, Resource};
 use felix_controlplane_client::FollowerState;
 use felix_engine::groups::Totals;
+use felix_meta::ResourceId;
 use felix_meta::health::{DiskSpeed, StuckTransaction, StuckWork};
-use felix_meta::{ResourceId, WRITE_SERIES};
 use felix_model::{CacheId, ShardIndex, StreamId, TenantId};
 use felix_wire::error::{Code, Failure};
 use parking_lot::Mutex;
@@ -60,12 +60,6 @@ pub(crate) struct BrokerContext {
 }
 
 impl BrokerContext {
-    /// Whether every broker of the cluster can read the records of numbered writes.
-    pub(crate) fn takes_numbered_writes(&self) -> bool {
-        let catalogue = self.names.catalogue();
-        !catalogue.cluster().awaits_finalize(WRITE_SERIES)
-    }
-
     /// A tenant's usage of this broker.
     pub(crate) fn used(&self, tenant: &TenantId) -> Arc<TenantUse> {
         self.quotas.of(tenant, &self.names.catalogue())

@@ -15,7 +15,6 @@ use super::permissions::{forbidden, may};
 use super::shared::BrokerContext;
 use super::submit::{Target, open};
 use crate::errors::{NotPublished, not_appended};
-use crate::logs::cluster::Role;
 use crate::logs::log::Marks;
 use crate::logs::registry::OpenShard;
 use crate::logs::stream::retention::log_start;
@@ -66,13 +65,6 @@ impl Trim {
             shard,
         })
         .await?;
-        if actor.has_commits() && !shared.shards.records_retention() {
-            let message = format!(
-                "cannot trim a stream with commits yet; {}",
-                Remedy::Finalize
-            );
-            return Err(Failure::new(Code::StreamHasCommits, message));
-        }
         Ok(Self {
             streams: Arc::clone(&shared.shards),
             handle,
@@ -87,16 +79,6 @@ impl Trim {
 
     /// Deletes the records below `before`, which must be committed. Returns the new start.
     pub(crate) async fn delete(self, before: Offset) -> Result<Offset, Failure> {
-        let is_replicated = self
-            .actor
-            .log()
-            .is_some_and(|log| log.role() != Role::Alone);
-        // Brokers of older releases learn of a deletion only from a trim record, so append one.
-        if is_replicated && before > self.marks().start && !self.streams.records_retention() {
-            self.append_record(before, None, &[])
-                .await
-                .map_err(NotPublished::into_failure)?;
-        }
         self.raise_start(before, None).await
     }
 

@@ -31,10 +31,6 @@ pub(crate) fn refused(why: GroupRefused) -> Failure {
             .with_retry_after_ms(250),
         GroupRefused::TooMany { .. } => invalid(message).with_reason("too_many"),
         GroupRefused::BeingAppended => invalid(message).with_reason("being_appended"),
-        GroupRefused::NotFinalized => {
-            let message = format!("{message}; {}", Remedy::Finalize);
-            Failure::new(Code::FeatureNotEnabled, message).with_reason("not_finalized")
-        }
         GroupRefused::TooManyCancelled { .. } => {
             Failure::new(Code::LimitExceeded, message).with_reason("cancelled_jobs")
         }

@@ -36,12 +36,8 @@ impl Service {
         })
     }
 
-    /// Negotiates with a client, and leaves out what waits for the end of an upgrade.
-    pub(crate) fn grant(&self, mut offer: Offer) -> Grant {
-        if !self.shared.takes_numbered_writes() {
-            offer.extensions = offer.extensions.without(Extension::WriteSeries);
-        }
-        self.served.grant(&offer)
+    pub(crate) fn grant(&self, offer: &Offer) -> Grant {
+        self.served.grant(offer)
     }
 
     /// Revokes a login, which ends its streams, subscriptions and group memberships.

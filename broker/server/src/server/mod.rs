@@ -187,6 +187,7 @@ async fn launch(config: Config, embedding: Embedding) -> Result<Running, StartRe
         names,
     });
     quotas::apply_to_streams(&shared);
+    limits::start(&shared);
     let admin_api = api.clone();
     let backups = backup_routes::router(&shared, api.clone());
     let member = cluster::join::join(&shared, api.clone(), credential.as_ref(), node).await?;
@@ -423,8 +424,6 @@ impl Running {
         let stop = self.stop.clone();
         self.tasks.spawn(admin::serve(admin, shared, api, stop));
         self.start_periodic_tasks();
-        let shared = Arc::clone(&self.shared);
-        self.until_stopped(async move { limits::start(&shared).await });
         for timers in [&self.shared.shards.timers, &self.shared.caches.timers].map(Arc::clone) {
             self.until_stopped(async move { timers.run().await });
         }

@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use felix_journal::data_dir;
-use felix_meta::HOST_KEYS;
 use felix_model::TimeMs;
 use parking_lot::Mutex;
 
@@ -67,25 +66,8 @@ impl Running {
         }
         let saved_floor = Arc::new(Mutex::new(TimeMs::ZERO));
         self.every(FILE_TIMES_INTERVAL, move |shared| {
-            if let Some(store) = &shared.shards.store
-                && !shared
-                    .names
-                    .catalogue()
-                    .cluster()
-                    .awaits_finalize(HOST_KEYS)
-            {
+            if let Some(store) = &shared.shards.store {
                 file_times::save(store, &mut saved_floor.lock());
-            }
-        });
-        self.every(CACHES_INTERVAL, |shared| {
-            if let Some(cluster) = shared.shards.cluster()
-                && !shared
-                    .names
-                    .catalogue()
-                    .cluster()
-                    .awaits_finalize(HOST_KEYS)
-            {
-                cluster.replicas.use_lanes(crate::cores::sockets().into());
             }
         });
         self.every(RETENTION_INTERVAL, BrokerContext::watch_single_copies);

@@ -69,7 +69,7 @@ impl InProcess {
             let offer = offer();
             let (login, used) =
                 authenticate::authenticate(&connection, &offer.auth(tenant, token)).await?;
-            let peer = connection.service.grant(offer).peer;
+            let peer = connection.service.grant(&offer).peer;
             let state = StreamState::new(&connection, login, used, peer);
             let (sender, calls) = mpsc::channel(CALLS_UNANSWERED_MAX);
             tokio::spawn(run(state, calls));

@@ -67,7 +67,7 @@ async fn open(
         ClientFrame::Auth(message, offer) => {
             match authenticate::authenticate(connection, &message).await {
                 Ok((login, used)) => {
-                    let grant = connection.service.grant(offer);
+                    let grant = connection.service.grant(&offer);
                     session.open(grant.peer);
                     // This comes before the answer, because the client's next stream relies on what it notes.
                     let state = StreamState::new(connection, login, used, grant.peer);

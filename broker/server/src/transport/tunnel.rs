@@ -253,7 +253,7 @@ async fn serve(service: Arc<Service>, mut socket: Socket, remote: SocketAddr) ->
         Ok(admitted) => admitted,
         Err(failure) => return write(&mut socket, &offer.peer().error(failure).encode()).await,
     };
-    let grant = connection.service.grant(offer);
+    let grant = connection.service.grant(&offer);
     session.open(grant.peer);
     write(&mut socket, &grant.answer.encode()).await?;
     let mut state = StreamState::new(&connection, login, used, grant.peer);

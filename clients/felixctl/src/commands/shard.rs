@@ -247,9 +247,9 @@ pub(super) fn state_of(shard: &AssignmentItem) -> (ShardState, Option<ProblemIte
         return (health.state, health.problem.clone());
     }
     let problem = ProblemItem {
-        code: Reason::OldRelease.code().to_owned(),
-        reason: "the control plane's release does not support health reports".to_owned(),
-        advice: "upgrade it".to_owned(),
+        code: Reason::NotReported.code().to_owned(),
+        reason: "the control plane did not list its health".to_owned(),
+        advice: "try again".to_owned(),
         cause: None,
     };
     (ShardState::Unknown, Some(problem))

@@ -56,7 +56,7 @@ pub struct Registration {
     /// Its name, addresses and disk.
     #[serde(flatten)]
     pub spec: BrokerSpec,
-    /// The [features](super::FEATURES) of its release.
+    /// The [features](super::features()) of its release.
     #[serde(default)]
     pub features: BTreeSet<String>,
     /// The id that the broker had before. If the ledger was restored from a backup made before the broker joined, the
@@ -69,7 +69,7 @@ impl From<BrokerSpec> for Registration {
     fn from(spec: BrokerSpec) -> Self {
         Self {
             spec,
-            features: super::FEATURES.map(String::from).into(),
+            features: super::features(),
             broker_id: None,
         }
     }

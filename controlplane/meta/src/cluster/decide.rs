@@ -144,6 +144,11 @@ pub enum ClusterConflict {
     /// The broker lacks an enabled feature.
     #[error("the cluster uses feature `{0}`, which this broker lacks; upgrade the broker")]
     BrokerTooOld(String),
+    #[error(
+        "this broker's release cannot run beside the control plane's; {}",
+        Remedy::UpgradeStopped
+    )]
+    ReleaseTooOld,
     /// The broker has a share of a backup that the cluster does not wait for.
     #[error(
         "this broker's share {0} does not match the cluster's restore, or has joined already; restore each share once, from the same backup, with the same count in --share and the same --history-store"
@@ -201,7 +206,7 @@ impl ClusterConflict {
             Self::RestoreOvertaken(_) => "restore_overtaken",
             Self::NotRestored => "not_restored",
             Self::NotFinalized(_) => "feature_not_enabled",
-            Self::BrokerTooOld(_) => "feature_missing",
+            Self::BrokerTooOld(_) | Self::ReleaseTooOld => "feature_missing",
         }
     }
 }
@@ -477,7 +482,7 @@ impl Cluster {
             replicas,
             loss_generation: Some(generation),
             losses: old.losses.saturating_add(1),
-            loss_at_ms: (!self.awaits_finalize(super::TRANSACTIONS)).then_some(now),
+            loss_at_ms: Some(now),
             mib: old.mib,
             ..Assignment::alone(leader)
         };

@@ -3,71 +3,47 @@
 
 use std::collections::BTreeSet;
 
-use super::Cluster;
+use super::{BrokerRecord, Cluster};
 use crate::event::Event;
-
-/// Brokers can hand a shard over, and can read the events of moves and drains.
-pub(super) const SHARD_MOVES: &str = "shard_moves";
-
-/// Brokers store and exchange the state needed to recover from full, damaged and restored disks.
-pub const DISK_RECOVERY: &str = "disk_recovery";
-
-/// Hosts keep their accounts in the [installation's tenant](crate::installation), and their authority can be rotated.
-pub const INSTALLATION_TENANT: &str = "installation_tenant";
-
-/// Brokers coordinate transactions in the internal stream `_transactions`, and store and exchange their records.
-pub const TRANSACTIONS: &str = "transactions";
-
-/// The catalogue holds the keys with which hosts sign in. Brokers with this feature also answer each other's probes,
-/// obey a hold on retention, save that their clock was wrong, and expire transactions that keep too much on disk.
-pub const HOST_KEYS: &str = "host_keys";
-
-/// Caches store the numbers of writes in their logs and indexes, so that clients can repeat a write safely.
-pub const WRITE_SERIES: &str = "write_series";
-
-/// Group logs hold pauses, cancelled jobs, receipts and the errors of retrying jobs.
-pub const JOB_CONTROL: &str = "job_control";
-
-/// The leader of a stream starts its generation in the replicas' histories, without a record that takes an offset.
-pub const DENSE_OFFSETS: &str = "dense_offsets";
-
-/// The coordinators of groups store Kafka's share groups.
-pub const SHARE_GROUPS: &str = "share_groups";
-
-/// Compaction thins the last batches of Kafka's producers too, and leaves a stub for one that loses all its records.
-pub const COMPACTION_STUBS: &str = "compaction_stubs";
-
-/// An assignment holds the replica set that an operator asked for.
-pub const REASSIGNMENTS: &str = "reassignments";
-
-/// The catalogue holds quotas on storage and on shards, and a scheduled record names the principal that added it. Brokers with this
-/// feature also let a backup ask for a longer pause.
-pub const STORAGE_QUOTAS: &str = "storage_quotas";
-
-/// Streams and caches can be marked as being restored, a stream has its own hold on retention, and a transaction's marker
-/// can reset the fences of a restored log.
-pub const STREAM_RESTORE: &str = "stream_restore";
 
 /// Brokers and the catalogue store and exchange what the safe defaults for roles, groups and copies need.
 pub const SAFE_DEFAULTS: &str = "safe_defaults";
 
-/// The features of this release. A name is never removed.
-pub const FEATURES: [&str; 14] = [
-    COMPACTION_STUBS,
-    DENSE_OFFSETS,
-    DISK_RECOVERY,
-    HOST_KEYS,
-    INSTALLATION_TENANT,
-    JOB_CONTROL,
-    REASSIGNMENTS,
-    SAFE_DEFAULTS,
-    SHARD_MOVES,
-    SHARE_GROUPS,
-    STORAGE_QUOTAS,
-    STREAM_RESTORE,
-    TRANSACTIONS,
-    WRITE_SERIES,
+/// The features of release 55996a6f, which are always in use. Brokers still name them, because a control plane of that
+/// release asks for them, and because they tell an earlier release apart.
+const REQUIRED: [&str; 13] = [
+    "compaction_stubs",
+    "dense_offsets",
+    "disk_recovery",
+    "host_keys",
+    "installation_tenant",
+    "job_control",
+    "reassignments",
+    "shard_moves",
+    "share_groups",
+    "storage_quotas",
+    "stream_restore",
+    "transactions",
+    "write_series",
 ];
+
+/// The features of this release.
+#[must_use]
+pub fn features() -> BTreeSet<String> {
+    REQUIRED
+        .into_iter()
+        .chain([SAFE_DEFAULTS])
+        .map(String::from)
+        .collect()
+}
+
+impl BrokerRecord {
+    /// Whether it last registered with a release that cannot run beside this one.
+    #[must_use]
+    pub fn is_too_old(&self) -> bool {
+        REQUIRED.iter().any(|name| !self.features.contains(*name))
+    }
+}
 
 impl Cluster {
     /// The features in use. A broker that lacks one cannot register.
@@ -76,8 +52,8 @@ impl Cluster {
         &self.features
     }
 
-    /// Whether a feature is disabled until the upgrade is finalized. A standalone broker does not register, and
-    /// has every feature enabled.
+    /// Whether a feature is disabled until the upgrade is finalized. A cluster that is not formed yet has no older
+    /// brokers to wait for.
     #[must_use]
     pub fn awaits_finalize(&self, feature: &str) -> bool {
         self.is_formed() && !self.features.contains(feature)

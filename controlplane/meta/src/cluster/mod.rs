@@ -10,7 +10,7 @@ mod copies;
 mod decide;
 mod deleted;
 mod drain;
-pub(crate) mod features;
+mod features;
 mod grant;
 mod moves;
 mod observed;
@@ -35,11 +35,7 @@ pub use self::broker::{
 pub(crate) use self::copies::Copies;
 pub use self::decide::{ClusterCommand, ClusterConflict};
 use self::deleted::Deleted;
-pub use self::features::{
-    COMPACTION_STUBS, DENSE_OFFSETS, DISK_RECOVERY, FEATURES, HOST_KEYS, INSTALLATION_TENANT,
-    JOB_CONTROL, REASSIGNMENTS, SAFE_DEFAULTS, SHARE_GROUPS, STORAGE_QUOTAS, STREAM_RESTORE,
-    TRANSACTIONS, WRITE_SERIES,
-};
+pub use self::features::{SAFE_DEFAULTS, features};
 pub use self::moves::{Move, MoveReason};
 use self::observed::HeartbeatView;
 pub use self::observed::{Impairment, Observed};

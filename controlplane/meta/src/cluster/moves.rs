@@ -11,7 +11,6 @@
 use felix_model::{NodeId, ShardIndex};
 use serde::{Deserialize, Serialize};
 
-use super::features::SHARD_MOVES;
 use super::{Assigned, Assignment, BrokerId, BrokerMode, Cluster, ClusterConflict, ResourceId};
 use crate::catalogue::Catalogue;
 use crate::decide::Refused;
@@ -126,9 +125,6 @@ impl Cluster {
     pub(super) fn check_may_move(&self) -> Result<(), ClusterConflict> {
         if self.status.recovering {
             return Err(ClusterConflict::Recovering);
-        }
-        if !self.features.contains(SHARD_MOVES) {
-            return Err(ClusterConflict::NotFinalized(SHARD_MOVES));
         }
         Ok(())
     }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Assignment, BrokerId, Cluster, DISK_RECOVERY};
+use super::{Assignment, BrokerId, Cluster};
 use crate::catalogue::Catalogue;
 
 /// Data from the brokers' heartbeats. It is never stored; only the decisions based on it are.
@@ -74,7 +74,7 @@ impl Cluster {
     pub(super) fn progress_to_store(&self, broker: BrokerId) -> u64 {
         let observed = self.observing.observed.progress.get(&broker).copied();
         observed
-            .filter(|it| *it > self.progress(broker) && self.features.contains(DISK_RECOVERY))
+            .filter(|it| *it > self.progress(broker))
             .unwrap_or_default()
     }
 

@@ -4,9 +4,7 @@ use felix_model::routing::TRANSACTION_SHARDS;
 use felix_model::{CacheId, Incarnation, ShardIndex, StreamId};
 
 use super::observed::{Impairment, Incoming};
-use super::{
-    Assigned, Assignment, BrokerId, Cluster, DISK_RECOVERY, Loads, ResourceId, TRANSACTIONS,
-};
+use super::{Assigned, Assignment, BrokerId, Cluster, Loads, ResourceId};
 use crate::limits::{ASSIGNMENTS_PER_EVENT, GROUPS_SHARDS, REPLICATION_FACTOR_DEFAULT};
 use crate::record::{CacheRecord, StreamRecord};
 
@@ -48,8 +46,7 @@ impl Demand {
         }
     }
 
-    /// The shards and copies that the internal streams need. Older releases cannot parse the name `_transactions`, so
-    /// that stream is included only once the `transactions` feature is enabled.
+    /// The shards and copies that the internal streams need.
     pub(super) fn of_internal_streams(cluster: &Cluster) -> impl Iterator<Item = Self> + use<> {
         let groups = ResourceId::Stream(StreamId::kafka_groups());
         // Once `_groups` is replicated, removing a broker must not reduce an internal stream to a single copy.
@@ -72,13 +69,12 @@ impl Demand {
             durable: true,
             resource,
         };
-        let transactions = cluster.features.contains(TRANSACTIONS).then(|| {
-            demand(
-                ResourceId::Stream(StreamId::transactions()),
-                TRANSACTION_SHARDS,
-            )
-        });
-        std::iter::once(demand(groups.clone(), GROUPS_SHARDS)).chain(transactions)
+        let transactions = ResourceId::Stream(StreamId::transactions());
+        [
+            demand(groups.clone(), GROUPS_SHARDS),
+            demand(transactions, TRANSACTION_SHARDS),
+        ]
+        .into_iter()
     }
 }
 
@@ -223,15 +219,8 @@ impl Planner<'_> {
             && shard.replicas.len() == 2
             && !self.cluster.has_majority(&shard.replicas)
         {
-            let leader = self.cluster.broker(shard.leader);
-            if leader.is_some_and(|leader| leader.features.contains(DISK_RECOVERY)) {
-                shard.joining = vec![shard.leader];
-            } else {
-                // A leader on an older release would wait for the other replica, so complete the change here.
-                shard.replicas = vec![shard.leader];
-                shard.joining = Vec::new();
-            }
             return Assignment {
+                joining: vec![shard.leader],
                 successor: None,
                 moving: None,
                 ..shard

@@ -2,7 +2,6 @@
 
 use felix_model::{NodeId, ShardIndex};
 
-use super::features::REASSIGNMENTS;
 use super::{
     Assigned, Assignment, BrokerId, BrokerMode, Cluster, ClusterConflict, Move, MoveReason,
     ResourceId,
@@ -23,9 +22,6 @@ impl Catalogue {
         let shard = cluster.find_shard(resource, index)?;
         cluster.check_may_move()?;
         self.check_not_restoring(resource)?;
-        if !cluster.features.contains(REASSIGNMENTS) {
-            return Err(ClusterConflict::NotFinalized(REASSIGNMENTS).into());
-        }
         let durable = self.demand(resource).filter(|it| it.durable);
         let copies = durable.as_ref().map_or(1, |it| it.copies.into());
         check::range("replicas", names.len() as u64, copies, copies)?;

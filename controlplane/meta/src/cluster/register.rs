@@ -3,8 +3,7 @@
 use felix_model::NodeId;
 
 use super::{
-    BrokerId, BrokerMode, BrokerRecord, BrokerState, Cluster, ClusterConflict, DISK_RECOVERY,
-    Registration,
+    BrokerId, BrokerMode, BrokerRecord, BrokerState, Cluster, ClusterConflict, Registration,
 };
 use crate::catalogue::Catalogue;
 use crate::check;
@@ -40,6 +39,9 @@ impl Catalogue {
             spec: spec.clone(),
             state: BrokerState::Live,
         };
+        if broker.is_too_old() {
+            return Err(ClusterConflict::ReleaseTooOld.into());
+        }
         // If durable streams or caches exist, their records are on a standalone broker, and only that broker may found
         // the cluster. An empty broker would serve them without their records.
         let has_data = || {
@@ -50,8 +52,8 @@ impl Catalogue {
             && has_all_shares.unwrap_or_else(|| spec.standalone_data || !has_data());
         let changed = founder || self.cluster.broker(broker.id) != Some(&broker);
         // Only a new cluster gets an id. A standalone node with data gets none, because clients already know it by its
-        // old id. The id also needs the `DISK_RECOVERY` feature, because older releases cannot read it.
-        let is_new = founder && !spec.standalone_data && features.contains(DISK_RECOVERY);
+        // old id.
+        let is_new = founder && !spec.standalone_data;
         Ok(changed.then_some(Event::BrokerRegistered {
             broker,
             founder,

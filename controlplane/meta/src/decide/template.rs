@@ -8,7 +8,6 @@ use crate::check::{self, Invalid};
 use crate::event::Event;
 use crate::limits::{ROOMS_PER_TENANT_MAX, TEMPLATES_PER_NAMESPACE_MAX};
 use crate::lookup::{Kind, Missing};
-use crate::record::StreamSpec;
 use crate::template::{TemplateEntry, TemplateRecord};
 
 impl Catalogue {
@@ -24,12 +23,6 @@ impl Catalogue {
                 spec.replication_factor.get_or_insert(copies);
             }
         }
-        self.check_finalized(
-            template
-                .streams
-                .iter()
-                .flat_map(StreamSpec::needed_features),
-        )?;
         let space =
             self.find_namespace(template.tenant_id.as_ref(), template.namespace.as_ref())?;
         if let Some(held) = space.templates.get(&template.template) {

@@ -82,11 +82,6 @@ impl Subject<'_> {
         }
     }
 
-    pub(super) fn old_release(self) -> Problem {
-        let leader = self.name(self.shard.leader);
-        self.problem(ShardProblem::OldRelease { leader })
-    }
-
     pub(super) fn not_reported(self) -> Problem {
         let report = self.health.report(self.shard.leader);
         let is_left_out = report.is_some_and(|report| report.is_partial);

@@ -114,8 +114,6 @@ reasons! {
     StoreFailing "store_failing" => RepairStore, explains [BrokerFull, DiskLow];
     /// Too many copies of a shard are down.
     NoMajority "no_majority" => StartOrPromote { shard: shard }, explains [];
-    /// A shard's leader or the control plane is too old to report on the shard.
-    OldRelease "old_release" => FinishUpgrade { leader: leader }, explains [];
     /// A shard's leader has not reported on it.
     NotReported "not_reported" => WaitForLeader { leader: leader }, explains [];
     /// A shard's new leader has not finished taking over.

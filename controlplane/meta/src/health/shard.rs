@@ -6,7 +6,7 @@ use utoipa::ToSchema;
 
 use super::problem::Subject;
 use super::{BrokerReport, ClusterHealth, CopyReport, CopyState, Fault, Problem, ShardReport};
-use crate::cluster::{Assignment, BrokerId, DISK_RECOVERY, ResourceId};
+use crate::cluster::{Assignment, BrokerId, ResourceId};
 
 /// The state of a shard in one word.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -173,7 +173,7 @@ impl Subject<'_> {
             return Some((ShardState::Unavailable, self.no_majority()));
         }
         let Some((report, entry)) = covering else {
-            return Some(self.unreported(health));
+            return Some((ShardState::Unknown, self.not_reported()));
         };
         let fault = entry.and_then(|entry| Some((entry.fault?, entry.detail.as_str())));
         let is_cut_off = |id| {
@@ -194,25 +194,6 @@ impl Subject<'_> {
             ShardState::Unavailable
         };
         Some((state, self.fault(fault, detail)))
-    }
-
-    /// Determines the health of a shard that has no report, using only heartbeats and the number of brokers.
-    fn unreported(self, health: &ShardHealth) -> (ShardState, Problem) {
-        let cluster = self.health.catalogue.cluster();
-        // A report cannot always be expected: during an upgrade, an older control plane member may not forward the
-        // reports of a newer broker.
-        let is_expected = cluster.enabled_features().contains(DISK_RECOVERY)
-            || self.health.report(self.shard.leader).is_some();
-        if is_expected {
-            return (ShardState::Unknown, self.not_reported());
-        }
-        match health.worst(|id| self.shard.replicas.contains(&id) && !cluster.is_live(id)) {
-            Some(down) => (ShardState::Degraded, self.copy(down)),
-            None if cluster.replication_factor_max() < health.wanted => {
-                (ShardState::Degraded, self.too_few_brokers(health.wanted))
-            }
-            None => (ShardState::Unknown, self.old_release()),
-        }
     }
 
     /// Explains why a served shard has fewer up-to-date copies than it should.

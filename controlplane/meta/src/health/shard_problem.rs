@@ -12,9 +12,6 @@ pub enum ShardProblem {
     NoMajority {
         down: Vec<String>,
     },
-    OldRelease {
-        leader: String,
-    },
     NotReported {
         leader: String,
         /// Whether the leader has more problems than one report holds.
@@ -78,7 +75,6 @@ impl ShardProblem {
     pub const fn reason(&self) -> Reason {
         match self {
             Self::NoMajority { .. } => Reason::NoMajority,
-            Self::OldRelease { .. } => Reason::OldRelease,
             Self::NotReported { .. } => Reason::NotReported,
             Self::TakingOver { .. } => Reason::TakingOver,
             Self::CopiesUntrusted { .. } => Reason::CopiesUntrusted,
@@ -106,9 +102,6 @@ impl ShardProblem {
     pub fn sentence(&self) -> String {
         match self {
             Self::NoMajority { down } => format!("too many copies are down: {}", down.join(", ")),
-            Self::OldRelease { leader } => format!(
-                "leader {leader} or the control plane runs a release that does not support shard reports"
-            ),
             Self::NotReported {
                 leader,
                 is_left_out,

@@ -12,17 +12,16 @@ use utoipa::ToSchema;
 use super::{
     Cleanup, Consistency, Delivery, Overflow, Retention, StreamKind, SyncMode, Timestamps, periodic,
 };
-use crate::cluster::{Copies, features, is_default};
+use crate::cluster::{Copies, is_default};
 
 /// Declares [`StreamRecord`], [`StreamSpec`] and [`StreamPatch`] around a table of settings.
 ///
-/// A row gives a setting's type and default. Its `serde` attribute applies to the record. With `needs`, any other value
-/// than the default is refused until the cluster has enabled that feature.
+/// A row gives a setting's type and default. Its `serde` attribute applies to the record.
 macro_rules! stream_settings {
     ($(
         $(#[doc = $doc:literal])*
         $(#[serde($($stored:tt)*)])?
-        $name:ident: $type:ty = $default:expr $(, needs $feature:path)?;
+        $name:ident: $type:ty = $default:expr;
     )*) => {
         /// A stream.
         #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -147,11 +146,6 @@ macro_rules! stream_settings {
             pub(crate) fn change_settings(&mut self, patch: &StreamPatch) {
                 $(self.$name = patch.$name.unwrap_or(self.$name);)*
             }
-
-            /// The cluster features without which these settings cannot be stored.
-            pub(crate) fn needed_features(&self) -> impl Iterator<Item = &'static str> {
-                [$($((self.$name != $default).then_some($feature),)?)*].into_iter().flatten()
-            }
         }
 
         /// The body that creates a stream. A field left out takes its default.
@@ -227,11 +221,6 @@ macro_rules! stream_settings {
                 $(self.$name = patch.$name.or(self.$name);)*
                 self
             }
-
-            /// The cluster features without which a template cannot store this spec.
-            pub(crate) fn needed_features(&self) -> impl Iterator<Item = &'static str> {
-                [$($(self.$name.map(|_| $feature),)?)*].into_iter().flatten()
-            }
         }
 
         /// A change to a stream. Omitted fields keep their values, and `retention` is replaced as a whole.
@@ -283,7 +272,7 @@ macro_rules! stream_settings {
 stream_settings! {
     /// Whether records without a key use every shard. By default they go to shard 0, and keep their order.
     #[serde(default, skip_serializing_if = "is_default")]
-    spread_keyless: bool = false, needs features::TRANSACTIONS;
+    spread_keyless: bool = false;
 
     /// When records are flushed to disk. The default is `on_commit`.
     #[serde(default = "periodic")]

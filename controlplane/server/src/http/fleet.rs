@@ -52,9 +52,7 @@ pub(crate) async fn finalize(
     let cluster = before.cluster();
     let new = &cluster.supported_features() - cluster.enabled_features();
     let known = cluster.brokers().flat_map(|broker| broker.features.clone());
-    let known = known
-        .chain(felix_meta::FEATURES.map(String::from))
-        .collect();
+    let known = known.chain(felix_meta::features()).collect();
     let enabled = enable(&app, &new, dry_run).await?;
     Ok(Json(Finalized {
         dry_run,
@@ -120,7 +118,6 @@ async fn enable(
         app.authority
             .submit(Command::Cluster(ClusterCommand::Finalize(features.clone())))
             .await?;
-        // Enabling a feature may create an internal stream, whose shards must be assigned to brokers.
         app.placement_changed.notify_one();
     }
     Ok(app

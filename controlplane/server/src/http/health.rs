@@ -10,7 +10,7 @@ use felix_meta::health::{
     BrokerReport, ClusterHealth, CopyState, LaggingCopies, LaggingShard, ShardHealth,
 };
 use felix_meta::http::{CopyItem, HealthItem, StopCheck};
-use felix_meta::{BrokerId, Cluster, DISK_RECOVERY};
+use felix_meta::{BrokerId, Cluster};
 use tokio::time::{Instant, sleep};
 
 use super::body::Raw;
@@ -160,11 +160,11 @@ impl App {
     }
 }
 
-/// The live brokers whose version is new enough to send shard reports.
+/// The brokers that send shard reports.
 fn reporters(health: &ClusterHealth) -> impl Iterator<Item = BrokerId> {
     let brokers = health.catalogue().cluster().brokers();
     brokers
-        .filter(|broker| broker.is_live() && broker.features.contains(DISK_RECOVERY))
+        .filter(|broker| broker.is_live())
         .map(|broker| broker.id)
 }
 

@@ -176,12 +176,6 @@ async fn set(
 ) -> Result<Json<QuotaItem>, Refusal> {
     let reach = app.reach_of(credentials, tenant, Action::QuotaManage)?;
     let limits: QuotaLimits = body.read()?;
-    if limits.counters.is_some() {
-        super::fleet::check_enabled(app, felix_meta::TRANSACTIONS)?;
-    }
-    if limits.storage_bytes.is_some() || limits.shards.is_some() {
-        super::fleet::check_enabled(app, felix_meta::STORAGE_QUOTAS)?;
-    }
     let scope = scope(())?;
     let tenant_id: TenantId = name("tenant_id", tenant)?;
     let only_tightens = scope == QuotaScope::Tenant && reach != Reach::Installation;

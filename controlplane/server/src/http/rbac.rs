@@ -13,9 +13,7 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use felix_auth::{Action, Object, Permission, TENANT_ADMIN_ROLE, granted};
 use felix_meta::http::Page;
-use felix_meta::{
-    Catalogue, Command, Grouping, Policy, SAFE_DEFAULTS, TRANSACTIONS, TenantEntry, installation,
-};
+use felix_meta::{Catalogue, Command, Grouping, Policy, SAFE_DEFAULTS, TenantEntry, installation};
 use felix_model::TenantId;
 use serde::Serialize;
 
@@ -212,9 +210,6 @@ pub(super) fn permission(policy: &Policy) -> Result<Permission, Refusal> {
 
 /// Refuses a new rule that older members of the cluster could not read.
 pub(super) fn check_readable(app: &App, rule: &Permission) -> Result<(), Refusal> {
-    if rule.needs_finalize() {
-        check_enabled(app, TRANSACTIONS)?;
-    }
     if rule.object.is_prefix_of_caches() {
         check_enabled(app, SAFE_DEFAULTS)?;
     }

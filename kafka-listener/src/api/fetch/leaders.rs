@@ -4,15 +4,14 @@ use std::collections::BTreeMap;
 use std::pin::pin;
 use std::time::Duration;
 
-use felix_client::CallFailed;
 use felix_client::raw::transactions::{KafkaFetch, KafkaFetched};
-use felix_client::raw::{FetchShard, FetchStream, FetchedShard, List, Pieces, Raw, RawFetch};
+use felix_client::raw::{FetchShard, FetchStream, FetchedShard, List, Pieces};
 use futures_util::future::{join_all, select_all};
 
 use super::request::{PartitionFetch, Request, TopicPartition};
 use super::{AbortedTransaction, DivergingEpoch, Fetched, internal};
 use crate::api::brokers::Route;
-use crate::api::{RequestContext, too_long, transactions};
+use crate::api::{RequestContext, too_long};
 use crate::limits::{FETCH_BYTES_MAX, SPLIT_FETCH_WAIT_MAX};
 use crate::topics::Topic;
 use crate::wire::codes::{NONE, NOT_LEADER_OR_FOLLOWER};
@@ -126,7 +125,7 @@ impl Share<'_> {
                 committed: request.committed,
                 streams: streams(&self.partitions).map_err(too_long)?,
             };
-            call(context, context.raw(broker).await?, fetch).await
+            context.raw(broker).await?.kafka_fetch(fetch).await
         });
         let reply = context
             .shared
@@ -142,34 +141,6 @@ impl Share<'_> {
             None => refuse(NOT_LEADER_OR_FOLLOWER),
         }
     }
-}
-
-/// Fetches with the broker call that also lists aborted transactions. Falls back to a plain fetch if the broker does
-/// not support transactions.
-async fn call(
-    context: &RequestContext,
-    raw: Raw,
-    fetch: KafkaFetch,
-) -> Result<KafkaFetched, CallFailed> {
-    if context.has_transactions() {
-        match raw.kafka_fetch(fetch.clone()).await {
-            Err(failed) if transactions::is_not_enabled(&failed) => {}
-            reply => return reply,
-        }
-    }
-    let fetch = RawFetch {
-        max_bytes: fetch.max_bytes,
-        min_bytes: fetch.min_bytes,
-        max_wait_ms: fetch.max_wait_ms,
-        committed: fetch.committed,
-        streams: fetch.streams,
-    };
-    let reply = raw.fetch(fetch).await?;
-    Ok(KafkaFetched {
-        shards: reply.shards,
-        aborted: List::default(),
-        batches: reply.batches,
-    })
 }
 
 /// Splits a reply by partition, without copying its batches.

@@ -257,7 +257,7 @@ fn check(
     }
     let id = request.transactional_id.as_ref();
     let id = id.ok_or(TRANSACTIONAL_ID_AUTHORIZATION_FAILED)?;
-    let id = transactions::check_id(context, super::utf8(id))?;
+    let id = transactions::check_id(super::utf8(id))?;
     if !topic.stream.durable {
         tracing::warn!(topic = topic.name, "{IN_MEMORY}");
         return Err(POLICY_VIOLATION);

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use felix_client::CallFailed;
 use felix_client::raw::{Asks, ShareAttach, ShareGet, ShareState, Text};
-use felix_model::Remedy;
 use felix_wire::extension::requests::{GroupDescribe, GroupStanding};
 use futures_util::{StreamExt as _, stream};
 
@@ -14,19 +13,11 @@ use crate::limits::{GATHERED_AT_ONCE, SHARE_GROUP_NAME_BYTES_MAX};
 use crate::topics::Topic;
 use crate::wire::codes::{
     INVALID_GROUP_ID, INVALID_REQUEST, NONE, NOT_LEADER_OR_FOLLOWER, REQUEST_TIMED_OUT,
-    THROTTLING_QUOTA_EXCEEDED, UNSUPPORTED_VERSION,
+    THROTTLING_QUOTA_EXCEEDED,
 };
 
 /// Checks that a share group can have this name.
-pub(super) fn check_group(context: &RequestContext, group: &str) -> Result<(), Refused> {
-    let catalogue = context.shared.names.catalogue();
-    if catalogue
-        .cluster()
-        .awaits_finalize(felix_meta::SHARE_GROUPS)
-    {
-        let message = format!("share groups are not enabled yet; {}", Remedy::Finalize);
-        return Err(Refused::new(UNSUPPORTED_VERSION, message));
-    }
+pub(super) fn check_group(group: &str) -> Result<(), Refused> {
     if !(1..=SHARE_GROUP_NAME_BYTES_MAX).contains(&group.len()) {
         let message =
             format!("a share group's name must have 1 to {SHARE_GROUP_NAME_BYTES_MAX} bytes");
@@ -52,7 +43,7 @@ pub(super) async fn coordinator<A: Asks<Reply = ShareState>>(
     group: &Text,
     request: A,
 ) -> Result<ShareState, Refused> {
-    check_group(context, group.as_str())?;
+    check_group(group.as_str())?;
     let state = groups::call(context, group, request, Duration::ZERO).await?;
     match state.error {
         NONE => Ok(state),

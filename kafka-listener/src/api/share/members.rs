@@ -45,7 +45,7 @@ async fn beat(
     head: &Head,
     request: ShareGroupHeartbeatRequest,
 ) -> Result<ShareGroupHeartbeatResponse, Refused> {
-    check_group(context, request.group_id.as_str())?;
+    check_group(request.group_id.as_str())?;
     let streams = match &request.subscribed_topic_names {
         Some(names) => Some(streams(context, names).await?),
         None => None,

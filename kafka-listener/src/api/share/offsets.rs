@@ -375,7 +375,7 @@ pub(in super::super) async fn delete_group(
     context: &RequestContext,
     group: &str,
 ) -> Result<(), Refused> {
-    calls::check_group(context, group).map_err(|_| GROUP_ID_NOT_FOUND)?;
+    calls::check_group(group).map_err(|_| GROUP_ID_NOT_FOUND)?;
     let group = Text::from(group);
     let state = existing(context, &group).await?;
     remove(

@@ -50,7 +50,7 @@ async fn add(
     request: &AddPartitionsToTxnRequest,
 ) -> Result<Vec<i16>, i16> {
     let mut session = context.transactions.lock().await;
-    let id = check_id(context, request.v3_and_below_transactional_id.as_str())?;
+    let id = check_id(request.v3_and_below_transactional_id.as_str())?;
     let asked = &request.v3_and_below_topics;
     let topics = context
         .topics_with(asked.iter().map(|topic| topic.name.as_str()))

@@ -17,14 +17,9 @@ use crate::wire::codes::{
 
 const STALE_STAMP: i16 = TransactionError::StaleStamp.number();
 
-/// Whether a call failed because the broker is too old for transactions, or its cluster has not enabled them.
-pub(in crate::api) fn is_not_enabled(failed: &CallFailed) -> bool {
-    failed.code() == "feature_not_enabled"
-}
-
 /// Whether a call failed because the client lacks permission to use its transactional id.
 pub(in crate::api) fn is_forbidden(failed: &CallFailed) -> bool {
-    is_not_enabled(failed) || reason(failed) == Some(TransactionError::Forbidden)
+    reason(failed) == Some(TransactionError::Forbidden)
 }
 
 fn reason(failed: &CallFailed) -> Option<TransactionError> {

@@ -69,7 +69,7 @@ async fn commit(
 ) -> Result<Vec<i16>, i16> {
     let instance = request.group_instance_id.as_ref();
     let broker_request = &TransactionOffsets {
-        id: check_id(context, request.transactional_id.as_str())?,
+        id: check_id(request.transactional_id.as_str())?,
         producer: request.producer_id.0.cast_unsigned(),
         epoch: request.producer_epoch,
         number: None,

@@ -34,7 +34,7 @@ pub(in crate::api) async fn answer(
 }
 
 pub(super) async fn look_up(context: &RequestContext, id: &str) -> Result<TransactionListing, i16> {
-    let id = check_id(context, id)?;
+    let id = check_id(id)?;
     let listed = call(context, shard_of(context, &id), TransactionDescribe { id }).await?;
     let listing = listed.transactions.iter().next();
     listing.ok_or(TRANSACTIONAL_ID_NOT_FOUND)

@@ -63,9 +63,6 @@ pub(in crate::api) async fn answer(
 
 async fn list(context: &RequestContext, filter: &Filter<'_>) -> Result<Vec<TransactionState>, i16> {
     let mut listed = Vec::new();
-    if !context.has_transactions() {
-        return Ok(listed);
-    }
     let unfinished =
         !filter.states.is_empty() && !FINISHED.iter().any(|state| filter.states.contains(state));
     let routes = context.routes();

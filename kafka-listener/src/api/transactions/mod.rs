@@ -11,7 +11,7 @@ mod session;
 mod steps;
 
 pub(super) use self::add_partitions::answer as add_partitions;
-pub(super) use self::codes::{is_forbidden, is_not_enabled};
+pub(super) use self::codes::is_forbidden;
 pub(super) use self::commit_offsets::answer as commit_offsets;
 pub(super) use self::describe::answer as describe;
 pub(super) use self::holder::Holder;
@@ -31,18 +31,13 @@ use tokio::time::{sleep, timeout};
 use super::RequestContext;
 use crate::limits::{TRANSACTION_RETRY_PAUSE, TRANSACTION_WAIT_MAX};
 use crate::routes::Target;
-use crate::wire::codes::{
-    COORDINATOR_LOAD_IN_PROGRESS, INVALID_REQUEST, TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
-};
+use crate::wire::codes::{COORDINATOR_LOAD_IN_PROGRESS, INVALID_REQUEST};
 
 /// Converts a request's transactional id for a broker call.
 ///
 /// # Errors
-/// A code that no client retries, if the id is invalid or the cluster has no transactions yet.
-pub(super) fn check_id(context: &RequestContext, id: &str) -> Result<Text, i16> {
-    if !context.has_transactions() {
-        return Err(TRANSACTIONAL_ID_AUTHORIZATION_FAILED);
-    }
+/// A code that no client retries, if the id is invalid .
+pub(super) fn check_id(id: &str) -> Result<Text, i16> {
     if !(1..=ID_BYTES_MAX).contains(&id.len()) {
         return Err(INVALID_REQUEST);
     }

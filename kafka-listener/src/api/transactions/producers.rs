@@ -9,10 +9,9 @@ use kafka_protocol::messages::describe_producers_response::{
 };
 use kafka_protocol::messages::{DescribeProducersRequest, DescribeProducersResponse, ProducerId};
 
-use super::is_not_enabled;
 use crate::api::{Head, RequestContext, gather, metadata};
 use crate::topics::Topic;
-use crate::wire::codes::{UNKNOWN_TOPIC_OR_PARTITION, UNSUPPORTED_VERSION};
+use crate::wire::codes::UNKNOWN_TOPIC_OR_PARTITION;
 
 pub(in crate::api) async fn answer(
     context: Arc<RequestContext>,
@@ -58,9 +57,6 @@ async fn producers(
     if shard >= topic.stream.shards {
         return Err(UNKNOWN_TOPIC_OR_PARTITION);
     }
-    if !context.has_transactions() {
-        return Err(UNSUPPORTED_VERSION);
-    }
     let leader = context.route(&context.routes(), topic, shard)?;
     let listed = Box::pin(async {
         let stream = context.stream(topic, leader).await?;
@@ -68,7 +64,6 @@ async fn producers(
     });
     match context.while_served(leader, topic, shard, listed).await {
         Ok(listed) => Ok(listed.producers.iter().map(|one| state(&one)).collect()),
-        Err(failed) if is_not_enabled(&failed) => Err(UNSUPPORTED_VERSION),
         Err(failed) => Err(failed.raw_error().number()),
     }
 }

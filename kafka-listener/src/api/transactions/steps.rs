@@ -23,7 +23,7 @@ pub(in crate::api) async fn init(
     request: &InitProducerIdRequest,
 ) -> Result<ProducerGrant, i16> {
     let mut session = context.transactions.lock().await;
-    let id = check_id(context, id)?;
+    let id = check_id(id)?;
     // Some clients send 0 when they have no producer id. Brokers never assign the id 0.
     let producer = Some(request.producer_id.0).filter(|id| !matches!(id, -1 | 0));
     let broker_request = TransactionInit {
@@ -49,7 +49,7 @@ pub(in crate::api) async fn add_offsets(
 ) -> AddOffsetsToTxnResponse {
     let added = async {
         let mut session = context.transactions.lock().await;
-        let id = check_id(&context, request.transactional_id.as_str())?;
+        let id = check_id(request.transactional_id.as_str())?;
         let broker_request = TransactionAdd {
             id: id.clone(),
             producer: request.producer_id.0.cast_unsigned(),
@@ -72,7 +72,7 @@ pub(in crate::api) async fn end(
 ) -> EndTxnResponse {
     let mut session = context.transactions.lock().await;
     let ended = async {
-        let id = check_id(&context, request.transactional_id.as_str())?;
+        let id = check_id(request.transactional_id.as_str())?;
         let broker_request = TransactionEnd {
             id: id.clone(),
             producer: request.producer_id.0.cast_unsigned(),

@@ -76,9 +76,6 @@ impl Group {
         let Some(shard) = core.added_shard.filter(|_| self.awaits_settings(core)) else {
             return;
         };
-        if from.is_paused && !core.has_job_control {
-            return;
-        }
         self.inheritance.is_answered = true;
         // The settings come last, because a shard that has them does not ask again after a restart.
         if from.is_paused && !self.inheritance.has_own_pause && !self.fold.notes.is_paused {

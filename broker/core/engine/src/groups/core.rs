@@ -177,8 +177,6 @@ pub(super) struct Core {
     pub(super) crowded: bool,
     /// Whether new dead letters are postponed, because the disk has no room for the record copies that they store.
     pub(super) are_dead_letters_paused: bool,
-    /// Whether the group log may hold pauses, cancellations, receipts and errors.
-    pub(super) has_job_control: bool,
     /// The total size of all groups' last errors.
     pub(super) error_bytes: usize,
     /// The total size of the reasons of all groups' dead letters.
@@ -219,7 +217,6 @@ impl Core {
             open: 0,
             crowded: false,
             are_dead_letters_paused: false,
-            has_job_control: false,
             error_bytes: 0,
             reason_bytes: 0,
             skipped: Vec::new(),

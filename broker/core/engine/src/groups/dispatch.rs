@@ -9,7 +9,6 @@ use super::io::Moment;
 use super::log::{Change, kind};
 use super::request::{
     DeadLetterSelection, GroupName, GroupRefused, GroupReply, GroupRequest, Poll, SeekTo, Ticket,
-    Verb,
 };
 use super::{Groups, Retained, ShardSettings, limits};
 
@@ -52,9 +51,6 @@ impl Groups {
                 let count = settle.items.len();
                 if count > limits::MOVED_MAX {
                     return self.refuse(ticket, too_many(count));
-                }
-                if matches!(settle.verb, Verb::Finish { .. }) && !self.core.has_job_control {
-                    return self.refuse(ticket, GroupRefused::NotFinalized);
                 }
                 let name = settle.group.clone();
                 self.with_group(ticket, &name, |group, core| {
@@ -135,9 +131,6 @@ impl Groups {
                 offset,
                 action,
             } => self.act_on_job(ticket, group, offset.0, action),
-            GroupRequest::RunSchedule { .. } if !self.core.has_job_control => {
-                self.refuse(ticket, GroupRefused::NotFinalized);
-            }
             GroupRequest::Schedule { .. }
             | GroupRequest::FindSchedule { .. }
             | GroupRequest::RunSchedule { .. }

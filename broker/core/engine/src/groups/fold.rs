@@ -338,7 +338,7 @@ impl Fold {
     }
 
     /// The whole state as one group log record.
-    pub(super) fn encode(&self, has_job_control: bool) -> Writer {
+    pub(super) fn encode(&self) -> Writer {
         let mut out = Writer::of(kind::GROUP);
         out.number(self.next);
         out.number(self.open.len() as u64);
@@ -375,9 +375,8 @@ impl Fold {
         }
         out.number_pairs(self.order.iter());
         out.number_pairs(self.starts.iter().map(|(at, count)| (*at, *count)));
-        // A cluster that is not finalized has `known_from` and counts too, but must not store them.
-        let has_notes = self.notes.has_notes()
-            || (has_job_control && (self.notes.known_from > 0 || !self.notes.counts.is_empty()));
+        let has_notes =
+            self.notes.has_notes() || self.notes.known_from > 0 || !self.notes.counts.is_empty();
         if has_notes || !self.shares.is_empty() {
             out.number(self.shares.len() as u64);
             for share in self.shares.values() {

@@ -77,16 +77,7 @@ impl JobView {
 }
 
 impl Groups {
-    /// Allows pauses, cancellations, receipts and stored errors. Call it only if no older release will read the group
-    /// log.
-    pub fn allow_job_control(&mut self) {
-        self.core.has_job_control = true;
-    }
-
     pub(super) fn set_paused(&mut self, ticket: Ticket, name: GroupName, is_paused: bool) {
-        if is_paused && !self.core.has_job_control {
-            return self.refuse(ticket, GroupRefused::NotFinalized);
-        }
         if !is_paused && self.find(&name).is_none() {
             let description = self.unused(name).describe(&self.core);
             return self
@@ -132,9 +123,6 @@ impl Groups {
         offset: u64,
         action: JobAction,
     ) {
-        if action == JobAction::Cancel && !self.core.has_job_control {
-            return self.refuse(ticket, GroupRefused::NotFinalized);
-        }
         // Only a cancellation creates the group.
         if action != JobAction::Cancel && self.find(&name).is_none() {
             let job = self.unused(name).job(&self.core, offset);
@@ -256,16 +244,13 @@ impl Group {
                 Run::add(&mut runs, offset);
             }
         }
-        if core.has_job_control && !runs.is_empty() {
+        if !runs.is_empty() {
             self.commit(core, &Change::Cancelled(runs));
         }
     }
 
     /// Stores the error of a job that will be retried.
     pub(super) fn store_error(&mut self, core: &mut Core, offset: u64, error: &Arc<str>) {
-        if !core.has_job_control {
-            return;
-        }
         let bytes_max = if core.error_bytes < limits::LONG_REASONS_BYTES_MAX {
             limits::REASON_BYTES_MAX
         } else {

@@ -298,7 +298,7 @@ impl Groups {
         let mut states: Vec<(Bytes, Writer)> = Vec::new();
         for group in self.groups.values().filter(|group| group.fold.persisted) {
             let name = Bytes::copy_from_slice(group.name.as_str().as_bytes());
-            states.push((name, group.fold.encode(self.core.has_job_control)));
+            states.push((name, group.fold.encode()));
         }
         self.schedules.encode(&mut states);
         // Write this record only if it is needed. Older releases cannot read it, and they must still be able to lead a

@@ -607,9 +607,6 @@ pub enum GroupRefused {
     /// transactions is full.
     #[error("an open transaction holds one of these records; try again")]
     Reserved,
-    /// The request would store something that older releases cannot read.
-    #[error("operations on jobs are not enabled yet")]
-    NotFinalized,
     /// The group tracks too many ranges of cancelled jobs among those that it has not handed out.
     #[error(
         "the group has reached its limit of {limit} cancelled jobs that its workers have not passed yet; let the workers catch up, or seek past the jobs"

@@ -174,7 +174,7 @@ impl Groups {
         acks: &Acks,
         schedules: Vec<NewSchedule>,
     ) {
-        let may_schedule = self.core.has_job_control && self.schedules.is_loaded();
+        let may_schedule = self.schedules.is_loaded();
         let result = match (self.reservations.gate.judge(&control), control.step) {
             (Ruling::Refuse(refused), _) => Err(ControlRefused::OutOfTurn(refused)),
             (Ruling::Acknowledge, _) => Ok(()),

@@ -330,7 +330,7 @@ impl Group {
         for offset in gone {
             Run::add(&mut runs, offset);
         }
-        if !core.has_job_control || runs.is_empty() {
+        if runs.is_empty() {
             return self.finish(core, runs);
         }
         // They did not run, so they must not count as done.

@@ -120,7 +120,7 @@ impl Group {
     /// Call it before records are handed to a poll.
     pub(super) fn leave_sharing_undecided(&mut self, core: &mut Core, poll: &Poll) {
         let is_first = self.fold.settings.is_none() && !self.fold.notes.is_undecided;
-        if is_first && poll.holder.member.is_none() && core.has_job_control {
+        if is_first && poll.holder.member.is_none() {
             self.commit(core, &Change::Undecided);
         }
     }

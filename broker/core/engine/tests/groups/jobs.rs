@@ -7,7 +7,7 @@ use felix_engine::groups::{
     Cron, DeadLetterSelection, GroupRefused, GroupReply, GroupRequest, JobAction, JobCounts,
     JobState, JobView, ScheduleId, SeekTo, SettleRefused, Verb, limits,
 };
-use felix_model::{BatchBuilder, BatchOptions, Offset, Records, Recurrence, TimeMs};
+use felix_model::{BatchBuilder, BatchOptions, Offset, Recurrence, TimeMs};
 use proptest::prelude::*;
 
 use super::world::{World, holder, name, poll, settle};
@@ -147,48 +147,6 @@ fn only_a_worker_or_a_named_consumer_decides_whether_a_group_is_shared() {
         }
         assert_eq!(is_shared(&mut world), Some(is_worker));
     }
-}
-
-#[test]
-fn nothing_new_is_stored_until_the_cluster_is_finalized() {
-    let mut world = World::with_jobs(3);
-    world.has_job_control = false;
-    world.take(2);
-    let id = ScheduleId::new(b"x").unwrap();
-    for request in [
-        pause(true),
-        on_job(0, JobAction::Cancel),
-        settle("g", Verb::Finish { receipt: 1 }, &[(0, 1)]),
-        GroupRequest::RunSchedule { id },
-    ] {
-        let answer = world.asked(request);
-        assert!(
-            matches!(answer, GroupReply::Refused(GroupRefused::NotFinalized)),
-            "{answer:?}"
-        );
-    }
-    world.asked(settle("g", fail("down"), &[(0, 1)]));
-    assert_eq!(world.act(0, JobAction::Retry).at, None);
-    world.asked(settle("g", Verb::Bury { reason: None }, &[(1, 1)]));
-    let which = DeadLetterSelection::All;
-    world.asked(GroupRequest::Discard {
-        group: name("g"),
-        which,
-    });
-    let batches = world.group_log.iter();
-    for record in batches.flat_map(|(batch, _)| Records::new(batch).unwrap()) {
-        let kind = record.unwrap().value.unwrap()[1];
-        assert!(!(26..=29).contains(&kind), "kind {kind}");
-    }
-    // A checkpoint does not store that a seek skipped jobs.
-    world.asked(GroupRequest::Seek {
-        group: name("g"),
-        to: SeekTo::Latest,
-        if_new: false,
-        shares: false,
-    });
-    world.restart_from_checkpoint();
-    assert_eq!(world.status(2).state, JobState::Done);
 }
 
 #[test]

@@ -105,19 +105,6 @@ fn a_record_that_is_due_too_late_aborts_the_transaction() {
     assert_eq!(world.groups.open_transactions().count(), 0);
 }
 
-#[test]
-fn nothing_is_stored_before_the_cluster_is_finalized() {
-    let mut world = World::usual();
-    world.has_job_control = false;
-    let ticket = world.begin(1, vec![job("a")]);
-    let answer = world.answer_to(ticket);
-    assert!(matches!(
-        answer,
-        GroupReply::Control(Err(ControlRefused::OutOfTurn(_)))
-    ));
-    assert!(world.group_log.is_empty());
-}
-
 #[derive(Clone, Copy, Debug)]
 enum Event {
     Decide(u64),

@@ -39,7 +39,6 @@ pub(crate) struct World {
     pub(crate) inbox: VecDeque<Input>,
     pub(crate) answers: Vec<(Ticket, GroupReply)>,
     pub(crate) reads_fail: bool,
-    pub(crate) has_job_control: bool,
     /// The stream refuses scheduled records once its end has reached this offset.
     pub(crate) full_at: Option<u64>,
     /// The stream's end at recovery, if records have been appended since.
@@ -71,7 +70,6 @@ impl World {
             inbox: VecDeque::new(),
             answers: Vec::new(),
             reads_fail: false,
-            has_job_control: true,
             full_at: None,
             cut: None,
             tickets: 0,
@@ -191,9 +189,6 @@ impl World {
         let mut effects = Vec::new();
         let moment = self.moment();
         self.groups.set_stream_committed(Offset(self.tail));
-        if self.has_job_control {
-            self.groups.allow_job_control();
-        }
         self.groups.handle(moment, input, &mut effects);
         self.groups.finish(&mut effects);
         for effect in effects {

@@ -21,8 +21,7 @@ use felix_controlplane_client::{Follower, FollowerState};
 use felix_engine::routing::Outage;
 use felix_meta::health::ports::Ports;
 use felix_meta::{
-    Assignment, BrokerId, BrokerRecord, Catalogue, DENSE_OFFSETS, DISK_RECOVERY, ResourceId,
-    ShardChange, ShardRequest,
+    Assignment, BrokerId, BrokerRecord, Catalogue, ResourceId, ShardChange, ShardRequest,
 };
 use felix_model::{Generation, Incarnation, Remedy, ShardIndex, TimeMs};
 use felix_replication::{Cause, Event, LogId, Loss, MemberId, Peer, Replicas, Sets, Storage};
@@ -428,13 +427,6 @@ impl Cluster {
     pub(crate) fn set_peers(&self, catalogue: &Catalogue) {
         let brokers = catalogue.cluster().brokers();
         let peers = brokers.map(|broker| (MemberId(broker.id.0), peer_of(broker)));
-        if catalogue
-            .cluster()
-            .enabled_features()
-            .contains(DISK_RECOVERY)
-        {
-            self.replicas.enable_progress();
-        }
         self.replicas.set_peers(peers.collect());
         self.announce();
     }
@@ -463,8 +455,7 @@ impl Cluster {
             Replicas::assign
         };
         // Clients count on the offsets of their streams only.
-        let is_dense = matches!(&key.resource, ResourceId::Stream(id) if !id.is_internal())
-            && !catalogue.cluster().awaits_finalize(DENSE_OFFSETS);
+        let is_dense = matches!(&key.resource, ResourceId::Stream(id) if !id.is_internal());
         for (log, mut storage) in logs {
             storage.starts_bare = is_dense && log == key.log("data");
             assign(

@@ -7,7 +7,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use felix_journal::{DiskSpace, data_dir};
-use felix_meta::{Assignment, BrokerId, Catalogue, DISK_RECOVERY, ResourceId};
+use felix_meta::{Assignment, BrokerId, ResourceId};
 use felix_model::ShardIndex;
 use felix_replication::MemberId;
 use felix_replication::codec::FreeSpace;
@@ -179,16 +179,6 @@ impl Cluster {
 
     /// Whether the replicas that have room are enough to commit a write.
     fn majority_has_room(&self, shard: &Assignment, room: &DiskSpace) -> bool {
-        // Until the cluster enables `DISK_RECOVERY`, other brokers may not report that their disks are full.
-        let is_announced = |catalogue: &Catalogue| {
-            catalogue
-                .cluster()
-                .enabled_features()
-                .contains(DISK_RECOVERY)
-        };
-        if room.is_full() && !is_announced(&self.catalogue.current()) {
-            return false;
-        }
         let is_full = |id: BrokerId| (id == self.me && room.is_full()) || self.is_peer_full(id);
         let replicas = || shard.replicas.iter().copied();
         let is_able = |id: &BrokerId| !is_full(*id) && (*id == self.me || self.reaches(*id));

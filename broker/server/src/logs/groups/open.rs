@@ -99,7 +99,7 @@ impl Streams {
             return Ok(());
         }
         if let Err(error) = self.open_group_log(handle, spec, shard, actor) {
-            if actor.leadership().is_replicated() && self.records_retention() {
+            if actor.leadership().is_replicated() {
                 return Err(error.into());
             }
             tracing::error!(stream = %spec.id, shard = shard.0, %error, "failed to open a shard's consumer groups");
@@ -245,16 +245,8 @@ impl Streams {
         // rewind but keep the stream's new records, and the groups would skip them.
         let needs_flush =
             cut.is_some() || (replicated.is_none() && core.group_log_end() > opened.end);
-        let machine = ShardGroups::new(
-            core,
-            group_log.clone(),
-            actor,
-            self.cluster(),
-            post,
-            stream_spec,
-            quota,
-        )
-        .held_by(stream);
+        let machine = ShardGroups::new(core, group_log.clone(), actor, post, stream_spec, quota)
+            .held_by(stream);
         let groups = GroupsActor::start(machine, Some(group_log.clone()), &self.timers);
         actor.lock().groups = Some(Arc::clone(&groups));
         actor.lock().owes_groups = false;

@@ -9,7 +9,7 @@ use crate::logs::stream::StreamSpec;
 
 type Sender = Box<dyn Fn(Arc<StreamSpec>, ShareMessage) + Send + Sync>;
 
-/// Sends the messages with which a group's shards divide its limits. It is closed until the cluster is finalized.
+/// Sends the messages with which a group's shards divide its limits.
 #[derive(Clone, Default)]
 pub(crate) struct SharePost(Arc<OnceLock<Sender>>);
 

@@ -11,14 +11,12 @@ use felix_engine::groups::{
 };
 use felix_engine::transactions::{Gate, OpenTransaction};
 use felix_engine::{AppendRefused, Draft, ReaderEnd, SubscribeRefused};
-use felix_meta::{JOB_CONTROL, TRANSACTIONS};
 use felix_model::Offset;
 use felix_model::transaction::Control;
 
 use super::find::{find, find_in_store, is_absent};
 use super::post::SharePost;
 use crate::clock::{now, steady};
-use crate::logs::cluster::Cluster;
 use crate::logs::driver::timers::Deadlines;
 use crate::logs::driver::{self, Driver, Io, StateMachine};
 use crate::logs::log::{Log, WriteReport};
@@ -46,10 +44,6 @@ pub(crate) struct ShardGroups {
     effects: Vec<Effect>,
     waiting: HashMap<Ticket, Reply>,
     due: Deadlines,
-    /// The broker's cluster, until it is finalized. Its older brokers could not read shelves of schedules.
-    unfinalized: Option<Weak<Cluster>>,
-    /// The broker's cluster, until it has enabled the operations on jobs.
-    without_job_control: Option<Weak<Cluster>>,
     /// The stream, for as long as it holds its schedules.
     held_by: Option<Weak<StreamHandle>>,
     post: SharePost,
@@ -94,16 +88,6 @@ impl StateMachine for ShardGroups {
         let is_held = self.follow_hold();
         let space = &self.group_log.space;
         self.core.set_stream_committed(committed);
-        self.unfinalized
-            .take_if(|cluster| is_enabled(cluster, TRANSACTIONS));
-        if self.unfinalized.is_none() {
-            self.core.allow_shelves(limits::SHELF_JOBS);
-        }
-        self.without_job_control
-            .take_if(|cluster| is_enabled(cluster, JOB_CONTROL));
-        if self.without_job_control.is_none() {
-            self.core.allow_job_control();
-        }
         let is_full = !space.has_room(0);
         self.core.pause_schedules(is_full);
         let is_over_quota = self
@@ -155,14 +139,6 @@ pub(super) fn moment(stream: &StreamActor) -> (Moment, Offset) {
     (moment, marks.committed)
 }
 
-fn is_enabled(cluster: &Weak<Cluster>, feature: &str) -> bool {
-    cluster.upgrade().is_some_and(|cluster| {
-        let catalogue = cluster.catalogue.current();
-        let features = catalogue.cluster().enabled_features();
-        features.contains(feature)
-    })
-}
-
 fn next_ticket() -> Ticket {
     static TICKETS: AtomicU64 = AtomicU64::new(0);
     Ticket(TICKETS.fetch_add(1, Ordering::Relaxed))
@@ -170,14 +146,14 @@ fn next_ticket() -> Ticket {
 
 impl ShardGroups {
     pub(super) fn new(
-        core: Groups,
+        mut core: Groups,
         group_log: Log,
         stream: &Arc<StreamActor>,
-        cluster: Option<&Arc<Cluster>>,
         post: SharePost,
         spec: Arc<StreamSpec>,
         quota: Option<Box<dyn StreamQuota>>,
     ) -> Self {
+        core.allow_shelves(limits::SHELF_JOBS);
         Self {
             core,
             group_log,
@@ -187,8 +163,6 @@ impl ShardGroups {
             effects: Vec::new(),
             waiting: HashMap::new(),
             due: Deadlines::default(),
-            unfinalized: cluster.map(Arc::downgrade),
-            without_job_control: cluster.map(Arc::downgrade),
             held_by: None,
             post,
             spec,
@@ -367,11 +341,6 @@ impl GroupsActor {
     /// Passes in another shard's message about a group's limits.
     pub(crate) fn share(self: &Arc<Self>, message: ShareMessage) {
         self.request((Input::Share(message), None));
-    }
-
-    /// Runs a turn, so that idle groups notice that the [`SharePost`] has opened.
-    pub(crate) fn notice_post(self: &Arc<Self>) {
-        self.request((Input::Timeout, None));
     }
 
     /// Withdraws a request whose client has left.

@@ -45,9 +45,7 @@ pub(crate) struct StreamSpec {
     /// Whether history is on or ever was.
     pub(crate) may_have_history: bool,
     pub(crate) compaction: felix_meta::CompactionSettings,
-    /// Whether every replica can repeat a compaction that leaves stubs for Kafka's producers.
-    pub(crate) may_leave_stubs: bool,
-    /// The same for native producers.
+    /// Whether every replica can repeat a compaction that leaves stubs for native producers.
     pub(crate) may_leave_native_stubs: bool,
     /// Until this time, no record is removed for its age.
     pub(crate) retention_held_until: Option<TimeMs>,

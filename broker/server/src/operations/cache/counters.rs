@@ -5,34 +5,18 @@
 use std::collections::HashSet;
 
 use felix_engine::cache::CacheOp;
-use felix_meta::TRANSACTIONS;
-use felix_model::Remedy;
 use felix_wire::error::{Code, Failure, Retry};
 
 use crate::logs::cache::CacheSpec;
 use crate::logs::cache::shard::CacheActor;
-use crate::operations::shared::BrokerContext;
 use crate::operations::submit::Target;
 
-/// Refuses a TTL of 0, and any TTL while the cluster may have brokers that cannot read it.
-pub(crate) fn check_ttl(shared: &BrokerContext, ttl_ms: Option<u64>) -> Result<(), Failure> {
-    match ttl_ms {
-        Some(0) => {
-            let message = "a counter's TTL must be at least 1 ms";
-            Err(Failure::new(Code::InvalidRequest, message).with_reason("ttl_zero"))
-        }
-        Some(_)
-            if shared
-                .names
-                .catalogue()
-                .cluster()
-                .awaits_finalize(TRANSACTIONS) =>
-        {
-            let message = format!("counters cannot expire yet; {}", Remedy::Finalize);
-            Err(Failure::new(Code::FeatureNotEnabled, message))
-        }
-        Some(_) | None => Ok(()),
+pub(crate) fn check_ttl(ttl_ms: Option<u64>) -> Result<(), Failure> {
+    if ttl_ms == Some(0) {
+        let message = "a counter's TTL must be at least 1 ms";
+        return Err(Failure::new(Code::InvalidRequest, message).with_reason("ttl_zero"));
     }
+    Ok(())
 }
 
 /// Returns a check that refuses the adds that would create a counter beyond a quota.

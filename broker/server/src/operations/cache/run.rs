@@ -147,13 +147,11 @@ impl<O: Origin> Run<O> {
             Ok(id) => id,
             Err(failure) => return self.refuse_all(&failure),
         };
-        if let Err(failure) = series::admit(client, &mut self.ops) {
-            self.keep(|op| op.numbered().map_or(Ok(()), |_| Err(failure.clone())));
-        }
+        series::admit(client, &mut self.ops);
         let mut check = cache_checker(&client.principal, &id);
         self.keep(|op| {
             if let CacheOp::Add { ttl_ms, .. } = op {
-                counters::check_ttl(&client.shared, *ttl_ms)?;
+                counters::check_ttl(*ttl_ms)?;
             }
             check(op)
         });

@@ -2,10 +2,8 @@
 
 use felix_auth::Principal;
 use felix_engine::cache::{CacheOp, Numbered};
-use felix_model::Remedy;
 use felix_model::codec::Cursor;
 use felix_model::forms::WriteId;
-use felix_wire::error::{Code, Failure};
 use felix_wire::extension::requests::{EarlierWrite, WriteNumber};
 use sha2::{Digest, Sha256};
 
@@ -31,10 +29,7 @@ pub(super) fn numbered(
 }
 
 /// Makes the client's principal the owner of the numbered writes, so that no other principal gets their answers.
-///
-/// # Errors
-/// There is a numbered write, and the cluster may have brokers that cannot read its record.
-pub(super) fn admit(client: &Client, ops: &mut [CacheOp]) -> Result<(), Failure> {
+pub(super) fn admit(client: &Client, ops: &mut [CacheOp]) {
     let mut owner = None;
     for numbered in ops.iter_mut().filter_map(CacheOp::numbered_mut) {
         let compute = || {
@@ -44,11 +39,6 @@ pub(super) fn admit(client: &Client, ops: &mut [CacheOp]) -> Result<(), Failure>
         };
         numbered.id.owner = *owner.get_or_insert_with(compute);
     }
-    if owner.is_none() || client.shared.takes_numbered_writes() {
-        return Ok(());
-    }
-    let message = format!("writes cannot have numbers yet; {}", Remedy::Finalize);
-    Err(Failure::new(Code::FeatureNotEnabled, message))
 }
 
 /// The digest is stored in logs, so it must never change.

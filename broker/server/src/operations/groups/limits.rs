@@ -4,32 +4,25 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use felix_engine::groups::{InheritedSettings, Permits, ShardSettings, ShareKind, ShareMessage};
-use felix_meta::{SAFE_DEFAULTS, TRANSACTIONS};
+use felix_meta::SAFE_DEFAULTS;
 use felix_model::{Incarnation, StreamId};
 use felix_wire::error::{Code, Failure};
 use felix_wire::extension::requests::{Call, GroupShare};
 use felix_wire::extension::transactions::ParticipantAnswer;
 use felix_wire::publish::Names;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
-use crate::logs::registry::OpenShard;
 use crate::logs::stream::StreamSpec;
 use crate::operations::groups;
 use crate::operations::shared::BrokerContext;
 use crate::operations::transactions::courier;
 use crate::operations::transactions::participant::{NotDone, done};
 
-/// How often to check whether the cluster is finalized.
-const FINALIZE_POLL: Duration = Duration::from_secs(1);
-
 /// A message is given up after this time. The next report replaces it.
 const SEND_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Waits until the cluster is finalized, and then lets the groups of every shard send their messages.
-pub(crate) async fn start(shared: &Arc<BrokerContext>) {
-    while !is_finalized(shared) {
-        sleep(FINALIZE_POLL).await;
-    }
+/// Lets the groups of every shard send their messages. Call it before any shard opens.
+pub(crate) fn start(shared: &Arc<BrokerContext>) {
     let weak = Arc::downgrade(shared);
     let runtime = shared.shards.runtime.clone();
     shared.shards.common.share_post.open(move |spec, message| {
@@ -40,22 +33,6 @@ pub(crate) async fn start(shared: &Arc<BrokerContext>) {
             }
         });
     });
-    for OpenShard { actor, .. } in shared.shards.open_shards() {
-        if let Some(groups) = actor.groups() {
-            groups.notice_post();
-        }
-    }
-}
-
-/// Whether the cluster is finalized. The catalogue must list the feature, because a broker that has just started may
-/// hold a catalogue from before its cluster was formed.
-fn is_finalized(shared: &BrokerContext) -> bool {
-    let catalogue = shared.names.catalogue();
-    shared.shards.cluster().is_none()
-        || catalogue
-            .cluster()
-            .enabled_features()
-            .contains(TRANSACTIONS)
 }
 
 async fn send(

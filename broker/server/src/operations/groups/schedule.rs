@@ -5,7 +5,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use felix_auth::{Action, Principal};
 use felix_engine::groups::{GroupRequest, ScheduleId};
-use felix_meta::STORAGE_QUOTAS;
 use felix_model::forms::schedule_record;
 use felix_model::{BatchBuilder, BatchOptions};
 use felix_wire::error::{Code, Failure};
@@ -13,7 +12,6 @@ use felix_wire::extension::requests::{Header, List, Text};
 
 use crate::clock::now;
 use crate::logs::stream::{StreamHandle, StreamSpec};
-use crate::operations::client::Client;
 use crate::operations::permissions::may;
 use crate::operations::publish::records::{Content, measure};
 
@@ -22,12 +20,6 @@ pub(crate) fn schedule_id(id: &Text) -> Result<ScheduleId, Failure> {
         let message = format!("invalid schedule id: {error}");
         Failure::new(Code::InvalidRequest, message).with_reason("bad_name")
     })
-}
-
-/// The principal to store with a client's schedules. Brokers of older releases would lose the record's headers to it.
-pub(crate) fn owner(client: &Client) -> Option<&str> {
-    let catalogue = client.shared.names.catalogue();
-    (!catalogue.cluster().awaits_finalize(STORAGE_QUOTAS)).then_some(&client.principal.subject)
 }
 
 /// Limits a request to the principal's own schedules, unless the principal may manage the stream's groups.

@@ -234,7 +234,7 @@ impl Body {
                 expected = publish.expected.map(Offset);
                 producer = publish
                     .producer
-                    .map(|it| produced(shared, it, key, content))
+                    .map(|it| produced(it, key, content))
                     .transpose()?;
                 is_idempotent = publish.producer.is_some();
                 draft(content, key, &spec, publish.producer)?

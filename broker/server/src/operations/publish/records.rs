@@ -2,17 +2,15 @@
 
 use bytes::{Bytes, BytesMut};
 use felix_engine::{Draft, Produced};
-use felix_meta::TRANSACTIONS;
 use felix_model::batch::{BatchBuilder, BatchHeader, BatchOptions, Compression, Records};
 use felix_model::native::{NativeProducer, digest_whole_records, payload_digest, sequence_records};
-use felix_model::{InternalHeaders, Payloads, ProducerId, Remedy};
+use felix_model::{InternalHeaders, Payloads, ProducerId};
 use felix_wire::error::{Code, Failure};
 use felix_wire::publish::Producer;
 
 use crate::clock::now;
 use crate::logs::stream::producers::digest_with_key;
 use crate::logs::stream::{Kind, StreamSpec};
-use crate::operations::shared::BrokerContext;
 
 /// A publish of the native protocol, in any of its forms.
 #[derive(Debug)]
@@ -109,14 +107,13 @@ pub(crate) fn record_sizes(batch: &Bytes) -> impl Iterator<Item = usize> {
 }
 
 pub(crate) fn produced(
-    shared: &BrokerContext,
     producer: Producer,
     key: Option<&[u8]>,
     content: &Content,
 ) -> Result<Produced, Failure> {
     let digest = match content {
         Content::Payloads(payloads) => digest_with_key(payload_digest(payloads.iter()), key),
-        Content::Records(batch) => digest_records(shared, batch)?,
+        Content::Records(batch) => digest_records(batch)?,
     };
     Ok(Produced {
         producer: ProducerId(producer.id),
@@ -126,21 +123,7 @@ pub(crate) fn produced(
 }
 
 /// Checks that an idempotent publish may carry this record batch, and returns the batch's digest.
-fn digest_records(shared: &BrokerContext, batch: &Bytes) -> Result<u64, Failure> {
-    if shared
-        .names
-        .catalogue()
-        .cluster()
-        .awaits_finalize(TRANSACTIONS)
-    {
-        let message = format!(
-            "idempotent records cannot have headers or keys of their own yet; {}",
-            Remedy::Finalize
-        );
-        return Err(
-            Failure::new(Code::FeatureNotEnabled, message).with_reason("idempotent_records")
-        );
-    }
+fn digest_records(batch: &Bytes) -> Result<u64, Failure> {
     // The records are stored uncompressed, but quotas count the bytes that were sent.
     let codec = BatchHeader::parse(batch).and_then(|header| header.compression());
     if !matches!(codec, Ok(Compression::None)) {

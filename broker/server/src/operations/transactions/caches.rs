@@ -19,7 +19,7 @@ use felix_wire::publish::Names;
 use tokio::sync::oneshot;
 
 use super::participant::{NotDone, done, rejected};
-use super::{check_job_control, failure, meant_incarnation};
+use super::{failure, meant_incarnation};
 use crate::errors::cache_refused;
 use crate::logs::cache::shard::CacheActor;
 use crate::logs::cache::{CacheSpec, Kind};
@@ -44,10 +44,7 @@ pub(crate) async fn admit(
         let write = decode(&sent)?;
         allow(&client.principal, &id, &plain_op(&write))?;
         if let Change::Add { ttl_ms, .. } = write.change {
-            counters::check_ttl(&client.shared, ttl_ms)?;
-        }
-        if let Change::Bound(_) = write.change {
-            check_job_control(&client.shared, "read or bound counters")?;
+            counters::check_ttl(ttl_ms)?;
         }
         let spec = client.cache(&id).await?.spec();
         if let Kind::Memory { .. } = spec.kind {

@@ -11,7 +11,7 @@ use felix_wire::extension::transactions::{
     ParticipantListing, TransactionDescribe, TransactionList, TransactionListed, TransactionListing,
 };
 
-use super::{allow, check_enabled, coordinator, may_use};
+use super::{allow, coordinator, may_use};
 use crate::operations::client::Client;
 use crate::operations::submit::{Target, open};
 
@@ -22,7 +22,6 @@ pub(crate) async fn list(
     client: &Arc<Client>,
     request: &TransactionList,
 ) -> Result<Reply, Failure> {
-    check_enabled(&client.shared)?;
     let after = TransactionalId {
         tenant: client.principal.tenant.as_str().into(),
         id: request.after.as_ref().map_or("", Text::as_str).into(),

@@ -17,9 +17,8 @@ use std::sync::Arc;
 
 use felix_auth::{Action, Principal, Resource};
 use felix_engine::transactions::{RejectionKind, TransactionalId, Writer};
-use felix_meta::{JOB_CONTROL, TRANSACTIONS};
 use felix_model::transaction::{ID_BYTES_MAX, ProducerEpoch, Stamp};
-use felix_model::{Incarnation, Remedy, ShardIndex, StreamId};
+use felix_model::{Incarnation, ShardIndex, StreamId};
 use felix_wire::error::{Code, Failure};
 use felix_wire::extension::transactions::TransactionError;
 
@@ -60,38 +59,6 @@ fn meant_incarnation(read_from: Option<u64>, current: Incarnation) -> Incarnatio
     }
 }
 
-/// Fails unless the cluster has enabled transactions.
-pub(crate) fn check_enabled(shared: &BrokerContext) -> Result<(), Failure> {
-    if !shared
-        .names
-        .catalogue()
-        .cluster()
-        .awaits_finalize(TRANSACTIONS)
-    {
-        return Ok(());
-    }
-    let message = format!("transactions are not enabled; {}", Remedy::Finalize);
-    Err(failure(
-        Code::FeatureNotEnabled,
-        TransactionError::NotEnabled,
-        message,
-    ))
-}
-
-/// Fails unless every broker can store what a transaction wants to do.
-fn check_job_control(shared: &BrokerContext, wants_to: &str) -> Result<(), Failure> {
-    if !shared
-        .names
-        .catalogue()
-        .cluster()
-        .awaits_finalize(JOB_CONTROL)
-    {
-        return Ok(());
-    }
-    let message = format!("transactions cannot {wants_to} yet; {}", Remedy::Finalize);
-    Err(Failure::new(Code::FeatureNotEnabled, message).with_reason("not_finalized"))
-}
-
 pub(crate) fn may_use(principal: &Principal, id: &str) -> bool {
     let tenant = principal.tenant.as_str();
     principal.allows(
@@ -102,7 +69,6 @@ pub(crate) fn may_use(principal: &Principal, id: &str) -> bool {
 
 /// Checks a transactional id and the client's permission for it.
 pub(crate) fn allow(client: &Client, id: &str) -> Result<TransactionalId, Failure> {
-    check_enabled(&client.shared)?;
     if id.is_empty() || id.len() > ID_BYTES_MAX {
         let message = format!("a transactional id must have 1 to {ID_BYTES_MAX} bytes");
         return Err(Failure::new(Code::InvalidRequest, message));

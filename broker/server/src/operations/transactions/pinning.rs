@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use felix_meta::HOST_KEYS;
 use felix_meta::health::StuckTransaction;
 use felix_meta::limits::TRANSACTIONS_REPORTED_MAX;
 use felix_wire::extension::requests::Ask;
@@ -21,14 +20,6 @@ const BLOCKING_AFTER_MS: u64 = 5_000;
 
 /// Makes one attempt for each such transaction. The next check repeats those that failed.
 pub(crate) async fn check(shared: &Arc<BrokerContext>) {
-    if shared
-        .names
-        .catalogue()
-        .cluster()
-        .awaits_finalize(HOST_KEYS)
-    {
-        return;
-    }
     let streams = Arc::clone(&shared.shards);
     let found = spawn_blocking(move || streams.pinning_transactions()).await;
     let mut calls = JoinSet::new();

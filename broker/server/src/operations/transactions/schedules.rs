@@ -11,7 +11,6 @@ use felix_wire::error::Failure;
 use felix_wire::extension::requests::List;
 use felix_wire::extension::transactions::ScheduleWrite;
 
-use super::check_job_control;
 use crate::logs::stream::StreamSpec;
 use crate::logs::transactions::Writes;
 use crate::operations::client::Client;
@@ -27,7 +26,6 @@ pub(crate) async fn admit(
     into: &mut BTreeMap<Participant, Writes>,
 ) -> Result<(), Failure> {
     for sent in schedules.iter() {
-        check_job_control(&client.shared, "schedule records")?;
         let namespace = sent.namespace.as_str();
         let name = sent.stream.as_str();
         let id = client.stream_id(client.principal.tenant.as_str(), namespace, name)?;

@@ -99,6 +99,8 @@ pub(in crate::server) async fn join(
         .await
         .map_err(StartRefused::Register)?;
     replicas.check_progress(membership.remembered_progress());
+    replicas.enable_progress();
+    replicas.use_lanes(crate::cores::sockets().into());
     let line = format!("{} {}", replicas.fingerprint(), membership.id());
     if id == Some(membership.id()) {
         spare::refresh(disk, &id_file, line.as_bytes());

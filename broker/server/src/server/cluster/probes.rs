@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::time::Duration;
 
-use felix_meta::{BrokerId, Catalogue, HOST_KEYS};
+use felix_meta::{BrokerId, Catalogue};
 use felix_replication::{MemberId, Replicas};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
@@ -52,9 +52,7 @@ pub(super) async fn compare_clocks(
 ) -> BTreeMap<BrokerId, bool> {
     let mut probes = JoinSet::new();
     for broker in catalogue.cluster().brokers() {
-        // Releases without this feature answer no probes, so their clocks do not count.
-        if broker.spec.fingerprint != replicas.fingerprint() && broker.features.contains(HOST_KEYS)
-        {
+        if broker.spec.fingerprint != replicas.fingerprint() {
             let id = broker.id;
             let probe = replicas.probe(peer_of(broker));
             probes.spawn(async move { (id, read_origin(probe).await.ok()) });

@@ -1,7 +1,6 @@
 //! Drains a broker, and says whether it can be stopped.
 
 use felix_controlplane_client::routes::cluster;
-use felix_meta::health::Reason;
 use felix_meta::http::{Lifecycle, ObstacleItem};
 use serde_json::json;
 
@@ -103,7 +102,7 @@ async fn obstacles(api: &Api, name: &str) -> Result<Vec<ObstacleItem>, Failure> 
 
 /// Whether waiting does not help.
 fn is_lasting(obstacle: &ObstacleItem) -> bool {
-    obstacle.problem.code == TOO_FEW_COPIES || obstacle.problem.code == Reason::OldRelease.code()
+    obstacle.problem.code == TOO_FEW_COPIES
 }
 
 fn waiting(obstacle: &ObstacleItem) -> String {

@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 use felix_controlplane_client::routes::cluster;
-use felix_meta::{INSTALLATION_TENANT, TRANSACTIONS};
+use felix_meta::SAFE_DEFAULTS;
 
 use super::member_api;
 use crate::commands::App;
@@ -29,13 +29,7 @@ pub(super) async fn run(app: &App, dry_run: bool) -> Result<(), Failure> {
     let answer = api.fetch(cluster::finalize(&dry_run)).await?;
     let report = Report::one("felixctl.cluster.finalize/1", FIELDS, &answer);
     app.output.report(&report)?;
-    if !dry_run && answer.newly_enabled.contains(TRANSACTIONS) {
-        app.output.note(
-            "Transactions are enabled. Administrators may use them with their next token. Allow other \
-             existing roles with `felixctl rbac policy add ROLE 'transaction:TENANT/*' transaction.use`.",
-        );
-    }
-    if migrates && answer.enabled.contains(INSTALLATION_TENANT) {
+    if migrates && answer.enabled.contains(SAFE_DEFAULTS) {
         await_migration(app).await?;
     }
     Ok(())

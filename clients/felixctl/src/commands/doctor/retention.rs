@@ -26,8 +26,7 @@ pub(super) fn check_brokers(brokers: &[BrokerItem], findings: &mut Findings) {
         .filter_map(|broker| broker.node.status.retention_suspended.as_ref())
         .flatten()
         .map(String::as_str);
-    let first = "finish the upgrade with `felixctl cluster finalize`; then, ";
-    name(streams.collect(), first, findings);
+    name(streams.collect(), "", findings);
 }
 
 /// Finds streams that are exempt from retention, using a standalone broker's list of logs.

@@ -88,10 +88,7 @@ fn check_shard(
         (state, Some(problem)) => {
             let copies = health.map_or(&[][..], |health| &health.copies);
             Some(ShardFinding {
-                status: match problem.code == Reason::OldRelease.code() {
-                    true => Status::Warning,
-                    false => Status::Problem,
-                },
+                status: Status::Problem,
                 check: SHARDS,
                 state: state.as_str(),
                 reason: Some(Reason::from_code(&problem.code)),

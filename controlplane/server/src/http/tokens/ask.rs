@@ -4,9 +4,9 @@ use std::fmt::Display;
 use std::str::FromStr;
 
 use felix_auth::{Action, Ask, Audience, Held, NarrowRefused, Object, Permission, expand, narrow};
+use felix_meta::SessionAsk;
 use felix_meta::http::{ExchangeSpec, NO_PERMISSIONS};
 use felix_meta::limits::SESSION_ITEMS_MAX;
-use felix_meta::{SessionAsk, TRANSACTIONS};
 
 use crate::app::App;
 use crate::http::error::Refusal;
@@ -56,15 +56,7 @@ impl TokenScope {
                 .any(|grant| grant.action == Action::TokenDelegate);
             return acts_for_others.then(Vec::new).ok_or_else(nothing_left);
         }
-        let mut expanded = expand(&held.permissions, self.audience);
-        // Until transactions are enabled, the cluster may run older releases. Those cannot parse transaction grants,
-        // either in a token or in a stored session.
-        if let Err(refusal) = check_enabled(app, TRANSACTIONS) {
-            if self.needs_finalize() {
-                return Err(refusal);
-            }
-            expanded.retain(|grant| !grant.needs_finalize());
-        }
+        let expanded = expand(&held.permissions, self.audience);
         let paired = self.narrowing.permissions.iter().map(|pair| &pair.object);
         let mut objects = self.narrowing.resources.iter().chain(paired);
         if objects.any(Object::is_prefix_of_caches) {
@@ -74,27 +66,6 @@ impl TokenScope {
             NarrowRefused::NothingLeft => nothing_left(),
             NarrowRefused::PairsNotAlone => Refusal::invalid(refused.to_string()),
         })
-    }
-
-    fn needs_finalize(&self) -> bool {
-        let is_new = |object: &Object| {
-            matches!(
-                object,
-                Object::Transaction { .. } | Object::KafkaGroup { .. }
-            )
-        };
-        self.narrowing.requested.contains(&Action::TransactionUse)
-            || self
-                .narrowing
-                .requested
-                .iter()
-                .any(|action| action.is_kafka())
-            || self.narrowing.resources.iter().any(is_new)
-            || self
-                .narrowing
-                .permissions
-                .iter()
-                .any(Permission::needs_finalize)
     }
 }
 

@@ -10,7 +10,7 @@ use axum::extract::{Path, State};
 use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use felix_auth::{RefreshToken, SERVICE_KEY_PREFIX, Secret};
 use felix_meta::http::{RefreshSpec, RevokeTokenSpec, TokenAnswer};
-use felix_meta::{Command, HOST_KEYS, ServiceKey, SessionRecord, TenantEntry, installation};
+use felix_meta::{Command, ServiceKey, SessionRecord, TenantEntry, installation};
 use felix_model::{TenantId, TimeMs};
 
 use super::ask::{TokenScope, read_audience};
@@ -281,25 +281,6 @@ async fn spend(app: &App, found: &FoundSession, refresh: &Refresh) -> Result<boo
     if found.is_repeat {
         return is_latest(app, found, refresh).await;
     }
-    let id = &refresh.session_id;
-    let generation = found.session.generation;
-    let recorded = found.entry.sessions.get(id);
-    if recorded.is_some_and(|it| it.generation == generation)
-        && may_have_older_instances(app, HOST_KEYS)
-    {
-        let command = Command::RefreshSession {
-            tenant_id: found.tenant.clone(),
-            session_id: id.clone(),
-            expected_generation: generation,
-            secret_sha256: refresh.secret_sha256.clone(),
-            ends_at_ms: ends_at(app, &found.session),
-            now_ms: refresh.refreshed_at_ms,
-        };
-        return match app.authority.submit(command).await {
-            Err(WriteFailed::Refused(_)) => is_latest(app, found, refresh).await,
-            submitted => Ok(submitted.map(|_| true)?),
-        };
-    }
     let change = RefreshChange::Store(vec![refresh.clone()]);
     app.authority.change_refreshes(change).await?;
     is_latest(app, found, refresh).await
@@ -318,7 +299,7 @@ async fn is_latest(app: &App, found: &FoundSession, refresh: &Refresh) -> Result
     Ok(session.is_some_and(|it| it.secret_sha256 == refresh.secret_sha256))
 }
 
-/// Whether a release without a feature may read this ledger. It finds refreshes or nonces only among the records.
+/// Whether a release without a feature may read this ledger.
 pub(super) fn may_have_older_instances(app: &App, feature: &str) -> bool {
     let catalogue = app.authority.catalogue();
     if catalogue.cluster().is_formed() {

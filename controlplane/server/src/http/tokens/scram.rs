@@ -21,9 +21,7 @@ use felix_meta::http::{
     Hidden, ScramChallenge, ScramChallengeSpec, ScramLogin, ScramLoginSpec, ScramSpec,
 };
 use felix_meta::identity::ScramCredential;
-use felix_meta::{
-    Catalogue, Command, ServiceAccountRecord, TRANSACTIONS, TenantEntry, service_principal,
-};
+use felix_meta::{Catalogue, Command, ServiceAccountRecord, TenantEntry, service_principal};
 use felix_model::TenantId;
 use serde::Deserialize;
 
@@ -35,7 +33,6 @@ use crate::clock::now;
 use crate::http::body::{NoStore, Raw};
 use crate::http::caller::Credentials;
 use crate::http::error::Refusal;
-use crate::http::fleet::check_enabled;
 use crate::http::service_accounts::manager;
 use crate::limits::SCRAM_NONCE_LIFE_MS;
 use crate::request;
@@ -53,7 +50,6 @@ pub(crate) async fn set_scram(
 ) -> Result<StatusCode, Refusal> {
     let tenant = manager(&app, &credentials, &tenant)?;
     let credential = derive(read_mechanism(&mechanism)?, &body.read_secret()?)?;
-    check_enabled(&app, TRANSACTIONS)?;
     if app.authority.catalogue().is_installation(tenant.as_str()) {
         return Err(Refusal::invalid(format!(
             "accounts of {tenant} manage the cluster, so they cannot have a password; use another tenant"

@@ -7,7 +7,7 @@
 use felix_auth::{Object, ServiceCredential};
 use felix_meta::installation::{INVITATION_PREFIX, MEMBER_PREFIX, NODE_PREFIX};
 use felix_meta::{
-    Catalogue, CertificateAuthority, CertificateCommand, Command, INSTALLATION_TENANT, Policy,
+    Catalogue, CertificateAuthority, CertificateCommand, Command, Policy, SAFE_DEFAULTS,
     service_principal,
 };
 use felix_model::Remedy;
@@ -27,7 +27,7 @@ impl Member {
     /// Whether this member has migration work left, which includes replacing a key that was removed.
     pub(crate) fn is_migrating(&self, catalogue: &Catalogue) -> bool {
         let features = catalogue.cluster().enabled_features();
-        features.contains(INSTALLATION_TENANT)
+        (features.contains(SAFE_DEFAULTS) || catalogue.installation().is_some())
             && !(self.is_separate(catalogue) && self.has_key(catalogue))
     }
 

@@ -90,7 +90,7 @@ impl Streams {
 
     /// Whether a shard is exempt from retention because it has commits from an older release.
     fn is_exempt(&self, spec: &StreamSpec, actor: &StreamActor) -> bool {
-        actor.has_commits() && (!self.records_retention() || has_uncovered_commits(spec, actor))
+        actor.has_commits() && has_uncovered_commits(spec, actor)
     }
 
     /// Whether any open shard of a stream is exempt from retention.

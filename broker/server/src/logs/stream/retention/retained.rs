@@ -4,7 +4,6 @@
 use std::sync::Arc;
 
 use felix_engine::groups::{GroupReply, GroupRequest, Retained};
-use felix_meta::DISK_RECOVERY;
 use felix_model::{Offset, Remedy, ShardIndex, TimeMs};
 use felix_wire::error::{Code, Failure, Retry};
 use tokio::sync::oneshot;
@@ -55,15 +54,6 @@ impl Recording {
 }
 
 impl Streams {
-    /// Whether every broker that may lead a shard can read retention records in the group log.
-    pub(crate) fn records_retention(&self) -> bool {
-        self.cluster().is_none_or(|cluster| {
-            let catalogue = cluster.catalogue.current();
-            let features = catalogue.cluster().enabled_features();
-            features.contains(DISK_RECOVERY)
-        })
-    }
-
     /// Starts writing a shard's new `start` to the group log, along with its append times if they are due. Returns
     /// `None` if the start has not moved. Blocking.
     pub(super) fn record_start(
@@ -137,10 +127,7 @@ impl Streams {
         shard: ShardIndex,
         actor: &StreamActor,
     ) -> Result<(), Failure> {
-        if actor.has_commits()
-            || actor.retained(|retained| retained.covers_commits)
-            || !self.records_retention()
-        {
+        if actor.has_commits() || actor.retained(|retained| retained.covers_commits) {
             return Ok(());
         }
         let change = Retained {
@@ -202,7 +189,7 @@ impl Streams {
         // A standalone broker stores start offsets and append times in its own files. It needs a retention record only
         // for the idempotency keys of commits.
         let is_clustered = self.cluster().is_some();
-        let is_needed = (is_clustered || actor.has_commits()) && self.records_retention();
+        let is_needed = is_clustered || actor.has_commits();
         let Some(log) = actor.log().filter(|_| is_needed).map(|log| log.reader()) else {
             return Ok(None);
         };

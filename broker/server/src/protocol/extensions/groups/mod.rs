@@ -29,7 +29,7 @@ use crate::clock::now;
 use crate::logs::cluster::leadership::Leadership;
 use crate::logs::stream::{StreamHandle, StreamSpec};
 use crate::operations::client::Client;
-use crate::operations::groups::schedule::{owner, schedule_id, scheduled_batch};
+use crate::operations::groups::schedule::{schedule_id, scheduled_batch};
 use crate::operations::groups::{self, holder, name};
 use crate::operations::permissions::check_group;
 use crate::operations::schedule_owners::ScheduleOwners;
@@ -471,7 +471,7 @@ fn read_schedule(
     spec: &StreamSpec,
     request: ScheduleCall,
 ) -> Result<Question, Failure> {
-    let owner = owner(client);
+    let owner = Some(client.principal.subject.as_ref());
     match request {
         ScheduleCall::RecurringAdd(add) => recurring(spec, owner, add),
         ScheduleCall::RecurringList(list) => Ok(question(

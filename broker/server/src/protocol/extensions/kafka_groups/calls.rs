@@ -8,7 +8,6 @@ use felix_engine::membership::{
     ClassicInput, ClassicJoin, ClassicSync, Client as MemberClient, MemberIdentity,
     MembershipRefused, Protocol,
 };
-use felix_model::Remedy;
 use felix_wire::error::{Code, Failure};
 use felix_wire::extension::raw::{
     ConsumerHeartbeat, KafkaJoin, KafkaSync, RawError, ShareGet, StreamName,
@@ -185,24 +184,11 @@ impl CoordinatorCall for Call {
             OneGroupCall::ShareHeartbeat(request) => {
                 share::heartbeat(client, group, request, caller)
             }
-            OneGroupCall::ShareGet(_) => share::get(client, group, caller),
-            OneGroupCall::ShareConfigure(request) => {
-                share::configure(client, group, &request, caller)
-            }
+            OneGroupCall::ShareGet(_) => share::get(group, caller),
+            OneGroupCall::ShareConfigure(request) => share::configure(group, &request, caller),
             OneGroupCall::ShareAttach(request) => share::attach(client, group, &request, caller),
             OneGroupCall::ShareDetach(request) => share::detach(client, group, &request, caller),
             OneGroupCall::PatternHeartbeat(request) => {
-                // Older brokers cannot read the record of a member with a pattern.
-                if client
-                    .shared
-                    .names
-                    .catalogue()
-                    .cluster()
-                    .awaits_finalize(felix_meta::TRANSACTIONS)
-                {
-                    let message = format!("patterns are not enabled; {}", Remedy::Finalize);
-                    return caller.fail(Failure::new(Code::FeatureNotEnabled, message));
-                }
                 heartbeat(
                     client,
                     group,

@@ -2,7 +2,7 @@
 
 use felix_engine::coordinator::{ShareGroup, ShareRefused, ShareRequest};
 use felix_engine::membership::MembershipRefused;
-use felix_model::{Remedy, TimeMs};
+use felix_model::TimeMs;
 use felix_wire::error::{Code, Failure};
 use felix_wire::extension::raw::{
     ConsumerHeartbeat, RawError, ShareAttach, ShareConfigure, ShareDetach, ShareHeartbeat,
@@ -19,23 +19,7 @@ use crate::logs::coordinator::OPTIONS;
 use crate::operations::client::Client;
 use crate::protocol::extensions::calls::Caller;
 
-/// Older brokers cannot read the record of a share group.
-fn check_enabled(client: &Client) -> Result<(), Failure> {
-    let catalogue = client.shared.names.catalogue();
-    if catalogue
-        .cluster()
-        .awaits_finalize(felix_meta::SHARE_GROUPS)
-    {
-        let message = format!("share groups are not enabled; {}", Remedy::Finalize);
-        return Err(Failure::new(Code::FeatureNotEnabled, message));
-    }
-    Ok(())
-}
-
 pub(super) fn heartbeat(client: &Client, group: Group, request: ShareHeartbeat, caller: Caller) {
-    if let Err(failure) = check_enabled(client) {
-        return caller.fail(failure);
-    }
     let request = ConsumerHeartbeat {
         group: request.group,
         member: request.member,
@@ -71,11 +55,11 @@ pub(super) fn heartbeat(client: &Client, group: Group, request: ShareHeartbeat, 
     );
 }
 
-pub(super) fn get(client: &Client, group: Group, caller: Caller) {
-    submit(client, group, ShareRequest::Get, caller, Reply::ShareGet);
+pub(super) fn get(group: Group, caller: Caller) {
+    submit(group, ShareRequest::Get, caller, Reply::ShareGet);
 }
 
-pub(super) fn configure(client: &Client, group: Group, request: &ShareConfigure, caller: Caller) {
+pub(super) fn configure(group: Group, request: &ShareConfigure, caller: Caller) {
     let changes: Vec<(String, Option<String>)> = request
         .settings
         .iter()
@@ -90,7 +74,6 @@ pub(super) fn configure(client: &Client, group: Group, request: &ShareConfigure,
         return caller.fail(Failure::new(Code::InvalidRequest, message));
     }
     submit(
-        client,
         group,
         ShareRequest::Configure(changes),
         caller,
@@ -119,7 +102,7 @@ pub(super) fn attach(client: &Client, group: Group, request: &ShareAttach, calle
         number: topic.number,
         new_shards: if request.is_new { topic.width } else { 0 },
     };
-    submit(client, group, attach, caller, Reply::ShareAttach);
+    submit(group, attach, caller, Reply::ShareAttach);
 }
 
 pub(super) fn detach(client: &Client, group: Group, request: &ShareDetach, caller: Caller) {
@@ -139,20 +122,11 @@ pub(super) fn detach(client: &Client, group: Group, request: &ShareDetach, calle
         return caller.answer(Ok(Reply::ShareDetach(refused)));
     }
     let request = named.map_or(ShareRequest::Delete, ShareRequest::Detach);
-    submit(client, group, request, caller, Reply::ShareDetach);
+    submit(group, request, caller, Reply::ShareDetach);
 }
 
 /// Answers with the group's state after the request, once that state is in the log.
-fn submit(
-    client: &Client,
-    group: Group,
-    request: ShareRequest,
-    caller: Caller,
-    reply: fn(ShareState) -> Reply,
-) {
-    if let Err(failure) = check_enabled(client) {
-        return caller.fail(failure);
-    }
+fn submit(group: Group, request: ShareRequest, caller: Caller, reply: fn(ShareState) -> Reply) {
     let Group { id, coordinator } = group;
     coordinator.decide(
         |now, core, effects| match core.change_share(now, &id, request, effects) {

@@ -78,8 +78,8 @@ async fn check_can_stop(host: &Host, token: &Held) -> Result<(), Failure> {
                 .and_then(Value::as_str)
                 .unwrap_or_default()
         };
-        // Waiting ends neither of these.
-        if !matches!(field("code"), "too_few_copies" | "old_release") {
+        // Waiting does not add copies.
+        if field("code") != "too_few_copies" {
             return Err(Failure::conflict(field("code"), field("reason")));
         }
     }
