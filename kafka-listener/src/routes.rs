@@ -13,7 +13,7 @@ use sha2::{Digest, Sha256};
 
 use crate::topics::Topic;
 
-/// The broker that a call goes to. `None` outside a cluster, where the configured broker serves everything.
+/// The broker that a call goes to. `None` for a shard that is not assigned yet, whose calls the configured broker answers.
 pub(crate) type Target = Option<BrokerId>;
 
 /// A listener as Kafka clients see it.

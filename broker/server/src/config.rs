@@ -1,7 +1,7 @@
 //! Loads the broker's configuration from defaults, then the file, then the environment, then flags.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use felix_meta::SyncMode;
@@ -22,8 +22,8 @@ pub struct Config {
     /// The address for `/live`, `/ready`, `/metrics` and the operator's other paths. They use plain HTTP, and the first
     /// three need no token, so keep it private.
     pub metrics_listen: SocketAddr,
-    /// The directory for logs. Without it, the broker serves only in-memory streams.
-    pub data_dir: Option<PathBuf>,
+    /// The directory for logs and for the broker's identity.
+    pub data_dir: PathBuf,
     /// File with the keys that encrypt history in the object store. Every broker needs the same keys. Without it,
     /// history is not encrypted.
     pub history_key_file: Option<PathBuf>,
@@ -32,7 +32,8 @@ pub struct Config {
     pub history_cache_bytes: u64,
     /// This broker's name in the cluster; lowercase letters, digits, `-`, `.`, `_`.
     pub node_id: String,
-    /// The address for other brokers (TCP, mutual TLS). Setting it makes this broker a member of the cluster.
+    /// The address for other brokers (TCP, mutual TLS). Without it, the broker listens on a free port of loopback, and
+    /// must be the only one in its cluster.
     pub peer_listen: Option<SocketAddr>,
     /// The `host:port` that the broker advertises to other brokers. Defaults to `peer_listen`.
     pub peer_advertise: Option<String>,
@@ -95,18 +96,6 @@ pub struct Config {
     /// Bytes that may be in flight to one client connection.
     #[serde(deserialize_with = "bytes")]
     pub subscriber_egress_max_bytes: u64,
-    /// Has no effect, because a subscriber's backlog is limited in bytes.
-    pub subscriber_queue_capacity: Option<u64>,
-    /// Has no effect, because each subscription has its own task.
-    pub subscriber_writer_lanes: Option<u64>,
-    /// Has no effect, because each subscription has its own task.
-    pub subscriber_lane_shard: Option<String>,
-    /// Has no effect, because each stream of a connection has its own task.
-    pub pub_workers_per_conn: Option<u64>,
-    /// Has no effect, because every publish waits for room.
-    pub pub_ingress_wait: Option<bool>,
-    /// Has no effect, because a majority confirms every linearizable read.
-    pub quorum_reads: Option<String>,
     /// The most client connections in total. Further connections are refused during the handshake.
     pub connections: usize,
     /// The most client connections from one remote address. Raise it when many clients sit behind one NAT.
@@ -147,7 +136,7 @@ impl Default for Config {
             listen: SocketAddr::from(([0, 0, 0, 0], 5000)),
             advertise: None,
             metrics_listen: SocketAddr::from(([127, 0, 0, 1], 8080)),
-            data_dir: None,
+            data_dir: PathBuf::from("felix-data"),
             history_key_file: None,
             history_cache_bytes: 256 * 1024 * 1024,
             node_id: "node-1".into(),
@@ -174,12 +163,6 @@ impl Default for Config {
             publish_queue_wait_timeout_ms: 2_000,
             subscriber_queue_max_bytes: 64 * 1024 * 1024,
             subscriber_egress_max_bytes: 32 * 1024 * 1024,
-            subscriber_queue_capacity: None,
-            subscriber_writer_lanes: None,
-            subscriber_lane_shard: None,
-            pub_workers_per_conn: None,
-            pub_ingress_wait: None,
-            quorum_reads: None,
             connections: crate::limits::CONNECTIONS_MAX,
             connections_per_ip: crate::limits::CONNECTIONS_PER_IP_MAX,
             transaction_timeout_max_ms: TIMEOUT_MS_MAX.into(),
@@ -225,7 +208,6 @@ pub const ENVIRONMENT: &[(&str, &str)] = &[
     ),
     ("FELIX_BROKER_PUBLISH_INFLIGHT_BYTES", "inflight_bytes"),
     ("FELIX_DURABLE_FSYNC_MODE", "durable_fsync_mode"),
-    ("FELIX_QUORUM_READS", "quorum_reads"),
     ("FELIX_MAX_CLIENT_CONNECTIONS", "connections"),
     ("FELIX_MAX_CONNECTIONS_PER_IP", "connections_per_ip"),
     (
@@ -312,24 +294,18 @@ impl Config {
                 "history_cache_bytes must be at least 8MiB",
             ));
         }
-        if let Some(peer_listen) = self.peer_listen {
-            if self.data_dir.is_none() {
-                return Err(ConfigRefused::Conflict(
-                    "a broker with peer_listen needs a data_dir",
-                ));
-            }
-            if (self.listen.ip().is_unspecified() && self.advertise.is_none())
-                || (peer_listen.ip().is_unspecified() && self.peer_advertise.is_none())
-            {
-                return Err(ConfigRefused::Conflict(
-                    "other machines cannot reach a wildcard address: set advertise and peer_advertise",
-                ));
-            }
-            if self.quorum_timeout_ms == 0 {
-                return Err(ConfigRefused::Conflict(
-                    "quorum_timeout_ms must be at least 1",
-                ));
-            }
+        if let Some(peer_listen) = self.peer_listen
+            && ((self.listen.ip().is_unspecified() && self.advertise.is_none())
+                || (peer_listen.ip().is_unspecified() && self.peer_advertise.is_none()))
+        {
+            return Err(ConfigRefused::Conflict(
+                "other machines cannot reach a wildcard address: set advertise and peer_advertise",
+            ));
+        }
+        if self.quorum_timeout_ms == 0 {
+            return Err(ConfigRefused::Conflict(
+                "quorum_timeout_ms must be at least 1",
+            ));
         }
         if self.node_id.parse::<felix_model::NodeId>().is_err() {
             return Err(ConfigRefused::Conflict(
@@ -344,44 +320,16 @@ impl Config {
         felix_process::to_toml(self)
     }
 
-    /// Logs a warning for each key that is set and has no effect.
-    pub(crate) fn warn_of_unneeded(&self) {
-        let lanes = "each subscription has its own task, so there are no lanes";
-        let keys = [
-            (
-                "subscriber_queue_capacity",
-                self.subscriber_queue_capacity.is_some(),
-                "subscribers of durable streams read the log, and subscriber_queue_max_bytes bounds the others",
-            ),
-            (
-                "subscriber_writer_lanes",
-                self.subscriber_writer_lanes.is_some(),
-                lanes,
-            ),
-            (
-                "subscriber_lane_shard",
-                self.subscriber_lane_shard.is_some(),
-                lanes,
-            ),
-            (
-                "pub_workers_per_conn",
-                self.pub_workers_per_conn.is_some(),
-                "each stream of a connection has its own task",
-            ),
-            (
-                "pub_ingress_wait",
-                self.pub_ingress_wait.is_some(),
-                "every publish waits for room, up to publish_queue_wait_timeout_ms",
-            ),
-            (
-                "quorum_reads",
-                self.quorum_reads.is_some(),
-                "a majority confirms every linearizable read, so none relies on a lease",
-            ),
-        ];
-        for (key, _, why) in keys.into_iter().filter(|(_, is_set, _)| *is_set) {
-            tracing::warn!(key, "this setting is not needed and has no effect: {why}");
-        }
+    /// The `host:port` for clients. Without `advertise`, a wildcard stands for the address at which the client arrived.
+    pub(crate) fn advertised(&self, port: u16, reached_at: Option<IpAddr>) -> String {
+        self.advertise.clone().unwrap_or_else(|| {
+            let mut candidates = [self.listen.ip()]
+                .into_iter()
+                .chain(reached_at)
+                .map(|ip| ip.to_canonical());
+            let ip = candidates.find(|ip| !ip.is_unspecified());
+            SocketAddr::new(ip.unwrap_or(Ipv4Addr::LOCALHOST.into()), port).to_string()
+        })
     }
 
     /// Returns the sync mode for a log: `asked` or this broker's minimum, whichever is stricter.
@@ -480,7 +428,7 @@ mod tests {
     #[test]
     fn the_printed_configuration_can_be_read_back() {
         let config = Config {
-            data_dir: Some("/var/lib/felix".into()),
+            data_dir: "/var/lib/felix".into(),
             ..Config::default()
         };
         assert_eq!(from_toml(&config.to_toml()).unwrap(), config);

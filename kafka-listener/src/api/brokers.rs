@@ -136,13 +136,13 @@ impl RequestContext {
     }
 
     /// The address at which to call a broker. Returns `None` if the login's default connection should be used, as it is
-    /// for a standalone broker and for the broker in this process.
+    /// for a cluster's only broker and for the broker in this process.
     fn address(&self, broker: Target) -> Option<String> {
         let id = broker?;
         let catalogue = self.shared.names.catalogue();
         let broker = catalogue.cluster().broker(id)?;
         let is_here = self.shared.upstream.is_in_process()
             && Node::beside(broker).as_ref() == Some(&self.shared.node);
-        (!is_here).then(|| broker.spec.client_addr.clone())
+        (!is_here && !catalogue.cluster().has_one_broker()).then(|| broker.spec.client_addr.clone())
     }
 }

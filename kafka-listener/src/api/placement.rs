@@ -75,7 +75,7 @@ pub(super) fn resolve_new(
 ) -> Result<Replicas, Refused> {
     let replicas = resolve(context, ids, copies)?;
     let names = &context.shared.names;
-    if replicas.is_empty() || names.catalogue().cluster().brokers().count() == 1 {
+    if replicas.is_empty() || names.catalogue().cluster().has_one_broker() {
         return Ok(Vec::new());
     }
     if !context.login.may_move_shards(names, now()) {

@@ -16,7 +16,7 @@ pub struct BrokerPorts {
     pub kafka: SocketAddr,
     /// The Kafka listener's metrics.
     pub kafka_admin: SocketAddr,
-    /// The listener for other brokers, or `None` for a standalone broker.
+    /// The listener for other brokers, or `None` if there are none.
     pub peer: Option<SocketAddr>,
 }
 
@@ -54,7 +54,7 @@ impl Wiring {
     pub fn connect_broker(&self, configs: &mut BrokerConfigs) {
         let broker = &mut configs.broker;
         broker.node_id.clone_from(&self.name);
-        broker.data_dir = Some(self.data_dir.clone());
+        broker.data_dir.clone_from(&self.data_dir);
         broker.listen = self.ports.broker;
         broker.metrics_listen = self.ports.broker_admin;
         broker.peer_listen = self.ports.peer;

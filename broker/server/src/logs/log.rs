@@ -47,8 +47,7 @@ pub(crate) struct Store {
     pub(crate) journal: Arc<Journal>,
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) root: PathBuf,
-    /// Set at startup if this broker belongs to a cluster.
-    pub(crate) cluster: OnceLock<Arc<Cluster>>,
+    pub(crate) cluster: Arc<Cluster>,
     pub(crate) holds: Arc<BackupHolds>,
     pub(crate) remote: ObjectStore,
     pub(super) losses: Losses,
@@ -125,18 +124,19 @@ impl RecoveredLog {
 
 impl Store {
     pub(crate) fn new(
-        journal: Journal,
-        disk: Arc<dyn Disk>,
+        journal: Arc<Journal>,
         root: &Path,
+        cluster: Arc<Cluster>,
         metrics: Arc<Metrics>,
     ) -> Arc<Self> {
+        let disk = journal.disk();
         Arc::new(Self {
-            journal: Arc::new(journal),
+            journal,
             losses: Losses::new(Arc::clone(&disk), root),
             single_copies: SingleCopies::load(Arc::clone(&disk), root),
             disk,
             root: root.to_owned(),
-            cluster: OnceLock::new(),
+            cluster,
             holds: Arc::default(),
             remote: ObjectStore::default(),
             corrupt: Mutex::default(),
@@ -164,8 +164,8 @@ impl Store {
         let space = SpaceGate::new(self, spec, role, self.metrics.storage_full.clone());
         let directory = spec.directory.display();
         let completions = Arc::clone(&progress) as Arc<dyn Completions>;
-        if let (Some(cluster), Some(quorum)) = (self.cluster.get(), &progress.quorum) {
-            let leading = cluster.replicas.lead(&spec.id, completions);
+        if let Some(quorum) = &progress.quorum {
+            let leading = self.cluster.replicas.lead(&spec.id, completions);
             let leader = tokio::runtime::Handle::current().block_on(leading).ok();
             let leader = leader
                 .filter(|leader| role == Role::Leader(leader.generation))
@@ -184,10 +184,8 @@ impl Store {
                 },
             });
         }
-        if let Some(cluster) = self.cluster.get() {
-            let ending = cluster.replicas.make_single(&spec.id, &spec.directory);
-            tokio::runtime::Handle::current().block_on(ending)?;
-        }
+        let ending = self.cluster.replicas.make_single(&spec.id, &spec.directory);
+        tokio::runtime::Handle::current().block_on(ending)?;
         let opened = self
             .journal
             .open_log(&spec.directory, spec.options(), spec.sync, completions);

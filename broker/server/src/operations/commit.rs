@@ -23,7 +23,6 @@ use super::publish::{Ack, reserve};
 use super::submit::{Request, Target, submit};
 use crate::errors::{NotPublished, closed, not_appended};
 use crate::logs::cluster::leadership::Leadership;
-use crate::logs::stream::marker::Marker;
 use crate::logs::stream::shard::StateListing;
 use crate::logs::stream::shard::{StreamActor, read_commit};
 use crate::logs::stream::{Kind, StreamHandle, StreamSpec, state_snapshot};
@@ -278,10 +277,7 @@ async fn prepare(
     let spec = to.handle.spec();
     to.client.charge(&spec, bytes, 1, None)?;
     let grant = reserve(shared, &spec.id.tenant, bytes, 1, Ack::Committed).await?;
-    shared
-        .shards
-        .mark(to.handle, to.shard, Marker::Commits)
-        .await?;
+    shared.shards.mark_commits(to.handle, to.shard).await?;
     shared
         .shards
         .cover_commits(to.handle, to.shard, actor)

@@ -96,9 +96,7 @@ async fn describe<S: Registered>(
     if shard.0 >= view.shards {
         return;
     }
-    if let Some(cluster) = registry.cluster() {
-        describe_replica(cluster, &spec.key(shard), view).await;
-    }
+    describe_replica(registry.cluster(), &spec.key(shard), view).await;
     if let Err(why) = registry.role(&spec, shard) {
         view.reason = Some(why.reason().into());
         view.detail = Some(why.to_string());

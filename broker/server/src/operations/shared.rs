@@ -1,8 +1,7 @@
 //! Holds the state that all requests share, and looks up streams and caches by name.
 
-use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
 
 use felix_auth::{Action, Principal, Resource};
 use felix_controlplane_client::FollowerState;
@@ -47,7 +46,7 @@ pub(crate) struct BrokerContext {
     pub(crate) coordinators: Coordinators,
     pub(crate) transactions: Transactions,
     /// The tunnels for this broker's own calls. Set at start on a member of a cluster.
-    pub(crate) peers: OnceLock<Box<dyn Tunnels>>,
+    pub(crate) peers: Box<dyn Tunnels>,
     pub(crate) connections: Arc<OpenConnections>,
     pub(crate) quotas: Quotas,
     pub(crate) storage: Mutex<Storage>,
@@ -74,10 +73,9 @@ impl BrokerContext {
 
     /// The transactions and refused deletions that keep this broker from freeing space.
     pub(crate) fn stuck_work(&self) -> StuckWork {
-        let store = self.shards.store.as_ref();
         StuckWork {
             transactions: self.stuck_transactions.lock().clone(),
-            deletion_error: store.and_then(|store| store.remote.deletion_error()),
+            deletion_error: self.shards.store.remote.deletion_error(),
         }
     }
 
@@ -102,40 +100,17 @@ impl BrokerContext {
         if self.disk_speed().stall().is_some() {
             return Err("the disk is stalled".into());
         }
-        if let Some(cluster) = self.shards.cluster() {
-            if cluster.is_left_out() {
-                return Err("cut off from the cluster".into());
-            }
-            if cluster.reachability.lock().is_blocked() {
-                return Err("most brokers cannot connect to this one".into());
-            }
+        let cluster = self.shards.cluster();
+        if cluster.is_left_out() {
+            return Err("cut off from the cluster".into());
+        }
+        if cluster.reachability.lock().is_blocked() {
+            return Err("most brokers cannot connect to this one".into());
         }
         match &*self.names.follower().state().borrow() {
             // While the control plane is unreachable, the broker serves from its own copy of the catalogue.
             FollowerState::Following | FollowerState::Retrying { .. } => Ok(()),
             FollowerState::TooOld { why } => Err(format!("catalogue: {why}")),
-        }
-    }
-
-    /// The address that this broker advertises to clients.
-    pub(crate) fn advertised(&self, reached_at: Option<IpAddr>) -> String {
-        match &self.config.advertise {
-            Some(address) => address.clone(),
-            None => {
-                let ip = if self.config.listen.ip().is_unspecified() {
-                    reached_at
-                        .unwrap_or_else(|| self.config.listen.ip())
-                        .to_canonical()
-                } else {
-                    self.config.listen.ip()
-                };
-                let ip = if ip.is_unspecified() {
-                    IpAddr::from([127, 0, 0, 1])
-                } else {
-                    ip
-                };
-                SocketAddr::new(ip, self.port).to_string()
-            }
         }
     }
 
@@ -248,21 +223,17 @@ impl BrokerContext {
 
     /// Saves the end offsets of the unreplicated logs. Blocking.
     pub(crate) fn save_single_copies(&self) {
-        if let Some(store) = &self.shards.store {
-            store.save_single_copies();
-        }
+        self.shards.store.save_single_copies();
     }
 
     /// The lines of `losses.txt`. Blocking.
     pub(crate) fn losses(&self) -> Vec<String> {
-        let store = self.shards.store.as_ref();
-        store.map(|store| store.list_losses()).unwrap_or_default()
+        self.shards.store.list_losses()
     }
 
     /// Whether this broker's disk is too full for new records.
     pub(crate) fn is_disk_full(&self) -> bool {
-        let store = self.shards.store.as_ref();
-        store.is_some_and(|store| store.journal.is_full())
+        self.shards.store.journal.is_full()
     }
 
     pub(crate) fn disk_speed(&self) -> DiskSpeed {
@@ -275,9 +246,8 @@ impl BrokerContext {
         self.shards.count_drops();
         super::transactions::hanging::measure(self);
         let metrics = &self.metrics;
-        if let Some(cluster) = self.shards.cluster() {
-            cluster.measure(&self.survey(cluster), metrics);
-        }
+        let cluster = self.shards.cluster();
+        cluster.measure(&self.survey(cluster), metrics);
         metrics.clock_skew.set(crate::clock::skew().unwrap_or(0.0));
         metrics.flush_latency.set(self.disk_speed().latency());
         metrics.disk_full.set(u8::from(self.is_disk_full()));
@@ -287,10 +257,7 @@ impl BrokerContext {
         metrics.inflight_bytes.set(as_gauge(self.queue.in_use()));
         metrics.queued.set(as_gauge(self.queue.queued() as u64));
         metrics.shards_corrupt.set(as_gauge(
-            self.shards
-                .store
-                .as_ref()
-                .map_or(0, |store| store.corrupt().len() as u64)
+            self.shards.store.corrupt().len() as u64
                 + self.shards.damaged()
                 + self.caches.damaged(),
         ));
@@ -313,11 +280,10 @@ impl BrokerContext {
             .set(as_gauge(totals.dead_letters));
         metrics.group_trimmed.set(as_gauge(totals.trimmed));
         metrics.scheduled.set(as_gauge(totals.schedules));
-        if let Some(store) = &self.shards.store {
-            metrics
-                .free_bytes
-                .set(as_gauge(store.journal.space().available));
-        }
+        let store = &self.shards.store;
+        metrics
+            .free_bytes
+            .set(as_gauge(store.journal.space().available));
     }
 }
 

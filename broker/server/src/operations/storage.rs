@@ -39,11 +39,10 @@ impl BrokerContext {
     pub(crate) fn measure_storage(&self) {
         let began = Instant::now();
         let mut report = StorageReport::default();
-        if let Some(store) = &self.shards.store {
-            felix_journal::usage::by_namespace(&store.root, |tenant, namespace, bytes| {
-                report.entry(tenant, namespace).disk_bytes += bytes;
-            });
-        }
+        let store = &self.shards.store;
+        felix_journal::usage::by_namespace(&store.root, |tenant, namespace, bytes| {
+            report.entry(tenant, namespace).disk_bytes += bytes;
+        });
         for OpenShard { handle, actor, .. } in self.shards.open_shards() {
             let spec = handle.spec();
             let usage = report.entry(spec.id.tenant.as_str(), spec.id.namespace.as_str());

@@ -128,8 +128,7 @@ pub(crate) struct Router {
     answered: Notify,
     /// Once this is set, requests that wait for their shards are refused with this failure.
     revoked: OnceLock<Failure>,
-    /// `None` on a standalone broker.
-    tunnels: Option<Box<dyn Tunnels>>,
+    tunnels: Box<dyn Tunnels>,
     /// Whether the requests come from another broker.
     is_relay: bool,
 }
@@ -245,7 +244,7 @@ async fn carry_out<R: Request>(
                     router: Arc::clone(&to.client.router),
                     shard: to.key(),
                 },
-                cluster.map(|cluster| cluster.forwarded.token()),
+                cluster.forwarded.token(),
             );
             Box::pin(request.forward(to, Leader::new(tunnel, owner, unanswered))).await;
         }
@@ -270,12 +269,7 @@ async fn hold<R: Request>(to: Target<'_, R::Spec>, mut request: R) {
     let handle = Arc::clone(to.handle);
     let shard = to.shard;
     // Track the waiting request like a forwarded one, so that shutdown waits for it.
-    let unanswered = client
-        .shared
-        .shards
-        .cluster()
-        .filter(|_| R::DELAYS_SHUTDOWN)
-        .map(|it| it.forwarded.token());
+    let unanswered = R::DELAYS_SHUTDOWN.then(|| client.shared.shards.cluster().forwarded.token());
     let held = Box::pin(async move {
         let _counted = (room, unanswered);
         let router = &client.router;
@@ -316,10 +310,10 @@ fn find_way<R: Request>(to: Target<'_, R::Spec>, may_forward: bool) -> Dispatch<
             false => Dispatch::Pending,
         };
     }
-    if let Some(tunnels) = to.client.router.tunnels.as_ref().filter(|_| may_forward)
+    if may_forward
         && let Err(NotServed::Elsewhere(leader, owner)) = registry.role(&to.handle.spec(), to.shard)
-        && registry.cluster().is_some_and(|it| it.reaches(leader))
-        && let Some(tunnel) = tunnels.get(leader)
+        && registry.cluster().reaches(leader)
+        && let Some(tunnel) = to.client.router.tunnels.get(leader)
     {
         return Dispatch::Leader(tunnel, owner);
     }
@@ -329,16 +323,16 @@ fn find_way<R: Request>(to: Target<'_, R::Spec>, may_forward: bool) -> Dispatch<
 /// Opens the shard, or a tunnel to its leader. It gives up when the shard has had no leader for `failover_hold_ms`.
 async fn wait_for_way<R: Request>(to: Target<'_, R::Spec>, may_forward: bool) -> Dispatch<R::Spec> {
     let router = &to.client.router;
-    let tunnels = router.tunnels.as_ref().filter(|_| may_forward);
-    let forwarding = tunnels.zip(to.client.shared.shards.cluster());
+    let tunnels = &router.tunnels;
+    let cluster = to.client.shared.shards.cluster();
     let mut is_refreshed = !router.is_relay;
     loop {
-        let (leader, owner, (tunnels, cluster)) = match (R::admit(to).await, forwarding) {
-            (Ok(admission), _) => return Dispatch::Here(admission),
-            (Err(OpenFailed::NotServed(NotServed::Elsewhere(leader, owner))), Some(forwarding)) => {
-                (leader, owner, forwarding)
+        let (leader, owner) = match R::admit(to).await {
+            Ok(admission) => return Dispatch::Here(admission),
+            Err(OpenFailed::NotServed(NotServed::Elsewhere(leader, owner))) if may_forward => {
+                (leader, owner)
             }
-            (Err(error), _) => return Dispatch::Unavailable(error.failure()),
+            Err(error) => return Dispatch::Unavailable(error.failure()),
         };
         // Refresh the catalogue first. Two brokers with different catalogues would otherwise pass the request back and
         // forth.
@@ -367,7 +361,7 @@ async fn wait_for_way<R: Request>(to: Target<'_, R::Spec>, may_forward: bool) ->
 }
 
 impl Router {
-    pub(crate) fn new(tunnels: Option<Box<dyn Tunnels>>, is_relay: bool) -> Self {
+    pub(crate) fn new(tunnels: Box<dyn Tunnels>, is_relay: bool) -> Self {
         Self {
             routes: Mutex::default(),
             room: Arc::new(Semaphore::new(HELD_BYTES_MAX)),

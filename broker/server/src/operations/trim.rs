@@ -188,7 +188,7 @@ pub(crate) async fn headers(
     let handle = shared.find(id).await?;
     let spec = handle.spec();
     let directory = shared.shards.log_spec(&spec, shard).ok()?.directory;
-    let disk = Arc::clone(&shared.shards.store.as_ref()?.disk);
+    let disk = Arc::clone(&shared.shards.store.disk);
     let reading = tokio::task::spawn_blocking(move || {
         log_start::trim_headers(disk.as_ref(), &directory, start)
     });

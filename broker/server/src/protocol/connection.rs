@@ -136,14 +136,18 @@ impl ClientConnection {
         let Some(link) = self.link().cloned() else {
             return;
         };
-        if self.service.dialer.is_none() || self.will_warn.swap(true, Ordering::Relaxed) {
+        if self.will_warn.swap(true, Ordering::Relaxed) {
             return;
         }
         let leaving = self.shared.leaving.clone();
+        let catalogue = self.shared.names.follower().clone();
         tokio::spawn(async move {
             tokio::select! {
-                () = link.closed() => return,
-                () = leaving.cancelled() => {}
+            () = link.closed() => return,
+            () = leaving.cancelled() => {}
+            }
+            if catalogue.current().cluster().has_one_broker() {
+                return;
             }
             let notice = Failure::new(Code::Draining, "the broker is shutting down");
             // A client that misses the warning still sees the connection close.

@@ -31,15 +31,11 @@ pub(crate) fn moved(
         addr: None,
         generation: 0,
     };
-    match shared.shards.cluster() {
-        None => moved.node_id = Some(shared.config.node_id.clone()),
-        Some(cluster) => {
-            if let Ok((id, owner)) = Cluster::leader(&cluster.catalogue.current(), key) {
-                moved.node_id = Some(owner.node_id);
-                moved.addr = owner.addr.filter(|_| id != cluster.me);
-                moved.generation = owner.generation;
-            }
-        }
+    let cluster = shared.shards.cluster();
+    if let Ok((id, owner)) = Cluster::leader(&cluster.catalogue.current(), key) {
+        moved.node_id = Some(owner.node_id);
+        moved.addr = owner.addr.filter(|_| id != cluster.me);
+        moved.generation = owner.generation;
     }
     Ending::Moved(moved)
 }

@@ -19,14 +19,13 @@ use crate::operations::shared::BrokerContext;
 pub(crate) struct Service {
     pub(crate) shared: Arc<BrokerContext>,
     served: Served,
-    /// `None` on a standalone broker.
-    pub(crate) dialer: Option<Arc<dyn Dialer>>,
+    pub(crate) dialer: Arc<dyn Dialer>,
     pub(super) principals: Principals,
     pub(crate) logins: Arc<Logins>,
 }
 
 impl Service {
-    pub(crate) fn new(shared: Arc<BrokerContext>, dialer: Option<Arc<dyn Dialer>>) -> Arc<Self> {
+    pub(crate) fn new(shared: Arc<BrokerContext>, dialer: Arc<dyn Dialer>) -> Arc<Self> {
         Arc::new(Self {
             shared,
             dialer,

@@ -59,8 +59,7 @@ impl StreamState {
         if !peer.extensions.is_empty() {
             connection.has_extensions.store(true, Ordering::Release);
         }
-        let dialer = connection.service.dialer.as_ref();
-        let tunnels = dialer.map(|dialer| Box::new(ClientTunnels::new(dialer, Some(&login))) as _);
+        let tunnels = Box::new(ClientTunnels::new(&connection.service.dialer, Some(&login)));
         let router = Router::new(tunnels, matches!(connection.transport, Transport::Tunnel));
         Self {
             connection: Arc::clone(connection),

@@ -27,8 +27,6 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// Why a backup failed. Any files that it wrote are unusable.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum BackupRefused {
-    #[error("this broker has no data directory: there is nothing to copy")]
-    NoStore,
     #[error(
         "this broker is part of a cluster and leads only some shards; {}",
         Remedy::BackUpCluster
@@ -53,7 +51,6 @@ pub(crate) enum BackupRefused {
 impl BackupRefused {
     pub(crate) fn code(&self) -> &'static str {
         match self {
-            Self::NoStore => "no_storage",
             Self::Clustered => "clustered",
             Self::HistoryInUse => "history_in_use",
             Self::Copy { source, .. } if source.is_store_outage => "store_unavailable",
@@ -78,7 +75,7 @@ pub(crate) async fn write(
     to: PathBuf,
     copies_history: bool,
 ) -> Result<ShardsCopied, BackupRefused> {
-    if shared.shards.cluster().is_some() {
+    if !shared.shards.cluster().has_one_broker() {
         return Err(BackupRefused::Clustered);
     }
     let mut attempts = 0;
@@ -299,7 +296,7 @@ async fn on_disk<T: Send + 'static>(
     shared: &BrokerContext,
     work: impl FnOnce(&Store) -> Result<T, BackupRefused> + Send + 'static,
 ) -> Result<T, BackupRefused> {
-    let store = shared.shards.store.clone().ok_or(BackupRefused::NoStore)?;
+    let store = Arc::clone(&shared.shards.store);
     tokio::task::spawn_blocking(move || work(&store))
         .await
         .map_err(|_| BackupRefused::Interrupted)?

@@ -58,8 +58,7 @@ pub(super) async fn take_wanted(
         pause_ms,
     }: StepWanted,
 ) -> Result<Vec<ShardEnd>, CopyFailed> {
-    let store = shared.shards.store.as_ref();
-    let store = store.ok_or_else(|| failed("this broker has no data directory"))?;
+    let store = &shared.shards.store;
     let holds = Arc::clone(&store.holds);
     if matches!(step, Step::Pause | Step::Confirm | Step::Renew) && !holds.renew(backup) {
         return Err(failed(

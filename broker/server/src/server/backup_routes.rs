@@ -81,11 +81,10 @@ pub trait BackupAccess: Clone + Send + Sync + 'static {
     ) -> impl Future<Output = Result<(), Self::Refusal>> + Send;
 }
 
-/// Builds the routes of a backup. Each shard is copied into `staging` while it is sent. A broker without a data
-/// directory has no `staging`.
+/// Builds the routes of a backup. Each shard is copied into `staging` while it is sent.  
 pub fn backup_router<Access: BackupAccess>(
     copier: ShardCopier,
-    staging: Option<PathBuf>,
+    staging: PathBuf,
     access: Access,
 ) -> Router {
     let uploads = super::restore::router(&copier.0);
@@ -114,10 +113,6 @@ pub fn backup_router<Access: BackupAccess>(
         if let Err(refusal) = access.authorize_download(&caller, &target).await {
             return refusal.into_response();
         }
-        let Some(staging) = staging else {
-            let why = "this broker has no data directory";
-            return failed(StatusCode::CONFLICT, "no_storage", why);
-        };
         if let Err(error) = std::fs::create_dir_all(&staging) {
             return not_copied(&super::shard_copy::failed(error));
         }
@@ -133,11 +128,9 @@ pub fn backup_router<Access: BackupAccess>(
 
 /// Builds the routes for the broker's own port, and removes the copies that a crash left behind.
 pub(super) fn router(shared: &Arc<BrokerContext>, api: Api) -> Router {
-    let store = shared.shards.store.as_ref();
-    let staging = store.map(|store| store.root.join(STAGING));
-    if let Some(staging) = &staging
-        && staging.exists()
-        && let Err(error) = std::fs::remove_dir_all(staging)
+    let staging = shared.shards.store.root.join(STAGING);
+    if staging.exists()
+        && let Err(error) = std::fs::remove_dir_all(&staging)
     {
         tracing::warn!(%error, "cannot remove the copies of an earlier backup");
     }

@@ -3,7 +3,9 @@
 //! Retention dates records by the modification times of their files. A file that was written under a slow clock still
 //! looks old after the clock is corrected.
 
-use felix_journal::{DiskError, RealDisk, durable};
+use std::path::Path;
+
+use felix_journal::{Disk, DiskError, RealDisk, durable};
 use felix_model::TimeMs;
 use felix_model::codec;
 
@@ -12,8 +14,8 @@ use crate::logs::log::Store;
 
 const FILE: &str = "file-time-floor";
 
-pub(super) fn load(store: &Store) -> Result<(), DiskError> {
-    if let Some(bytes) = durable::read(store.disk.as_ref(), &store.root.join(FILE))? {
+pub(super) fn load(disk: &dyn Disk, root: &Path) -> Result<(), DiskError> {
+    if let Some(bytes) = durable::read(disk, &root.join(FILE))? {
         RealDisk::raise_file_time_floor(decode(&bytes).unwrap_or_else(now));
     }
     Ok(())

@@ -155,8 +155,7 @@ impl BrokerContext {
                 ResourceId::Cache,
             )
             .await;
-        let known = self.shards.store.as_ref().map(|it| it.single_copies());
-        for (log, key) in known.unwrap_or_default() {
+        for (log, key) in self.shards.store.single_copies() {
             let catalogue = self.names.catalogue();
             match &key.resource {
                 ResourceId::Stream(id) => {
@@ -174,10 +173,7 @@ impl BrokerContext {
 
 /// Updates the peers, and the shards whose assignments changed.
 fn apply_assignments(shared: &BrokerContext, before: &Catalogue, after: &Catalogue) {
-    let Some(cluster) = shared.shards.cluster() else {
-        return;
-    };
-    cluster.set_peers(after);
+    shared.shards.cluster().set_peers(after);
     let old = before.cluster();
     let new = after.cluster();
     let changed = after.changed_since(before).unwrap_or_else(|| {

@@ -26,20 +26,19 @@ const DELETES_IN_FLIGHT: usize = 16;
 
 /// Runs until the broker stops.
 pub(super) async fn run(shared: &BrokerContext, api: &Api, keys: &Keys) {
-    if let Some(store) = &shared.shards.store {
-        let space = async {
-            loop {
-                let free_bytes = store.journal.space().available;
-                store.remote.note_free_bytes(Instant::now(), free_bytes);
-                sleep(INTERVAL).await;
-            }
-        };
-        tokio::join!(
-            follow(shared, &store.remote, api, keys),
-            remove_deleted(shared, &store.remote, api),
-            space
-        );
-    }
+    let store = &shared.shards.store;
+    let space = async {
+        loop {
+            let free_bytes = store.journal.space().available;
+            store.remote.note_free_bytes(Instant::now(), free_bytes);
+            sleep(INTERVAL).await;
+        }
+    };
+    tokio::join!(
+        follow(shared, &store.remote, api, keys),
+        remove_deleted(shared, &store.remote, api),
+        space
+    );
 }
 
 async fn follow(shared: &BrokerContext, remote: &ObjectStore, api: &Api, keys: &Keys) {
@@ -156,7 +155,7 @@ async fn remove_deleted(shared: &BrokerContext, remote: &ObjectStore, api: &Api)
     }
 }
 
-/// Whether this is the live broker with the lowest id, or a single node.
+/// Whether this is the live broker with the lowest id.
 fn is_first_broker(shared: &BrokerContext, catalogue: &Catalogue) -> bool {
     let mut brokers = catalogue.cluster().brokers();
     let first = brokers.find(|broker| broker.is_live());

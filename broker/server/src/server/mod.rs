@@ -20,8 +20,8 @@ mod storage;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use felix_controlplane_client::{CredentialEvent, Held};
@@ -82,7 +82,7 @@ pub struct Running {
     stop_heartbeats: CancellationToken,
     tasks: TaskTracker,
     connections: TaskTracker,
-    data_dir: Option<DataDir>,
+    data_dir: DataDir,
 }
 
 /// How a broker stopped.
@@ -119,13 +119,8 @@ async fn launch(config: Config, embedding: Embedding) -> Result<Running, StartRe
         .transpose()
         .map_err(StartRefused::HistoryKeys)?;
     let metrics = Arc::new(Metrics::new());
-    let follow::Following {
-        api,
-        follower,
-        credential,
-    } = follow::follow(&config, embedding.token, &metrics).await?;
-    config.warn_of_unneeded();
-    let names = Names::new(follower);
+    let following = follow::follow(&config, embedding.token, &metrics).await?;
+    cluster::may_join::check(&config, &following.follower).await?;
     let bad_name = |_| ConfigRefused::Conflict("node_id or the cluster's name is not a valid name");
     let node: NodeId = config.node_id.parse().map_err(bad_name)?;
     let cluster: ClusterId = embedding
@@ -135,13 +130,7 @@ async fn launch(config: Config, embedding: Embedding) -> Result<Running, StartRe
         .parse()
         .map_err(bad_name)?;
     let files = file_limit::raise();
-    let (data_dir, store) = match &config.data_dir {
-        Some(directory) => {
-            let (data_dir, store) = open_store(directory, &cluster, &node, &metrics, files)?;
-            (Some(data_dir), Some(store))
-        }
-        None => (None, None),
-    };
+    let (data_dir, journal) = open_journal(&config.data_dir, &cluster, &node, files)?;
     let listen::Listening { address, quic, tcp } =
         listen::open(config.listen, &configs).map_err(|source| StartRefused::Listen {
             address: config.listen,
@@ -157,17 +146,28 @@ async fn launch(config: Config, embedding: Embedding) -> Result<Running, StartRe
         address: config.metrics_listen,
         source,
     })?;
+    let port = address.port();
+    let member = cluster::join::join(&config, &following, &journal, node, port, &metrics).await?;
+    let follow::Following {
+        api,
+        follower,
+        credential,
+    } = following;
     // When the disk fills up, the writes in flight must fit into its reserved space.
-    let inflight_bytes = store.as_ref().map_or(config.inflight_bytes, |store| {
-        store.journal.room().limit(config.inflight_bytes)
-    });
-    let shards = Streams::new(store.clone(), Arc::clone(&metrics));
+    let inflight_bytes = journal.room().limit(config.inflight_bytes);
+    let store = Store::new(
+        journal,
+        &config.data_dir,
+        Arc::clone(&member.cluster),
+        Arc::clone(&metrics),
+    );
+    let dialer = tunnel::dialer(&member.cluster);
     let shared = Arc::new(BrokerContext {
         coordinators: Coordinators::default(),
         transactions: Transactions::default(),
-        peers: OnceLock::new(),
-        caches: Caches::new(store, Arc::clone(&metrics)),
-        shards,
+        peers: Box::new(ClientTunnels::new(&dialer, None)),
+        caches: Caches::new(Arc::clone(&store), Arc::clone(&metrics)),
+        shards: Streams::new(store, Arc::clone(&metrics)),
         queue: FairQueue::new(
             inflight_bytes,
             config.pub_queue_depth,
@@ -179,24 +179,17 @@ async fn launch(config: Config, embedding: Embedding) -> Result<Running, StartRe
         storage: Mutex::default(),
         stuck_transactions: Mutex::default(),
         disk: Mutex::default(),
-        port: address.port(),
+        port,
         leaving: CancellationToken::new(),
         draining: AtomicBool::new(false),
         config,
         metrics,
-        names,
+        names: Names::new(follower),
     });
     quotas::apply_to_streams(&shared);
     limits::start(&shared);
     let admin_api = api.clone();
     let backups = backup_routes::router(&shared, api.clone());
-    let member = cluster::join::join(&shared, api.clone(), credential.as_ref(), node).await?;
-    let dialer = shared.shards.cluster().map(tunnel::dialer);
-    if let Some(dialer) = &dialer {
-        shared
-            .peers
-            .get_or_init(|| Box::new(ClientTunnels::new(dialer, None)));
-    }
     let running = Running {
         stop_heartbeats: CancellationToken::new(),
         service: Service::new(Arc::clone(&shared), dialer),
@@ -221,24 +214,15 @@ async fn launch(config: Config, embedding: Embedding) -> Result<Running, StartRe
     });
     running.accept_clients(configs, tcp, files, backups);
     running.spawn(admin, admin_api);
-    if let Some(member) = member {
-        let membership = member.run(Arc::clone(&running.shared));
-        running.tasks.spawn(
-            running
-                .stop_heartbeats
-                .clone()
-                .run_until_cancelled_owned(membership),
-        );
-        running.until_stopped(cluster::isolation::shed_clients(Arc::clone(
-            &running.shared,
-        )));
-        running.until_stopped(tunnel::accept(Arc::clone(&running.service)));
-    } else {
-        running.until_stopped(cluster::probes::watch_own_clock());
-        running.until_stopped(cluster::join::retire_when_cluster_forms(Arc::clone(
-            &running.shared,
-        )));
-    }
+    let membership = member.run(Arc::clone(&running.shared));
+    let stop_heartbeats = running.stop_heartbeats.clone();
+    running
+        .tasks
+        .spawn(stop_heartbeats.run_until_cancelled_owned(membership));
+    running.until_stopped(cluster::isolation::shed_clients(Arc::clone(
+        &running.shared,
+    )));
+    running.until_stopped(tunnel::accept(Arc::clone(&running.service)));
     if let Some(credential) = credential {
         running.until_stopped(credential.keep(running.renewal_counter()));
     }
@@ -263,23 +247,18 @@ fn server_configs(config: &Config, given: Option<Identity>) -> Result<ServerConf
     }
 }
 
-fn open_store(
+fn open_journal(
     directory: &Path,
     cluster: &ClusterId,
     node: &NodeId,
-    metrics: &Arc<Metrics>,
     files: usize,
-) -> Result<(DataDir, Arc<Store>), StartRefused> {
+) -> Result<(DataDir, Arc<Journal>), StartRefused> {
     let disk: Arc<dyn felix_journal::Disk> = Arc::new(RealDisk);
     let data_dir = DataDir::open(disk.as_ref(), directory, cluster, node)?;
     let options = JournalOptions::for_file_limit(files).with_cores(crate::cores::count());
     let journal = Journal::start(disk, directory, options)?;
     journal.room().keep_ballast();
-    let disk = journal.disk();
-    Ok((
-        data_dir,
-        Store::new(journal, disk, directory, Arc::clone(metrics)),
-    ))
+    Ok((data_dir, Arc::new(journal)))
 }
 
 impl Running {
@@ -318,9 +297,8 @@ impl Running {
 
     /// Makes the broker check all ports of the other hosts, for a cluster whose brokers run in `felix-host`.
     pub fn probe_host_ports(&self) {
-        if let Some(cluster) = self.shared.shards.cluster() {
-            cluster.is_on_hosts.store(true, Ordering::Relaxed);
-        }
+        let cluster = self.shared.shards.cluster();
+        cluster.is_on_hosts.store(true, Ordering::Relaxed);
     }
 
     /// A handle that reads the problems which this broker knows of itself.
@@ -333,20 +311,16 @@ impl Running {
     /// requests and flushes its logs.
     pub async fn shutdown(self) -> Stopped {
         let cluster = self.shared.shards.cluster();
-        if let Some(cluster) = cluster {
-            Box::pin(cluster.hand_over_all()).await;
-        }
+        Box::pin(cluster.hand_over_all()).await;
         self.shared.leaving.cancel();
-        if let Some(cluster) = cluster.filter(|cluster| cluster.reaches_another_broker()) {
+        if cluster.reaches_another_broker() {
             cluster::linger::until_clients_have_left(cluster, &self.shared.connections).await;
         }
         self.shared.draining.store(true, Ordering::Relaxed);
         tracing::info!("draining");
         let answered = async {
             self.shared.queue.idle().await;
-            if let Some(cluster) = cluster {
-                cluster.forwarded.wait().await;
-            }
+            cluster.forwarded.wait().await;
         };
         let drained = tokio::time::timeout(DRAIN_TIMEOUT, answered).await.is_ok();
         let shared = &self.shared;
@@ -362,9 +336,7 @@ impl Running {
         });
         let _ = tokio::time::timeout(DRAIN_TIMEOUT, saving).await;
         self.stop_heartbeats.cancel();
-        if let Some(cluster) = cluster {
-            cluster.replicas.stop().await;
-        }
+        cluster.replicas.stop().await;
         for endpoint in &self.endpoints {
             endpoint.close(VarInt::from_u32(0), b"shutting down");
         }

@@ -18,9 +18,9 @@ impl OwnProblems {
             return Vec::new();
         };
         let mut problems = Vec::from_iter(shared.disk_speed().stall());
+        let cluster = shared.shards.cluster();
         // Otherwise the control plane has this broker's report, and compares it with the others.
-        if let Some(cluster) = shared.shards.cluster()
-            && cluster.is_left_out()
+        if cluster.is_left_out()
             && let Some(me) = cluster.catalogue.current().cluster().broker(cluster.me)
         {
             let ports = me

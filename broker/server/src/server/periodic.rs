@@ -59,16 +59,13 @@ impl Running {
         self.every(RETENTION_INTERVAL, |shared| {
             shared.shards.save_all_producers()
         });
-        if let Some(identity) = self.data_dir.as_ref().map(|dir| dir.identity().clone()) {
-            self.every(RETENTION_INTERVAL, move |shared| {
-                keep_identity(shared, &identity)
-            });
-        }
+        let identity = self.data_dir.identity().clone();
+        self.every(RETENTION_INTERVAL, move |shared| {
+            keep_identity(shared, &identity)
+        });
         let saved_floor = Arc::new(Mutex::new(TimeMs::ZERO));
         self.every(FILE_TIMES_INTERVAL, move |shared| {
-            if let Some(store) = &shared.shards.store {
-                file_times::save(store, &mut saved_floor.lock());
-            }
+            file_times::save(&shared.shards.store, &mut saved_floor.lock());
         });
         self.every(RETENTION_INTERVAL, BrokerContext::watch_single_copies);
         self.every(REPAIR_INTERVAL, BrokerContext::save_single_copies);
@@ -126,7 +123,8 @@ impl Running {
         // Not a chore, because a hung disk can take up all the blocking threads.
         let shared = Arc::clone(&self.shared);
         self.until_stopped(async move {
-            while let Some(store) = &shared.shards.store {
+            let store = &shared.shards.store;
+            loop {
                 tokio::time::sleep(speed::ROUND).await;
                 shared.disk.lock().observe(store.journal.activity());
             }
@@ -155,19 +153,14 @@ impl Running {
 }
 
 fn keep_identity(shared: &BrokerContext, identity: &felix_journal::Identity) {
-    if let Some(store) = &shared.shards.store
-        && let Err(error) = data_dir::keep_identity(store.disk.as_ref(), &store.root, identity)
-    {
+    let store = &shared.shards.store;
+    if let Err(error) = data_dir::keep_identity(store.disk.as_ref(), &store.root, identity) {
         tracing::error!(%error, "failed to write the data directory's identity, so this broker will not start from it again");
     }
 }
 
 fn update_standbys(shared: &BrokerContext) {
-    let changed = shared
-        .shards
-        .cluster()
-        .map(|cluster| cluster.take_changed());
-    for key in changed.unwrap_or_default() {
+    for key in shared.shards.cluster().take_changed() {
         match &key.resource {
             felix_meta::ResourceId::Stream(id) => shared.shards.follow(id, key.shard),
             felix_meta::ResourceId::Cache(id) => shared.caches.follow(id, key.shard),

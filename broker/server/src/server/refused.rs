@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 
 use felix_controlplane_client::CallFailed;
 use felix_journal::DataDirRefused;
+use felix_model::{NodeId, Remedy};
 
 use crate::config::ConfigRefused;
 use crate::transport::tls::TlsRefused;
@@ -35,6 +36,8 @@ pub enum StartRefused {
     /// The broker cannot register as a member of the cluster.
     #[error("this broker cannot register with the control plane: {0}")]
     Register(CallFailed),
+    #[error("broker `{0}` runs a release that cannot work beside this one; {remedy}", remedy = Remedy::UpgradeStopped)]
+    PeerTooOld(NodeId),
     /// The control plane's URL, roots or credential cannot be used.
     #[error("controlplane_url: {0}")]
     Endpoint(String),

@@ -20,7 +20,7 @@ use crate::logs::readers::position::cut_below;
 use crate::logs::registry::spec::Spec;
 use crate::logs::registry::{OpenShard, Registry};
 use crate::logs::stream::StreamSpec;
-use crate::logs::stream::marker::Marker;
+use crate::logs::stream::marker;
 use crate::logs::stream::retention::log_start::{copy_earlier_start, copy_start};
 use crate::logs::transactions::upkeep::fence_in_copy;
 use crate::operations::shared::BrokerContext;
@@ -86,7 +86,7 @@ pub(super) async fn copy_shard(
     to: PathBuf,
 ) -> Result<Option<ShardCopied>, CopyFailed> {
     let job = Job {
-        store: store(shared)?,
+        store: Arc::clone(&shared.shards.store),
         shard,
         noted,
         to,
@@ -174,12 +174,9 @@ impl Job {
             }
         }
         let copied = self.copy_data(spec, log)?;
-        // Copy the marker files last. A marker is written before the records that need it, so the copy gets every
-        // marker that its records need.
-        for marker in Marker::ALL {
-            if marker.is_at(store, &origin) {
-                durable::create(disk, &marker.path(&target)).map_err(failed)?;
-            }
+        // Copy the marker of commits last. It is written before them, so the copy gets it if its records need it.
+        if marker::exists(store, &origin) {
+            durable::create(disk, &marker::path(&target)).map_err(failed)?;
         }
         Ok(copied)
     }
@@ -332,7 +329,7 @@ pub(super) async fn open_stream(
     let spec = stream_spec(&shared.names.catalogue(), id, &shared.config);
     let served = lead(&shared.shards, spec, shard).await?;
     let handle = &served.handle;
-    let store = store(shared)?;
+    let store = Arc::clone(&shared.shards.store);
     let Some(log) = served.actor.log().filter(|_| !id.is_internal()) else {
         return Ok((served, None));
     };
@@ -359,11 +356,6 @@ pub(super) async fn open_cache(
 ) -> Result<OpenShard<CacheSpec>, CopyFailed> {
     let spec = cache_spec(&shared.names.catalogue(), id, &shared.config);
     lead(&shared.caches, spec, shard).await
-}
-
-fn store(shared: &BrokerContext) -> Result<Arc<Store>, CopyFailed> {
-    let store = shared.shards.store.clone();
-    store.ok_or_else(|| failed("this broker has no data directory"))
 }
 
 /// Opens a shard, and checks that no other broker has taken it over.

@@ -30,11 +30,7 @@ pub(super) async fn run(shared: Arc<BrokerContext>, api: Api) {
         let has_quotas = tenants.any(|tenant| catalogue.limits_storage(tenant));
         let mut elsewhere = None;
         // Failures need no report, because the catalogue's follower meets and logs them too.
-        if shared.shards.cluster().is_none() {
-            let own = shared.storage.lock().own().unwrap_or_default();
-            let reporting = api.report_storage(node, own.shortened(&catalogue));
-            let _ = timeout(CALL_TIME, Box::pin(reporting)).await;
-        } else if has_quotas {
+        if has_quotas {
             let asked = timeout(CALL_TIME, Box::pin(api.storage_elsewhere(node))).await;
             elsewhere = asked.ok().and_then(Result::ok);
         }

@@ -226,9 +226,7 @@ fn request_id(frame: &Incoming) -> Option<u64> {
 
 /// Serves the tunnels that other brokers open.
 pub(crate) async fn accept(service: Arc<Service>) {
-    let Some(cluster) = service.shared.shards.cluster() else {
-        return;
-    };
+    let cluster = service.shared.shards.cluster();
     let mut tunnels = JoinSet::new();
     while let Some((socket, remote)) = cluster.replicas.accept_tunnel().await {
         while tunnels.try_join_next().is_some() {}

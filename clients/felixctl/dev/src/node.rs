@@ -196,10 +196,7 @@ fn broker_count(controlplane: &ControlPlane, asked: Option<u16>) -> Result<u16, 
             .broker_named(&seed::broker_name(*index))
             .is_some()
     };
-    let least = match (0..u16::MAX).take_while(is_registered).count() as u16 {
-        0 => 1,
-        registered => registered.max(2),
-    };
+    let least = ((0..u16::MAX).take_while(is_registered).count() as u16).max(1);
     if asked.is_some_and(|asked| asked < least) {
         return Err(Failure::usage(format!(
             "this directory holds a cluster of {least} brokers, which cannot shrink"

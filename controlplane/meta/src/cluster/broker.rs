@@ -42,7 +42,7 @@ pub struct BrokerSpec {
     pub disk_id: String,
     /// SHA-256 of the certificate it shows other brokers, in lower-case hex. No two brokers share one.
     pub fingerprint: String,
-    /// Whether its data directory was used by a broker outside a cluster.
+    /// Whether it has the records of a cluster that is not formed yet, or expects no other broker that could have them.
     #[serde(default)]
     pub standalone_data: bool,
     /// The share of a divided backup that was restored into its data directory.

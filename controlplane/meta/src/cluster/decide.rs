@@ -162,6 +162,10 @@ pub enum ClusterConflict {
         "broker `{0}` holds records from its time as a standalone broker, but another broker founded this cluster; move its data directory away and keep it, then start the broker with an empty one"
     )]
     ForeignData(NodeId),
+    #[error(
+        "other machines cannot reach broker `{0}`; restart it with `peer_listen` set to an address that they can reach"
+    )]
+    OnlyLocal(NodeId),
     /// The target of a restore exists.
     #[error(
         "{0} exists, and a restore replaces nothing; give another name with --as, or remove it first"
@@ -201,6 +205,7 @@ impl ClusterConflict {
             Self::Recovering => "recovering",
             Self::WrongShare(_) | Self::AwaitsShares(_) => "wrong_share",
             Self::ForeignData(_) => "foreign_data",
+            Self::OnlyLocal(_) => "only_local",
             Self::TargetExists(_) => "already_exists",
             Self::Restoring(_) => "restoring",
             Self::RestoreOvertaken(_) => "restore_overtaken",

@@ -111,8 +111,8 @@ impl Cluster {
         self.brokers.is_empty()
     }
 
-    /// Whether the cluster has been founded. Until then no shards are assigned, because a standalone broker may hold
-    /// their data.
+    /// Whether the cluster has been founded. Until then no shards are assigned, because their records may be
+    /// on a broker that has yet to register: after a restore, or if an earlier release ran it outside a cluster.
     #[must_use]
     pub const fn is_formed(&self) -> bool {
         self.founder.is_some()
@@ -125,6 +125,11 @@ impl Cluster {
             broker.is_live()
                 || (broker.state != BrokerState::Replaced && broker.mode != BrokerMode::Removed)
         })
+    }
+
+    #[must_use]
+    pub fn has_one_broker(&self) -> bool {
+        self.brokers().nth(1).is_none()
     }
 
     /// The brokers that may hold replicas.
@@ -159,8 +164,8 @@ impl Cluster {
         self.broker(id).is_some_and(BrokerRecord::is_eligible)
     }
 
-    /// The cluster's unique id, which a restore keeps. It is `None` for a single node, a cluster that grew from a
-    /// single node, and a cluster formed by the older release 74363e14.
+    /// The cluster's unique id, which a restore keeps. It is `None` if the cluster began as a single node, or was formed
+    /// by the older release 74363e14.
     #[must_use]
     pub fn id(&self) -> Option<&str> {
         self.id.as_deref()

@@ -1,9 +1,12 @@
 //! Registers brokers and gives them their ids.
 
+use std::net::SocketAddr;
+
 use felix_model::NodeId;
 
 use super::{
-    BrokerId, BrokerMode, BrokerRecord, BrokerState, Cluster, ClusterConflict, Registration,
+    BrokerId, BrokerMode, BrokerRecord, BrokerSpec, BrokerState, Cluster, ClusterConflict,
+    Registration,
 };
 use crate::catalogue::Catalogue;
 use crate::check;
@@ -24,6 +27,7 @@ impl Catalogue {
         }
         let id = self.cluster.id_for(registration)?;
         self.cluster.check_origin_of_data(registration)?;
+        self.cluster.check_reachable_from(spec)?;
         let mode = self
             .cluster
             .broker(id)
@@ -75,6 +79,26 @@ impl Cluster {
         match self.is_formed() && is_newcomer && has_own_data {
             true => Err(ClusterConflict::ForeignData(spec.node_id.clone())),
             false => Ok(()),
+        }
+    }
+
+    /// Refuses a newcomer on another machine while a broker listens for others only on loopback. They would share shards
+    /// without reaching each other.
+    fn check_reachable_from(&self, spec: &BrokerSpec) -> Result<(), ClusterConflict> {
+        let is_local = |spec: &BrokerSpec| {
+            spec.peer_addr
+                .parse::<SocketAddr>()
+                .is_ok_and(|it| it.ip().is_loopback())
+        };
+        let is_remote_newcomer = !is_local(spec)
+            && !spec.peer_addr.starts_with("localhost:")
+            && self.broker_named(spec.node_id.as_str()).is_none();
+        match self
+            .holders()
+            .find(|it| is_remote_newcomer && is_local(&it.spec))
+        {
+            Some(broker) => Err(ClusterConflict::OnlyLocal(broker.spec.node_id.clone())),
+            None => Ok(()),
         }
     }
 

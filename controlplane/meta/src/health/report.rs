@@ -76,7 +76,7 @@ pub struct BrokerReport {
     /// The broker's release. Older releases do not send it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<String>,
-    /// What it holds for each tenant. This is all that a standalone broker reports.
+    /// What it holds for each tenant.  
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub storage: Option<StorageReport>,
     #[serde(default, skip_serializing_if = "is_default")]

@@ -45,6 +45,10 @@ pub(crate) async fn list(
             addresses.kafka.extend(broker.spec.kafka_addr.clone());
         }
     }
+    // A single broker that was not told its address registers loopback. The caller knows better how to reach it.
+    if catalogue.cluster().has_one_broker() && catalogue.certificates().is_none() {
+        addresses.brokers.retain(|it| !it.starts_with("127.0.0.1:"));
+    }
     Ok(Json(addresses))
 }
 

@@ -37,14 +37,6 @@ pub(crate) async fn report(
         ));
     }
     let catalogue = app.authority.catalogue();
-    if let Some(storage) = report
-        .storage
-        .as_ref()
-        .filter(|_| !catalogue.cluster().is_formed())
-    {
-        app.heartbeats.reports.insert_standalone(storage.clone());
-        return Ok(StatusCode::NO_CONTENT);
-    }
     let broker = with_disk(catalogue.cluster(), &node, &report.disk_id).ok_or_else(|| {
         Refusal::not_found(format!(
             "no broker `{node}` is registered with this disk id"

@@ -28,9 +28,9 @@ struct ReportsState {
     progress: BTreeMap<String, u64>,
     /// The agreed time in each broker's latest report, and when that arrived.
     times: BTreeMap<BrokerId, (Duration, Instant)>,
-    /// Each broker's last report of its storage, and when that arrived. A standalone broker has no id. Entries outlast
-    /// the reports, because a broker that is down keeps its files.
-    storage: BTreeMap<Option<BrokerId>, (StorageReport, Instant)>,
+    /// Each broker's last report of its storage, and when that arrived.  Entries outlast the reports, because a broker
+    /// that is down keeps its files.
+    storage: BTreeMap<BrokerId, (StorageReport, Instant)>,
 }
 
 impl Reports {
@@ -45,22 +45,14 @@ impl Reports {
         state.insert(broker, report);
     }
 
-    pub(crate) fn insert_standalone(&self, storage: StorageReport) {
-        self.lock().storage.insert(None, (storage, Instant::now()));
-    }
-
     /// Adds up what the brokers hold, without the one named `except`.
     pub(crate) fn storage(&self, cluster: &Cluster, except: Option<&str>) -> StorageReport {
         let mut sum = StorageReport::default();
         for (id, (report, at)) in &self.lock().storage {
-            let counts = match id {
-                Some(id) => cluster.broker(*id).is_some_and(|broker| {
-                    broker.mode != BrokerMode::Removed
-                        && Some(broker.spec.node_id.as_str()) != except
-                }),
-                None => !cluster.is_formed() && except.is_none(),
-            };
-            if counts && (id.is_none() || at.elapsed() <= REPORT_AGE_MAX) {
+            let counts = cluster.broker(*id).is_some_and(|broker| {
+                broker.mode != BrokerMode::Removed && Some(broker.spec.node_id.as_str()) != except
+            });
+            if counts && at.elapsed() <= REPORT_AGE_MAX {
                 sum.add(report);
                 let age_ms = report
                     .age_ms
@@ -164,7 +156,7 @@ impl Reports {
 impl ReportsState {
     fn insert(&mut self, broker: BrokerId, mut report: BrokerReport) {
         if let Some(storage) = report.storage.take() {
-            self.storage.insert(Some(broker), (storage, Instant::now()));
+            self.storage.insert(broker, (storage, Instant::now()));
         }
         self.note_progress(&report.disk_id, report.progress);
         let before = self

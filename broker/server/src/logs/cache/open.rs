@@ -39,7 +39,7 @@ impl Caches {
         if let Kind::Memory { bytes } = spec.kind {
             return Ok(self.open_memory(&spec, bytes));
         }
-        let store = self.store()?;
+        let store = &self.store;
         let options = options(&spec);
         let opened = self.open_log(handle, shard)?;
         let path = index_file(&spec.directory(&store.root, shard));

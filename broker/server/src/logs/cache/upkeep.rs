@@ -133,9 +133,7 @@ impl Caches {
         actor: &CacheActor,
         log: &Log,
     ) -> bool {
-        let Some(store) = &self.store else {
-            return false;
-        };
+        let store = &self.store;
         let path = index_file(&handle.spec().directory(&store.root, shard));
         match snapshot::write(actor, log, store.disk.as_ref(), &path) {
             Ok(()) => true,

@@ -19,15 +19,12 @@ use crate::logs::registry::{OpenShard, Registry};
 const REMEMBER_WAIT: Duration = Duration::from_secs(1);
 
 impl<S: Spec> Registry<S> {
-    /// `None` on a standalone broker.
-    pub(crate) fn cluster(&self) -> Option<&Arc<Cluster>> {
-        self.store.as_ref()?.cluster.get()
+    pub(crate) fn cluster(&self) -> &Arc<Cluster> {
+        &self.store.cluster
     }
 
     pub(crate) fn role(&self, spec: &S, shard: ShardIndex) -> Result<Role, NotServed> {
-        let Some(cluster) = self.cluster() else {
-            return Ok(Role::Alone);
-        };
+        let cluster = self.cluster();
         let key = spec.key(shard);
         let role = cluster.role(&key)?;
         if spec.sync().is_none() {
@@ -38,9 +35,7 @@ impl<S: Spec> Registry<S> {
 
     /// Applies the newest assignment of a shard, in the background.
     pub(crate) fn reconcile(self: &Arc<Self>, handle: &Arc<Handle<S>>, shard: ShardIndex) {
-        let Some(cluster) = self.cluster().cloned() else {
-            return;
-        };
+        let cluster = Arc::clone(self.cluster());
         let registry = Arc::clone(self);
         let handle = Arc::clone(handle);
         self.runtime.spawn(async move {
@@ -134,9 +129,7 @@ impl<S: Spec> Registry<S> {
     /// Checks an unreplicated shard for lost records one last time before it gets replicas. The
     /// replicas will treat whatever remains as the complete log. The shard must be closed.
     async fn end_single_copy(&self, key: &ShardKey) {
-        let Some(store) = self.store.clone() else {
-            return;
-        };
+        let store = Arc::clone(&self.store);
         let logs = store.forget_single_copy(key);
         let key = key.clone();
         if logs.is_empty() {
@@ -167,10 +160,8 @@ impl<S: Spec> Registry<S> {
         };
         directory.pop();
         // A broker that joined the replica set but never received the shard has no files to keep.
-        let is_missing = self.store.as_ref().is_some_and(|store| {
-            let listed = store.disk.list(&directory);
-            listed.is_err_and(|error| error.kind() == std::io::ErrorKind::NotFound)
-        });
+        let listed = self.store.disk.list(&directory);
+        let is_missing = listed.is_err_and(|error| error.kind() == std::io::ErrorKind::NotFound);
         if assignment.loss_generation > Some(known.generation) && !is_missing {
             tracing::warn!(directory = %directory.display(), "keeping this shard's old copy until you delete it, because it may hold records that were accepted as lost");
         } else {
@@ -187,9 +178,7 @@ impl<S: Spec> Registry<S> {
     /// Whether an open shard may be served without checking the catalogue again.
     pub(in crate::logs) fn has_lease(&self, handle: &Handle<S>, shard: ShardIndex) -> bool {
         !handle.is_in_memory()
-            || self.cluster().is_none_or(|cluster| {
-                cluster.lease.revision() == Some(handle.tenure(shard).revision)
-            })
+            || self.cluster().lease.revision() == Some(handle.tenure(shard).revision)
     }
 
     /// Checks that the catalogue still assigns an in-memory shard to this broker. The shard restarts empty if another
@@ -199,8 +188,8 @@ impl<S: Spec> Registry<S> {
         handle: &Arc<Handle<S>>,
         shard: ShardIndex,
     ) -> Result<(), NotServed> {
-        if let Some(cluster) = self.cluster().filter(|_| handle.is_in_memory()) {
-            let tenure = cluster.tenure(&handle.spec().key(shard))?;
+        if handle.is_in_memory() {
+            let tenure = self.cluster().tenure(&handle.spec().key(shard))?;
             if tenure.generation != handle.tenure(shard).generation {
                 self.close(handle, shard, CloseReason::Moved).await;
             }
@@ -224,11 +213,11 @@ impl<S: Spec> Registry<S> {
     }
 
     fn followed(&self, handle: &Handle<S>, shard: ShardIndex) -> Option<(LogReader, Offset)> {
-        let cluster = self
-            .cluster()
-            .filter(|_| handle.open_actor(shard).is_none())?;
+        if handle.open_actor(shard).is_some() {
+            return None;
+        }
         let log = handle.spec().key(shard).log("data");
-        self.runtime.block_on(cluster.replicas.reader(&log))
+        self.runtime.block_on(self.cluster().replicas.reader(&log))
     }
 
     /// Asks the replicas of every open shard to confirm that this broker still leads it, even if the shard is idle. A
@@ -245,10 +234,7 @@ impl<S: Spec> Registry<S> {
     /// Ends the subscriptions to in-memory shards once this broker concludes that the shards have moved elsewhere. It
     /// need not know their new leaders.
     pub(crate) fn close_left_behind(self: &Arc<Self>) {
-        if self
-            .cluster()
-            .is_some_and(|cluster| cluster.is_left_behind())
-        {
+        if self.cluster().is_left_behind() {
             for OpenShard { handle, shard, .. } in self.open_shards_of(|spec| spec.sync().is_none())
             {
                 self.reopen_if(&handle, shard, |_| true);

@@ -19,8 +19,8 @@ const SHRINK_STEP_MIB: u32 = 16;
 impl<S: Spec> Registry<S> {
     /// Why a shard that is assigned to this broker is not fully served.
     pub(crate) fn outage(&self, id: &S::Id, key: &ShardKey) -> Option<Outage> {
-        let cluster = self.cluster()?;
-        let store = self.store.as_deref()?;
+        let cluster = self.cluster();
+        let store = &self.store;
         let Some(handle) = self.get(id) else {
             return Some((Fault::TakingOver, String::new()));
         };
@@ -62,12 +62,10 @@ impl<S: Spec> Registry<S> {
 
     /// Reports shard sizes and the progress of moves to the control plane.
     pub(crate) fn report_shards(&self) {
-        let Some(cluster) = self
-            .cluster()
-            .filter(|cluster| cluster.reaches_control_plane())
-        else {
+        let cluster = self.cluster();
+        if !cluster.reaches_control_plane() {
             return;
-        };
+        }
         let catalogue = cluster.catalogue.current();
         for OpenShard {
             handle,

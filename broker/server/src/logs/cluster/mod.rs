@@ -385,6 +385,10 @@ impl Cluster {
         outage.may_hold(now, self.hold.as_millis() as u64)
     }
 
+    pub(crate) fn has_one_broker(&self) -> bool {
+        self.catalogue.current().cluster().has_one_broker()
+    }
+
     pub(crate) fn reaches(&self, broker: BrokerId) -> bool {
         self.replicas.is_connected(MemberId(broker.0))
     }

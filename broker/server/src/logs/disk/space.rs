@@ -48,11 +48,11 @@ impl SpaceGate {
         role: Role,
         refusals: Counter,
     ) -> Arc<Self> {
-        let cluster = store.cluster.get().filter(|_| role != Role::Alone);
-        let shard = cluster.and_then(|cluster| {
-            let key = cluster.state.lock().by_log.get(&spec.id)?.clone();
-            Some((Arc::downgrade(cluster), key))
-        });
+        let cluster = &store.cluster;
+        let key = cluster.state.lock().by_log.get(&spec.id).cloned();
+        let shard = key
+            .filter(|_| role != Role::Alone)
+            .map(|key| (Arc::downgrade(cluster), key));
         Arc::new(Self {
             room: Arc::clone(store.journal.room()),
             shard,
@@ -135,27 +135,19 @@ impl Store {
     /// Whether this broker refuses new records of a shard that it leads.
     pub(crate) fn refuses_records(&self, shard: &Assignment) -> bool {
         let room = self.journal.room();
-        let cluster = self.cluster.get();
-        !has_room(
-            room,
-            cluster.map(|cluster| cluster.majority_has_room(shard, room)),
-            0,
-        )
+        !has_room(room, Some(self.cluster.majority_has_room(shard, room)), 0)
     }
 }
 
 impl Streams {
-    /// Whether a shard refuses records because of full disks, no matter which broker leads it. Always `false` on a
-    /// standalone broker, which checks its only disk through a [`SpaceGate`].
+    /// Whether a shard refuses records because of full disks, no matter which broker leads it.
     pub(crate) fn is_full(
         &self,
         resource: impl FnOnce() -> Option<ResourceId>,
         shard: ShardIndex,
     ) -> bool {
-        let Some((store, cluster)) = self.store().ok().zip(self.cluster()) else {
-            return false;
-        };
-        let room = store.journal.room();
+        let cluster = self.cluster();
+        let room = self.store.journal.room();
         if !room.is_full() && !cluster.replicas.is_any_full() {
             return false;
         }

@@ -86,9 +86,7 @@ impl Streams {
         end: Offset,
         actor: &Arc<StreamActor>,
     ) -> Result<(), RecoveryError> {
-        let Some(store) = &self.store else {
-            return Ok(());
-        };
+        let store = &self.store;
         let group_log = group_log_dir(store, spec, shard);
         let is_there = match store.disk.list(&group_log) {
             Ok(files) => !files.is_empty(),
@@ -145,9 +143,7 @@ impl Streams {
 
     /// The shards of a stream that may have groups or schedules. Blocking.
     pub(crate) fn with_group_log(&self, handle: &StreamHandle) -> Vec<u32> {
-        let Some(store) = &self.store else {
-            return Vec::new();
-        };
+        let store = &self.store;
         let spec = handle.spec();
         let has_group_log = |shard: &u32| {
             let group_log = group_log_dir(store, &spec, ShardIndex(*shard));
@@ -179,7 +175,7 @@ impl Streams {
     ) -> Result<LogSpec, OpenFailed> {
         Ok(LogSpec {
             id: spec.key(shard).log("groups"),
-            directory: group_log_dir(self.store()?, spec, shard),
+            directory: group_log_dir(&self.store, spec, shard),
             segment_bytes: SEGMENT_BYTES,
             ..self.log_spec(spec, shard)?
         })
@@ -191,7 +187,7 @@ impl Streams {
         shard: ShardIndex,
         actor: &Arc<StreamActor>,
     ) -> Result<Arc<GroupsActor>, RecoveryError> {
-        let store = self.store()?;
+        let store = &self.store;
         let spec = self.group_log_spec(&handle.spec(), shard)?;
         let state_options = state_snapshot::options(&handle.spec());
         let is_added = handle

@@ -43,12 +43,11 @@ impl<S: Spec> Registry<S> {
         key: &ShardKey,
         spec: Option<S>,
     ) {
-        let Some(store) = &self.store else { return };
-        let has_left = self.cluster().is_some_and(|cluster| {
-            let catalogue = cluster.catalogue.current();
-            let assignment = key.assignment(&catalogue);
-            assignment.is_some_and(|it| it.leader != cluster.me || is_replicated(it))
-        });
+        let store = &self.store;
+        let cluster = self.cluster();
+        let catalogue = cluster.catalogue.current();
+        let assignment = key.assignment(&catalogue);
+        let has_left = assignment.is_some_and(|it| it.leader != cluster.me || is_replicated(it));
         match spec.filter(|spec| spec.key(key.shard) == *key && !has_left) {
             Some(spec) if self.role(&spec, key.shard).ok() == Some(Role::Alone) => {
                 // Ignore the result, because `open` logs a failure and adds it to the shard listing.
@@ -70,31 +69,28 @@ impl Store {
 
     /// Saves the end offsets of the unreplicated logs. Blocking.
     pub(crate) fn save_single_copies(&self) {
-        if self.single_copies.save()
-            && let Some(cluster) = self.cluster.get()
-        {
-            cluster.replicas.note_single_copies();
+        if self.single_copies.save() {
+            self.cluster.replicas.note_single_copies();
         }
     }
 
     /// Lists this broker's data losses, after recording any new ones. New losses come from restoring the disk, or are
     /// found when this broker takes over as a shard's leader. Blocking.
     pub(crate) fn list_losses(&self) -> Vec<String> {
-        if let Some(cluster) = self.cluster.get() {
-            let mut restored = cluster.restored_single_copies();
-            for (log, shortfall) in cluster.replicas.take_shortfalls() {
-                if let Shortfall::Lost(offsets) = shortfall {
-                    self.losses.note_offsets(&log, offsets);
-                } else if let Some((key, _)) = ShardKey::of_log(&log)
+        let cluster = &self.cluster;
+        let mut restored = cluster.restored_single_copies();
+        for (log, shortfall) in cluster.replicas.take_shortfalls() {
+            if let Shortfall::Lost(offsets) = shortfall {
+                self.losses.note_offsets(&log, offsets);
+            } else if let Some((key, _)) = ShardKey::of_log(&log)
                     // Record an unconfirmed loss only if this disk was restored. Otherwise the copies are in doubt only
                     // because they moved to another disk or lost power.
                     && cluster.is_restored(&key)
-                {
-                    restored.push(key);
-                }
+            {
+                restored.push(key);
             }
-            self.losses.note_restore(&restored);
         }
+        self.losses.note_restore(&restored);
         self.losses.list()
     }
 }

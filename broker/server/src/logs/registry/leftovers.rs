@@ -71,19 +71,16 @@ impl<S: Spec> Registry<S> {
                 let _opening = handle.opening(shard).await;
                 registry.close(&handle, shard, CloseReason::Deleted).await;
                 let key = spec.key(shard);
-                if let Some(store) = &registry.store {
-                    store.forget_single_copy(&key);
-                }
-                if let Some(cluster) = registry.cluster() {
-                    cluster.lease.release(&key);
-                    cluster.stop_replicating(&key).await;
-                    if files == Files::Remove {
-                        cluster.forget(&key).await;
-                    }
+                registry.store.forget_single_copy(&key);
+                let cluster = registry.cluster();
+                cluster.lease.release(&key);
+                cluster.stop_replicating(&key).await;
+                if files == Files::Remove {
+                    cluster.forget(&key).await;
                 }
             }
-            if let (Files::Remove, Some(store)) = (files, &registry.store) {
-                let log = spec.directory(&store.root, ShardIndex::ZERO);
+            if files == Files::Remove {
+                let log = spec.directory(&registry.store.root, ShardIndex::ZERO);
                 registry.remove_deleted(&log).await;
             }
         });
@@ -98,9 +95,7 @@ impl<S: Spec> Registry<S> {
 
     /// Removes a directory with its contents, and returns whether it is gone.
     pub(in crate::logs) async fn remove_tree(&self, directory: PathBuf) -> bool {
-        let Some(store) = self.store.clone() else {
-            return true;
-        };
+        let store = Arc::clone(&self.store);
         let removal = tokio::task::spawn_blocking(move || {
             match durable::remove_tree(store.disk.as_ref(), &directory) {
                 Err(error) if !error.is_missing() => {
@@ -121,9 +116,7 @@ impl<S: Spec> Registry<S> {
         find: impl Fn(&Catalogue, &S::Id) -> Option<S>,
         resource: fn(S::Id) -> ResourceId,
     ) -> u32 {
-        let Some(store) = self.store.clone() else {
-            return 0;
-        };
+        let store = Arc::clone(&self.store);
         let walk = tokio::task::spawn_blocking(move || {
             S::on_disk(&store)
                 .inspect_err(|error| tracing::error!(%error, "the data directory cannot be listed"))
@@ -159,9 +152,7 @@ impl<S: Spec> Registry<S> {
                     shard,
                     "removing a log that was deleted while this broker was down"
                 );
-                if let Some(cluster) = self.cluster() {
-                    cluster.forget(&key).await;
-                }
+                self.cluster().forget(&key).await;
                 self.remove_deleted(&found.directory).await;
             } else {
                 tracing::warn!(

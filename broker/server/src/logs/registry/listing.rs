@@ -22,20 +22,12 @@ impl<S: Spec> Registry<S> {
     /// Every shard that is on disk or open, sorted by name.
     pub(crate) fn listing(&self) -> Vec<LogItem> {
         let mut listed: BTreeMap<(String, u64, u32), LogItem> = BTreeMap::new();
-        let corrupt = self
-            .store
-            .as_ref()
-            .map(|store| store.corrupt().clone())
-            .unwrap_or_default();
+        let corrupt = self.store.corrupt().clone();
         let specs = self.handles().into_iter().map(|handle| handle.spec());
         let served: HashSet<_> = specs
             .map(|spec| (spec.id().clone(), spec.incarnation()))
             .collect();
-        let on_disk = self
-            .store
-            .as_deref()
-            .and_then(|store| S::on_disk(store).ok());
-        for found in on_disk.unwrap_or_default() {
+        for found in S::on_disk(&self.store).unwrap_or_default() {
             let row = listed
                 .entry((S::label(&found.id), found.incarnation.0, found.shard.0))
                 .or_default();

@@ -53,7 +53,7 @@ pub(crate) struct OpenShard<S: Spec> {
 /// All streams, or all caches, that this broker serves.
 #[derive(Debug)]
 pub(crate) struct Registry<S: Spec> {
-    pub(crate) store: Option<Arc<Store>>,
+    pub(crate) store: Arc<Store>,
     pub(crate) runtime: tokio::runtime::Handle,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) timers: Arc<Timers>,
@@ -63,7 +63,7 @@ pub(crate) struct Registry<S: Spec> {
 }
 
 impl<S: Spec> Registry<S> {
-    pub(crate) fn new(store: Option<Arc<Store>>, metrics: Arc<Metrics>) -> Arc<Self> {
+    pub(crate) fn new(store: Arc<Store>, metrics: Arc<Metrics>) -> Arc<Self> {
         Arc::new(Self {
             store,
             runtime: tokio::runtime::Handle::current(),
@@ -131,7 +131,7 @@ impl<S: Spec> Registry<S> {
         shards: &[OpenShard<S>],
         compact: impl Fn(&OpenShard<S>) + Sync,
     ) {
-        let threads = self.store.as_ref().map_or(1, |it| it.journal.compactions());
+        let threads = self.store.journal.compactions();
         crate::cores::spread(shards, threads, |served| {
             if !self.is_stopping() {
                 compact(served);
@@ -206,9 +206,10 @@ impl<S: Spec> Registry<S> {
     ) -> Result<Arc<Actor<S>>, OpenFailed> {
         let began = Instant::now();
         let spec = handle.spec();
+        let cluster = self.cluster();
         loop {
-            let cluster = self.cluster().filter(|_| !handle.is_gone());
-            if let Some(cluster) = cluster {
+            let is_there = !handle.is_gone();
+            if is_there {
                 let role = || self.role(&spec, shard);
                 cluster.wait_for_leader(&spec.key(shard), role).await?;
             }
@@ -218,9 +219,7 @@ impl<S: Spec> Registry<S> {
                 .spawn(Arc::clone(self).open_once(Arc::clone(handle), shard));
             match opening.await.map_err(|_| OpenFailed::Interrupted)? {
                 // The assignment changed while the shard was opening, so try again.
-                Err(OpenFailed::NotServed(_))
-                    if cluster.is_some_and(|cluster| began.elapsed() < cluster.hold) =>
-                {
+                Err(OpenFailed::NotServed(_)) if is_there && began.elapsed() < cluster.hold => {
                     tokio::time::sleep(Duration::from_millis(1)).await;
                 }
                 opened => return opened,
@@ -261,17 +260,13 @@ impl<S: Spec> Registry<S> {
         Ok(actor)
     }
 
-    pub(super) fn store(&self) -> Result<&Store, OpenFailed> {
-        self.store.as_deref().ok_or(OpenFailed::NoStore(S::NOUN))
-    }
-
     /// The data log of a durable shard.
     pub(crate) fn log_spec(&self, spec: &S, shard: ShardIndex) -> Result<LogSpec, OpenFailed> {
         Ok(LogSpec {
             id: spec.key(shard).log("data"),
-            directory: spec.directory(&self.store()?.root, shard),
+            directory: spec.directory(&self.store.root, shard),
             segment_bytes: spec.segment_bytes(),
-            sync: spec.sync().ok_or(OpenFailed::NoStore(S::NOUN))?,
+            sync: spec.sync().ok_or(OpenFailed::InMemory(S::NOUN))?,
         })
     }
 
@@ -285,7 +280,7 @@ impl<S: Spec> Registry<S> {
         let role = self.role(&handle.spec(), shard)?;
         let registry = Arc::downgrade(self);
         let handle = Arc::downgrade(handle);
-        self.store()?.open(&spec, role, move || {
+        self.store.open(&spec, role, move || {
             if let (Some(registry), Some(handle)) = (registry.upgrade(), handle.upgrade()) {
                 let name = S::label(handle.spec().id());
                 tracing::error!(

@@ -20,8 +20,8 @@ pub(crate) enum OpenFailed {
     Gone(&'static str),
     #[error("the broker is shutting down")]
     Stopping,
-    #[error("this broker has no data directory and serves in-memory {0}s only")]
-    NoStore(&'static str),
+    #[error("the {0} is in memory, so it has no log")]
+    InMemory(&'static str),
     #[error("shard {shard} of {name} is not served: {source}")]
     Recovery {
         name: String,
@@ -64,7 +64,7 @@ impl OpenFailed {
     /// Whether the failure may be temporary, so that another attempt may succeed.
     pub(crate) fn may_pass(&self) -> bool {
         match self {
-            Self::Gone(_) | Self::Stopping | Self::NoStore(_) | Self::NotServed(_) => false,
+            Self::Gone(_) | Self::Stopping | Self::InMemory(_) | Self::NotServed(_) => false,
             Self::Recovery { source, .. } => {
                 !matches!(source.downcast_ref(), Some(OpenRefused::Damaged(_)))
             }
@@ -80,7 +80,7 @@ impl OpenFailed {
             Self::Stopping => closed(CloseReason::Stopping),
             Self::NotServed(NotServed::Elsewhere(_, owner)) => Failure::not_leader(owner.clone()),
             Self::NotServed(why) => unavailable.with_reason(why.reason()),
-            Self::NoStore(_) => unavailable.with_reason("no_storage"),
+            Self::InMemory(_) => unavailable.with_reason("no_storage"),
             Self::Recovery { .. } if !self.may_pass() => {
                 unavailable.with_reason("corrupt").with_retry(Retry::Fatal)
             }

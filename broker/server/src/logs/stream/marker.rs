@@ -1,4 +1,4 @@
-//! Writes marker files that say whether a log has producers or commits, so that recovery can skip needless replays.
+//! Writes the marker file that says that a log has commits, so that recovery loads entity state only where there is any.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -13,75 +13,47 @@ use super::{StreamHandle, Streams};
 use crate::logs::log::Store;
 use crate::logs::registry::spec::Spec;
 
-/// A kind of content that a log holds in addition to plain records.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Marker {
-    /// Batches of idempotent producers.
-    Producers,
-    /// Commits with entity state.
-    Commits,
-}
-
-/// Which markers of a shard are known to be on disk.
+/// Whether a shard's marker is known to be on disk.
 #[derive(Debug, Default)]
 pub(super) struct Marked {
-    /// Held while a marker is written, because a shard's first writers often arrive together.
+    /// Held while the marker is written, because a shard's first writers often arrive together.
     writing: Mutex<()>,
-    producers: AtomicBool,
-    commits: AtomicBool,
+    is_written: AtomicBool,
 }
 
-impl Marked {
-    fn of(&self, marker: Marker) -> &AtomicBool {
-        match marker {
-            Marker::Producers => &self.producers,
-            Marker::Commits => &self.commits,
-        }
-    }
+/// The marker is beside the log, so removing the log's files does not remove it.
+pub(crate) fn path(log_directory: &Path) -> PathBuf {
+    log_directory.with_file_name("commits")
 }
 
-impl Marker {
-    /// Every kind.
-    pub(crate) const ALL: [Self; 2] = [Self::Producers, Self::Commits];
-
-    /// The marker's path. It is beside the log, so removing the log's files does not remove it.
-    pub(crate) fn path(self, log_directory: &Path) -> PathBuf {
-        log_directory.with_file_name(match self {
-            Self::Producers => "producers",
-            Self::Commits => "commits",
-        })
+/// Writes the marker unless it exists. Blocking.
+pub(super) fn write(store: &Store, log_directory: &Path) -> Result<(), DiskError> {
+    if exists(store, log_directory) {
+        return Ok(());
     }
+    durable::replace(store.disk.as_ref(), &path(log_directory), b"")
+}
 
-    /// Writes the marker unless it exists. Blocking.
-    pub(super) fn set(self, store: &Store, log_directory: &Path) -> Result<(), DiskError> {
-        if self.is_at(store, log_directory) {
-            return Ok(());
-        }
-        durable::replace(store.disk.as_ref(), &self.path(log_directory), b"")
-    }
-
-    pub(crate) fn is_at(self, store: &Store, log_directory: &Path) -> bool {
-        let path = self.path(log_directory);
-        store.disk.open_read_only(&path).is_ok()
-    }
+pub(crate) fn exists(store: &Store, log_directory: &Path) -> bool {
+    store.disk.open_read_only(&path(log_directory)).is_ok()
 }
 
 impl StreamHandle {
-    /// Whether a marker is known to be on disk. Also `true` for a shard that does not exist, which needs no marker.
-    fn is_marked(&self, shard: ShardIndex, marker: Marker) -> bool {
+    /// Also `true` for a shard that does not exist, which needs no marker.
+    fn is_marked(&self, shard: ShardIndex) -> bool {
         let slot = self.state(shard);
-        slot.is_none_or(|slot| slot.marked.of(marker).load(Ordering::Acquire))
+        slot.is_none_or(|slot| slot.marked.is_written.load(Ordering::Acquire))
     }
 
     /// Removes a marker that recovery found unnecessary. Call it only while the shard is being opened, so that any
-    /// append that needs the marker comes later and writes it again. Blocking.
-    pub(super) fn unmark(&self, store: &Store, shard: ShardIndex, marker: Marker) {
+    /// commit comes later and writes it again. Blocking.
+    pub(super) fn unmark_commits(&self, store: &Store, shard: ShardIndex) {
         let Some(slot) = self.state(shard) else {
             return;
         };
         let _writing = slot.marked.writing.lock();
-        slot.marked.of(marker).store(false, Ordering::Release);
-        let path = marker.path(&self.spec().directory(&store.root, shard));
+        slot.marked.is_written.store(false, Ordering::Release);
+        let path = path(&self.spec().directory(&store.root, shard));
         if let Err(error) = durable::unlink(store.disk.as_ref(), &path) {
             tracing::warn!(path = %path.display(), %error, "failed to remove an obsolete marker file");
         }
@@ -89,17 +61,16 @@ impl StreamHandle {
 }
 
 impl Streams {
-    /// Writes a shard's marker. Call it before any append of that kind.
+    /// Writes a shard's marker. Call it before any commit.
     ///
     /// # Errors
     /// `storage` or `overloaded`, retryable: nothing was appended.
-    pub(crate) async fn mark(
+    pub(crate) async fn mark_commits(
         self: &Arc<Self>,
         handle: &Arc<StreamHandle>,
         shard: ShardIndex,
-        marker: Marker,
     ) -> Result<(), Failure> {
-        if handle.is_marked(shard, marker) {
+        if handle.is_marked(shard) {
             return Ok(());
         }
         let shards = Arc::clone(self);
@@ -107,15 +78,15 @@ impl Streams {
         let marking = tokio::task::spawn_blocking(move || {
             let slot = handle.state(shard)?;
             let _writing = slot.marked.writing.lock();
-            if handle.is_marked(shard, marker) {
+            if handle.is_marked(shard) {
                 return None;
             }
-            let store = shards.store.as_ref()?;
+            let store = &shards.store;
             let directory = handle.spec().directory(&store.root, shard);
             // Write it even if it exists, because an earlier attempt may have failed before syncing the directory.
-            let written = durable::replace(store.disk.as_ref(), &marker.path(&directory), b"");
+            let written = durable::replace(store.disk.as_ref(), &path(&directory), b"");
             if written.is_ok() {
-                slot.marked.of(marker).store(true, Ordering::Release);
+                slot.marked.is_written.store(true, Ordering::Release);
             }
             written.err()
         });

@@ -6,7 +6,7 @@ use felix_engine::{Overflow, ProducerTable, Shard, ShardOptions};
 use felix_model::ShardIndex;
 
 use super::history::ShardHistory;
-use super::marker::Marker;
+use super::marker;
 use super::retention::log_start::recover_start;
 use super::shard::{Stream, StreamActor};
 use super::transactions::aborts::AbortFiles;
@@ -31,24 +31,18 @@ impl Streams {
         {
             return Ok(self.open_memory(overflow, reader_bytes));
         }
-        let store = self.store()?;
+        let store = &self.store;
         let directory = spec.directory(&store.root, shard);
         let opened = self.open_log(handle, shard)?;
         let log = &opened.log;
         let end = opened.end;
         let mut options = opened.shard_options();
-        // Followers write their marker files late, so in a cluster a log may have producers even without the marker.
-        let is_replayed = self.cluster().is_some() || spec.may_have_history;
-        let producers = if is_replayed || Marker::Producers.is_at(store, &directory) {
-            handle.recover_producers(store, shard, &log.reader(), &options)?
-        } else {
-            ProducerTable::new(options.limits.producers_max)
-        };
+        let producers = handle.recover_producers(store, shard, &log.reader(), &options)?;
         let kept = recover_start(store.disk.as_ref(), &directory, end)?;
         let first = producers.remote.map_or(opened.start, |(_, it)| it.start);
         options.start = first.max(kept);
         let mut state = None;
-        if Marker::Commits.is_at(store, &directory) {
+        if marker::exists(store, &directory) {
             let standby = &handle.state(shard).ok_or("no such shard")?.standby;
             state = state_snapshot::load(
                 store,
@@ -59,7 +53,7 @@ impl Streams {
             )?;
             if state.is_none() {
                 // The log holds no commits, because all were refused or lost in a power cut. Remove the marker file.
-                handle.unmark(store, shard, Marker::Commits);
+                handle.unmark_commits(store, shard);
             }
         }
         let core = Shard::new(options, producers);
@@ -70,8 +64,12 @@ impl Streams {
             .with_start_records(opened.end_before_takeovers());
         let mut stream = Stream::new(core, state);
         stream.abort_files = Some(Arc::new(AbortFiles::new(&store.disk, &directory)));
-        let remote = |store| Arc::new(ShardHistory::new(store, &self.metrics, &spec, shard));
-        stream.remote = self.store.as_ref().map(remote);
+        stream.remote = Some(Arc::new(ShardHistory::new(
+            store,
+            &self.metrics,
+            &spec,
+            shard,
+        )));
         let actor = StreamActor::start(stream, Some(log.clone()), &self.timers);
         self.open_group_log_if_there(handle, &spec, shard, end, &actor)?;
         if let Err(error) = self.record_for_newcomers(&spec, shard, &actor) {

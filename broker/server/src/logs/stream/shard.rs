@@ -448,10 +448,6 @@ impl StreamActor {
         ProducerSnapshot::of_uploaded(core.producers(), core.generation(), end)
     }
 
-    pub(super) fn has_producers(&self) -> bool {
-        !self.lock().core.producers().is_empty()
-    }
-
     /// The number of records that slow readers lost since the last call.
     pub(super) fn take_drops(&self) -> u64 {
         let mut stream = self.lock();

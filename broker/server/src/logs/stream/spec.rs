@@ -13,7 +13,7 @@ use felix_model::{Incarnation, Offset, ShardIndex, StreamId};
 use metrics::Gauge;
 use parking_lot::Mutex;
 
-use super::marker::{Marked, Marker};
+use super::marker::{self, Marked};
 use super::producers::snapshot;
 use super::retention::has_uncovered_commits;
 use super::shard::{Stream, StreamActor};
@@ -103,7 +103,7 @@ impl Spec for StreamSpec {
         shard: ShardIndex,
         replica: FollowerLog<'_>,
     ) -> Result<(), RecoveryError> {
-        let store = streams.store()?;
+        let store = &streams.store;
         let files = handle.state(shard).ok_or("no such shard")?;
         let directory = handle.spec().directory(&store.root, shard);
         snapshot::save_follower(
@@ -112,7 +112,7 @@ impl Spec for StreamSpec {
             replica,
             &mut files.producers_saved.lock(),
         )?;
-        if Marker::Commits.is_at(store, &directory) {
+        if marker::exists(store, &directory) {
             let empty = || StateFold::new(OnceBounds::default());
             files
                 .standby

@@ -136,9 +136,10 @@ impl Streams {
 
     /// Saves one shard's state, if it has unsaved changes. Blocking.
     pub(super) fn save_state(&self, handle: &StreamHandle, shard: ShardIndex, actor: &StreamActor) {
-        let (Some(store), Some(slot)) = (&self.store, handle.state(shard)) else {
+        let Some(slot) = handle.state(shard) else {
             return;
         };
+        let store = &self.store;
         // Only one save may run at a time, because they share a temporary file.
         let _saving = slot.saving.lock();
         if actor.state_unsaved().is_none() {

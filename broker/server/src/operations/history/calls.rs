@@ -175,10 +175,7 @@ pub(crate) async fn check(
 ) -> Result<HistoryChecked, Failure> {
     check_cluster(client, Action::NodeView)?;
     let shared = Arc::clone(&client.shared);
-    let Some(local) = shared.shards.store.clone() else {
-        let message = "this broker has no data directory, so it keeps no history";
-        return Err(Failure::new(Code::InvalidRequest, message));
-    };
+    let local = &shared.shards.store;
     shared.names.lookups.refresh().await;
     let catalogue = shared.names.catalogue();
     let looking = async {
@@ -218,7 +215,7 @@ pub(crate) async fn diagnose(client: &Client) -> Result<HistoryDiagnosed, Failur
     check_cluster(client, Action::NodeView)?;
     let shared = Arc::clone(&client.shared);
     let catalogue = shared.names.catalogue();
-    let open = (shared.shards.store.as_ref()).and_then(|local| local.remote.reader().ok());
+    let open = shared.shards.store.remote.reader().ok();
     let lacks_key = match (open, catalogue.history_store()) {
         (Some(open), Some(named)) => history::missing_key(&open.store, named).is_some(),
         _ => false,

@@ -14,7 +14,7 @@ use felix_wire::extension::requests::Text;
 
 use super::lookup::actor;
 use super::shards::{Shard, list};
-use crate::logs::cluster::NotServed;
+use crate::logs::cluster::{NotServed, Role};
 use crate::logs::registry::open_failed::OpenFailed;
 use crate::logs::registry::spec::Spec;
 use crate::logs::stream::{Kind, StreamSpec};
@@ -197,16 +197,14 @@ const EMPTY: DescribedShard = DescribedShard {
     bytes: 0,
 };
 
-/// Whether a shard is neither open nor on disk. Always `false` in a cluster, where another broker may hold the shard.
+/// Whether this broker has a shard's only copy, and that is neither open nor on disk.
 async fn is_unused(shared: &BrokerContext, shard: &Shard) -> bool {
     if shard.handle.open_actor(shard.index).is_some()
-        || shared.names.catalogue().cluster().is_formed()
+        || shared.shards.role(&shard.handle.spec(), shard.index).ok() != Some(Role::Alone)
     {
         return false;
     }
-    let Some(store) = shared.shards.store.clone() else {
-        return false;
-    };
+    let store = Arc::clone(&shared.shards.store);
     let directory = shard.handle.spec().directory(&store.root, shard.index);
     let listing = tokio::task::spawn_blocking(move || store.disk.list(&directory)).await;
     matches!(listing, Ok(Err(error)) if error.kind() == std::io::ErrorKind::NotFound)

@@ -21,7 +21,6 @@ use super::shared::BrokerContext;
 use super::submit::{Request, Target, submit};
 use crate::errors::{NotPublished, check_generation, closed};
 use crate::logs::cluster::leadership::Leadership;
-use crate::logs::stream::marker::Marker;
 use crate::logs::stream::shard::{Reply, StreamActor};
 use crate::logs::stream::{Kind, StreamHandle, StreamSpec};
 use crate::metrics::Metrics;
@@ -63,7 +62,6 @@ pub(crate) enum Ack {
 pub(crate) struct KafkaBatch {
     pub(crate) draft: Draft,
     pub(crate) size: Size,
-    pub(crate) is_idempotent: bool,
     /// The generation that the producer believes the shard is in.
     pub(crate) generation: Option<u64>,
 }
@@ -225,7 +223,6 @@ impl Body {
         let requests = self.requests();
         let mut expected = None;
         let mut producer = None;
-        let mut is_idempotent = false;
         let draft = match self {
             Self::Joined(publishes, _) => draft_joined(&publishes)?,
             Self::Native(publish, _) => {
@@ -236,7 +233,6 @@ impl Body {
                     .producer
                     .map(|it| produced(it, key, content))
                     .transpose()?;
-                is_idempotent = publish.producer.is_some();
                 draft(content, key, &spec, publish.producer)?
             }
             Self::Kafka(batch) => {
@@ -247,19 +243,12 @@ impl Body {
                         Failure::new(Code::NotLeader, message).with_reason(error.word())
                     })?;
                 }
-                is_idempotent = batch.is_idempotent;
                 batch.draft
             }
         };
         let mut grant = None;
         if matches!(spec.kind, Kind::Durable { .. }) {
             grant = Some(reserve(shared, &spec.id.tenant, bytes, requests, ack).await?);
-            if is_idempotent {
-                shared
-                    .shards
-                    .mark(to.handle, to.shard, Marker::Producers)
-                    .await?;
-            }
         }
         Ok(Prepared {
             draft,

@@ -118,8 +118,7 @@ pub(crate) async fn call(
         Err(NotDone::Failed(failure)) => return Err(failure),
         Err(NotDone::Elsewhere(broker, owner)) => (broker, owner),
     };
-    let tunnels = shared.peers.get().ok_or_else(unreachable)?;
-    let leader = Leader::new(tunnels.open(broker).await?, owner, ());
+    let leader = Leader::new(shared.peers.open(broker).await?, owner, ());
     let (sender, answer) = oneshot::channel();
     let names = [
         call.names.tenant(),

@@ -27,7 +27,6 @@ use crate::errors::append_failure;
 use crate::logs::cluster::NotServed;
 use crate::logs::registry::open_failed::OpenFailed;
 use crate::logs::stream::StreamHandle;
-use crate::logs::stream::marker::Marker;
 use crate::logs::stream::shard::Reply;
 use crate::logs::transactions::TransactionShard;
 use crate::operations::groups::limits;
@@ -182,7 +181,6 @@ pub(crate) async fn append(
     let admission = streams.admit(handle, shard).await?;
     let actor = &admission.actor;
     let leadership = admission.actor.leadership();
-    streams.mark(handle, shard, Marker::Producers).await?;
     if handle.spec().id.is_internal() {
         let groups = shared.coordinators.of_open_shard(streams, shard, actor);
         groups.await?.control(control, batch, reply);

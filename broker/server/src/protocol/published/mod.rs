@@ -263,34 +263,33 @@ fn json(payloads: felix_model::Payloads, key: Option<bytes::Bytes>, shard: Optio
 
 fn topology(state: &StreamState) -> Message {
     let shared = &state.connection.shared;
-    let brokers = if let Some(cluster) = shared.shards.cluster() {
-        let catalogue = shared.names.catalogue();
-        let links = cluster.ports.lock().reports();
-        // Clients leave a broker that is not listed, so one with a bad link stays listed while it leads a shard.
-        let is_hard_to_reach = |id| {
-            catalogue.cluster().load(id).leaders == 0
-                && links
-                    .iter()
-                    .any(|it| it.broker == id && it.hinders_clients(&links))
-        };
-        let live = catalogue
-            .cluster()
-            .brokers()
-            .filter(|broker| !is_hard_to_reach(broker.id))
-            .filter(|broker| broker.is_live() && !(broker.id == cluster.me && shared.draining()));
-        live.map(|broker| BrokerAddress {
-            node_id: broker.spec.node_id.to_string(),
-            addr: broker.spec.client_addr.clone(),
-        })
-        .collect()
-    } else if shared.draining() {
-        Vec::new()
-    } else {
-        vec![BrokerAddress {
-            node_id: shared.config.node_id.clone(),
-            addr: shared.advertised(state.connection.local_ip()),
-        }]
+    let cluster = shared.shards.cluster();
+    let catalogue = shared.names.catalogue();
+    let links = cluster.ports.lock().reports();
+    // Clients leave a broker that is not listed, so one with a bad link stays listed while it leads a shard.
+    let is_hard_to_reach = |id| {
+        catalogue.cluster().load(id).leaders == 0
+            && links
+                .iter()
+                .any(|it| it.broker == id && it.hinders_clients(&links))
     };
+    let live = catalogue
+        .cluster()
+        .brokers()
+        .filter(|broker| !is_hard_to_reach(broker.id))
+        .filter(|broker| broker.is_live() && !(broker.id == cluster.me && shared.draining()));
+    let own = shared
+        .config
+        .advertised(shared.port, state.connection.local_ip());
+    let brokers = live
+        .map(|broker| BrokerAddress {
+            node_id: broker.spec.node_id.to_string(),
+            addr: match broker.id == cluster.me {
+                true => own.clone(),
+                false => broker.spec.client_addr.clone(),
+            },
+        })
+        .collect();
     TopologyView { brokers }.into()
 }
 
@@ -386,6 +385,8 @@ async fn shard_owners(state: &StreamState, request: ShardOwners) -> Result<Messa
     // never forgets that address, and would keep dialling it after that broker dies.
     let gives_address =
         request.kind == ObjectKind::Stream || state.peer.extensions.contains(Extension::Requests);
+    // With one broker, clients stay on their connection, which works also through a mapped port.
+    let gives_address = gives_address && !catalogue.cluster().has_one_broker();
     let owners = (0..shards)
         .map(|shard| match leader(shard) {
             Some(Ok((_, owner))) => ShardOwner {
@@ -395,7 +396,6 @@ async fn shard_owners(state: &StreamState, request: ShardOwners) -> Result<Messa
                 generation: owner.generation,
                 unavailable: None,
             },
-            // A standalone broker names no owner, so that clients stay on the connection they have.
             other => ShardOwner {
                 shard,
                 node_id: None,

@@ -23,9 +23,7 @@ const CATCH_UP_TIME: Duration = Duration::from_secs(4);
 
 /// Runs until it is dropped.
 pub(in crate::server) async fn shed_clients(shared: Arc<BrokerContext>) {
-    let Some(cluster) = shared.shards.cluster() else {
-        return;
-    };
+    let cluster = shared.shards.cluster();
     let mut since = Instant::now();
     let mut received = 0;
     let mut was_stuck = false;

@@ -1,13 +1,12 @@
 //! Joins the cluster, and runs the tasks that keep this broker a member.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
-use std::sync::atomic::Ordering;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use felix_controlplane_client::{Api, Credential, DiskState, Membership};
-use felix_journal::{Disk, DiskError, data_dir, durable, spare};
+use felix_controlplane_client::{DiskState, Membership};
+use felix_journal::{Disk, DiskError, Journal, data_dir, durable, spare};
 use felix_meta::http::DiskSpace;
 use felix_meta::{BrokerId, BrokerSpec, ResourceId, ShardRequest, Share};
 use felix_model::{NodeId, Offset};
@@ -17,11 +16,12 @@ use tokio::sync::mpsc;
 use super::report::send_reports;
 use super::requests::send_requests;
 use super::{port_probes, probes};
-use crate::config::ConfigRefused;
+use crate::config::Config;
 use crate::logs::cluster::{Cluster, Stalled};
-use crate::logs::log::Store;
+use crate::metrics::Metrics;
 use crate::operations::shared::BrokerContext;
 use crate::server::file_times;
+use crate::server::follow::Following;
 use crate::server::refused::StartRefused;
 
 /// The directory that holds the broker's peer key and its promises to reject older generations. It is inside the data
@@ -34,52 +34,51 @@ const ID_FILE: &str = "broker-id";
 
 /// A registered broker. Its heartbeats stop when this is dropped.
 pub(in crate::server) struct Member {
-    cluster: Arc<Cluster>,
+    pub(in crate::server) cluster: Arc<Cluster>,
     membership: Membership,
     events: mpsc::UnboundedReceiver<(LogId, Event)>,
     requests: mpsc::UnboundedReceiver<ShardRequest>,
     stalled: mpsc::UnboundedReceiver<Stalled>,
 }
 
-/// Registers the broker if it has a peer address.
+/// Where a broker without `peer_listen` listens for other brokers.
+const LOCAL_PEERS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
+
+/// Registers the broker, whose clients connect to `port`.
 pub(in crate::server) async fn join(
-    shared: &BrokerContext,
-    api: Api,
-    credential: Option<&Credential>,
+    config: &Config,
+    Following {
+        api,
+        follower,
+        credential,
+    }: &Following,
+    journal: &Arc<Journal>,
     node_id: NodeId,
-) -> Result<Option<Member>, StartRefused> {
-    if let Some(store) = &shared.shards.store {
-        file_times::load(store)?;
-    }
-    let config = &shared.config;
-    let follower = shared.names.follower();
-    let (Some(listen), Some(store)) = (config.peer_listen, &shared.shards.store) else {
-        if follower.current().cluster().is_formed() {
-            let why =
-                "this control plane runs a cluster: set peer_listen so that this broker joins it";
-            return Err(ConfigRefused::Conflict(why).into());
-        }
-        crate::clock::compare(&[], 1);
-        return Ok(None);
-    };
+    port: u16,
+    metrics: &Metrics,
+) -> Result<Member, StartRefused> {
+    let disk = journal.disk();
+    let disk = disk.as_ref();
+    let root = &config.data_dir;
+    file_times::load(disk, root)?;
     let (event_sender, events) = mpsc::unbounded_channel();
-    let timeout = Duration::from_millis(config.quorum_timeout_ms);
-    let replicas = Replicas::start(options(store, listen, timeout), event_sender).await?;
+    let replicas = Replicas::start(options(config, journal), event_sender).await?;
     // Before any shard opens, so that a wrong clock neither dates nor deletes anything.
     probes::compare_clocks(&replicas, &follower.current()).await;
     // A control plane in this process dated the token by the wrong clock, and would now refuse it.
-    if let Some(credential) = credential.filter(|_| crate::clock::skew().is_some()) {
-        Box::pin(credential.renew_now(|event| shared.metrics.credential(event))).await;
+    if let Some(credential) = credential
+        .as_ref()
+        .filter(|_| crate::clock::skew().is_some())
+    {
+        Box::pin(credential.renew_now(|event| metrics.credential(event))).await;
     }
-    let disk = store.disk.as_ref();
-    let root = &store.root;
     let id_file = root.join(DIRECTORY).join(ID_FILE);
     let id = remembered_id(disk, &id_file, replicas.fingerprint());
     let has_joined = id.is_some() && follower.current().cluster().is_formed();
     let spec = BrokerSpec {
         restored_share: restored_share(disk, root, has_joined)?,
         node_id,
-        client_addr: shared.advertised(None),
+        client_addr: config.advertised(port, None),
         peer_addr: config
             .peer_advertise
             .clone()
@@ -89,13 +88,18 @@ pub(in crate::server) async fn join(
         // The peer key is created together with the stored replication state, so its fingerprint identifies the disk.
         disk_id: replicas.fingerprint().to_owned(),
         fingerprint: replicas.fingerprint().to_owned(),
-        standalone_data: !data_dir::logs(disk, root)?.is_empty()
+        // A broker that expects no others founds its cluster, even if it has not written a record yet.
+        standalone_data: config.peer_listen.is_none()
+            || !data_dir::logs(disk, root)?.is_empty()
             || !data_dir::cache_logs(disk, root)?.is_empty(),
     };
-    // Use a weak reference, so that the heartbeats do not keep the journal of a stopped broker open.
-    let weak_store = Arc::downgrade(store);
-    let disk_state = move || disk_state(&weak_store).unwrap_or_default();
-    let membership = Membership::rejoin_with(api, spec, id, follower.clone(), disk_state)
+    // Use weak references, so that the heartbeats do not keep the journal of a stopped broker open.
+    let joined = Arc::new(OnceLock::new());
+    let disk_state = {
+        let (journal, joined) = (Arc::downgrade(journal), Arc::clone(&joined));
+        move || disk_state(&journal, joined.get()).unwrap_or_default()
+    };
+    let membership = Membership::rejoin_with(api.clone(), spec, id, follower.clone(), disk_state)
         .await
         .map_err(StartRefused::Register)?;
     replicas.check_progress(membership.remembered_progress());
@@ -119,29 +123,15 @@ pub(in crate::server) async fn join(
         request_sender,
         stalled_sender,
     );
-    let cluster = Arc::clone(store.cluster.get_or_init(|| Arc::new(cluster)));
-    Ok(Some(Member {
+    let cluster = Arc::new(cluster);
+    joined.get_or_init(|| Arc::downgrade(&cluster));
+    Ok(Member {
         cluster,
         membership,
         events,
         requests,
         stalled,
-    }))
-}
-
-/// Stops a standalone broker from serving once other brokers have formed a cluster. Its shards are theirs from then on,
-/// so nobody could read the records that it would acknowledge.
-pub(in crate::server) async fn retire_when_cluster_forms(shared: Arc<BrokerContext>) {
-    let mut catalogue = shared.names.follower().watch();
-    let formed = catalogue.wait_for(|it| it.cluster().is_formed());
-    if formed.await.is_ok() {
-        tracing::error!(
-            "other brokers have formed a cluster, so this standalone broker serves nothing more; restart it with peer_listen, and with an empty data directory if it holds records"
-        );
-        shared.draining.store(true, Ordering::Relaxed);
-        shared.leaving.cancel();
-        shared.connections.close_all(b"replaced by a cluster");
-    }
+    })
 }
 
 /// The share of a divided backup that was restored into the data directory. It is forgotten once the broker has joined
@@ -163,10 +153,9 @@ fn restored_share(
 /// The disk's state for heartbeats. The progress counter is reported as 0 until the broker has
 /// joined. Otherwise a heartbeat could overwrite the control plane's stored counter before the
 /// broker has checked it.
-fn disk_state(store: &Weak<Store>) -> Option<DiskState> {
-    let store = store.upgrade()?;
-    let space = store.journal.space();
-    let cluster = store.cluster.get();
+fn disk_state(journal: &Weak<Journal>, joined: Option<&Weak<Cluster>>) -> Option<DiskState> {
+    let space = journal.upgrade()?.space();
+    let cluster = joined.and_then(Weak::upgrade);
     Some(DiskState {
         space: Some(DiskSpace {
             free_bytes: space.available,
@@ -187,14 +176,14 @@ fn remembered_id(disk: &dyn Disk, file: &Path, fingerprint: &str) -> Option<Brok
     id.parse().ok().map(BrokerId)
 }
 
-fn options(store: &Store, listen: SocketAddr, commit_deadline: Duration) -> Options {
+fn options(config: &Config, journal: &Arc<Journal>) -> Options {
     Options {
-        dir: store.root.join(DIRECTORY),
-        listen,
-        journal: Arc::clone(&store.journal),
-        disk: Arc::clone(&store.disk),
-        snapshots: Arc::new(SnapshotFiles(Arc::clone(&store.disk))),
-        commit_deadline,
+        dir: config.data_dir.join(DIRECTORY),
+        listen: config.peer_listen.unwrap_or(LOCAL_PEERS),
+        journal: Arc::clone(journal),
+        disk: journal.disk(),
+        snapshots: Arc::new(SnapshotFiles(journal.disk())),
+        commit_deadline: Duration::from_millis(config.quorum_timeout_ms),
         protocol: felix_replication::PROTOCOL,
         clock: crate::clock::now,
     }
@@ -225,11 +214,7 @@ impl Member {
         let requests = send_requests(&self.cluster, &self.membership, self.requests);
         let comparison = self.cluster.compare_replicas(&shared.metrics);
         let stalled = self.cluster.resign_stalled(self.stalled);
-        let space = async {
-            if let Some(store) = &shared.shards.store {
-                self.cluster.watch_space(store.journal.room()).await;
-            }
-        };
+        let space = self.cluster.watch_space(shared.shards.store.journal.room());
         tokio::join!(
             space,
             events,

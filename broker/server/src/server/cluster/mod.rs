@@ -3,7 +3,8 @@
 pub(super) mod isolation;
 pub(super) mod join;
 pub(super) mod linger;
+pub(super) mod may_join;
 mod port_probes;
-pub(super) mod probes;
+mod probes;
 mod report;
 mod requests;

@@ -37,14 +37,6 @@ pub(super) async fn keep_probing(cluster: &Cluster) {
     }
 }
 
-/// Watches the clock of a broker outside a cluster. Runs until it is dropped.
-pub(in crate::server) async fn watch_own_clock() {
-    loop {
-        sleep(INTERVAL).await;
-        clock::compare(&[], 1);
-    }
-}
-
 /// Probes every other broker once, and returns whether each answered.
 pub(super) async fn compare_clocks(
     replicas: &Replicas,

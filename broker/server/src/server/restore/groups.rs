@@ -64,8 +64,7 @@ fn read(
     if source.tenant != target.tenant {
         return Err(UploadRefused::Invalid("groups cannot change their tenant"));
     }
-    let store = shared.shards.store.as_deref();
-    let store = store.ok_or(UploadRefused::NotRestoring)?;
+    let store = &shared.shards.store;
     let unpacked = Unpacked::new(store, wanted, upload)?;
     let logs = data_dir::logs(store.disk.as_ref(), &unpacked.root)?;
     let Some(found) = logs.iter().find(|it| it.stream == StreamId::kafka_groups()) else {

@@ -55,7 +55,6 @@ fn rename(
 }
 
 fn writer(shared: &BrokerContext) -> Result<Arc<OpenStore>, UploadRefused> {
-    let store = shared.shards.store.as_deref();
-    let store = store.ok_or(UploadRefused::NotRestoring)?;
+    let store = &shared.shards.store;
     store.remote.writer().map_err(unavailable)
 }

@@ -44,8 +44,7 @@ fn install(
     upload: &mut Upload,
 ) -> Result<(), UploadRefused> {
     check_target(shared, wanted)?;
-    let store = shared.shards.store.as_deref();
-    let store = store.ok_or(UploadRefused::NotRestoring)?;
+    let store = &shared.shards.store;
     let disk = store.disk.as_ref();
     let target = directory(
         &store.root,
@@ -102,8 +101,8 @@ fn check_target(shared: &BrokerContext, wanted: &ShardUpload) -> Result<(), Uplo
     let assignment = catalogue
         .cluster()
         .assignment(&wanted.resource, wanted.shard);
-    let me = shared.shards.cluster().map(|cluster| cluster.me);
-    match assignment.is_some_and(|it| Some(it.leader) == me) {
+    let me = shared.shards.cluster().me;
+    match assignment.is_some_and(|it| it.leader == me) {
         true => Ok(()),
         false => Err(UploadRefused::NotRestoring),
     }

@@ -23,7 +23,7 @@ pub(crate) const TENANT: &str = "tenant.json";
 pub(crate) fn router(host: Arc<Host>) -> Router {
     let staging = host.home.path(home::STAGING);
     let access = HostAccess(Arc::clone(&host));
-    backup_router(host.copier.clone(), Some(staging), access)
+    backup_router(host.copier.clone(), staging, access)
         .route("/v1/backup/ledger", post(ledger).with_state(host))
 }
 

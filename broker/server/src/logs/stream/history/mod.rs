@@ -175,8 +175,10 @@ impl ShardHistory {
         spec: &StreamSpec,
         shard: ShardIndex,
     ) -> Self {
-        let is_alone = store.cluster.get().is_none();
-        let stamp = is_alone.then(|| Stamp::beside(&spec.directory(&store.root, shard)));
+        let stamp = store
+            .cluster
+            .has_one_broker()
+            .then(|| Stamp::beside(&spec.directory(&store.root, shard)));
         if let Some(stamp) = stamp.as_ref().filter(|stamp| stamp.is_copy()) {
             store.losses.note_restore(&[spec.key(shard)]);
             stamp.renew();

@@ -1,4 +1,4 @@
-//! Lets a single broker notice that a shard's files were replaced by a copy. In a cluster, replication notices that.
+//! Lets a single broker notice that a shard's files were replaced by a copy. Otherwise its peers notice that.
 //!
 //! The stamp is a file that holds its own creation time, which a copy cannot preserve. Every round replaces it, so that
 //! even a tool that restores only the changed files copies it.

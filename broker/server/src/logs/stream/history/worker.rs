@@ -21,7 +21,6 @@ use crate::clock::now;
 use crate::logs::log::{Log, RecoveryError};
 use crate::logs::registry::OpenShard;
 use crate::logs::registry::spec::Spec;
-use crate::logs::stream::marker::Marker;
 use crate::logs::stream::read::blocking;
 use crate::logs::stream::retention::{free, log_start};
 use crate::logs::stream::shard::{Reply, StreamActor};
@@ -71,8 +70,11 @@ impl Streams {
     pub(crate) fn tend_history(self: &Arc<Self>) {
         let shards = self.open_shards_of(|spec| spec.may_have_history);
         // Look for losses after finding the shards, so that a loss is known before its shard deletes anything.
-        let store = self.store.as_ref().filter(|_| !shards.is_empty());
-        let losses = store.map(|store| store.list_losses()).unwrap_or_default();
+        let losses = if shards.is_empty() {
+            Vec::new()
+        } else {
+            self.store.list_losses()
+        };
         let jobs = shards.iter().filter_map(|it| Job::new(self, it, &losses));
         let jobs: Vec<_> = jobs.collect();
         let statuses: Vec<_> = jobs.iter().map(|it| it.actor().history_status()).collect();
@@ -269,11 +271,9 @@ impl Job {
             shard,
             actor,
         } = &self.served;
-        let accepted = self.streams.cluster().and_then(|cluster| {
-            let catalogue = cluster.catalogue.current();
-            let key = handle.spec().key(*shard);
-            key.assignment(&catalogue)?.loss_generation
-        });
+        let catalogue = self.streams.cluster().catalogue.current();
+        let assignment = handle.spec().key(*shard).assignment(&catalogue);
+        let accepted = assignment.and_then(|it| it.loss_generation);
         let recorded = actor.history_record().map(|record| record.pause);
         recorded
             .unwrap_or_default()
@@ -322,12 +322,6 @@ impl Job {
         };
         let previous = Arc::clone(planner.manifest());
         let committing = async {
-            // The marker makes recovery look for history records, even if the catalogue has forgotten the setting.
-            let OpenShard { handle, shard, .. } = &self.served;
-            let marked = self.streams.mark(handle, *shard, Marker::Producers).await;
-            if let Some(failure) = marked.err().filter(|_| !self.log.space.is_any_full()) {
-                return Err(RecoveryError::from(failure.message));
-            }
             let job = self.clone();
             let start = view.start;
             let headers = blocking(move || job.trim_headers(start)).await?;

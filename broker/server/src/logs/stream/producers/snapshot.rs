@@ -16,7 +16,7 @@ use crate::logs::log::{RecoveryError, Store, visible_end};
 use crate::logs::readers::position::cut_below;
 use crate::logs::registry::OpenShard;
 use crate::logs::registry::spec::Spec;
-use crate::logs::stream::marker::Marker;
+use crate::logs::stream::marker;
 use crate::logs::stream::retention::log_start;
 use crate::logs::stream::shard::StreamActor;
 use crate::logs::stream::transactions::aborts::AbortFiles;
@@ -76,12 +76,12 @@ impl Streams {
         shard: ShardIndex,
         actor: &StreamActor,
     ) {
-        let (Some(store), Some(files)) = (&self.store, handle.state(shard)) else {
+        let Some(files) = handle.state(shard) else {
             return;
         };
+        let store = &self.store;
         let mut saved = files.producers_saved.lock();
-        let is_replayed = self.cluster().is_some() || actor.has_producers();
-        if !is_replayed || *saved == actor.marks().committed {
+        if *saved == actor.marks().committed {
             return;
         }
         let directory = handle.spec().directory(&store.root, shard);
@@ -171,7 +171,7 @@ fn recover(
         log_start::store(disk, directory, start, &headers)?;
     }
     if replayed.has_commits {
-        Marker::Commits.set(store, directory)?;
+        marker::write(store, directory)?;
     }
     // A history record leaves the disk only after all its pieces have expired, or after a newer record.
     producers.remote.take_if(|(at, _)| *at < log.start());
@@ -182,9 +182,6 @@ fn recover(
         // transaction's marker. Start again without the snapshot.
         durable::unlink(disk, &path)?;
         return recover(store, directory, log, options, saved);
-    }
-    if !producers.is_empty() {
-        Marker::Producers.set(store, directory)?;
     }
     Ok(producers)
 }

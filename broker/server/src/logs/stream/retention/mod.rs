@@ -167,7 +167,7 @@ impl Streams {
         start: Offset,
         headers: &[u8],
     ) -> Result<(), RecoveryError> {
-        let store = self.store()?;
+        let store = &self.store;
         let directory = handle.spec().directory(&store.root, *shard);
         let save = || log_start::store(store.disk.as_ref(), &directory, start, headers);
         let saved = match save() {

@@ -98,11 +98,9 @@ impl Streams {
         shard: ShardIndex,
         actor: &StreamActor,
     ) -> Result<(), RecoveryError> {
-        let has_newcomers = self.cluster().is_some_and(|cluster| {
-            let catalogue = cluster.catalogue.current();
-            let assignment = spec.key(shard).assignment(&catalogue);
-            assignment.is_some_and(|assignment| !assignment.joining.is_empty())
-        });
+        let catalogue = self.cluster().catalogue.current();
+        let assignment = spec.key(shard).assignment(&catalogue);
+        let has_newcomers = assignment.is_some_and(|assignment| !assignment.joining.is_empty());
         if let (true, Some(log), Some(groups)) = (has_newcomers, actor.log(), actor.groups()) {
             let marks = actor.marks();
             // Call `first_retained` for its side effect: it assigns append times to the newest records. Its result is
@@ -186,15 +184,11 @@ impl Streams {
         start: Offset,
         due_below: Option<TimeMs>,
     ) -> Result<Option<Retained>, RecoveryError> {
-        // A standalone broker stores start offsets and append times in its own files. It needs a retention record only
-        // for the idempotency keys of commits.
-        let is_clustered = self.cluster().is_some();
-        let is_needed = is_clustered || actor.has_commits();
-        let Some(log) = actor.log().filter(|_| is_needed).map(|log| log.reader()) else {
+        let Some(log) = actor.log().map(|log| log.reader()) else {
             return Ok(None);
         };
         let (recorded, dated_to) = actor.retained(|it| (it.start, it.dated_to().max(start)));
-        let has_undated = is_clustered && actor.visible_end() > dated_to;
+        let has_undated = actor.visible_end() > dated_to;
         let is_due = match due_below {
             Some(time) if has_undated => log.appended_before(time)? > dated_to,
             Some(_) | None => false,

@@ -177,7 +177,6 @@ fn admit(
             payload_bytes: bytes,
             bytes,
         },
-        is_idempotent: valid.header.producer().is_some(),
         generation,
     };
     Ok((batch, times))
