@@ -1,7 +1,7 @@
 /** Says what each public method takes. Importing this module makes the methods check it. */
 
 import type { CacheSettings, StreamSettings } from "./catalogue.js";
-import { type Check, checkMethods, kind, optional, optionsOf, strictOptionsOf } from "./checks.js";
+import { type Check, checkMethods, kind, optional, optionsOf } from "./checks.js";
 import { type BatchOptions, type CommitOptions, FelixClient, Producer, type PublishOptions } from "./client.js";
 import { Group, type GroupSettings, type PollOptions, type RetryPolicy } from "./group.js";
 import { JobHandle, QueueJob } from "./jobs.js";
@@ -14,18 +14,6 @@ import { Reader, type SubscribeOptions, type WatchOptions } from "./readers.js";
 import type { CallOptions, RecordOptions } from "./records.js";
 import { Transaction, type TransactionOptions, type TransactOptions } from "./transaction.js";
 import { type PriorityOptions, Worker, type WorkerOptions } from "./worker.js";
-
-// Advice for options that a call lacks, by their stems.
-const TIMEOUT = { timeout: "use signal: AbortSignal.timeout(milliseconds)" };
-const LATER = "to publish later, use client.schedule(stream).add(date, payload)";
-const RETRIES = "use the group's setRetryPolicy";
-const PUBLISHING = { ...TIMEOUT, delay: LATER, at: LATER, attempts: RETRIES, once: "use client.producer or client.commit" };
-const CONDITIONAL = "use tryPut or putIf, with a condition";
-const PUTTING = { ...TIMEOUT, nx: CONDITIONAL, xx: CONDITIONAL, ifversion: CONDITIONAL, version: CONDITIONAL };
-const WORKING = { attempts: RETRIES, retries: RETRIES, backoff: RETRIES, limiter: "use the group's configure({ rate })" };
-const ADDING = { ...WORKING, jobid: "use id", priority: "use one worker for several queues" };
-const BOUNDING = { minimum: "use min", maximum: "use max", once: "get and put a key for the request in the transaction" };
-const SCHEDULING = "to publish later, use the transaction's schedule or addJob";
 
 const CALL_FIELDS = { signal: SIGNAL };
 const ENVELOPE_FIELDS = { key: PAYLOAD, headers: OBJECT };
@@ -45,12 +33,12 @@ const WORKER_FIELDS = {
   ...CALL_FIELDS,
 };
 
-const CALL = optionsOf<CallOptions>(CALL_FIELDS, TIMEOUT);
-const CALL_ON_SHARD = optionsOf({ shard: INTEGER, ...CALL_FIELDS }, TIMEOUT);
-const RECORD = optionsOf<RecordOptions>(RECORD_FIELDS, PUBLISHING);
-const PUT = optionsOf<PutOptions>({ ttlMs: DURATION, ...CALL_FIELDS }, PUTTING);
-const ADD = optionsOf<AddOptions>({ once: PAYLOAD, ttlMs: DURATION, ...CALL_FIELDS }, TIMEOUT);
-const BOUNDED_ADD = optionsOf({ ttlMs: DURATION, min: INTEGER, max: INTEGER }, BOUNDING);
+const CALL = optionsOf<CallOptions>(CALL_FIELDS);
+const CALL_ON_SHARD = optionsOf({ shard: INTEGER, ...CALL_FIELDS });
+const RECORD = optionsOf<RecordOptions>(RECORD_FIELDS);
+const PUT = optionsOf<PutOptions>({ ttlMs: DURATION, ...CALL_FIELDS });
+const ADD = optionsOf<AddOptions>({ once: PAYLOAD, ttlMs: DURATION, ...CALL_FIELDS });
+const BOUNDED_ADD = optionsOf({ ttlMs: DURATION, min: INTEGER, max: INTEGER });
 /** Converting it to JSON checks it. */
 const ANY: Check = () => {};
 const JOB = kind("a job that the group delivered", (value) => Object(value).offset !== undefined);
@@ -64,7 +52,7 @@ function requiring(field: string, check: Check, others: Check): Check {
   };
 }
 
-const BATCH_RECORD = optionsOf({ payload: PAYLOAD, ...ENVELOPE_FIELDS }, { ...PUBLISHING, value: "use payload" });
+const BATCH_RECORD = optionsOf({ payload: PAYLOAD, ...ENVELOPE_FIELDS });
 
 const BATCH: Check = (value, name, call) => {
   LIST(value, name, call);
@@ -78,19 +66,19 @@ checkMethods(FelixClient.prototype, "rejects", {
   publish: {
     stream: TEXT,
     payload: PAYLOAD,
-    options: optionsOf<PublishOptions>({ ack: FLAG, shard: INTEGER, ...RECORD_FIELDS }, PUBLISHING),
+    options: optionsOf<PublishOptions>({ ack: FLAG, shard: INTEGER, ...RECORD_FIELDS }),
   },
   publishBatch: {
     stream: TEXT,
     payloads: BATCH,
-    options: optionsOf<BatchOptions>({ atOffset: INTEGER, shard: INTEGER, ...RECORD_FIELDS }, PUBLISHING),
+    options: optionsOf<BatchOptions>({ atOffset: INTEGER, shard: INTEGER, ...RECORD_FIELDS }),
   },
   publishTombstone: { stream: TEXT, key: PAYLOAD, options: CALL },
   producer: { stream: TEXT, options: CALL },
-  lock: { name: TEXT, options: strictOptionsOf<LockOptions>({ ttlMs: DURATION, waitMs: DURATION, cache: TEXT, ...CALL_FIELDS }) },
+  lock: { name: TEXT, options: optionsOf<LockOptions>({ ttlMs: DURATION, waitMs: DURATION, cache: TEXT, ...CALL_FIELDS }) },
   createStream: {
     name: TEXT,
-    settings: strictOptionsOf<StreamSettings>({
+    settings: optionsOf<StreamSettings>({
       retentionMs: DURATION,
       retentionBytes: INTEGER,
       compact: FLAG,
@@ -98,7 +86,7 @@ checkMethods(FelixClient.prototype, "rejects", {
       ...CATALOGUE_FIELDS,
     }),
   },
-  createCache: { name: TEXT, settings: strictOptionsOf<CacheSettings>({ memoryBytes: INTEGER, ...CATALOGUE_FIELDS }) },
+  createCache: { name: TEXT, settings: optionsOf<CacheSettings>({ memoryBytes: INTEGER, ...CATALOGUE_FIELDS }) },
   listStreams: { options: CALL },
   listCaches: { options: CALL },
   deleteStream: { name: TEXT, options: CALL },
@@ -109,37 +97,34 @@ checkMethods(FelixClient.prototype, "rejects", {
     stream: TEXT,
     entity: PAYLOAD,
     payload: PAYLOAD,
-    options: optionsOf<CommitOptions>({ state: OBJECT, ifVersions: OBJECT, once: PAYLOAD, ...CALL_FIELDS }, TIMEOUT),
+    options: optionsOf<CommitOptions>({ state: OBJECT, ifVersions: OBJECT, once: PAYLOAD, ...CALL_FIELDS }),
   },
   stateOf: {
     stream: TEXT,
     key: TEXT,
-    options: requiring("entity", PAYLOAD, optionsOf({ entity: PAYLOAD, ...CALL_FIELDS }, TIMEOUT)),
+    options: requiring("entity", PAYLOAD, optionsOf({ entity: PAYLOAD, ...CALL_FIELDS })),
   },
   transact: {
     body: FUNCTION,
     options: optionsOf<TransactOptions & CallOptions>({ attempts: INTEGER, ...TRANSACTION_FIELDS, ...CALL_FIELDS }),
   },
-  transaction: { options: optionsOf<TransactionOptions>(TRANSACTION_FIELDS, { attempts: "use client.transact" }) },
+  transaction: { options: optionsOf<TransactionOptions>(TRANSACTION_FIELDS) },
 });
 
 checkMethods(FelixClient.prototype, "throws", {
   subscribe: {
     stream: TEXT,
-    options: optionsOf<SubscribeOptions>(
-      { from: FROM, position: TEXT, shard: INTEGER, ...READER_FIELDS },
-      { ...TIMEOUT, group: "use client.group", groupid: "use client.group", onevent: "use for await" },
-    ),
+    options: optionsOf<SubscribeOptions>({ from: FROM, position: TEXT, shard: INTEGER, ...READER_FIELDS }),
   },
-  subscribePattern: { pattern: TEXT, options: strictOptionsOf<PatternOptions>({ from: FROM, position: TEXT, ...READER_FIELDS }) },
+  subscribePattern: { pattern: TEXT, options: optionsOf<PatternOptions>({ from: FROM, position: TEXT, ...READER_FIELDS }) },
   cache: { name: TEXT },
   counter: { cache: TEXT },
   group: { stream: TEXT, name: TEXT },
   queue: {
     name: TEXT,
-    options: strictOptionsOf<QueueOptions>({ create: FLAG, group: TEXT, keepMs: DURATION, results: FLAG }, WORKING),
+    options: optionsOf<QueueOptions>({ create: FLAG, group: TEXT, keepMs: DURATION, results: FLAG }),
   },
-  worker: { handlers: OBJECT, options: strictOptionsOf<PriorityOptions>({ weights: LIST, ...WORKER_FIELDS }, WORKING) },
+  worker: { handlers: OBJECT, options: optionsOf<PriorityOptions>({ weights: LIST, ...WORKER_FIELDS }) },
   schedule: { stream: TEXT },
 });
 
@@ -157,14 +142,14 @@ checkMethods(Cache.prototype, "rejects", {
   put: { key: TEXT, value: PAYLOAD, options: PUT },
   putIf: { key: TEXT, value: PAYLOAD, condition: CONDITION, options: PUT },
   tryPut: { key: TEXT, value: PAYLOAD, condition: CONDITION, options: PUT },
-  delete: { key: TEXT, options: optionsOf<CallOptions>(CALL_FIELDS, { ...TIMEOUT, version: "use tryDelete or deleteIf" }) },
+  delete: { key: TEXT, options: CALL },
   deleteIf: { key: TEXT, version: INTEGER, options: CALL },
   tryDelete: { key: TEXT, version: INTEGER, options: CALL },
 });
 
 checkMethods(Cache.prototype, "throws", {
   list: { prefix: optional(TEXT), options: CALL },
-  watch: { options: optionsOf<WatchOptions>({ key: TEXT, prefix: TEXT, retained: FLAG, ...READER_FIELDS }, TIMEOUT) },
+  watch: { options: optionsOf<WatchOptions>({ key: TEXT, prefix: TEXT, retained: FLAG, ...READER_FIELDS }) },
 });
 
 checkMethods(Counter.prototype, "rejects", {
@@ -177,13 +162,13 @@ checkMethods(Counter.prototype, "rejects", {
 checkMethods(Counter.prototype, "throws", { list: { prefix: optional(TEXT), options: CALL } });
 
 checkMethods(Schedule.prototype, "rejects", {
-  add: { at: TIME, payload: PAYLOAD, options: optionsOf({ id: TEXT, ...RECORD_FIELDS }, TIMEOUT) },
+  add: { at: TIME, payload: PAYLOAD, options: optionsOf({ id: TEXT, ...RECORD_FIELDS }) },
   addMany: { records: kind("iterable", (value) => Symbol.iterator in Object(value)), options: CALL },
   addRecurring: {
     id: TEXT,
     cron: TEXT,
     payload: PAYLOAD,
-    options: optionsOf<RecurringOptions>({ timeZone: TEXT, missed: TEXT, ...RECORD_FIELDS }, TIMEOUT),
+    options: optionsOf<RecurringOptions>({ timeZone: TEXT, missed: TEXT, ...RECORD_FIELDS }),
   },
   cancel: { id: TEXT, options: CALL },
   waiting: { limit: optional(INTEGER), options: CALL },
@@ -194,10 +179,7 @@ checkMethods(Schedule.prototype, "throws", { list: { options: CALL } });
 checkMethods(Group.prototype, "rejects", {
   poll: {
     shard: INTEGER,
-    options: optionsOf<PollOptions>(
-      { maxRecords: INTEGER, waitMs: DURATION, visibilityMs: DURATION, ...CALL_FIELDS },
-      { timeout: "use waitMs" },
-    ),
+    options: optionsOf<PollOptions>({ maxRecords: INTEGER, waitMs: DURATION, visibilityMs: DURATION, ...CALL_FIELDS }),
   },
   ack: { job: JOB, options: CALL },
   nack: { job: JOB, delayMs: optional(DURATION), options: CALL },
@@ -208,7 +190,7 @@ checkMethods(Group.prototype, "rejects", {
   discard: { letter: optional(OBJECT), options: CALL },
   describe: { options: CALL },
   seek: { to: FROM, options: CALL_ON_SHARD },
-  delete: { options: optionsOf({ force: FLAG, ...CALL_FIELDS }, TIMEOUT) },
+  delete: { options: optionsOf({ force: FLAG, ...CALL_FIELDS }) },
   pause: { options: CALL },
   resume: { options: CALL },
   configure: {
@@ -228,12 +210,11 @@ checkMethods(Group.prototype, "rejects", {
 });
 
 checkMethods(Group.prototype, "throws", {
-  worker: { handler: FUNCTION, options: optionsOf<WorkerOptions>(WORKER_FIELDS, WORKING) },
+  worker: { handler: FUNCTION, options: optionsOf<WorkerOptions>(WORKER_FIELDS) },
   transactionalWorker: {
     handler: FUNCTION,
     options: optionsOf<NonNullable<Parameters<Group["transactionalWorker"]>[1]>>(
       { attempts: INTEGER, jobTimeoutMs: DURATION, ...TRANSACTION_FIELDS, ...WORKER_FIELDS },
-      WORKING,
     ),
   },
 });
@@ -241,13 +222,13 @@ checkMethods(Group.prototype, "throws", {
 checkMethods(Queue.prototype, "rejects", {
   add: {
     data: ANY,
-    options: strictOptionsOf<JobOptions>({ ...JOB_FIELDS, ...CALL_FIELDS }, { ...TIMEOUT, ...ADDING }),
+    options: optionsOf<JobOptions>({ ...JOB_FIELDS, ...CALL_FIELDS }),
   },
 });
 
 checkMethods(Queue.prototype, "throws", {
   job: { id: TEXT },
-  worker: { handler: FUNCTION, options: strictOptionsOf<WorkerOptions>(WORKER_FIELDS, WORKING) },
+  worker: { handler: FUNCTION, options: optionsOf<WorkerOptions>(WORKER_FIELDS) },
 });
 
 checkMethods(QueueJob.prototype, "rejects", { progress: { progress: ANY, options: CALL } });
@@ -266,10 +247,10 @@ checkMethods(Transaction.prototype, "throws", {
   publish: {
     stream: TEXT,
     payload: PAYLOAD,
-    options: optionsOf({ shard: INTEGER, ...ENVELOPE_FIELDS }, { delay: SCHEDULING, at: SCHEDULING }),
+    options: optionsOf({ shard: INTEGER, ...ENVELOPE_FIELDS }),
   },
-  schedule: { stream: TEXT, at: DATE, payload: PAYLOAD, options: strictOptionsOf({ id: TEXT, ...ENVELOPE_FIELDS }) },
-  addJob: { queue: kind("a Queue", (value) => value instanceof Queue), data: ANY, options: strictOptionsOf(JOB_FIELDS, ADDING) },
+  schedule: { stream: TEXT, at: DATE, payload: PAYLOAD, options: optionsOf({ id: TEXT, ...ENVELOPE_FIELDS }) },
+  addJob: { queue: kind("a Queue", (value) => value instanceof Queue), data: ANY, options: optionsOf(JOB_FIELDS) },
   ack: { group: kind("a Group", (value) => value instanceof Group), job: JOB },
   put: { cache: TEXT, key: TEXT, value: PAYLOAD, options: optionsOf({ ttlMs: DURATION }) },
   add: { cache: TEXT, key: TEXT, delta: optional(INTEGER), options: BOUNDED_ADD },

@@ -15,10 +15,7 @@ export declare const FROM: Kind;
 export declare const ADDRESS: Kind;
 export declare const CONDITION: Kind;
 export declare function checkArgument(value: unknown, name: string, kind: Kind): void;
-/**
- * An unknown option is a `TypeError` if ignoring it would lose its meaning, and otherwise a warning. `kinds` has an entry for
- * each option.
- */
+/** An unknown option is a `TypeError` that lists the valid ones. `kinds` has an entry for each option. */
 export declare function checkOptions<T extends object>(call: string, options: T, kinds: {
     readonly [Name in keyof T]-?: Kind;
 }): void;

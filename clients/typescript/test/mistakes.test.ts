@@ -42,26 +42,26 @@ test("bytes that are not UTF-8 print without loss", async () => {
   assert.deepEqual([`${value}`, JSON.stringify(value)], ["255,1", '{"base64":"/wE="}']);
 });
 
-test("a lost option or a wrong type is a TypeError that names the right one, and nothing is written", async () => {
+test("an unknown option or a wrong type is a TypeError that says what the call takes, and nothing is written", async () => {
   const { client } = await connected(world());
   const cache = client.cache("snapshot");
   const mistakes: [() => unknown, RegExp][] = [
-    [() => cache.put("k", "v", wrong({ ttl: 60 })), /no option ttl; .*ttl_s/],
-    [() => cache.tryPut("k", "v", "absent", wrong({ ttlMs: 60 })), /no option ttlMs; .*ttl_s/],
+    [() => cache.put("k", "v", wrong({ ttl: 60 })), /no option ttl; it takes signal$/],
+    [() => cache.tryPut("k", "v", "absent", wrong({ ttlMs: 60 })), /no option ttlMs/],
     [() => cache.put("k", "v", wrong(60)), /options must be an object/],
     [() => cache.put(wrong(undefined), "v"), /key must be a string/],
     [() => cache.putIf("k", "v", wrong(3)), /condition must be/],
-    [() => cache.get("k", wrong({ timeout: 5 })), /AbortSignal\.timeout/],
+    [() => cache.get("k", wrong({ timeout: 5 })), /no option timeout/],
     [() => cache.watch(wrong({ prefix: "a" })).next(), /no option prefix/],
-    [() => client.counter("seq").add("k", 1, wrong({ ttl: 60 })), /use ttlMs/],
+    [() => client.counter("seq").add("k", 1, wrong({ ttl: 60 })), /it takes .*ttlMs/],
     [() => client.publish("edits", "x", wrong({ delay: 5 })), /no option delay/],
     [() => client.publish("edits", "x", wrong({ ack: "no" })), /ack must be true or false/],
-    [() => client.subscribe("edits", wrong({ start: 0 })), /use from/],
+    [() => client.subscribe("edits", wrong({ start: 0 })), /it takes .*from/],
     [() => client.subscribe("edits", wrong({ from: "beginning" })), /from must be/],
-    [() => client.read("edits", wrong({ from: 0, limit: 5 })), /use max/],
+    [() => client.read("edits", wrong({ from: 0, limit: 5 })), /it takes .*max/],
     [() => client.offsetForTime("edits", wrong(5)), /at must be a valid Date/],
     [() => new FelixClient(wrong({ host: "gateway", port: 8787, scope: client.scope })), /as url/],
-    [() => new SignIn(wrong({ redirect_uri: "/back" })), /use redirectUri/],
+    [() => new SignIn(wrong({ redirect_uri: "/back" })), /it takes .*redirectUri/],
     [() => new GatewaySignIn(wrong({ auth: 1 })), /auth must be a string/],
   ];
   for (const [mistake, message] of mistakes) await assert.rejects(async () => mistake(), { name: "TypeError", message });
@@ -69,12 +69,9 @@ test("a lost option or a wrong type is a TypeError that names the right one, and
   assert.deepEqual((await client.read("edits", { from: 0 })).records, []);
 });
 
-test("any other unknown option draws one warning, and the call runs", async (t) => {
-  const warn = t.mock.method(console, "warn", () => undefined);
+test("an option without a value counts as absent", async () => {
   const counter = (await connected(world())).client.counter("seq");
-  for (const sum of [1, 2]) assert.equal(await counter.add("k", 1, wrong({ colour: "red", ttl: undefined })), sum);
-  assert.equal(warn.mock.callCount(), 1);
-  assert.match(String(warn.mock.calls[0]?.arguments[0]), /add has no option colour/);
+  assert.equal(await counter.add("k", 1, wrong({ ttl: undefined })), 1);
 });
 
 test("tryPut and tryDelete resolve with whether they wrote", async () => {

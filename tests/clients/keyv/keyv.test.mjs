@@ -114,5 +114,5 @@ it("a store whose first connection failed tries again", async () => {
 });
 
 it("a store refuses an option whose meaning would be lost", () => {
-  expect(() => new KeyvFelix("c", { url: "redis://127.0.0.1" })).toThrow(/use brokers/);
+  expect(() => new KeyvFelix("c", { url: "redis://127.0.0.1" })).toThrow(/no option url; it takes .*brokers/);
 });

@@ -83,47 +83,48 @@ test("every returned object has JSON, with its offsets and bytes as text", () =>
   assert.deepEqual(sevens.sum, { key: "sum", value: 7n });
 });
 
-test("a lost option or a wrong type is a TypeError that names the right one, and nothing is written", async () => {
+test("an unknown option or a wrong type is a TypeError that says what the call takes, and nothing is written", async () => {
   const group = client.group(UNTOUCHED, "g");
   const schedule = client.schedule(UNTOUCHED);
   const producer = await client.producer(UNTOUCHED);
   const rejected = [
-    [() => cache.put("lost", "v", { ttl: 60 }), /^Cache\.put has no option ttl; use ttlMs, in milliseconds$/],
-    [() => cache.put("lost", "v", { EX: 60 }), /use ttlMs/],
-    [() => cache.put("lost", "v", { NX: true }), /use tryPut/],
+    [() => cache.put("lost", "v", { ttl: 60 }), /^Cache\.put has no option ttl; it takes ttlMs, signal$/],
+    [() => cache.put("lost", "v", { EX: 60 }), /it takes .*ttlMs/],
+    [() => cache.put("lost", "v", { NX: true }), /no option NX/],
+    [() => cache.put("lost", "v", { colour: "red", ttlMs: 60_000 }), /no option colour/],
     [() => cache.put("lost", "v", 60), /options must be an object such as \{ ttlMs/],
     [() => cache.put("lost", "v", { ttlMs: "60" }), /ttlMs must be a number of milliseconds, but is a string/],
     [() => cache.put("lost", "v", { ttlMs: later }), /ttlMs must be a number/],
     [() => cache.put("lost", { a: 1 }), /value must be bytes or a string.*JSON\.stringify/],
-    [() => cache.tryPut("lost", "v", "absent", { ttl_seconds: 60 }), /use ttlMs/],
+    [() => cache.tryPut("lost", "v", "absent", { ttl_seconds: 60 }), /it takes .*ttlMs/],
     [() => cache.tryPut("lost", "v", 3), /condition must be/],
-    [() => cache.get("lost", { timeout: 5 }), /use signal: AbortSignal\.timeout/],
+    [() => cache.get("lost", { timeout: 5 }), /it takes signal$/],
     [() => cache.get("lost", AbortSignal.abort()), /options must be an object such as \{ signal \}/],
-    [() => counter.add("lost", 1, { ttl: 60 }), /use ttlMs/],
+    [() => counter.add("lost", 1, { ttl: 60 }), /it takes .*ttlMs/],
     [() => counter.addTimed("lost", 1), /ttlMs must be/],
-    [() => client.publish(UNTOUCHED, "x", { delay: 5 }), /client\.schedule/],
-    [() => producer.publish("x", { delayMs: 5 }), /client\.schedule/],
-    [() => client.publishBatch(UNTOUCHED, [{ payload: "x", delay: 5 }]), /client\.schedule/],
-    [() => client.commit(UNTOUCHED, "e", "x", { if_versions: {} }), /use ifVersions/],
+    [() => client.publish(UNTOUCHED, "x", { delay: 5 }), /no option delay/],
+    [() => producer.publish("x", { delayMs: 5 }), /no option delay/],
+    [() => client.publishBatch(UNTOUCHED, [{ payload: "x", delay: 5 }]), /no option delay/],
+    [() => client.commit(UNTOUCHED, "e", "x", { if_versions: {} }), /it takes .*ifVersions/],
     [() => client.stateOf(UNTOUCHED, "k"), /entity must be/],
     [() => client.offsetForTime(UNTOUCHED, "noon"), /at must be a valid Date/],
-    [() => client.transact((txn) => txn.put(CACHE, "lost", "v", { ttl: 60 })), /use ttlMs/],
-    [() => schedule.addMany([{ at: later, payload: "x", jobId: "1" }]), /use id/],
-    [() => schedule.addRecurring("r", "* * * * *", "x", { timezone: "UTC" }), /use timeZone/],
-    [() => group.poll(0, { wait: 5 }), /use waitMs/],
+    [() => client.transact((txn) => txn.put(CACHE, "lost", "v", { ttl: 60 })), /it takes .*ttlMs/],
+    [() => schedule.addMany([{ at: later, payload: "x", jobId: "1" }]), /it takes .*id/],
+    [() => schedule.addRecurring("r", "* * * * *", "x", { timezone: "UTC" }), /it takes .*timeZone/],
+    [() => group.poll(0, { wait: 5 }), /it takes .*waitMs/],
     [() => group.nack(sevens.job, "5s"), /delayMs must be/],
     [() => group.ack(), /job must be/],
-    [() => group.setRetryPolicy({ retries: 3 }), /use attempts/],
-    [() => group.configure({ rate: { jobs: 1, per: 1 } }), /use perMs/],
-    [() => felix.connect({ host: "127.0.0.1", port: 5000 }), /^connect has no option host; use brokers$/],
+    [() => group.setRetryPolicy({ retries: 3 }), /it takes .*attempts/],
+    [() => group.configure({ rate: { jobs: 1, per: 1 } }), /it takes .*perMs/],
+    [() => felix.connect({ host: "127.0.0.1", port: 5000 }), /^connect has no option host; it takes .*brokers/],
     [() => felix.connect({ caFile: 1 }), /caFile must be a string/],
   ];
   for (const [mistake, message] of rejected) await assert.rejects(mistake(), { name: "TypeError", message });
   const thrown = [
-    [() => client.subscribe(UNTOUCHED, { start: 0 }), /use from/],
-    [() => cache.watch({ keyPrefix: "a" }), /use prefix/],
-    [() => group.worker(() => {}, { grace: 5 }), /use graceMs/],
-    [() => group.worker(() => {}, { attempts: 5 }), /setRetryPolicy/],
+    [() => client.subscribe(UNTOUCHED, { start: 0 }), /it takes .*from/],
+    [() => cache.watch({ keyPrefix: "a" }), /it takes .*prefix/],
+    [() => group.worker(() => {}, { grace: 5 }), /it takes .*graceMs/],
+    [() => group.worker(() => {}, { attempts: 5 }), /no option attempts/],
   ];
   for (const [mistake, message] of thrown) assert.throws(mistake, { name: "TypeError", message });
   await assert.rejects(schedule.add(60_000, "x"), { name: "RangeError", message: /before the year 2000/ });
@@ -133,13 +134,9 @@ test("a lost option or a wrong type is a TypeError that names the right one, and
   assert.equal((await first(client.subscribe(UNTOUCHED, { from: "earliest" }))).text(), "first");
 });
 
-test("any other unknown option draws one warning, and the call runs", async (t) => {
-  const warn = t.mock.method(process, "emitWarning", () => {});
-  for (const value of ["a", "b"]) await cache.put("warned", value, { colour: "red", ttl: undefined });
-  await cache.put("warned", "c", { ttl: 60, ttlMs: 60_000 });
-  assert.equal(await cache.getText("warned"), "c");
-  const ignored = warn.mock.calls.map((call) => /no option (\w+), and ignores it/.exec(call.arguments[0])[1]);
-  assert.deepEqual(ignored, ["colour", "ttl"]);
+test("an option without a value counts as absent", async () => {
+  await cache.put("absent", "a", { ttl: undefined, ttlMs: null });
+  assert.equal(await cache.getText("absent"), "a");
 });
 
 test("a lifetime that is a bigint is in milliseconds too", async () => {

@@ -38,8 +38,8 @@ test("the habits of other libraries are refused by name", async () => {
   for (const [call, message] of [
     [() => queue.add("welcome", { to: "ann" }), /no option to/],
     [() => queue.add(1, { delay: 5 }), /delayMs/],
-    [() => queue.add(1, { jobId: "a" }), /use id/],
-    [() => queue.add(1, { priority: 1 }), /several queues/],
+    [() => queue.add(1, { jobId: "a" }), /it takes id/],
+    [() => queue.add(1, { priority: 1 }), /no option priority/],
     [() => queue.add(), /data/],
     [() => queue.add({ user: Promise.resolve(1) }), /await/],
     [() => queue.add(new Map([[1, 2]])), /Map/],
