@@ -57,8 +57,7 @@ struct Round<'a> {
     context: &'a Context,
     every: Duration,
     report: &'a (dyn Fn(Compared) + Sync),
-    /// The connection to each peer. `None` for a peer that has failed in this round, for example because it runs an
-    /// older release that refuses the connection.
+    /// The connection to each peer. `None` for a peer that has failed in this round.
     connections: BTreeMap<MemberId, Option<Tunnel>>,
 }
 

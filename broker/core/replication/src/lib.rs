@@ -41,11 +41,11 @@ pub use felix_engine::replica::{
     Status,
 };
 pub use leader::{Leader, NotLeading, OnConfirmed};
-pub use limits::{COMMIT_DEADLINE, COMPARE_EVERY, PROTOCOL};
+pub use limits::{COMMIT_DEADLINE, COMPARE_EVERY};
 pub use options::{LogId, Options, Peer, Sets, Snapshots, Storage};
 pub use peers::{Traffic, Tunnel};
 pub use replicas::{Replicas, StartFailed};
-pub use tls::SERVICES;
+pub use tls::{PROTOCOL, SERVICES};
 
 #[cfg(test)]
 #[path = "../../../base/model/src/golden.rs"]

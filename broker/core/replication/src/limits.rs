@@ -4,15 +4,6 @@ use std::time::Duration;
 
 const MIB: usize = 1024 * 1024;
 
-/// The newest version of the protocol between brokers. Two brokers use the newest version that both know.
-pub const PROTOCOL: u8 = 5;
-/// From this version on, brokers tell each other their revision of the catalogue.
-pub(crate) const PROTOCOL_WITH_REVISIONS: u8 = 2;
-/// From this version on, brokers tell each other the state of their disks.
-pub(crate) const PROTOCOL_WITH_DISKS: u8 = 3;
-/// From this version on, brokers tell each other their free space.
-pub(crate) const PROTOCOL_WITH_SPACE: u8 = 4;
-
 /// The default [`crate::Options::commit_deadline`]. It is longer than a flush on a busy disk, and shorter than the
 /// clients' timeout.
 pub const COMMIT_DEADLINE: Duration = Duration::from_secs(5);

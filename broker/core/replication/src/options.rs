@@ -30,8 +30,6 @@ pub struct Options {
     pub snapshots: Arc<dyn Snapshots>,
     /// A leader steps down when a write or read waits this long for a majority; see [`crate::COMMIT_DEADLINE`].
     pub commit_deadline: Duration,
-    /// The newest protocol version to offer; normally [`crate::PROTOCOL`].
-    pub protocol: u8,
     /// The clock that dates records.
     pub clock: fn() -> TimeMs,
 }

@@ -24,8 +24,8 @@ use crate::checksums;
 use crate::codec::{self, DiskState, FreeSpace, PING_FRAME};
 use crate::context::Mailbox;
 use crate::limits::{
-    FURTHER_LANES_MAX, HANDSHAKES_MAX, PING, PROTOCOL_WITH_DISKS, PROTOCOL_WITH_REVISIONS,
-    PROTOCOL_WITH_SPACE, QUEUE_BYTES_BUSY, QUEUE_BYTES_MAX, RETRY, SILENCE, SUSPECT,
+    FURTHER_LANES_MAX, HANDSHAKES_MAX, PING, QUEUE_BYTES_BUSY, QUEUE_BYTES_MAX, RETRY, SILENCE,
+    SUSPECT,
 };
 use crate::link::{Lane, Link};
 use crate::options::Peer;
@@ -63,25 +63,17 @@ pub struct Traffic {
 /// What a connection for replication carries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ConnectionRole {
-    /// Messages, and the announcements of this version of the protocol.
-    All { version: u8 },
+    /// Messages and announcements.
+    All,
     /// Messages. The disk's state comes too, but only to reveal a restored disk before any message is handled. It may
     /// be older than what the first lane has announced.
     Messages,
-}
-
-impl ConnectionRole {
-    fn announces(self, since: u8) -> bool {
-        matches!(self, Self::All { version } if version >= since)
-    }
 }
 
 /// The connections of one broker.
 #[derive(Debug)]
 pub(crate) struct Peers {
     identity: Identity,
-    /// The newest protocol version that this broker offers.
-    protocol: u8,
     /// The number of connections on which to send to each peer. It changes under the lock of `links`.
     lanes: AtomicUsize,
     revision: AtomicU64,
@@ -109,7 +101,6 @@ impl Peers {
     pub(crate) fn start(
         listener: TcpListener,
         identity: Identity,
-        protocol: u8,
         promises: Arc<Promises>,
         inbox: Arc<dyn Inbox>,
     ) -> Arc<Self> {
@@ -118,7 +109,6 @@ impl Peers {
             tunnels,
             accepted: accepted.into(),
             identity,
-            protocol,
             lanes: AtomicUsize::new(1),
             revision: AtomicU64::default(),
             is_full: AtomicBool::default(),
@@ -299,7 +289,7 @@ impl Peers {
     /// Opens a separate connection to a peer, for a protocol other than replication.
     pub(crate) async fn open(&self, to: MemberId, protocol: &[u8]) -> io::Result<Tunnel> {
         let link = self.link(to).ok_or(io::ErrorKind::NotFound)?;
-        self.connect(&link.peer, vec![protocol.to_vec()]).await
+        self.connect(&link.peer, protocol).await
     }
 
     pub(crate) async fn accept_tunnel(&self) -> Option<(Tunnel, SocketAddr)> {
@@ -357,9 +347,7 @@ impl Peers {
             self.spawn(&link.stop, async move {
                 while let Some(lane) = task_link.further.get(number - 1) {
                     if task_link.first.is_connected()
-                        && let Ok(stream) = peers
-                            .connect(&task_link.peer, vec![tls::LANE.to_vec()])
-                            .await
+                        && let Ok(stream) = peers.connect(&task_link.peer, tls::LANE).await
                     {
                         let _ = peers
                             .send_on(&task_link, lane, ConnectionRole::Messages, stream)
@@ -375,20 +363,16 @@ impl Peers {
         }
     }
 
-    pub(crate) async fn connect(&self, peer: &Peer, protocols: Vec<Vec<u8>>) -> io::Result<Tunnel> {
+    pub(crate) async fn connect(&self, peer: &Peer, protocol: &[u8]) -> io::Result<Tunnel> {
         let socket = timeout(SILENCE, TcpStream::connect(&peer.address)).await??;
         socket.set_nodelay(true)?;
-        let handshake = self.identity.connect(socket, &peer.fingerprint, protocols);
+        let handshake = self.identity.connect(socket, &peer.fingerprint, protocol);
         Ok(timeout(SILENCE, handshake).await??.into())
     }
 
     async fn transmit(&self, link: &Link) -> io::Result<Infallible> {
-        let stream = self
-            .connect(&link.peer, tls::replication_names(self.protocol))
-            .await?;
-        let (_, session) = stream.get_ref();
-        let version = tls::replication_version(session).ok_or(io::ErrorKind::Unsupported)?;
-        self.send_on(link, &link.first, ConnectionRole::All { version }, stream)
+        let stream = self.connect(&link.peer, tls::PROTOCOL).await?;
+        self.send_on(link, &link.first, ConnectionRole::All, stream)
             .await
     }
 
@@ -425,19 +409,18 @@ impl Peers {
         loop {
             // The first write carries the disk state but no messages. A peer whose disk was restored therefore learns
             // of it before it can answer a `Fence` from a new leader.
-            if (carries == ConnectionRole::Messages || carries.announces(PROTOCOL_WITH_DISKS))
-                && let Some(state) = self.disk_state(link)
+            if let Some(state) = self.disk_state(link)
                 && sent_state.replace(state) != Some(state)
             {
                 codec::encode_disk_state(state, &mut frames);
             }
-            if carries.announces(PROTOCOL_WITH_SPACE)
+            if carries == ConnectionRole::All
                 && let Some(space) = *self.free_space.lock()
                 && sent_space.replace(space) != Some(space)
             {
                 codec::encode_free_space(space, &mut frames);
             }
-            if carries.announces(PROTOCOL_WITH_REVISIONS) {
+            if carries == ConnectionRole::All {
                 codec::encode_revision(self.revision.load(Ordering::SeqCst), &mut frames);
             }
             output.write_all(&frames).await?;
@@ -476,8 +459,7 @@ impl Peers {
             .values()
             .map(|link| link.peer.fingerprint.clone())
             .collect();
-        let (stream, pin) =
-            timeout(SILENCE, self.identity.accept(socket, pins, self.protocol)).await??;
+        let (stream, pin) = timeout(SILENCE, self.identity.accept(socket, pins)).await??;
         drop(turn);
         let (_, session) = stream.get_ref();
         if session.alpn_protocol() == Some(tls::TUNNEL) {
@@ -508,14 +490,12 @@ impl Peers {
             let answering = Box::pin(salvage::answer(stream.into(), link.id, self.inbox.as_ref()));
             return stop.run_until_cancelled(answering).await.unwrap_or(Ok(()));
         }
-        let carries = match tls::replication_version(session) {
-            _ if session.alpn_protocol() == Some(tls::LANE) => ConnectionRole::Messages,
-            version => {
-                *link.inbound.lock() = Some(stop.clone().drop_guard());
-                link.seen.notify_one();
-                let version = version.unwrap_or_default();
-                ConnectionRole::All { version }
-            }
+        let carries = if session.alpn_protocol() == Some(tls::LANE) {
+            ConnectionRole::Messages
+        } else {
+            *link.inbound.lock() = Some(stop.clone().drop_guard());
+            link.seen.notify_one();
+            ConnectionRole::All
         };
         let (input, output) = tokio::io::split(stream);
         tokio::select! {
@@ -534,8 +514,8 @@ impl Peers {
         // Wait for the peer's first ping before reporting the connection. Until then the peer has no send queue, so it
         // would drop its replies to our messages.
         timeout(SILENCE, input.read_u32()).await??;
-        // The peer reports its free space anew on each connection, unless it now speaks an older version.
-        if carries != ConnectionRole::Messages {
+        // The peer reports its free space anew on each connection.
+        if carries == ConnectionRole::All {
             *link.free_space.lock() = None;
         }
         self.inbox.connected(link.id);
@@ -565,7 +545,7 @@ impl Peers {
                 }
                 if let Some(state) = codec::decode_disk_state(&mut buffer) {
                     match carries {
-                        ConnectionRole::All { .. } => self.on_disk_state(link, state),
+                        ConnectionRole::All => self.on_disk_state(link, state),
                         ConnectionRole::Messages => self.check_progress(state.remembered),
                     }
                     continue;

@@ -69,13 +69,7 @@ impl Replicas {
         let logs = Arc::new(Logs::default());
         let promises = Arc::new(promises);
         let inbox = Arc::clone(&logs) as _;
-        let peers = Peers::start(
-            listener,
-            identity,
-            options.protocol,
-            Arc::clone(&promises),
-            inbox,
-        );
+        let peers = Peers::start(listener, identity, Arc::clone(&promises), inbox);
         let context = Context::start(options, promises, peers, events);
         Ok(Self {
             context,
@@ -238,12 +232,10 @@ impl Replicas {
     }
 
     /// Opens a new connection to a broker, and returns the time since 1970 on its system's clock. The caller must limit
-    /// the wait. Older releases refuse the connection.
+    /// the wait.
     pub fn probe(&self, peer: Peer) -> impl Future<Output = std::io::Result<Duration>> + use<> {
         let peers = Arc::clone(&self.context.peers);
-        Box::pin(
-            async move { probe::ask(peers.connect(&peer, vec![tls::PROBE.to_vec()]).await?).await },
-        )
+        Box::pin(async move { probe::ask(peers.connect(&peer, tls::PROBE).await?).await })
     }
 
     /// Whether a peer has probed this broker since the last call.

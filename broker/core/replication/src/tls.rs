@@ -26,8 +26,8 @@ use tokio_rustls::{TlsAcceptor, TlsConnector, client, server};
 /// The name of the file with the certificate and its key.
 pub(crate) const FILE: &str = "identity.pem";
 const NAME: &str = "felix-broker";
-/// The ALPN names of the protocols on the peer port. The replication protocol's name is this prefix plus its version.
-const REPLICATION: &str = "felix-replication/";
+/// The ALPN name of the replication protocol.
+pub const PROTOCOL: &[u8] = b"felix-replication/5";
 pub(crate) const TUNNEL: &[u8] = b"felix-tunnel/1";
 pub(crate) const CHECKSUMS: &[u8] = b"felix-checksums/1";
 pub(crate) const SALVAGE: &[u8] = b"felix-salvage/1";
@@ -36,18 +36,6 @@ pub(crate) const PROBE: &[u8] = b"felix-probe/1";
 pub(crate) const LANE: &[u8] = b"felix-lane/1";
 /// The ALPN names of the other protocols on the peer port, besides replication.
 pub const SERVICES: [&[u8]; 5] = [TUNNEL, CHECKSUMS, SALVAGE, PROBE, LANE];
-
-/// The ALPN names of all replication protocol versions up to `newest`, with the preferred version first.
-pub(crate) fn replication_names(newest: u8) -> Vec<Vec<u8>> {
-    let name = |version| format!("{REPLICATION}{version}").into_bytes();
-    (1..=newest).rev().map(name).collect()
-}
-
-/// The replication protocol version that a connection has negotiated.
-pub(crate) fn replication_version(connection: &rustls::CommonState) -> Option<u8> {
-    let name = str::from_utf8(connection.alpn_protocol()?).ok()?;
-    name.strip_prefix(REPLICATION)?.parse().ok()
-}
 
 /// This broker's certificate and key.
 #[derive(Debug)]
@@ -113,7 +101,7 @@ impl Identity {
         &self,
         socket: TcpStream,
         pin: &str,
-        protocols: Vec<Vec<u8>>,
+        protocol: &[u8],
     ) -> io::Result<client::TlsStream<TcpStream>> {
         let mut config = ClientConfig::builder_with_provider(Arc::clone(&self.provider))
             .with_protocol_versions(&[&TLS13])
@@ -121,7 +109,7 @@ impl Identity {
             .dangerous()
             .with_custom_certificate_verifier(self.verifier(vec![pin.to_owned()]))
             .with_client_cert_resolver(Arc::clone(&self.key) as _);
-        config.alpn_protocols = protocols;
+        config.alpn_protocols = vec![protocol.to_vec()];
         let name = ServerName::try_from(NAME).map_err(io::Error::other)?;
         TlsConnector::from(Arc::new(config))
             .connect(name, socket)
@@ -133,14 +121,13 @@ impl Identity {
         &self,
         socket: TcpStream,
         pins: Vec<String>,
-        newest: u8,
     ) -> io::Result<(server::TlsStream<TcpStream>, String)> {
         let mut config = ServerConfig::builder_with_provider(Arc::clone(&self.provider))
             .with_protocol_versions(&[&TLS13])
             .map_err(io::Error::other)?
             .with_client_cert_verifier(self.verifier(pins))
             .with_cert_resolver(Arc::clone(&self.key) as _);
-        config.alpn_protocols = replication_names(newest);
+        config.alpn_protocols = vec![PROTOCOL.to_vec()];
         config.alpn_protocols.extend(SERVICES.map(<[u8]>::to_vec));
         config.send_tls13_tickets = 0;
         let stream = TlsAcceptor::from(Arc::new(config)).accept(socket).await?;

@@ -228,8 +228,7 @@ impl Target {
 
     /// Sends a replication frame and then a revision, and waits until the target has read both.
     async fn send(&mut self, credential: Credential, mut frames: Vec<u8>) -> io::Result<()> {
-        let protocol = format!("felix-replication/{PROTOCOL}");
-        let mut stream = self.connect(credential, protocol.as_bytes()).await?;
+        let mut stream = self.connect(credential, PROTOCOL).await?;
         // Both ends start with an empty frame.
         patiently(stream.read_u32()).await?;
         stream.write_u32(0).await?;

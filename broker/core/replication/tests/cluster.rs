@@ -13,8 +13,8 @@ use felix_journal::{
 };
 use felix_model::{BatchBuilder, BatchOptions, Generation, Offset, Records};
 use felix_replication::{
-    Assignment, Event, Leader, LogId, MemberId, Options, PROTOCOL, Peer, Phase, Replicas,
-    Snapshots, StartFailed, Status, Storage,
+    Assignment, Event, Leader, LogId, MemberId, Options, Peer, Phase, Replicas, Snapshots,
+    StartFailed, Status, Storage,
 };
 use tokio::sync::{mpsc, watch};
 
@@ -37,14 +37,6 @@ pub(crate) struct Broker {
 
 impl Broker {
     pub(crate) async fn start(disk: Arc<dyn Disk>, root: &Path) -> Result<Self, StartFailed> {
-        Self::speaking(PROTOCOL, disk, root).await
-    }
-
-    pub(crate) async fn speaking(
-        protocol: u8,
-        disk: Arc<dyn Disk>,
-        root: &Path,
-    ) -> Result<Self, StartFailed> {
         felix_journal::durable::create_dirs(disk.as_ref(), root)?;
         let journal = Arc::new(Journal::start(
             Arc::clone(&disk),
@@ -62,7 +54,6 @@ impl Broker {
             clock: || {
                 felix_model::TimeMs(std::time::UNIX_EPOCH.elapsed().unwrap().as_millis() as u64)
             },
-            protocol,
         };
         let (sender, events) = mpsc::unbounded_channel();
         let replicas = Replicas::start(options, sender).await?;

@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use felix_journal::SyncMode;
-use felix_replication::{PROTOCOL, Peer};
+use felix_replication::Peer;
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 
-use crate::cluster::{Broker, Cluster, id, patiently, records, until};
+use crate::cluster::{Cluster, id, patiently, records, until};
 
 #[tokio::test]
 async fn a_tunnel_carries_bytes_and_a_stopped_peer_is_not_connected() {
@@ -45,33 +45,11 @@ async fn a_certificate_that_is_not_pinned_is_refused_in_both_directions() {
 }
 
 #[tokio::test]
-async fn brokers_of_different_releases_replicate_with_the_newest_version_that_both_know() {
-    let mut cluster = Cluster::start(SyncMode::None).await;
-    for (broker, protocol) in [(1, 1), (2, PROTOCOL + 1)] {
-        cluster.kill(broker).await;
-        let disk = Arc::new(cluster.disks[broker].clone());
-        let started = Broker::speaking(protocol, disk, cluster.root.path()).await;
-        cluster.brokers.insert(broker, started.unwrap());
-    }
+async fn a_peer_hears_the_revision_that_a_broker_announces() {
+    let cluster = Cluster::start(SyncMode::None).await;
     cluster.replicas(0).announce(7);
-    for leader in 0..3 {
-        let mut writer = cluster.elect(leader).await;
-        writer.commit(5).await;
-        for follower in (0..3).filter(|follower| *follower != leader) {
-            assert_eq!(
-                records(&cluster.caught_up(follower, &writer).await),
-                writer.records()
-            );
-        }
-    }
-    let heard = |broker| {
-        cluster
-            .replicas(broker)
-            .announced(id(0))
-            .map(|(revision, _)| revision)
-    };
-    assert_eq!((heard(1), heard(2)), (None, Some(7)));
-    assert!(cluster.replicas(2).traffic().received > 0);
+    until(async || matches!(cluster.replicas(1).announced(id(0)), Some((7, _)))).await;
+    assert!(cluster.replicas(1).traffic().received > 0);
 }
 
 #[tokio::test]

@@ -184,7 +184,6 @@ fn options(config: &Config, journal: &Arc<Journal>) -> Options {
         disk: journal.disk(),
         snapshots: Arc::new(SnapshotFiles(journal.disk())),
         commit_deadline: Duration::from_millis(config.quorum_timeout_ms),
-        protocol: felix_replication::PROTOCOL,
         clock: crate::clock::now,
     }
 }
